@@ -201,7 +201,7 @@ class Nemesis:
         except TROUBLE as error:
             self.note("apply", failures={"master": [str(error)[:200]]})
             return
-        self.note("apply", failures=_told(failures(returned)))
+        self.note("apply", failures=_described(failures(returned)))
 
     def episode(self, moves: list[Move]) -> float | None:
         """Strike as scheduled, heal, wait until the cluster is whole; return the seconds that took, None if never."""
@@ -284,7 +284,7 @@ class Nemesis:
         )
 
 
-def _told(wrong: dict) -> dict:
+def _described(wrong: dict) -> dict:
     """What states said; a node that gave no states under a fault says nothing."""
     return {node: comments for node, comments in wrong.items() if isinstance(comments, list)}
 

@@ -128,7 +128,7 @@ def test_f14_a_hanging_agent_holds_up_nobody(fault, cluster):
     assert (one["res"], one["kind"]) == (False, "timeout"), one
 
 
-def test_f16_a_revoked_token_is_told_as_a_matter_of_permission(fault, cluster):
+def test_f16_a_revoked_token_is_reported_as_a_missing_permission(fault, cluster):
     node = cluster.workers[0]
     tokens = cluster.consul(cluster.master, "GET", "/v1/acl/tokens", token="management")
     policy = f"rpiomega-node-{node}"

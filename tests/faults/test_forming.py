@@ -74,14 +74,14 @@ def both(fault, cluster):
     pause.kill()
     fault.power_off(first)
     returned = cluster.apply(*others, *cluster.workers, sls="swarm", bound=240)
-    told = round(fault.since(), 1)
+    refused_after = round(fault.since(), 1)
     for node, wrong in failures(returned).items():
         text = " ".join(wrong)
         assert f"{first} may have a swarm" in text, (node, text)
         assert f"swarm.bootstrap_takeover {first}" in text, (node, text)
     assert set(failures(returned)) == {*others, *cluster.workers}
     assert states(cluster) == {"inactive"}
-    fault.measured["the others refuse after, s"] = told
+    fault.measured["the others refuse after, s"] = refused_after
     fault.begins(f"{first} killed between init and ready, power cut, and given back")
     fault.power_on(first)
     cluster.wait_salt(cluster.names)
@@ -89,7 +89,7 @@ def both(fault, cluster):
     assert failures(returned) == {}, failures(returned)
     fault.recovers("all nodes in the one swarm", lambda: not cluster.problems())
     assert ids(cluster) == made == {cluster.record()["cluster_id"]}
-    fault.seconds = told if fault.row["id"] == "F03" else fault.seconds
+    fault.seconds = refused_after if fault.row["id"] == "F03" else fault.seconds
 
 
 def test_f01_all_managers_begin_in_the_same_second(fault, cluster):

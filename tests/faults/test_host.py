@@ -94,7 +94,7 @@ def fill(fault, cluster, node):
     fault.touched.add(node)
     move = f"mkdir -p {OLD} && mount --bind {DATA} {OLD}"
     move += f" && mount -t tmpfs -o size={SMALL_MB}m tmpfs {DATA} && cp -a {OLD}/. {DATA}/"
-    # What swarm and Consul have told the others since must not be forgotten; the rest is as it was.
+    # What swarm and Consul have sent to the others since must not be forgotten; the rest is as it was.
     keep = "".join(f"rm -rf {OLD}/{part}; cp -a {DATA}/{part} {OLD}/; " for part in ("swarm", "volumes"))
     back = f"{STOP}; rm -f {DATA}/filler; {keep}umount {DATA} && umount {OLD}; systemctl start docker"
     fault.undo_later(f"disk of {node}", lambda: cluster.run(node, back, 300))

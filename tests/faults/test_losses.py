@@ -74,7 +74,7 @@ def test_f23_two_of_three_managers_are_lost_for_ever(fault, cluster):
     assert {one["ID"] for one in cluster.docker(survivor, "GET", "/services")} == services
 
 
-def test_f25_a_node_is_imaged_anew(fault, cluster):
+def test_f25_a_node_is_imaged_again(fault, cluster):
     node = cluster.workers[0]
     old = next(one["id"] for one in cluster.nodes_seen() if one["name"] == node)
     fault.undo_later("labels of the site", lambda: relabel(cluster, node, None))

@@ -138,15 +138,15 @@ def test_f39_an_unknown_node_with_the_workers_token_gets_no_work(fault, cluster)
     """A fifth engine joins with a stolen worker token; the next apply pauses it, reports it and changes the token."""
     address = f"{cluster.address(cluster.master)}:2377"
     node, name = cluster.workers[0], "pi9"
-    stranger = Stranger(fault, cluster, node, name)
+    unknown_node = UnknownNode(fault, cluster, node, name)
     stolen = cluster.docker(cluster.leading(), "GET", "/swarm")["JoinTokens"]["Worker"]
     fault.begins("an engine that no site names joins with the worker token")
-    said = stranger.join(address, stolen)
-    cluster.wait(f"the stranger to be a member, which was told: {said}", 60, lambda: name in seats(cluster))
+    said = unknown_node.join(address, stolen)
+    cluster.wait(f"the unknown node to be a member, whose join printed: {said}", 60, lambda: name in seats(cluster))
     returned = cluster.must_apply(sls="swarm")
-    fault.recovers("the stranger to be paused", lambda: seats(cluster)[name] == ("worker", "pause"))
+    fault.recovers("the unknown node to be paused", lambda: seats(cluster)[name] == ("worker", "pause"))
     text = json.dumps(returned)
-    assert name in text, "nobody reports the stranger"
+    assert name in text, "nobody reports the unknown node"
     now = cluster.docker(cluster.leading(), "GET", "/swarm")["JoinTokens"]["Worker"]
     assert now != stolen, "the worker token is the one that was stolen"
     published = cluster.consul(cluster.master, "GET", "/v1/kv/rpiomega/swarm/worker-token?raw")
@@ -156,10 +156,10 @@ def test_f39_an_unknown_node_with_the_workers_token_gets_no_work(fault, cluster)
     fault.undo_later("the service with a secret", lambda: forget(cluster, secret))
     serve(cluster, secret)
     cluster.wait("the service to run on every node", 90, lambda: len(cluster.tasks(secret)) == len(cluster.names))
-    assert tasks(cluster, name, secret) == [], "a task with a secret for the stranger"
+    assert tasks(cluster, name, secret) == [], "a task with a secret for the unknown node"
     # Only the pause keeps it away.
-    cluster.run(cluster.leading(), f"docker node update --availability active {stranger.id()}")
-    cluster.wait("the stranger, let in by hand, to get a task", 60, lambda: tasks(cluster, name, secret))
+    cluster.run(cluster.leading(), f"docker node update --availability active {unknown_node.id()}")
+    cluster.wait("the unknown node, let in by hand, to get a task", 60, lambda: tasks(cluster, name, secret))
 
 
 def serve(cluster, name):
@@ -184,14 +184,14 @@ def tasks(cluster, node, service=""):
     return [one["Status"]["State"] for one in listed if one["ServiceID"] == of or not of]
 
 
-class Stranger:
+class UnknownNode:
     """A second engine on a node, with a name, a network and a state of its own."""
 
     def __init__(self, fault, cluster, node, name):
         self.cluster, self.node, self.name = cluster, node, name
         self.top = f"{FOLDER}/{name}"
         done = cluster.run(node, self._script(), 90, check=False)
-        fault.undo_later("the stranger", self.remove)
+        fault.undo_later("the unknown node", self.remove)
         if done.code:
             pytest.skip(f"a second engine does not run inside a virtual Pi here: {done.err[-200:]}")
 
@@ -244,7 +244,7 @@ for i in $(seq 120); do docker -H unix://{self.top}/sock info >/dev/null 2>&1 &&
         )
         for one in ids:
             self.cluster.wait(
-                "the stranger to be down",
+                "the unknown node to be down",
                 60,
                 lambda one=one: all(n["state"] == "down" for n in self.cluster.nodes_seen() if n["id"] == one),
             )

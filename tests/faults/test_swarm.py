@@ -177,12 +177,12 @@ def test_f29_locked_broken_and_pending_are_three_different_things(fault, cluster
     fault.touched.update([node, manager])
     certificate = "/var/lib/docker/swarm/certificates/swarm-node.crt"
 
-    def mend():
+    def put_back():
         restore = f"mv {certificate}.kept {certificate}; systemctl start docker"
         cluster.run(node, f"systemctl stop docker.socket docker; {restore}", 120)
 
     fault.begins(f"certificate of {node} overwritten, its engine restarted")
-    fault.undo_later("certificate", mend)
+    fault.undo_later("certificate", put_back)
     broken = f"cp -p {certificate} {certificate}.kept; echo x >{certificate}; systemctl start docker"
     cluster.run(node, f"systemctl stop docker.socket docker; {broken}", 120)
     result = cluster.member(node)

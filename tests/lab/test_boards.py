@@ -40,7 +40,7 @@ def test_the_firmware_partition_is_where_a_board_has_it(boards):
     assert "arm_64bit" in remote.run(boards, "rpiomega-2", "cat /boot/firmware/config.txt")
 
 
-def test_cloud_init_restores_the_name_unless_told_not_to(boards, restart):
+def test_cloud_init_restores_the_name_unless_configured_not_to(boards, restart):
     if boards.release != "trixie":
         return  # Raspberry Pi OS bookworm has no cloud-init
     for setting, expected in (("false", "raspberrypi"), ("true", "renamed")):

@@ -59,7 +59,7 @@ def test_one_apply_succeeds_on_all_nodes_at_once(applied):
     print(f"first apply: {applied.times['first apply']:.0f} s")
 
 
-def test_every_promise_is_kept_on_every_node(applied):
+def test_every_check_passes_on_every_node(applied):
     done = applied.rpiomega("verify", "--json", bound=600)
     report = commands.parsed(done)
     broken = {

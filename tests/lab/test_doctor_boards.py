@@ -55,7 +55,7 @@ BREAKS = {
         "warning",
     ),
 }
-MEND = """
+REPAIR = """
 printf 'console=tty1 root=/dev/mmcblk0p2 rootwait\\n' > /boot/firmware/cmdline.txt
 cp /root/own-machine-id /etc/machine-id; cp /root/own-key.pub /etc/ssh/ssh_host_ed25519_key.pub
 umount /var/lib/docker
@@ -141,7 +141,7 @@ def test_everything_that_is_broken_is_named(pair):
     assert code == 1
     for finding in report["findings"]:
         assert finding["what"] and finding["why"] and finding["cure"]
-    root(pair, "rpiomega-2", MEND)
+    root(pair, "rpiomega-2", REPAIR)
     code, report = examine(pair)
     assert not set(said(report)) & set(BREAKS)
 
@@ -229,7 +229,7 @@ def test_a_node_that_is_down_is_a_finding_and_holds_up_nobody(pair, docker):
         pi.wait_login(pair, "rpiomega-2")
 
 
-def test_a_duplicate_name_is_told_of_both(pair):
+def test_a_duplicate_name_is_reported_for_both(pair):
     root(pair, "rpiomega-2", "echo rpiomega-master > /etc/hostname; hostname rpiomega-master")
     code, report = examine(pair)
     root(pair, "rpiomega-2", "echo rpiomega-2 > /etc/hostname; hostname rpiomega-2")

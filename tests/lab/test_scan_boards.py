@@ -40,7 +40,7 @@ def test_boards_are_found_named_and_looked_into(make_lab, docker, wait):
     other = ("--site", str(lab.folder / "none.sls"), "--user", "nobody")
     refused = dict.fromkeys(addresses, "key refused")
     wait("both to refuse the key", 60, lambda: seen("login", *other) == (0, refused))
-    # One whose SSH is off is told apart, not lost.
+    # One whose SSH is off is listed as refusing.
     engine.run(pi.find(docker, lab, "rpiomega-2"), "systemctl stop ssh.service ssh.socket; true")
-    told = {addresses[0]: "answers", addresses[1]: "refused"}
-    wait("one to refuse SSH", 60, lambda: seen("ssh", *known) == (0, told))
+    expected = {addresses[0]: "answers", addresses[1]: "refused"}
+    wait("one to refuse SSH", 60, lambda: seen("ssh", *known) == (0, expected))

@@ -19,7 +19,7 @@ from omega.swarm.api import Engine
 
 ROOT = pathlib.Path(__file__).resolve().parents[2]
 TTL = 15  # seconds of a request's session (omega.consul.lock)
-BACK = 2 * TTL + 30  # seconds until a service runs again, whoever has died
+BACK = 2 * TTL + 30  # seconds until a service runs again, whichever node has died
 
 # What a run does, without restic: it says when the services have stopped, and ends when its input does.
 REQUESTER = """

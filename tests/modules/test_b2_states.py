@@ -159,7 +159,7 @@ def test_file_lock_cannot_be_taken_back(run, bucket):
     assert "never takes it back" in answer["comment"]
 
 
-def test_a_bucket_that_holds_something_is_kept_unless_told(run, service, bucket, tmp_path):
+def test_a_bucket_with_files_is_kept_by_default(run, service, bucket, tmp_path):
     upload(service, tmp_path, bucket)
     kept = run("b2.bucket_absent", bucket)
     assert (kept["result"], kept["changes"]) == (False, {})
@@ -211,7 +211,7 @@ def test_a_key_that_would_open_every_bucket_must_be_meant(run, service, tmp_path
 
 
 @pytest.mark.parametrize("lost", [True, False])
-def test_a_key_is_replaced_only_when_told(run, service, bucket, tmp_path, lost):
+def test_a_key_is_replaced_only_on_request(run, service, bucket, tmp_path, lost):
     secret = tmp_path / "reader"
     run("b2.application_key_present", "reader", secret_file=str(secret), **READER)
     wanted = READER
@@ -298,7 +298,7 @@ def test_a_key_and_its_file_are_removed(run, service, bucket, tmp_path):
     assert run("b2.application_key_absent", "reader", secret_file=str(secret))["changes"] == {}
 
 
-def test_a_key_that_was_revoked_is_told_though_its_file_stays(run, service, bucket, tmp_path):
+def test_a_key_that_was_revoked_is_reported_though_its_file_stays(run, service, bucket, tmp_path):
     run("b2.application_key_present", "reader", secret_file=str(tmp_path / "reader"), **READER)
     made = service.simulator.all_application_keys[0].application_key_id
     answer = run("b2.application_key_absent", "reader", secret_file=str(tmp_path))
@@ -315,7 +315,7 @@ def test_a_node_does_not_revoke_its_own_key(run, service, bucket, tmp_path):
     assert service.simulator.all_application_keys == [made]
 
 
-def test_a_wrong_key_and_a_dead_service_are_told_apart(run, service, states):
+def test_a_wrong_key_and_a_dead_service_have_different_errors(run, service, states):
     # The stand-in says "secret key is wrong": a service that repeats the key it got.
     wrong = run("b2.bucket_present", "omega-backup", account={"key_id": service.key_id, "key": "wrong"})
     assert wrong["result"] is False

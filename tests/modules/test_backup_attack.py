@@ -246,7 +246,7 @@ def test_the_phrase_finds_a_word_that_is_another_one():
 
 
 @pytest.mark.parametrize(
-    ("kind", "options", "told"),
+    ("kind", "options", "reported"),
     [
         ("capped", {"on": "PUT /"}, "capped"),
         ("revoked", {}, "denied"),
@@ -260,7 +260,9 @@ def test_the_phrase_finds_a_word_that_is_another_one():
         ("too_many", {"times": 2, "retry_after": 1}, ""),
     ],
 )
-def test_restic_names_each_fault_and_outlasts_short_ones(service, cluster, tmp_path, monkeypatch, kind, options, told):
+def test_restic_names_each_fault_and_outlasts_short_ones(
+    service, cluster, tmp_path, monkeypatch, kind, options, reported
+):
     monkeypatch.setattr(restic, "PATIENCE", functools.partial(restic_errors.Patience, 2, 4))
     key_id, key = cluster.board.key("nodes/pi2/key")
     (tmp_path / "aws").write_text(f"[default]\naws_access_key_id = {key_id}\naws_secret_access_key = {key}\n")
@@ -272,10 +274,10 @@ def test_restic_names_each_fault_and_outlasts_short_ones(service, cluster, tmp_p
     )  # fmt: skip
     service.control("fault", kind=kind, **options)
     try:
-        if told:
+        if reported:
             with pytest.raises(restic.ResticError) as caught:
                 restic.run(repository, ["backup", str(tmp_path / "data")], seconds=60)
-            assert caught.value.kind == told
+            assert caught.value.kind == reported
             assert "\n" not in str(caught.value)
         else:
             restic.run(repository, ["backup", str(tmp_path / "data")], seconds=60)

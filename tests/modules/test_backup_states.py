@@ -43,8 +43,8 @@ def apply(states, site, caplog, capfd):
         pillar = pillar_of(node, site / "store") if pillar is None else pillar
         with states(test=test, pillar=pillar, minion_id=node) as loaded:
             answer = loaded[f"backup.{state}"](name or str(site / "etc"), **arguments)
-        told = str(answer) + caplog.text + "".join(capfd.readouterr())
-        assert not [key for key, secret in SECRETS.items() if secret in told]
+        printed = str(answer) + caplog.text + "".join(capfd.readouterr())
+        assert not [key for key, secret in SECRETS.items() if secret in printed]
         return answer
 
     return apply

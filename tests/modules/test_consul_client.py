@@ -261,8 +261,8 @@ def test_a_key_that_newer_releases_refuse_is_named_with_the_rule(client, key):
     else:
         error = error_of(client.put, key, b"1")
     assert (error.kind, error.transient) == ("bad_request", False)
-    for told in (f"writing key {key}", "invalid key name", "a part `..` or a space at an end"):
-        assert told in str(error)
+    for part in (f"writing key {key}", "invalid key name", "a part `..` or a space at an end"):
+        assert part in str(error)
 
 
 @pytest.mark.parametrize("timeout", ["3s", -1, "nan", [3]])
@@ -376,7 +376,7 @@ class Slow(http.server.BaseHTTPRequestHandler):
 
 
 def test_a_lock_is_taken_where_slow_cards_delay_its_write_alone(monkeypatch):
-    """It was given up each time: the session, made at once, had told nothing of slow cards."""
+    """It was given up each time: the session, made at once, had shown nothing of slow cards."""
     monkeypatch.setattr(Slow, "late", "/v1/txn")
     with http.server.ThreadingHTTPServer(("127.0.0.1", 0), Slow) as server:
         threading.Thread(target=server.serve_forever, daemon=True).start()

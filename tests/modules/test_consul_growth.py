@@ -29,7 +29,7 @@ def peers(agent):
 
 
 @pytest.mark.long
-def test_one_server_grows_to_three_and_nothing_is_lost_then_shrinks_only_when_told(states):
+def test_one_server_grows_to_three_and_nothing_is_lost_then_shrinks_only_on_request(states):
     """All three restart at the same moment, as `state.apply` on all nodes makes them."""
     with ConsulSite({"pi1": MASTER, "pi2": WORKER, "pi3": WORKER}) as site:
         site.apply()
@@ -60,7 +60,7 @@ def grown(agent):
 
 
 def shrink(site, states):
-    """Three servers to one, by the site file: refused on each until it is told, and not while another is down."""
+    """Three servers to one, by the site file: refused on each without the option, and not while another is down."""
     site.set_roles(pi2=WORKER, pi3=WORKER)
     before = site["pi3"].settings()
     for test in (True, False):

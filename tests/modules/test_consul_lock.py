@@ -1,4 +1,4 @@
-"""`omega.consul.lock` against a real server: exclusion, fence, loss, release, what others are told."""
+"""`omega.consul.lock` against a real server: exclusion, fence, loss, release, what others see."""
 
 import concurrent.futures
 import multiprocessing
@@ -75,7 +75,7 @@ def test_fence_grows_with_every_holder(client, key):
     assert fences == sorted(set(fences))
 
 
-def test_who_waits_is_told_the_holder(consul_server, client, key):
+def test_a_waiting_contender_learns_the_holder(consul_server, client, key):
     with hold(client, key, "pi7"):
         assert consul_lock.holder(client, key) == "pi7"
         start = time.monotonic()
@@ -148,8 +148,8 @@ def test_a_long_time_out_of_the_client_does_not_lose_the_lock_between_renewals(c
             lock.check()
             assert time.monotonic() < deadline, "not renewed"
             time.sleep(0.05)
-        told = float(client.session_info(lock.session)["TTL"].removesuffix("s"))
-    assert lock.fence_after + client.timeout <= told
+        granted = float(client.session_info(lock.session)["TTL"].removesuffix("s"))
+    assert lock.fence_after + client.timeout <= granted
 
 
 HARM = {
@@ -214,7 +214,7 @@ def test_session_that_ends_while_contending_is_replaced(consul_server, client, k
         lock.release()
 
 
-def test_revoked_token_is_told_as_such_and_not_as_a_lost_lock(consul_server, client, key):
+def test_revoked_token_is_reported_as_such_and_not_as_a_lost_lock(consul_server, client, key):
     """F16."""
     from omega.consul import acl
 

@@ -106,7 +106,7 @@ def test_without_a_token_a_node_learns_on_which_nodes_docker_works(site):
     for name, status in {"pi2": "passing", "pi3": "critical"}.items():
         report(site[name], "docker", status)
     wanted = {"pi2": "passing", "pi3": "critical"}
-    until(lambda: wanted.items() <= status_of(site["pi4"], "docker", anonymous).items(), "both are told")
+    until(lambda: wanted.items() <= status_of(site["pi4"], "docker", anonymous).items(), "both are reported")
 
 
 def test_an_agent_reads_every_file_of_its_configuration_folder(site):
@@ -116,8 +116,8 @@ def test_an_agent_reads_every_file_of_its_configuration_folder(site):
     assert [line for log in starts.values() for line in log.splitlines() if "skipping" in line] == []
 
 
-TOLD = ("/v1/catalog/nodes", "/v1/catalog/services", "/v1/health/node/pi1", "/v1/agent/members")
-NOT_TOLD = (
+PUBLIC = ("/v1/catalog/nodes", "/v1/catalog/services", "/v1/health/node/pi1", "/v1/agent/members")
+PRIVATE = (
     "/v1/kv/rpiomega/?recurse", "/v1/kv/rpiomega/?keys", "/v1/session/list", "/v1/agent/self", "/v1/agent/metrics",
     "/v1/query",
 )  # fmt: skip
@@ -127,9 +127,9 @@ def test_without_a_token_a_worker_learns_what_dns_tells_and_nothing_else(site):
     site["pi1"].management().put("rpiomega/swarm/worker-token", {"token": "worker-join-token"})
     site["pi1"].client().session_create("somebody's", ttl=60)
     anonymous = site["pi4"].client(False)
-    seen = {path: _ask(anonymous, path) for path in (*TOLD, *NOT_TOLD)}
-    assert [path for path in TOLD if not seen[path]] == []
-    assert {path: text for path, text in seen.items() if path in NOT_TOLD and text} == {}
+    seen = {path: _ask(anonymous, path) for path in (*PUBLIC, *PRIVATE)}
+    assert [path for path in PUBLIC if not seen[path]] == []
+    assert {path: text for path, text in seen.items() if path in PRIVATE and text} == {}
     secrets = [site["pi1"].secrets()[name] for name in ("management_token",)]
     secrets += site["pi1"].secrets()["node_tokens"].values()
     assert not [secret for secret in secrets if secret in str(seen)]
@@ -184,7 +184,7 @@ def test_the_feeder_reports_what_it_sees_with_the_nodes_own_token(site, tmp_path
     with subprocess.Popen([*agent.keeper.enter("net"), *command], stdout=subprocess.PIPE, text=True) as feeder:
         try:
             until(lambda: status_of(agent, "docker").get("pi2") == "passing", "the engine of this machine is well")
-            until(lambda: output_of(agent, "salt-minion") == "salt-minion.service is failed", "the reason is told")
+            until(lambda: output_of(agent, "salt-minion") == "salt-minion.service is failed", "the reason is reported")
             assert status_of(agent, "salt-minion")["pi2"] == "warning"
         finally:
             feeder.kill()

@@ -30,7 +30,7 @@ def site():
         yield site
 
 
-def test_a_master_made_anew_is_refused_without_its_secrets(site, states):
+def test_a_reinstalled_master_is_refused_without_its_secrets(site, states):
     for name in ("pi2", "pi3"):  # servers that belong to no cluster yet
         site[name].write()
         site[name].start()
@@ -54,7 +54,7 @@ def test_a_master_made_anew_is_refused_without_its_secrets(site, states):
 
 
 @pytest.mark.long
-def test_a_master_made_anew_joins_with_its_secrets(site, states):
+def test_a_reinstalled_master_joins_with_its_secrets(site, states):
     site.apply()
     consul_servers.wait_good(site["pi1"].management(), tuple(ROLES), 60)
     site["pi1"].management().put("rpiomega/kept", {"by": "the cluster"})

@@ -124,7 +124,7 @@ def test_a_node_without_an_agent_and_an_unchanged_image_pass(engine, place, judg
 @pytest.mark.slow
 @pytest.mark.skipif(bool(missing()), reason=missing())
 def test_a_client_that_was_off_during_the_steps_between_follows_its_servers(place, judge):
-    """Its own agent tells by gossip what the servers run; a server is told how to follow."""
+    """Its own agent knows by gossip what the servers run; a server's error says how to follow."""
     with ConsulSite({"pi1": ["master", "manager"], "pi2": ["worker"]}) as site:
         site.apply()
         client = site["pi2"].client()

@@ -174,7 +174,7 @@ def test_a_damaged_archive_is_named(states, tmp_path):
 
 
 @pytest.mark.parametrize(("hang", "cause"), [(False, "no space left on device"), (True, "Read timed out")])
-def test_an_engine_that_does_not_do_what_it_is_told_is_named_with_its_cause(hang, cause):
+def test_an_engine_that_fails_a_request_is_named_with_its_cause(hang, cause):
     spec = docker_containers.spec_of(tiny_image.TAG, None, None, "bridge", "", [], [], "no")
     with ailing_engine.serve(hang) as url:
         client = docker_engine.connect(url, timeout=0.3)

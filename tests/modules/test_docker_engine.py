@@ -533,8 +533,8 @@ def test_an_engine_that_does_not_tell_its_settings_after_a_reload_is_named(tmp_p
     monkeypatch.setattr(docker_settings, "SEEN_BOUND", 0)
     wanted = docker_settings.Settings(str(tmp_path / "a.json"), {}, None, record=str(tmp_path / "record"))
     with ailing_engine.serve() as url:
-        told = wanted._not_reloaded(url)
-    assert "does not answer /info: no space left on device" in told
+        reported = wanted._not_reloaded(url)
+    assert "does not answer /info: no space left on device" in reported
 
 
 def test_a_file_that_is_no_json_is_named_and_left(configured, daemon):

@@ -55,7 +55,7 @@ def update():
     subprocess.run(["apt-get", "-q", "update"], check=True, capture_output=True)
 
 
-def test_the_lists_are_fetched_anew_for_a_version_they_do_not_offer(repository, install, tmp_path):
+def test_the_lists_are_fetched_again_for_a_version_they_do_not_offer(repository, install, tmp_path):
     repository.offer(OLD)
     update()
     assert install("28.4")["result"] is True

@@ -93,7 +93,7 @@ def test_an_engine_that_does_not_come_back_is_named_with_its_last_error(site, mo
     wait_for(lambda: reachable(site.dockerds["pi1"]) == set(NAMES))
 
 
-def test_a_manager_that_was_set_up_anew_does_not_count_twice(site, monkeypatch):
+def test_a_manager_that_was_reinstalled_does_not_count_twice(site, monkeypatch):
     """Its former self stays in the swarm's list, under the same name and address."""
     monkeypatch.setattr(turn, "SPARE_BOUND", 1)
     # Not the leader: without it nobody could join before the next election.

@@ -136,19 +136,19 @@ def test_a_new_revision_is_used_whole(follow, remote, tree):
     assert head(kept) == remote.first
 
 
-def test_minions_are_told_of_a_changed_file_whatever_its_time_stamp_says(follow, remote, tree, master):
+def test_minions_learn_of_a_changed_file_whatever_its_time_stamp_says(follow, remote, tree, master):
     served = tree / "salt/one/init.sls"
 
-    def told():
+    def served_hash():
         opts = salt.config.master_config(str(master))
         load = {"saltenv": "base", "path": "one/init.sls"}
         return salt.fileserver.Fileserver(opts).file_hash(load)["hsum"]
 
     remote.commit({"salt/one/init.sls": "one:\n  probe.present: []\n"})
-    before, stamp = told(), served.stat()
+    before, stamp = served_hash(), served.stat()
     assert follow()["changes"]
     os.utime(served, ns=(stamp.st_atime_ns, stamp.st_mtime_ns))
-    assert told() == hashlib.sha256(served.read_bytes()).hexdigest() != before
+    assert served_hash() == hashlib.sha256(served.read_bytes()).hexdigest() != before
 
 
 @pytest.mark.parametrize("updated", [False, True])
@@ -246,7 +246,7 @@ def test_local_edits_stop_it(follow, remote, tree):
     assert (tree / "salt/top.sls").read_text() == "mine"
 
 
-def test_a_rewritten_history_stops_it_unless_told(follow, remote, tree):
+def test_a_rewritten_history_stops_it_by_default(follow, remote, tree):
     remote.commit({"salt/new.txt": "new"})
     follow()
     used = head(tree)
@@ -308,7 +308,7 @@ def test_a_remote_that_never_answers_is_given_up(follow, remote, monkeypatch):
     assert time.monotonic() - start < 35
 
 
-def test_a_half_made_release_is_made_anew(follow, remote, tree):
+def test_a_half_made_release_is_recreated(follow, remote, tree):
     new = remote.commit({"salt/new.txt": "new"})
     half = pathlib.Path(f"{tree}.releases/{new[:12]}")
     half.mkdir(parents=True)
@@ -370,11 +370,11 @@ def ssh_key(tmp_path):
 
 
 def test_only_commits_signed_by_an_allowed_ssh_key_are_used(follow, remote, tree, ssh_key):
-    (owner, line), (stranger, _) = ssh_key("owner"), ssh_key("stranger")
+    (owner, line), (unknown, _) = ssh_key("owner"), ssh_key("unknown")
     refused(follow(signers=[line]), remote.first[:12], "no signature", "formula.signers")
     sign = ["-c", "gpg.format=ssh", "-c"]
     plain = list(remote.options)
-    remote.options = [*plain, *sign, f"user.signingKey={stranger}"]
+    remote.options = [*plain, *sign, f"user.signingKey={unknown}"]
     foreign = remote.commit({"salt/a.txt": "a"}, "-S")
     refused(follow(signers=[line]), foreign[:12])
     assert head(tree) == remote.first
@@ -397,7 +397,7 @@ def test_only_commits_signed_by_an_allowed_openpgp_key_are_used(follow, remote, 
     home = short_folder
     gpg = ["gpg", "--homedir", str(home), "--batch", "--quiet", "--passphrase", ""]
     exported = {}
-    for name in ("owner", "stranger"):
+    for name in ("owner", "unknown"):
         subprocess.run([*gpg, "--quick-generate-key", f"{name}@example.com", "ed25519", "sign"], check=True)
         exported[name] = subprocess.run(
             [*gpg, "--armor", "--export", f"{name}@example.com"], check=True, capture_output=True, text=True
@@ -408,7 +408,7 @@ def test_only_commits_signed_by_an_allowed_openpgp_key_are_used(follow, remote, 
     remote.options += ["-c", f"gpg.program={wrapper}", "-c", "user.signingKey=owner@example.com"]
     signed = remote.commit({"salt/a.txt": "a"}, "-S")
     try:
-        refused(follow(signers=[exported["stranger"]]), signed[:12], "no signature of an allowed signer")
+        refused(follow(signers=[exported["unknown"]]), signed[:12], "no signature of an allowed signer")
         assert follow(signers=[exported["owner"]])["result"] is True
         assert head(tree) == signed
     finally:

@@ -52,7 +52,7 @@ def probe(tmp_path):
     return probe
 
 
-def test_apt_is_told_of_a_cache_that_answers_and_of_no_other(probe):
+def test_apt_uses_a_cache_that_answers_and_no_other(probe):
     with http.server.HTTPServer(("127.0.0.1", 0), http.server.BaseHTTPRequestHandler) as server:
         server.RequestHandlerClass.log_message = lambda *_: None
         threading.Thread(target=server.serve_forever, args=(0.05,)).start()

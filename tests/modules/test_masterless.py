@@ -29,9 +29,9 @@ def call(tmp_path):
         text = text.replace(path, f"{tmp_path}/{path.split('/')[-1]}")
     text += f"root_dir: {tmp_path}/root\n"
 
-    def call(minion_id, *arguments, told=True):
-        settings = text if told else re.sub(r"ext_pillar:\n.*\n", "", text)
-        assert ("ext_pillar" in settings) == told
+    def call(minion_id, *arguments, ext_pillar=True):
+        settings = text if ext_pillar else re.sub(r"ext_pillar:\n.*\n", "", text)
+        assert ("ext_pillar" in settings) == ext_pillar
         minion.write_text(f"{settings}id: {minion_id}\n")
         command = [SALT_CALL, "--out=json", "--log-level=quiet", *arguments]
         return subprocess.run(command, cwd=tree, capture_output=True, text=True, check=False, timeout=commands.BOUND)
@@ -76,11 +76,11 @@ def b2(low):
     return {chunk["__id__"]: chunk["fun"] for chunk in low if chunk["__sls__"] == "b2"}
 
 
-def test_only_a_run_that_is_told_of_accounts_takes_one_away(call):
+def test_only_a_run_whose_pillar_has_accounts_takes_one_away(call):
     """Without the ext_pillar, as by salt-ssh, nobody knows whether the node has one."""
     account = {"b2.cli": "installed", "b2.account": "deauthorized"}
     assert b2(answer(call("rpiomega-4", "state.show_lowstate"))) == account
-    assert b2(answer(call("rpiomega-4", "state.show_lowstate", told=False))) == {"b2.cli": "installed"}
+    assert b2(answer(call("rpiomega-4", "state.show_lowstate", ext_pillar=False))) == {"b2.cli": "installed"}
 
 
 def test_a_site_without_b2_takes_the_account_away(call):
@@ -90,7 +90,7 @@ def test_a_site_without_b2_takes_the_account_away(call):
     assert "  b2:\n    enabled: true\n" in text
     site.write_text(text.replace("  b2:\n    enabled: true\n", off))
     assert b2(answer(call("rpiomega-master", "state.show_lowstate"))) == {"b2.account": "deauthorized"}
-    assert b2(answer(call("rpiomega-master", "state.show_lowstate", told=False))) == {}
+    assert b2(answer(call("rpiomega-master", "state.show_lowstate", ext_pillar=False))) == {}
 
 
 def test_a_masters_node_is_not_applied_by_the_site_file_of_the_checkout(call, tmp_path):

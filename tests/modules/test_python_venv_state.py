@@ -12,7 +12,7 @@ import pytest
 
 @pytest.fixture
 def wheels(tmp_path, monkeypatch):
-    """Two versions of a tool named `greet`; pip is told to look nowhere else."""
+    """Two versions of a tool named `greet`; pip looks nowhere else."""
     folder = tmp_path / "wheels"
     folder.mkdir()
     for version in ("1.0", "2.0"):
@@ -88,7 +88,7 @@ def test_test_mode_predicts_and_writes_nothing(install, tmp_path):
     assert install(test=True)["result"] is True
 
 
-def test_an_interrupted_installation_is_made_anew(install, tmp_path):
+def test_an_interrupted_installation_is_recreated(install, tmp_path):
     install()
     (tmp_path / "venv/current/rpiomega.json").unlink()
     assert install()["changes"]
@@ -104,7 +104,7 @@ def test_what_an_interrupted_installation_left_goes(install, tmp_path):
     assert not (tmp_path / "venv/b").exists()
 
 
-def test_an_environment_of_a_vanished_python_is_made_anew(install, tmp_path):
+def test_an_environment_of_a_vanished_python_is_recreated(install, tmp_path):
     install()
     stamp = tmp_path / "venv/current/rpiomega.json"
     stamp.write_text(json.dumps({**json.loads(stamp.read_text()), "python": "/usr/bin/python3.1"}))

@@ -81,7 +81,7 @@ def test_a_blank_board_gets_what_the_lost_master_had(place):
     assert "all is there as it was saved" in rpiomega("restore-master").output
 
 
-def test_a_lone_master_is_not_told_to_wait_for_other_servers_of_consul(place):
+def test_a_lone_master_is_not_asked_to_wait_for_other_servers_of_consul(place):
     _, root, rpiomega = place
     assert rpiomega("restore-master").exit_code == 0
     assert (root / "etc/rpiomega/secrets/consul/ca.pem").exists()

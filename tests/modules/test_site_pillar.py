@@ -58,7 +58,7 @@ def test_a_sound_file_gives_the_node_its_secrets(load):
         (GOOD.replace("manager", "worker").encode(), "rpiomega.nodes: no node has the role manager"),
     ],
 )
-def test_a_slip_is_named_with_file_cause_and_next_step(load, content, said):
+def test_a_mistake_is_named_with_file_cause_and_next_step(load, content, said):
     with pytest.raises(SaltRenderError) as caught:
         load(content)
     (line,) = str(caught.value).splitlines()

@@ -141,7 +141,7 @@ def test_a_node_under_another_hostname_gets_its_own_back(formed):
     until(lambda: looked(formed) == {}, 60, "the swarm to see the old one again")
 
 
-def test_a_node_that_was_removed_by_force_is_told_from_one_in_order(formed):
+def test_a_node_that_was_removed_by_force_is_distinguished_from_one_in_order(formed):
     engine = formed["pi1"].client().api
     node_id = formed["pi3"].info()["NodeID"]
     node = engine.inspect_node(node_id)

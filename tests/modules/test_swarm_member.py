@@ -278,7 +278,7 @@ def test_f28_another_swarm_is_refused_with_both_ids(formed, kv):
     assert pi4.info()["Cluster"]["ID"] == foreign
 
 
-def test_f28_a_worker_of_another_swarm_is_told_too(formed):
+def test_f28_a_worker_of_another_swarm_is_reported_too(formed):
     pi3, pi4 = formed.dockerds["pi3"], formed.dockerds["pi4"]
     pi3.wipe()
     pi4.wipe()
@@ -289,7 +289,7 @@ def test_f28_a_worker_of_another_swarm_is_told_too(formed):
     assert (result["result"], foreign in result["comment"]) == (False, True), result["comment"]
 
 
-def test_f29_locked_error_and_pending_are_told_apart(formed):
+def test_f29_locked_error_and_pending_have_different_errors(formed):
     pi3, pi4 = formed.dockerds["pi3"], formed.dockerds["pi4"]
     token = pi3.client().swarm.attrs["JoinTokens"]["Worker"]  # a locked leader answers nobody until there is another
     locked = {"EncryptionConfig": {"AutoLockManagers": True}}

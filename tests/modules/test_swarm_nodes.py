@@ -284,7 +284,7 @@ def test_nothing_is_reconciled_without_the_clusters_record_or_a_leader_in_consul
 
 
 @pytest.mark.long
-def test_an_election_is_waited_for_and_a_lost_quorum_told(site, kv, monkeypatch):
+def test_an_election_is_waited_for_and_a_lost_quorum_reported(site, kv, monkeypatch):
     for name in ("pi2", "pi3"):
         site.dockerds[name].stop(signal.SIGKILL)
     try:

@@ -486,7 +486,7 @@ def leaderless(site, name):
     until(lambda: engine(site, name).local().leaderless, 90, f"{name} to have no leader")
 
 
-def test_f22_quorum_lost_is_told_with_the_count_and_heals_alone(formed):
+def test_f22_quorum_lost_is_reported_with_the_count_and_heals_alone(formed):
     for name in ("pi2", "pi3"):
         formed.dockerds[name].stop(signal.SIGKILL)
     leaderless(formed, "pi1")

@@ -140,7 +140,7 @@ def test_names_of_earlier_versions_are_the_same_states_and_functions(loaded):
     ("sent", "target"),
     [({"node": "w", "managers": ["pi1", "pi2"]}, (["pi1", "pi2"], "list")), ({"node": "w"}, ("*", "glob"))],
 )
-def test_a_join_is_told_to_the_managers_alone(sent, target):
+def test_a_join_is_reported_to_the_managers_alone(sent, target):
     """Each worker that joined had every node start a job: of 60 nodes, 57 times 60."""
     text = (ROOT / "salt/reactor/swarm_joined.sls").read_text()
     template = jinja2.Environment(autoescape=False).from_string(text.replace("| json", "| tojson"))

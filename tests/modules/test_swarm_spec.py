@@ -204,7 +204,7 @@ def test_a_wrong_setting_is_named_and_nothing_is_changed(swarm, engines, wanted,
     assert spec_of(engines) == before
 
 
-def test_what_only_init_takes_came_from_the_site_and_a_later_difference_is_told(site, swarm, engines):
+def test_what_only_init_takes_came_from_the_site_and_a_later_difference_is_reported(site, swarm, engines):
     attrs = engines["pi1"].cluster()
     assert (attrs["DataPathPort"], attrs["DefaultAddrPool"], attrs["SubnetSize"]) == (4790, ["10.55.0.0/16"], 26)
     for name in ROLES:
@@ -226,7 +226,7 @@ def test_what_only_init_takes_came_from_the_site_and_a_later_difference_is_told(
         assert line in text
 
 
-def test_settings_are_kept_without_consul_and_what_is_not_known_is_told(site, swarm, engines):
+def test_settings_are_kept_without_consul_and_what_is_not_known_is_reported(site, swarm, engines):
     alone = Minion(site, "pi1", **{**swarm["pi1"].changed, "consul.url": "http://127.0.0.1:1"})
     done = apply(alone, task_history=9)
     assert (done["result"], done["changes"]) == (True, {"task_history": {"old": 5, "new": 9}})

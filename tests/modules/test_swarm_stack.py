@@ -283,7 +283,7 @@ def test_a_wrong_compose_file_is_named_and_nothing_is_sent(site, minions, compos
     assert said in refused["comment"]
 
 
-def test_a_failure_is_told_without_the_commands_remarks_on_itself():
+def test_a_failure_is_reported_without_the_commands_remarks_on_itself():
     said = (  # docker 26.1.5
         "Since --detach=false was not specified, tasks will be created in the background.\n"
         "In a future release, --detach=false will become the default.\n"

@@ -92,7 +92,7 @@ def taken(daemon, port):
 # -- the engine refuses or stands still -----------------------------------------------------------------------
 
 
-def test_an_init_that_the_engine_refuses_is_told_in_its_words(site, kv):
+def test_an_init_that_the_engine_refuses_is_reported_in_its_words(site, kv):
     with taken(site.dockerds["pi1"], 2377):
         result, comment = loop.apply(member(site, "pi1"))
     assert (result, "0.0.0.0:2377: bind: address already in use" in comment) == (False, True), comment

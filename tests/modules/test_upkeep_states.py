@@ -155,7 +155,7 @@ def test_a_container_leaves_clock_and_swap_to_its_host(render, virtual):
 
 
 @pytest.mark.parametrize("program", ["chronyd", "ntpd"])
-def test_the_clients_there_are_told_of_the_sites_servers_or_named(render, monkeypatch, program):
+def test_the_installed_clients_get_the_sites_servers_or_are_named(render, monkeypatch, program):
     real = os.path.isfile
     there = f"/usr/sbin/{program}"
     monkeypatch.setattr(os.path, "isfile", lambda path: path == there or ("/usr/sbin/" not in str(path) and real(path)))

@@ -48,7 +48,7 @@ class Server:
         pytest.fail(f"sshd does not listen on {self.port}: {(self.folder / 'log').read_text()}")
 
     def stop(self):
-        """Stop it and whoever is logged in."""
+        """Stop it and its sessions."""
         if self.process:
             self.process.terminate()
             self.process.wait(timeout=60)

@@ -185,7 +185,7 @@ def test_armbian_without_memory_cgroup_gets_its_own_file_edited(board, run):
     assert "extraargs=cgroup_enable=memory cgroup_memory=1" in (board / "boot/armbianEnv.txt").read_text()
 
 
-def test_an_unknown_board_is_told_what_to_do_by_hand(board, run):
+def test_an_unknown_board_gets_manual_steps(board, run):
     (board / "boot/firmware/cmdline.txt").unlink()
     events, code = run(board, [STEPS[1]])
     assert code == 0

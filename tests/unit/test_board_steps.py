@@ -245,7 +245,7 @@ def test_a_board_has_host_keys_at_every_moment_of_their_renewal(tmp_path, monkey
     assert sorted(os.listdir(tree.path("/etc/ssh"))) == sorted([*keys(), "sshd_config"])
 
 
-def test_a_swarm_member_keeps_its_identity_unless_told_otherwise(tree):
+def test_a_swarm_member_keeps_its_identity_by_default(tree):
     os.makedirs(tree.path("/var/lib/docker/swarm"))
     Path(tree.path("/var/lib/docker/swarm/docker-state.json")).touch()
     with pytest.raises(StepError, match="a member of a swarm"):

@@ -145,7 +145,7 @@ def test_who_only_looks_prints_no_lines_beside_the_result(tmp_path, capsys):
         bulk.close()
 
 
-def test_a_nodes_log_begins_anew_when_it_is_large_and_one_former_is_kept(tmp_path, monkeypatch):
+def test_a_nodes_log_is_rotated_when_it_is_large_and_one_former_is_kept(tmp_path, monkeypatch):
     monkeypatch.setattr(bulks, "LARGEST", 100, raising=False)
     for run in range(6):
         with open(os.devnull, "w", encoding="utf-8") as nowhere:

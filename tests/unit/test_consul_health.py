@@ -38,14 +38,14 @@ def clock(program, monkeypatch):
 
 def test_reports_wait_for_the_servers_and_go_on_when_they_are_lost(program, clock, tmp_path, monkeypatch):
     (tmp_path / "consul.json").write_text(json.dumps({"checks": [{"id": "docker", "token": "t"}]}))
-    told, lines, reached = [], [], range(7, 60)
+    reported, lines, reached = [], [], range(7, 60)
     monkeypatch.setattr(program, "look", lambda unit: ("passing", "well"))
-    monkeypatch.setattr(program, "tell", lambda *report: told.append(clock.now))
+    monkeypatch.setattr(program, "tell", lambda *report: reported.append(clock.now))
     monkeypatch.setattr(program, "refusal", lambda token: "" if int(clock.now) in reached else "no server")
     monkeypatch.setattr("builtins.print", lambda line, flush: lines.append(line))
     with pytest.raises(StopIteration):
         program.main(tmp_path)
-    assert reached[0] <= told[0] <= reached[0] + 2
+    assert reached[0] <= reported[0] <= reached[0] + 2
     assert lines == [
         "agent: refuses the reports: no server",
         "docker: passing, well",
@@ -53,10 +53,10 @@ def test_reports_wait_for_the_servers_and_go_on_when_they_are_lost(program, cloc
         "agent: refuses the reports: no server",
     ]
     # A check turns critical 30 s after its last report.
-    assert max(after - before for before, after in itertools.pairwise([*told, clock.now])) < 20
+    assert max(after - before for before, after in itertools.pairwise([*reported, clock.now])) < 20
 
 
-def test_an_agent_that_takes_one_report_of_two_is_told_of_once(program, tmp_path, monkeypatch, capsys):
+def test_an_agent_that_takes_one_report_of_two_is_reported_once(program, tmp_path, monkeypatch, capsys):
     checks = [{"id": unit, "token": "t"} for unit in ("docker", "salt-minion")]
     (tmp_path / "consul.json").write_text(json.dumps({"checks": checks}))
     rounds = iter(range(3))

@@ -132,7 +132,7 @@ def test_one_thing_wrong_gives_exactly_its_findings(path, value, expected):
     facts = {"n1": healthy(), "n2": healthy("n2", "192.168.1.2")}
     _set(facts["n1"], path, value)
     found = judge.judge(site(), facts)
-    # What two nodes share is told of both; here the first counts.
+    # What two nodes share is reported for both; here the first counts.
     names = {item.check: item.severity for item in found if item.node == "n1" or item.check == "clock-spread"}
     assert names == expected
     for item in found:
@@ -166,7 +166,7 @@ def test_the_cure_for_several_nodes_is_a_command_that_works(cure, printed):
     ("pools", "warned"),
     [([], True), (["172.30.0.0/16"], False), (["10.0.0.0/12"], True), (["10.0.30.0/16"], True)],
 )
-def test_a_home_network_inside_the_swarms_pool_is_told_until_there_is_another(pools, warned):
+def test_a_home_network_inside_the_swarms_pool_is_reported_until_there_is_another(pools, warned):
     node = {"name": "n1", "address": "10.0.0.7", "roles": ["master", "manager"]}
     given = {"cluster": "test", "nodes": {"n1": node}, "swarm": {"default_addr_pool": pools}}
     found = judge.judge(Site.model_validate(given), {"n1": healthy("n1", "10.0.0.7")})
@@ -180,7 +180,7 @@ def _set(facts, path, value):
     facts[last] = value
 
 
-def test_a_board_without_battery_whose_time_server_is_blocked_is_told_which():
+def test_the_blocked_time_server_of_a_board_without_battery_is_named():
     facts = healthy()
     facts["clock"].update(synchronised=False, refused={"0.debian.pool.ntp.org": "no answer within 2 s"})
     found = judge.judge(site(1, 1), {"n1": facts})

@@ -50,7 +50,7 @@ def test_output_that_comes_with_the_head_of_the_answer_is_kept(container):
     assert seen == [(1, OUTPUT), (2, OUTPUT)]
 
 
-def test_a_failed_command_is_told_with_what_it_printed(container):
+def test_a_failed_command_is_reported_with_what_it_printed(container):
     with pytest.raises(engine.LabError, match=r"board: `sh -c true` failed with 3: ssh-ed25519 AAAA"):
         engine.run(container, "true")
 

@@ -148,7 +148,7 @@ def test_one_alias_for_many_boards_is_no_identity(machines, login, tmp_path):
     assert refused(login(first, config="HostKeyAlias pis\n")).kind == "identity"
 
 
-def test_a_board_written_anew_at_its_address_says_how_to_forget_it(machines, login, tmp_path):
+def test_a_reinstalled_board_at_its_address_says_how_to_forget_it(machines, login, tmp_path):
     server = machines("pi", HOST, ADDRESS)
     know(tmp_path, server, HOST, ADDRESS)
     server.stop()

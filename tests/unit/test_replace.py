@@ -53,7 +53,7 @@ def test_a_new_master_gets_the_secrets_before_anything_makes_new_ones():
     assert steps("m") == ["trust", "secrets", "bootstrap", "connect", "apply"]
 
 
-def test_what_only_the_lost_master_had_comes_from_its_backup_before_the_states_make_it_anew():
+def test_what_only_the_lost_master_had_comes_from_its_backup_before_the_states_recreate_it():
     """With fewer than three managers no other Consul server has the data, and the new one waited for it for ever."""
     backup = {"bucket": "omega-backup"}
     assert steps("m", site(backup=backup))[3:] == ["connect", "cluster", "apply", "restore"]

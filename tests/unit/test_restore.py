@@ -269,7 +269,7 @@ def test_a_node_without_backups_says_so(tmp_path):
 def test_a_restore_says_what_it_waits_for(tmp_path):
     parts = ("save", "files"), ("save", "volume:db"), ("restore", "/x"), ("restore", "/x")
     now = [{"what": what, "group": group} for what, group in parts]
-    told, file = [], tmp_path / backup.PROGRESS.lstrip("/")
+    reported, file = [], tmp_path / backup.PROGRESS.lstrip("/")
     file.parent.mkdir(parents=True)
 
     def ended(_board, _progress):
@@ -278,10 +278,12 @@ def test_a_restore_says_what_it_waits_for(tmp_path):
             return False
         return True
 
-    board = Board(str(tmp_path), tell=lambda event, step, **values: told.append(f"{values['what']} {values['group']}"))
+    board = Board(
+        str(tmp_path), tell=lambda event, step, **values: reported.append(f"{values['what']} {values['group']}")
+    )
     step = RestoreStart(board, {"name": "one", "what": "file", "path": "/x"})
     backup.follow(step, "restore", "x.service", ended, only="restore")
-    assert told == ["waits for the backup that runs ", "restore /x"]
+    assert reported == ["waits for the backup that runs ", "restore /x"]
 
 
 def test_the_cause_of_an_end_is_not_what_systemd_says_of_every_unit(tmp_path, monkeypatch):

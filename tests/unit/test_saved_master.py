@@ -204,7 +204,7 @@ def test_what_was_sealed_is_opened(data):
     assert sealed.opened(data, PHRASE, "FILE") == b"secret content"
 
 
-def test_a_damaged_file_and_a_wrong_passphrase_are_told_apart(data):
+def test_a_damaged_file_and_a_wrong_passphrase_have_different_errors(data):
     assert "the passphrase does not open FILE" in refused(data, "correct horse battery stapler")
     for place in (30, len(data) // 2, len(data) - 1):
         assert "is damaged" in refused(data[:place] + bytes([data[place] ^ 1]) + data[place + 1 :])

@@ -131,7 +131,7 @@ def test_certificates_of_a_clock_that_was_ahead_are_made_again(store, monkeypatc
 
 
 @pytest.mark.parametrize("junk", [b"", b"\xff\x00", b"-----BEGIN CERTIFICATE-----\nAAAA"])
-def test_a_certificate_that_the_card_lost_is_made_anew(store, junk):
+def test_a_certificate_that_the_card_lost_is_recreated(store, junk):
     before = store.consul_for(SITE, "a")
     (store.root / "consul/nodes/a/cert.pem").write_bytes(junk)
     after = store.consul_for(SITE, "a")
@@ -167,11 +167,11 @@ def test_a_secret_has_its_name_on_the_disk_before_anybody_gets_it(store, monkeyp
     assert made <= synced
 
 
-def test_two_nodes_can_talk_tls_and_a_stranger_cannot(store, tmp_path):
+def test_two_nodes_can_talk_tls_and_an_unknown_node_cannot(store, tmp_path):
     assert handshake(tmp_path, store.consul_for(SITE, "m"), store.consul_for(SITE, "w"))
-    stranger = secrets_store.Store(tmp_path / "other").consul_for(SITE, "w")
-    stranger["ca"] = store.consul_for(SITE, "m")["ca"]
-    assert not handshake(tmp_path, store.consul_for(SITE, "m"), stranger)
+    foreign = secrets_store.Store(tmp_path / "other").consul_for(SITE, "w")
+    foreign["ca"] = store.consul_for(SITE, "m")["ca"]
+    assert not handshake(tmp_path, store.consul_for(SITE, "m"), foreign)
 
 
 def context(folder, purpose, secrets):

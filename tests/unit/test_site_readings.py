@@ -229,7 +229,7 @@ def test_one_host_in_two_spellings_is_one_host(tmp_path, one, two):
 
 
 @pytest.mark.parametrize("value", ["024", "0x18", "1_0"])
-def test_where_only_a_number_fits_nobody_is_told_to_quote_it(tmp_path, value):
+def test_where_only_a_number_fits_no_error_suggests_quotes(tmp_path, value):
     path = tmp_path / "site.sls"
     path.write_text(SHIFTED.replace("HOST", "192.168.1.60") + f"  network: {{prefix: {value}}}\n")
     with pytest.raises(SiteError) as caught:

@@ -233,15 +233,15 @@ def test_a_key_with_a_passphrase_wants_the_agent_until_it_knows_the_key(sshd, po
     error = login_with(sshd, pool, monkeypatch, key)
     assert f"the key {key} has a passphrase, and no agent knows it" in error.cause
     assert f"`ssh-add {key}`" in error.cure
-    socket, told = str(sshd.folder / "agent"), sshd.folder / "secret"
-    told.write_text("#!/bin/sh\necho secret\n")
-    told.chmod(0o700)
+    socket, askpass = str(sshd.folder / "agent"), sshd.folder / "secret"
+    askpass.write_text("#!/bin/sh\necho secret\n")
+    askpass.chmod(0o700)
     agent = subprocess.Popen(["ssh-agent", "-D", "-a", socket], stdout=subprocess.DEVNULL)
     try:
         deadline = time.monotonic() + 10
         while not os.path.exists(socket) and time.monotonic() < deadline:
             time.sleep(0.02)
-        ask = {**os.environ, "SSH_AUTH_SOCK": socket, "SSH_ASKPASS": str(told), "SSH_ASKPASS_REQUIRE": "force"}
+        ask = {**os.environ, "SSH_AUTH_SOCK": socket, "SSH_ASKPASS": str(askpass), "SSH_ASKPASS_REQUIRE": "force"}
         subprocess.run(["ssh-add", key], env=ask, check=True, capture_output=True)
         monkeypatch.setenv("SSH_AUTH_SOCK", socket)
         assert pool(sshd.settings()).remote([HERE]).connect(0) == HERE
@@ -252,7 +252,7 @@ def test_a_key_with_a_passphrase_wants_the_agent_until_it_knows_the_key(sshd, po
         agent.wait()
 
 
-def test_a_server_that_refuses_for_a_while_after_failed_logins_is_told_apart():
+def test_a_server_that_refuses_for_a_while_after_failed_logins_has_its_own_error():
     said = "kex_exchange_identification: Connection closed by remote host\n"  # OpenSSH 10, PerSourcePenalties
     error = classify(said, HERE, Settings("pi"))
     assert error.kind == "lost"

@@ -113,7 +113,7 @@ def test_a_task_goes_on_where_only_the_placement_has_changed():
     assert Judge(engine, "web", False).unfinished() == []
 
 
-def test_a_service_that_waits_for_a_node_in_maintenance_is_told_and_not_deployed():
+def test_a_service_that_waits_for_a_node_in_maintenance_is_reported_and_not_deployed():
     engine = Engine(HELD["maintenance"](spec()), spec(), "shutdown")
     judge = Judge(engine, "web", False)
     assert judge.unfinished() == []

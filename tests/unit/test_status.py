@@ -287,7 +287,7 @@ def test_only_a_node_that_consul_knows_is_removed_by_its_name(site, facts, publi
 
 
 @pytest.mark.parametrize("manager", [False, True])
-def test_the_old_entry_of_a_node_made_anew_is_reported(site, facts, manager):
+def test_the_old_entry_of_a_reinstalled_node_is_reported(site, facts, manager):
     for name in ("m", "a", "b"):
         facts[name]["nodes"].append({**facts[name]["nodes"][3], "id": "id-old", "state": "down", "manager": manager})
     _, found = look(site, facts)
