@@ -76,18 +76,18 @@ def zipapp() -> bytes:
     return buffer.getvalue()
 
 
-def pipe(remote: Remote, job: dict) -> subprocess.Popen:
+def pipe(remote: Remote, job: dict[str, Any]) -> subprocess.Popen[bytes]:
     """Start a job that uses the protocol of `rpiomega.node.volume.wire`; return its process, which the caller ends."""
     process = remote.start(launcher(len(zipapp()), False))
     _send(process, zipapp() + _line(job))
     return process
 
 
-def _line(job: dict) -> bytes:
+def _line(job: dict[str, Any]) -> bytes:
     return json.dumps(job).encode() + b"\n"
 
 
-def _send(process: subprocess.Popen, data: bytes) -> None:
+def _send(process: subprocess.Popen[bytes], data: bytes) -> None:
     """Write to the standard input of a launcher: first the zipapp, then the job."""
     assert process.stdin
     with contextlib.suppress(OSError, ValueError):  # ssh ended, and says why; or `hang_up` has closed it
@@ -96,8 +96,8 @@ def _send(process: subprocess.Popen, data: bytes) -> None:
 
 
 def run(
-    remote: Remote, steps: Sequence[JobStep], on_event: Callable[[dict], None], dry_run: bool = False
-) -> dict[str, dict]:
+    remote: Remote, steps: Sequence[JobStep], on_event: Callable[[dict[str, Any]], None], dry_run: bool = False
+) -> dict[str, dict[str, Any]]:
     """Run `steps` on a board; call `on_event` with each event.
 
     A board without Python gets it by apt first, except in a dry run.
@@ -136,15 +136,19 @@ def run(
     return done
 
 
-def ask(remote: Remote, step: JobStep, on_event: Callable[[dict], None], dry_run: bool = False) -> dict:
+def ask(
+    remote: Remote, step: JobStep, on_event: Callable[[dict[str, Any]], None], dry_run: bool = False
+) -> dict[str, Any]:
     """Run one step on a board; return its data. Arguments and errors are those of `run`."""
     return run(remote, [step], on_event, dry_run)[step.step]["data"]
 
 
-def _listen(process: Any, begin: Callable[[], None], on_event: Callable) -> tuple[dict, NodeError | None]:
+def _listen(
+    process: subprocess.Popen[bytes], begin: Callable[[], None], on_event: Callable[[dict[str, Any]], None]
+) -> tuple[dict[str, dict[str, Any]], NodeError | None]:
     """Call `begin` once the board's part waits for its job; return (step -> its ``done`` event, the error)."""
     done, failed = {}, None
-    for line in process.stdout:
+    for line in process.stdout or ():
         try:
             event = json.loads(line)
             kind = event["event"]

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from typing import Any
 
 from rpiomega.errors import NodeError
@@ -24,7 +24,7 @@ def apply(master: Remote, names: list[str], say: Callable[[str], None]) -> dict[
     found: dict[str, list[str]] = {}
     other: list[str] = []
     try:
-        for name, result in returns(process.stdout, other):
+        for name, result in returns(process.stdout or (), other):
             found[name] = failures(result)
             say(f"{name}: {described(result, found[name])}")
     except BaseException:
@@ -41,10 +41,9 @@ def apply(master: Remote, names: list[str], say: Callable[[str], None]) -> dict[
     return found | {name: ["it gave no answer"] for name in names if name not in found}
 
 
-def returns(lines: Any, other: list[str]) -> Iterator[tuple[str, Any]]:
+def returns(lines: Iterable[bytes], other: list[str]) -> Iterator[tuple[str, Any]]:
     """Yield (node, what it returned) from the documents that `salt --out=json` prints one by one.
 
-    :param lines: of bytes
     :param other: gets the lines that belong to no document
     """
     document: list[str] = []

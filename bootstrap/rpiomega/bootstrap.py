@@ -9,6 +9,7 @@ from concurrent.futures import Future
 from concurrent.futures import TimeoutError as FutureTimeout
 from dataclasses import dataclass, replace
 from pathlib import Path
+from typing import Any
 
 from rpiomega import agent, formula, prepare, reach, static_address
 from rpiomega.bulk import Bulk, Row
@@ -51,7 +52,7 @@ class Bootstrap:
         self.pool = pool
         self.cache = cache
         self.options = options
-        self.master_finger: Future = Future()
+        self.master_finger: Future[str] = Future()
         self.fingers: dict[str, str] = {}
         self.keys: list[Key] = []
         self.reboots: dict[str, str] = {}
@@ -130,10 +131,10 @@ class Bootstrap:
         if is_master:
             self.master_finger.set_result(job_steps.answer(answers.Master, done["master"]["data"]).master_finger)
 
-    def _prepare(self, remote: Remote, row: Row, own: answers.Identity) -> dict[str, dict]:
+    def _prepare(self, remote: Remote, row: Row, own: answers.Identity) -> dict[str, dict[str, Any]]:
         """Give a copied card an identity of its own, and switch password logins off where the site says so."""
 
-        def job(steps: list[JobStep]) -> dict[str, dict]:
+        def job(steps: list[JobStep]) -> dict[str, dict[str, Any]]:
             return self._job(remote, row, steps)
 
         done, same = {}, self.identities.claim(row.name, own)
@@ -169,7 +170,7 @@ class Bootstrap:
             job_steps.Inventory(_salt_wanted(site), files, site.formula.branch),
         ]
 
-    def _job(self, remote: Remote, row: Row, steps: list[JobStep]) -> dict[str, dict]:
+    def _job(self, remote: Remote, row: Row, steps: list[JobStep]) -> dict[str, dict[str, Any]]:
         return agent.run(remote, steps, row.event, self.options.dry_run)
 
     def _salt(self, remote: Remote, row: Row, found: answers.SaltKind, is_master: bool) -> list[JobStep]:

@@ -27,7 +27,7 @@ STYLES = {"failed": "red", "done": "green", "stopped": "yellow"}
 class Row:
     """What is known about one node; its methods are called by the node's worker."""
 
-    def __init__(self, name: str, log_file: Path, say: Callable[[str], None], tell: Callable[[dict], None]):
+    def __init__(self, name: str, log_file: Path, say: Callable[[str], None], tell: Callable[[dict[str, Any]], None]):
         self.name = name
         self.tell = tell
         self.step = ""
@@ -63,7 +63,7 @@ class Row:
         self.step, self.detail = step, ""
         self.log(f"== {step}")
 
-    def event(self, event: dict) -> None:
+    def event(self, event: dict[str, Any]) -> None:
         """Handle an event of the job on the board: write it to the log, and update the row."""
         self.tell({"node": self.name, **event})
         kind, step = event["event"], event.get("step", "")
@@ -78,7 +78,7 @@ class Row:
         elif kind in ("failed", "cancelled"):
             self.log(f"{kind} {step}: {event.get('cause', '')}; {event.get('cure', '')}")
 
-    def _done(self, step: str, event: dict) -> None:
+    def _done(self, step: str, event: dict[str, Any]) -> None:
         self.log(f"{step}: {event['status']} ({event['seconds']} s)")
         for line in event["diff"]:
             self.log(f"  {line}")
@@ -90,7 +90,7 @@ class Row:
             if note not in self.notes:
                 self.notes.append(note)
 
-    def _progress(self, event: dict) -> None:
+    def _progress(self, event: dict[str, Any]) -> None:
         """Handle the progress of a step: the live table shows each percent, plain lines only each new group."""
         group = " ".join(str(event[key]) for key in ("what", "group") if event.get(key))
         if group != self._group:
@@ -116,7 +116,7 @@ def joined(*parts: str) -> str:
     return ": ".join(filter(None, parts))
 
 
-def _stop(futures: list[Future], on_interrupt: Callable[[], None]) -> None:
+def _stop(futures: list[Future[None]], on_interrupt: Callable[[], None]) -> None:
     """Let no worker begin another step. `timeout` and some shells send Ctrl-C's signal twice, milliseconds apart."""
     while True:
         with contextlib.suppress(KeyboardInterrupt):
@@ -133,11 +133,11 @@ class Bulk:
         self.console = console
         self.live = console.is_terminal
         self.lines = not self.live  # whether to print one for each step that changed something, and for each node's end
-        self.on_event: Callable[[dict], None] | None = None
+        self.on_event: Callable[[dict[str, Any]], None] | None = None
         self.rows = {name: Row(name, log_folder / f"{name}.log", self._line, self._tell) for name in names}
         self.jobs = jobs
         self._lock = threading.Lock()
-        self._unheard: Future = Future()  # done once the reader of the output has gone away
+        self._unheard: Future[None] = Future()  # done once the reader of the output has gone away
 
     def run(self, work: Callable[[Row], None], on_interrupt: Callable[[], None]) -> bool:
         """Call `work(row)` for every node, `jobs` at a time, in the order given; return False if interrupted.
@@ -160,8 +160,8 @@ class Bulk:
                 return False
         return True
 
-    def _until_ended(self, futures: list[Future]) -> None:
-        ended: SimpleQueue[Future] = SimpleQueue()
+    def _until_ended(self, futures: list[Future[None]]) -> None:
+        ended: SimpleQueue[Future[None]] = SimpleQueue()
         for future in (*futures, self._unheard):
             future.add_done_callback(ended.put)
         pending = set(futures)
@@ -224,7 +224,7 @@ class Bulk:
         for row in self.rows.values():
             row.close()
 
-    def _tell(self, event: dict) -> None:
+    def _tell(self, event: dict[str, Any]) -> None:
         """Pass an event to the caller's handler; log lines of commands are for the log alone."""
         if self.on_event and event["event"] != "log":
             self._out(self.on_event, {"time": round(time.time(), 3), **event})
@@ -233,7 +233,7 @@ class Bulk:
         if self.lines:
             self._out(self.console.print, text, markup=False, highlight=False, soft_wrap=True)
 
-    def _out(self, write: Callable, *what: Any, **how: Any) -> None:
+    def _out(self, write: Callable[..., None], *what: Any, **how: Any) -> None:
         with self._lock:
             if self._unheard.done():
                 return
@@ -242,7 +242,7 @@ class Bulk:
             except (BrokenPipeError, SystemExit):  # rich turns a BrokenPipeError into SystemExit
                 self._unheard.set_result(None)
 
-    def _display(self) -> Any:
+    def _display(self) -> Live | _Nothing:
         if not self.live:
             return _Nothing()
         return Live(get_renderable=self._table, console=self.console, refresh_per_second=4)

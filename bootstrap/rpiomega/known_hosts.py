@@ -77,7 +77,7 @@ def _append(path: str, lines: list[str]) -> None:
         stream.write("".join(lines).encode())
 
 
-def _keygen(*arguments: str) -> subprocess.CompletedProcess:
+def _keygen(*arguments: str) -> subprocess.CompletedProcess[str]:
     return subprocess.run(
         ["ssh-keygen", *arguments],
         env=ssh_config.environment(),

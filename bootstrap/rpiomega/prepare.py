@@ -5,6 +5,7 @@ from __future__ import annotations
 import subprocess
 import threading
 from collections.abc import Callable
+from typing import Any
 
 from rpiomega import agent, known_hosts, reach
 from rpiomega.errors import NodeError, Stopped
@@ -16,7 +17,7 @@ from rpiomega.ssh import CONNECT_TIMEOUT, Pool, Remote, SshError
 # Seconds to wait for the identity of each node that is not part of the run: it may be off.
 OTHERS_BOUND = 15.0
 RENAMED_BOUND = 30.0  # until a board's new name is known on the network
-Job = Callable[[list[JobStep]], dict[str, dict]]
+Job = Callable[[list[JobStep]], dict[str, dict[str, Any]]]
 
 
 def steps(site: Site) -> list[JobStep]:
@@ -77,7 +78,7 @@ class Identities:
             return found
 
 
-def renew(job: Job, remote: Remote, same: dict[str, str], force: bool) -> dict:
+def renew(job: Job, remote: Remote, same: dict[str, str], force: bool) -> dict[str, Any]:
     """Give a copied board an identity of its own, and remember its new host keys here. Return the step's event."""
     done = job([job_steps.MachineId(**same, force=force)])["machineid"]
     keys = done["data"].get("public_keys")

@@ -10,6 +10,7 @@ import time
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 from pathlib import Path
+from typing import Any
 
 from rpiomega import agent, gate, reach, report
 from rpiomega.accept import accept
@@ -32,7 +33,7 @@ DUMP_BOUND = 300.0  # seconds until a service runs that restores its own dump
 SERVICES_BOUND = 240.0
 
 
-def refusal(found: answers.Membership, restored: dict) -> NodeError | None:
+def refusal(found: answers.Membership, restored: dict[str, Any]) -> NodeError | None:
     """Return why a board must not be restored with the whole cluster, None if it may.
 
     :param restored: what its state.json says of a restore of this card
@@ -69,7 +70,7 @@ class Recovery:
     at: float = 0.0
     new_swarm: bool = False
     force: bool = False
-    restored: dict[str, dict] = field(default_factory=dict)  # node -> what its state.json says of its restore
+    restored: dict[str, dict[str, Any]] = field(default_factory=dict)  # node -> what its state.json says of its restore
     lost: list[str] = field(default_factory=list)  # lines about what was not restored, printed at the end
     _lines: list[str] = field(default_factory=list)  # printed when a part has ended, because of its live table
 
@@ -132,7 +133,7 @@ class Recovery:
         managers = [node for node in self.site.nodes.values() if "manager" in node.roles]
         return self.site.master if self.site.master in managers or not managers else managers[0]
 
-    def _job(self, row: Row, step: job_steps.JobStep) -> dict:
+    def _job(self, row: Row, step: job_steps.JobStep) -> dict[str, Any]:
         remote = reach.connected(self.pool, self.site, row.name, self.wait, row.log)
         return agent.ask(remote, step, row.event)
 
@@ -193,7 +194,7 @@ class Recovery:
 
         return work
 
-    def _report(self, name: str, done: dict) -> None:
+    def _report(self, name: str, done: dict[str, Any]) -> None:
         if not done["snapshot"]:  # nothing was to be restored
             self._lines += [f"{name}: {action}" for action in done["actions"]]
             return

@@ -54,11 +54,11 @@ class Known:
     key: bool = False
     answers: bool = False
     manager: str = ""  # the manager that acts
-    swarm: dict = field(default_factory=dict)
-    consul: dict = field(default_factory=dict)
+    swarm: dict[str, Any] = field(default_factory=dict)
+    consul: dict[str, Any] = field(default_factory=dict)
 
     @property
-    def ready(self) -> list[dict]:
+    def ready(self) -> list[dict[str, Any]]:
         """Return the swarm's entries of the node that answer the managers."""
         return [entry for entry in self.swarm.get("entries", []) if entry["state"] == "ready"]
 
@@ -132,7 +132,9 @@ def _last(text: str) -> str:
 class Removal:
     """One run. `say` gets each line for the user."""
 
-    def __init__(self, site: Site, site_file: Path, name: str, options: Options, master: Master, say: Callable):
+    def __init__(
+        self, site: Site, site_file: Path, name: str, options: Options, master: Master, say: Callable[[str], None]
+    ):
         self.site, self.site_file, self.name, self.options = site, site_file, name, options
         self.master, self._say = master, say
 

@@ -48,7 +48,7 @@ def bootstrap(bulk: Bulk, run: Any, error: NodeError | None, then: bool = True) 
         _plain(out, f"next: on the master: sudo salt '*' state.apply{since}")
 
 
-def keys(out: Console, found: list) -> None:
+def keys(out: Console, found: list[Any]) -> None:
     """Print each minion's fingerprint beside the one the master sees."""
     if not found:
         return
@@ -147,7 +147,7 @@ def age(seconds: float) -> str:
 def local(text: str) -> str:
     """Return a text for people, with its UTC times (``2026-01-02T18:00:00Z``) in this workstation's zone."""
 
-    def one(found: re.Match) -> str:
+    def one(found: re.Match[str]) -> str:
         return time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(rfc3339.seconds(found[0])))
 
     return re.sub(r"\b\d{4}-\d\d-\d\d[T ]\d\d:\d\d:\d\dZ", one, text)

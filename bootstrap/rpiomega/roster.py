@@ -4,14 +4,15 @@ from __future__ import annotations
 
 import shlex
 from pathlib import Path
+from typing import Any
 
 from rpiomega.site import Site
 
 
-def roster(site: Site, base: Path) -> dict[str, dict]:
+def roster(site: Site, base: Path) -> dict[str, dict[str, Any]]:
     """Return node -> target, as docs.saltproject.io's "Salt rosters" has it; `base` is the site file's folder."""
     users = site.users
-    login: dict = {"user": users.admin, "port": users.port}
+    login: dict[str, Any] = {"user": users.admin, "port": users.port}
     if users.admin != "root":
         login["sudo"] = True
     # Without `priv` salt-ssh creates a key. With `agent-forwarding` ssh chooses one, and forwards no agent (Salt 3008).

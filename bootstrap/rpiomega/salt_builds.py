@@ -52,7 +52,7 @@ class Cache:
         except (OSError, ValueError, KeyError):
             return None
 
-    def put(self, name: str, sha256: str, fetch: Callable) -> Build:
+    def put(self, name: str, sha256: str, fetch: Callable[[Path], None]) -> Build:
         """Store the build that `fetch(path)` writes to a path; delete old ones (see KEPT).
 
         Raise NodeError if it arrives damaged.

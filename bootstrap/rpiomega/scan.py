@@ -9,6 +9,7 @@ import threading
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import asdict, dataclass, field
 from pathlib import Path
+from typing import Any
 
 from rpiomega import scan_hosts, scan_mdns, ssh_config
 from rpiomega.errors import NodeError
@@ -47,7 +48,7 @@ class Found:
         named = any(_NAMES.match(name) for name in self.names)
         return bool(self.maker or self.node or self.model or named or _BANNERS.search(self.banner))
 
-    def as_dict(self) -> dict:
+    def as_dict(self) -> dict[str, Any]:
         """Return it as JSON data."""
         return asdict(self) | {"board": self.board}
 

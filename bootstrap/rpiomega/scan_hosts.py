@@ -9,6 +9,7 @@ import socket
 import subprocess
 import time
 from concurrent.futures import ThreadPoolExecutor
+from typing import Any
 
 # The first half of a MAC address identifies the maker (standards-oui.ieee.org).
 MAKERS = {
@@ -72,7 +73,7 @@ def neighbours(networks: list[ipaddress.IPv4Network]) -> dict[str, str]:
     return found
 
 
-def _ip(*arguments: str) -> list[dict]:
+def _ip(*arguments: str) -> list[dict[str, Any]]:
     try:
         done = subprocess.run(["ip", "-j", *arguments], capture_output=True, timeout=10, check=False)
         return json.loads(done.stdout or b"[]")

@@ -142,8 +142,8 @@ class Remote:
     at: str = ""
     alias: str = ""
     via: dict[str, str] = field(default_factory=dict)
-    _running: list[subprocess.Popen] = field(default_factory=list)
-    _looking: list[subprocess.Popen] = field(default_factory=list)  # of those, what changes nothing on the board
+    _running: list[subprocess.Popen[bytes]] = field(default_factory=list)
+    _looking: list[subprocess.Popen[bytes]] = field(default_factory=list)  # of those, what changes nothing on the board
 
     def argv(
         self, *command: str, at: str = "", timeout: float = CONNECT_TIMEOUT, options: dict[str, object] | None = None
@@ -284,7 +284,7 @@ class Remote:
         said = error.kind == "auth" and ssh_key.explain(stderr, self.argv(at=at), at, settings.user)
         raise SshError("auth", *said) if said else error
 
-    def run(self, script: str, stdin: bytes | None = None, timeout: float = 60) -> subprocess.CompletedProcess:
+    def run(self, script: str, stdin: bytes | None = None, timeout: float = 60) -> subprocess.CompletedProcess[bytes]:
         """Run a POSIX shell script on the board; return its exit code and output (bytes). Raise SshError, Stopped."""
         result = self._run(self.argv(shell("sh", "-c", script)), stdin, timeout)
         if result.returncode == 255:
@@ -322,7 +322,7 @@ class Remote:
         other._copied(sink, f"what {self.at} sends", timeout)
         self._copied(source, f"what {other.at} gets", timeout)
 
-    def _copied(self, process: subprocess.Popen, name: str, timeout: float) -> None:
+    def _copied(self, process: subprocess.Popen[bytes], name: str, timeout: float) -> None:
         stderr = self._finish(process, None, timeout)[1].decode(errors="replace")
         if process.returncode == 255:
             raise classify(stderr, self.at, self.pool.settings)
@@ -337,14 +337,14 @@ class Remote:
         quoted = shell(f"umask 077; {script}")
         return f'if [ "$(id -u)" = 0 ]; then exec sh -c {quoted}; else exec sudo -n sh -c {quoted}; fi'
 
-    def start(self, script: str, looks: bool = False) -> subprocess.Popen:
+    def start(self, script: str, looks: bool = False) -> subprocess.Popen[bytes]:
         """Start a script; return its process, whose standard input and output the caller handles.
 
         :param looks: whether it changes nothing on the board, so that Ctrl-C may end it at once
         """
         return self._start(self.argv(shell("sh", "-c", script)), stdin=subprocess.PIPE, looks=looks)
 
-    def ended(self, process: subprocess.Popen) -> None:
+    def ended(self, process: subprocess.Popen[bytes]) -> None:
         """Forget a process the caller has waited for."""
         for known in (self._running, self._looking):
             if process in known:
@@ -352,7 +352,7 @@ class Remote:
 
     def _start(
         self, argv: list[str], stdin: Any = subprocess.DEVNULL, stdout: Any = subprocess.PIPE, looks: bool = False
-    ) -> subprocess.Popen:
+    ) -> subprocess.Popen[bytes]:
         if self.pool.stop.is_set():
             raise Stopped
         # In a new session: Ctrl-C reaches only this program, which then ends its children in order.
@@ -373,12 +373,12 @@ class Remote:
             raise Stopped
         return process
 
-    def _run(self, argv: list[str], stdin: bytes | None, timeout: float) -> subprocess.CompletedProcess:
+    def _run(self, argv: list[str], stdin: bytes | None, timeout: float) -> subprocess.CompletedProcess[bytes]:
         process = self._start(argv, stdin=subprocess.DEVNULL if stdin is None else subprocess.PIPE)
         out, err = self._finish(process, stdin, timeout)
         return subprocess.CompletedProcess(argv, process.returncode, out, err)
 
-    def _finish(self, process: subprocess.Popen, stdin: bytes | None, timeout: float) -> tuple[bytes, bytes]:
+    def _finish(self, process: subprocess.Popen[bytes], stdin: bytes | None, timeout: float) -> tuple[bytes, bytes]:
         try:
             out, err = process.communicate(stdin, timeout=timeout)
         except subprocess.TimeoutExpired:

@@ -108,7 +108,7 @@ def path_value(path: Path) -> str:
     return f'"{quoted}"'
 
 
-def run(*argv: str, **more: str) -> subprocess.CompletedProcess:
+def run(*argv: str, **more: str) -> subprocess.CompletedProcess[str]:
     """Return how ssh or one of its tools ended, with exit code 1 if it cannot be run; `more`: for its environment."""
     env = environment(**more)
     try:

@@ -11,6 +11,7 @@ import stat
 import time
 from collections.abc import Callable
 from pathlib import Path
+from typing import Any
 
 from omega.core.polling import TimedOut, until
 from rpiomega import agent, known_hosts
@@ -25,7 +26,7 @@ SECRET = "RPIOMEGA_WIFI_SECRET"
 MARGIN = 5.0
 # Seconds that a board may take to undo the change after its bound has passed.
 UNDO = 90.0
-Event = Callable[[dict], None]
+Event = Callable[[dict[str, Any]], None]
 
 
 def step(site: Site, node: Node, base: Path) -> job_steps.Network:
@@ -93,7 +94,7 @@ def _undone(
     old = remote.moved(at)
     log(f"{address} was not confirmed ({error}): waiting for the board to go back to {at}")
 
-    def went() -> dict | None:
+    def went() -> dict[str, Any] | None:
         asked = job_steps.NetworkStatus(data.pending, data.interface)
         try:
             old.connect(max(deadline - time.monotonic(), 1.0))

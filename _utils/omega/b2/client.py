@@ -5,13 +5,19 @@ b2sdk needs Python 3.10, and libraries put beside Salt are lost when a package o
 on its standard input. The environment is found by the command on the PATH.
 """
 
+from __future__ import annotations
+
 import json
 import os
 import shutil
 import subprocess
+from typing import TYPE_CHECKING, Any
 
 from omega.core import pillar as salt_pillar
 from omega.core.errors import KindOfFailure
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping
 
 # The longest call empties a bucket; one request to B2 has bounds of its own.
 SECONDS, PURGE_SECONDS = 150, 3600
@@ -34,11 +40,11 @@ NEXT = {
 class B2Error(KindOfFailure):
     """A call that failed. ``kind`` is a key of ``NEXT``; the text is one line and contains no key."""
 
-    def __init__(self, kind, cause, subject="B2"):
+    def __init__(self, kind: str, cause: str, subject: str = "B2") -> None:
         super().__init__(kind, cause, NEXT[kind], subject)
 
 
-def account(pillar):
+def account(pillar: Mapping[str, Any]) -> dict[str, str]:
     """Return ``{key_id, key, endpoint}`` of this node from its pillar; B2Error if the site gives it none."""
     found = salt_pillar.secrets(pillar).get("b2") or {}
     if found.get("problem"):
@@ -49,7 +55,7 @@ def account(pillar):
     return {"key_id": found["key_id"], "key": found["key"], "endpoint": endpoint}
 
 
-def python():
+def python() -> str:
     """Return the Python of the b2 command's environment; B2Error if there is no such command."""
     path = os.pathsep.join([os.environ.get("PATH", os.defpath), "/usr/local/bin"])
     command = shutil.which("b2", path=path)
@@ -61,11 +67,18 @@ def python():
     return found
 
 
-def ask(credentials, call, subject="B2", user=None, seconds=SECONDS, **arguments):
+def ask(
+    credentials: dict[str, str],
+    call: str,
+    subject: str = "B2",
+    user: str | None = None,
+    seconds: float = SECONDS,
+    **arguments: Any,
+) -> Any:
     """Make one call and return what b2sdk answers.
 
     :param credentials: what `account` returns
-    :param call: a name of ``omega.b2.worker.CALLS``, or ``remember``, ``remembered``, ``forget``
+    :param call: a name of ``omega.b2.worker.CALLS`` or ``ACCOUNT_FILE_CALLS``
     :param subject: what an error names first: ``bucket NAME``
     :param user: the system's user to make the call as
     :param seconds: bound of the whole call
@@ -96,7 +109,7 @@ def ask(credentials, call, subject="B2", user=None, seconds=SECONDS, **arguments
     return answer["result"]
 
 
-def _environment():
+def _environment() -> dict[str, str]:
     """Leave out what would choose another account, library or Python; keep proxies and certificates."""
     return {
         name: value
@@ -105,5 +118,5 @@ def _environment():
     }
 
 
-def _scrub(text, credentials):
+def _scrub(text: str, credentials: dict[str, str]) -> str:
     return text.replace(credentials["key"], "(key)")

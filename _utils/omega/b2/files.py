@@ -4,6 +4,8 @@ A secret file is YAML with the keys ``key_id`` and ``key``: `b2.application_key_
 the master's folder secrets/b2 contains them.
 """
 
+from __future__ import annotations
+
 import json
 import os
 
@@ -17,7 +19,7 @@ class KeyFileError(Failure):
     """The file is missing, open to others, or contains something else. The text names it and never quotes it."""
 
 
-def read(path):
+def read(path: str) -> dict[str, str]:
     """Return ``{key_id, key}`` of a secret file; KeyFileError if it is not one."""
     try:
         with open(path, encoding="utf-8") as file:
@@ -38,7 +40,7 @@ def read(path):
     return {"key_id": content["key_id"], "key": content["key"]}
 
 
-def key_id(path):
+def key_id(path: str) -> str | None:
     """Return the key_id in a secret file, or None."""
     try:
         return read(path)["key_id"]
@@ -46,7 +48,7 @@ def key_id(path):
         return None
 
 
-def foreign(path, key_ids):
+def foreign(path: str, key_ids: list[str]) -> str | None:
     """Return why a key's secret must not be written to ``path``: it has another key's, which B2 does not show again.
 
     :param key_ids: the keys whose secret may be there
@@ -63,7 +65,7 @@ def foreign(path, key_ids):
     return f"{path} has the secret of another key, {found}; give another file, or move that one away"
 
 
-def write(path, key_id, key):
+def write(path: str, key_id: str, key: str) -> None:
     """Write a secret file with mode 0600 and the owner of its folder. A new folder gets that of the one above it."""
     folder = os.path.dirname(os.path.abspath(path))
     if not os.path.isdir(folder):
@@ -72,7 +74,7 @@ def write(path, key_id, key):
     files.write(os.path.abspath(path), f"key_id: {json.dumps(key_id)}\nkey: {json.dumps(key)}\n", 0o600, folder)
 
 
-def environment(account):
+def environment(account: dict[str, str]) -> str:
     """Return the text of an environment file that the b2 command understands."""
     lines = [f"B2_APPLICATION_KEY_ID={account['key_id']}", f"B2_APPLICATION_KEY={account['key']}"]
     if account["endpoint"]:
@@ -80,7 +82,7 @@ def environment(account):
     return "\n".join([*lines, ""])
 
 
-def read_environment(path):
+def read_environment(path: str) -> dict[str, str] | None:
     """Return the account in an environment file of `environment`, or None."""
     text = files.read(path)
     found = dict(line.split("=", 1) for line in (text or "").splitlines() if "=" in line)

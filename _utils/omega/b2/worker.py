@@ -4,6 +4,8 @@ Run as a script: a JSON request on standard input, a JSON answer on standard out
 way, command and states use one version of it, and the credentials are in no argument list and no environment.
 """
 
+from __future__ import annotations
+
 import contextlib
 import json
 import logging
@@ -12,6 +14,12 @@ import pwd
 import re
 import sys
 from collections.abc import Callable
+from typing import TYPE_CHECKING, Any
+
+if TYPE_CHECKING:
+    from types import ModuleType
+
+    from b2sdk.v3 import AbstractAccountInfo, B2Api, Bucket, BucketRetentionSetting
 
 CONNECT_SECONDS, READ_SECONDS = 10, 60
 KINDS = (  # the first that fits; names of b2sdk.v3.exception
@@ -27,15 +35,16 @@ KINDS = (  # the first that fits; names of b2sdk.v3.exception
 )
 
 
-def main():
+def main() -> None:
     """Answer the request on standard input."""
     json.dump(respond(json.load(sys.stdin)), sys.stdout)
 
 
-def respond(request):
+def respond(request: dict[str, Any]) -> dict[str, Any]:
     """Make one call and return the answer.
 
-    :param request: dict: account (key_id, key, endpoint), call (a name of CALLS), arguments, user (None: this one)
+    :param request: account (key_id, key, endpoint), call (a name of CALLS or ACCOUNT_FILE_CALLS), arguments,
+        user (None: this one)
     :return: ``{"result": ...}``, or ``{"error": {"kind", "message"}}`` with a kind of `omega.b2.client.NEXT`
     """
     try:
@@ -51,7 +60,7 @@ def respond(request):
         return {"error": {"kind": _kind(error), "message": _text(error)}}
 
 
-def _become(user):
+def _become(user: str) -> None:
     """Change this process to ``user``, so that the account file is in their home and belongs to them."""
     entry = pwd.getpwnam(user)
     if os.geteuid() != entry.pw_uid:
@@ -62,22 +71,22 @@ def _become(user):
     os.umask(0o077)
 
 
-def _answer(sdk, request):
+def _answer(sdk: ModuleType, request: dict[str, Any]) -> Any:
     # At level DEBUG, b2sdk writes the secret of each key that it makes.
     logging.getLogger("b2sdk").setLevel(logging.CRITICAL)
     logging.getLogger().addHandler(logging.NullHandler())
     call, arguments, account = request["call"], request.get("arguments") or {}, request["account"]
-    if call in ("remembered", "remember", "forget"):
-        return globals()[f"_{call}"](sdk, account)
+    if call in ACCOUNT_FILE_CALLS:
+        return ACCOUNT_FILE_CALLS[call](sdk, account)
     api = _login(sdk, sdk.InMemoryAccountInfo(), account)
     return CALLS[call](sdk, api, **arguments)
 
 
-def _login(sdk, info, account):
+def _login(sdk: ModuleType, info: AbstractAccountInfo, account: dict[str, str]) -> B2Api:
     import requests
 
     class Bounded(requests.Session):
-        def request(self, *args, **kwargs):
+        def request(self, *args: Any, **kwargs: Any) -> requests.Response:
             return super().request(*args, **{**kwargs, "timeout": (CONNECT_SECONDS, READ_SECONDS)})
 
     api = sdk.B2Api(info, api_config=sdk.B2HttpApiConfig(http_session_factory=Bounded))
@@ -85,7 +94,7 @@ def _login(sdk, info, account):
     return api
 
 
-def _account_file(sdk):
+def _account_file(sdk: ModuleType) -> str:
     # The environment of the caller must not choose the file: the user's own shell has to find it.
     for name in ("B2_ACCOUNT_INFO", "XDG_CONFIG_HOME"):
         os.environ.pop(name, None)
@@ -93,7 +102,7 @@ def _account_file(sdk):
     return old if os.path.exists(old) else os.path.expanduser("~/.config/b2/account_info")
 
 
-def _remembered(sdk, account):
+def _remembered(sdk: ModuleType, account: dict[str, str]) -> bool:
     """Return whether the user's b2 command has exactly this account. Writes nothing."""
     path = _account_file(sdk)
     if not os.path.exists(path) or os.stat(path).st_mode & 0o077:
@@ -108,7 +117,7 @@ def _remembered(sdk, account):
     return found == (account["key_id"], account["key"], sdk.REALM_URLS.get(wanted, wanted))
 
 
-def _remember(sdk, account):
+def _remember(sdk: ModuleType, account: dict[str, str]) -> str:
     path = _account_file(sdk)
     fresh = f"{path}.rpiomega"
     os.makedirs(os.path.dirname(path), mode=0o700, exist_ok=True)
@@ -124,12 +133,12 @@ def _remember(sdk, account):
     return path
 
 
-def _forget(sdk, account):
+def _forget(sdk: ModuleType, account: dict[str, str]) -> None:
     if _remembered(sdk, account):
         os.unlink(_account_file(sdk))
 
 
-def _whoami(sdk, api):
+def _whoami(sdk: ModuleType, api: B2Api) -> dict[str, Any]:
     allowed = api.account_info.get_allowed()
     return {
         "account_id": api.account_info.get_account_id(),
@@ -141,7 +150,7 @@ def _whoami(sdk, api):
     }
 
 
-def _bucket_dict(bucket):
+def _bucket_dict(bucket: Bucket) -> dict[str, Any]:
     return {
         "name": bucket.name,
         "id": bucket.id_,
@@ -155,7 +164,7 @@ def _bucket_dict(bucket):
     }
 
 
-def _retention(setting):
+def _retention(setting: BucketRetentionSetting | None) -> dict[str, Any]:
     """Return ``{"mode", "days"}`` of a bucket's default retention; mode "none", or "unknown" to a key that may not ask.
 
     One year counts as 365 days.
@@ -167,11 +176,11 @@ def _retention(setting):
     return {"mode": setting.mode.value or "none", "days": days}
 
 
-def _buckets(sdk, api, name=None):
+def _buckets(sdk: ModuleType, api: B2Api, name: str | None = None) -> list[dict[str, Any]]:
     return [_bucket_dict(bucket) for bucket in api.list_buckets(bucket_name=name)]
 
 
-def _find(sdk, api, name):
+def _find(sdk: ModuleType, api: B2Api, name: str) -> Bucket:
     # get_bucket_by_name answers from a cache when the key is restricted to a bucket, and then knows only its name.
     found = api.list_buckets(bucket_name=name)
     if not found:
@@ -179,7 +188,7 @@ def _find(sdk, api, name):
     return found[0]
 
 
-def _options(sdk, options):
+def _options(sdk: ModuleType, options: dict[str, Any]) -> dict[str, Any]:
     """Return the keyword arguments of B2Api.create_bucket and Bucket.update."""
     made = {}
     names = {"info": "bucket_info", "lifecycle_rules": "lifecycle_rules", "file_lock": "is_file_lock_enabled"}
@@ -197,11 +206,15 @@ def _options(sdk, options):
     return made
 
 
-def _create_bucket(sdk, api, name, type, **options):  # `type` as in B2's API
+def _create_bucket(
+    sdk: ModuleType, api: B2Api, name: str, type: str, **options: Any
+) -> dict[str, Any]:  # `type` as in B2's API
     return _bucket_dict(api.create_bucket(name, type, **_options(sdk, options)))
 
 
-def _update_bucket(sdk, api, name, revision=None, type=None, **options):
+def _update_bucket(
+    sdk: ModuleType, api: B2Api, name: str, revision: int | None = None, type: str | None = None, **options: Any
+) -> dict[str, Any]:
     bucket = _find(sdk, api, name)
     changes = _options(sdk, options)
     # B2 wants at least one setting, and an empty list of rules does not count for all its servers.
@@ -209,13 +222,13 @@ def _update_bucket(sdk, api, name, revision=None, type=None, **options):
     return _bucket_dict(bucket.update(if_revision_is=revision, **changes))
 
 
-def _is_empty(sdk, api, name):
+def _is_empty(sdk: ModuleType, api: B2Api, name: str) -> bool:
     bucket = _find(sdk, api, name)
     versions = next(iter(bucket.ls(latest_only=False, recursive=True, fetch_count=1)), None)
     return versions is None and next(iter(bucket.list_unfinished_large_files()), None) is None
 
 
-def _delete_bucket(sdk, api, name, purge=False):
+def _delete_bucket(sdk: ModuleType, api: B2Api, name: str, purge: bool = False) -> int:
     bucket = _find(sdk, api, name)
     deleted = 0
     if purge:
@@ -228,7 +241,7 @@ def _delete_bucket(sdk, api, name, purge=False):
     return deleted
 
 
-def _fetch_at(sdk, api, name, prefix, at, folder):
+def _fetch_at(sdk: ModuleType, api: B2Api, name: str, prefix: str, at: float, folder: str) -> dict[str, int]:
     """Copy the files below `prefix` as they were at `at` (seconds since 1970) into a folder.
 
     Files that were hidden or overwritten later are read from their older versions; the key needs only the rights to
@@ -257,7 +270,7 @@ def _fetch_at(sdk, api, name, prefix, at, folder):
     return done
 
 
-def _keys(sdk, api, name=None):
+def _keys(sdk: ModuleType, api: B2Api, name: str | None = None) -> list[dict[str, Any]]:
     found = []
     for key in api.list_keys():
         if name in (None, key.key_name):
@@ -274,7 +287,14 @@ def _keys(sdk, api, name=None):
     return found
 
 
-def _create_key(sdk, api, name, capabilities, bucket_ids, name_prefix):
+def _create_key(
+    sdk: ModuleType,
+    api: B2Api,
+    name: str,
+    capabilities: list[str],
+    bucket_ids: list[str] | None,
+    name_prefix: str | None,
+) -> dict[str, str]:
     unknown = sorted(set(capabilities) - set(sdk.ALL_CAPABILITIES))
     if unknown:
         raise ValueError(f"B2 has no capability {', '.join(unknown)}")
@@ -282,11 +302,17 @@ def _create_key(sdk, api, name, capabilities, bucket_ids, name_prefix):
     return {"key_id": made.id_, "key": made.application_key}
 
 
-def _delete_key(sdk, api, key_id):
+def _delete_key(sdk: ModuleType, api: B2Api, key_id: str) -> None:
     api.delete_key_by_id(key_id)
 
 
-CALLS: dict[str, Callable] = {
+# Calls about the account file of the user's b2 command: they get the account, and no login is made for them.
+ACCOUNT_FILE_CALLS: dict[str, Callable[[ModuleType, dict[str, str]], bool | str | None]] = {
+    "remembered": _remembered,
+    "remember": _remember,
+    "forget": _forget,
+}
+CALLS: dict[str, Callable[..., Any]] = {
     "whoami": _whoami,
     "buckets": _buckets,
     "create_bucket": _create_bucket,
@@ -300,12 +326,12 @@ CALLS: dict[str, Callable] = {
 }
 
 
-def _kind(error):
+def _kind(error: Exception) -> str:
     names = {each.__name__ for each in type(error).__mro__}
     return next((kind for kind, classes in KINDS if names & set(classes)), "bad_request")
 
 
-def _text(error):
+def _text(error: Exception) -> str:
     cause = re.search(r"\[Errno -?\d+\] ([^\"')]+)", str(error))
     if cause and _kind(error) == "unreachable":
         return f"no connection to B2 ({cause[1]})"  # the cause, out of a long text by several libraries

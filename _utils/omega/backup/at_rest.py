@@ -6,12 +6,15 @@ import contextlib
 import time
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from omega.backup import quiesce
 from omega.backup.plan import Group
 from omega.backup.stopping import ask
-from omega.consul.client import ConsulError
+from omega.consul.client import Client, ConsulError
+
+if TYPE_CHECKING:
+    from docker import DockerClient
 
 SERVICE_ID = "com.docker.swarm.service.id"  # the label that a task's container has
 
@@ -34,14 +37,19 @@ class Rest:
 
 @contextlib.contextmanager
 def at_rest(
-    client: Any, group: Group, journal: str, run: str, node: str, consul: Callable[[], Any] | None, seconds: float
+    client: DockerClient,
+    group: Group,
+    journal: str,
+    run: str,
+    node: str,
+    consul: Callable[[], Client] | None,
+    seconds: float,
 ) -> Iterator[Rest]:
     """Stop or pause everything that writes to the volumes of a group while the block runs; yield a Rest.
 
     If the mode is `stop` and the services cannot be stopped, their containers on this node are paused instead, and
     `problem` has the cause: a backup with a fault is better than none.
 
-    :param client: Docker SDK client
     :param journal: path of the journal of paused containers
     :param run: the ID of this run
     :param node: this node's name

@@ -8,7 +8,7 @@ import re
 import sqlite3
 from collections.abc import Iterator
 from dataclasses import dataclass
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from omega.backup import dump, plan
 from omega.backup.facts import Volume, volume_path
@@ -16,6 +16,11 @@ from omega.backup.pick import RestoreError
 from omega.consul import snapshot as consul_snapshot
 from omega.consul.client import ConsulError
 from omega.docker.engine import EngineError, asking
+
+if TYPE_CHECKING:
+    from docker import DockerClient
+    from docker.models.containers import Container
+    from docker.types import Mount
 
 LABEL = "rpiomega.backup.check"
 MARK = "rpiomega.drill"  # label of the containers that a drill makes
@@ -44,7 +49,7 @@ class Service:
     command: str
 
 
-def services(manifest: dict) -> list[Service]:
+def services(manifest: dict[str, Any]) -> list[Service]:
     """Return the services of a manifest that have a check command, each once.
 
     If files were saved instead of a dump, commands that read a dump are left out.
@@ -60,7 +65,7 @@ def services(manifest: dict) -> list[Service]:
     return list(found.values())
 
 
-def run(client: Any, service: Service, manifest: dict, root: str) -> None:
+def run(client: DockerClient, service: Service, manifest: dict[str, Any], root: str) -> None:
     """
     Run a service's check command in a container of its image, without a network, on the restored data.
 
@@ -96,7 +101,7 @@ def run(client: Any, service: Service, manifest: dict, root: str) -> None:
         raise RestoreError("not_restored", cause, "", what)
 
 
-def clear(client: Any) -> None:
+def clear(client: DockerClient) -> None:
     """Remove the containers that an interrupted drill has left."""
     with asking("the containers of an interrupted drill cannot be removed"):
         for one in client.containers.list(all=True, filters={"label": MARK}):
@@ -118,7 +123,7 @@ def files(group: str, root: str, paths: list[str]) -> None:
             _sqlite(path, path[len(root) :])
 
 
-def _image(client: Any, service: Service) -> str:
+def _image(client: DockerClient, service: Service) -> str:
     import docker
 
     for name in filter(None, (service.image_id, service.image)):
@@ -128,7 +133,7 @@ def _image(client: Any, service: Service) -> str:
     raise NoImage(f"image {service.image} is not on this node", f"`docker pull {service.image}`")
 
 
-def _wait(made: Any, what: str) -> int:
+def _wait(made: Container, what: str) -> int:
     import requests
 
     try:
@@ -137,7 +142,7 @@ def _wait(made: Any, what: str) -> int:
         raise RestoreError("not_restored", f"its command had not ended after {BOUND} s", "", what) from None
 
 
-def _mounts(client: Any, manifest: dict, root: str) -> list[Any]:
+def _mounts(client: DockerClient, manifest: dict[str, Any], root: str) -> list[Mount]:
     from docker.types import Mount
 
     noted = manifest.get("dump")
@@ -156,7 +161,7 @@ def _mounts(client: Any, manifest: dict, root: str) -> list[Any]:
     return mounts
 
 
-def _destinations(client: Any, name: str) -> list[str]:
+def _destinations(client: DockerClient, name: str) -> list[str]:
     rows = client.api.containers(all=True, filters={"volume": [name]})
     places = {m["Destination"] for row in rows for m in row.get("Mounts") or () if m.get("Name") == name}
     return sorted(places)[:1]

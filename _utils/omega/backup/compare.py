@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 from collections.abc import Sequence
 from dataclasses import dataclass
+from typing import Any
 
 from omega.core import files
 
@@ -27,7 +28,9 @@ class Compared:
     bytes: int
 
 
-def tree(manifest: dict, root: str, below: str = "", whole: bool = True, paths: Sequence[str] = ()) -> Compared:
+def tree(
+    manifest: dict[str, Any], root: str, below: str = "", whole: bool = True, paths: Sequence[str] = ()
+) -> Compared:
     """
     Compare restored files with a manifest.
 
@@ -90,7 +93,7 @@ def _fewer(what: str, found: int, expected: int, small: int) -> list[str]:
     return [f"{found} {what} were restored, the manifest has {expected}"]
 
 
-def _entry(entry: dict, path: str) -> str:
+def _entry(entry: dict[str, Any], path: str) -> str:
     """Return "" for an equal file, "changed" for one that is missing or has another date, else the difference."""
     try:
         found = os.lstat(path)

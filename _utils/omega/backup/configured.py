@@ -22,7 +22,9 @@ class NoSecretsError(Failure):
     """The pillar has no secrets of backups for this node, or says what is wrong with them."""
 
 
-def contents(name: str, site: dict[str, Any], secrets: Mapping[str, Any], settings: Mapping[str, Any]) -> dict:
+def contents(
+    name: str, site: dict[str, Any], secrets: Mapping[str, Any], settings: Mapping[str, Any]
+) -> dict[str, str]:
     """Return {path below the folder: text} of node `name`.
 
     :param site: the site file's content

@@ -17,7 +17,7 @@ import tempfile
 import time
 from collections.abc import Callable
 from dataclasses import dataclass, field
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from omega.backup import check, compare, fetch, pick, restic, state, stored
 from omega.backup.manifest import NAME as MANIFEST
@@ -29,6 +29,9 @@ from omega.backup.restore import alone
 from omega.backup.settings import Places
 from omega.core import files, recovery_kit
 from omega.core.errors import Failure, line
+
+if TYPE_CHECKING:
+    from docker import DockerClient
 
 WAIT = 4 * 3600.0  # seconds to wait for the end of a running backup; the next drill is a week later
 PARTS = 8  # weeks in which `restic check` has read the whole repository
@@ -47,7 +50,7 @@ class Drill:
 
     repository: Repository
     places: Places
-    client: Any = None  # Docker SDK client
+    client: DockerClient | None = None
     parts: int = PARTS
     secrets: str = recovery_kit.FOLDER
     download: int = 0  # KiB a second; 0: no limit
@@ -64,7 +67,7 @@ class Drill:
             self._clear()
             self.repository = stored.metered(self.repository, self.places)
             began = time.time()
-            rows: list[dict] = []
+            rows: list[dict[str, Any]] = []
             self._check("snapshots", lambda notes: rows.extend(self._rows(notes)))
             for group, row in pick.newest_of_groups(rows).items():
                 self._check(group, functools.partial(self._group, group, row))
@@ -81,12 +84,12 @@ class Drill:
             state.update(self.places.report, drill=report, **({} if failed else {"proven": ended}))
             return report
 
-    def _check(self, name: str, work: Callable[[dict], Any]) -> None:
+    def _check(self, name: str, work: Callable[[dict[str, Any]], Any]) -> None:
         """Run one check; a failure is its result, and the next one goes on."""
         shown = Progress(self.places.progress, str(int(self.now)))
         with contextlib.suppress(OSError):
             shown.at("drill", name)
-        began, notes, cause, cure = time.monotonic(), {}, "", ""  # type: ignore[var-annotated]
+        began, notes, cause, cure = time.monotonic(), dict[str, Any](), "", ""
         try:
             work(notes)
         except Failure as error:
@@ -97,7 +100,7 @@ class Drill:
         result = {"name": name, "ok": not cause, "cause": cause, "cure": cure, "seconds": seconds, "notes": notes}
         self.checks.append(result)
 
-    def _rows(self, notes: dict) -> list[dict]:
+    def _rows(self, notes: dict[str, Any]) -> list[dict[str, Any]]:
         """Return the snapshots; add the failed check "last run" if one that the last run made is missing."""
         restic.unlock(self.repository)
         rows = restic.snapshots(self.repository, [pick.TAG])
@@ -111,12 +114,12 @@ class Drill:
             self._check("last run", _raise(RestoreError("damaged", cause)))
         return rows
 
-    def _saved(self) -> dict[str, dict]:
+    def _saved(self) -> dict[str, dict[str, Any]]:
         """Return group -> its entry in the last run's report, where the run made a snapshot."""
         last = state.read(self.places.report).get("last") or {}
         return {one["name"]: one for one in last.get("groups") or () if one.get("snapshot") and one.get("ok")}
 
-    def _group(self, group: str, row: dict, notes: dict) -> None:
+    def _group(self, group: str, row: dict[str, Any], notes: dict[str, Any]) -> None:
         """Restore one group and check it; raise the first problem."""
         notes.update(snapshot=row["id"], time=pick.taken(row), mode=pick.mode_of(row))
         size = _size(row)
@@ -128,7 +131,7 @@ class Drill:
         finally:
             shutil.rmtree(scratch, ignore_errors=True)
 
-    def _restored(self, group: str, row: dict, scratch: str, whole: bool, notes: dict) -> None:
+    def _restored(self, group: str, row: dict[str, Any], scratch: str, whole: bool, notes: dict[str, Any]) -> None:
         manifest = fetch.manifest(self.repository, row, scratch)
         if manifest is None:
             raise RestoreError("damaged", f"the snapshot has no {MANIFEST}", subject=group)
@@ -158,7 +161,7 @@ class Drill:
                 continue
             notes.setdefault("commands", []).append(f"{service.name}: {service.command}")
 
-    def _canary(self, group: str, row: dict, manifest: dict, notes: dict) -> None:
+    def _canary(self, group: str, row: dict[str, Any], manifest: dict[str, Any], notes: dict[str, Any]) -> None:
         """Compare the manifest's random value with the one that the run kept on this node."""
         saved = self._saved().get(group)
         if not saved or not saved.get("canary"):
@@ -170,7 +173,7 @@ class Drill:
             raise RestoreError("damaged", cause, subject=group)
         notes["canary"] = "equal"
 
-    def _repository(self, notes: dict) -> None:
+    def _repository(self, notes: dict[str, Any]) -> None:
         """Run `restic check`. It reads the structure and one part of the packs, another part each week."""
         part = int(self.now // _WEEK) % self.parts + 1
         notes["part"] = f"{part}/{self.parts}"
@@ -183,7 +186,7 @@ class Drill:
     def _limit(self) -> list[str]:
         return ["--limit-download", str(self.download)] if self.download else []
 
-    def _kit(self, notes: dict) -> None:
+    def _kit(self, notes: dict[str, Any]) -> None:
         """Fail if the secrets have changed since a recovery kit was last checked. Without any such check, pass."""
         mark = recovery_kit.mark(self.secrets)
         notes["checked"] = mark["checked"]
@@ -221,28 +224,28 @@ class Drill:
             os.unlink(os.path.join(folder, name))
 
 
-def _raise(error: Exception) -> Callable[[dict], Any]:
+def _raise(error: Exception) -> Callable[[dict[str, Any]], Any]:
     """Return a check that fails with this error."""
 
-    def work(_notes: dict) -> None:
+    def work(_notes: dict[str, Any]) -> None:
         raise error
 
     return work
 
 
-def _selection(manifest: dict, whole: bool) -> list[str]:
+def _selection(manifest: dict[str, Any], whole: bool) -> list[str]:
     """Return the options of `restic restore` for all files, or for the sample alone."""
     if whole:
         return []
     return [part for entry in manifest.get("sample") or () for part in ("--include", restic.escaped(entry["path"]))]
 
 
-def _size(row: dict) -> int:
+def _size(row: dict[str, Any]) -> int:
     """Return the bytes of a snapshot's files, as restic noted them when it made it."""
     return int((row.get("summary") or {}).get("total_bytes_processed") or 0)
 
 
-def _damage(events: list[dict]) -> str:
+def _damage(events: list[dict[str, Any]]) -> str:
     """Return in one line which pack is damaged or missing, "" if `restic check` named none."""
     said = " ".join(str(event.get("message", "")) for event in events)
     missing = sorted(set(re.findall(r"pack ([0-9a-f]{64}): (?:does not exist|not found)", said)))

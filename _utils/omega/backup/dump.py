@@ -8,10 +8,15 @@ import json
 import os
 import re
 import time
-from typing import Any
+from typing import IO, TYPE_CHECKING, Any
 
 from omega.backup.restic_errors import ResticError
 from omega.docker.engine import asking
+
+if TYPE_CHECKING:
+    from docker import DockerClient
+
+    from omega.backup.facts import Container
 
 _TAIL = 2000  # characters of stderr that are kept
 _RESERVE = 64 * 1024 * 1024  # bytes that stay free on the disk
@@ -65,11 +70,12 @@ def cut_off(head: bytes, tail: bytes) -> bool:
     return next((end not in tail for begin, end in _ENDS if begin in head), False)
 
 
-def write(client: Any, container: Any, command: str, path: str, seconds: float = 6 * 3600) -> dict:
+def write(
+    client: DockerClient, container: Container, command: str, path: str, seconds: float = 6 * 3600
+) -> dict[str, Any]:
     """Write the command's standard output to `path`, mode 0600; return ``{"path", "size", "sha256", "command"}``.
 
-    :param client: Docker SDK client; its timeout bounds how long the command may print nothing
-    :param container: omega.backup.facts.Container
+    :param client: its timeout bounds how long the command may print nothing
     :param command: of the label rpiomega.backup.dump
     :param seconds: the bound for the whole dump
     :raises ResticError: dump_failed: it ended with another code than 0, or printed nothing; no_space: the disk is full
@@ -86,7 +92,7 @@ def write(client: Any, container: Any, command: str, path: str, seconds: float =
         raise
 
 
-def _write(client: Any, container: Any, command: str, path: str, seconds: float) -> dict:
+def _write(client: DockerClient, container: Container, command: str, path: str, seconds: float) -> dict[str, Any]:
     digest, size, said, end = hashlib.sha256(), 0, b"", time.monotonic() + seconds
     head = tail = b""
     cure = f"run it by hand: `docker exec {container.name} ...`"
@@ -132,7 +138,7 @@ def because(said: bytes) -> str:
     return ": " + "".join(char if char.isprintable() else " " for char in text)[:300]
 
 
-def _room(file: Any, size: int, name: str) -> None:
+def _room(file: IO[bytes], size: int, name: str) -> None:
     free = os.fstatvfs(file.fileno())
     if free.f_bavail * free.f_frsize < size + _RESERVE:
         raise _full(file.name, name)

@@ -8,7 +8,7 @@ import socket
 import tempfile
 import threading
 from collections.abc import Iterable
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from omega.backup import dump, fetch
 from omega.backup.facts import Container
@@ -19,12 +19,15 @@ from omega.core import files
 from omega.core.polling import until
 from omega.docker.engine import asking
 
+if TYPE_CHECKING:
+    from docker import DockerClient
+
 LABEL = "rpiomega.backup.restore"
 BOUND = 6 * 3600  # seconds
 _TAIL = 2000
 
 
-def target(name: str, manifest: dict, users: Iterable[Container]) -> tuple[Container, str]:
+def target(name: str, manifest: dict[str, Any], users: Iterable[Container]) -> tuple[Container, str]:
     """Return the running container that restores a dump, and its command.
 
     :raises RestoreError: in_use: no container runs with the label
@@ -32,7 +35,7 @@ def target(name: str, manifest: dict, users: Iterable[Container]) -> tuple[Conta
     saved = [one for volume in manifest.get("volumes") or () for one in volume.get("containers") or ()]
     for item in users:
         # The labels of a service are known to managers only; the manifest has them from the time of the dump.
-        known: dict = next((one for one in saved if one["name"].split(".")[0] == item.name.split(".")[0]), {})
+        known: dict[str, Any] = next((one for one in saved if one["name"].split(".")[0] == item.name.split(".")[0]), {})
         command = item.labels.get(LABEL) or (known.get("labels") or {}).get(LABEL)
         if command and item.status == "running":
             return item, command
@@ -41,7 +44,12 @@ def target(name: str, manifest: dict, users: Iterable[Container]) -> tuple[Conta
 
 
 def run(
-    repository: Repository, client: Any, row: dict, manifest: dict, users: Iterable[Container], places: Places
+    repository: Repository,
+    client: DockerClient,
+    row: dict[str, Any],
+    manifest: dict[str, Any],
+    users: Iterable[Container],
+    places: Places,
 ) -> None:
     """Restore the dump of a snapshot into the running container.
 
@@ -63,7 +71,7 @@ def run(
         shutil.rmtree(scratch, ignore_errors=True)
 
 
-def _feed(client: Any, item: Container, command: str, path: str) -> None:
+def _feed(client: DockerClient, item: Container, command: str, path: str) -> None:
     what = f"the restore command of container {item.name}"
     with asking(f"{what} cannot be run", "see `docker ps`"):
         made = client.api.exec_create(item.id, dump.arguments(command), stdin=True, stdout=True, stderr=True)
@@ -89,7 +97,7 @@ def _feed(client: Any, item: Container, command: str, path: str) -> None:
         raise RestoreError("not_restored", f"{what} ended with code {code}{why}", cure)
 
 
-def _read(raw: Any, said: list[bytes]) -> None:
+def _read(raw: socket.socket, said: list[bytes]) -> None:
     """Keep the end of what the command prints (Engine API, ContainerAttach: frames with a header of 8 bytes)."""
     pending = b""
     with contextlib.suppress(OSError):
@@ -101,7 +109,7 @@ def _read(raw: Any, said: list[bytes]) -> None:
                 pending = pending[8 + size :]
 
 
-def _code(client: Any, identity: str) -> int:
+def _code(client: DockerClient, identity: str) -> int:
     def ended() -> bool:
         return not client.api.exec_inspect(identity)["Running"]
 

@@ -6,11 +6,14 @@ import os
 import re
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from omega.core.mounts import known as mounted
 from omega.core.mounts import plain
 from omega.docker import engine
+
+if TYPE_CHECKING:
+    from docker import DockerClient
 
 
 @dataclass(frozen=True)
@@ -72,10 +75,10 @@ _RESOLVERS = re.compile(
 )
 
 
-def read(client: Any, paths: Iterable[str], engine_problem: str = "") -> Facts:
+def read(client: DockerClient | None, paths: Iterable[str], engine_problem: str = "") -> Facts:
     """Return the facts.
 
-    :param client: Docker SDK client; None on a node without an engine
+    :param client: None on a node without an engine
     :param paths: folders and files that are to be saved besides volumes
     :param engine_problem: why there is no client, where there should be one
     :raises omega.docker.engine.EngineError: the engine's answer broke off
@@ -143,7 +146,7 @@ def look(path: str) -> Path:
         return Path("unreadable", problem=error.strerror or str(error))
 
 
-def _volume(item: dict) -> Volume:
+def _volume(item: dict[str, Any]) -> Volume:
     return Volume(
         name=item["Name"],
         driver=item["Driver"],
@@ -154,7 +157,7 @@ def _volume(item: dict) -> Volume:
     )
 
 
-def _container(item: dict, services: dict[str, dict]) -> Container:
+def _container(item: dict[str, Any], services: dict[str, dict[str, str]]) -> Container:
     labels = item.get("Labels") or {}
     mounts = item.get("Mounts") or []
     return Container(
@@ -171,7 +174,7 @@ def _container(item: dict, services: dict[str, dict]) -> Container:
     )
 
 
-def _service_labels(client: Any) -> dict[str, dict]:
+def _service_labels(client: DockerClient) -> dict[str, dict[str, str]]:
     """Return {service ID: labels of the service}. Workers cannot read them, so a container's labels take precedence."""
     return {item["ID"]: item["Spec"].get("Labels") or {} for item in client.api.services()}
 

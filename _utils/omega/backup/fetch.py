@@ -19,7 +19,7 @@ from omega.backup.restic_errors import ResticError
 MARGIN = 32 << 20  # bytes that stay free
 
 
-def selection(row: dict, path: str) -> list[str]:
+def selection(row: dict[str, Any], path: str) -> list[str]:
     """Return the arguments of `restic restore` that select one path: it becomes an entry of the target.
 
     The folder above it is given as ID:FOLDER, because restic sets no owner and mode on the target itself.
@@ -28,7 +28,7 @@ def selection(row: dict, path: str) -> list[str]:
     return ["restore", f"{row['id']}:{folder}", "--include", f"/{restic.escaped(name)}"]
 
 
-def measured(repository: Repository, row: dict, path: str) -> dict[str, int]:
+def measured(repository: Repository, row: dict[str, Any], path: str) -> dict[str, int]:
     """Return {"files", "bytes"} that a restore of `path` would write, from a dry run of restic.
 
     :raises RestoreError: not_found: the snapshot has no such path
@@ -43,7 +43,7 @@ def measured(repository: Repository, row: dict, path: str) -> dict[str, int]:
     return {"files": int(found["total_files"]), "bytes": int(found.get("total_bytes", 0))}
 
 
-def has(repository: Repository, row: dict, path: str) -> bool:
+def has(repository: Repository, row: dict[str, Any], path: str) -> bool:
     """Return whether a snapshot has a path."""
     try:
         measured(repository, row, path)
@@ -53,7 +53,11 @@ def has(repository: Repository, row: dict, path: str) -> bool:
 
 
 def into(
-    repository: Repository, row: dict, path: str, target: str, on_event: Callable[[dict], Any] | None = None
+    repository: Repository,
+    row: dict[str, Any],
+    path: str,
+    target: str,
+    on_event: Callable[[dict[str, Any]], Any] | None = None,
 ) -> str:
     """Restore one path of a snapshot as an entry of the folder `target`; return where it is.
 
@@ -73,7 +77,7 @@ def into(
     return made
 
 
-def manifest(repository: Repository, row: dict, scratch: str) -> dict | None:
+def manifest(repository: Repository, row: dict[str, Any], scratch: str) -> dict[str, Any] | None:
     """Return the manifest of a snapshot, None if it has none.
 
     :param scratch: a folder that may be written to
@@ -121,14 +125,14 @@ def _mib(size: int) -> int:
     return -(-size >> 20)
 
 
-def _named(row: dict) -> str:
+def _named(row: dict[str, Any]) -> str:
     return f"snapshot {row['id'][:8]} of {shown(taken(row))}"
 
 
-def _not_there(row: dict, path: str) -> RestoreError:
+def _not_there(row: dict[str, Any], path: str) -> RestoreError:
     return RestoreError("not_found", f"{_named(row)} does not have it", "give another --at", path)
 
 
-def _absent(error: ResticError, row: dict, path: str) -> RestoreError | None:
+def _absent(error: ResticError, row: dict[str, Any], path: str) -> RestoreError | None:
     """Return the error for a path whose folder is not in the snapshot; None if restic failed for another reason."""
     return _not_there(row, path) if re.search(r"path .*: not found|subfolder", error.cause) else None

@@ -44,7 +44,7 @@ def survey(paths: Iterable[str], since: float = 0.0, exclude: Iterable[str] = ()
             chosen.append((name, found))
         elif place < MOST_FILES:
             chosen[place] = (name, found)
-    sample: list[dict] = []
+    sample: list[dict[str, Any]] = []
     left = MOST_BYTES
     for name, found in sorted(chosen, key=lambda item: item[1].st_size):
         if found.st_size > left:
@@ -57,7 +57,7 @@ def survey(paths: Iterable[str], since: float = 0.0, exclude: Iterable[str] = ()
     return {"counts": {"files": count, "bytes": size}, "changed": changed, "sample": sample}
 
 
-def settled(sample: list[dict]) -> list[dict]:
+def settled(sample: list[dict[str, Any]]) -> list[dict[str, Any]]:
     """Return the sample with changed files read again, up to a bound. Call it while nothing writes to them."""
     result, left = [], _CHANGED_BYTES
     for entry in sample:
@@ -75,7 +75,7 @@ def settled(sample: list[dict]) -> list[dict]:
     return result
 
 
-def write(target: str, head: dict[str, Any], sample: list[dict], counts: dict[str, int]) -> str:
+def write(target: str, head: dict[str, Any], sample: list[dict[str, Any]], counts: dict[str, int]) -> str:
     """Write a manifest and return the SHA-256 of its canary.
 
     :param target: the path that `path` returned
@@ -107,7 +107,7 @@ def excluder(patterns: Iterable[str]) -> Callable[[str], bool]:
     return excluded
 
 
-def _compiled(pattern: str) -> re.Pattern | None:
+def _compiled(pattern: str) -> re.Pattern[str] | None:
     if not pattern.strip("/"):
         return None
     try:
@@ -157,7 +157,7 @@ def _regular(name: str) -> Iterator[tuple[str, os.stat_result]]:
         yield name, found
 
 
-def _entry(name: str) -> dict | None:
+def _entry(name: str) -> dict[str, Any] | None:
     digest = hashlib.sha256()
     try:
         # Not through a link, and not a file that waits for a writer.

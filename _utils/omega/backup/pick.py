@@ -7,6 +7,7 @@ import re
 import time
 from collections.abc import Callable, Iterable
 from datetime import datetime, timezone
+from typing import Any
 
 from omega.core import rfc3339
 from omega.core.errors import KindOfFailure
@@ -42,7 +43,7 @@ def moment(value: str | float | None, now: float | None = None) -> float | None:
     return seconds
 
 
-def taken(row: dict) -> float:
+def taken(row: dict[str, Any]) -> float:
     """Return when a snapshot was taken, seconds since 1970."""
     return rfc3339.seconds(str(row["time"]))
 
@@ -57,33 +58,35 @@ def stamp(seconds: float) -> str:
     return datetime.fromtimestamp(seconds, timezone.utc).strftime("%Y%m%dT%H%M%SZ")
 
 
-def group_of(row: dict) -> str:
+def group_of(row: dict[str, Any]) -> str:
     """Return the group that a snapshot is of, "" if it has no such tag."""
     return tag(row, "group")
 
 
-def mode_of(row: dict) -> str:
+def mode_of(row: dict[str, Any]) -> str:
     """Return the quiesce mode of a snapshot, "" if it has no such tag."""
     return tag(row, "mode")
 
 
-def tag(row: dict, name: str) -> str:
+def tag(row: dict[str, Any], name: str) -> str:
     """Return the value of a snapshot's tag NAME=VALUE, "" if it has none."""
     return next((each[len(name) + 1 :] for each in row.get("tags") or () if each.startswith(f"{name}=")), "")
 
 
-def has_volume(row: dict, name: str) -> bool:
+def has_volume(row: dict[str, Any], name: str) -> bool:
     """Return whether a snapshot has a volume: by its tags, or by group and paths if it was made before 0.2."""
     members = [each.partition("=")[2] for each in row.get("tags") or () if each.startswith("volume=")]
     return name in members if members else group_of(row) == f"volume:{name}" or volume_path(row, name) is not None
 
 
-def covers(row: dict, path: str) -> bool:
+def covers(row: dict[str, Any], path: str) -> bool:
     """Return whether a path of the node is one of the snapshot's, or below one."""
     return any(path == each or path.startswith(each.rstrip("/") + "/") for each in row.get("paths") or ())
 
 
-def chosen(rows: Iterable[dict], fits: Callable[[dict], bool], what: str, at: float | None) -> list[dict]:
+def chosen(
+    rows: Iterable[dict[str, Any]], fits: Callable[[dict[str, Any]], bool], what: str, at: float | None
+) -> list[dict[str, Any]]:
     """Return the snapshots that fit, of `at` or older, the newest first.
 
     :param what: names what is restored, for the error
@@ -99,16 +102,16 @@ def chosen(rows: Iterable[dict], fits: Callable[[dict], bool], what: str, at: fl
     return older
 
 
-def newest_of_groups(rows: Iterable[dict]) -> dict[str, dict]:
+def newest_of_groups(rows: Iterable[dict[str, Any]]) -> dict[str, dict[str, Any]]:
     """Return group -> its newest snapshot, of those that have a group."""
-    found: dict[str, dict] = {}
+    found: dict[str, dict[str, Any]] = {}
     for row in sorted(rows, key=taken):
         if group_of(row):
             found[group_of(row)] = row
     return found
 
 
-def volume_path(row: dict, name: str) -> str | None:
+def volume_path(row: dict[str, Any], name: str) -> str | None:
     """Return where the data of a volume is in a snapshot, None if it has none of it by that name."""
     return next((path for path in row.get("paths") or () if path.endswith(f"/volumes/{name}/_data")), None)
 

@@ -39,6 +39,8 @@ _NO_DATA = (
 _ANONYMOUS = re.compile(r"[0-9a-f]{64}")
 _OF_SYSTEM = ("/proc", "/sys", "/dev", "/run", "/var/run", "/etc/localtime", "/etc/timezone", "/tmp")
 
+_Database = tuple[tuple[str, ...], str, str]  # see `_database`
+
 
 @dataclass(frozen=True)
 class Group:
@@ -364,7 +366,7 @@ def _dumps(
     Add a group for each running database. Its dump takes the place of the volumes that no other database uses. A volume
     that several databases share, such as one with certificates, is in none of their dumps, so its files are saved.
     """
-    having: dict[tuple, set[str]] = {}  # database -> its volumes; tasks of one service are one database
+    having: dict[_Database, set[str]] = {}  # database -> its volumes; tasks of one service are one database
     for item in {item.id: item for volume in members for item in users[volume.name]}.values():
         if item.labels.get(f"{LABEL}.dump") and item.status == "running":
             having.setdefault(_database(item), set()).update(item.volumes)
@@ -393,7 +395,7 @@ def _dumps(
         _group([volume], "dump", users, warnings, draft)
 
 
-def _database(container: Container) -> tuple:
+def _database(container: Container) -> _Database:
     """Return what tasks of one database have in common: their named volumes, the command, and the service."""
     named = tuple(sorted(name for name in container.volumes if not is_anonymous(name)))
     # Without a service, a container that may have its data in an anonymous volume or a bind is a database of its own.
@@ -401,7 +403,7 @@ def _database(container: Container) -> tuple:
     return named, container.labels.get(f"{LABEL}.dump", ""), container.labels.get(SERVICE) or own
 
 
-def _of(container: Container, database: tuple) -> bool:
+def _of(container: Container, database: _Database) -> bool:
     """Return whether a container belongs to this database, or has no dump command."""
     return not container.labels.get(f"{LABEL}.dump") or _database(container) == database
 

@@ -31,7 +31,7 @@ class Progress:
         self.content.update(what=what, group=group, percent=0, bytes_done=0, files_done=0, bytes_total=total)
         self._write(force=True)
 
-    def event(self, status: dict) -> None:
+    def event(self, status: dict[str, Any]) -> None:
         """Take a status line of restic. Its total may be missing or too low, because restic runs without a scan."""
         done = int(status.get("bytes_done") or 0)
         total = max(int(self.content["bytes_total"]), int(status.get("total_bytes") or 0))

@@ -14,12 +14,15 @@ import os
 import time
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from omega.backup.facts import Container
 from omega.core import files
 from omega.core.polling import TimedOut, until
 from omega.docker.engine import EngineError, asking
+
+if TYPE_CHECKING:
+    from docker import DockerClient
 
 FREEZE_BOUND = 15  # seconds for the pause of one container
 _CURE = "see `docker ps` and `journalctl -u docker`"
@@ -38,11 +41,10 @@ class Paused:
 
 @contextlib.contextmanager
 def paused(
-    client: Any, containers: Sequence[Container], journal: str, run: str, volumes: Collection[str] = ()
+    client: DockerClient, containers: Sequence[Container], journal: str, run: str, volumes: Collection[str] = ()
 ) -> Iterator[Paused]:
     """Pause the running ones of `containers` for the body of this block; yield a Paused, complete after it.
 
-    :param client: Docker SDK client
     :param journal: path of the journal
     :param run: the ID of this run, for the journal
     :param volumes: to which nobody may write meanwhile
@@ -82,10 +84,9 @@ def paused(
         raise EngineError("; ".join(left), _CURE)
 
 
-def release(client: Any, journal: str) -> tuple[list[str], list[str]]:
+def release(client: DockerClient, journal: str) -> tuple[list[str], list[str]]:
     """Unpause the containers of the journal; return (names unpaused, problems). One that is gone needs nothing.
 
-    :param client: Docker SDK client
     :param journal: path of the journal; removed when nothing is left in it
     """
     noted = _read(journal)
@@ -132,7 +133,7 @@ def pending(journal: str) -> list[str]:
     return [item["name"] for item in _read(journal)]
 
 
-def _read(journal: str) -> list[dict]:
+def _read(journal: str) -> list[dict[str, Any]]:
     text = files.read(journal)
     try:
         return list(json.loads(text)["containers"]) if text else []
@@ -147,7 +148,7 @@ def _write(journal: str, run: str, containers: Sequence[Container]) -> None:
     files.write(journal, json.dumps({"version": 1, "run": run, **whose, "containers": noted}), 0o600)
 
 
-def _state(client: Any, container: str) -> str:
+def _state(client: DockerClient, container: str) -> str:
     """Return the container's status, "gone" if there is none."""
     import docker
 
@@ -158,7 +159,7 @@ def _state(client: Any, container: str) -> str:
             return "gone"
 
 
-def _pause(client: Any, item: Container) -> str:
+def _pause(client: DockerClient, item: Container) -> str:
     """Pause; return paused, owner (somebody else paused it since it was looked at) or gone.
 
     A busy container may refuse at first: with cgroup v1 runc gives up after some tries (opencontainers/runc,
@@ -175,7 +176,7 @@ def _last(late: TimedOut) -> BaseException | None:
     return late.error
 
 
-def _pause_once(client: Any, item: Container) -> str:
+def _pause_once(client: DockerClient, item: Container) -> str:
     import docker
 
     with asking(f"container {item.name} cannot be paused", _CURE):
@@ -194,7 +195,7 @@ def _pause_once(client: Any, item: Container) -> str:
             return "owner" if state == "paused" else "gone"
 
 
-def _unpause(client: Any, container: str) -> bool:
+def _unpause(client: DockerClient, container: str) -> bool:
     import docker
 
     with asking(f"container {container[:12]} cannot be unpaused", f"`docker unpause {container[:12]}`"):
@@ -211,7 +212,7 @@ def _unpause(client: Any, container: str) -> bool:
             return False  # unpaused or ended by somebody else meanwhile
 
 
-def started(client: Any, volumes: Iterable[str], since: float) -> str:
+def started(client: DockerClient, volumes: Iterable[str], since: float) -> str:
     """Return which container with one of these volumes was made after `since` (seconds since 1970), "" if none was."""
     wanted = set(volumes)
     with asking("the containers cannot be listed", _CURE):
@@ -223,7 +224,7 @@ def started(client: Any, volumes: Iterable[str], since: float) -> str:
     return ""
 
 
-def _disturbed(client: Any, ours: Sequence[Container], volumes: Collection[str]) -> str:
+def _disturbed(client: DockerClient, ours: Sequence[Container], volumes: Collection[str]) -> str:
     """Return which container may have written meanwhile: one that was unpaused, or a new one of the same volumes."""
     for item in ours:
         state = _state(client, item.id)

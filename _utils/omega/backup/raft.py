@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
-from typing import Any
+from typing import TYPE_CHECKING, Any
+
+if TYPE_CHECKING:
+    from docker import DockerClient
 
 
-def prepared(client: Any) -> dict[str, Any]:
+def prepared(client: DockerClient) -> dict[str, Any]:
     """Make the log complete; return ``services`` (name -> image), ``secrets`` and ``configs`` (names) of the swarm.
 
     The manifest keeps the names, in case the state cannot be restored. Without a leader the result is empty, and the
@@ -25,7 +28,7 @@ def prepared(client: Any) -> dict[str, Any]:
     return {"services": images, "secrets": _names(secrets), "configs": _names(configs)}
 
 
-def _complete(client: Any) -> None:
+def _complete(client: DockerClient) -> None:
     """Append an entry to the log that changes nothing.
 
     A manager records on disk which entry was committed last only when it writes the next entry (etcd wal.Save). Entries
@@ -37,9 +40,9 @@ def _complete(client: Any) -> None:
     client.api.update_node(own, node["Version"]["Index"], node["Spec"])
 
 
-def _names(items: list[dict] | None) -> list[str]:
+def _names(items: list[dict[str, Any]] | None) -> list[str]:
     return sorted(one["Spec"]["Name"] for one in items or ())
 
 
-def _image(spec: dict) -> str:
+def _image(spec: dict[str, Any]) -> str:
     return str(((spec.get("TaskTemplate") or {}).get("ContainerSpec") or {}).get("Image") or "").partition("@")[0]

@@ -10,7 +10,8 @@ from typing import Any
 
 from omega.backup import restic
 from omega.backup.configured import MAINTENANCE
-from omega.backup.restic import Repository, ResticError
+from omega.backup.restic import Repository
+from omega.backup.restic_errors import ResticError
 from omega.core import files
 
 RECORD = "repositories.json"  # addresses of the repositories that are there, in the folder of `configured`

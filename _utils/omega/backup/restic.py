@@ -84,10 +84,10 @@ def own(folder: str | None = None) -> Repository:
 def run(
     repository: Repository,
     arguments: Sequence[str],
-    on_event: Callable[[dict], Any] | None = None,
-    stdin_file: str | IO | None = None,
+    on_event: Callable[[dict[str, Any]], Any] | None = None,
+    stdin_file: str | IO[Any] | None = None,
     seconds: float | None = None,
-) -> list[dict]:
+) -> list[dict[str, Any]]:
     """Run restic on a repository; return the JSON objects it printed, without the status lines.
 
     restic is ended when it has retried a request of the store for longer than `Patience` allows.
@@ -139,7 +139,7 @@ def version(program: str = "restic") -> tuple[int, int, int]:
     return numbers
 
 
-def snapshots(repository: Repository, tags: Iterable[str] = (), latest: int = 0) -> list[dict]:
+def snapshots(repository: Repository, tags: Iterable[str] = (), latest: int = 0) -> list[dict[str, Any]]:
     """Return snapshots as `restic snapshots --json` does, oldest first.
 
     :param tags: those that a snapshot must have, all of them
@@ -207,16 +207,16 @@ def _environment(repository: Repository) -> dict[str, str]:
 
 
 def _follow(
-    process: subprocess.Popen,
-    on_event: Callable[[dict], Any] | None,
+    process: subprocess.Popen[str],
+    on_event: Callable[[dict[str, Any]], Any] | None,
     seconds: float | None,
     meter: Meter | None = None,
     arguments: Sequence[str] = (),
-) -> list[dict]:
+) -> list[dict[str, Any]]:
     """Read both streams until the process ends; return its events or raise its failure."""
     lines: list[str] = []
-    errors: list[dict] = []
-    events: list[dict] = []
+    errors: list[dict[str, Any]] = []
+    events: list[dict[str, Any]] = []
     given_up: list[ResticError] = []
     reader = threading.Thread(target=_read_errors, args=(process, lines, errors, given_up), daemon=True)
     reader.start()
@@ -247,7 +247,7 @@ def _follow(
     return events
 
 
-def _read_events(stream: Any, events: list[dict], on_event: Callable[[dict], Any] | None) -> None:
+def _read_events(stream: Any, events: list[dict[str, Any]], on_event: Callable[[dict[str, Any]], Any] | None) -> None:
     unread: list[str] = []
     for line in stream:
         found = _objects(line)
@@ -263,7 +263,9 @@ def _read_events(stream: Any, events: list[dict], on_event: Callable[[dict], Any
     events += whole if whole is not None else [{"text": line.rstrip("\n")} for line in unread if line.strip()]
 
 
-def _read_errors(process: subprocess.Popen, lines: list[str], errors: list[dict], given_up: list[ResticError]) -> None:
+def _read_errors(
+    process: subprocess.Popen[str], lines: list[str], errors: list[dict[str, Any]], given_up: list[ResticError]
+) -> None:
     patience = PATIENCE()
     for line in process.stderr or ():
         problem = None if given_up else patience.over(line.strip(), time.monotonic())
@@ -278,7 +280,7 @@ def _read_errors(process: subprocess.Popen, lines: list[str], errors: list[dict]
         del lines[:-_KEPT_LINES], errors[:-_KEPT_LINES]
 
 
-def _objects(text: str) -> list[dict] | None:
+def _objects(text: str) -> list[dict[str, Any]] | None:
     """Return the objects of a JSON text, [] for `null`; None if it is no JSON of objects."""
     try:
         value = json.loads(text)
@@ -290,12 +292,12 @@ def _objects(text: str) -> list[dict] | None:
     return found if all(isinstance(item, dict) for item in found) else None
 
 
-def _expire(process: subprocess.Popen, expired: threading.Event) -> None:
+def _expire(process: subprocess.Popen[str], expired: threading.Event) -> None:
     expired.set()
     _end(process)
 
 
-def _end(process: subprocess.Popen) -> None:
+def _end(process: subprocess.Popen[str]) -> None:
     """Interrupt restic, which then removes its lock; kill it if it does not end."""
     if process.poll() is not None:
         return

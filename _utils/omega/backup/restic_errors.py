@@ -10,6 +10,7 @@ from __future__ import annotations
 import re
 from collections.abc import Collection
 from dataclasses import dataclass, field
+from typing import Any
 
 from omega.core.errors import KindOfFailure
 
@@ -26,7 +27,7 @@ class ResticError(KindOfFailure):
 
     def __init__(self, kind: str, cause: str, cure: str = "", subject: str = "") -> None:
         super().__init__(kind, cause, cure, subject)
-        self.events: list[dict] = []
+        self.events: list[dict[str, Any]] = []
 
 
 _CODES = {10: "no_repository", 11: "locked", 12: "wrong_password", 130: "killed"}
@@ -82,7 +83,7 @@ _CURES = {
 }
 
 
-def judge(code: int, lines: list[str], events: list[dict]) -> ResticError | None:
+def judge(code: int, lines: list[str], events: list[dict[str, Any]]) -> ResticError | None:
     """
     Return why restic failed, or None if it did not.
 
@@ -164,7 +165,7 @@ def late(seconds: float, lines: list[str]) -> ResticError:
     return ResticError(kind, f"restic had not ended after {seconds:g} s{seen}", _CURES.get(kind, ""))
 
 
-def _absent(lines: list[str], events: list[dict]) -> list[str]:
+def _absent(lines: list[str], events: list[dict[str, Any]]) -> list[str]:
     """Return the paths that restic skipped because they do not exist (exit code 0 until 0.18, 3 since 0.19)."""
     found = [match[1] for match in (re.match(r"(.+) does not exist, skipping", line) for line in lines) if match]
     for event in events:
@@ -176,13 +177,13 @@ def _absent(lines: list[str], events: list[dict]) -> list[str]:
     return list(dict.fromkeys(found))
 
 
-def _text(event: dict) -> str:
+def _text(event: dict[str, Any]) -> str:
     error = event.get("error")
     message = error.get("message") if isinstance(error, dict) else error
     return str(event.get("message") or message or "")
 
 
-def _cause(said: list[str], events: list[dict], code: int) -> str:
+def _cause(said: list[str], events: list[dict[str, Any]], code: int) -> str:
     final = [_text(event) for event in events if event.get("message_type") == "exit_error"]
     return _clean((final or said or [f"restic ended with exit code {code}"])[-1])
 

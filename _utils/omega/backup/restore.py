@@ -100,16 +100,16 @@ def restore_file(
     return report
 
 
-def _found(repository: Repository, path: str, at: float | None) -> tuple[dict, str, dict[str, int]]:
+def _found(repository: Repository, path: str, at: float | None) -> tuple[dict[str, Any], str, dict[str, int]]:
     """Return the snapshot, the path under the name that it has there, and its {"files", "bytes"}."""
     rows = restic.snapshots(repository, [pick.TAG])
     real = os.path.join(os.path.realpath(os.path.dirname(path)), os.path.basename(path))
     names = list(dict.fromkeys((path, real)))  # a snapshot has no path that goes through a symbolic link
 
-    def covers(row: dict) -> bool:
+    def covers(row: dict[str, Any]) -> bool:
         return any(pick.covers(row, name) for name in names)
 
-    def having(some: list[dict]) -> dict | None:
+    def having(some: list[dict[str, Any]]) -> dict[str, Any] | None:
         return next((row for row in some if any(fetch.has(repository, row, name) for name in names)), None)
 
     older = pick.chosen(rows, covers, path, at)
@@ -164,7 +164,7 @@ def disk(what: str) -> Iterator[None]:
         raise fetch.refused_by_disk(error, what) from error
 
 
-def progress(places: Places, group: str, total: int = 0, what: str = "restore") -> Callable[[dict], None]:
+def progress(places: Places, group: str, total: int = 0, what: str = "restore") -> Callable[[dict[str, Any]], None]:
     """Return a function that takes restic's status lines of a restore for progress.json.
 
     :param total: bytes that are restored
@@ -172,7 +172,7 @@ def progress(places: Places, group: str, total: int = 0, what: str = "restore") 
     shown = Progress(places.progress, str(int(time.time())))
     shown.at(what, group, total)
 
-    def event(status: dict) -> None:
+    def event(status: dict[str, Any]) -> None:
         with contextlib.suppress(OSError):  # it is only for display: the restore goes on without it
             done = {"bytes_done": status.get("bytes_restored"), "files_done": status.get("files_restored")}
             shown.event({**done, "total_bytes": status.get("total_bytes")})

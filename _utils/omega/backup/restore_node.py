@@ -12,10 +12,11 @@ import re
 import tempfile
 import time
 from collections.abc import Iterable, Iterator
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from omega.backup import fetch, logins, pick, restic, restore, restore_volume, restored, state
 from omega.backup.facts import volume_path
+from omega.backup.manifest import NAME as MANIFEST
 from omega.backup.pick import RestoreError
 from omega.backup.restic import Repository
 from omega.backup.restic_errors import ResticError
@@ -24,6 +25,9 @@ from omega.backup.settings import Places
 from omega.core.errors import Failure
 from omega.docker.engine import asking
 
+if TYPE_CHECKING:
+    from docker import DockerClient
+
 OF_BOARD = ("/etc", "/boot", "/var/lib/rpiomega", "/run", "/root")
 # What the bootstrap has brought: the formula with the site file, and Salt, which may be made for this system's Python.
 BROUGHT = ("/srv/rpiomega", "/opt/rpiomega", "/opt/saltstack")
@@ -31,7 +35,9 @@ CONSUL_VOLUME = "rpiomega-consul"  # not restored: its server gets the present d
 LOGIN = f"{logins.FOLDER}/{logins.KEYS}"
 
 
-def newest_run(rows: list[dict], at: float | None, first: float | None) -> tuple[str, dict[str, dict]]:
+def newest_run(
+    rows: list[dict[str, Any]], at: float | None, first: float | None
+) -> tuple[str, dict[str, dict[str, Any]]]:
     """Return (ID, {group: snapshot}) of the run that a node is restored from.
 
     A run that saved the group `files` is preferred to one that saved only other groups.
@@ -41,7 +47,7 @@ def newest_run(rows: list[dict], at: float | None, first: float | None) -> tuple
     :param first: when this card's own first run began; None: there was none
     :raises RestoreError: not_found
     """
-    runs: dict[str, dict[str, dict]] = {}
+    runs: dict[str, dict[str, dict[str, Any]]] = {}
     for row in sorted(rows, key=pick.taken):
         name, group = pick.tag(row, "run"), pick.group_of(row)
         if name and group:
@@ -66,9 +72,9 @@ def newest_run(rows: list[dict], at: float | None, first: float | None) -> tuple
     return best, found[best]
 
 
-def chosen_paths(row: dict) -> tuple[list[str], list[str]]:
+def chosen_paths(row: dict[str, Any]) -> tuple[list[str], list[str]]:
     """Return the paths of a snapshot of the group `files` that are restored, and those that are not."""
-    paths = [path for path in row.get("paths") or () if not path.endswith(f"/{fetch.MANIFEST}")]
+    paths = [path for path in row.get("paths") or () if not path.endswith(f"/{MANIFEST}")]
     # A folder above one of them, such as /var, has the system's own state, too, and lacks Docker's data.
     of_board = [
         path
@@ -81,7 +87,7 @@ def chosen_paths(row: dict) -> tuple[list[str], list[str]]:
 class Restore:
     """One restore of this node.
 
-    :param client: Docker SDK client; None: `problem` says why there is none
+    :param client: None: `problem` says why there is none
     :param wanted: `at`: of `newest_run`; `force`: as of `restore_volume`
     :param only: names in the report of an earlier restore that failed there; only these are restored; empty: all
     """
@@ -89,7 +95,7 @@ class Restore:
     def __init__(
         self,
         repository: Repository,
-        client: Any,
+        client: DockerClient | None,
         node: str,
         wanted: Wanted,
         places: Places,
@@ -148,7 +154,7 @@ class Restore:
 
     # -- folders --------------------------------------------------------------------------------------------
 
-    def _files(self, row: dict) -> None:
+    def _files(self, row: dict[str, Any]) -> None:
         wanted, of_board = chosen_paths(row)
         for path in wanted:
             if self.only and not any(f"{one}/".startswith(f"{path}/") for one in self.only):
@@ -178,7 +184,7 @@ class Restore:
         self._reached.update(below)
         return below
 
-    def _entries(self, row: dict, path: str) -> list[str]:
+    def _entries(self, row: dict[str, Any], path: str) -> list[str]:
         """Return the entries of a saved folder: each is restored separately, so that others beside it stay."""
         found = restic.run(self.repository, ["ls", row["id"], path])
         below = [event["path"] for event in found if os.path.dirname(event.get("path", "")) == path]
@@ -186,7 +192,7 @@ class Restore:
         # `ls` does not print the bytes of a name that is not UTF-8: a folder with such a name is restored as a whole.
         return below if folder and not any("\ufffd" in name for name in below) else [path]
 
-    def _file_or_below(self, row: dict, path: str) -> None:
+    def _file_or_below(self, row: dict[str, Any], path: str) -> None:
         """Restore an entry. If it contains a mount point or the engine's data, which stay, its own entries are restored
         one by one.
         """
@@ -201,7 +207,7 @@ class Restore:
             for inner in below:
                 self._file_or_below(row, inner)
 
-    def _file(self, row: dict, path: str, last: bool = False) -> None:
+    def _file(self, row: dict[str, Any], path: str, last: bool = False) -> None:
         if os.path.lexists(path) and same(self.repository, row, path, path, (LOGIN, os.path.dirname(LOGIN))):
             self.report["actions"].append(f"leave {path}: it is as it was saved")
             return
@@ -215,7 +221,7 @@ class Restore:
 
     # -- volumes --------------------------------------------------------------------------------------------
 
-    def _volumes(self, group: str, row: dict) -> None:
+    def _volumes(self, group: str, row: dict[str, Any]) -> None:
         if self.only and not any(name.startswith("volume") for name in self.only):
             return
         with self._noted(group, f"rpiomega backup list --node {self.node}"):
@@ -234,7 +240,7 @@ class Restore:
                 with self._noted(f"volume {name}", cure, group):
                     self._volume(row, name)
 
-    def _volume(self, row: dict, name: str) -> None:
+    def _volume(self, row: dict[str, Any], name: str) -> None:
         if self.client is None:
             raise RestoreError("not_restored", f"no Docker Engine answers ({self.problem})", "", f"volume {name}")
         there = restore_volume.inspect(self.client, name)
@@ -250,7 +256,7 @@ class Restore:
 
     # -- the report -----------------------------------------------------------------------------------------
 
-    def _others(self, groups: dict[str, dict], rows: list[dict]) -> None:
+    def _others(self, groups: dict[str, dict[str, Any]], rows: list[dict[str, Any]]) -> None:
         why = {
             "swarm": ("the swarm's managers have its state", "docs/operations.md, Quorum lost for ever"),
             "consul": ("Consul's servers have its data", "docs/consul.md, All servers lost their data"),
@@ -291,7 +297,7 @@ class Restore:
             self._left(name, error.cause, cure + force, failed=True)
 
 
-def same(repository: Repository, row: dict, source: str, place: str, but: tuple[str, ...] = ()) -> bool:
+def same(repository: Repository, row: dict[str, Any], source: str, place: str, but: tuple[str, ...] = ()) -> bool:
     """Return whether what is at `place` has the names, sizes and dates of `source` in a snapshot, and no other file.
 
     A dry run of restic tells what a restore would write; it reports every folder as written.
@@ -321,9 +327,9 @@ def same(repository: Repository, row: dict, source: str, place: str, but: tuple[
     return True
 
 
-def _began(groups: dict[str, dict]) -> float:
+def _began(groups: dict[str, dict[str, Any]]) -> float:
     return min(map(pick.taken, groups.values()))
 
 
-def _ended(groups: dict[str, dict]) -> float:
+def _ended(groups: dict[str, dict[str, Any]]) -> float:
     return max(map(pick.taken, groups.values()))

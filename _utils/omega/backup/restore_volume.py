@@ -14,7 +14,7 @@ import shutil
 import tempfile
 import time
 from dataclasses import dataclass
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from omega.backup import compare, dump_restore, fetch, pick, quiesce, restic, restored, swap
 from omega.backup.facts import Container, Volume, data_of_bind, volume_path
@@ -26,6 +26,9 @@ from omega.core import dockerd, files
 from omega.core.polling import until_clear
 from omega.docker.engine import asking
 
+if TYPE_CHECKING:
+    from docker import DockerClient
+
 BUSY = ("running", "paused", "restarting")
 RESTARTED = 60.0  # seconds until no container has the old data mounted
 _TASK = "com.docker.swarm.task.id"
@@ -35,20 +38,19 @@ _TASK = "com.docker.swarm.task.id"
 class Found:
     """What is restored: the snapshot, its manifest, where the data is in it, and where it goes."""
 
-    row: dict
-    manifest: dict
+    row: dict[str, Any]
+    manifest: dict[str, Any]
     source: str
     volume: Volume | None
     data: str
 
 
 def restore_volume(
-    repository: Repository, client: Any, name: str, wanted: Wanted, places: Places | None = None
+    repository: Repository, client: DockerClient, name: str, wanted: Wanted, places: Places | None = None
 ) -> Report:
     """
     Restore a volume of this node. Its present data is kept beside it as NAME.before-restore-DATE.
 
-    :param client: Docker SDK client
     :param name: of the volume; one that is missing is created as the manifest says
     :param wanted: `force`: containers that use the volume are paused for the exchange, then restarted
     :raises RestoreError: in_use, no_space, not_found, damaged (the restored data is not what the manifest says)
@@ -80,7 +82,7 @@ def restore_volume(
     return report
 
 
-def using(client: Any, name: str) -> list[Container]:
+def using(client: DockerClient, name: str) -> list[Container]:
     """Return the containers that run (or are paused) with a volume."""
     with asking(f"the containers of volume {name} cannot be listed"):
         rows = client.api.containers(all=True, filters={"volume": [name]})
@@ -91,7 +93,7 @@ def using(client: Any, name: str) -> list[Container]:
     ]
 
 
-def finish(client: Any, name: str, places: Places) -> str:
+def finish(client: DockerClient, name: str, places: Places) -> str:
     """Complete or undo what an interrupted restore of a volume left; return in one line what it was, "" if nothing."""
     path = journal(places, name)
     noted = json.loads(files.read(path) or "null")
@@ -126,12 +128,12 @@ def journal(places: Places, name: str) -> str:
     return os.path.join(places.state, "restores", f"{name}.json")
 
 
-def _find(repository: Repository, client: Any, name: str, at: float | None) -> Found:
+def _find(repository: Repository, client: DockerClient, name: str, at: float | None) -> Found:
     volume = inspect(client, name)
     data = volume_path(volume) if volume else ""
     rows = restic.snapshots(repository, [pick.TAG])
 
-    def fits(row: dict) -> bool:
+    def fits(row: dict[str, Any]) -> bool:
         return pick.has_volume(row, name) or bool(data and data in (row.get("paths") or ()))
 
     row = pick.chosen(rows, fits, f"volume {name}", at)[0]
@@ -173,7 +175,9 @@ def _report(repository: Repository, found: Found, name: str, users: list[Contain
     return report
 
 
-def _restore(repository: Repository, client: Any, found: Found, name: str, report: Report, places: Places) -> None:
+def _restore(
+    repository: Repository, client: DockerClient, found: Found, name: str, report: Report, places: Places
+) -> None:
     if not found.data:
         found.data = report.target = _create(client, name, found.volume)
         fetch.room(found.data, report.bytes, f"volume {name}")
@@ -215,7 +219,7 @@ def _verify(found: Found, made: str, name: str) -> None:
         raise RestoreError("damaged", cause, "nothing was changed; give another --at", f"volume {name}")
 
 
-def _restart(client: Any, name: str, inode: int) -> None:
+def _restart(client: DockerClient, name: str, inode: int) -> None:
     """Restart the containers that have the old data mounted: a mount stays with its folder when that is renamed."""
 
     def stale() -> str:
@@ -231,7 +235,7 @@ def _restart(client: Any, name: str, inode: int) -> None:
         raise RestoreError("not_restored", f"still has the old data mounted: {left}", cure, f"volume {name}")
 
 
-def _again(client: Any, item: Container) -> None:
+def _again(client: DockerClient, item: Container) -> None:
     """Restart a container within the time that it has to end; one that its owner had paused is paused again."""
     if _TASK in item.labels:
         client.api.stop(item.id)  # the swarm starts another task in its place
@@ -242,7 +246,7 @@ def _again(client: Any, item: Container) -> None:
         client.api.pause(item.id)
 
 
-def _sees(client: Any, item: Container, name: str, inode: int) -> bool:
+def _sees(client: DockerClient, item: Container, name: str, inode: int) -> bool:
     """Return whether a container has the folder with this inode number mounted as the volume, if it runs."""
     import docker
 
@@ -256,7 +260,7 @@ def _sees(client: Any, item: Container, name: str, inode: int) -> bool:
     return _inode(f"/proc/{shown['State']['Pid']}/root{place}") == inode
 
 
-def _create(client: Any, name: str, volume: Volume | None) -> str:
+def _create(client: DockerClient, name: str, volume: Volume | None) -> str:
     wanted = volume or Volume(name)
     with asking(f"volume {name} cannot be created"):
         client.api.create_volume(name, wanted.driver, wanted.options or None, wanted.labels or None)
@@ -266,7 +270,7 @@ def _create(client: Any, name: str, volume: Volume | None) -> str:
     return volume_path(made)
 
 
-def inspect(client: Any, name: str) -> Volume | None:
+def inspect(client: DockerClient, name: str) -> Volume | None:
     """Return a volume of this node, None if there is none of that name."""
     import docker
 
@@ -283,7 +287,7 @@ def inspect(client: Any, name: str) -> Volume | None:
     return _volume({**found, "name": name, "path": found["Mountpoint"], "data": data})
 
 
-def _volume(item: dict) -> Volume:
+def _volume(item: dict[str, Any]) -> Volume:
     low = {key.lower(): value for key, value in item.items()}
     return Volume(
         low["name"],

@@ -20,7 +20,8 @@ from omega.backup import pick, repositories, restic, state, stored
 from omega.backup.meter import Meter
 from omega.backup.pick import TAG
 from omega.backup.plan import is_anonymous
-from omega.backup.restic import Repository, ResticError
+from omega.backup.restic import Repository
+from omega.backup.restic_errors import ResticError
 from omega.backup.save import WARM
 from omega.core import files, rfc3339
 from omega.core.errors import KindOfFailure

@@ -12,7 +12,7 @@ import urllib.parse
 import urllib.request
 from collections.abc import Callable, Collection
 from dataclasses import replace
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from omega.backup import facts as node_facts
 from omega.backup import pick, plan, quiesce, restic, save, state, stored
@@ -24,6 +24,11 @@ from omega.backup.settings import Places, Settings
 from omega.core import clock, polling
 from omega.core.errors import Failure, line, steps
 from omega.docker import engine
+
+if TYPE_CHECKING:
+    from docker import DockerClient
+
+    from omega.consul.client import Client
 
 CLOCK_BOUND = 180  # seconds until the clock is synchronised: after a boot without a network it is years behind
 # After one of these no other group can be saved either.
@@ -40,7 +45,7 @@ def run(
     consul_snapshot: Callable[[str], Any] | None = None,
     synchronised: Callable[[], bool | None] = clock.synchronised,
     clock_bound: float = CLOCK_BOUND,
-    consul: Callable[[], Any] | None = None,
+    consul: Callable[[], Client] | None = None,
 ) -> dict[str, Any]:
     """Save this node and return the report, which is `last` of the state file, too.
 
@@ -129,7 +134,7 @@ def _released(places: Places, settings: Settings) -> dict[str, Any]:
     return {"unpaused": names, "problems": problems, "interrupted": state.interrupted(places.report)}
 
 
-def look(places: Places, settings: Settings) -> tuple[plan.Plan, Any]:
+def look(places: Places, settings: Settings) -> tuple[plan.Plan, DockerClient | None]:
     """Return the plan of this node as it is now, and the Docker SDK client (None without an engine) to close."""
     client, problem = _engine(settings)
     found = node_facts.read(client, plan.own_paths(settings), problem)
@@ -234,7 +239,7 @@ def _right_time(synchronised: Callable[[], bool | None], bound: float) -> None:
     polling.until(lambda: synchronised() is not False, bound, "the right time", failure=lambda late: failure)
 
 
-def _engine(settings: Settings) -> tuple[Any, str]:
+def _engine(settings: Settings) -> tuple[DockerClient | None, str]:
     """Return (Docker SDK client, "") or (None, why there is none): "" where this node has no engine."""
     path = settings.docker_url.partition("://")[2]
     if not os.path.exists(path):

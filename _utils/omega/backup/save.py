@@ -8,7 +8,7 @@ import os
 import shutil
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from omega.backup import at_rest, dump, manifest, pick, raft, restic
 from omega.backup.facts import volume_path
@@ -16,6 +16,11 @@ from omega.backup.plan import Group
 from omega.backup.progress import Progress
 from omega.backup.restic_errors import ResticError
 from omega.backup.settings import Places, Settings
+
+if TYPE_CHECKING:
+    from docker import DockerClient
+
+    from omega.consul.client import Client
 
 # If more has changed, it is uploaded before the pause, so that little is left to upload during the pause.
 WARM_BYTES = 8 * 1024 * 1024
@@ -33,10 +38,10 @@ class Context:
     places: Places
     repository: restic.Repository
     progress: Progress
-    client: Any = None  # Docker SDK client, None without an engine
+    client: DockerClient | None = None  # None without an engine
     consul_snapshot: Callable[[str], Any] | None = None  # writes a snapshot of Consul into a folder
-    consul: Callable[[], Any] | None = None  # makes an omega.consul.client.Client with this node's token
-    snapshots: tuple[dict, ...] = ()  # of this repository, oldest first
+    consul: Callable[[], Client] | None = None  # makes a client with this node's token
+    snapshots: tuple[dict[str, Any], ...] = ()  # of this repository, oldest first
 
 
 def group(context: Context, item: Group) -> dict[str, Any]:
@@ -148,7 +153,11 @@ def _consul(context: Context) -> Iterator[str]:
 
 
 def _manifest(
-    context: Context, item: Group, sample: list[dict], counts: dict[str, int], more: dict[str, Any] | None = None
+    context: Context,
+    item: Group,
+    sample: list[dict[str, Any]],
+    counts: dict[str, int],
+    more: dict[str, Any] | None = None,
 ) -> str:
     volumes = [
         {
@@ -222,7 +231,7 @@ def _added(summary: dict[str, Any]) -> int:
     return summary.get("data_added_packed", summary.get("data_added", 0))
 
 
-def _summary(events: list[dict]) -> dict[str, Any]:
+def _summary(events: list[dict[str, Any]]) -> dict[str, Any]:
     return next((event for event in events if event.get("message_type") == "summary"), {})
 
 

@@ -14,15 +14,17 @@ import contextlib
 import json
 import os
 import uuid
+from collections.abc import Collection, Mapping
+from typing import Any
 
 from omega.consul import snapshot
-from omega.consul.client import ConsulError
+from omega.consul.client import Client, ConsulError
 
 CONSISTENT = (("consistent", "1"),)
 MISSING = (403, 404)
 
 
-def read_policy(client, name):
+def read_policy(client: Client, name: str) -> dict[str, Any] | None:
     """Consul's policy called `name` (ID, Name, Description, Rules, ...), None if there is none."""
     found = [policy for policy in list_policies(client) if policy["Name"] == name]
     if not found:
@@ -31,12 +33,12 @@ def read_policy(client, name):
     return client.request("get", path, CONSISTENT, what=f"reading policy {name}")[1]
 
 
-def list_policies(client):
+def list_policies(client: Client) -> list[dict[str, Any]]:
     """All policies, without their rules."""
     return client.request("get", "/v1/acl/policies", CONSISTENT, what="listing the policies")[1] or []
 
 
-def plan_policy(client, name, rules, description=""):
+def plan_policy(client: Client, name: str, rules: str | dict[str, Any], description: str = "") -> dict[str, Any]:
     """What `ensure_policy` would change: {} or {"old": {...} | None, "new": {...}}."""
     new = {"rules": _text(rules).strip(), "description": description}
     policy = read_policy(client, name)
@@ -46,7 +48,7 @@ def plan_policy(client, name, rules, description=""):
     return {} if old == new else {"old": old, "new": new}
 
 
-def ensure_policy(client, name, rules, description=""):
+def ensure_policy(client: Client, name: str, rules: str | dict[str, Any], description: str = "") -> bool:
     """Create or update the policy `name` with `rules` (HCL or JSON); True if that changed anything."""
     if not plan_policy(client, name, rules, description):
         return False
@@ -57,12 +59,12 @@ def ensure_policy(client, name, rules, description=""):
     return True
 
 
-def _text(rules):
+def _text(rules: str | dict[str, Any]) -> str:
     """Return rules as the text that Consul takes: Salt's command line turns JSON into a mapping."""
     return json.dumps(rules) if isinstance(rules, dict) else str(rules)
 
 
-def delete_policy(client, name):
+def delete_policy(client: Client, name: str) -> bool:
     """Delete the policy `name`; True if there was one. Tokens lose what it allowed at once."""
     policy = read_policy(client, name)
     if policy is None:
@@ -71,13 +73,13 @@ def delete_policy(client, name):
     return True
 
 
-def list_tokens(client):
+def list_tokens(client: Client) -> list[dict[str, Any]]:
     """All tokens without their secrets: [{"accessor", "description", "policies": [names]}]."""
     tokens = client.request("get", "/v1/acl/tokens", CONSISTENT, what="listing the tokens")[1]
     return [describe(token) for token in tokens or []]
 
 
-def describe(token):
+def describe(token: Mapping[str, Any]) -> dict[str, Any]:
     """What may be shown of a token: accessor, description, sorted names of its policies, whether local."""
     return {
         "accessor": token["AccessorID"],
@@ -87,18 +89,22 @@ def describe(token):
     }
 
 
-def read_token(client, accessor):
+def read_token(client: Client, accessor: str) -> dict[str, Any] | None:
     """`describe` of the token with this AccessorID, None if there is none."""
     token = _by_accessor(client, accessor)
     return describe(token) if token else None
 
 
-def plan_token(client, secret_id, accessor=None, description="", policies=()):
+def plan_token(
+    client: Client, secret_id: str, accessor: str | None = None, description: str = "", policies: Collection[str] = ()
+) -> dict[str, Any]:
     """What `ensure_token` would change: {} or {"old": {...} | None, "new": {...}}, without the secret."""
     return _plan(client, secret_id, accessor, description, policies)[0]
 
 
-def ensure_token(client, secret_id, accessor=None, description="", policies=()):
+def ensure_token(
+    client: Client, secret_id: str, accessor: str | None = None, description: str = "", policies: Collection[str] = ()
+) -> bool:
     """
     Create or update the token whose SecretID is `secret_id`; True if that changed anything.
 
@@ -136,7 +142,9 @@ def ensure_token(client, secret_id, accessor=None, description="", policies=()):
     return True
 
 
-def create_token(client, description, policies, path=None, ttl=None):
+def create_token(
+    client: Client, description: str, policies: Collection[str], path: str | None = None, ttl: str | None = None
+) -> str:
     """
     Create a token with a secret of Consul's choice and return its AccessorID.
 
@@ -151,26 +159,27 @@ def create_token(client, description, policies, path=None, ttl=None):
     return _keep(client, token, path)
 
 
-def clone_token(client, accessor, path=None):
+def clone_token(client: Client, accessor: str, path: str | None = None) -> str:
     """Create a token with all rights of the token with this AccessorID; `path`, return and errors of `create_token`."""
     _check_place(accessor, path)
     token = client.request("put", f"{_token_path(accessor)}/clone", data={}, what=f"cloning token {accessor}")[1]
     return _keep(client, token, path)
 
 
-def _check_place(whose, path):
+def _check_place(whose: str, path: str | None) -> None:
     if path and os.path.exists(path):
         raise ConsulError("conflict", f"token of {whose}: {path} exists; name another file or remove it")
     if path and not os.path.isdir(os.path.dirname(path) or "."):
         raise ConsulError("bad_request", f"token of {whose}: the folder of {path} does not exist")
 
 
-def _keep(client, token, path):
+def _keep(client: Client, token: Mapping[str, Any], path: str | None) -> str:
     """Write a new token's secret to `path`, if there is one; delete the token if that fails. Returns its AccessorID."""
     accessor = token["AccessorID"]
+    if not path:
+        return accessor
     try:
-        if path:
-            snapshot.write_private(path, token["SecretID"].encode())
+        snapshot.write_private(path, token["SecretID"].encode())
     except OSError as error:
         with contextlib.suppress(OSError):
             os.unlink(path)
@@ -180,7 +189,7 @@ def _keep(client, token, path):
     return accessor
 
 
-def update_token(client, accessor, description, policies=None):
+def update_token(client: Client, accessor: str, description: str, policies: Collection[str] | None = None) -> None:
     """
     Replace the description of a token and, if given, its policies; its roles, identities and all else stay.
 
@@ -195,7 +204,7 @@ def update_token(client, accessor, description, policies=None):
     client.request("put", _token_path(accessor), data=body, what=f"writing token {accessor}")
 
 
-def _check_replacement(client, secret_id, policies, what):
+def _check_replacement(client: Client, secret_id: str, policies: Collection[str], what: str) -> None:
     """Raise ConsulError if Consul would refuse the new token: called before the old one is deleted."""
     try:
         uuid.UUID(secret_id)
@@ -208,7 +217,7 @@ def _check_replacement(client, secret_id, policies, what):
         raise ConsulError("bad_request", f"{what}: no such policy: {', '.join(sorted(missing))}")
 
 
-def delete_token(client, accessor):
+def delete_token(client: Client, accessor: str) -> bool:
     """Delete the token with this AccessorID; True if there was one."""
     if _by_accessor(client, accessor) is None:
         return False
@@ -216,7 +225,9 @@ def delete_token(client, accessor):
     return True
 
 
-def _plan(client, secret_id, accessor, description, policies):
+def _plan(
+    client: Client, secret_id: str, accessor: str | None, description: str, policies: Collection[str]
+) -> tuple[dict[str, Any], dict[str, Any] | None]:
     """(changes, the existing token or None)"""
     token = _by_accessor(client, accessor) if accessor else _by_secret(client, secret_id)
     elsewhere = None
@@ -224,7 +235,7 @@ def _plan(client, secret_id, accessor, description, policies):
         elsewhere = token = _by_secret(client, secret_id)
         if token and token.get("Description", "") != description:
             raise ConsulError("conflict", f"the secret for {description or accessor} belongs to another token")
-    new = {"description": description, "policies": sorted(policies), "secret": "wanted"}
+    new: dict[str, Any] = {"description": description, "policies": sorted(policies), "secret": "wanted"}
     if token is None:
         return {"old": None, "new": new}, None
     shown = describe(token)
@@ -235,19 +246,19 @@ def _plan(client, secret_id, accessor, description, policies):
     return ({} if old == new else {"old": old, "new": new}), token
 
 
-def _token_path(accessor):
+def _token_path(accessor: str) -> str:
     return f"/v1/acl/token/{accessor}"
 
 
-def _by_accessor(client, accessor):
+def _by_accessor(client: Client, accessor: str) -> dict[str, Any] | None:
     return _read(client, _token_path(accessor), f"reading token {accessor}")
 
 
-def _by_secret(client, secret_id):
+def _by_secret(client: Client, secret_id: str) -> dict[str, Any] | None:
     return _read(client.clone(token=secret_id), "/v1/acl/token/self", "looking a token up")
 
 
-def _read(client, path, what):
+def _read(client: Client, path: str, what: str) -> dict[str, Any] | None:
     """The token, None if Consul does not know it; a missing permission stays an error."""
     code, answer = client.request("get", path, CONSISTENT, what=what, accept=(200, *MISSING))
     if code == 200:

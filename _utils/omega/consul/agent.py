@@ -1,6 +1,10 @@
 """The configuration of a Consul agent, as data. Pure: site and secrets in, a dict out."""
 
+from __future__ import annotations
+
 import json
+from collections.abc import Iterable, Mapping
+from typing import Any
 
 from omega.consul import versions
 from omega.site import nodes
@@ -23,12 +27,20 @@ CHECK_TTL = "30s"
 RECONNECT = "8760h"
 
 
-def version_of(image):
+def version_of(image: str) -> versions.Release:
     """Return the ``(major, minor)`` an image's tag names; a tag without a version counts as current."""
     return (versions.of_name(image) or (1, 99))[:2]
 
 
-def build(site, name, image, secrets, management_token=None, raft_multiplier=5, checked=CHECKED):
+def build(
+    site: dict[str, Any],
+    name: str,
+    image: str,
+    secrets: Mapping[str, Any],
+    management_token: str | None = None,
+    raft_multiplier: int = 5,
+    checked: Iterable[str] = CHECKED,
+) -> dict[str, Any]:
     """Build the agent configuration of one node.
 
     :param site: the pillar's ``rpiomega``
@@ -71,14 +83,14 @@ def build(site, name, image, secrets, management_token=None, raft_multiplier=5, 
     return config
 
 
-def _check(unit, token):
+def _check(unit: str, token: str) -> dict[str, str]:
     """Return the TTL check of a unit: critical until its state is reported. It belongs to the node, not to a service:
     see `omega.consul.policies.rules`. It names a token, because Consul uses the agent's only for the agent's own work
     (developer.hashicorp.com/consul/docs/security/acl/tokens)."""
     return {"id": unit, "name": f"{unit} works", "ttl": CHECK_TTL, "token": token}
 
 
-def _acl(version, token, management_token):
+def _acl(version: versions.Release, token: str, management_token: str | None) -> dict[str, Any]:
     tokens = {"agent": token}
     if management_token:
         # Renamed in 1.11 (developer.hashicorp.com/consul/docs/reference/agent/configuration-file/acl).
@@ -86,7 +98,7 @@ def _acl(version, token, management_token):
     return {"enabled": True, "default_policy": "deny", "down_policy": "extend-cache", "tokens": tokens}
 
 
-def _tls(version):
+def _tls(version: versions.Release) -> dict[str, Any]:
     files = {
         "ca_file": f"{CONFIG_DIR}/{CA}",
         "cert_file": f"{CONFIG_DIR}/{CERT}",
@@ -100,7 +112,7 @@ def _tls(version):
     return {**files, "verify_server_hostname": True}
 
 
-def files(config, secrets, bootstrap=False):
+def files(config: Mapping[str, Any], secrets: Mapping[str, Any], bootstrap: bool = False) -> dict[str, str]:
     """Return ``{path in the agent's configuration folder: text}``, in the order in which they are written: consul.json
     names the others, and Docker may start the agent again at any moment.
 

@@ -22,12 +22,17 @@ import importlib.machinery
 import importlib.util
 import json as jsonlib
 import sys
-from typing import NamedTuple
+from collections.abc import Callable, Container, Iterable, Mapping, Sequence
+from types import ModuleType
+from typing import TYPE_CHECKING, Any, NamedTuple, cast
 from urllib.parse import unquote, urlsplit
 
 from omega.core import pillar as salt_pillar
 from omega.core.errors import KindOfFailure
-from omega.core.polling import transient, until
+from omega.core.polling import TimedOut, transient, until
+
+if TYPE_CHECKING:
+    import builtins
 
 DEFAULT_URL = "http://127.0.0.1:8500"
 DEFAULT_TIMEOUT = 3.0
@@ -68,12 +73,12 @@ class ConsulError(KindOfFailure):
     TRANSIENT = frozenset({"unreachable", "no_leader", "timeout"})
 
 
-def unsettled(error):
+def unsettled(error: BaseException) -> bool:
     """Return whether an error may pass: the agent is starting, or the master has not registered the token yet."""
     return transient(error) or denied(error)
 
 
-def denied(error):
+def denied(error: BaseException) -> bool:
     """Return whether Consul refused the token."""
     return isinstance(error, ConsulError) and error.kind == "denied"
 
@@ -87,18 +92,18 @@ class Entry(NamedTuple):
     session: str | None = None
 
     @classmethod
-    def of(cls, item):
+    def of(cls, item: Mapping[str, Any]) -> Entry:
         """Entry of one decoded item of Consul's answer."""
         value = item.get("Value") or b""
         if isinstance(value, str):
             value = base64.b64decode(value)
         return cls(item["Key"], value, item["ModifyIndex"], item.get("Session") or None)
 
-    def text(self):
+    def text(self) -> str:
         """The value as text."""
         return self.value.decode("utf-8", "replace")
 
-    def json(self):
+    def json(self) -> Any:
         """The value parsed as JSON; ConsulError("bad_request") naming the key if it is not JSON."""
         try:
             return jsonlib.loads(self.value)
@@ -106,7 +111,7 @@ class Entry(NamedTuple):
             raise ConsulError("bad_request", f"Consul key {self.key}: not JSON ({error})") from None
 
 
-def load_library():
+def load_library() -> ModuleType:
     """
     Return the module `consul` of py-consul; ConsulError("missing") if it is not installed.
 
@@ -116,7 +121,7 @@ def load_library():
     module = sys.modules.get("consul")
     if not hasattr(module, "Consul"):
         module = _find_package("consul")
-    if not hasattr(module, "Consul") or importlib.util.find_spec("consul.exceptions") is None:
+    if module is None or not hasattr(module, "Consul") or importlib.util.find_spec("consul.exceptions") is None:
         raise ConsulError(
             "missing",
             "py-consul is missing: run `rpiomega bootstrap` for this node, or install py-consul (not python-consul, "
@@ -125,7 +130,7 @@ def load_library():
     return module
 
 
-def _find_package(name):
+def _find_package(name: str) -> ModuleType | None:
     for entry in sys.path:
         spec = importlib.machinery.PathFinder.find_spec(name, [entry])
         if spec and spec.loader and spec.origin and spec.submodule_search_locations:
@@ -136,7 +141,7 @@ def _find_package(name):
     return None
 
 
-def encode(value):
+def encode(value: object) -> bytes:
     """Bytes of a value: bytes as they are, text as UTF-8, anything else as JSON with sorted keys."""
     if isinstance(value, bytes):
         return value
@@ -145,7 +150,9 @@ def encode(value):
     return jsonlib.dumps(value, sort_keys=True).encode()
 
 
-def connect(url=None, token=None, timeout=DEFAULT_TIMEOUT, verify=True):
+def connect(
+    url: str | None = None, token: str | None = None, timeout: float = DEFAULT_TIMEOUT, verify: bool | str = True
+) -> Client:
     """
     Client of the agent at `url`; nothing is sent yet.
 
@@ -158,7 +165,13 @@ def connect(url=None, token=None, timeout=DEFAULT_TIMEOUT, verify=True):
     return Client(url or DEFAULT_URL, token or None, timeout, verify)
 
 
-def from_salt(opts, pillar, url=None, token=None, timeout=None):
+def from_salt(
+    opts: Mapping[str, Any] | None,
+    pillar: Mapping[str, Any] | None,
+    url: str | None = None,
+    token: str | None = None,
+    timeout: float | None = None,
+) -> Client:
     """
     Client with what Salt knows: arguments, then minion configuration (`consul.url`, `consul.token`, or a
     mapping `consul`), then pillar of the same names, then this node's token in pillar
@@ -172,7 +185,7 @@ def from_salt(opts, pillar, url=None, token=None, timeout=None):
     )
 
 
-def management(opts, pillar):
+def management(opts: Mapping[str, Any] | None, pillar: Mapping[str, Any] | None) -> Client:
     """Client of the local agent with the management token, which Consul knows even before it knows the nodes' tokens.
 
     Only the site's master has it; elsewhere this is `from_salt`.
@@ -180,7 +193,7 @@ def management(opts, pillar):
     return from_salt(opts, pillar, token=salt_pillar.management_token(pillar))
 
 
-def _setting(opts, pillar, name):
+def _setting(opts: Mapping[str, Any] | None, pillar: Mapping[str, Any] | None, name: str) -> Any:
     for source in (opts or {}, pillar or {}):
         section = source.get("consul")
         value = source.get(f"consul.{name}") or (section.get(name) if isinstance(section, dict) else None)
@@ -189,12 +202,12 @@ def _setting(opts, pillar, name):
     return None
 
 
-def _own_token(pillar):
+def _own_token(pillar: Mapping[str, Any] | None) -> str | None:
     secrets = salt_pillar.secrets(pillar)
     return (secrets.get("consul") or {}).get("token")
 
 
-def _address(url):
+def _address(url: str) -> tuple[str, str, int]:
     """(scheme, host as a URL has it, port) of the agent."""
     try:
         parts = urlsplit(url if "//" in url else f"http://{url}")
@@ -206,7 +219,7 @@ def _address(url):
     return scheme, f"[{host}]" if ":" in host else host, port
 
 
-def _check_path(url):
+def _check_path(url: str) -> None:
     """Refuse an address that would arrive as another one: urllib3 resolves `.` and `..` before it sends a request
     (RFC 3986, 5.2.4), and Consul merges slashes. The key `a/../b` would be `b`, `../agent/leave` no key at all."""
     path = unquote(urlsplit(url).path)
@@ -215,7 +228,7 @@ def _check_path(url):
         raise ConsulError("bad_request", f"Consul {name}: no part between slashes may be empty, `.` or `..`: rename it")
 
 
-def _bound_of(timeout):
+def _bound_of(timeout: float | str) -> float:
     try:
         seconds = float(timeout)
     except (TypeError, ValueError):
@@ -228,14 +241,14 @@ def _bound_of(timeout):
 class Client:
     """Made by `connect`. Not for two threads at once: each takes its own `clone`."""
 
-    def __init__(self, url, token, timeout, verify=True):
+    def __init__(self, url: str, token: str | None, timeout: float, verify: bool | str = True) -> None:
         library = load_library()
         import requests  # py-consul depends on it
 
         scheme, host, port = _address(url)
         self.url = f"{scheme}://{host}:{port}"
         self.timeout, self._verify, self._token = _bound_of(timeout), verify, token
-        self.name = None  # this node's name, the default for who holds a lock (omega.consul.exec.session)
+        self.name: str | None = None  # this node's, the default for who holds a lock (omega.consul.exec.session)
         self.slow = False  # whether the time-out of writes is SLOW_WRITE
         self.adapts = True  # whether a write that times out sets `slow`; not while a lock is held, as its bounds use it
         self._requests, self._errors = requests, importlib.import_module("consul.exceptions")
@@ -243,22 +256,22 @@ class Client:
         self.api.token = token
         self._bound(self.timeout)
 
-    def __repr__(self):
+    def __repr__(self) -> str:
         return f"<Consul {self.url}>"
 
-    def clone(self, timeout=None, token=None):
+    def clone(self, timeout: float | None = None, token: str | None = None) -> Client:
         """The same client with a connection of its own and, if given, another time-out (s) or token."""
         made = Client(self.url, token or self._token, timeout or self.timeout, self._verify)
         made.slow, made.adapts = self.slow, self.adapts
         return made
 
-    def _bound(self, timeout):
+    def _bound(self, timeout: float) -> None:
         """Put the time-out on the library's session: the one place every call of every version passes."""
 
         client = self
 
-        class Session(self._requests.Session):  # type: ignore[name-defined]  # imported when the first client is made
-            def request(self, method, url, **kwargs):
+        class Session(self._requests.Session):  # type: ignore[name-defined,misc]  # imported by the first client
+            def request(self, method: str, url: str, **kwargs: Any) -> Any:
                 _check_path(url)
                 seconds = max(timeout - PROBE_TIMEOUT, timeout / 2)
                 if client.slow and method.upper() != "GET":
@@ -271,7 +284,7 @@ class Client:
 
     # -- calls and errors ----------------------------------------------------------------------------------
 
-    def call(self, what, function, *args, **kwargs):
+    def call(self, what: str, function: Callable[..., Any], *args: Any, **kwargs: Any) -> Any:
         """Return function(*args, **kwargs) of the library; raise its errors as ConsulError that names `what`."""
         try:
             return function(*args, **kwargs)
@@ -291,7 +304,16 @@ class Client:
             code, _, body = str(error).partition(" ")
             raise self.failure(what, int(code) if code.isdigit() else 500, body) from None
 
-    def request(self, method, path, params=(), data=b"", what=None, accept=(200,), raw=False):
+    def request(
+        self,
+        method: str,
+        path: str,
+        params: dict[str, Any] | Iterable[tuple[str, Any]] = (),
+        data: object = b"",
+        what: str | None = None,
+        accept: Container[int] = (200,),
+        raw: bool = False,
+    ) -> tuple[int, Any]:
         """
         Make an HTTP call for which py-consul has no function, or one that lacks a parameter.
 
@@ -324,7 +346,7 @@ class Client:
         except ValueError:
             return code, body
 
-    def failure(self, what, code, body):
+    def failure(self, what: str, code: int, body: str) -> ConsulError:
         """ConsulError for an answer that is not a success."""
         body = " ".join(body.split())[:MAX_DETAIL]
         if code in (401, 403) or "Permission denied" in body or "ACL not found" in body:
@@ -346,7 +368,7 @@ class Client:
             return self._error("no_leader", what, "Consul has no leader")
         return self._error("unreachable", what, f"the agent answered HTTP {code}: {body}")
 
-    def _timed_out(self, what):
+    def _timed_out(self, what: str) -> ConsulError:
         """Return the error for a time-out: "no_leader" if the agent answers that it has none, else "timeout"."""
         url = f"{self.url}/v1/status/leader"
         try:
@@ -360,7 +382,7 @@ class Client:
         self.slow = self.slow or self.adapts
         return self._error("timeout", what, "no result in time, though the agent answers")
 
-    def _error(self, kind, what, cause):
+    def _error(self, kind: str, what: str, cause: str) -> ConsulError:
         step = {
             "unreachable": "check the Consul agent on this node (docker logs rpiomega-consul)",
             "timeout": "check the Consul agent on this node (docker logs rpiomega-consul), then run again",
@@ -370,19 +392,19 @@ class Client:
         }.get(kind, "")
         return ConsulError(kind, self.scrub(f"{what}: {cause}"), step, f"Consul at {self.url}")
 
-    def scrub(self, text):
+    def scrub(self, text: str) -> str:
         """text without this client's token."""
         return text.replace(self._token, "[token]") if self._token else text
 
     # -- keys ----------------------------------------------------------------------------------------------
 
     @staticmethod
-    def _consistency(consistent, stale):
+    def _consistency(consistent: bool, stale: bool) -> str:
         """Consul's default read may come from a deposed leader; `consistent` asks the quorum first."""
         return "stale" if stale else "consistent" if consistent else "default"
 
     @staticmethod
-    def _key(key):
+    def _key(key: object) -> str:
         if isinstance(key, (bool, float)):  # of `1.10` and `yes` Salt's command line leaves 1.1 and True
             cause = f"Consul key {key!r}: was read as a number or as true/false"
             raise ConsulError("bad_request", cause, "quote it twice: key='\"1.10\"'")
@@ -391,37 +413,39 @@ class Client:
             raise ConsulError("bad_request", f"Consul key {key!r}: must not be empty nor start with a slash")
         return text
 
-    def get(self, key, consistent=True, stale=False):
+    def get(self, key: str, consistent: bool = True, stale: bool = False) -> Entry | None:
         """Entry of `key`, None if there is none. stale: any server may answer, also without a leader."""
         mode = self._consistency(consistent, stale)
         _, item = self.call(f"reading key {key}", self.api.kv.get, self._key(key), consistency=mode)
         return Entry.of(item) if item else None
 
-    def list(self, prefix, consistent=True, stale=False):
+    def list(self, prefix: str, consistent: bool = True, stale: bool = False) -> builtins.list[Entry]:
         """Entries below `prefix`, sorted by key. Consul leaves out keys that the token may not read."""
         mode = self._consistency(consistent, stale)
         _, items = self.call(f"listing {prefix}", self.api.kv.get, prefix, recurse=True, consistency=mode)
         return [Entry.of(item) for item in items or []]
 
-    def put(self, key, value, flags=None, acquire=None, release=None):
+    def put(
+        self, key: str, value: object, flags: int | None = None, acquire: str | None = None, release: str | None = None
+    ) -> bool:
         """Write; True if Consul did. False: `acquire`/`release` of a lock that another session holds."""
         what = f"writing key {key}"
         options = {"flags": flags, "acquire": acquire, "release": release}
         return bool(self.call(what, self.api.kv.put, self._key(key), encode(value), **options))
 
-    def put_cas(self, key, value, index):
+    def put_cas(self, key: str, value: object, index: int) -> bool:
         """Write only if the key's ModifyIndex is `index` (0: only if there is no such key); whether it was."""
         what = f"writing key {key} at index {index}"
         return bool(self.call(what, self.api.kv.put, self._key(key), encode(value), cas=int(index)))
 
-    def delete(self, key, recurse=False, index=None):
+    def delete(self, key: str, recurse: bool = False, index: int | None = None) -> bool:
         """Delete a key, or all below it; with `index` only at that ModifyIndex (False if it has changed)."""
         if index is not None and int(index) < 1:
             raise ConsulError("bad_request", f"deleting Consul key {key}: index must be above 0")
         what = f"deleting key {key}"
         return bool(self.call(what, self.api.kv.delete, self._key(key), recurse=recurse or None, cas=index))
 
-    def txn(self, ops):
+    def txn(self, ops: Sequence[dict[str, Any]]) -> builtins.list[Entry]:
         """
         Apply all operations or none, e.g. [{"verb": "cas", "key": k, "value": b"...", "index": 7}].
 
@@ -443,7 +467,15 @@ class Client:
 
     # -- sessions ------------------------------------------------------------------------------------------
 
-    def session_create(self, name, ttl=15, lock_delay=15, behavior="release", node=None, checks=None):
+    def session_create(
+        self,
+        name: str,
+        ttl: float = 15,
+        lock_delay: float = 15,
+        behavior: str = "release",
+        node: str | None = None,
+        checks: Sequence[str] | None = None,
+    ) -> str:
         """
         ID of a new session of this agent's node, bound to its serfHealth check.
 
@@ -452,25 +484,25 @@ class Client:
         """
         if ttl and not 10 <= ttl <= 86400:
             raise ConsulError("bad_request", f"Consul session {name}: ttl is {ttl} s, must be 10 to 86400")
-        body = {"Name": str(name), "LockDelay": f"{lock_delay:g}s", "Behavior": behavior}
+        body: dict[str, Any] = {"Name": str(name), "LockDelay": f"{lock_delay:g}s", "Behavior": behavior}
         body.update({"TTL": f"{ttl:g}s"} if ttl else {})
         body.update({"Node": node} if node else {})
         body.update({"Checks": checks} if checks is not None else {})
         _, answer = self.request("put", "/v1/session/create", data=body, what=f"creating session {name}")
         return answer["ID"]
 
-    def session_renew(self, session):
+    def session_renew(self, session: str) -> None:
         """Extend by its TTL; ConsulError("lost") if it is gone (Consul answers 404)."""
         path, what = f"/v1/session/renew/{session}", "renewing the session"
         if self.request("put", path, what=what, accept=(200, 404))[0] == 404:
             message = f"Consul at {self.url}: session {session} is gone: it expired or was destroyed"
             raise ConsulError("lost", message)
 
-    def session_destroy(self, session):
+    def session_destroy(self, session: str) -> None:
         """End a session. What it still held is closed for its lock-delay; release first to avoid that."""
         self.request("put", f"/v1/session/destroy/{session}", what="destroying the session")
 
-    def session_info(self, session, consistent=True):
+    def session_info(self, session: str, consistent: bool = True) -> dict[str, Any] | None:
         """Consul's description of a session, None if there is none such."""
         params = [("consistent", "1")] if consistent else []
         path = f"/v1/session/info/{session}"
@@ -478,11 +510,11 @@ class Client:
 
     # -- cluster -------------------------------------------------------------------------------------------
 
-    def leader(self):
+    def leader(self) -> str | None:
         """Address of the Raft leader as this agent knows it, None without one (an empty 200 answer)."""
         return self.request("get", "/v1/status/leader")[1] or None
 
-    def alive(self):
+    def alive(self) -> set[str]:
         """
         Names of the nodes that are alive, of those the token may read (node_prefix read): their check serfHealth
         passes, or this agent's gossip calls them alive. One of both is enough: a token that may write to the catalog
@@ -495,7 +527,7 @@ class Client:
         passing = {check["Node"] for check in checks if check["CheckID"] == "serfHealth" and not check["ServiceID"]}
         return passing | {member["Name"] for member in members if member["Status"] == MEMBER_ALIVE}
 
-    def wait_ready(self, bound=60.0, acl=False):
+    def wait_ready(self, bound: float = 60.0, acl: bool = False) -> None:
         """
         Wait until the agent answers, a leader exists and the token is known; ConsulError with the last thing
         seen after `bound` seconds. A consistent read proves all three at once. A refused token is waited for
@@ -505,20 +537,20 @@ class Client:
             answer all of them that it is in legacy mode, until it knows the leader's mode (seen on 1.8.7)
         """
 
-        def ready():
+        def ready() -> bool:
             what = "waiting until it is ready"
             self.request("get", "/v1/catalog/nodes", [("consistent", "1")], what=what)
             if acl:
                 self.request("get", "/v1/acl/token/self", what=what)
             return True
 
-        def failure(late):
-            return ConsulError(late.error.kind, f"{late.error} (waited {bound:g} s)")
+        def failure(late: TimedOut) -> ConsulError:
+            return ConsulError(cast(ConsulError, late.error).kind, f"{late.error} (waited {bound:g} s)")
 
         until(ready, bound, passing=unsettled, failure=failure)
 
 
-def _operation(op):
+def _operation(op: dict[str, Any]) -> dict[str, Any]:
     """Consul's spelling of one transaction operation."""
     names = {"verb": "Verb", "key": "Key", "index": "Index", "session": "Session", "flags": "Flags"}
     if not isinstance(op, dict):

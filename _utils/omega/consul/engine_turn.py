@@ -8,14 +8,18 @@ among the servers too (`omega.consul.restart`), and the lock's session must outl
 has no health check, and a TTL longer than a restart.
 """
 
+from __future__ import annotations
+
 import os
 import socket
+from collections.abc import Callable, Mapping
+from typing import Any
 from urllib.parse import urlsplit
 
 from omega.consul import client as consul_client
 from omega.consul import lock as consul_lock
 from omega.consul import restart
-from omega.consul.client import ConsulError
+from omega.consul.client import Client, ConsulError
 from omega.consul.policies import SWARM
 from omega.core import dockerd
 from omega.core.polling import until_clear
@@ -27,8 +31,16 @@ WAIT = 1800  # seconds for one's turn: others may be upgrading from a slow card
 SPARE_BOUND = 120
 BACK_BOUND = 180
 
+Managers = dict[str, tuple[str, bool]]  # {ID: (hostname, reachable)}
 
-def in_turn(node, act, consul, base_url=engine.SOCKET, wait=WAIT):
+
+def in_turn(
+    node: str,
+    act: Callable[[], str | None],
+    consul: Callable[[], Client],
+    base_url: str = engine.SOCKET,
+    wait: float = WAIT,
+) -> str | None:
     """
     Call `act`, which stops the engine and starts it again, when the swarm can do without this node.
 
@@ -38,7 +50,7 @@ def in_turn(node, act, consul, base_url=engine.SOCKET, wait=WAIT):
 
     :param node: this node's name
     :param act: called without arguments; returns what went wrong in words, or None
-    :param consul: called without arguments, gives an omega.consul.client.Client of this node's agent
+    :param consul: called without arguments, gives a client of this node's agent
     :param base_url: the engine's socket
     :param wait: seconds to wait for the turn
     :return: what went wrong in words, or None
@@ -75,12 +87,12 @@ def in_turn(node, act, consul, base_url=engine.SOCKET, wait=WAIT):
         return f"the engine of {node} was left alone: {error}, then apply again"
 
 
-def _alone(swarm):
+def _alone(swarm: Mapping[str, Any]) -> bool:
     """Return whether a manager is the only one. Without a leader /info counts no managers; it still lists them."""
     return (swarm.get("Managers") or len(swarm.get("RemoteManagers") or ()) or 1) == 1
 
 
-def restart_unsound(node, consul, base_url=engine.SOCKET):
+def restart_unsound(node: str, consul: Callable[[], Client], base_url: str = engine.SOCKET) -> str | None:
     """
     Restart this host's engine if it is no working member of the swarm (any more). The swarm's quorum does not need it
     then, but Consul's may. Returns what went wrong in words, or None.
@@ -99,11 +111,11 @@ def restart_unsound(node, consul, base_url=engine.SOCKET):
         return str(error)
 
 
-def _restarted(client, node, act, base_url):
+def _restarted(client: Client, node: str, act: Callable[[], str | None], base_url: str) -> str | None:
     """Call `act` in this node's turn among Consul's servers; return what went wrong, or None."""
     results = []
 
-    def watched():
+    def watched() -> str | None:
         results.append(act())
         return results[-1]
 
@@ -112,7 +124,7 @@ def _restarted(client, node, act, base_url):
     return _with_engine(node, base_url, problem) if problem and results == [None] else problem
 
 
-def _with_engine(node, base_url, problem):
+def _with_engine(node: str, base_url: str, problem: str) -> str:
     """Return the text of a problem after a restart; if the engine reports an error, with that error before it."""
     try:
         error = engine.info(base_url, timeout=30)["Swarm"].get("Error")
@@ -126,7 +138,7 @@ def _with_engine(node, base_url, problem):
     return f"the Docker Engine of {node} {cause}; see `journalctl -u docker` on {node}. So {problem}"
 
 
-def _among_servers(consul, node, act, base_url):
+def _among_servers(consul: Callable[[], Client], node: str, act: Callable[[], str | None], base_url: str) -> str | None:
     """Call `act` in this node's turn among Consul's servers, or at once if there is no Consul."""
     client = None
     try:
@@ -141,7 +153,7 @@ def _among_servers(consul, node, act, base_url):
     return _restarted(client, node, act, base_url)
 
 
-def _agent_listens():
+def _agent_listens() -> bool:
     """Tell whether anything takes connections where this node's Consul agent would."""
     agent = urlsplit(consul_client.DEFAULT_URL)
     try:
@@ -153,7 +165,7 @@ def _agent_listens():
     return True
 
 
-def _swarm(base_url):
+def _swarm(base_url: str) -> dict[str, Any] | None:
     """Return what the engine says of its swarm; None if no engine answers.
 
     :raises omega.docker.engine.EngineError: it is unknown whether this node is a manager
@@ -164,19 +176,19 @@ def _swarm(base_url):
         return None
 
 
-def _spared(node, base_url):
+def _spared(node: str, base_url: str) -> str | None:
     """Wait until the other managers are a quorum without this one; return what went wrong, or None."""
     return _wait(SPARE_BOUND, base_url, _can_be_spared, f"the engine of {node} was left alone: {{}}")
 
 
-def _back(node, base_url):
+def _back(node: str, base_url: str) -> str | None:
     """Wait until the swarm reaches this manager again; return what went wrong, or None."""
     text = f"{node} restarted its engine, but does not work as a manager again yet: {{}}"
     problem = _wait(BACK_BOUND, base_url, _is_back, text)
     return problem and _with_engine(node, base_url, problem)
 
 
-def _can_be_spared(me, managers):
+def _can_be_spared(me: str, managers: Managers) -> str | None:
     """Return why the swarm cannot do without the manager `me`, or None.
 
     :param me: this node's ID in the swarm
@@ -191,17 +203,17 @@ def _can_be_spared(me, managers):
     return f"the swarm would lose its quorum, because {names} cannot be reached; bring it back, apply again"
 
 
-def _is_back(me, managers):
+def _is_back(me: str, managers: Managers) -> str | None:
     reached = managers.get(me, ("", False))[1]
     return None if reached else "the others do not reach it; see `docker node ls`, `journalctl -u docker`"
 
 
-def _wait(bound, base_url, judge, text):
+def _wait(bound: float, base_url: str, judge: Callable[[str, Managers], str | None], text: str) -> str | None:
     problem = until_clear(lambda: _ask(base_url, judge), bound)
     return text.format(f"{problem} (waited {bound} s)") if problem else None
 
 
-def _ask(base_url, judge):
+def _ask(base_url: str, judge: Callable[[str, Managers], str | None]) -> str | None:
     try:
         client = engine.connect(base_url, timeout=30)
         with engine.asking("the engine does not say who manages the swarm"):
@@ -214,12 +226,12 @@ def _ask(base_url, judge):
     return judge(me, {node["ID"]: (_hostname(node), _reachable(node)) for node in nodes})
 
 
-def _hostname(node):
+def _hostname(node: Mapping[str, Any]) -> str:
     # A node that has joined and not yet reported has no description.
     return (node.get("Description") or {}).get("Hostname") or node["ID"]
 
 
-def _reachable(node):
+def _reachable(node: Mapping[str, Any]) -> bool:
     # The stale entry of a reinstalled node stays "reachable", because its address answers; its state is "down".
     status = node.get("ManagerStatus") or {}
     return status.get("Reachability") == "reachable" and node["Status"]["State"] == "ready"

@@ -8,9 +8,13 @@ from __future__ import annotations
 
 import os
 import shutil
+from typing import TYPE_CHECKING
 
 from omega.consul import retire, servers
 from omega.core import files
+
+if TYPE_CHECKING:
+    from omega.consul.client import Client
 
 RAFT = "raft"  # in Consul's data folder; nothing else there is a server's alone
 
@@ -26,7 +30,7 @@ def data(data_dir: str, config_dir: str) -> str:
     return folder if text and not retire.is_server(text) and os.path.isdir(folder) else ""
 
 
-def remove(folder: str, client) -> str:
+def remove(folder: str, client: Client) -> str:
     """Remove the folder that `data` returned; return why it was kept, "" if it was removed.
 
     :param client: of the local agent

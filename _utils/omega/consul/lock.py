@@ -28,8 +28,10 @@ import logging
 import random
 import threading
 import time
+from collections.abc import Iterator, Sequence
+from typing import Any, cast
 
-from omega.consul.client import SLOW_WRITE, ConsulError, encode
+from omega.consul.client import SLOW_WRITE, Client, ConsulError, Entry, encode
 from omega.core.polling import PAUSE, NotYet, until
 
 log = logging.getLogger(__name__)
@@ -40,7 +42,7 @@ RETRY_PAUSE = 0.5
 WAIT = 60.0  # seconds to contend: the lock of a holder that died is free after 45 s, on slow cards later
 
 
-def _now():
+def _now() -> float:
     """Seconds that also count while the machine sleeps (CLOCK_MONOTONIC stops then)."""
     return time.clock_gettime(time.CLOCK_BOOTTIME)
 
@@ -53,7 +55,22 @@ class Lock:
     after which `check` reports the lock as lost.
     """
 
-    def __init__(self, client, key, node, ttl=15, renew=5, lock_delay=None, checks=None):
+    session: str | None
+    fence: int | None
+    _failure: str | None
+    _refusal: str | None
+    _thread: threading.Thread | None
+
+    def __init__(
+        self,
+        client: Client,
+        key: str,
+        node: str,
+        ttl: float = 15,
+        renew: float = 5,
+        lock_delay: float | None = None,
+        checks: Sequence[str] | None = None,
+    ) -> None:
         self.client, self.key, self.node = client.clone(), key, node
         self.session = self.fence = None
         self._least_ttl, self._renew_every, self._checks = ttl, renew, checks
@@ -64,7 +81,7 @@ class Lock:
         self._stop = threading.Event()
         self._thread = None
 
-    def _measure(self):
+    def _measure(self) -> None:
         """Set TTL, `fence_after` and lock-delay: a renewal that takes the whole time-out is in time for `check`."""
         # With slow servers each write may take SLOW_WRITE; after a renewal `_verify` writes as well.
         late, writes = (max(SLOW_WRITE, self.client.timeout), 4) if self.client.slow else (self.client.timeout, 2)
@@ -75,7 +92,7 @@ class Lock:
 
     # -- for the block that holds it -----------------------------------------------------------------------
 
-    def check(self):
+    def check(self) -> None:
         """
         Return if the lock is certainly still ours, without asking Consul; ConsulError("lost") if not, or
         ConsulError("denied") if the token was refused at the last renewal.
@@ -92,12 +109,12 @@ class Lock:
                 f"{self.fence_after:g} s), so another node may hold it by now; run again",
             )
 
-    def verify(self):
+    def verify(self) -> None:
         """`check`, then ask Consul: our session holds the key and nobody has written it since we did."""
         self.check()
         self._verify(self.client)
 
-    def write(self, key, value, index):
+    def write(self, key: str, value: object, index: int) -> int:
         """
         Write `key` if the lock is ours and the key's ModifyIndex is `index` (0: no such key).
 
@@ -121,7 +138,7 @@ class Lock:
                 last = error
             self._stop.wait(RETRY_PAUSE)
 
-    def _write(self, key, value, index):
+    def _write(self, key: str, value: object, index: int) -> int:
         operation = {"verb": "cas", "key": key, "value": value, "index": index}
         try:
             return self.client.txn([*self._guard(), operation])[-1].modify_index
@@ -134,14 +151,14 @@ class Lock:
                 return entry.modify_index
             raise
 
-    def _guard(self):
+    def _guard(self) -> list[dict[str, Any]]:
         """Return the operations that make a transaction fail if the lock was lost or its key changed by a plain PUT."""
         return [
             {"verb": "check-session", "key": self.key, "session": self.session},
             {"verb": "check-index", "key": self.key, "index": self.fence},
         ]
 
-    def _verify(self, client):
+    def _verify(self, client: Client) -> None:
         try:
             client.txn(self._guard())
         except ConsulError as error:
@@ -155,27 +172,27 @@ class Lock:
 
     # -- taking and giving back ----------------------------------------------------------------------------
 
-    def acquire(self, wait):
+    def acquire(self, wait: float) -> None:
         """Contend until the key is ours; ConsulError("timeout") naming the holder after `wait` seconds."""
 
-        def taken():
+        def taken() -> bool:
             try:
                 self._try()
             except ConsulError as error:
                 raise NotYet(self._worth_waiting(error)) from None
             return True
 
-        def pause(seconds):
+        def pause(seconds: float) -> None:
             self._stop.wait(seconds + random.uniform(0, PAUSE))
 
         cause = f"Consul lock {self.key}: {self.node} did not get it within {wait:g} s"
         late = ConsulError("timeout", cause, "run again when the holder is done")
         until(taken, wait, failure=late, clock=_now, sleep=pause)
 
-    def _try(self):
+    def _try(self) -> None:
         if self.session is None:
             self._open()
-        taking = [
+        taking: list[dict[str, Any]] = [
             {"verb": "lock", "key": self.key, "value": {"node": self.node}, "session": self.session},
             {"verb": "get", "key": self.key},
         ]
@@ -186,14 +203,14 @@ class Lock:
         finally:
             self.client.slow = slow
         self.fence = entries[-1].modify_index
-        self._renew_once(self.client, self.session)
+        self._renew_once(self.client, cast(str, self.session))
 
-    def _open(self):
+    def _open(self) -> None:
         """Make a session, and start the thread that renews it; the thread ends with this process."""
         self.client.adapts = True
         self._measure()  # since the last time a write may have set `client.slow`
         start, name = _now(), f"{self.key} {self.node}"
-        options = {"ttl": self._ttl, "lock_delay": self._lock_delay, "checks": self._checks}
+        options: dict[str, Any] = {"ttl": self._ttl, "lock_delay": self._lock_delay, "checks": self._checks}
         session = self.client.session_create(name, **options)
         self.client.adapts = False
         self._good, self._failure, self._refusal, self.session = start, None, None, session
@@ -202,7 +219,7 @@ class Lock:
             self._thread = threading.Thread(target=self._keep, args=(client,), name=f"renew {self.key}", daemon=True)
             self._thread.start()
 
-    def _worth_waiting(self, error):
+    def _worth_waiting(self, error: ConsulError) -> str:
         """Return why the key is not ours yet; raise the error if waiting does not help."""
         gone = error.kind == "lost" or (error.kind == "conflict" and "invalid session" in str(error))
         if gone:
@@ -220,7 +237,7 @@ class Lock:
             return "the last holder ended without releasing it; Consul keeps it closed for up to 60 s"
         return f"held by {node_of(self.client, entry)}"
 
-    def release(self):
+    def release(self) -> None:
         """Give the key back and end the session. A failure is logged: then the TTL frees the key."""
         self._stop.set()
         if self._thread:
@@ -236,13 +253,13 @@ class Lock:
 
     # -- renewal -------------------------------------------------------------------------------------------
 
-    def _renew_once(self, client, session):
+    def _renew_once(self, client: Client, session: str) -> None:
         start = _now()
         client.session_renew(session)
         if session == self.session:
             self._good, self._refusal = start, None
 
-    def _keep(self, client):
+    def _keep(self, client: Client) -> None:
         """Renew the session until `release`, and save failures for `check`."""
         pause = self._renew_every
         while not self._stop.wait(pause):
@@ -264,11 +281,19 @@ class Lock:
 
 
 @contextlib.contextmanager
-def hold(client, key, node, ttl=15, renew=5, lock_delay=None, wait=WAIT, checks=None):
+def hold(
+    client: Client,
+    key: str,
+    node: str,
+    ttl: float = 15,
+    renew: float = 5,
+    lock_delay: float | None = None,
+    wait: float = WAIT,
+    checks: Sequence[str] | None = None,
+) -> Iterator[Lock]:
     """
     Hold the lock `key` while the block runs; yields its `Lock`.
 
-    :param client: omega.consul.client.Client
     :param node: this node's name, shown to those who wait
     :param ttl: seconds of the session, at least 10 (Consul's minimum); more if the client's time-out asks for it, so
         that renew + time-out stays below ttl - time-out
@@ -287,16 +312,16 @@ def hold(client, key, node, ttl=15, renew=5, lock_delay=None, wait=WAIT, checks=
         lock.release()
 
 
-def holder(client, key):
+def holder(client: Client, key: str) -> str | None:
     """Name of the node that holds the lock `key`, None if nobody does."""
     entry = client.get(key)
     return node_of(client, entry) if entry and entry.session else None
 
 
-def node_of(client, entry):
+def node_of(client: Client, entry: Entry) -> str:
     """Name of the node that holds the lock `entry`: from its value, or its session if the value was overwritten."""
     try:
         return entry.json()["node"]
     except (ConsulError, KeyError, TypeError):
-        session = client.session_info(entry.session)
+        session = client.session_info(cast(str, entry.session))
         return session["Node"] if session else f"session {entry.session}"

@@ -1,5 +1,10 @@
 """The least a node's Consul token must be allowed, as ACL rules. Pure."""
 
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Any
+
 from omega.site import nodes as site_nodes
 
 PREFIX = "rpiomega/"
@@ -16,18 +21,18 @@ ANONYMOUS = "rpiomega-anonymous"
 ANONYMOUS_RULES = 'node_prefix "" { policy = "read" }\nservice_prefix "" { policy = "read" }\n'
 
 
-def policy_name(name):
+def policy_name(name: str) -> str:
     """Return the name of the policy of node ``name``."""
     return NODE + name
 
 
-def departed(site, names):
+def departed(site: dict[str, Any], names: Iterable[str]) -> list[str]:
     """Return, sorted, the nodes of the policies called ``names`` that the site does not have (any more)."""
     nodes = {name[len(NODE) :] for name in names if name.startswith(NODE)}
     return sorted(nodes - set(site_nodes.nodes(site)))
 
 
-def rules(site, name, peer=False):
+def rules(site: dict[str, Any], name: str, peer: bool = False) -> str:
     """Return the ACL rules (HCL) of node ``name``.
 
     :param peer: whether the node is a Raft peer now. Until it has left it keeps a server's rights, whatever the site

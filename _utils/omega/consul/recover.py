@@ -10,9 +10,11 @@ from __future__ import annotations
 
 import json
 import os
+from collections.abc import Callable, Mapping
+from typing import Any
 
 from omega.consul import agent
-from omega.consul.client import ConsulError
+from omega.consul.client import Client, ConsulError
 from omega.core import files
 from omega.core.polling import until
 
@@ -24,7 +26,7 @@ LEADER_CHECKS = 3
 PAUSE = 5.0
 
 
-def check_lost(client, node, pause):
+def check_lost(client: Client, node: str, pause: Callable[[], object]) -> None:
     """
     Raise ConsulError if Consul has a leader. It is asked several times: during an election there is none either.
 
@@ -40,7 +42,7 @@ def check_lost(client, node, pause):
             raise ConsulError("conflict", text)
 
 
-def place(container):
+def place(container: Mapping[str, Any]) -> tuple[str, str]:
     """
     Return (data folder on the host, this node's address) of the agent's container.
 
@@ -55,7 +57,7 @@ def place(container):
     return folder, json.loads(text)["bind_addr"]
 
 
-def peers(data_dir, address):
+def peers(data_dir: str, address: str) -> list[dict[str, Any]]:
     """
     Return the content for peers.json: this server alone.
 
@@ -73,14 +75,14 @@ def peers(data_dir, address):
     return [{"id": identity, "address": f"{address}:{PORT}", "non_voter": False}]
 
 
-def write(data_dir, address):
+def write(data_dir: str, address: str) -> str:
     """Write peers.json for the next start of the server, which must be stopped; return its path."""
     path = os.path.join(data_dir, "raft", "peers.json")
     files.write(path, json.dumps(peers(data_dir, address)) + "\n", 0o600)
     return path
 
 
-def wait_leader(client, node, bound):
+def wait_leader(client: Client, node: str, bound: float) -> None:
     """Wait until Consul has a leader again; ConsulError("timeout") with the last thing seen."""
     late = ConsulError("timeout", f"{node} has no leader {bound:g} s after its recovery")
     until(client.leader, bound, passing=ConsulError, pause=1, failure=late)

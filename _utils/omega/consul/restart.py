@@ -11,23 +11,34 @@ from __future__ import annotations
 
 import contextlib
 import time
+from collections.abc import Callable, Iterator
+from typing import TYPE_CHECKING
 
 from omega.consul import lock
 from omega.consul import servers as consul_servers
-from omega.consul.client import ConsulError, denied, unsettled
+from omega.consul.client import Client, ConsulError, denied, unsettled
 from omega.consul.policies import RESTART_LOCK
-from omega.core.polling import NotYet, until
+from omega.core.polling import NotYet, TimedOut, until
+
+if TYPE_CHECKING:
+    from omega.consul.servers import Server
 
 TTL = 120
 LEADER_BOUND = 45.0  # an election after a leader's restart takes up to 18 s (measured, raft_multiplier 5)
 AGENT_BOUND = 10.0
 
 
-def in_turn(client, node, restart, bound=300.0, ails=None):
+def in_turn(
+    client: Client,
+    node: str,
+    restart: Callable[[], str | None],
+    bound: float = 300.0,
+    ails: Callable[[], str] | None = None,
+) -> tuple[str | None, str]:
     """
     Call `restart` when the cluster can do without this server for a moment, and wait until it is back.
 
-    :param client: omega.consul.client.Client of this node's agent, with `operator` read
+    :param client: of this node's agent, with `operator` read
     :param node: this node's name
     :param restart: called without arguments; returns what went wrong in words, or None
     :param bound: seconds to wait for the turn, and again for the return
@@ -53,26 +64,26 @@ def in_turn(client, node, restart, bound=300.0, ails=None):
 
 
 @contextlib.contextmanager
-def _turn(client, node, bound):
+def _turn(client: Client, node: str, bound: float) -> Iterator[None]:
     """Hold the lock. The token may lack the right to it until the master, in the same apply, has granted it."""
     with contextlib.ExitStack() as stack:
 
-        def held():
+        def held() -> lock.Lock:
             return stack.enter_context(lock.hold(client, RESTART_LOCK, node, ttl=TTL, wait=bound, checks=[]))
 
         until(held, bound, passing=denied, failure=lambda late: late.error)
         yield
 
 
-def _look(client, bound):
+def _look(client: Client, bound: float) -> tuple[list[Server], str]:
     """Return (servers, remark); the list is empty if this node is no server, or without a quorum: see the remark."""
     began = time.monotonic()
     limits = {"no_leader": LEADER_BOUND, "unreachable": AGENT_BOUND, "timeout": bound, "denied": bound}
 
-    def passing(error):
+    def passing(error: BaseException) -> bool:
         return isinstance(error, ConsulError) and time.monotonic() - began < min(limits.get(error.kind, 0), bound)
 
-    def looked():
+    def looked() -> tuple[list[Server], str]:
         return (consul_servers.read(client), "") if consul_servers.is_server(client) else ([], "")
 
     try:
@@ -85,10 +96,10 @@ def _look(client, bound):
         return [], f"restarted without waiting for its turn, because Consul has no quorum to protect ({error})"
 
 
-def _spared(client, node, bound):
+def _spared(client: Client, node: str, bound: float) -> list[Server]:
     """Wait until the cluster keeps its quorum without this server; return the servers."""
 
-    def spared():
+    def spared() -> list[Server]:
         servers = consul_servers.read(client)
         others = [server for server in servers if server.voter and server.name != node]
         bad = [server for server in others if not server.healthy]
@@ -101,17 +112,17 @@ def _spared(client, node, bound):
     return until(spared, bound, failure=ConsulError("conflict", cause, cure))
 
 
-def _returned(client, node, index, bound, ails):
+def _returned(client: Client, node: str, index: int, bound: float, ails: Callable[[], str] | None) -> None:
     """Wait until this server votes, is healthy and has applied what the cluster had when it left."""
 
-    def returned():
+    def returned() -> bool:
         me = consul_servers.find(consul_servers.read(client), node)
         applied = consul_servers.applied_index(client)
         if not me or not me.good or applied < index:
             raise NotYet(f"{me or 'it is no Raft peer'}, applied entry {applied} of {index}")
         return True
 
-    def failure(late):
+    def failure(late: TimedOut) -> ConsulError:
         seen = "; ".join(filter(None, [late.seen, ails() if ails else ""]))
         cause = f"{node} was restarted and is not back as a healthy voter after {bound:g} s ({seen})"
         cure = "no other server restarts until it is: see `docker logs rpiomega-consul` on it"

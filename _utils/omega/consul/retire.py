@@ -9,49 +9,56 @@ from __future__ import annotations
 
 import contextlib
 import json
+from collections.abc import Callable, Sequence
+from typing import TYPE_CHECKING, Any, TypeVar
 
 from omega.consul import lock
 from omega.consul import servers as consul_servers
-from omega.consul.client import ConsulError, unsettled
+from omega.consul.client import Client, ConsulError, unsettled
 from omega.consul.policies import RESTART_LOCK
 from omega.consul.restart import TTL
 from omega.core.polling import NotYet, TimedOut, until
 from omega.site import nodes as site_nodes
+
+if TYPE_CHECKING:
+    from omega.consul.servers import Server
 
 FLAG = "consul_retire"
 # Seconds: an election, the restart of the master's server, a new server's way to its vote (10 s), and the time in
 # which the master, in the same apply, grants a right.
 PATIENCE = 60.0
 
+Before = TypeVar("Before")
 
-def is_server(text):
+
+def is_server(text: str | None) -> bool:
     """Return whether the text of a consul.json is that of a server; False for None and for half a file."""
     with contextlib.suppress(TypeError, ValueError, AttributeError):
-        return bool(json.loads(text).get("server"))
+        return bool(json.loads(text or "").get("server"))
     return False
 
 
 # -- decisions: pure ------------------------------------------------------------------------------------------
 
 
-def command(node):
+def command(node: str) -> str:
     """Return the command that retires the server `node`. The same run demotes it if it shall be a worker."""
     return f"sudo salt {node} state.apply pillar='{{{FLAG}: {node}}}'"
 
 
-def surplus(site, servers):
+def surplus(site: dict[str, Any], servers: Sequence[Server]) -> list[str]:
     """Return the names of the site's nodes that are Raft peers and shall be clients, in the order of leaving."""
     peers, wanted = {server.name for server in servers}, site_nodes.consul_servers(site)
     return [name for name in reversed(list(site_nodes.nodes(site))) if name in peers and name not in wanted]
 
 
-def missing(site, servers):
+def missing(site: dict[str, Any], servers: Sequence[Server]) -> list[str]:
     """Return the names of the site's servers that are no Raft peers yet."""
     peers = {server.name for server in servers}
     return [name for name in site_nodes.consul_servers(site) if name not in peers]
 
 
-def commands(site, servers):
+def commands(site: dict[str, Any], servers: Sequence[Server]) -> list[str]:
     """Return the commands, in their order, that make Consul's servers those of the site file; [] if they are."""
     steps = [f"sudo salt {name} state.apply" for name in missing(site, servers)]
     steps += [command(name) for name in surplus(site, servers)]
@@ -59,7 +66,7 @@ def commands(site, servers):
     return [*steps, "sudo salt '*' state.apply"] if steps else []
 
 
-def following(site, servers):
+def following(site: dict[str, Any], servers: Sequence[Server]) -> str:
     """Return the clause that names the commands still to be run; "" if there are none."""
     steps = [f"`{step}`" for step in commands(site, servers)]
     if not steps:
@@ -68,7 +75,7 @@ def following(site, servers):
     return f"{order}: {', '.join(steps)}"
 
 
-def uneven(site):
+def uneven(site: dict[str, Any]) -> str:
     """Return the clause that warns of an even number of managers; "" where the number is odd."""
     count = len(site_nodes.with_role(site, "manager"))
     if count % 2:
@@ -76,7 +83,7 @@ def uneven(site):
     return f"the site file has {count} managers: {count} managers survive no more failures than {count - 1}"
 
 
-def blocked(site, servers, node):
+def blocked(site: dict[str, Any], servers: Sequence[Server], node: str) -> str | None:
     """Return why the server `node` may not leave now, with what to do, or None. All other peers must be good."""
     others = [server for server in servers if server.name != node]
     bad, again = [server for server in others if not server.good], f"then again `{command(node)}`"
@@ -95,7 +102,7 @@ def blocked(site, servers, node):
 # -- asking and acting ----------------------------------------------------------------------------------------
 
 
-def refusal(client, site, node, flag, patience=PATIENCE):
+def refusal(client: Client, site: dict[str, Any], node: str, flag: object, patience: float = PATIENCE) -> str | None:
     """
     Why this server does not become a client in this run, with the commands that do it; None if it may.
 
@@ -104,7 +111,7 @@ def refusal(client, site, node, flag, patience=PATIENCE):
     :param patience: seconds to ask again while Consul gives no answer, or (with the flag) while a peer is not good
     """
 
-    def decided():
+    def decided() -> tuple[str | None]:
         servers = consul_servers.read(client)
         if consul_servers.find(servers, node) is None:
             return (None,)
@@ -118,16 +125,16 @@ def refusal(client, site, node, flag, patience=PATIENCE):
     try:
         return until(decided, patience, passing=unsettled)[0]
     except TimedOut as late:
-        return _unknown(site, node, late.error) if late.error else late.seen
+        return _unknown(site, node, late.error) if isinstance(late.error, ConsulError) else late.seen
 
 
-def _proposal(site, servers, node):
+def _proposal(site: dict[str, Any], servers: Sequence[Server], node: str) -> str:
     text = f"{node} is one of {len(servers)} Consul servers, and by the site file it would be a client"
     parts = [f"{text}. Nothing was changed on it. To retire it, {following(site, servers)}"]
     return "; ".join([*parts, *filter(None, [uneven(site)]), "or undo the change of roles in the site file"])
 
 
-def _unknown(site, node, error):
+def _unknown(site: dict[str, Any], node: str, error: ConsulError) -> str:
     text = f"{node} is a Consul server and shall become a client, but its peers cannot be asked: {error}"
     if error.kind == "denied":
         master = f"`sudo salt {site_nodes.master(site)} state.apply`"
@@ -136,7 +143,14 @@ def _unknown(site, node, error):
     return f"{text}; see `rpiomega status`, then apply again; {first}"
 
 
-def retire(client, site, node, write, restore, bound=120.0):
+def retire(
+    client: Client,
+    site: dict[str, Any],
+    node: str,
+    write: Callable[[], Before],
+    restore: Callable[[Before], object],
+    bound: float = 120.0,
+) -> str:
     """
     Leave the Raft peers in good order and come back as a client; return the clause with the commands still to be run.
 
@@ -161,10 +175,10 @@ def retire(client, site, node, write, restore, bound=120.0):
         return following(site, _gone(client, node, bound))
 
 
-def _gone(client, node, bound):
+def _gone(client: Client, node: str, bound: float) -> list[Server]:
     """Wait until `node` is no Raft peer; return the Servers that are left."""
 
-    def left():
+    def left() -> list[Server]:
         servers = consul_servers.read(client)
         if consul_servers.find(servers, node):
             raise NotYet("it is still a Raft peer")

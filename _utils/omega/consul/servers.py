@@ -7,9 +7,10 @@ may be healthy long before it votes (measured on 1.8.7: 15 s without min_quorum)
 
 from __future__ import annotations
 
-from typing import NamedTuple
+from collections.abc import Collection, Iterable
+from typing import Any, NamedTuple
 
-from omega.consul.client import MEMBER_ALIVE, ConsulError
+from omega.consul.client import MEMBER_ALIVE, Client, ConsulError
 from omega.core.polling import NotYet, until
 
 
@@ -24,15 +25,15 @@ class Server(NamedTuple):
     last_index: int
 
     @property
-    def good(self):
+    def good(self) -> bool:
         """True for a voter that autopilot calls healthy."""
         return self.voter and self.healthy
 
-    def __str__(self):
+    def __str__(self) -> str:
         return f"{self.name} is {'a voter' if self.voter else 'no voter yet'}, {'' if self.healthy else 'not '}healthy"
 
 
-def read(client):
+def read(client: Client) -> list[Server]:
     """
     Return the list of Servers, in Raft's order; needs `operator` read.
 
@@ -52,7 +53,7 @@ def read(client):
     return found
 
 
-def peers(client):
+def peers(client: Client) -> set[str]:
     """
     Return the set of the names of the Raft peers; needs `operator` read. A peer that gossip has forgotten has no name
     (agent/consul/operator_raft_endpoint.go) and is not in it.
@@ -60,7 +61,7 @@ def peers(client):
     return {peer["Node"] for peer in _raft(client)}
 
 
-def votes_of_clients(client, drop=False):
+def votes_of_clients(client: Client, drop: bool = False) -> list[str]:
     """
     Return the names of Raft peers whose agents are clients now, as after a power cut during a retirement. Such a
     peer never votes, `consul force-leave` does not remove it, and it counts for the quorum.
@@ -80,35 +81,35 @@ def votes_of_clients(client, drop=False):
     return sorted(clients[identity] for identity in found)
 
 
-def _raft(client):
+def _raft(client: Client) -> list[dict[str, Any]]:
     path, what = "/v1/operator/raft/configuration", "reading the Raft peers"
     return client.request("get", path, what=what)[1]["Servers"]
 
 
-def quorum(voters):
+def quorum(voters: int) -> int:
     """How many of this many voters decide."""
     return voters // 2 + 1
 
 
-def find(servers, name):
+def find(servers: Iterable[Server], name: str) -> Server | None:
     """The Server called `name`, or None."""
     return next((server for server in servers if server.name == name), None)
 
 
-def to_spare(servers):
+def to_spare(servers: Iterable[Server]) -> int:
     """How many of the healthy voters may fail before the quorum is lost; negative without one."""
     voters = [server for server in servers if server.voter]
     return sum(server.healthy for server in voters) - quorum(len(voters))
 
 
-def wait_good(client, names=(), bound=120.0):
+def wait_good(client: Client, names: Collection[str] = (), bound: float = 120.0) -> list[Server]:
     """
     Wait until every Raft peer is a healthy voter, and `names` are among them; return the Servers.
 
     :raises omega.consul.client.ConsulError: "timeout" with what was seen last, "denied"
     """
 
-    def good():
+    def good() -> list[Server]:
         servers = read(client)
         missing = set(names) - {server.name for server in servers}
         bad = [str(server) for server in servers if not server.good]
@@ -120,16 +121,16 @@ def wait_good(client, names=(), bound=120.0):
     return until(good, bound, failure=late)
 
 
-def is_server(client):
+def is_server(client: Client) -> bool:
     """Whether the agent asked is a server, not a client; needs `agent` read on itself."""
     return bool(_self(client)["Config"].get("Server"))
 
 
-def applied_index(client):
+def applied_index(client: Client) -> int:
     """The newest log entry that this agent's own server has applied; 0 for a client agent."""
     stats = _self(client).get("Stats") or {}
     return int((stats.get("raft") or {}).get("applied_index", 0))
 
 
-def _self(client):
+def _self(client: Client) -> dict[str, Any]:
     return client.request("get", "/v1/agent/self", what="reading this agent's state")[1]

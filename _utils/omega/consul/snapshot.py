@@ -10,14 +10,15 @@ import re
 import tarfile
 import time
 import zlib
+from typing import IO, Any
 
-from omega.consul.client import ConsulError
+from omega.consul.client import Client, ConsulError
 
 NAMES = "consul-%Y%m%dT%H%M%SZ.snap"
 NAME = re.compile(r"consul-\d{8}T\d{6}Z\.snap")
 
 
-def save(client, path, stale=False, partial=None):
+def save(client: Client, path: str, stale: bool = False, partial: str | None = None) -> dict[str, Any]:
     """
     Write a snapshot to `path` (root-only, replaced as a whole) and return what `inspect` says of it.
 
@@ -40,7 +41,9 @@ def save(client, path, stale=False, partial=None):
     return {**info, "path": path}
 
 
-def rotate(client, folder, keep, token_file=None, timeout=60.0):
+def rotate(
+    client: Client, folder: str, keep: int, token_file: str | None = None, timeout: float = 60.0
+) -> dict[str, Any]:
     """
     Write a snapshot named after the time into `folder`, made with mode 0700 if it is missing, and delete the oldest of
     these names beyond `keep`.
@@ -75,7 +78,7 @@ def rotate(client, folder, keep, token_file=None, timeout=60.0):
     return {**info, "removed": removed}
 
 
-def found(folder):
+def found(folder: str) -> list[dict[str, Any]]:
     """`inspect` of every snapshot that `rotate` left in `folder`, oldest first; a damaged one has "message"."""
     rows = []
     for name in _names(folder):
@@ -87,14 +90,14 @@ def found(folder):
     return rows
 
 
-def _names(folder):
+def _names(folder: str) -> list[str]:
     try:
         return sorted(name for name in os.listdir(folder) if NAME.fullmatch(name))
     except OSError as error:
         raise ConsulError("not_found", f"Consul snapshots in {folder}: {error.strerror}") from None
 
 
-def write_private(path, content):
+def write_private(path: str, content: bytes) -> None:
     """Write a file that only its owner may read, from its first byte on."""
     with contextlib.suppress(FileNotFoundError):
         os.unlink(path)
@@ -105,7 +108,7 @@ def write_private(path, content):
         os.fsync(file.fileno())
 
 
-def inspect(path):
+def inspect(path: str) -> dict[str, Any]:
     """{"path", "size", "index", "version"} of a snapshot whose checksums hold, ConsulError otherwise."""
     try:
         with tarfile.open(path, "r:gz") as archive:
@@ -129,7 +132,7 @@ def inspect(path):
     }
 
 
-def _member(archive, name):
+def _member(archive: tarfile.TarFile, name: str) -> IO[bytes]:
     """Return a file of an archive, open for reading; raise KeyError if it has no such file."""
     file = archive.extractfile(name)
     if file is None:  # a folder, for instance
@@ -137,14 +140,14 @@ def _member(archive, name):
     return file
 
 
-def _digest(file):
+def _digest(file: IO[bytes]) -> str:
     digest = hashlib.sha256()
     for block in iter(lambda: file.read(1 << 16), b""):
         digest.update(block)
     return digest.hexdigest()
 
 
-def restore(client, path):
+def restore(client: Client, path: str) -> None:
     """Replace all of Consul's state, in the whole cluster, by the snapshot in `path`."""
     inspect(path)
     with open(path, "rb") as file:

@@ -8,13 +8,17 @@ agent/pool/conn.go: RPCTLS, RPCConsul). ``Status.Peers`` needs no token, and a s
 without a leader (agent/consul/status_endpoint.go).
 """
 
+from __future__ import annotations
+
 import contextlib
 import json
 import os
 import socket
 import ssl
 import tempfile
+from collections.abc import Mapping
 from concurrent.futures import ThreadPoolExecutor
+from typing import Any
 
 import msgpack
 
@@ -39,7 +43,9 @@ class _Foreign(Exception):
     """The server is not of this certificate authority."""
 
 
-def cluster_of(site, node, secrets, port=PORT, bound=BOUND):
+def cluster_of(
+    site: dict[str, Any], node: str, secrets: Mapping[str, Any], port: int = PORT, bound: float = BOUND
+) -> list[str]:
     """Return the names of the site's other nodes whose Consul server belongs to a cluster, by this node's secrets.
 
     :param site: the pillar's ``rpiomega``
@@ -60,14 +66,14 @@ def cluster_of(site, node, secrets, port=PORT, bound=BOUND):
             return sorted(name for name, peers in zip(others, found) if peers)
 
 
-def other_cluster(folder, secrets):
+def other_cluster(folder: str, secrets: Mapping[str, Any]) -> str:
     """Say why the agent whose configuration is in ``folder`` is of another cluster than ``secrets``; "" if it is not.
 
     Consul's CA and gossip key are made once in a cluster's life.
     """
     places = (agent.CA, agent.RETIRED[0])
     known = [files.read(os.path.join(folder, place)) for place in places]
-    old = {"certificate authority": known[0] or known[1]}
+    old: dict[str, Any] = {"certificate authority": known[0] or known[1]}
     with contextlib.suppress(ValueError):  # half a file names no cluster
         old["gossip key"] = json.loads(files.read(os.path.join(folder, "consul.json")) or "{}").get("encrypt")
     new = {"certificate authority": secrets["ca"], "gossip key": secrets["gossip_key"]}
@@ -83,7 +89,7 @@ def other_cluster(folder, secrets):
     )
 
 
-def _same_authority(one, other):
+def _same_authority(one: str, other: str) -> bool:
     try:
         from omega.core import pki
     except ImportError:  # cryptography came with Salt 3007; another cluster has another gossip key as well
@@ -93,7 +99,7 @@ def _same_authority(one, other):
     return False
 
 
-def _context(folder, secrets):
+def _context(folder: str, secrets: Mapping[str, Any]) -> ssl.SSLContext:
     for name in ("cert", "key"):
         files.write(os.path.join(folder, name), secrets[name], 0o600)
     context = ssl.create_default_context(cadata=secrets["ca"])
@@ -102,7 +108,7 @@ def _context(folder, secrets):
     return context
 
 
-def _asked(name, address, port, context, bound):
+def _asked(name: str, address: str, port: int, context: ssl.SSLContext, bound: float) -> list[str]:
     """Raft's peers as the server at ``address`` knows them; [] if it has none or nobody listens."""
     where = f"{name} ({address}:{port})"
     cause = f"{where} is a Consul server, but did not answer within {bound:g} s whether it belongs to a cluster"
@@ -121,7 +127,7 @@ def _asked(name, address, port, context, bound):
         ) from None
 
 
-def _undecided(error):
+def _undecided(error: BaseException) -> bool:
     return isinstance(error, (OSError, ValueError)) and not isinstance(error, ConnectionRefusedError)
 
 
@@ -129,7 +135,7 @@ class _Silent(Exception):
     """The node does not accept a connection, for example because it is off."""
 
 
-def _peers(address, port, context):
+def _peers(address: str, port: int, context: ssl.SSLContext) -> list[str]:
     try:
         plain = socket.create_connection((address, port), CONNECT)
     except ConnectionRefusedError:
@@ -152,8 +158,8 @@ def _peers(address, port, context):
     return list(body or [])
 
 
-def _answer(connection):
-    unpacker, parts = msgpack.Unpacker(raw=False), list[dict]()
+def _answer(connection: ssl.SSLSocket) -> list[Any]:
+    unpacker, parts = msgpack.Unpacker(raw=False), list[Any]()
     while len(parts) < 2:
         data = connection.recv(65536)
         if not data:

@@ -3,9 +3,14 @@
 from __future__ import annotations
 
 import uuid
+from collections.abc import Callable, Container, Mapping
+from typing import TYPE_CHECKING, Any
 
 from omega.consul import acl, policies, servers
 from omega.site import nodes as site_nodes
+
+if TYPE_CHECKING:
+    from omega.consul.client import Client
 
 # Consul's own (agent/structs/acl.go): it is used for every request without a token, and cannot be deleted.
 ANONYMOUS_ACCESSOR = "00000000-0000-0000-0000-000000000002"
@@ -16,12 +21,14 @@ _FORMER = ("docker", "salt-minion")
 _NAMESPACE = uuid.UUID("6e0b4f0a-5d0f-5a6b-9a5c-3c8a5b1f7d21")
 
 
-def accessor(site, node):
+def accessor(site: dict[str, Any], node: str) -> str:
     """Return the AccessorID of a node's token: it stays when the secret changes, so that the old secret ends."""
     return str(uuid.uuid5(_NAMESPACE, f"{site.get('cluster', 'omega')}/{node}"))
 
 
-def tokens(client, site, secrets, test=False):
+def tokens(
+    client: Client, site: dict[str, Any], secrets: Mapping[str, str], test: bool = False
+) -> dict[str, list[str]]:
     """Create or update the policies and tokens of all nodes, and the policy for requests without a token.
 
     A node that was taken out of the site keeps its token, with fewer rights (``omega.consul.policies.rules``). A node
@@ -51,7 +58,7 @@ def tokens(client, site, secrets, test=False):
     return {node: what for node, what in changes.items() if what}
 
 
-def _former_services(client, nodes):
+def _former_services(client: Client, nodes: Container[str]) -> list[tuple[str, str]]:
     """Return [(node, service)] of the services in _FORMER that these nodes still have in the catalog."""
     found = []
     for service in _FORMER:
@@ -61,12 +68,14 @@ def _former_services(client, nodes):
     return [(node, service) for node, service in found if node in nodes]
 
 
-def node_token(client, site, node, secret, test=False):
+def node_token(client: Client, site: dict[str, Any], node: str, secret: str, test: bool = False) -> list[str]:
     """Create or update one node's policy and token; return the list of what changed."""
     return _node_token(client, site, node, secret, servers.peers(client), test)
 
 
-def _node_token(client, site, node, secret, peers, test):
+def _node_token(
+    client: Client, site: dict[str, Any], node: str, secret: str, peers: Container[str], test: bool
+) -> list[str]:
     act_policy, act_token = _acts(test)
     name = policies.policy_name(node)
     policy = act_policy(client, name, policies.rules(site, node, node in peers))
@@ -74,7 +83,9 @@ def _node_token(client, site, node, secret, peers, test):
     return [what for what, changed in (("policy", policy), ("token", token)) if changed]
 
 
-def _acts(test):
+def _acts(
+    test: bool,
+) -> tuple[Callable[[Client, str, str], object], Callable[[Client, str, str, str, list[str]], object]]:
     if test:
         return acl.plan_policy, acl.plan_token
     return acl.ensure_policy, acl.ensure_token

@@ -6,10 +6,19 @@ their own, and 2.0 follows 1.21 or 1.22. There is no way back: an older server e
 entries of Raft's log that it does not know.
 """
 
+from __future__ import annotations
+
 import re
+from collections.abc import Mapping
+from typing import TYPE_CHECKING
 
 from omega.consul import client as consul_client
 from omega.docker import engine as docker_engine
+
+if TYPE_CHECKING:
+    from docker import DockerClient
+
+Release = tuple[int, ...]  # (1, 8, 7), or only its line: (1, 8)
 
 STEPS = 2  # lines in one upgrade
 # (from this line, before this line): the newest line that is reached in one step.
@@ -24,7 +33,7 @@ INSTRUCTIONS = "developer.hashicorp.com/consul/docs/upgrade/instructions"
 ALLOW = "`consul: {allow_unsupported_upgrade: true}`"
 
 
-def refusal(running, wanted):
+def refusal(running: Release, wanted: Release) -> str:
     """Return why Consul of release `running` must not become `wanted`, "" if it may.
 
     :param running: release as numbers, (1, 8, 7)
@@ -46,7 +55,7 @@ def refusal(running, wanted):
     return ""
 
 
-def reach(running, wanted):
+def reach(running: Release, wanted: Release) -> Release | None:
     """Return the newest line that one upgrade on the way to `wanted` may reach, None if no rule is known.
 
     :param running: line, (1, 8)
@@ -62,16 +71,17 @@ def reach(running, wanted):
     return (2, 0) if running >= TO_2_0 else (1, min(running[1] + STEPS, TO_2_0[1]))
 
 
-def of_name(image):
+def of_name(image: str) -> Release | None:
     """Return the release that an image's tag says, (1, 22, 7) or (1, 22); None if it says none."""
     # A tag such as 2026.11 is a date.
     return _numbers(re.search(r":v?(\d{1,2})\.(\d+)(?:\.(\d+))?", image.partition("@")[0].rpartition("/")[2]))
 
 
-def of_image(engine, name, identity, labels, look_inside=True):
+def of_image(
+    engine: DockerClient, name: str, identity: str | None, labels: Mapping[str, str] | None, look_inside: bool = True
+) -> Release | None:
     """Return the release of an image on this node as numbers, None if it cannot be found out.
 
-    :param engine: Docker SDK client
     :param name: the image's name, with a tag or not
     :param identity: its ID, None if it is not there yet
     :param labels: its labels; HashiCorp's images say their release there, and images made of them inherit that
@@ -98,28 +108,28 @@ def of_image(engine, name, identity, labels, look_inside=True):
     return _numbers(re.search(r"^Consul v(\d+)\.(\d+)(?:\.(\d+))?", said.decode(errors="replace"), re.MULTILINE))
 
 
-def of_servers(client):
+def of_servers(client: consul_client.Client) -> list[Release]:
     """Return the releases of Consul's servers that gossip calls alive, as a list of numbers.
 
-    :param client: omega.consul.client.Client of the local agent
+    :param client: of the local agent
     :raises omega.consul.client.ConsulError: it does not answer
     """
     members = client.request("get", "/v1/agent/members", what="reading the servers' releases")[1] or []
     # Tags of a member: hashicorp/consul, agent/metadata/server.go.
     tags = [member["Tags"] for member in members if member["Status"] == consul_client.MEMBER_ALIVE]
     found = [re.match(r"(\d+)\.(\d+)(?:\.(\d+))?", tag.get("build", "")) for tag in tags if tag.get("role") == "consul"]
-    return [_numbers(build) for build in found if build]
+    return [release for release in map(_numbers, found) if release]
 
 
-def text(version):
+def text(version: Release) -> str:
     """Return numbers as text: 1.22.7."""
     return ".".join(map(str, version))
 
 
-def line(version):
+def line(version: Release) -> str:
     """Return the release line of a version as text: 1.22."""
     return text(version[:2])
 
 
-def _numbers(found):
+def _numbers(found: re.Match[str] | None) -> Release | None:
     return tuple(int(part) for part in found.groups() if part is not None) if found else None

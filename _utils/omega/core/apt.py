@@ -11,7 +11,7 @@ from omega.core.polling import until_clear
 
 BOUND = 1800  # seconds: packages of some hundred MB on a slow card
 LOCK_BOUND = 120
-Done = subprocess.CompletedProcess
+Done = subprocess.CompletedProcess[str]
 
 
 class AptError(Failure):

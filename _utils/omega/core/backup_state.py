@@ -34,7 +34,7 @@ def _stored(value: Any) -> bool:
     return isinstance(nodes, dict) and all(isinstance(one, dict) and _numbers(one) for one in nodes.values())
 
 
-def _numbers(sums: dict) -> bool:
+def _numbers(sums: dict[str, Any]) -> bool:
     return all(isinstance(one, str if key == "key" else int) for key, one in sums.items())
 
 

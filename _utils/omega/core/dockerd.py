@@ -27,7 +27,7 @@ class Connection(http.client.HTTPConnection):
         self.sock.connect(self._path)
 
 
-def swarm_state(swarm: dict) -> str:
+def swarm_state(swarm: dict[str, Any]) -> str:
     """Return the state of a node in its swarm: inactive, pending, active, error or locked.
 
     After a short loss of the quorum an engine restarts its swarm node. From then on it reports "error" without a cause,

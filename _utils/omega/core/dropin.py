@@ -18,6 +18,8 @@ _LISTS = {"NTP", "DNS", "Domains", "Wants", "After", "RequiresMountsFor", "Asser
 _APT_NAME = re.compile(r"[A-Za-z0-9_-][A-Za-z0-9_.-]*")
 _NO_FILES = 'Dir::Etc::parts "/nonexistent";\nDir::Etc::main "/nonexistent";\n'
 
+Run = Callable[[list[str], dict[str, str]], tuple[int, str]]
+
 
 @dataclass(frozen=True)
 class Lost:
@@ -40,7 +42,7 @@ class Lost:
         return f"take {self.key} out of {self.file}{', or move that file away' if '.d/' in self.file else ''}"
 
 
-def lost(path: str, run: Callable, root: str = "/") -> list[Lost]:
+def lost(path: str, run: Run, root: str = "/") -> list[Lost]:
     """Return the settings of the file `path` that are not in force.
 
     :param path: our file, absolute on the board; nothing is lost if it does not exist, or no row of KINDS fits it
@@ -80,13 +82,13 @@ def settings(text: str) -> list[tuple[str, str]]:
     return found
 
 
-def _systemd_file(path: str, found: re.Match, run: Callable, root: str) -> list[Lost]:
+def _systemd_file(path: str, found: re.Match[str], run: Run, root: str) -> list[Lost]:
     """Check a file of those whose order `systemd-analyze cat-config` knows, also rpi-swap's (swap.conf(5))."""
     where = [] if root == "/" else [f"--root={root}"]
     return _systemd(path, found[1], root, run(["systemd-analyze", *where, "cat-config", found[1]], {}))
 
 
-def _systemd_unit(path: str, found: re.Match, run: Callable, root: str) -> list[Lost]:
+def _systemd_unit(path: str, found: re.Match[str], run: Run, root: str) -> list[Lost]:
     if root != "/" or not os.path.isdir("/run/systemd/system"):
         return []  # `systemctl cat` asks the running systemd (sd_booted(3))
     return _systemd(path, found[1], root, run(["systemctl", "cat", "--no-pager", found[1]], {}))
@@ -105,7 +107,7 @@ def _systemd(path: str, found: str, root: str, asked: tuple[int, str]) -> list[L
     return [item for key, value in ours.items() for item in _judged(path, key, value, read)]
 
 
-def _judged(path: str, key: str, value: str, read: list) -> list[Lost]:
+def _judged(path: str, key: str, value: str, read: list[tuple[str, list[tuple[str, str]]]]) -> list[Lost]:
     name = key.partition(".")[2]
     force, by = list[str](), ""
     for file, assigned in read:
@@ -122,13 +124,13 @@ def _judged(path: str, key: str, value: str, read: list) -> list[Lost]:
 # -- apt ---------------------------------------------------------------------------------------------------
 
 
-def _apt(path: str, found: re.Match, run: Callable, root: str) -> list[Lost]:
+def _apt(path: str, found: re.Match[str], run: Run, root: str) -> list[Lost]:
     """Use apt's own parser for all files together, and for each alone (apt.conf(5): the parts, then apt.conf)."""
     base = f'Dir "{root}";\n' if root != "/" else ""
     force = _apt_dump(run, base)
     empty = _apt_dump(run, _NO_FILES)
 
-    def alone(file: str) -> list:
+    def alone(file: str) -> list[tuple[str, str]]:
         return [item for item in _apt_dump(run, _NO_FILES, _below(root, file)) if item not in empty and item[1]]
 
     wanted, lacking = alone(path), []
@@ -144,7 +146,7 @@ def _apt(path: str, found: re.Match, run: Callable, root: str) -> list[Lost]:
     return lacking
 
 
-def _apt_dump(run: Callable, config: str, file: str = "") -> list[tuple[str, str]]:
+def _apt_dump(run: Run, config: str, file: str = "") -> list[tuple[str, str]]:
     with tempfile.NamedTemporaryFile("w", suffix=".conf") as handle:
         handle.write(config)
         handle.flush()
@@ -166,7 +168,7 @@ def _apt_files(root: str) -> list[str]:
 # -- chrony ------------------------------------------------------------------------------------------------
 
 
-def _chrony(path: str, found: re.Match, run: Callable, root: str) -> list[Lost]:
+def _chrony(path: str, found: re.Match[str], run: Run, root: str) -> list[Lost]:
     """A folder of time servers counts only where chrony.conf names it (chrony.conf(5): sourcedir)."""
     folder = os.path.dirname(path)
     main = "/etc/chrony/chrony.conf"

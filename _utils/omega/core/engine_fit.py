@@ -17,7 +17,9 @@ INFO = ("FirewallBackend", "IPv4Forwarding", "LiveRestoreEnabled", "ServerVersio
 FEATURE, NFTABLES_FROM = "swarm-nftables", (29, 6)
 
 
-def problems(settings: dict, info: dict | None = None, swarm: bool = True) -> list[tuple[str, str, str]]:
+def problems(
+    settings: dict[str, Any], info: dict[str, Any] | None = None, swarm: bool = True
+) -> list[tuple[str, str, str]]:
     """Return ``[(key, why, what to write)]`` of the settings that have to change, in words.
 
     The refusals of swarm are those of moby daemon/config/config_linux.go, IsSwarmCompatible.
@@ -52,7 +54,7 @@ def problems(settings: dict, info: dict | None = None, swarm: bool = True) -> li
     return found
 
 
-def nftables(settings: dict, info: dict | None = None) -> bool:
+def nftables(settings: dict[str, Any], info: dict[str, Any] | None = None) -> bool:
     """Return whether swarm refuses this engine because of its firewall backend (moby#50467).
 
     Since release 29.6 it does not if FEATURE is on. It never does if `iptables` is false: the engine then has no rules.

@@ -4,24 +4,26 @@ from __future__ import annotations
 
 import functools
 from collections.abc import Callable
-from typing import Any
+from typing import Any, TypeVar, cast
 
 from salt.exceptions import CommandExecutionError
 
 from omega.core.errors import Failure
 
+Function = TypeVar("Function", bound=Callable[..., Any])
 
-def errors(function: Callable) -> Callable:
+
+def errors(function: Function) -> Function:
     """Decorate a function of an execution module: it raises CommandExecutionError instead of a Failure."""
     return _translated(function, str)
 
 
-def errors_of_node(function: Callable) -> Callable:
+def errors_of_node(function: Function) -> Function:
     """As `errors`; the text begins with the minion's ID."""
     return _translated(function, lambda error: f"{function.__globals__['__opts__']['id']}: {error}")
 
 
-def _translated(function: Callable, text: Callable[[Failure], str]) -> Callable:
+def _translated(function: Function, text: Callable[[Failure], str]) -> Function:
     @functools.wraps(function)
     def wrapper(*args: Any, **kwargs: Any) -> Any:
         try:
@@ -29,4 +31,4 @@ def _translated(function: Callable, text: Callable[[Failure], str]) -> Callable:
         except Failure as error:
             raise CommandExecutionError(text(error)) from error
 
-    return wrapper
+    return cast(Function, wrapper)

@@ -11,10 +11,15 @@ import os
 import shutil
 import tempfile
 from collections.abc import Callable
-from typing import IO, Any
+from typing import IO, TYPE_CHECKING, Any, TypeVar, cast
 
 from omega.core import edited
-from omega.core.polling import until
+from omega.core.polling import TimedOut, until
+
+if TYPE_CHECKING:
+    from omega.core.errors import Failure
+
+State = TypeVar("State", bound=Callable[..., dict[str, Any]])
 
 
 def read(path: str) -> str | None:
@@ -52,7 +57,7 @@ def remove_tree(path: str) -> None:
         remove(path)
 
 
-def write(path: str, text: str, mode: int = 0o644, owner: str | os.PathLike | None = None) -> None:
+def write(path: str, text: str, mode: int = 0o644, owner: str | os.PathLike[str] | None = None) -> None:
     """Replace ``path`` by ``text`` with permission bits ``mode``, surviving a power cut at any moment.
 
     :param owner: path of a folder whose owner the file gets; None: this process's user
@@ -77,7 +82,7 @@ def write(path: str, text: str, mode: int = 0o644, owner: str | os.PathLike | No
     edited.note(path, text.encode("utf-8", "surrogateescape"))
 
 
-def give(path: str | os.PathLike | int, folder: str | os.PathLike) -> None:
+def give(path: str | os.PathLike[str] | int, folder: str | os.PathLike[str]) -> None:
     """Give a file (path or descriptor) the owner of ``folder``, if this process is root's.
 
     Salt's packages run the master as the user `salt`, who has to read what the minion, as root, writes.
@@ -113,7 +118,9 @@ def free_name(path: str, end: str = "", exists: Callable[[str], bool] = os.path.
     return name
 
 
-def lock(file: IO, bound: float, failure: Any = None) -> None:
+def lock(
+    file: IO[Any], bound: float, failure: Failure | Callable[[TimedOut], BaseException | None] | None = None
+) -> None:
     """
     Lock an open file against other processes until it is closed (flock(2)); wait while another process has the lock.
 
@@ -158,11 +165,11 @@ def sync_folder(path: str) -> None:
         os.close(handle)
 
 
-def disk_errors_returned(state: Callable[..., dict]) -> Callable[..., dict]:
+def disk_errors_returned(state: State) -> State:
     """Decorate a state function: on a card that is full, read-only or worn it fails in one line, not in a traceback."""
 
     @functools.wraps(state)
-    def wrapper(name: str, *args: Any, **kwargs: Any) -> dict:
+    def wrapper(name: str, *args: Any, **kwargs: Any) -> dict[str, Any]:
         try:
             return state(name, *args, **kwargs)
         except OSError as error:
@@ -173,7 +180,7 @@ def disk_errors_returned(state: Callable[..., dict]) -> Callable[..., dict]:
             comment = f"{problem}; see `df` and `dmesg` on this node, then apply again"
             return {"name": name, "result": False, "changes": {}, "comment": comment}
 
-    return wrapper
+    return cast(State, wrapper)
 
 
 def _why(error: OSError) -> str:

@@ -1,23 +1,26 @@
 """Reads the site and the node's secrets from a minion's pillar, in the same way for all callers."""
 
-from typing import Any, Optional
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any
 
 
-def site(pillar: Optional[dict]) -> dict:
+def site(pillar: Mapping[str, Any] | None) -> dict[str, Any]:
     """Return the site file's content as the pillar has it, {} without one."""
     return (pillar or {}).get("rpiomega") or {}
 
 
-def secrets(pillar: Optional[dict]) -> dict:
+def secrets(pillar: Mapping[str, Any] | None) -> dict[str, Any]:
     """Return this node's secrets, which the ext_pillar adds: {} for a node that is not in the site file."""
     return (pillar or {}).get("rpiomega_secrets") or {}
 
 
-def management_token(pillar: Optional[dict]) -> Optional[str]:
+def management_token(pillar: Mapping[str, Any] | None) -> str | None:
     """Return Consul's management token, which only the site's master has; None elsewhere."""
     return secrets(pillar).get("management_token")
 
 
-def setting(opts: Optional[dict], pillar: Optional[dict], name: str) -> Any:
+def setting(opts: Mapping[str, Any] | None, pillar: Mapping[str, Any] | None, name: str) -> Any:
     """Return the option `name` of the minion's configuration, else of the pillar; None if neither has it."""
     return (opts or {}).get(name) or (pillar or {}).get(name)

@@ -3,6 +3,10 @@
 Keys that depend on each other, such as log-driver and log-opts, are decided together. No file is read or written.
 """
 
+from __future__ import annotations
+
+from typing import Any
+
 from omega.core import plain_yaml
 from omega.core.errors import Failure
 from omega.docker import logs
@@ -17,7 +21,7 @@ class ChoiceError(Failure):
     """The site's log options do not fit the owner's log driver; the text names both and the next step."""
 
 
-def merge(found, ours, before, deep=True):
+def merge(found: dict[str, Any], ours: dict[str, Any], before: dict[str, Any], deep: bool = True) -> dict[str, Any]:
     """Return the settings of the file with the site's merged in.
 
     :param found: what the file contains now
@@ -41,7 +45,14 @@ def merge(found, ours, before, deep=True):
     return merged
 
 
-def settle(found, site, defaults, before, flags, path):
+def settle(
+    found: dict[str, Any],
+    site: dict[str, Any],
+    defaults: dict[str, Any],
+    before: dict[str, Any],
+    flags: dict[str, Any],
+    path: str,
+) -> tuple[dict[str, Any], dict[str, Any]]:
     """Return ``(ours, wanted)``: what the site puts into daemon.json, defaults included, and all settings of that file.
 
     A key that the site sets to null is left to the owner's file, or to the engine.
@@ -77,7 +88,7 @@ def settle(found, site, defaults, before, flags, path):
     return ours, merge(theirs, ours, {})
 
 
-def both(ours, found, former, shared):
+def both(ours: dict[str, Any], found: dict[str, Any], former: dict[str, Any], shared: dict[str, Any]) -> dict[str, Any]:
     """Return those settings of `ours` that the owner's file already had when the site first named them.
 
     They stay in the file when the site no longer names them. Entries of mappings are compared one by one.
@@ -87,7 +98,7 @@ def both(ours, found, former, shared):
     :param former: what the site wanted last time
     :param shared: what this function returned then
     """
-    same = {}
+    same: dict[str, Any] = {}
     for key, value in ours.items():
         if isinstance(value, dict) and key not in WHOLE:
             below = [_entries(one, key) for one in (found, former, shared)]
@@ -97,14 +108,14 @@ def both(ours, found, former, shared):
     return same
 
 
-def _entries(settings: dict, key: str) -> dict:
+def _entries(settings: dict[str, Any], key: str) -> dict[str, Any]:
     """Return a key's value if that is a mapping, else {}."""
     return value if isinstance(value := settings.get(key), dict) else {}
 
 
-def without(settings, shared):
+def without(settings: dict[str, Any], shared: dict[str, Any]) -> dict[str, Any]:
     """Return settings without those of `shared`, as `both` returns them."""
-    left = {}
+    left: dict[str, Any] = {}
     for key, value in settings.items():
         if isinstance(value, dict) and isinstance(shared.get(key), dict) and key not in WHOLE:
             left.update({key: inner} if (inner := without(value, shared[key])) else {})
@@ -113,27 +124,27 @@ def without(settings, shared):
     return left
 
 
-def lost(found, wanted, before):
+def lost(found: dict[str, Any], wanted: dict[str, Any], before: dict[str, Any]) -> list[str]:
     """Return the owner's keys in `found` that `wanted` lacks or has with another value, sorted."""
     theirs = merge(found, {}, before)
     return sorted(key for key, value in theirs.items() if not _within(value, wanted.get(key)))
 
 
-def _within(value, now):
+def _within(value: object, now: object) -> bool:
     if isinstance(value, dict) and isinstance(now, dict):
         return all(_within(one, now.get(key)) for key, one in value.items())
     return value == now
 
 
-def _group(key):
+def _group(key: str) -> set[str]:
     return next(({driver, options} for driver, options in COUPLED.items() if key in (driver, options)), {key})
 
 
-def _implied(driver):
+def _implied(driver: str) -> str | None:
     return logs.DEFAULT if driver == "log-driver" else None
 
 
-def _fill(ours, key, value, defaults, group):
+def _fill(ours: dict[str, Any], key: str, value: object, defaults: dict[str, Any], group: set[str]) -> dict[str, Any]:
     """Return `ours` with a default added, unless the default is for another driver than the site's."""
     others = [name for name in group - {key} if name in ours]
     if any(name in COUPLED and ours[name] != defaults.get(name) for name in others):
@@ -143,14 +154,14 @@ def _fill(ours, key, value, defaults, group):
     return {key: value, **ours}
 
 
-def _texts(options):
+def _texts(options: object) -> object:
     """Return log options with every value as text: the engine takes nothing else, and YAML makes numbers of some."""
     if not isinstance(options, dict):
         return options  # for the engine to refuse
     return {key: plain_yaml.text(value) if isinstance(value, (bool, int)) else value for key, value in options.items()}
 
 
-def _fits(options, driver, path):
+def _fits(options: object, driver: str | None, path: str) -> None:
     wrong = logs.unknown(driver or logs.DEFAULT, options) if isinstance(options, dict) else []
     if wrong and driver:
         raise ChoiceError(

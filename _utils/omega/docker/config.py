@@ -1,10 +1,14 @@
 """Read and compare a Docker Engine's settings, and validate them with dockerd. No file of the system is written."""
 
+from __future__ import annotations
+
 import codecs
 import json
 import os
 import re
 import subprocess
+from collections.abc import Sequence
+from typing import Any, NoReturn
 
 from omega.core.errors import Failure
 
@@ -32,7 +36,7 @@ class ConfigError(Failure):
     """The settings cannot be used; the text names the file or key and the next step."""
 
 
-def parse(path, text):
+def parse(path: str, text: str | None) -> dict[str, Any]:
     """Return the mapping that a daemon.json contains; `text` None or empty: an empty one.
 
     It is read as an engine reads it: a byte order mark is skipped, the last of two values with the same name counts,
@@ -55,32 +59,32 @@ def parse(path, text):
     return found
 
 
-def _decoded(text):
+def _decoded(text: str) -> str:
     raw = text.encode("utf-8", "surrogateescape")
     if raw.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)):
         return raw.decode("utf-16", "replace")
     return text[1:] if text.startswith("\ufeff") else text
 
 
-def _joined(pairs):
-    found: dict = {}
+def _joined(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
+    found: dict[str, Any] = {}
     for key, value in pairs:
         both = isinstance(value, dict) and isinstance(found.get(key), dict)
         found[key] = {**found[key], **value} if both else value
     return found
 
 
-def _no_json(constant):
+def _no_json(constant: str) -> NoReturn:
     raise ValueError(f"{constant} is no number of JSON")
 
 
-def difference(old, new):
+def difference(old: dict[str, Any], new: dict[str, Any]) -> dict[str, dict[str, Any]]:
     """Return ``{key: {"old": …, "new": …}}`` of the top-level keys that differ; a missing one is None."""
     keys = sorted(set(old) | set(new))
     return {key: {"old": old.get(key), "new": new.get(key)} for key in keys if old.get(key) != new.get(key)}
 
 
-def needs_restart(changes):
+def needs_restart(changes: dict[str, dict[str, Any]]) -> list[str]:
     """Return those keys of a `difference` that an engine reads only when it starts.
 
     A removed key is one of them: a reload does not reset what the file no longer names (measured on 20.10).
@@ -93,7 +97,7 @@ def needs_restart(changes):
     )
 
 
-def image_store(ours, found, before, used):
+def image_store(ours: dict[str, Any], found: dict[str, Any], before: dict[str, Any], used: bool) -> dict[str, Any]:
     """Return the site's settings; if needed, with the feature that makes the engine keep images below its data root.
 
     From Docker 29 on a new installation keeps them in containerd's folder, which the data root does not move
@@ -115,14 +119,13 @@ def image_store(ours, found, before, used):
     return {**ours, "features": {**features, IMAGE_STORE: False}}
 
 
-def _store(features):
+def _store(features: object) -> object:
     return features.get(IMAGE_STORE) if isinstance(features, dict) else None
 
 
-def validate(settings, dockerd, flags=()):
+def validate(settings: dict[str, Any], dockerd: str, flags: Sequence[str] = ()) -> None:
     """Validate the settings with dockerd itself and the flags of its unit.
 
-    :param settings: mapping
     :param dockerd: path of the program
     :param flags: list; a setting that is in both is an error
     :raises ConfigError: with dockerd's message
@@ -145,10 +148,10 @@ def validate(settings, dockerd, flags=()):
         raise ConfigError(re.sub(r"^.*with file \S+: ", "", words[-1]))
 
 
-def _older(dockerd, flags, path, handle):
+def _older(dockerd: str, flags: Sequence[str], path: str, handle: int) -> subprocess.CompletedProcess[str]:
     """Start a release without --validate as another user than root: it reads its settings, then refuses to run."""
 
-    def drop():
+    def drop() -> None:
         os.setgroups([])
         os.setgid(NOBODY)
         os.setuid(NOBODY)
@@ -159,7 +162,7 @@ def _older(dockerd, flags, path, handle):
     return asked
 
 
-def _run(command, **options):
+def _run(command: list[str], **options: Any) -> subprocess.CompletedProcess[str]:
     try:
         return subprocess.run(command, capture_output=True, text=True, timeout=BOUND, check=False, **options)
     except (OSError, subprocess.TimeoutExpired) as error:

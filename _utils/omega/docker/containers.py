@@ -1,15 +1,25 @@
 """Containers that are re-created when their settings change: a label of each has the hash of its settings."""
 
+from __future__ import annotations
+
 import hashlib
 import json
 import os
+from collections.abc import Callable, Iterator, Sequence
+from typing import TYPE_CHECKING, Any, Optional
 
 from omega.docker import engine
 
+if TYPE_CHECKING:
+    from docker import DockerClient
+    from docker.models.containers import Container, ContainerCollection
+    from docker.models.images import Image, ImageCollection
+
 LABEL = "rpiomega.spec"
+Around = Callable[[Callable[[], Optional[str]]], tuple[Optional[str], str]]  # see `running`
 
 
-def fingerprint(spec, image_id, config):
+def fingerprint(spec: dict[str, Any], image_id: str, config: Sequence[str]) -> str:
     """Return a hash of everything whose change requires a new container.
 
     :param spec: dict of the container's settings
@@ -25,7 +35,7 @@ def fingerprint(spec, image_id, config):
     return digest.hexdigest()
 
 
-def _files(paths):
+def _files(paths: Sequence[str]) -> Iterator[str]:
     for path in paths:
         if os.path.isdir(path):
             yield from (os.path.join(path, name) for name in os.listdir(path) if not name.startswith("."))
@@ -33,7 +43,16 @@ def _files(paths):
             yield path
 
 
-def spec_of(image, entrypoint, command, network_mode, user, cap_drop, volumes, restart):
+def spec_of(
+    image: str,
+    entrypoint: list[str] | None,
+    command: list[str] | None,
+    network_mode: str,
+    user: str,
+    cap_drop: list[str],
+    volumes: list[str],
+    restart: str,
+) -> dict[str, Any]:
     """Return the SDK's arguments of a container, all but its name and labels."""
     return {
         "image": image,
@@ -47,12 +66,19 @@ def spec_of(image, entrypoint, command, network_mode, user, cap_drop, volumes, r
     }
 
 
-def running(client, name, spec, config=(), stop_timeout=20, test=False, around=None):
+def running(
+    client: DockerClient,
+    name: str,
+    spec: dict[str, Any],
+    config: Sequence[str] = (),
+    stop_timeout: int = 20,
+    test: bool = False,
+    around: Around | None = None,
+) -> dict[str, Any]:
     """Make sure that one container runs with exactly these settings; return Salt's state return.
 
     A container of that name without LABEL, which this project did not make, stays as it is: the result is then False.
 
-    :param client: Docker SDK client
     :param spec: as `spec_of` returns it
     :param config: paths whose change makes a new container
     :param stop_timeout: seconds the old one may take to end
@@ -67,7 +93,15 @@ def running(client, name, spec, config=(), stop_timeout=20, test=False, around=N
         return {**ret, "result": False, "comment": str(error)}
 
 
-def _running(client, ret, spec, config, stop_timeout, test, around):
+def _running(
+    client: DockerClient,
+    ret: dict[str, Any],
+    spec: dict[str, Any],
+    config: Sequence[str],
+    stop_timeout: int,
+    test: bool,
+    around: Around | None,
+) -> dict[str, Any]:
     name = ret["name"]
     found, present = image(client, spec["image"]), container(client, name)
     if present is not None and LABEL not in present.labels:
@@ -82,33 +116,41 @@ def _running(client, ret, spec, config, stop_timeout, test, around):
         return {**ret, "result": False, "comment": f"{name}: image {spec['image']} is not on this node"}
     wanted = fingerprint(spec, found.id, config)
     same = present is not None and present.labels.get(LABEL) == wanted
-    if same and present.status == "running":
+    if same and present and present.status == "running":
         return ret
     act = "start" if same else "replace" if present else "create"
     ret = {**ret, "changes": {name: _change(act, present, spec)}}
     if test:
         return {**ret, "result": None, "comment": f"{name}: would {act} the container"}
 
-    def perform():
+    def perform() -> str | None:
         return _act(client, act, name, spec, wanted, present, stop_timeout)
 
-    guarded = around and act == "replace" and present.status == "running"
-    problem, remark = around(perform) if guarded else (perform(), "")
+    guarded = present and act == "replace" and present.status == "running"
+    problem, remark = around(perform) if around and guarded else (perform(), "")
     if problem:
         return {**ret, "result": False, "changes": {}, "comment": problem}
     return {**ret, "comment": f"{name}: did {act} the container" + (f"; {remark}" if remark else "")}
 
 
-def _change(act, present, spec):
+def _change(act: str, present: Container | None, spec: dict[str, Any]) -> str | dict[str, str]:
     """Return a container's entry in the state's changes: old and new image if they differ, else `act`."""
-    old = present.attrs["Config"]["Image"] if act == "replace" else spec["image"]
+    old = present.attrs["Config"]["Image"] if present and act == "replace" else spec["image"]
     return act if old == spec["image"] else {"old": old, "new": spec["image"]}
 
 
-def _act(client, act, name, spec, wanted, present, stop_timeout):
+def _act(
+    client: DockerClient,
+    act: str,
+    name: str,
+    spec: dict[str, Any],
+    wanted: str,
+    present: Container | None,
+    stop_timeout: int,
+) -> str | None:
     try:
         with engine.asking(f"{name}: the engine did not {act} the container"):
-            if act == "start":
+            if present and act == "start":
                 # While a container ends again and again, the engine takes it for started and `start` does nothing.
                 present.restart(timeout=stop_timeout) if present.status == "restarting" else present.start()
                 return None
@@ -121,10 +163,9 @@ def _act(client, act, name, spec, wanted, present, stop_timeout):
     return None
 
 
-def absent(client, name, stop_timeout=20, test=False):
+def absent(client: DockerClient, name: str, stop_timeout: int = 20, test: bool = False) -> dict[str, Any]:
     """Remove the container of this name if `running` made it; return Salt's state return.
 
-    :param client: Docker SDK client
     :param stop_timeout: seconds it may take to end
     :param test: say what would be done, do nothing
     """
@@ -146,7 +187,7 @@ def absent(client, name, stop_timeout=20, test=False):
     return {**ret, "changes": {name: "remove"}, "comment": f"{name}: did remove the container"}
 
 
-def image(client, name):
+def image(client: DockerClient, name: str) -> Image | None:
     """Return the image of this name, or None.
 
     :raises omega.docker.engine.EngineError: the engine refuses or does not answer
@@ -154,7 +195,7 @@ def image(client, name):
     return _get(client.images, f"image {name}", name)
 
 
-def container(client, name):
+def container(client: DockerClient, name: str) -> Container | None:
     """Return the container of this name, or None.
 
     :raises omega.docker.engine.EngineError: the engine refuses or does not answer
@@ -162,7 +203,7 @@ def container(client, name):
     return _get(client.containers, f"container {name}", name)
 
 
-def _get(collection, what, name):
+def _get(collection: ContainerCollection | ImageCollection, what: str, name: str) -> Any:
     import docker
 
     with engine.asking(f"{what}: the Docker Engine cannot look it up"):
@@ -172,7 +213,7 @@ def _get(collection, what, name):
             return None
 
 
-def no_engine(name, error, would, test):
+def no_engine(name: str, error: engine.EngineError, would: dict[str, str], test: bool) -> dict[str, Any]:
     """Return the state return of a node whose engine does not answer.
 
     Before the first run Docker is not installed yet, so with ``test=True`` the changes are all that would be done.

@@ -1,5 +1,7 @@
 """Docker's data root: check that its disk is mounted, and copy its content completely or not at all."""
 
+from __future__ import annotations
+
 import os
 import shutil
 import subprocess
@@ -26,7 +28,7 @@ class DataError(Failure):
     """The data root cannot be used; the text says what to do next."""
 
 
-def mount_of(path):
+def mount_of(path: str) -> str:
     """Return the mount point of the file system that `path` is on, or would be."""
     path = os.path.realpath(path)
     while not os.path.ismount(path):
@@ -34,7 +36,7 @@ def mount_of(path):
     return path
 
 
-def dependence(path):
+def dependence(path: str) -> str | None:
     """Return a drop-in's text with which a unit does not start without the disk of `path`; None if none is needed.
 
     AssertPathIsMountPoint is for a disk that was mounted by hand: RequiresMountsFor finds no unit for it after a boot.
@@ -47,7 +49,7 @@ def dependence(path):
     )
 
 
-def check_place(path):
+def check_place(path: str) -> None:
     """Check that `path` is the default, or on another disk than the system.
 
     :raises DataError: it is on the root file system, and Docker would fill the card
@@ -59,19 +61,19 @@ def check_place(path):
         )
 
 
-def holds(path):
+def holds(path: str) -> list[str]:
     """Return what a data root contains, such as ["images", "volumes"]; empty if nothing there would be missed."""
     return [what for what, folders in _SIGNS.items() if any(_used(os.path.join(path, name)) for name in folders)]
 
 
-def _used(folder):
+def _used(folder: str) -> bool:
     try:
         return bool(set(os.listdir(folder)) - _OWN)
     except (FileNotFoundError, NotADirectoryError):
         return False
 
 
-def plan(old, new, move):
+def plan(old: str, new: str, move: bool) -> bool:
     """Return whether the data of `old` has to be copied to `new`.
 
     :param move: whether that is allowed
@@ -101,7 +103,7 @@ def plan(old, new, move):
     return True
 
 
-def fits(old, new, besides=0):
+def fits(old: str, new: str, besides: int = 0) -> None:
     """Check that the content of `old` fits on the disk of `new`.
 
     :param besides: MB that are needed there as well
@@ -113,7 +115,7 @@ def fits(old, new, besides=0):
         raise DataError(f"docker.data_root: {old} needs {need} MB and {mount_of(new)} has {free} MB free")
 
 
-def copy(old, new):
+def copy(old: str, new: str) -> None:
     """Copy a folder of data whole, while no engine uses it; the old one stays.
 
     The copy counts as incomplete until `complete` is called: after a power cut the next one begins again.
@@ -134,7 +136,7 @@ def copy(old, new):
     os.sync()
 
 
-def complete(folder):
+def complete(folder: str) -> bool:
     """Mark a copy as complete, once the engine's settings name it; return whether it was not marked before."""
     if COPYING not in _entries(folder):
         return False
@@ -143,19 +145,19 @@ def complete(folder):
     return True
 
 
-def incomplete(folder):
+def incomplete(folder: str) -> bool:
     """Whether a copy into this folder has begun and not been completed."""
     return COPYING in _entries(folder)
 
 
-def _entries(folder):
+def _entries(folder: str) -> set[str]:
     try:
         return set(os.listdir(folder)) - {"lost+found"}
     except FileNotFoundError:
         return set()
 
 
-def _clear(folder):
+def _clear(folder: str) -> None:
     """Remove what an interrupted copy left, and nothing else."""
     if COPYING not in _entries(folder):
         return
@@ -164,7 +166,7 @@ def _clear(folder):
     os.unlink(os.path.join(folder, COPYING))
 
 
-def megabytes(path):
+def megabytes(path: str) -> int:
     """Return how many MB a folder takes, without what is mounted below it."""
     try:
         # Its exit code is ignored: the engine still runs, and a file may disappear meanwhile.
@@ -174,14 +176,14 @@ def megabytes(path):
     return int(shown.split()[0]) if shown else 0
 
 
-def _run(bound, *command):
+def _run(bound: float, *command: str) -> subprocess.CompletedProcess[str]:
     try:
         return subprocess.run(command, capture_output=True, text=True, timeout=bound, check=False)
     except subprocess.TimeoutExpired:
         raise DataError(f"`{command[0]}` did not end within {bound} s; see `dmesg` for errors of the disk") from None
 
 
-def _free(path):
+def _free(path: str) -> int:
     while not os.path.exists(path):
         path = os.path.dirname(path)
     return shutil.disk_usage(path).free >> 20

@@ -1,11 +1,18 @@
 """Connect to this node's Docker Engine, and raise its errors with the next step."""
 
+from __future__ import annotations
+
 import contextlib
 import http.client
+from collections.abc import Callable, Iterator
+from typing import TYPE_CHECKING, Any
 
 from omega.core import dockerd
 from omega.core.errors import Failure
 from omega.core.polling import until_clear
+
+if TYPE_CHECKING:
+    from docker import APIClient, DockerClient
 
 SOCKET = "unix:///var/run/docker.sock"
 
@@ -22,7 +29,7 @@ class SdkError(EngineError):
     """The Docker SDK is not installed, so the engine's state is unknown."""
 
 
-def connect(base_url=SOCKET, timeout=60):
+def connect(base_url: str = SOCKET, timeout: float = 60) -> DockerClient:
     """Return a Docker SDK client.
 
     :param base_url: the engine's socket; without one SDK 7.2 would use the docker command's context
@@ -45,7 +52,7 @@ def connect(base_url=SOCKET, timeout=60):
     return client
 
 
-def _speak(api):
+def _speak(api: APIClient) -> None:
     """
     Use the engine's newest API version, which it names with its answer to a ping. The SDK would ask /version, for
     which the engine starts other programs (runc, docker-init).
@@ -55,14 +62,13 @@ def _speak(api):
     api._version = answer.headers.get("Api-Version") or api._retrieve_server_version()
 
 
-def info(base_url=SOCKET, timeout=60):
+def info(base_url: str = SOCKET, timeout: float = 60) -> dict[str, Any]:
     """Return the engine's decoded /info (docs.docker.com/reference/api/engine).
 
     It works without the Docker SDK, which a board does not have while salt-ssh installs its engine.
 
     :param base_url: the engine's Unix socket
     :param timeout: seconds for each of the two requests
-    :return: mapping
     :raises AbsentError: no engine answers
     :raises EngineError: the engine answers a ping, but not this request
     """
@@ -82,7 +88,7 @@ def info(base_url=SOCKET, timeout=60):
 
 
 @contextlib.contextmanager
-def asking(what, cure="see `journalctl -u docker`"):
+def asking(what: str, cure: str = "see `journalctl -u docker`") -> Iterator[None]:
     """Context manager: raise the SDK's errors in the block as EngineError.
 
     :param what: the beginning of the error's text, such as ``NAME cannot be pulled``
@@ -100,7 +106,7 @@ def asking(what, cure="see `journalctl -u docker`"):
         raise EngineError(said, cure, what) from error
 
 
-def wait(look, bound):
+def wait(look: Callable[[], str | None], bound: float) -> str | None:
     """Call `look` until it returns None; return None, or after `bound` seconds the problem it returned last.
 
     An engine that does not answer yet is waited for, too.

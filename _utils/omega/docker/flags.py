@@ -1,5 +1,10 @@
 """Translate dockerd's command line into the keys of daemon.json (moby daemon/command/config.go, config_unix.go)."""
 
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from typing import Any
+
 from omega.docker import logs
 
 # The flags that a daemon.json knows by another name.
@@ -40,12 +45,12 @@ _BOOLEANS = {
 }
 
 
-def settings(flags):
+def settings(flags: Iterable[str]) -> dict[str, Any]:
     """Return ``{key of daemon.json: value}`` of a command line; flags that may be repeated become lists or mappings.
 
     :param flags: list of arguments, without the program's name
     """
-    found: dict = {}
+    found: dict[str, Any] = {}
     for name, value in _pairs(list(flags)):
         if name in _LISTS:
             found.setdefault(_LISTS[name], []).append(value)
@@ -57,7 +62,7 @@ def settings(flags):
     return found
 
 
-def _pairs(words):
+def _pairs(words: list[str]) -> Iterator[tuple[str, str]]:
     while words:
         word = words.pop(0)
         name, equals, value = word.lstrip("-").partition("=")
@@ -74,6 +79,6 @@ def _pairs(words):
         yield name, value
 
 
-def _boolean(text):
+def _boolean(text: str) -> bool:
     """Return whether Go's strconv.ParseBool reads a text as true."""
     return text in logs.TRUE

@@ -1,6 +1,10 @@
 """The options of Docker's built-in log drivers. `dockerd --validate` does not check them, a starting engine does."""
 
+from __future__ import annotations
+
 import re
+from collections.abc import Iterable, Iterator
+from typing import Any
 
 # moby daemon/logger/*/: every option that a release from 20.10 to 29.7 takes. A release that does not know one yet, or
 # no longer, refuses it as it starts, and gets its former settings back.
@@ -10,7 +14,7 @@ _ABOUT = frozenset({"env", "env-regex", "labels", "labels-regex", "tag"})
 _FILE = frozenset({"max-size", "max-file", "compress"})
 
 
-def _named(prefix, names):
+def _named(prefix: str, names: str) -> frozenset[str]:
     return frozenset(f"{prefix}-{name}" for name in names.split())
 
 
@@ -46,7 +50,7 @@ DEFAULT = "json-file"
 TRUE, FALSE = ("1", "t", "T", "TRUE", "true", "True"), ("0", "f", "F", "FALSE", "false", "False")
 
 
-def unknown(driver, options):
+def unknown(driver: str, options: Iterable[str]) -> list[str]:
     """Return the options that a log driver does not take, sorted; [] for `none`, which takes all, and for plugins.
 
     :param driver: the driver's name
@@ -57,7 +61,7 @@ def unknown(driver, options):
     return sorted(set(options) - OPTIONS[driver] - _COMMON - _CACHE)
 
 
-def invalid(driver, options):
+def invalid(driver: str, options: dict[str, Any]) -> Iterator[str]:
     """Yield a clause for each value with which the engine does not start, or cannot start containers.
 
     With `max-size: 10x`, for example, the engine starts, and then each new container fails, Consul's too (moby

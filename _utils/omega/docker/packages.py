@@ -1,8 +1,12 @@
 """Docker's packages: decide what apt has to install and remove, and do that in one transaction."""
 
+from __future__ import annotations
+
 import os
 import re
+from collections.abc import Sequence
 from dataclasses import dataclass, field
+from typing import Any
 
 from omega.core import apt, files
 from omega.docker import data
@@ -21,24 +25,24 @@ class PackageError(apt.AptError):
 class Plan:
     """What apt has to do. install: ``{name: version, or "" for the newest}``; remove, hold, unhold: lists of names."""
 
-    install: dict = field(default_factory=dict)
-    remove: list = field(default_factory=list)
-    hold: list = field(default_factory=list)
-    unhold: list = field(default_factory=list)
-    changes: dict = field(default_factory=dict)
+    install: dict[str, str] = field(default_factory=dict)
+    remove: list[str] = field(default_factory=list)
+    hold: list[str] = field(default_factory=list)
+    unhold: list[str] = field(default_factory=list)
+    changes: dict[str, dict[str, Any]] = field(default_factory=dict)
 
     @property
-    def touches(self):
+    def touches(self) -> bool:
         """True if packages are installed or removed; a change of holds alone does not stop the engine."""
         return bool(self.install or self.remove)
 
 
-def upstream(version):
+def upstream(version: str) -> tuple[int, ...]:
     """Return the release in a package's version as numbers: ``5:28.5.1-1~debian.13~trixie`` is (28, 5, 1)."""
     return tuple(int(part) for part in re.findall(r"^(?:\d+:)?([\d.]*\d)", version)[0].split("."))
 
 
-def fits(version, wanted):
+def fits(version: str, wanted: str) -> bool:
     """Tell whether a package's version is the one wanted: the whole of it, or the first numbers of its release."""
     if version == wanted:
         return True
@@ -48,7 +52,7 @@ def fits(version, wanted):
     return upstream(version)[: len(numbers)] == numbers
 
 
-def choose(wanted, offered, installed):
+def choose(wanted: str, offered: list[str], installed: str | None) -> str:
     """Return which version of the engine to have.
 
     :param wanted: the site's, not empty
@@ -65,7 +69,7 @@ def choose(wanted, offered, installed):
     raise PackageError(f"docker.version {wanted}: the repository offers {known}; choose one of them")
 
 
-def known(engine, wanted, state):
+def known(engine: str, wanted: str, state: dict[str, Any]) -> bool:
     """Return whether the installed version, or one that is offered, fits the wanted one.
 
     :param engine: name of its package
@@ -76,7 +80,7 @@ def known(engine, wanted, state):
     return any(version and (not wanted or fits(version, wanted)) for version in versions)
 
 
-def offered(engine, state, suite, architecture):
+def offered(engine: str, state: dict[str, Any], suite: str, architecture: str) -> None:
     """Check that the engine is installed, or that a package source offers it.
 
     :param engine: name of its package
@@ -94,7 +98,15 @@ def offered(engine, state, suite, architecture):
     )
 
 
-def plan(packages, conflicting, wanted, state, allow_downgrade=False, own_holds=(), runtime=()):
+def plan(
+    packages: Sequence[str],
+    conflicting: Sequence[str],
+    wanted: str,
+    state: dict[str, Any],
+    allow_downgrade: bool = False,
+    own_holds: Sequence[str] = (),
+    runtime: Sequence[str] = (),
+) -> Plan:
     """Return the Plan that brings a node's Docker to `packages`.
 
     The runtime below the engine (containerd, runc) has releases of its own. It is upgraded with the engine, which may
@@ -139,7 +151,7 @@ def plan(packages, conflicting, wanted, state, allow_downgrade=False, own_holds=
     return made
 
 
-def _same_major(now, newer, offered):
+def _same_major(now: str, newer: str, offered: list[str]) -> str | None:
     """Return `newer` if it has the major version of `now`, else the newest one offered that has it, or None."""
     if upstream(newer)[0] == upstream(now)[0]:
         return newer
@@ -147,7 +159,7 @@ def _same_major(now, newer, offered):
     return next((version for version in later if upstream(version)[0] == upstream(now)[0]), None)
 
 
-def _refuse_downgrade(made, engine, state, allowed):
+def _refuse_downgrade(made: Plan, engine: str, state: dict[str, Any], allowed: bool) -> None:
     now = next((state["installed"][name] for name in ENGINES if name in state["installed"]), None)
     offered = state["offered"].get(engine, [])
     then = made.install.get(engine) or (offered[0] if engine in made.install and offered else None)
@@ -159,7 +171,7 @@ def _refuse_downgrade(made, engine, state, allowed):
         )
 
 
-def look(names):
+def look(names: Sequence[str]) -> dict[str, Any]:
     """Return what dpkg and apt know of these packages: the `state` for `plan`."""
     row = "${Package}\t${db:Status-Want}\t${db:Status-Status}\t${Version}\n"
     shown = apt.run("dpkg-query", "-W", "-f", row, *names).stdout
@@ -178,7 +190,7 @@ def look(names):
     }
 
 
-def _newer(installed):
+def _newer(installed: dict[str, str]) -> dict[str, str]:
     """Return {name: version} of those installed packages that apt would upgrade."""
     shown = apt.run("apt-cache", "policy", *installed).stdout if installed else ""
     candidates = dict(re.findall(r"^(\S+):\n\s+Installed: \S+\n\s+Candidate: (\S+)$", shown, re.MULTILINE))
@@ -190,7 +202,7 @@ def _newer(installed):
     }
 
 
-def arguments(made):
+def arguments(made: Plan) -> list[str]:
     """Return apt-get's arguments for a plan: installations and removals in one transaction."""
     # `plan` has decided about holds and downgrades.
     options = ["--no-install-recommends", "--allow-change-held-packages", "--allow-downgrades"]
@@ -198,7 +210,7 @@ def arguments(made):
     return ["install", *options, *wanted, *(f"{name}-" for name in made.remove)]
 
 
-def predict(made):
+def predict(made: Plan) -> None:
     """Let apt simulate the plan.
 
     :raises PackageError: apt refuses it, or would remove other packages as well
@@ -215,7 +227,7 @@ def predict(made):
         raise PackageError(f"installing Docker would remove {names} from this node: {cure}")
 
 
-def fetch(made):
+def fetch(made: Plan) -> None:
     """Download what the plan needs, while the engine still runs.
 
     :raises PackageError: a package source does not answer, or another apt does not end
@@ -225,7 +237,7 @@ def fetch(made):
         raise PackageError(f"Docker's packages cannot be fetched: {apt.problem(done)}")
 
 
-def carry_out(made):
+def carry_out(made: Plan) -> str | None:
     """Install and remove; return what went wrong in words, or None."""
     try:
         done = apt.get(*arguments(made))
@@ -239,7 +251,7 @@ def carry_out(made):
     return None
 
 
-def mark(made):
+def mark(made: Plan) -> str | None:
     """Set and lift holds; return what went wrong in words, or None."""
     for verb, names in (("hold", made.hold), ("unhold", made.unhold)):
         if names:

@@ -1,18 +1,25 @@
 """Apply an engine's settings: move its data root, write daemon.json, restart the engine if a reload is not enough."""
 
+from __future__ import annotations
+
 import itertools
 import json
 import os
+from collections.abc import Callable, Iterator
+from typing import TYPE_CHECKING, Any
 
 from omega.core import engine_fit, files, mask
 from omega.core.edited import KEPT
 from omega.docker import choice, config, data, engine, flags, logs, store
 
+if TYPE_CHECKING:
+    from omega.docker.service import Service
+
 # What the site wanted last time ("ours"), and what the engine still needs ("pending": restart or reload).
 RECORD = "/var/lib/rpiomega/docker.json"
 SEEN_BOUND = 15
 # {key that a reload changes: function that returns its values, as a list of texts, from the engine's /info}
-_SHOWN = {
+_SHOWN: dict[str, Callable[[dict[str, Any]], list[str]]] = {
     "labels": lambda info: info.get("Labels") or [],
     "registry-mirrors": lambda info: [url.rstrip("/") for url in info["RegistryConfig"]["Mirrors"] or []],
     # An engine whose live-restore is still on cannot join a swarm.
@@ -25,7 +32,6 @@ class Settings:
 
     :param path: daemon.json
     :param site: what the site wants in it
-    :param service: omega.docker.service.Service, or a test's replacement
     :param move_data: whether data may be copied to a changed data root
     :param record: path of the file that has the site's former settings; default RECORD
     :param defaults: settings for what neither site nor owner decides
@@ -34,7 +40,17 @@ class Settings:
     :raises omega.docker.config.ConfigError: daemon.json cannot be read, or does not fit the site's settings
     """
 
-    def __init__(self, path, site, service, move_data=False, record=None, defaults=None, swarm=None, info=None):
+    def __init__(
+        self,
+        path: str,
+        site: dict[str, Any],
+        service: Service,
+        move_data: bool = False,
+        record: str | None = None,
+        defaults: dict[str, Any] | None = None,
+        swarm: bool | None = None,
+        info: dict[str, Any] | None = None,
+    ) -> None:
         self.path, self.service, self.move_data, self.record = path, service, move_data, record or RECORD
         self.swarm = swarm
         self.program: str | None
@@ -63,14 +79,15 @@ class Settings:
         self.root = self.ours.get("data-root", data.DEFAULT)
         self.moves, self.kept = False, ""
         self.old_root = self.found.get("data-root") or self.found.get("graph") or data.DEFAULT
-        self.images, self.info = None, info
+        self.images: store.Move | None = None
+        self.info = info
 
     @property
-    def remark(self):
+    def remark(self) -> str:
         """A clause to append to the state's comment: where a copy of the owner's file is; "" without a copy."""
         return f"; {self.path} as its owner wrote it is kept in {self.kept}" if self.kept else ""
 
-    def check(self):
+    def check(self) -> bool:
         """Check the settings before anything is changed; return whether there is anything to do.
 
         :raises omega.docker.config.ConfigError, omega.docker.data.DataError: naming key or folder and the next step
@@ -79,11 +96,11 @@ class Settings:
             raise config.ConfigError("Docker is not installed: apply state docker.install")
         data.check_place(self.root)
         if self.swarm is not None:
-            self._fit()
+            self._fit(self.swarm)
         if self.service.dependence() != data.dependence(self.root):
             self.changes["start only with its disk"] = data.mount_of(self.root) if self.root != data.DEFAULT else None
         if self.changes:
-            self._judge()
+            self._judge(self.program)
         new_root = self.wanted.get("data-root", data.DEFAULT)
         if "data-root" in self.changes:
             self.moves = data.plan(self.old_root, new_root, self.move_data)
@@ -96,7 +113,7 @@ class Settings:
         unfinished = data.incomplete(self.old_root) and not self.moves
         return bool(self.changes or self.pending or self.known.get("ours") != self.ours or unfinished)
 
-    def _plan_images(self, new_root):
+    def _plan_images(self, new_root: str) -> None:
         features = self.wanted.get("features")
         if isinstance(features, dict) and features.get(config.IMAGE_STORE) is False:
             return
@@ -105,27 +122,27 @@ class Settings:
             self.images.plan(self.move_data, data.megabytes(self.old_root) if self.moves else 0)
             self.changes["images"] = {"old": self.images.old, "new": self.images.new}
 
-    def _fit(self):
+    def _fit(self, swarm: bool) -> None:
         """Raise ConfigError for a setting that the cluster cannot run with, before this node joins it."""
-        for key, why, cure in engine_fit.problems({**self.wanted, **self.flags}, swarm=self.swarm):
+        for key, why, cure in engine_fit.problems({**self.wanted, **self.flags}, swarm=swarm):
             where = f"docker.daemon.{key} of the site file" if key in self.ours else f"{key} in {self.path}"
             where = f"{key} in the unit of Docker (`systemctl cat docker`)" if key in self.flags else where
             raise config.ConfigError(f"{where}: {why}; {cure}, then apply again. Nothing was changed")
 
-    def _judge(self):
-        refusal = self._refusal(self.wanted)
+    def _judge(self, program: str) -> None:
+        refusal = self._refusal(self.wanted, program)
         if not refusal:
             return
-        if self._refusal(self.theirs):
+        if self._refusal(self.theirs, program):
             raise config.ConfigError(f"{self.path}: the engine refuses it: {refusal}. Correct it, then apply again")
         raise config.ConfigError(
             f"docker.daemon of the site file: the engine refuses it: {refusal}. {self.path} is as it was"
         )
 
-    def _refusal(self, settings):
+    def _refusal(self, settings: dict[str, Any], program: str) -> str:
         """Return why the engine would not start with these settings, in its program's words; empty if it would."""
         try:
-            config.validate(settings, self.program, self.arguments)
+            config.validate(settings, program, self.arguments)
         except config.ConfigError as error:
             return str(error)
         options = settings.get("log-opts")
@@ -137,18 +154,18 @@ class Settings:
         return "; ".join(f"log-opts: {clause}" for clause in logs.invalid(driver, options))
 
     @property
-    def pending(self):
+    def pending(self) -> str:
         """What is pending for these settings: "restart", "reload", or an empty text."""
         changes = config.difference(self.found, self.wanted)
         if self.images or config.needs_restart(changes) or self._known_pending() == "restart":
             return "restart"
         return "reload" if changes else self._known_pending()
 
-    def _known_pending(self):
+    def _known_pending(self) -> str:
         # Up to 0.1 the record called it "owed".
         return self.known.get("pending", self.known.get("owed", ""))
 
-    def write(self):
+    def write(self) -> str:
         """Write the settings, and record the pending restart or reload; return which one is pending, "" for none.
 
         Where data is copied, `restart` writes the settings after the copy: so no engine starts with half of its data
@@ -162,7 +179,7 @@ class Settings:
             raise config.ConfigError(problem)
         return pending
 
-    def _place(self):
+    def _place(self) -> str | None:
         """Write drop-in and daemon.json; return what went wrong, or None."""
         try:
             self.service.depend_on(data.dependence(self.root))
@@ -178,17 +195,17 @@ class Settings:
             return f"{self.path} cannot be written: {error.strerror or error}"
         return None
 
-    def _keep(self):
+    def _keep(self) -> None:
         """Keep a copy of the file beside it, if settings that the owner wrote there are about to be removed."""
         if self.text and choice.lost(self.found, self.wanted, self.before):
             self.kept = next(name for name in self._names() if files.read(name) in (None, self.text))
             files.write(self.kept, self.text, files.mode_of(self.path) or 0o644)
 
-    def _names(self):
+    def _names(self) -> Iterator[str]:
         yield f"{self.path}{KEPT}"
         yield from (f"{self.path}{KEPT}.{number}" for number in itertools.count(2))
 
-    def restart(self, base_url=engine.SOCKET):
+    def restart(self, base_url: str = engine.SOCKET) -> str | None:
         """Copy the data if needed, and restart the engine with the new settings; return what went wrong, or None.
 
         If the engine does not start with them, it gets the old ones back.
@@ -208,7 +225,7 @@ class Settings:
             return None
         return self._back(problem, self.service.restart)
 
-    def _end_with_engine(self, base_url):
+    def _end_with_engine(self, base_url: str) -> str | None:
         """
         Switch `live-restore` off in the running engine; return what went wrong, or None. With it on, containers would
         go on when the engine stops, and write to the old folder while that is copied.
@@ -220,14 +237,14 @@ class Settings:
             return str(error)
         self._put(json.dumps({**self.found, "live-restore": False}, indent=2) + "\n")
 
-        def seen():
+        def seen() -> str | None:
             return "live-restore is still on after a reload" if engine.info(base_url)["LiveRestoreEnabled"] else None
 
         problem = self.service.reload() or engine.wait(seen, SEEN_BOUND)
         self._put(self.text)  # the running engine keeps live-restore off; the file is as before for its next start
         return problem
 
-    def reload(self, base_url=engine.SOCKET):
+    def reload(self, base_url: str = engine.SOCKET) -> str | None:
         """Make the running engine reload its settings; return what went wrong, or None."""
         problem = self.service.reload() or self._not_reloaded(base_url)
         if problem is None:
@@ -235,7 +252,7 @@ class Settings:
             return None
         return self._back(problem, self.service.reload)
 
-    def _copy(self):
+    def _copy(self) -> str | None:
         try:
             if self.moves:
                 data.copy(self.old_root, self.wanted.get("data-root", data.DEFAULT))
@@ -245,7 +262,7 @@ class Settings:
             return str(error)
         return None
 
-    def _back(self, problem, again):
+    def _back(self, problem: str, again: Callable[[], str | None]) -> str:
         try:
             if files.read(self.path) != self.text:
                 self._put(self.text)
@@ -261,18 +278,18 @@ class Settings:
         now = f"and it does not run with the former ones either: {worse}" if worse else "the former ones are back"
         return f"the engine does not run with the new settings ({problem}); {now}"
 
-    def _former(self):
+    def _former(self) -> str | None:
         return data.dependence((self.known.get("ours") or {}).get("data-root", data.DEFAULT))
 
     @property
-    def copies(self):
+    def copies(self) -> bool:
         """Whether data is copied, for which the engine is stopped."""
         return bool(self.moves or self.images)
 
-    def _not_reloaded(self, base_url):
+    def _not_reloaded(self, base_url: str) -> str | None:
         """Return which reloaded setting the engine's /info does not show, or None."""
 
-        def seen():
+        def seen() -> str | None:
             info = engine.info(base_url)
             for key, shown_in in _SHOWN.items():
                 value = self.wanted.get(key, [])
@@ -285,14 +302,14 @@ class Settings:
 
         return engine.wait(seen, SEEN_BOUND)
 
-    def _put(self, text):
+    def _put(self, text: str | None) -> None:
         if text is None:
             files.remove(self.path)
         else:
             # Write to the target of a symbolic link: the owner keeps the file there.
             files.write(os.path.realpath(self.path), text, files.mode_of(self.path) or 0o644)
 
-    def _remember(self, pending):
+    def _remember(self, pending: str) -> None:
         files.write(
             self.record,
             json.dumps({**self.known, "ours": self.ours, "shared": self.shared, "pending": pending}) + "\n",

@@ -4,11 +4,14 @@
 follow from its release, because an upgraded engine keeps the former one; its /info names the store.
 """
 
+from __future__ import annotations
+
 import functools
 import os
 import re
 import subprocess
 import tempfile
+from typing import Any
 
 from omega.core import files
 from omega.docker import data
@@ -20,7 +23,7 @@ _BLOBS = "io.containerd.content.v1.content/blobs/sha256"
 BOUND = 30
 
 
-def used(info):
+def used(info: dict[str, Any]) -> bool:
     """Whether an engine keeps its images in containerd.
 
     :param info: decoded /info; the key is moby's (daemon/containerd/service.go, DriverStatus)
@@ -28,7 +31,7 @@ def used(info):
     return ["driver-type", "io.containerd.snapshotter.v1"] in [list(pair) for pair in info.get("DriverStatus") or []]
 
 
-def root(config=None):
+def root(config: str | None = None) -> str:
     """Return the folder that containerd uses with this configuration, as `containerd config dump` shows it.
 
     :param config: path of config.toml
@@ -41,7 +44,7 @@ def root(config=None):
 
 
 @functools.lru_cache(maxsize=4)
-def _dumped(config, _changed):
+def _dumped(config: str, _changed: int) -> str:
     try:
         command = ["containerd", *(["--config", config] if config else []), "config", "dump"]
         shown = subprocess.run(command, capture_output=True, text=True, timeout=BOUND, check=False).stdout
@@ -51,17 +54,17 @@ def _dumped(config, _changed):
     return found[2] if found else DEFAULT
 
 
-def holds_images(folder):
+def holds_images(folder: str) -> bool:
     """Return whether a folder of containerd's contains images."""
     return bool(data._entries(os.path.join(folder, _BLOBS)))
 
 
-def image_root(info):
+def image_root(info: dict[str, Any]) -> str:
     """Return the folder with an engine's images if its data root does not contain them, else an empty text."""
     return root() if used(info) else ""
 
 
-def with_root(text, folder, path=None):
+def with_root(text: str | None, folder: str, path: str | None = None) -> str:
     """Return config.toml with another root; everything else in it stays as it is.
 
     :param text: the file's text, or None
@@ -88,7 +91,7 @@ def with_root(text, folder, path=None):
 class Move:
     """The move of an engine's images from one folder of containerd's to another."""
 
-    def __init__(self, old, new, along):
+    def __init__(self, old: str, new: str, along: bool) -> None:
         """
         :param along: True: they are below the data root, and are copied with it
         """
@@ -96,7 +99,7 @@ class Move:
         self.text = files.read(CONFIG)
         self.made = with_root(self.text, new)
 
-    def plan(self, allowed, besides=0):
+    def plan(self, allowed: bool, besides: int = 0) -> None:
         """Check that the move is allowed and that the images fit.
 
         :param allowed: whether data may be copied
@@ -112,7 +115,7 @@ class Move:
             )
         data.fits(self.old, self.new, besides)
 
-    def copy(self):
+    def copy(self) -> None:
         """Copy the images; the old ones stay.
 
         :raises omega.docker.data.DataError: they could not be copied
@@ -120,11 +123,11 @@ class Move:
         if not self.along:
             data.copy(self.old, self.new)
 
-    def place(self):
+    def place(self) -> None:
         """Write the new folder into containerd's configuration, for its next start."""
         files.write(CONFIG, self.made, files.mode_of(CONFIG) or 0o644)
 
-    def back(self):
+    def back(self) -> None:
         """Put containerd's former configuration back."""
         if self.text is None:
             files.remove(CONFIG)
@@ -132,7 +135,7 @@ class Move:
             files.write(CONFIG, self.text, files.mode_of(CONFIG) or 0o644)
 
 
-def move(old_root, new_root, site, info):
+def move(old_root: str, new_root: str, site: bool, info: dict[str, Any] | None) -> Move | None:
     """Return the Move that a new data root requires, or None if the images are where they should be.
 
     :param old_root: the data root until now

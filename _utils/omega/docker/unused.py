@@ -6,18 +6,25 @@ The engine does not record when an image was last used, so RECORD does. Only ima
 removed: what was built or loaded here has no other copy.
 """
 
+from __future__ import annotations
+
 import contextlib
 import json
 import time
+from collections.abc import Iterable
+from typing import TYPE_CHECKING, Any
 
 from omega.core import clock, files
 from omega.docker import engine
+
+if TYPE_CHECKING:
+    from docker import DockerClient
 
 RECORD = "/var/lib/rpiomega/docker-unused.json"
 DAY = 24 * 3600
 
 
-def since(unused, before, now):
+def since(unused: Iterable[str], before: dict[str, float], now: float) -> dict[str, float]:
     """Return {image ID: when it was first seen unused}, in seconds since 1970.
 
     :param unused: IDs of the images that no container has now
@@ -26,10 +33,9 @@ def since(unused, before, now):
     return {image: min(before.get(image, now), now) for image in unused}
 
 
-def prune(client, days, test=False, record=RECORD):
+def prune(client: DockerClient, days: float, test: bool = False, record: str = RECORD) -> dict[str, Any]:
     """Remove the images that no container has used for `days` days and that their registry still has.
 
-    :param client: Docker SDK client
     :param days: 0: all that are unused now
     :param test: say what would be removed, remove nothing
     :return: {"removed": [names], "mb": their size, "kept": {name: why}, "unused": how many are not old enough}, and
@@ -62,19 +68,19 @@ def prune(client, days, test=False, record=RECORD):
     }
 
 
-def _read(record):
+def _read(record: str) -> dict[str, float]:
     with contextlib.suppress(ValueError, AttributeError):
         return {image: float(first) for image, first in json.loads(files.read(record) or "{}").items()}
     return {}  # a file that a worn card has damaged: the count of days begins again
 
 
-def _names(image):
+def _names(image: dict[str, Any]) -> list[str]:
     """Return an image's tags and digests, its ID if it has neither."""
     names = [*(image["RepoTags"] or []), *(image["RepoDigests"] or [])]
     return [name for name in names if "<none>" not in name] or [image["Id"]]
 
 
-def _only_here(client, image):
+def _only_here(client: DockerClient, image: dict[str, Any]) -> str:
     """Return why an image could not be pulled again, "" if it could."""
     digests = [name for name in image["RepoDigests"] or [] if "<none>" not in name]
     if not digests:
@@ -87,7 +93,7 @@ def _only_here(client, image):
     return ""
 
 
-def _remove(client, image):
+def _remove(client: DockerClient, image: dict[str, Any]) -> str:
     """Remove all names of an image, and with the last name the image; return why it stays, "" if it was removed."""
     import docker
 

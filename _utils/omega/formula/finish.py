@@ -8,6 +8,8 @@ unit's journal.
     python -I omega/formula/finish.py MASTER_CONFIG [SERVICE]
 """
 
+from __future__ import annotations
+
 import os
 import sys
 import time
@@ -17,7 +19,7 @@ PAUSE_SECONDS = 3
 SYNC_SECONDS = 60
 
 
-def main(master_config, service=""):
+def main(master_config: str, service: str = "") -> None:
     """Wait until no job runs, twice in a row; have the minions sync; then run `systemctl restart SERVICE`."""
     deadline, quiet = time.monotonic() + BOUND_SECONDS, 0
     while quiet < 2:
@@ -33,7 +35,7 @@ def main(master_config, service=""):
         os.execvp("systemctl", ["systemctl", "restart", service])
 
 
-def active(master_config):
+def active(master_config: str) -> dict[str, str]:
     """Return ``{job ID: function}`` of the jobs that run on minions."""
     import salt.config
     import salt.runner
@@ -43,7 +45,7 @@ def active(master_config):
     return {jid: job.get("Function", "") for jid, job in found.items()}
 
 
-def synced(master_config):
+def synced(master_config: str) -> list[str]:
     """Have all minions sync modules, states and utils; return the names of those that answered."""
     import salt.client
 

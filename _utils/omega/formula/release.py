@@ -1,8 +1,11 @@
 """The formula's revisions in git; `omega.core.releases` says where they are and how the tree is switched."""
 
+from __future__ import annotations
+
 import contextlib
 import os
 import shutil
+from collections.abc import Iterator
 
 from omega.core import files
 from omega.core import releases as places
@@ -20,13 +23,13 @@ class Releases:
     :param borrow: the store of another folder, whose git objects are used too; for a rehearsal in a temporary folder
     """
 
-    def __init__(self, tree, folder=None, borrow=None):
+    def __init__(self, tree: str, folder: str | None = None, borrow: str | None = None) -> None:
         self.tree = tree.rstrip("/")
         self.folder = folder or places.folder(tree)
         self.store = places.store(self.folder)
         self.borrow = borrow
 
-    def applied(self):
+    def applied(self) -> tuple[str | None, ...]:
         """Return ``(commit, rev)`` of the last switch, each None if there was none."""
         found: list[str | None] = []
         for command in (("rev-parse", "--verify", "--quiet", REF), ("config", "--get", places.CONFIG)):
@@ -37,7 +40,7 @@ class Releases:
         return tuple(found)
 
     @contextlib.contextmanager
-    def locked(self):
+    def locked(self) -> Iterator[None]:
         """Hold the folder's lock against other runs, such as the scheduled one."""
         os.makedirs(self.folder, exist_ok=True)
         with open(os.path.join(self.folder, ".lock"), "w", encoding="utf-8") as lock:
@@ -46,7 +49,7 @@ class Releases:
             files.lock(lock, LOCK_SECONDS, busy)
             yield
 
-    def prepare(self, remote):
+    def prepare(self, remote: str) -> None:
         """Make the store if it is missing or was left half-made, and have it fetch from ``remote``."""
         os.makedirs(self.folder, exist_ok=True)
         git.run(self.folder, "init", "--quiet", "--bare", self.store)
@@ -56,14 +59,14 @@ class Releases:
             with open(os.path.join(self.store, "objects/info/alternates"), "w", encoding="utf-8") as file:
                 file.write(os.path.join(self.borrow, "objects") + "\n")
 
-    def check_out(self, commit):
+    def check_out(self, commit: str) -> str:
         """Make a worktree of ``commit`` in place of what an earlier run left at its path; return that path."""
         path = places.place(self.tree, self.folder, commit)
         self._remove(path)
         git.run(self.store, "worktree", "add", "--quiet", "--detach", path, commit, seconds=git.FETCH_SECONDS)
         return path
 
-    def switch(self, path, commit, rev):
+    def switch(self, path: str, commit: str, rev: str) -> str | None:
         """Make the tree a link to ``path``, save commit and rev, and remove all revisions but this and the one before.
 
         :return: as `omega.core.releases.switch`
@@ -79,6 +82,6 @@ class Releases:
                     self._remove(entry.path)
         return kept
 
-    def _remove(self, path):
+    def _remove(self, path: str) -> None:
         shutil.rmtree(path, ignore_errors=True)
         git.run(self.store, "worktree", "prune")

@@ -5,6 +5,8 @@ Run as a script by Salt's Python, so that nothing of the revision in use is load
 are made in a temporary folder; the cluster's own are neither read nor written.
 """
 
+from __future__ import annotations
+
 import ast
 import copy
 import fnmatch
@@ -16,6 +18,11 @@ import pathlib
 import sys
 import tempfile
 import types
+from typing import TYPE_CHECKING, Any
+
+if TYPE_CHECKING:
+    from salt.loader.lazy import LazyLoader
+    from salt.state import HighState
 
 MODULE_FOLDERS = ("_modules", "_states", "_utils", "_pillar", "_runners", "_grains")
 # Not rendered as states: the top file, and what only the master renders, a reactor's files with the data of an event.
@@ -24,7 +31,7 @@ REQUISITES = [*("require", "require_any", "watch", "watch_any", "onchanges", "on
 REQUISITES += ["prereq", "listen"]
 
 
-def main():
+def main() -> None:
     """Answer the request on standard input."""
     request = json.load(sys.stdin)
     logging.disable(logging.CRITICAL)
@@ -34,7 +41,7 @@ def main():
     json.dump(found, out)
 
 
-def problems(tree, candidate, master_config):
+def problems(tree: str, candidate: str, master_config: str) -> list[str]:
     """Return one line for each thing that does not render; nodes in the order of the site file."""
     import salt.config
 
@@ -56,7 +63,7 @@ def problems(tree, candidate, master_config):
     return found
 
 
-def _syntax(candidate):
+def _syntax(candidate: str) -> list[str]:
     found = []
     for folder in MODULE_FOLDERS:
         for path in sorted(pathlib.Path(candidate, folder).rglob("*.py")):
@@ -67,7 +74,7 @@ def _syntax(candidate):
     return found
 
 
-def _imports(candidate):
+def _imports(candidate: str) -> list[str]:
     """Return the minions' modules that cannot be imported. Salt would skip them, and backups would stop unnoticed."""
     found = []
     for folder in ("_modules", "_states"):
@@ -82,7 +89,7 @@ def _imports(candidate):
     return found
 
 
-def _options(master, tree, candidate, scratch):
+def _options(master: dict[str, Any], tree: str, candidate: str, scratch: str) -> dict[str, Any]:
     """Return a minion's options with the master's paths, those below ``tree`` moved to ``candidate``."""
     import salt.config
 
@@ -107,7 +114,7 @@ def _options(master, tree, candidate, scratch):
     return opts
 
 
-def _moved(value, tree, candidate):
+def _moved(value: Any, tree: str, candidate: str) -> Any:
     if isinstance(value, dict):
         return {key: _moved(each, tree, candidate) for key, each in value.items()}
     if isinstance(value, (list, tuple)):
@@ -117,13 +124,13 @@ def _moved(value, tree, candidate):
     return value
 
 
-def _without_secrets(entry, scratch):
+def _without_secrets(entry: Any, scratch: str) -> Any:
     if isinstance(entry, dict) and isinstance(entry.get("rpiomega"), dict):
         return {"rpiomega": {**entry["rpiomega"], "secrets": os.path.join(scratch, "secrets")}}
     return entry
 
 
-def _nodes(opts):
+def _nodes(opts: dict[str, Any]) -> tuple[list[str], list[str]]:
     """Return (names of the site's nodes, problems), from the pillar of an unknown minion: it contains the site."""
     import salt.loader
     import salt.pillar
@@ -138,7 +145,7 @@ def _nodes(opts):
     return names, problems or ([] if names else ["the pillar names no nodes (rpiomega:nodes)"])
 
 
-def _grains(opts, master, name):
+def _grains(opts: dict[str, Any], master: dict[str, Any], name: str) -> dict[str, Any]:
     """Return the minion's grains from the master's cache; without any, this machine's with the minion's name."""
     import salt.cache
     from salt.exceptions import SaltCacheError
@@ -156,7 +163,7 @@ def _grains(opts, master, name):
     return {**opts["grains"], "id": name, "host": name, "nodename": name, "localhost": name, "fqdn": name}
 
 
-def _render(opts, master, name, candidate):
+def _render(opts: dict[str, Any], master: dict[str, Any], name: str, candidate: str) -> list[str]:
     import salt.state
     from salt.exceptions import SaltException
 
@@ -184,7 +191,7 @@ def _render(opts, master, name, candidate):
     return [" ".join(str(error).split()) for error in errors]
 
 
-def _missing_requisites(chunks):
+def _missing_requisites(chunks: list[dict[str, Any]]) -> list[str]:
     """Return the requisites without a target. Salt 3008 finds them when it compiles, 3006 and 3007 when they run."""
     known = {(chunk["state"], chunk[key]) for chunk in chunks for key in ("__id__", "name")}
     known |= {("sls", chunk["__sls__"]) for chunk in chunks}
@@ -200,12 +207,12 @@ def _missing_requisites(chunks):
     return found
 
 
-def _all_states(high):
+def _all_states(high: HighState) -> list[str]:
     names = high.client.list_states("base")
     return [name for name in names if name.split(".")[0] not in NOT_FOR_MINIONS]
 
 
-def _unknown_functions(states, chunks, candidate):
+def _unknown_functions(states: LazyLoader, chunks: list[dict[str, Any]], candidate: str) -> list[str]:
     folder = os.path.join(candidate, "_states")
     ours = {name[:-3] for name in os.listdir(folder) if name.endswith(".py")} if os.path.isdir(folder) else set()
     wanted = sorted(

@@ -1,5 +1,7 @@
 """Calls of git for a checkout that follows its remote: each with a time limit and without questions."""
 
+from __future__ import annotations
+
 from omega.core.git import FormulaError, GitFailed, check_signature, run
 from omega.core.releases import PACKED, mend
 
@@ -7,7 +9,7 @@ __all__ = ["FormulaError", "GitFailed", "check_signature", "descends", "edits", 
 FETCH_SECONDS = 600
 
 
-def head(folder):
+def head(folder: str) -> str | None:
     """Return the commit a checkout is at, or None if there is no checkout."""
     try:
         return run(folder, "rev-parse", "--verify", "--quiet", "HEAD^{commit}")
@@ -15,13 +17,13 @@ def head(folder):
         return None
 
 
-def edits(folder):
+def edits(folder: str) -> list[str]:
     """Return the paths of a checkout that differ from its commit; new ones count unless git ignores them."""
     lines = run(folder, "status", "--porcelain", "--untracked-files=all", "--no-renames").splitlines()
     return [line.split(maxsplit=1)[1] for line in lines]
 
 
-def tip(folder, remote, rev):
+def tip(folder: str, remote: str, rev: str) -> tuple[str, str]:
     """Return ``(commit, ref)`` a branch or tag of a remote is at.
 
     :param folder: any folder; only the remote is asked
@@ -41,7 +43,7 @@ def tip(folder, remote, rev):
     return found.get(f"{ref}^{{}}") or found[ref], ref
 
 
-def fetch(store, remote, ref):
+def fetch(store: str, remote: str, ref: str) -> str:
     """Bring a branch or tag into the bare repository ``store``; return its commit."""
     local = ref.replace("refs/heads/", "refs/remotes/origin/")
     mend(store)
@@ -53,7 +55,7 @@ def fetch(store, remote, ref):
     return run(store, "rev-parse", f"{local}^{{commit}}")
 
 
-def descends(store, old, new):
+def descends(store: str, old: str, new: str) -> bool:
     """Return whether ``old`` is an ancestor of ``new``, or the same commit."""
     try:
         run(store, "merge-base", "--is-ancestor", old, new)

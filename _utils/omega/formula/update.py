@@ -1,11 +1,14 @@
 """Updates the master's formula to the revision of its remote, or raises why it cannot."""
 
+from __future__ import annotations
+
 import contextlib
 import json
 import os
 import subprocess
 import sys
 import tempfile
+from collections.abc import Iterator, Sequence
 
 from omega.formula import repository as git
 from omega.formula.release import Releases
@@ -18,12 +21,20 @@ SHOWN = 3
 class Step:
     """What a run found: the tree is at ``old``; ``new`` and ``path`` are set if it shall go to another revision."""
 
-    def __init__(self, old, new=None, path=None):
+    def __init__(self, old: str, new: str | None = None, path: str | None = None) -> None:
         self.old, self.new, self.path = old, new, path
 
 
 @contextlib.contextmanager
-def planned(tree, remote, rev, signers=(), allow_rewrite=False, master_config="/etc/salt/master", rehearse=False):
+def planned(
+    tree: str,
+    remote: str,
+    rev: str,
+    signers: Sequence[str] = (),
+    allow_rewrite: bool = False,
+    master_config: str = "/etc/salt/master",
+    rehearse: bool = False,
+) -> Iterator[tuple[Step, Releases]]:
     """Make all checks, and yield (`Step`, the `Releases` with which the caller carries it out).
 
     :param rehearse: fetch and check in a temporary folder
@@ -60,7 +71,7 @@ def planned(tree, remote, rev, signers=(), allow_rewrite=False, master_config="/
         yield Step(old, new, path), releases
 
 
-def _refuse_edits(tree):
+def _refuse_edits(tree: str) -> None:
     found = git.edits(tree)
     if found:
         more = f" and {len(found) - SHOWN} more" if len(found) > SHOWN else ""
@@ -68,20 +79,22 @@ def _refuse_edits(tree):
         raise FormulaError(cause, f"commit them to the remote, or `git -C {tree} stash -u`")
 
 
-def _is_published(tree):
+def _is_published(tree: str) -> bool:
     """Return whether the checkout's commit was fetched, and not made here."""
     with contextlib.suppress(git.GitFailed):
         return git.run(tree, "rev-list", "--count", "HEAD", "--not", "--remotes", "--tags") == "0"
     return False
 
 
-def _branch(tree):
+def _branch(tree: str) -> str | None:
     with contextlib.suppress(git.GitFailed):
         return git.run(tree, "symbolic-ref", "--short", "--quiet", "HEAD")
     return None
 
 
-def _check_history(store, old, new, known, last_rev, rev, remote, allow_rewrite):
+def _check_history(
+    store: str, old: str, new: str, known: bool, last_rev: str | None, rev: str, remote: str, allow_rewrite: bool
+) -> None:
     if git.descends(store, old, new):
         return
     if not known:
@@ -94,7 +107,7 @@ def _check_history(store, old, new, known, last_rev, rev, remote, allow_rewrite)
         raise FormulaError(cause, f"if that was meant, take it once: `{once}`")
 
 
-def _refuse_broken(tree, path, commit, master_config):
+def _refuse_broken(tree: str, path: str, commit: str, master_config: str) -> None:
     request = {"tree": tree, "candidate": path, "master_config": master_config}
     script = os.path.join(os.path.dirname(os.path.abspath(__file__)), "render.py")
     try:

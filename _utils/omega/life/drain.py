@@ -11,7 +11,7 @@ from __future__ import annotations
 import functools
 import time
 from collections.abc import Callable
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from omega.consul import servers
 from omega.consul.client import ConsulError
@@ -20,11 +20,15 @@ from omega.life import plan as decisions
 from omega.life import view as views
 from omega.life.view import Service
 from omega.swarm import maintenance
-from omega.swarm.api import Node, SwarmError, describe
+from omega.swarm.api import Engine, Node, SwarmError, describe
 from omega.swarm.maintenance import DRAINED, DRAINING, ENDING, Maintenance
 from omega.swarm.nodes.labels import DRAIN, HELD, PAUSE
 from omega.swarm.stack.tasks import STOPPED, UPDATING
 from omega.swarm.waits import closing, retried
+
+if TYPE_CHECKING:
+    from omega.consul.lock import Lock
+    from omega.swarm.record import Store
 
 AT_ONCE = 3  # services that move at the same time: their images come to small boards
 SETTLE = 60.0  # seconds for the services that stopped here to run elsewhere
@@ -35,15 +39,14 @@ class Drain:
     """
     One run for the node `name`.
 
-    :param engine: omega.swarm.api.Engine of a manager
-    :param store: omega.swarm.record.Store
+    :param engine: of a manager
     :param about: reason, until (a time, "" for no end) and by, for the record
     :param timeout: seconds in which at least one more service has to be off the node
     :param stop: stop services that no other node can take now
     """
 
     def __init__(
-        self, engine: Any, store: Any, name: str, about: dict[str, str], timeout: float = 600, stop: bool = False
+        self, engine: Engine, store: Store, name: str, about: dict[str, str], timeout: float = 600, stop: bool = False
     ) -> None:
         self.engine, self.store, self.name, self.about = engine, store, name, about
         self.timeout, self.stop = timeout, stop
@@ -97,7 +100,7 @@ class Drain:
             raise SwarmError("refused", f"{self.name} is not drained, nothing has moved: {listed}; {cure}")
         return node, known.get(self.name), found
 
-    def _begin(self, lock: Any, node: Node, known: Maintenance | None) -> Maintenance:
+    def _begin(self, lock: Lock, node: Node, known: Maintenance | None) -> Maintenance:
         """Write the record before anything changes. That of an interrupted run keeps the node's former state."""
         about = {key: value for key, value in self.about.items() if value}
         if known is not None and known.node_id == node.id:
@@ -109,7 +112,7 @@ class Drain:
 
     # -- moving --------------------------------------------------------------------------------------------
 
-    def _move(self, lock: Any, node: Node, record: Maintenance, found: decisions.Plan) -> Maintenance:
+    def _move(self, lock: Lock, node: Node, record: Maintenance, found: decisions.Plan) -> Maintenance:
         """Move the services that can run twice for a moment."""
         if record.state == DRAINED:
             record = maintenance.write(lock, record, state=DRAINING)
@@ -169,7 +172,7 @@ class Drain:
     # -- draining ------------------------------------------------------------------------------------------
 
     def _drain(
-        self, lock: Any, node: Node, record: Maintenance, found: decisions.Plan
+        self, lock: Lock, node: Node, record: Maintenance, found: decisions.Plan
     ) -> tuple[Maintenance, dict[str, str]]:
         """Drain what is left, and wait until nothing of the swarm runs on the node."""
         for name in found.waits:
@@ -223,7 +226,7 @@ class Drain:
     def _until(self, look: Callable[[], bool], what: str) -> None:
         until(closing(look, self.engine), self._left(), what)
 
-    def _undone(self, lock: Any, error: Exception) -> SwarmError:
+    def _undone(self, lock: Lock, error: Exception) -> SwarmError:
         """Give the node back to service; return the error to raise."""
         try:
             maintenance.finish(self.engine, self.store, lock, self.name)
@@ -245,7 +248,7 @@ class Drain:
         return {**base, **found.value()}
 
 
-def _renewed(spec: dict) -> dict:
+def _renewed(spec: dict[str, Any]) -> dict[str, Any]:
     """Return a service's spec that has the engine replace all its tasks, as `docker service update --force` does."""
     template = spec["TaskTemplate"]
     return {**spec, "TaskTemplate": {**template, "ForceUpdate": template.get("ForceUpdate", 0) + 1}}

@@ -7,6 +7,8 @@ ready and active, meet the constraints, be of the image's platform, and have the
 
 from __future__ import annotations
 
+from typing import Any
+
 from omega.docker.constraints import meets, names
 from omega.life.view import Load, Service, View
 from omega.swarm.api import Node
@@ -15,12 +17,12 @@ from omega.swarm.api import Node
 _MACHINES = {"x86_64": "amd64", "aarch64": "arm64", "armv7l": "arm", "armv6l": "arm"}
 
 
-def names_node(service: Service, raw: dict) -> str:
+def names_node(service: Service, raw: dict[str, Any]) -> str:
     """Return the constraint by which a service names this very node, "" if it names none."""
     return next((constraint for constraint in service.constraints if names(constraint, raw)), "")
 
 
-def obstacle(service: Service, node: Node, raw: dict, load: Load) -> str:
+def obstacle(service: Service, node: Node, raw: dict[str, Any], load: Load) -> str:
     """Return why a node can run no further task of a service, "" if it can."""
     name = node.hostname or node.id
     for constraint in service.constraints:
@@ -44,7 +46,7 @@ def obstacle(service: Service, node: Node, raw: dict, load: Load) -> str:
     return ""
 
 
-def _runs(service: Service, raw: dict) -> bool:
+def _runs(service: Service, raw: dict[str, Any]) -> bool:
     platforms = (service.template.get("Placement") or {}).get("Platforms") or []
     own = (raw.get("Description") or {}).get("Platform") or {}
     machine = own.get("Architecture", "")

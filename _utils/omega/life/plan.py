@@ -12,7 +12,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from omega.life import places
-from omega.life.view import Service, View
+from omega.life.view import Load, Service, View
 from omega.swarm.api import MANAGER, Node
 from omega.swarm.stack.tasks import STOPPED
 
@@ -27,7 +27,7 @@ class Plan:
     refused: dict[str, str] = field(default_factory=dict)  # {name: why}: nothing moves as long as these are there
     ids: dict[str, str] = field(default_factory=dict)
 
-    def value(self) -> dict:
+    def value(self) -> dict[str, Any]:
         """Return the part that Salt's function returns."""
         return {"moves": self.moves, "waits": self.waits, "pauses": self.pauses}
 
@@ -47,7 +47,15 @@ def plan(view: View, node_id: str, stop: bool = False) -> Plan:
     return found
 
 
-def _judge(service: Service, here: list, view: View, node_id: str, found: Plan, loads: dict, stop: bool) -> None:
+def _judge(
+    service: Service,
+    here: list[dict[str, Any]],
+    view: View,
+    node_id: str,
+    found: Plan,
+    loads: dict[str, Load],
+    stop: bool,
+) -> None:
     name, everywhere = service.name, len(service.wanted)
     if service.mode.startswith("global"):
         found.pauses[name] = "it has a task on each node: the one here stops until the node is back"

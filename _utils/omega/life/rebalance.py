@@ -12,7 +12,7 @@ from __future__ import annotations
 import collections
 import time
 from collections.abc import Callable
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from omega.core import dockerd
 from omega.core.polling import NotYet, TimedOut, until
@@ -21,9 +21,13 @@ from omega.life import places
 from omega.life import view as views
 from omega.life.view import Load, Service, View
 from omega.swarm import maintenance
-from omega.swarm.api import SwarmError, describe
+from omega.swarm.api import Engine, SwarmError, describe
 from omega.swarm.stack.tasks import STOPPED, UPDATING
 from omega.swarm.waits import closing, retried
+
+if TYPE_CHECKING:
+    from omega.consul.lock import Lock
+    from omega.swarm.record import Store
 
 REPLICAS = marks.SPREAD  # label of a service: the replicas it has from its owner, while it has one more from us
 SKEW = 2  # tasks that the fullest node has more than the emptiest before one moves
@@ -79,7 +83,7 @@ def plan(view: View, every: bool = False) -> tuple[dict[str, int], dict[str, str
     return moves, stays
 
 
-def _as(view: View, before: dict[str, collections.Counter], loads: dict[str, Load]) -> dict[str, Load]:
+def _as(view: View, before: dict[str, collections.Counter[str]], loads: dict[str, Load]) -> dict[str, Load]:
     """Return the loads with the tasks as they were `before`."""
     for node_id, load in loads.items():
         for service_id, count in before[node_id].items():
@@ -91,13 +95,12 @@ class Rebalance:
     """
     One run.
 
-    :param engine: omega.swarm.api.Engine of a manager
-    :param store: omega.swarm.record.Store
+    :param engine: of a manager
     :param every: as of `plan`
     :param timeout: seconds for each task that moves
     """
 
-    def __init__(self, engine: Any, store: Any, every: bool = False, timeout: float = 600) -> None:
+    def __init__(self, engine: Engine, store: Store, every: bool = False, timeout: float = 600) -> None:
         self.engine, self.store, self.every = engine, store, every
         self.timeout = timeout
         self._end = time.monotonic() + timeout
@@ -110,7 +113,7 @@ class Rebalance:
         if test:
             moves, stays = plan(views.look(self.engine), self.every)
             return _result(None if moves else True, moves, stays, "would move")
-        done: collections.Counter = collections.Counter()
+        done: collections.Counter[str] = collections.Counter()
         with maintenance.moving(self.store) as lock:
             self._finish(lock)
             while True:
@@ -126,7 +129,7 @@ class Rebalance:
                     self._move_one(lock, service)
                     done[name] += 1
 
-    def _finish(self, lock: Any) -> None:
+    def _finish(self, lock: Lock) -> None:
         """Set the owner's number of replicas for services that an interrupted run has left with one more."""
         for service in self.engine.services():
             if REPLICAS in (service["Spec"].get("Labels") or {}):
@@ -134,7 +137,7 @@ class Rebalance:
                 with maintenance.unless_removed():
                     self.engine.update_service(service["ID"], fewer)
 
-    def _move_one(self, lock: Any, service: Service) -> None:
+    def _move_one(self, lock: Lock, service: Service) -> None:
         lock.check()
         self._end = time.monotonic() + self.timeout
         retried(lambda: self.engine.update_service(service.id, more), self.engine)
@@ -166,13 +169,13 @@ class Rebalance:
         until(closing(look, self.engine), max(0.0, self._end - time.monotonic()), what)
 
 
-def more(spec: dict) -> dict:
+def more(spec: dict[str, Any]) -> dict[str, Any]:
     """Return a service's spec with one replica more, and the former number as a label; with that label, unchanged."""
     own, labels = dockerd.replicas(spec), spec.get("Labels") or {}
     return spec if REPLICAS in labels else _scaled({**spec, "Labels": {**labels, REPLICAS: str(own)}}, own + 1)
 
 
-def fewer(spec: dict) -> dict:
+def fewer(spec: dict[str, Any]) -> dict[str, Any]:
     """Return the spec as it was before `more`; a number that its owner has set meanwhile stays."""
     labels = dict(spec.get("Labels") or {})
     own, now = labels.pop(REPLICAS, ""), dockerd.replicas(spec)
@@ -180,11 +183,11 @@ def fewer(spec: dict) -> dict:
     return _scaled({**spec, "Labels": labels}, int(own)) if taken else {**spec, "Labels": labels}
 
 
-def _scaled(spec: dict, replicas: int) -> dict:
+def _scaled(spec: dict[str, Any], replicas: int) -> dict[str, Any]:
     return {**spec, "Mode": {"Replicated": {"Replicas": replicas}}}
 
 
-def _result(result: bool | None, moves: dict, stays: dict, verb: str) -> dict[str, Any]:
+def _result(result: bool | None, moves: dict[str, int], stays: dict[str, str], verb: str) -> dict[str, Any]:
     listed = ", ".join(f"{count} of {name}" for name, count in moves.items())
     comment = f"{verb} tasks: {listed}" if moves else "all services are spread"
     return {"result": result, "moves": moves, "stays": stays, "comment": comment}

@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from omega.swarm import maintenance
-from omega.swarm.api import Node
+from omega.swarm.api import Engine, Node
 from omega.swarm.stack import tasks as stack_tasks
 
 START_FIRST = "start-first"
@@ -18,7 +18,7 @@ SHARED = ("nfs", "nfs4", "cifs", "smb3", "glusterfs", "ceph")
 class Service(stack_tasks.Service):
     """A service with its tasks, and what decides where they can run."""
 
-    def __init__(self, attrs: dict, tasks: list[dict], nodes: dict[str, Node]) -> None:
+    def __init__(self, attrs: dict[str, Any], tasks: list[dict[str, Any]], nodes: dict[str, Node]) -> None:
         super().__init__(attrs, tasks, nodes)
         self.id, self.spec = attrs["ID"], attrs["Spec"]
         self.template = self.spec["TaskTemplate"]
@@ -26,11 +26,11 @@ class Service(stack_tasks.Service):
         self.started_update = (attrs.get("UpdateStatus") or {}).get("StartedAt") or ""
         self.constraints = [one for one in self.constraints if not maintenance.ours(one)]  # its owner's
 
-    def on(self, node_id: str) -> list[dict]:
+    def on(self, node_id: str) -> list[dict[str, Any]]:
         """Return the tasks that the managers want to run on a node."""
         return [task for task in self.wanted if task.get("NodeID") == node_id]
 
-    def running(self) -> list[dict]:
+    def running(self) -> list[dict[str, Any]]:
         """Return the tasks that run, and are to."""
         return [task for task in self.wanted if task["Status"]["State"] == "running"]
 
@@ -81,8 +81,8 @@ class Load:
 
     cpus: int = 0
     memory: int = 0
-    ports: dict = field(default_factory=dict)  # (protocol, port): the service that has it
-    tasks: collections.Counter = field(default_factory=collections.Counter)  # {service ID: tasks}
+    ports: dict[tuple[str, int], str] = field(default_factory=dict)  # (protocol, port): the service that has it
+    tasks: collections.Counter[str] = field(default_factory=collections.Counter)  # {service ID: tasks}
 
     def take(self, service: Service, count: int = 1) -> None:
         """Add tasks of a service; a negative count takes them away."""
@@ -97,7 +97,7 @@ class View:
     """The swarm at one moment. `raw`: the decoded node descriptions."""
 
     nodes: dict[str, Node]
-    raw: dict[str, dict]
+    raw: dict[str, dict[str, Any]]
     services: dict[str, Service]
 
     def loads(self) -> dict[str, Load]:
@@ -110,11 +110,11 @@ class View:
         return found
 
 
-def look(engine: Any) -> View:
-    """Return the View that a manager's engine (omega.swarm.api.Engine) has now."""
+def look(engine: Engine) -> View:
+    """Return the View that a manager's engine has now."""
     raw = {item["ID"]: item for item in engine.raw_nodes()}
     nodes = {node_id: Node.of(item) for node_id, item in raw.items()}
-    tasks: dict[str, list[dict]] = {}
+    tasks: dict[str, list[dict[str, Any]]] = {}
     for task in engine.listed("tasks"):
         tasks.setdefault(task["ServiceID"], []).append(task)
     services = {item["ID"]: Service(item, tasks.get(item["ID"], []), nodes) for item in engine.services()}

@@ -11,7 +11,7 @@ import os
 import tempfile
 from typing import Any
 
-from omega.backup import fetch
+from omega.backup import fetch, manifest
 from omega.backup.pick import RestoreError
 from omega.backup.restic import Repository
 from omega.backup.restore import Wanted
@@ -91,8 +91,8 @@ def _emptied(client: Client, node: str) -> list[str]:
     return names
 
 
-def _file(repository: Repository, row: dict, scratch: str) -> str:
-    folder = next((path for path in row.get("paths") or () if not path.endswith(f"/{fetch.MANIFEST}")), "")
+def _file(repository: Repository, row: dict[str, Any], scratch: str) -> str:
+    folder = next((path for path in row.get("paths") or () if not path.endswith(f"/{manifest.NAME}")), "")
     made = fetch.into(repository, row, folder, scratch)
     names = sorted(os.listdir(made))
     if not names:

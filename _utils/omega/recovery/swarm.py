@@ -12,7 +12,7 @@ import time
 from collections.abc import Iterable, Mapping
 from typing import Any
 
-from omega.backup import fetch, pick, restic, swap
+from omega.backup import fetch, manifest, pick, restic, swap
 from omega.backup.pick import RestoreError
 from omega.backup.restic import Repository
 from omega.backup.restore import Wanted, alone, disk, progress
@@ -102,7 +102,7 @@ class Restore:
     def _placed(self, local: Local) -> dict[str, Any]:
         """Put the saved state in the engine's folder; what was there is kept."""
         row = source.chosen(self.repository, "swarm", self.wanted, self.places)
-        saved = next(path for path in row["paths"] if not path.endswith(f"/{fetch.MANIFEST}"))
+        saved = next(path for path in row["paths"] if not path.endswith(f"/{manifest.NAME}"))
         place = os.path.join(local.data_root, "swarm")
         size = fetch.measured(self.repository, row, saved)
         done = source.report("swarm", self.wanted, row)

@@ -7,11 +7,12 @@ import fnmatch
 import os
 import re
 import shutil
+from typing import TYPE_CHECKING, Any
 
 from omega.backup import configured, restic
 from omega.consul import acl, policies, servers
 from omega.consul import client as consul_client
-from omega.consul.client import ConsulError
+from omega.consul.client import Client, ConsulError
 from omega.core import consul_agent, files
 from omega.core import pillar as salt_pillar
 from omega.core.polling import until_clear
@@ -20,11 +21,14 @@ from omega.docker import containers, engine
 from omega.site import keys
 from omega.site import nodes as site_nodes
 
+if TYPE_CHECKING:
+    from docker.models.containers import Container
+
 SECRETS = "/etc/rpiomega/secrets"
 STATES = {1: "alive", 2: "leaving", 3: "left", 4: "failed"}  # serf/serf.go: MemberStatus
 
 
-def own_token(pillar, path=consul_agent.CONFIG):
+def own_token(pillar: dict[str, Any], path: str = consul_agent.CONFIG) -> str | None:
     """
     Return this node's Consul token, from its pillar or else from its agent's configuration; None if there is none.
 
@@ -41,7 +45,7 @@ def own_token(pillar, path=consul_agent.CONFIG):
 # -- on the master ------------------------------------------------------------------------------------------
 
 
-def look(client, site, name, secrets=SECRETS):
+def look(client: Client, site: dict[str, Any], name: str, secrets: str = SECRETS) -> dict[str, Any]:
     """
     Return what the master and Consul know of node `name`: {"in_site", "consul" (alive, leaving, left, failed or
     "absent"), "refused" (why Consul needs it, "" if not), "token", "policy", "secrets" (bool each)}.
@@ -60,25 +64,25 @@ def look(client, site, name, secrets=SECRETS):
     }
 
 
-def folder(name, secrets=SECRETS):
+def folder(name: str, secrets: str = SECRETS) -> str:
     """Return the folder of a node's secrets on the master."""
     return os.path.join(secrets, "consul", "nodes", _node(name))
 
 
-def _node(name):
+def _node(name: object) -> str:
     """Return `name` as text. Raise ConsulError if no node can have it: a path could lead to the secrets of others."""
     if not re.fullmatch(keys.SITE["keys"]["nodes"]["names"]["pattern"], str(name)):
         raise ConsulError("bad_request", f"{name!r} is not a node's name: give one as the site file writes it")
     return str(name)
 
 
-def state(client, name):
+def state(client: Client, name: str) -> str:
     """Return a member's state as this agent sees it, "absent" if it does not know it."""
     members = client.request("get", "/v1/agent/members", what="listing the members")[1] or []
     return next((STATES.get(member["Status"], "unknown") for member in members if member["Name"] == name), "absent")
 
 
-def refused(peers, name):
+def refused(peers: list[servers.Server], name: str) -> str:
     """
     Return why the server `name` must not be taken out of `peers` (Servers), "" if it may be, or if it is no server.
 
@@ -97,13 +101,13 @@ def refused(peers, name):
     )
 
 
-def tokens(client, name):
+def tokens(client: Client, name: str) -> list[str]:
     """Return the AccessorIDs of the tokens of node `name`."""
     policy = policies.policy_name(name)
     return [token["accessor"] for token in acl.list_tokens(client) if policy in token["policies"]]
 
 
-def forget(client, name, secrets=SECRETS):
+def forget(client: Client, name: str, secrets: str = SECRETS) -> list[str]:
     """
     Take a node that does not answer out of Consul, revoke its token and delete its secrets on the master.
 
@@ -137,7 +141,7 @@ def forget(client, name, secrets=SECRETS):
     return [*done, kept] if kept else done
 
 
-def backups_kept(name, secrets=SECRETS):
+def backups_kept(name: str, secrets: str = SECRETS) -> str:
     """Return in one clause that the backups of node `name` stay, and what opens them; "" if it has none."""
     opens = os.path.join(secrets, "backup", "nodes", _node(name), "password")
     if not os.path.exists(opens):
@@ -145,7 +149,7 @@ def backups_kept(name, secrets=SECRETS):
     return f"its backups stay in the bucket, below hosts/{name}, and {opens} on the master, which opens them"
 
 
-def _until_no_peer(client, name, bound=30.0):
+def _until_no_peer(client: Client, name: str, bound: float = 30.0) -> None:
     # The leader drops a server that has left from Raft (agent/consul/leader.go: removeConsulServer).
     if until_clear(lambda: servers.find(servers.read(client), name), bound, passing=()):
         raise ConsulError("timeout", f"{name} is still one of Consul's Raft peers after {bound:g} s; run again")
@@ -154,7 +158,7 @@ def _until_no_peer(client, name, bound=30.0):
 # -- on the node --------------------------------------------------------------------------------------------
 
 
-def leave_consul(client, container, base_url=engine.SOCKET, bound=60.0):
+def leave_consul(client: Client, container: str, base_url: str = engine.SOCKET, bound: float = 60.0) -> str:
     """
     Let this node's agent leave the cluster in good order and stay away; returns what was done, "" if there was none.
 
@@ -172,7 +176,7 @@ def leave_consul(client, container, base_url=engine.SOCKET, bound=60.0):
     return "left Consul, agent removed"
 
 
-def leave_clock(units=concerns.UNITS):
+def leave_clock(units: str = concerns.UNITS) -> tuple[list[str], list[str]]:
     """
     Remove the drop-ins by which this node's boot and Docker Engine wait for a synchronised clock; returns (their paths,
     the services that waited and must be disabled: without its drop-in such a wait has no bound).
@@ -185,13 +189,13 @@ def leave_clock(units=concerns.UNITS):
     return there, [os.path.basename(os.path.dirname(path)).removesuffix(".service.d") for path in waits]
 
 
-def backup_units(units=concerns.UNITS):
+def backup_units(units: str = concerns.UNITS) -> list[str]:
     """Return the names of this node's units of backups, the timers first: nothing starts again what is stopped."""
     there = {os.path.basename(path) for path in concerns.unit_files("backup", units)}
     return [name for pattern in concerns.CONCERNS["backup"].units for name in sorted(fnmatch.filter(there, pattern))]
 
 
-def leave_backup(units=concerns.UNITS, folder=restic.FOLDER):
+def leave_backup(units: str = concerns.UNITS, folder: str = restic.FOLDER) -> list[str]:
     """
     Remove the units of this node's backups, which must be off, and the files with its key; its repository and
     what the node recorded of its runs stay. Returns the paths.
@@ -204,7 +208,7 @@ def leave_backup(units=concerns.UNITS, folder=restic.FOLDER):
     return [*there, *secrets]
 
 
-def _leave(client, agent, bound):
+def _leave(client: Client, agent: Container, bound: float) -> None:
     import requests
 
     agent.update(restart_policy={"Name": "no"})
@@ -220,7 +224,7 @@ def _leave(client, agent, bound):
         raise ConsulError("timeout", f"the agent has not ended {bound:g} s after it left: {error}; run again") from None
 
 
-def clients(opts, pillar, management=False):
+def clients(opts: dict[str, Any], pillar: dict[str, Any], management: bool = False) -> Client:
     """Return a client of this node's agent; `management`: with the management token of the master's pillar."""
     token = salt_pillar.management_token(pillar) if management else own_token(pillar)
     if management and not token:

@@ -4,11 +4,15 @@
 password of each node's repository is made here, once.
 """
 
+from __future__ import annotations
+
 import base64
 import json
 import os
 import pathlib
 import re
+from collections.abc import Callable
+from typing import Any
 
 from omega.b2 import files
 from omega.core.errors import Failure
@@ -22,7 +26,9 @@ class BackupSecretsError(Failure):
     """A file of the folder is missing or bad. The text names it and never quotes it."""
 
 
-def read(root, site, name, once):
+def read(
+    root: str | pathlib.Path, site: dict[str, Any], name: str, once: Callable[[str, Callable[[], bytes]], bytes]
+) -> dict[str, Any]:
     """Return the secrets with which node ``name`` saves, and on the master those that maintain all repositories.
 
     :param root: the master's folder of secrets
@@ -36,7 +42,7 @@ def read(root, site, name, once):
     folder = pathlib.Path(root) / "backup"
     bucket = _bucket(folder / "bucket.json", site)
     account = _key(folder / "nodes" / name / "key")
-    found = {
+    found: dict[str, Any] = {
         "repository": url(bucket, name),
         "region": bucket["region"],
         "password": _password(once, name),
@@ -51,7 +57,7 @@ def read(root, site, name, once):
     return found
 
 
-def url(bucket, name):
+def url(bucket: dict[str, Any], name: str) -> str:
     """Return the address of a node's repository, as restic takes it.
 
     :param bucket: dict with endpoint and bucket
@@ -59,7 +65,7 @@ def url(bucket, name):
     return f"s3:{bucket['endpoint'].rstrip('/')}/{bucket['bucket']}/{FOLDER}/{name}"
 
 
-def _bucket(path, site):
+def _bucket(path: pathlib.Path, site: dict[str, Any]) -> dict[str, Any]:
     text = _text(path)
     try:
         found = json.loads(text)
@@ -78,23 +84,23 @@ def _bucket(path, site):
     return found
 
 
-def _key(path):
+def _key(path: pathlib.Path) -> dict[str, str]:
     if not path.is_file():
         raise BackupSecretsError(f"on the master, there is no file {path}", INIT)
     try:
-        return files.read(path)
+        return files.read(str(path))
     except files.KeyFileError as error:
         raise BackupSecretsError(f"on the master, {error.cause}", error.cure) from None
 
 
-def _recovery(path):
+def _recovery(path: pathlib.Path) -> str:
     lines = _text(path).split("\n")
     if len([line for line in lines if line.strip()]) != 1:
         raise BackupSecretsError(f"on the master, {path} is not one line", "put it back from the recovery kit")
     return lines[0].strip()
 
 
-def _text(path):
+def _text(path: pathlib.Path) -> str:
     try:
         with open(path, encoding="utf-8") as file:
             mode = os.fstat(file.fileno()).st_mode & 0o777
@@ -111,10 +117,10 @@ def _text(path):
     return text
 
 
-def _password(once, name):
+def _password(once: Callable[[str, Callable[[], bytes]], bytes], name: str) -> str:
     # Made before the repository, and never again: a repository opens with the password it was made with.
     return once(f"backup/nodes/{name}/password", _new_password).decode()
 
 
-def _new_password():
+def _new_password() -> bytes:
     return base64.urlsafe_b64encode(os.urandom(30))  # 240 bits, no padding

@@ -10,18 +10,25 @@ One folder, by default ``/etc/rpiomega/secrets``::
 Who has this folder controls the cluster: back it up with the site file.
 """
 
+from __future__ import annotations
+
 import base64
 import contextlib
 import functools
 import os
 import pathlib
 import uuid
+from collections.abc import Callable, Iterator
+from typing import TYPE_CHECKING, Any
 
 from omega.b2 import files
 from omega.core import files as core_files
 from omega.core import pki
 from omega.secrets import backup as backup_secrets
 from omega.site import nodes as site_nodes
+
+if TYPE_CHECKING:
+    from omega.core.polling import TimedOut
 
 LOCK_BOUND = 60.0  # seconds; the longest work under the lock is to make a few keys
 
@@ -32,11 +39,11 @@ class Store:
     :param root: path of the folder; made with mode 0700
     """
 
-    def __init__(self, root):
+    def __init__(self, root: str | pathlib.Path) -> None:
         self.root = pathlib.Path(root)
 
     @contextlib.contextmanager
-    def locked(self):
+    def locked(self) -> Iterator[None]:
         """
         Hold the folder's lock: the master renders the pillar of many minions at the same time.
 
@@ -50,7 +57,7 @@ class Store:
             core_files.lock(lock, LOCK_BOUND, _held)
             yield
 
-    def consul_for(self, site, name):
+    def consul_for(self, site: dict[str, Any], name: str) -> dict[str, str]:
         """Return the Consul secrets of node ``name`` of ``site`` (the pillar's ``rpiomega``).
 
         :return: dict of str: gossip_key, ca, cert, key (PEM), token (SecretID of the node's ACL token)
@@ -69,7 +76,7 @@ class Store:
                 "token": self._once(f"consul/nodes/{name}/token", _uuid).decode(),
             }
 
-    def consul_management(self, site):
+    def consul_management(self, site: dict[str, Any]) -> dict[str, Any]:
         """Return what only the master may know: the management token and every node's token."""
         with self.locked():
             return {
@@ -79,14 +86,14 @@ class Store:
                 },
             }
 
-    def rotate_consul_token(self, name):
+    def rotate_consul_token(self, name: str) -> str:
         """Make a new token for node ``name`` in place of the old one, and return its SecretID."""
         with self.locked():
             path = self.root / f"consul/nodes/{name}/token"
             _write(path, _uuid())
             return path.read_bytes().decode()
 
-    def b2_for(self, site, name):
+    def b2_for(self, site: dict[str, Any], name: str) -> dict[str, str] | None:
         """Return the B2 account the site gives node ``name``.
 
         ``b2.credentials`` of the site maps a node, or ``*`` for all others, to a file of the folder ``b2``.
@@ -102,11 +109,11 @@ class Store:
         if file != os.path.basename(file) or file.startswith("."):
             return {"problem": f"b2.credentials names {file!r}: write the bare name of a file in {self.root / 'b2'}"}
         try:
-            return files.read(self.root / "b2" / file)
+            return files.read(str(self.root / "b2" / file))
         except files.KeyFileError as error:
             return {"problem": f"on the master, {error}"}
 
-    def backup_for(self, site, name):
+    def backup_for(self, site: dict[str, Any], name: str) -> dict[str, Any] | None:
         """Return what node ``name`` needs for its backups; the master also gets what maintains all repositories.
 
         :return: as `omega.secrets.backup.read`; ``{"problem": ...}`` if a file is missing or bad, so that only state
@@ -120,7 +127,7 @@ class Store:
             except backup_secrets.BackupSecretsError as error:
                 return {"problem": str(error)}
 
-    def _authority(self, cluster):
+    def _authority(self, cluster: str) -> tuple[bytes, bytes]:
         """Return the cluster's CA, (certificate, key). It is never replaced: nodes of two CAs cannot connect."""
         names = ("consul/ca.pem", "consul/ca-key.pem")
         missing = [name for name in names if not (self.root / name).exists()]
@@ -135,14 +142,16 @@ class Store:
         return renewed, key
 
     @staticmethod
-    def _subject(site, name, cluster):
+    def _subject(site: dict[str, Any], name: str, cluster: str) -> tuple[list[str], list[str]]:
         # Consul's verify_server_hostname takes only server.<datacenter>.<domain> for a server
         # (developer.hashicorp.com/consul/docs/secure/encryption/tls): a worker's certificate has no such name.
         kinds = ["server", "client"] if name in site_nodes.consul_servers(site) else ["client"]
         names = [f"{kind}.{cluster}.consul" for kind in kinds] + [name, "localhost"]
         return names, ["127.0.0.1", site_nodes.address(site, name)]
 
-    def _certificate(self, folder, ca, ca_key, name, dns_names, addresses):
+    def _certificate(
+        self, folder: str, ca: bytes, ca_key: bytes, name: str, dns_names: list[str], addresses: list[str]
+    ) -> tuple[bytes, bytes]:
         path = self.root / folder / "cert.pem"
         if path.exists() and not pki.still_good(path.read_bytes(), ca, dns_names, addresses):
             path.unlink()
@@ -152,7 +161,7 @@ class Store:
             lambda: pki.new_certificate(ca, ca_key, name, dns_names, addresses),
         )
 
-    def _pair(self, public, private, make):
+    def _pair(self, public: str, private: str, make: Callable[[], tuple[bytes, bytes]]) -> tuple[bytes, bytes]:
         """Read a certificate and its key; make both if either is missing. The key is written first."""
         public_path, private_path = self.root / public, self.root / private
         if not (public_path.exists() and private_path.exists()):
@@ -161,29 +170,29 @@ class Store:
             _write(public_path, certificate)
         return public_path.read_bytes(), private_path.read_bytes()
 
-    def _once(self, name, make):
+    def _once(self, name: str, make: Callable[[], bytes]) -> bytes:
         path = self.root / name
         if not path.exists():
             _write(path, make())
         return path.read_bytes().strip()
 
 
-def _gossip_key():
+def _gossip_key() -> bytes:
     # 32 bytes select AES-256 (developer.hashicorp.com/consul/docs/secure/encryption/gossip).
     return base64.b64encode(os.urandom(32))
 
 
-def _uuid():
+def _uuid() -> bytes:
     return str(uuid.uuid4()).encode()
 
 
-def _write(path, content):
+def _write(path: pathlib.Path, content: bytes) -> None:
     """Write ``content`` to ``path`` with mode 0600 and the owner of its folder, completely or not at all."""
     _folder(path.parent)
     core_files.write(str(path), content.decode(), 0o600, path.parent)
 
 
-def _folder(path):
+def _folder(path: pathlib.Path) -> None:
     """Make the folder ``path`` with mode 0700, and those above it, unless they exist."""
     if not path.is_dir():
         _folder(path.parent)
@@ -191,6 +200,6 @@ def _folder(path):
         core_files.give(path, path.parent)
 
 
-def _held(late):
+def _held(late: TimedOut) -> TimeoutError:
     cause = f"another process has held {late.what} for {late.bound:g} s"
     return TimeoutError(f"{cause}: find it with `lslocks`, end it, then run again")

@@ -30,7 +30,7 @@ def problems(site: Any, top: str = "rpiomega") -> list[str]:
     return list(_check(site, keys.SITE, top))
 
 
-def _check(value: Any, item: dict, path: str) -> Iterator[str]:
+def _check(value: Any, item: dict[str, Any], path: str) -> Iterator[str]:
     if value is None and item.get("null"):
         return
     kind = CONTAINERS.get(item["type"])
@@ -51,7 +51,7 @@ def _check(value: Any, item: dict, path: str) -> Iterator[str]:
             yield from _check(inner, item["each"], f"{path}.{number}")
 
 
-def _section(value: dict, item: dict, path: str) -> Iterator[str]:
+def _section(value: dict[str, Any], item: dict[str, Any], path: str) -> Iterator[str]:
     known = list(item["keys"])
     for name in item["required"]:
         if name not in value:
@@ -65,7 +65,7 @@ def _section(value: dict, item: dict, path: str) -> Iterator[str]:
             yield f"{path}.{mask.key(name)}: unknown key; {meant}"
 
 
-def _scalar(value: Any, item: dict, path: str) -> Iterator[str]:
+def _scalar(value: Any, item: dict[str, Any], path: str) -> Iterator[str]:
     if item["type"] == "anything":
         if not all(_fits(text, item) for text in mask.texts_in(value)):
             yield f"{path}: {_shown(value, item)} is not {item['is']}; {item['allowed']}"
@@ -83,7 +83,7 @@ def _scalar(value: Any, item: dict, path: str) -> Iterator[str]:
         yield f"{path}: {_shown(value, item)} is not {item['is']}; {item['allowed']}"
 
 
-def _fits(value: str, item: dict) -> bool:
+def _fits(value: str, item: dict[str, Any]) -> bool:
     """Return whether a text has the shape of an item (`rpiomega.site.values.Shape`)."""
     if not re.fullmatch(item["pattern"], value):
         return False
@@ -97,13 +97,13 @@ def _fits(value: str, item: dict) -> bool:
         return False
 
 
-def _wrong(path: str, value: Any, wanted: str, item: dict) -> str:
+def _wrong(path: str, value: Any, wanted: str, item: dict[str, Any]) -> str:
     if value is None:
         return f"{path}: empty; write {wanted}"
     return f"{path}: {_shown(value, item)} has the wrong type; write {wanted}"
 
 
-def _shown(value: Any, item: dict) -> str:
+def _shown(value: Any, item: dict[str, Any]) -> str:
     text = value.isoformat() if isinstance(value, datetime.date) else repr(value)  # YAML reads 2026-09-12 as one
     if item.get("hidden") or mask.may_have_login(text):
         return "what is written here"

@@ -113,7 +113,7 @@ def read(folder: str) -> Any:
     return found[TOP]
 
 
-def clashes(site: dict, top: str = "rpiomega") -> list[str]:
+def clashes(site: dict[str, Any], top: str = "rpiomega") -> list[str]:
     """Return one line for each conflict between the nodes of a site, such as an address that two of them have.
 
     :param site: the value of `rpiomega`, in which `omega.site.check.problems` has found nothing

@@ -1,9 +1,11 @@
 """Keys and types of the site file. Made by `python -m rpiomega.site.reference --all`: change the schema instead."""
 
 # ruff: noqa: E501
-NODE_DEFAULTS: dict = {'host': '', 'interface': '', 'roles': ['worker'], 'packages': [], 'docker': {'source': 'site', 'data_root': ''}, 'availability': 'keep', 'labels': {}}
+from typing import Any
 
-SITE: dict = {'type': 'section',
+NODE_DEFAULTS: dict[str, Any] = {'host': '', 'interface': '', 'roles': ['worker'], 'packages': [], 'docker': {'source': 'site', 'data_root': ''}, 'availability': 'keep', 'labels': {}}
+
+SITE: dict[str, Any] = {'type': 'section',
  'keys': {'cluster': {'type': 'text',
                       'pattern': '[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?',
                       'is': 'a host name',

@@ -7,23 +7,27 @@ entry for ever (moby#24106); the managers remove it in `swarm.nodes_managed`.
 
 from __future__ import annotations
 
+from collections.abc import Callable
+from typing import Any
+
 from omega.consul.client import ConsulError
-from omega.swarm.api import MANAGER, WORKER, SwarmError, demotion_problem, describe
+from omega.swarm.api import MANAGER, WORKER, Engine, Local, SwarmError, demotion_problem, describe
 from omega.swarm.member.plan import PREVIOUS
 from omega.swarm.nodes import labels as spec
-from omega.swarm.record import Published
+from omega.swarm.record import Published, Store
 from omega.swarm.waits import retried, wait
 
 
 class Leaver:
     """One run of `swarm.absent`."""
 
-    def __init__(self, engine, store, drain_timeout=120, demote_timeout=60):
+    def __init__(self, engine: Engine, store: Store, drain_timeout: float = 120, demote_timeout: float = 60) -> None:
         self.engine, self.store = engine, store
         self.drain_timeout, self.demote_timeout = drain_timeout, demote_timeout
-        self.changes, self.warnings = {}, []
+        self.changes: dict[str, dict[str, Any]] = {}
+        self.warnings: list[str] = []
 
-    def run(self, test=False):
+    def run(self, test: bool = False) -> tuple[bool | None, str]:
         """Return (result, comment); what was done, or with `test` would be, is in `changes`."""
         local, refused = retried(self._look, self.engine, test)
         if refused:
@@ -55,7 +59,7 @@ class Leaver:
             return None, f"{node} would {order} swarm {local.cluster_id}"
         return True, f"{node} has left swarm {local.cluster_id}"
 
-    def _look(self):
+    def _look(self) -> tuple[Local, str]:
         local = self.engine.local()
         if local.leaderless:
             raise SwarmError("no_leader", describe(local))
@@ -64,10 +68,10 @@ class Leaver:
         problem = demotion_problem(self.engine.nodes(), local.node_id) if local.control else ""
         return local, f"{self.store.node} stays in swarm {local.cluster_id}: {problem}" if problem else ""
 
-    def _published(self):
+    def _published(self) -> Published:
         return self.store.snapshot().published.get(self.store.node) or Published()
 
-    def _withdraw(self, before, node_id, test):
+    def _withdraw(self, before: Published, node_id: str, test: bool) -> None:
         """Publish that this node is in no swarm and that `node_id` was its own."""
         if not test:
             previous = tuple(dict.fromkeys([*before.previous, node_id]))[-PREVIOUS:]
@@ -75,13 +79,13 @@ class Leaver:
         if before.role_now or before.node_id:
             self.changes["published"] = {"old": before.role_now or None, "new": None}
 
-    def _predict_step_down(self, local):
+    def _predict_step_down(self, local: Local) -> None:
         availability = self.engine.find(local.node_id).availability
         if availability != spec.DRAIN:
             self.changes["availability"] = {"old": availability, "new": spec.DRAIN}
         self.changes["role"] = {"old": MANAGER, "new": WORKER}
 
-    def _step_down(self, local):
+    def _step_down(self, local: Local) -> None:
         before, after = self.engine.update_node(local.node_id, spec.holding(spec.DRAIN))
         if before is not after:
             self.changes["availability"] = {"old": before["Availability"], "new": spec.DRAIN}
@@ -102,7 +106,7 @@ class Leaver:
             "the demotion to take effect",
         )
 
-    def _until(self, look, bound, what):
+    def _until(self, look: Callable[[], str], bound: float, what: str) -> None:
         last = wait(look, bound, self.engine)
         if last:
             raise SwarmError("refused", f"waited {bound:g} s for {what}: {last}; run again")

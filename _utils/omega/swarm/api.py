@@ -13,21 +13,43 @@ Facts of the engine that shape this file:
 - `swarm update` fills what is left out with defaults: send the spec as it was read.
 """
 
+from __future__ import annotations
+
 import copy
 import time
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Any, TypeVar
 
 from omega.core import dockerd
 from omega.docker import engine as docker_engine
 from omega.swarm.certificate import certificate, never_member, started_with
 from omega.swarm.model import MANAGER, WORKER, Local, Node, SwarmError, demotion_problem, describe, local_of
 
-__all__ = ["MANAGER", "WORKER", "Engine", "Local", "Node", "SwarmError", "demotion_problem", "describe", "local_of"]
+if TYPE_CHECKING:
+    from docker import APIClient, DockerClient
+    from docker.errors import APIError
+
+__all__ = [
+    "MANAGER",
+    "WORKER",
+    "Change",
+    "Engine",
+    "Local",
+    "Node",
+    "SwarmError",
+    "demotion_problem",
+    "describe",
+    "local_of",
+]
 
 SOCKET = docker_engine.SOCKET
 INFO_TIMEOUT = 25
 ACT_TIMEOUT = 40  # the engine answers `join` and `init` within 20 s
 CONFLICT_RETRIES = 5
 PORT = 2377
+
+T = TypeVar("T")
+Change = Callable[[dict[str, Any]], dict[str, Any]]  # takes a decoded spec, returns the new one
 
 
 class Engine:
@@ -37,18 +59,18 @@ class Engine:
     "Managers only": the engine of a worker refuses the call.
     """
 
-    def __init__(self, base_url=None, timeout=INFO_TIMEOUT):
+    def __init__(self, base_url: str | None = None, timeout: float = INFO_TIMEOUT) -> None:
         self.base_url, self.timeout = base_url or SOCKET, timeout
-        self._connected = None
+        self._connected: DockerClient | None = None
 
-    def close(self):
+    def close(self) -> None:
         """Give up the connection; the next call makes a new one."""
         if self._connected:
             self._connected.close()
             self._connected = None
 
     @property
-    def api(self):
+    def api(self) -> APIClient:
         """The SDK's low-level client."""
         if self._connected is None:
             try:
@@ -57,7 +79,7 @@ class Engine:
                 raise SwarmError("no_daemon", str(error)) from error
         return self._connected.api
 
-    def _call(self, what, function, *args, explain=True, **kwargs):
+    def _call(self, what: str, function: Callable[..., Any], *args: Any, explain: bool = True, **kwargs: Any) -> Any:
         import docker
         import requests
 
@@ -73,7 +95,7 @@ class Engine:
             cause = f"no Docker Engine answers at {self.base_url}; see `journalctl -u docker`"
             raise SwarmError("no_daemon", f"{what}: {cause} ({type(error).__name__})") from None
 
-    def _failure(self, what, error, explain):
+    def _failure(self, what: str, error: APIError, explain: bool) -> SwarmError:
         said = " ".join(str(error.explanation or error).split())
         if error.status_code == 404:
             return SwarmError("not_found", f"{what}: {said}")
@@ -94,11 +116,11 @@ class Engine:
 
     # -- reading -------------------------------------------------------------------------------------------
 
-    def info(self):
+    def info(self) -> dict[str, Any]:
         """Decoded /info."""
         return self._call("reading /info", self.api.info, explain=False)
 
-    def local(self):
+    def local(self) -> Local:
         """Local of this node."""
         info = self.info()
         state = dockerd.swarm_state(info.get("Swarm") or {})
@@ -106,19 +128,19 @@ class Engine:
         cert = certificate(folder) if state != "inactive" else {}
         return local_of(info, cert, state in ("pending", "error") and never_member(folder))
 
-    def nodes(self):
+    def nodes(self) -> list[Node]:
         """All nodes of the swarm; managers only."""
         return [Node.of(item) for item in self.raw_nodes()]
 
-    def raw_nodes(self):
+    def raw_nodes(self) -> list[dict[str, Any]]:
         """Decoded node descriptions; managers only."""
         return self._call("listing the nodes", self.api.nodes)
 
-    def inspect_node(self, node_id):
+    def inspect_node(self, node_id: str) -> dict[str, Any]:
         """Decoded node description by NodeID."""
         return self._call(f"inspecting node {node_id}", self.api.inspect_node, node_id)
 
-    def find(self, name):
+    def find(self, name: str | int) -> Node:
         """
         The Node that `name` means: a NodeID, or a hostname that only one node has.
 
@@ -133,24 +155,24 @@ class Engine:
             raise SwarmError("refused", f"several nodes are called {name}, give the ID: {listed}")
         return found[0]
 
-    def cluster(self):
+    def cluster(self) -> dict[str, Any]:
         """Decoded cluster description without its join tokens; managers only."""
         attrs = dict(self._call("inspecting the swarm", self.api.inspect_swarm))
         attrs.pop("JoinTokens", None)
         return attrs
 
-    def services(self):
+    def services(self) -> list[dict[str, Any]]:
         """Decoded service descriptions; managers only."""
         return self._call("listing the services", self.api.services)
 
-    def listed(self, kind, filters=None, **more):
+    def listed(self, kind: str, filters: dict[str, Any] | None = None, **more: bool) -> list[dict[str, Any]]:
         """
         Decoded descriptions of all "services", "tasks", "secrets", "configs" or "networks" that pass the engine's
         filters, as {"label": "a=b"}; managers only. `status=True` with services: how many tasks run.
         """
         return self._call(f"listing the {kind}", getattr(self.api, kind), filters=filters or {}, **more)
 
-    def network_id(self, name):
+    def network_id(self, name: str) -> str | None:
         """ID of the swarm's network of that name, None if there is none."""
         try:
             return self._call("inspecting a network", self.api.inspect_network, name, scope="swarm")["Id"]
@@ -159,49 +181,49 @@ class Engine:
                 raise
             return None
 
-    def network(self, identity):
+    def network(self, identity: str) -> dict[str, Any]:
         """Decoded description of a network on this node, with the tasks that its engine knows there (`Services`)."""
         return self._call(f"inspecting network {identity}", self.api.inspect_network, identity, verbose=True)
 
-    def remove(self, kind, identity):
+    def remove(self, kind: str, identity: str) -> None:
         """Remove one item of "services", "secrets", "configs" or "networks" by its ID."""
         self._call(f"removing {kind[:-1]} {identity}", getattr(self.api, f"remove_{kind[:-1]}"), identity)
 
-    def running_tasks(self, node_id):
+    def running_tasks(self, node_id: str) -> list[str]:
         """IDs of the tasks that a node is still to run, those of global services included; managers only."""
         filters = {"node": node_id, "desired-state": "running"}
         return [task["ID"] for task in self._call("listing the tasks", self.api.tasks, filters)]
 
-    def plain_containers(self, but=""):
+    def plain_containers(self, but: str = "") -> list[str]:
         """Names, sorted, of this node's running containers that no service started, without the one called `but`."""
         found = self._call("listing the containers", self.api.containers, explain=False)
         own = [one for one in found if "com.docker.swarm.task.id" not in (one.get("Labels") or {})]
         names = {(one.get("Names") or [one["Id"][:12]])[0].lstrip("/") for one in own}
         return sorted(names - {but})
 
-    def worker_token(self):
+    def worker_token(self) -> str:
         """The join token for workers. For this project's own use: never return it to a caller of Salt."""
         return self._call("reading the swarm", self.api.inspect_swarm)["JoinTokens"]["Worker"]
 
     # -- acting --------------------------------------------------------------------------------------------
 
-    def unlock(self, key):
+    def unlock(self, key: str) -> None:
         """Unlock the swarm state of this manager; the key is in no message."""
         try:
             self._acting("unlocking the swarm state", "/swarm/unlock", {"UnlockKey": key}, explain=True)
         except SwarmError as error:
             raise SwarmError(error.kind, str(error).replace(key, "[key]")) from None
 
-    def _acting(self, what, path, body, explain=False):
+    def _acting(self, what: str, path: str, body: dict[str, Any], explain: bool = False) -> None:
         # After a failed init or join /info says only "inactive" (the engine drops the node): its answer says why.
-        def send():
+        def send() -> None:
             url = self.api._url(path)
             answer = self.api._post_json(url, body, timeout=ACT_TIMEOUT)
             self.api._raise_for_status(answer)
 
         return self._call(what, send, explain=explain)
 
-    def init(self, address, **settings):
+    def init(self, address: str, **settings: Any) -> None:
         """
         Make this node the first manager of a new swarm.
 
@@ -223,13 +245,12 @@ class Engine:
         }
         self._acting("initialising the swarm", "/swarm/init", body)
 
-    def force_new_cluster(self, local, autolock=False):
+    def force_new_cluster(self, local: Local, autolock: bool = False) -> None:
         """
         Make this manager the only one of its swarm, which keeps its ClusterID, nodes and services. If another manager
         is alive, there are two swarms afterwards: the caller has to exclude that. The engine keeps its advertised
         address (docker/for-linux#523), but not the others, so they are sent again.
 
-        :param local: Local of this node
         :param autolock: True: the swarm has autolock on; without this the engine would switch it off
         """
         former = started_with(local.data_root)
@@ -243,7 +264,15 @@ class Engine:
         }
         self._acting("making this manager the only one", "/swarm/init", body)
 
-    def join(self, manager, token, address, data_path_addr="", listen_address="", availability=""):
+    def join(
+        self,
+        manager: str,
+        token: str,
+        address: str,
+        data_path_addr: str | None = "",
+        listen_address: str | None = "",
+        availability: str | None = "",
+    ) -> None:
         """
         Ask to join through one manager (the engine uses only the first of several: moby#26646). Returns when joined.
 
@@ -259,15 +288,15 @@ class Engine:
         }
         self._acting(f"joining through {manager}", "/swarm/join", body)
 
-    def leave(self):
+    def leave(self) -> None:
         """Leave the swarm without force: the engine refuses that to a manager."""
         self._call("leaving the swarm", self.api.leave_swarm, force=False)
 
-    def remove_node(self, node_id):
+    def remove_node(self, node_id: str) -> None:
         """Remove the entry of a node that has left, never by force."""
         self._call(f"removing node {node_id}", self.api.remove_node, node_id, force=False)
 
-    def update_node(self, node_id, change):
+    def update_node(self, node_id: str, change: Change) -> tuple[dict[str, Any], dict[str, Any]]:
         """
         Change a node's spec: read, `change(spec)` (a decoded spec; returns the new one), write.
 
@@ -275,7 +304,7 @@ class Engine:
         :raises SwarmError: "conflict" if others changed the node each time in between
         """
 
-        def update():
+        def update() -> tuple[dict[str, Any], dict[str, Any]]:
             attrs = self.inspect_node(node_id)
             before = attrs["Spec"]
             after = change(dict(before, Labels=dict(before.get("Labels") or {})))
@@ -286,11 +315,11 @@ class Engine:
 
         return _despite_conflicts(update, CONFLICT_RETRIES)
 
-    def inspect_service(self, service_id):
+    def inspect_service(self, service_id: str) -> dict[str, Any]:
         """Decoded service description by ID or name."""
         return self._call(f"inspecting service {service_id}", self.api.inspect_service, service_id)
 
-    def update_service(self, service_id, change):
+    def update_service(self, service_id: str, change: Change) -> tuple[dict[str, Any], dict[str, Any]]:
         """
         Change a service's spec: read, `change(spec)` (a copy of the decoded spec; returns the new one), write.
 
@@ -301,13 +330,13 @@ class Engine:
         :raises SwarmError: "conflict" if others changed the service each time in between; "not_found"
         """
 
-        def update():
+        def update() -> tuple[dict[str, Any], dict[str, Any]]:
             attrs = self.inspect_service(service_id)
             before, after = attrs["Spec"], change(copy.deepcopy(attrs["Spec"]))
             if after == before:
                 return before, before
 
-            def send():
+            def send() -> None:
                 url = self.api._url("/services/{0}/update", attrs["ID"])
                 self.api._raise_for_status(
                     self.api._post_json(url, after, params={"version": attrs["Version"]["Index"]})
@@ -318,7 +347,9 @@ class Engine:
 
         return _despite_conflicts(update, CONFLICT_RETRIES)
 
-    def update_swarm(self, change, retries=CONFLICT_RETRIES, what="updating the swarm", **rotate):
+    def update_swarm(
+        self, change: Change, retries: int = CONFLICT_RETRIES, what: str = "updating the swarm", **rotate: bool
+    ) -> tuple[dict[str, Any], dict[str, Any]]:
         """
         Change the swarm's spec: read, `change(spec)` (a copy of the decoded spec; returns the new one), write the
         complete spec, because the engine gives defaults to what is left out.
@@ -329,14 +360,14 @@ class Engine:
         :raises SwarmError: "conflict" if others changed the swarm each time in between
         """
 
-        def update():
+        def update() -> tuple[dict[str, Any], dict[str, Any]]:
             attrs = self._call("reading the swarm", self.api.inspect_swarm)
             before, after = attrs["Spec"], change(copy.deepcopy(attrs["Spec"]))
             if after == before and not rotate:
                 return before, before
             params = {"version": attrs["Version"]["Index"], **dict.fromkeys(rotate, "true")}
 
-            def send():
+            def send() -> None:
                 url = self.api._url("/swarm/update")
                 self.api._raise_for_status(self.api._post_json(url, after, params=params))
 
@@ -345,17 +376,17 @@ class Engine:
 
         return _despite_conflicts(update, retries)
 
-    def rotate_token(self, role):
+    def rotate_token(self, role: str) -> None:
         """Make the join token of `role` (manager or worker) a new one; tokens given out before stop working."""
-        rotate = {f"rotate{role.capitalize()}Token": True}
+        rotate: dict[str, Any] = {f"rotate{role.capitalize()}Token": True}
         self.update_swarm(lambda spec: spec, what=f"rotating the {role} token", **rotate)
 
-    def unlock_key(self):
+    def unlock_key(self) -> str:
         """The key that unlocks managers, "" without autolock; managers only. Never return it to a caller of Salt."""
         return self._call("reading the unlock key", self.api.get_unlock_key).get("UnlockKey") or ""
 
 
-def _despite_conflicts(update, attempts):
+def _despite_conflicts(update: Callable[[], T], attempts: int) -> T:
     """Return what `update()` returns, called again if somebody else has changed the same in between."""
     for attempt in range(1, attempts):
         try:

@@ -1,15 +1,21 @@
 """Read a swarm node's files without its engine: certificate, lock, and the addresses it was started with."""
 
+from __future__ import annotations
+
 import datetime
 import json
 import os
+from typing import TYPE_CHECKING, Any
+
+if TYPE_CHECKING:
+    from cryptography.x509 import Certificate
 
 
-def _path(root_dir, name):
+def _path(root_dir: str, name: str) -> str:
     return os.path.join(root_dir, "swarm", "certificates", name)
 
 
-def certificate(root_dir):
+def certificate(root_dir: str) -> dict[str, Any]:
     """
     Return {"node_id", "role", "cluster_id", "begins", "expires"} of the node certificate below the engine's data
     folder; empty if there is none, or none that can be read. In its subject CN is the NodeID, OU the role, O the
@@ -24,9 +30,9 @@ def certificate(root_dir):
     except (ImportError, OSError, ValueError):
         return {}
 
-    def subject(oid):
+    def subject(oid: x509.ObjectIdentifier) -> str:
         found = cert.subject.get_attributes_for_oid(oid)
-        return found[0].value if found else ""
+        return str(found[0].value) if found else ""
 
     return {
         "node_id": subject(NameOID.COMMON_NAME),
@@ -37,12 +43,12 @@ def certificate(root_dir):
     }
 
 
-def _moment(cert, name):
+def _moment(cert: Certificate, name: str) -> datetime.datetime:
     found = getattr(cert, f"{name}_utc", None)  # cryptography 42 and later
     return found or getattr(cert, name).replace(tzinfo=datetime.timezone.utc)
 
 
-def never_member(root_dir):
+def never_member(root_dir: str) -> bool:
     """
     Whether the engine's swarm folder shows that this node never was a member: a join has begun and has not succeeded.
 
@@ -54,7 +60,7 @@ def never_member(root_dir):
     return bool(root_dir) and os.path.isdir(folder) and not any(map(os.path.lexists, traces))
 
 
-def started_with(root_dir):
+def started_with(root_dir: str) -> dict[str, Any]:
     """
     Return the parameters of the engine's join or init: ListenAddr, DataPathAddr, DataPathPort and more
     (docker-state.json; moby daemon/cluster/noderunner.go); empty if it cannot be read.
@@ -67,7 +73,7 @@ def started_with(root_dir):
     return found if isinstance(found, dict) else {}
 
 
-def autolocked(root_dir):
+def autolocked(root_dir: str) -> bool | None:
     """
     Whether the node's key is encrypted with an unlock key: then the swarm has autolock on. None if that is not
     known. (The PEM label shows it; measured on 20.10.)

@@ -10,17 +10,22 @@ from __future__ import annotations
 import errno
 import os
 import socket
+from collections.abc import Collection, Mapping
 from concurrent.futures import ThreadPoolExecutor
+from typing import TYPE_CHECKING, Any
 
 from omega.core import engine_fit, files
 from omega.docker import config
+
+if TYPE_CHECKING:
+    from omega.swarm.api import Local
 
 SETTINGS = "/etc/docker/daemon.json"
 CONTROL, GOSSIP = 2377, 7946
 CONNECT_TIMEOUT = 3.0  # seconds; a Wi-Fi link with loss needs more than one SYN
 
 
-def split(address, port=CONTROL):
+def split(address: str, port: int = CONTROL) -> tuple[str, int]:
     """Return (host, port) of "host", "host:port" or "[v6]:port"."""
     host, colon, tail = address.rpartition(":")
     if colon and tail.isdigit() and (host.startswith("[") or ":" not in host):
@@ -28,13 +33,13 @@ def split(address, port=CONTROL):
     return address.strip("[]"), port
 
 
-def with_port(address):
+def with_port(address: str) -> str:
     """Return `address` with the swarm port, if it has none of its own."""
     host, port = split(address)
     return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
 
 
-def unreachable(address, port, timeout=CONNECT_TIMEOUT):
+def unreachable(address: str, port: int, timeout: float = CONNECT_TIMEOUT) -> str:
     """Return why `address`:`port`/tcp cannot be reached, empty if it can. `address` may carry another port."""
     host = split(address)[0]
     where = f"{host}:{port}/tcp"
@@ -49,13 +54,13 @@ def unreachable(address, port, timeout=CONNECT_TIMEOUT):
     return ""
 
 
-def manager_unreachable(address, timeout=CONNECT_TIMEOUT):
+def manager_unreachable(address: str, timeout: float = CONNECT_TIMEOUT) -> str:
     """Return why no node can join through the manager at `address`, empty if it seems possible."""
     port = split(address)[1]
     return unreachable(address, port, timeout) or unreachable(address, GOSSIP, timeout)
 
 
-def managers_unreachable(addresses, timeout=CONNECT_TIMEOUT):
+def managers_unreachable(addresses: Collection[str], timeout: float = CONNECT_TIMEOUT) -> dict[str, str]:
     """Return {address: why no node can join through it, or ""} in the given order; all are tried side by side."""
     if not addresses:
         return {}
@@ -64,13 +69,13 @@ def managers_unreachable(addresses, timeout=CONNECT_TIMEOUT):
         return dict(zip(addresses, problems))
 
 
-def not_dialable(addresses, timeout=CONNECT_TIMEOUT):
+def not_dialable(addresses: Mapping[str, str], timeout: float = CONNECT_TIMEOUT) -> dict[str, str]:
     """
     Return {name: why it cannot be a manager, or ""} of {name: address}: the swarm port must let connections through,
     though nothing may listen there yet, and 7946/tcp must answer. All are tried side by side.
     """
 
-    def problem(address):
+    def problem(address: str) -> str:
         closed = unreachable(address, split(address)[1], timeout)
         return "" if "refused" in closed else closed
 
@@ -81,7 +86,7 @@ def not_dialable(addresses, timeout=CONNECT_TIMEOUT):
         return dict(zip(addresses, found))
 
 
-def has_address(host):
+def has_address(host: str) -> bool | None:
     """Whether an interface of this host has that IP address; None if `host` is no IP address, or that is not known."""
     family = socket.AF_INET6 if ":" in host else socket.AF_INET
     try:
@@ -93,7 +98,7 @@ def has_address(host):
         return False if error.errno == errno.EADDRNOTAVAIL else None
 
 
-def address_towards(host):
+def address_towards(host: str) -> str:
     """Return the address this host would use to reach `host`, "" without a route. Nothing is sent."""
     family = socket.AF_INET6 if ":" in host else socket.AF_INET
     try:
@@ -104,7 +109,7 @@ def address_towards(host):
         return ""
 
 
-def answering(addresses, timeout=1.0):
+def answering(addresses: Mapping[str, str], timeout: float = 1.0) -> tuple[str, ...]:
     """Return the keys of {name: address} whose address takes connections on the swarm port."""
     if not addresses:
         return ()
@@ -113,11 +118,10 @@ def answering(addresses, timeout=1.0):
         return tuple(name for name, problem in zip(addresses, results) if not problem)
 
 
-def host_problems(local, min_free_mb=0, root="/"):
+def host_problems(local: Local, min_free_mb: int = 0, root: str = "/") -> tuple[list[str], list[str]]:
     """
     Return (problems, warnings) of this host: what makes a swarm impossible, and what limits it.
 
-    :param local: omega.swarm.api.Local
     :param min_free_mb: MiB that must be free where the engine keeps its data
     :param root: where /etc, /sys and /lib/modules are looked for
     """
@@ -141,7 +145,7 @@ def host_problems(local, min_free_mb=0, root="/"):
     return problems, warnings
 
 
-def space_problem(folder, min_free_mb):
+def space_problem(folder: str, min_free_mb: int) -> str:
     """Return why too little is free on the file system of `folder`, empty if enough is free or that is not known."""
     try:
         disk = os.statvfs(folder)
@@ -156,7 +160,7 @@ def space_problem(folder, min_free_mb):
     )
 
 
-def _settings(root):
+def _settings(root: str) -> dict[str, Any]:
     """Return the settings in daemon.json: the engine may not have been restarted since they were written."""
     try:
         return config.parse(SETTINGS, files.read(os.path.join(root, SETTINGS.lstrip("/"))))
@@ -164,7 +168,7 @@ def _settings(root):
         return {}
 
 
-def _has_vxlan(root):
+def _has_vxlan(root: str) -> bool:
     """Return whether vxlan is loaded, built in or loadable; True also where the kernel's module lists are missing."""
     if os.path.isdir(os.path.join(root, "sys/module/vxlan")):
         return True

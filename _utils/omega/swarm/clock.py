@@ -5,12 +5,19 @@ Swarm certificates begin an hour before they are made (swarmkit ca/certificates.
 further behind refuses them. A Raspberry Pi has no battery: it starts with the time of its last shutdown.
 """
 
+from __future__ import annotations
+
 import datetime
+from collections.abc import Mapping
+from typing import TYPE_CHECKING, cast
+
+if TYPE_CHECKING:
+    from omega.swarm.member.facts import Facts
 
 TOLERANCE = datetime.timedelta(minutes=30)  # well below the hour by which certificates are backdated
 
 
-def behind(now, seen):
+def behind(now: datetime.datetime, seen: Mapping[str, str]) -> str:
     """
     Return a clause on the latest time in `seen`, if it is more than TOLERANCE ahead of this node's clock, else "".
 
@@ -24,19 +31,18 @@ def behind(now, seen):
     return f"{who} wrote to Consul at {when:%Y-%m-%d %H:%M:%S} UTC" if when - now > TOLERANCE else ""
 
 
-def later(facts):
+def later(facts: Facts) -> str:
     """Return a clause on what another node wrote to Consul at a time ahead of this clock's, "" if nothing is."""
     seen = {name: entry.at for name, entry in facts.published.items() if name != facts.node}
     if facts.record and facts.record.by != facts.node:
         seen = {facts.record.by: facts.record.at, **seen}
-    return behind(facts.now, seen)
+    return behind(cast(datetime.datetime, facts.now), seen)  # each look at the node sets it
 
 
-def doubt(facts, confirmed):
+def doubt(facts: Facts, confirmed: bool | None) -> str:
     """
     Return why this node's clock cannot be trusted, "" if it can.
 
-    :param facts: omega.swarm.member.facts.Facts
     :param confirmed: as omega.core.clock.synchronised returns it; a synchronised clock is always trusted
     """
     if confirmed:
@@ -47,7 +53,7 @@ def doubt(facts, confirmed):
     return f"{says}, and no time server has confirmed that" if confirmed is False else ""
 
 
-def _moment(text):
+def _moment(text: str) -> datetime.datetime | None:
     try:
         found = datetime.datetime.fromisoformat(text)
     except ValueError:

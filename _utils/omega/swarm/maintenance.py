@@ -13,18 +13,20 @@ from __future__ import annotations
 
 import contextlib
 import datetime
+import functools
 import logging
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, replace
 from typing import Any
 
 from omega.consul import lock as consul_lock
-from omega.consul.client import ConsulError
+from omega.consul.client import Client, ConsulError, Entry
+from omega.consul.lock import Lock
 from omega.core.polling import until_clear
 from omega.swarm import owner
-from omega.swarm.api import Node, SwarmError
+from omega.swarm.api import Change, Engine, Node, SwarmError
 from omega.swarm.nodes import labels
-from omega.swarm.record import PREFIX
+from omega.swarm.record import PREFIX, Published, Store
 from omega.swarm.settings.node import AVAILABILITIES
 from omega.swarm.settings.spec import seconds
 from omega.swarm.waits import closing, retried
@@ -107,7 +109,7 @@ def ends(text: str) -> str:
     return stamp(end)
 
 
-def recorded(entries: Any) -> dict[str, Maintenance]:
+def recorded(entries: Iterable[Entry]) -> dict[str, Maintenance]:
     """Return {name: Maintenance} of Consul's entries; invalid entries are left out."""
     found = {}
     for entry in entries:
@@ -129,30 +131,30 @@ def recorded(entries: Any) -> dict[str, Maintenance]:
     return found
 
 
-def records(client: Any) -> dict[str, Maintenance]:
+def records(client: Client) -> dict[str, Maintenance]:
     """Return {name: Maintenance} of all nodes in maintenance."""
     return recorded(client.list(KEYS))
 
 
-def write(lock: Any, record: Maintenance, **changed: str) -> Maintenance:
+def write(lock: Lock, record: Maintenance, **changed: str) -> Maintenance:
     """Write the record with these values under the lock; return it as it is now."""
     record = replace(record, **changed)  # type: ignore[arg-type]  # no caller changes `index`
     return replace(record, index=lock.write(KEYS + record.name, record.value(), record.index))
 
 
 @contextlib.contextmanager
-def moving(store: Any, wait: float = consul_lock.WAIT) -> Iterator[Any]:
+def moving(store: Store, wait: float = consul_lock.WAIT) -> Iterator[Lock]:
     """Hold the lock for moving tasks between nodes; ConsulError("timeout") names the node that has it."""
     with consul_lock.hold(store.client, LOCK, store.node, wait=wait) as lock:
         yield lock
 
 
-def named(published: dict, node: Node) -> str:
+def named(published: Mapping[str, Published], node: Node) -> str:
     """Return the name under which a node's maintenance is recorded: the site's, else its hostname."""
     return owner.current(published, node) or node.hostname or node.id
 
 
-def find(engine: Any, published: dict, name: str) -> Node | None:
+def find(engine: Engine, published: Mapping[str, Published], name: str) -> Node | None:
     """Return the swarm's Node that the site's node `name` is: by the NodeID it published, else by its hostname."""
     nodes = engine.nodes()
     own = [node for node in nodes if owner.current(published, node) == name]
@@ -199,18 +201,18 @@ def resting(nodes: Iterable[Node]) -> set[str]:
     return {node.id for node in nodes if node.labels.get(labels.MAINTENANCE) == node.id}
 
 
-def constraints(spec: dict) -> list[str]:
+def constraints(spec: dict[str, Any]) -> list[str]:
     """Return the placement constraints of a service's decoded spec."""
     return list((spec["TaskTemplate"].get("Placement") or {}).get("Constraints") or [])
 
 
-def constrained(constraint: str) -> Any:
+def constrained(constraint: str) -> Change:
     """
     Return the change that adds a placement constraint to a service's spec. A spec without `Placement` is not changed:
     a tool that later sends it again would crash the managers' engines (see omega.swarm.api.Engine.update_service).
     """
 
-    def change(spec: dict) -> dict:
+    def change(spec: dict[str, Any]) -> dict[str, Any]:
         found = constraints(spec)
         unplaced = "Placement" not in spec["TaskTemplate"]
         return spec if unplaced or constraint in found else placed(spec, [*found, constraint])
@@ -218,10 +220,10 @@ def constrained(constraint: str) -> Any:
     return change
 
 
-def unconstrained(*unwanted: str) -> Any:
+def unconstrained(*unwanted: str) -> Change:
     """Return the change that takes these constraints out of a service's spec."""
 
-    def change(spec: dict) -> dict:
+    def change(spec: dict[str, Any]) -> dict[str, Any]:
         found = constraints(spec)
         left = [constraint for constraint in found if constraint not in unwanted]
         return spec if left == found else placed(spec, left)
@@ -229,7 +231,7 @@ def unconstrained(*unwanted: str) -> Any:
     return change
 
 
-def placed(spec: dict, wanted: list[str]) -> dict:
+def placed(spec: dict[str, Any], wanted: list[str]) -> dict[str, Any]:
     """Return a service's spec with these placement constraints instead of its own."""
     placement = dict(spec["TaskTemplate"].get("Placement") or {})
     placement.pop("Constraints", None)
@@ -237,23 +239,23 @@ def placed(spec: dict, wanted: list[str]) -> dict:
     return {**spec, "TaskTemplate": {**spec["TaskTemplate"], "Placement": placement}}
 
 
-def withdrawn(availability: str, record: Maintenance) -> Any:
+def withdrawn(availability: str, record: Maintenance) -> Change:
     """
     Return the change that marks a node as in maintenance and sets its availability. The label labels.HELD has the
     availability of before: with it the managers release the node if the record is lost with Consul's data.
     """
 
-    def change(spec: dict) -> dict:
+    def change(spec: dict[str, Any]) -> dict[str, Any]:
         marks = {labels.MAINTENANCE: record.node_id, labels.HELD: f"{availability}:{record.availability}"}
         return {**spec, "Availability": availability, "Labels": {**(spec.get("Labels") or {}), **marks}}
 
     return change
 
 
-def returned(record: Maintenance) -> Any:
+def returned(record: Maintenance) -> Change:
     """Return the change that gives a node the availability and the labels that it has after the maintenance."""
 
-    def change(spec: dict) -> dict:
+    def change(spec: dict[str, Any]) -> dict[str, Any]:
         marks = (labels.MAINTENANCE, labels.HELD)
         own = {key: value for key, value in (spec.get("Labels") or {}).items() if key not in marks}
         own.update({labels.HELD: record.held} if record.held else {})
@@ -265,7 +267,7 @@ def returned(record: Maintenance) -> Any:
 # -- the end ----------------------------------------------------------------------------------------------------
 
 
-def end(engine: Any, store: Any, lock: Any, record: Maintenance) -> list[str]:
+def end(engine: Engine, store: Store, lock: Lock, record: Maintenance) -> list[str]:
     """
     Bring a node back into service: the availability it had, its services' own constraints, no mark, no record.
 
@@ -300,7 +302,7 @@ def end(engine: Any, store: Any, lock: Any, record: Maintenance) -> list[str]:
     return []
 
 
-def finish(engine: Any, store: Any, lock: Any, name: str) -> list[str]:
+def finish(engine: Engine, store: Store, lock: Lock, name: str) -> list[str]:
     """Do `end` for the node of that name, again while the engine restarts or the managers do not agree in time."""
 
     def once() -> list[str]:
@@ -310,7 +312,7 @@ def finish(engine: Any, store: Any, lock: Any, name: str) -> list[str]:
     return retried(once, engine)
 
 
-def _stay(engine: Any, lock: Any, node_id: str) -> None:
+def _stay(engine: Engine, lock: Lock, node_id: str) -> None:
     """
     Let services that were to move off a node stay there. While a service has its old task here and a new one elsewhere,
     both meet its own constraints, and the engine keeps either. So a service that runs on this node alone first gets the
@@ -327,22 +329,22 @@ def _stay(engine: Any, lock: Any, node_id: str) -> None:
                 service["ID"], unconstrained(away(node_id)) if running != {node_id} else _back(node_id)
             )
             if running == {node_id}:
-                until_clear(closing(lambda one=service["ID"]: _elsewhere(engine, one, node_id), engine), BACK)
+                until_clear(closing(functools.partial(_elsewhere, engine, service["ID"], node_id), engine), BACK)
 
 
-def _back(node_id: str) -> Any:
+def _back(node_id: str) -> Change:
     """Return the change that replaces the constraint `away` of a service's spec by `here`."""
     return lambda spec: constrained(here(node_id))(unconstrained(away(node_id))(spec))
 
 
-def _elsewhere(engine: Any, service_id: str, node_id: str) -> str:
+def _elsewhere(engine: Engine, service_id: str, node_id: str) -> str:
     """IDs of a service's tasks that are to run, or to get ready, on other nodes or on none yet."""
     live = ("ready", "running")
     tasks = engine.listed("tasks", {"service": service_id})
     return ", ".join(one["ID"] for one in tasks if one["DesiredState"] in live and one.get("NodeID") != node_id)
 
 
-def _release(engine: Any, lock: Any, node_id: str) -> None:
+def _release(engine: Engine, lock: Lock, node_id: str) -> None:
     """Take the constraints of a node's maintenance out of all services; no task is restarted by that."""
     unwanted = away(node_id), here(node_id)
     for service in engine.services():
@@ -362,13 +364,13 @@ def unless_removed() -> Iterator[None]:
             raise
 
 
-def _waiting(engine: Any, node_id: str) -> dict[str, str]:
+def _waiting(engine: Engine, node_id: str) -> dict[str, str]:
     """{ID: name} of the services that wait for a node."""
     services = engine.services()
     return {one["ID"]: one["Spec"]["Name"] for one in services if here(node_id) in constraints(one["Spec"])}
 
 
-def _unassigned(engine: Any, node: Node, services: dict[str, str]) -> str:
+def _unassigned(engine: Engine, node: Node, services: dict[str, str]) -> str:
     """Names of the services that the swarm has given no task on this node yet."""
     tasks = engine.listed("tasks", {"node": node.id, "desired-state": "running"})
     placed = {task["ServiceID"] for task in tasks}
@@ -382,7 +384,7 @@ def due(record: Maintenance, node: Node | None, time: datetime.datetime) -> bool
     return record.over(time)
 
 
-def end_due(engine: Any, store: Any) -> list[str]:
+def end_due(engine: Engine, store: Store) -> list[str]:
     """End each maintenance that is due; return the names of the nodes. Nothing is done while others move tasks."""
     known = records(store.client)
     if not known or not engine.local().control:
@@ -394,7 +396,7 @@ def end_due(engine: Any, store: Any) -> list[str]:
     return done
 
 
-def end_if_free(engine: Any, store: Any, name: str) -> bool:
+def end_if_free(engine: Engine, store: Store, name: str) -> bool:
     """End the maintenance of a node unless somebody else is moving tasks; return whether it is over."""
     try:
         with moving(store, wait=1) as lock:
@@ -406,7 +408,7 @@ def end_if_free(engine: Any, store: Any, name: str) -> bool:
         return False
 
 
-def undrain(engine: Any, store: Any, name: str, test: bool = False) -> dict[str, Any]:
+def undrain(engine: Engine, store: Store, name: str, test: bool = False) -> dict[str, Any]:
     """
     End the maintenance of a node; return {"node", "result", "comment", "availability", "waits"}.
 

@@ -1,5 +1,10 @@
 """Make what the functions and states `swarm` work with, from a minion's configuration and pillar."""
 
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from typing import Any
+
 from omega.consul import client
 from omega.core import pillar as salt_pillar
 from omega.swarm.api import SOCKET, Engine
@@ -7,27 +12,27 @@ from omega.swarm.record import Store
 from omega.swarm.settings import key
 
 
-def url(opts, pillar, base_url=None):
+def url(opts: dict[str, Any], pillar: dict[str, Any], base_url: str | None = None) -> str:
     """Return the engine's socket: the argument, minion configuration `swarm.docker_url`, or the local one."""
     return base_url or salt_pillar.setting(opts, pillar, "swarm.docker_url") or SOCKET
 
 
-def engine(opts, pillar, base_url=None):
+def engine(opts: dict[str, Any], pillar: dict[str, Any], base_url: str | None = None) -> Engine:
     """Return the Engine of this minion; it connects at the first call."""
     return Engine(url(opts, pillar, base_url))
 
 
-def store(opts, pillar, node=None):
+def store(opts: dict[str, Any], pillar: dict[str, Any], node: str | None = None) -> Store:
     """Return the Store of this minion, or of `node`."""
     return Store(client.from_salt(opts, pillar), node or opts["id"])
 
 
-def keyring(opts, pillar, path=None):
+def keyring(opts: dict[str, Any], pillar: dict[str, Any], path: str | None = None) -> key.Keyring:
     """Return the Keyring of this minion. `path`: its key file; None: as omega.swarm.settings.key.path_of returns it."""
     return key.Keyring(key.path_of(opts, pillar, path))
 
 
-def of_module(module):
+def of_module(module: Mapping[str, Any]) -> tuple[Callable[..., Engine], Callable[..., Store]]:
     """Return two functions for a module of Salt: its minion's `engine`, given a URL or None, and its `store`.
 
     :param module: the module's globals(); Salt adds __opts__ and __pillar__ to them when it loads the module

@@ -1,8 +1,11 @@
 """This node and the swarm's nodes, as their engines describe them, and what follows from their states. Pure."""
 
+from __future__ import annotations
+
 import datetime
+from collections.abc import Iterable
 from dataclasses import dataclass, field
-from typing import Optional
+from typing import Any
 
 from omega.core import dockerd, engine_fit
 from omega.core.errors import KindOfFailure
@@ -33,24 +36,24 @@ class Local:
     error: str = ""
     address: str = ""
     hostname: str = ""
-    managers: tuple = ()
+    managers: tuple[str, ...] = ()
     joined: bool = False  # a node certificate exists
-    warnings: tuple = ()
-    engine: dict = field(default_factory=dict, hash=False)  # what engine_fit judges of its /info
+    warnings: tuple[str, ...] = ()
+    engine: dict[str, Any] = field(default_factory=dict, hash=False)  # what engine_fit judges of its /info
     data_root: str = ""
     image_root: str = ""  # folder of its images, if that is not below data_root
     certified: str = ""  # role in the node certificate
-    begins: Optional[datetime.datetime] = None  # of the node certificate
-    expires: Optional[datetime.datetime] = None
+    begins: datetime.datetime | None = None  # of the node certificate
+    expires: datetime.datetime | None = None
     unaccepted: bool = False  # in "pending" or "error", and its files show that no manager has accepted it yet
 
     @property
-    def leaderless(self):
+    def leaderless(self) -> bool:
         """Whether this is a manager of a swarm that has no Raft leader."""
         return self.state == "active" and self.control and bool(self.error)
 
     @property
-    def role(self):
+    def role(self) -> str:
         """Role as far as the engine knows it; empty outside of a swarm."""
         return "" if self.state != "active" else MANAGER if self.control else WORKER
 
@@ -68,16 +71,16 @@ class Node:
     leader: bool = False
     reachable: bool = False
     member: bool = False  # of Raft: a manager, or one whose demotion has not ended
-    labels: dict = field(default_factory=dict)
-    created: Optional[datetime.datetime] = None  # by the leader's clock
+    labels: dict[str, str] = field(default_factory=dict)
+    created: datetime.datetime | None = None  # by the leader's clock
 
     @property
-    def ready(self):
+    def ready(self) -> bool:
         """Whether the node's engine answers the managers."""
         return self.state == "ready"
 
     @property
-    def half_demoted(self):
+    def half_demoted(self) -> bool:
         """
         A worker that is still a member of Raft: it was demoted while the swarm had no leader, and became a manager once
         more before its engine heard of that. Since that engine has lost the member's log, it would end at each start
@@ -86,7 +89,7 @@ class Node:
         return self.role == WORKER and self.member
 
     @classmethod
-    def of(cls, attrs):
+    def of(cls, attrs: dict[str, Any]) -> Node:
         """Node of one decoded item of the engine's answer."""
         spec, manager = attrs.get("Spec") or {}, attrs.get("ManagerStatus") or {}
         state = (attrs.get("Status") or {}).get("State", "")
@@ -107,7 +110,7 @@ class Node:
         )
 
 
-def _moment(text):
+def _moment(text: Any) -> datetime.datetime | None:
     """Return the time, to the second, of the engine's "2026-01-02T03:04:05.678901234Z"; None if it is no time."""
     try:
         return datetime.datetime.fromisoformat(f"{text[:19]}+00:00")
@@ -115,7 +118,7 @@ def _moment(text):
         return None
 
 
-def describe(local):
+def describe(local: Local) -> str:
     """Return one clause on the state of this node, with what to do if it is not a usable one."""
     if local.state == "locked":
         return "the swarm state of this node is locked: run `docker swarm unlock` on this node with the unlock key"
@@ -137,7 +140,7 @@ def describe(local):
     return f"this node is a {local.role} of swarm {local.cluster_id or '(unknown)'}"
 
 
-def demotion_problem(nodes, node_id):
+def demotion_problem(nodes: Iterable[Node], node_id: str) -> str:
     """
     Return why the manager `node_id` cannot be demoted, empty if it can: of the managers that stay, a majority
     must be reachable. (swarmkit refuses some of these, after the call: manager/controlapi/node.go.)
@@ -157,7 +160,7 @@ def demotion_problem(nodes, node_id):
     return ""
 
 
-def local_of(info, cert, unaccepted=False):
+def local_of(info: dict[str, Any], cert: dict[str, Any], unaccepted: bool = False) -> Local:
     """
     Return the Local of this node.
 

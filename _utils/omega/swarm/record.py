@@ -7,15 +7,20 @@ never initialise at the same time. "vacant" marks an attempt that certainly made
 secret in these keys; no manager token is ever written.
 """
 
+from __future__ import annotations
+
 import datetime
 import logging
 import threading
+from collections.abc import Iterable
+from contextlib import AbstractContextManager
 from dataclasses import dataclass, field, replace
-from typing import Optional
+from typing import Any, cast
 
 from omega.consul import lock as consul_lock
 from omega.consul import policies
-from omega.consul.client import ConsulError
+from omega.consul.client import Client, ConsulError, Entry
+from omega.consul.lock import Lock
 
 log = logging.getLogger(__name__)
 
@@ -44,9 +49,9 @@ class Record:
     at: str = ""  # when it was written, by that node's clock
     index: int = 0  # its ModifyIndex
     # NodeIDs of managers that were given up when the swarm was re-created from one survivor (swarm.force_new_cluster).
-    lost: tuple = ()
+    lost: tuple[str, ...] = ()
 
-    def value(self):
+    def value(self) -> dict[str, Any]:
         """The JSON value to write."""
         value = {
             "state": self.state,
@@ -66,13 +71,13 @@ class Published:
     cluster_id: str = ""
     address: str = ""
     role_now: str = ""  # worker, manager, or empty while it is not in the swarm
-    previous: tuple = ()  # NodeIDs this node had before
+    previous: tuple[str, ...] = ()  # NodeIDs this node had before
     present: bool = False  # its run is going on
     problem: str = ""  # why it must not be promoted
     wish: str = ""  # "demotion" while its run waits for that
     at: str = field(default="", compare=False)  # when it wrote that, by its clock
 
-    def value(self):
+    def value(self) -> dict[str, Any]:
         """The JSON value to write."""
         value = {
             "node_id": self.node_id or None,
@@ -89,28 +94,33 @@ class Published:
 class Snapshot:
     """All keys at one moment."""
 
-    record: Optional[Record] = None
+    record: Record | None = None
     holder: str = ""  # who has the election lock
     token_cluster: str = ""  # ClusterID of the swarm that the worker token belongs to
-    published: dict = field(default_factory=dict)  # {name: Published}
+    published: dict[str, Published] = field(default_factory=dict)  # by name
     stale: bool = False  # Consul has no leader: this is what one server knows
-    unlisted: dict = field(default_factory=dict)  # {name: NodeID} that a node has to give up: it joins again
+    unlisted: dict[str, str] = field(default_factory=dict)  # {name: NodeID} that a node has to give up: it joins again
     token: str = field(default="", repr=False)  # the worker token, never to be logged or returned
-    demoted: dict = field(default_factory=dict)  # {name: NodeID} of managers that others demoted to let them join again
+    # {name: NodeID} of managers that others demoted to let them join again
+    demoted: dict[str, str] = field(default_factory=dict)
 
 
-def _now():
+def _now() -> str:
     return datetime.datetime.now(datetime.timezone.utc).isoformat(timespec="seconds")
 
 
-def _parse(entry):
+def _fence(lock: Lock) -> int:
+    return cast(int, lock.fence)  # a lock that is held has one
+
+
+def _parse(entry: Entry) -> dict[str, Any]:
     data = entry.json()
     if not isinstance(data, dict):
         raise ConsulError("bad_request", f"Consul key {entry.key}: expected a JSON object")
     return data
 
 
-def _record(entry):
+def _record(entry: Entry) -> Record:
     data = _parse(entry)
     if data.get("state") not in (INITIALIZING, READY, VACANT):
         raise ConsulError("bad_request", f"Consul key {entry.key}: unknown state {data.get('state')!r}")
@@ -129,7 +139,7 @@ def _record(entry):
     )
 
 
-def _published(entry):
+def _published(entry: Entry) -> Published:
     """Return a node's Published; an invalid entry counts as empty, so that one node cannot stop all others."""
     try:
         data = _parse(entry)
@@ -138,12 +148,12 @@ def _published(entry):
         data = {}
     names = ("node_id", "cluster_id", "address", "role_now", "problem", "wish", "at")
     said = {name: data[name] for name in names if isinstance(data.get(name), str)}
-    former = data.get("previous") if isinstance(data.get("previous"), list) else []
+    former = data["previous"] if isinstance(data.get("previous"), list) else []
     previous = tuple(node_id for node_id in former if isinstance(node_id, str))
     return Published(**said, previous=previous, present=bool(entry.session))
 
 
-def snapshot_of(entries, stale=False):
+def snapshot_of(entries: Iterable[Entry], stale: bool = False) -> Snapshot:
     """Return the Snapshot of Consul's entries below PREFIX."""
     record, holder, token_cluster, token = None, "", "", ""
     published, unlisted, demoted = {}, {}, {}
@@ -176,11 +186,12 @@ def snapshot_of(entries, stale=False):
 class Store:
     """The swarm's keys, read and written for `node`."""
 
-    def __init__(self, client, node):
+    def __init__(self, client: Client, node: str) -> None:
         self.client, self.node = client, node
-        self._session, self._over = None, threading.Event()
+        self._session: str | None = None
+        self._over = threading.Event()
 
-    def snapshot(self, stale_allowed=False):
+    def snapshot(self, stale_allowed: bool = False) -> Snapshot:
         """
         Return a Snapshot by one consistent read. If Consul has no leader, and with `stale_allowed`, by a stale read.
         """
@@ -191,20 +202,20 @@ class Store:
                 raise
             return snapshot_of(self.client.list(PREFIX, stale=True), stale=True)
 
-    def hold(self, wait=consul_lock.WAIT):
+    def hold(self, wait: float = consul_lock.WAIT) -> AbstractContextManager[Lock]:
         """Context manager: the election lock; `wait`: seconds to contend for it."""
         return consul_lock.hold(self.client, LOCK, self.node, wait=wait)
 
-    def hold_rotation(self):
+    def hold_rotation(self) -> AbstractContextManager[Lock]:
         """Context manager: the lock under which the worker token is rotated, and its copy in Consul written."""
         return consul_lock.hold(self.client, ROTATION_LOCK, self.node, wait=ROTATION_WAIT)
 
-    def record(self):
+    def record(self) -> Record | None:
         """Record, None if there is none."""
         entry = self.client.get(RECORD)
         return _record(entry) if entry else None
 
-    def write_record(self, lock, state, cluster_id="", before=None):
+    def write_record(self, lock: Lock, state: str, cluster_id: str = "", before: Record | None = None) -> Record:
         """
         Write the record under the lock in place of `before` (None: there must be none); returns the new one.
 
@@ -212,45 +223,45 @@ class Store:
         """
         if before and before.state == READY:
             raise ConsulError("conflict", f"Consul key {RECORD}: swarm {before.cluster_id} is recorded for good")
-        return self._replace(lock, before, Record(state, self.node, lock.fence, cluster_id, _now()))
+        return self._replace(lock, before, Record(state, self.node, _fence(lock), cluster_id, _now()))
 
-    def raise_fence(self, lock, before, lost):
+    def raise_fence(self, lock: Lock, before: Record, lost: Iterable[str]) -> Record:
         """
         Replace the ready record `before` by one of the same swarm, with this node's name and the lock's fence, in which
         the managers with the NodeIDs `lost` are given up, too. Return the new record.
         """
         given_up = tuple(dict.fromkeys([*before.lost, *lost]))
-        return self._replace(lock, before, replace(before, by=self.node, fence=lock.fence, at=_now(), lost=given_up))
+        return self._replace(lock, before, replace(before, by=self.node, fence=_fence(lock), at=_now(), lost=given_up))
 
-    def take_back(self, lock, record, lost):
+    def take_back(self, lock: Lock, record: Record, lost: tuple[str, ...]) -> Record:
         """Replace the record by one in which only the managers with the NodeIDs `lost` are given up; return it."""
         return self._replace(lock, record, replace(record, lost=lost))
 
     @staticmethod
-    def _replace(lock, before, new):
+    def _replace(lock: Lock, before: Record | None, new: Record) -> Record:
         return replace(new, index=lock.write(RECORD, new.value(), before.index if before else 0))
 
-    def write_token(self, token, cluster_id):
+    def write_token(self, token: str, cluster_id: str) -> None:
         """Publish the worker token of `cluster_id`."""
         self.client.put(TOKEN, {"token": token, "cluster_id": cluster_id})
 
-    def token(self, cluster_id):
+    def token(self, cluster_id: str) -> str | None:
         """The worker token of `cluster_id`, or None. For this project's own use: never return it."""
         entry = self.client.get(TOKEN)
         data = _parse(entry) if entry else {}
         return data.get("token") if data.get("cluster_id") == cluster_id else None
 
-    def write_demoted(self, name, node_id):
+    def write_demoted(self, name: str, node_id: str) -> None:
         """Record for node `name` that its NodeID was demoted: its engine may not learn that from the swarm."""
         self.client.put(f"{DEMOTED}{name}", node_id)
 
-    def forget_demoted(self, name):
+    def forget_demoted(self, name: str) -> None:
         """Delete what `write_demoted` wrote."""
         self.client.delete(f"{DEMOTED}{name}")
 
     # -- this node's own entry ------------------------------------------------------------------------------
 
-    def show_presence(self):
+    def show_presence(self) -> None:
         """Let the others see that this node's run is going on, until `end_presence` or the process has ended."""
         if self._session is None:
             name = f"{NODES}{self.node}"
@@ -258,7 +269,7 @@ class Store:
             arguments = (self.client.clone(), self._session)
             threading.Thread(target=self._renew, args=arguments, name=f"renew {name}", daemon=True).start()
 
-    def _renew(self, client, session):
+    def _renew(self, client: Client, session: str) -> None:
         while not self._over.wait(PRESENCE_RENEW):
             try:
                 client.session_renew(session)
@@ -267,7 +278,7 @@ class Store:
                     return
                 log.info("%s: its presence is not renewed: %s", self.node, error)
 
-    def publish(self, published):
+    def publish(self, published: Published) -> None:
         """Write this node's entry; it shows that the run goes on, if `show_presence` was called."""
         key, value = f"{NODES}{self.node}", published.value()
         try:
@@ -281,7 +292,7 @@ class Store:
         if not held:  # no `show_presence`, or another run on this node took it at this very moment
             self.client.put(key, value)
 
-    def _take(self, key, value):
+    def _take(self, key: str, value: dict[str, Any]) -> bool:
         """
         Write this node's entry and lock it with this run's session; return whether that worked. If a former run still
         has the entry (it was killed, and its session lives for up to twice the TTL), its session is destroyed first.
@@ -293,7 +304,7 @@ class Store:
             self.client.session_destroy(entry.session)
         return self.client.put(key, value, acquire=self._session)
 
-    def end_presence(self):
+    def end_presence(self) -> None:
         """End what `show_presence` began; the entry stays."""
         self._over.set()
         if self._session:

@@ -7,24 +7,28 @@ is first checked for a sign of life, and before the act Consul records which one
 refuses a board that comes back with its old state.
 """
 
+from __future__ import annotations
+
 import functools
 import logging
+from collections.abc import Mapping
+from typing import Any, NoReturn
 
 from omega.core.polling import until_clear
 from omega.swarm import check
-from omega.swarm.api import MANAGER, SwarmError, describe
+from omega.swarm.api import MANAGER, Engine, Local, SwarmError, describe
 from omega.swarm.certificate import autolocked
-from omega.swarm.record import INITIALIZING, READY, VACANT
+from omega.swarm.record import INITIALIZING, READY, VACANT, Record, Store
 from omega.swarm.waits import until_led
 
 log = logging.getLogger(__name__)
 
 
-def _refuse(text):
+def _refuse(text: str) -> NoReturn:
     raise SwarmError("refused", text)
 
 
-def take_over(store, node, address):
+def take_over(store: Store, node: str, address: str | None) -> tuple[Record, Record]:
     """
     Mark the open attempt of `node` to initialise the swarm as given up; returns (Record before, Record after).
 
@@ -53,11 +57,13 @@ class Survivor:
     :param autolock: the swarm has autolock on, and this manager's key was decrypted (omega.swarm.unlocked)
     """
 
-    def __init__(self, engine, store, managers, bound=120, autolock=False):
+    def __init__(
+        self, engine: Engine, store: Store, managers: Mapping[str, str], bound: float = 120, autolock: bool = False
+    ) -> None:
         self.engine, self.store, self.managers, self.bound = engine, store, managers, bound
         self.autolock = autolock
 
-    def run(self, confirm):
+    def run(self, confirm: str) -> dict[str, Any]:
         """
         Make this manager the only one of swarm `confirm`.
 
@@ -85,7 +91,7 @@ class Survivor:
         given_up = [node_id for node_id in after.lost if node_id not in before.lost]
         return {"cluster_id": confirm, "fence": fences, "given_up": given_up, "removed": removed, "left": left}
 
-    def _entitled(self, confirm):
+    def _entitled(self, confirm: str) -> tuple[Local, list[tuple[str, str]]]:
         """Return (Local, [(NodeID or "", address)] of all other known managers); refuse if this node may not act."""
         info = self.engine.info()
         local = self.engine.local()
@@ -108,14 +114,14 @@ class Survivor:
                 others.append((entry.node_id, check.with_port(entry.address)))
         return local, others + [("", check.with_port(address)) for address in self.managers.values()]
 
-    def _record(self, confirm):
+    def _record(self, confirm: str) -> Record:
         record = self.store.record()
         if record is None or record.state != READY or record.cluster_id != confirm:
             held = f"{record.state} {record.cluster_id}".strip() if record else "nothing"
             _refuse(f"Consul's record must be of swarm {confirm}, it says {held}")
         return record
 
-    def _alone(self, others):
+    def _alone(self, others: list[tuple[str, str]]) -> None:
         """Refuse if any other manager shows a sign of life."""
         seen = self.store.client.alive()
         if self.store.node not in seen:
@@ -133,13 +139,13 @@ class Survivor:
         if answering:
             _refuse(f"{', '.join(answering)} answers on the swarm port, so this is not the only manager left")
 
-    def _settled(self, cluster_id):
+    def _settled(self, cluster_id: str) -> None:
         no_leader = functools.partial(SwarmError, "no_leader")
         now = until_led(self.engine, self.bound, "force-new-cluster", no_leader).cluster_id
         if now != cluster_id:
             raise SwarmError("error", f"the engine now manages swarm {now}, not {cluster_id}")
 
-    def _clear(self, own_id):
+    def _clear(self, own_id: str) -> tuple[list[str], list[str]]:
         """
         Take the given-up managers out of the node list, without force: the engine removes a node once it no longer sees
         it as ready. Return (hostnames removed, hostnames left).
@@ -147,7 +153,7 @@ class Survivor:
         pending = {node.id: node.hostname for node in self.engine.nodes() if node.role == MANAGER and node.id != own_id}
         removed = []
 
-        def left():
+        def left() -> dict[str, str]:
             for node_id in list(pending):
                 try:
                     self.engine.remove_node(node_id)

@@ -2,23 +2,25 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
+from typing import Any
+
 from omega.consul.policies import STOP, STOPPED
 from omega.swarm import maintenance, owner
-from omega.swarm.api import MANAGER, WORKER, SwarmError, demotion_problem
-from omega.swarm.record import NODES, UNLISTED, Published
+from omega.swarm.api import MANAGER, WORKER, Change, Engine, Node, SwarmError, demotion_problem
+from omega.swarm.record import NODES, UNLISTED, Published, Store
 from omega.swarm.waits import wait
 
 DEMOTED = 30.0  # seconds until a demoted manager is out of the Raft membership
 
 
-def look(engine, store, name):
+def look(engine: Engine, store: Store, name: str) -> dict[str, Any]:
     """
     Return what the swarm and Consul know of node `name`: {"cluster_id", "published" (None or its NodeID, "" if it has
     left), "entries": [{id, state, role, availability, recorded, refused}]}. recorded: the node itself published that
     NodeID; refused: why it cannot be demoted, "" if it can.
 
     :param engine: Engine of a manager
-    :param store: omega.swarm.record.Store
     """
     published = store.snapshot().published
     entry = published.get(name)
@@ -42,7 +44,7 @@ def look(engine, store, name):
     }
 
 
-def drop(engine, store, name, dead=False, timeout=60):
+def drop(engine: Engine, store: Store, name: str, dead: bool = False, timeout: float = 60) -> list[str]:
     """
     Remove the entries of node `name` that it published itself, and its key in Consul; returns their NodeIDs.
 
@@ -70,19 +72,19 @@ def drop(engine, store, name, dead=False, timeout=60):
     return [node.id for node in wanted]
 
 
-def _end_maintenance(engine, store, name):
+def _end_maintenance(engine: Engine, store: Store, name: str) -> None:
     """Delete the record of a removed node's maintenance, and the constraints that services got for it."""
     if name in maintenance.records(store.client):
         with maintenance.moving(store) as lock:
             maintenance.finish(engine, store, lock, name)
 
 
-def _whose(published, node):
+def _whose(published: Mapping[str, Published], node: Node) -> str:
     return owner.current(published, node) or owner.former(published, node)
 
 
-def _until_down(engine, node, bound):
-    def state():
+def _until_down(engine: Engine, node: Node, bound: float) -> None:
+    def state() -> str:
         return next((other.state for other in engine.nodes() if other.id == node.id and other.state != "down"), "")
 
     last = wait(state, bound, engine)
@@ -92,7 +94,7 @@ def _until_down(engine, node, bound):
         raise SwarmError("refused", f"{cause}; {cure}")
 
 
-def remove(engine, node):
+def remove(engine: Engine, node: Node) -> bool:
     """
     Remove one entry (Node), after a demotion if it is a manager's; return whether it was still there. Nothing is
     forced: the engine refuses to remove a node that answers, or a member of Raft.
@@ -104,7 +106,7 @@ def remove(engine, node):
                 raise SwarmError("refused", f"the entry {node.id} of {owner.shown(node)} stays: {refused}")
             # A worker that is still a member of Raft (Node.half_demoted) has to be promoted and demoted once more.
             for role in [MANAGER] * (node.role != MANAGER) + [WORKER]:
-                engine.update_node(node.id, lambda spec, role=role: {**spec, "Role": role})
+                engine.update_node(node.id, _with_role(role))
         _until_no_raft_member(engine, node.id)
         engine.remove_node(node.id)
     except SwarmError as error:
@@ -114,7 +116,11 @@ def remove(engine, node):
     return True
 
 
-def _until_no_raft_member(engine, node_id):
+def _with_role(role: str) -> Change:
+    return lambda spec: {**spec, "Role": role}
+
+
+def _until_no_raft_member(engine: Engine, node_id: str) -> None:
     # The engine shows a ManagerStatus as long as the node is a member (swarmkit: manager/role_manager.go).
     last = wait(lambda: engine.inspect_node(node_id).get("ManagerStatus") and "in Raft", DEMOTED, engine)
     if last:

@@ -1,10 +1,21 @@
 """What the states `swarm` return to Salt."""
 
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from typing import Any
+
 from omega.core.errors import KindOfFailure
 from omega.swarm import waits
 
 
-def carried_out(opts, name, make, act=None, node=None):
+def carried_out(
+    opts: Mapping[str, Any],
+    name: str,
+    make: Callable[[], Any],
+    act: Callable[[Any], tuple[bool | None, str]] | None = None,
+    node: str | None = None,
+) -> dict[str, Any]:
     """
     Return a state's return.
 
@@ -12,7 +23,7 @@ def carried_out(opts, name, make, act=None, node=None):
     :param make: called without arguments, returns the run, which has `changes` and `warnings`
     :param act: called with the run, returns (result, comment); default: its method `run`, called with test
     """
-    ret = {"name": name, "result": False, "changes": {}, "comment": ""}
+    ret: dict[str, Any] = {"name": name, "result": False, "changes": {}, "comment": ""}
     try:
         run = make()
         try:
@@ -26,7 +37,7 @@ def carried_out(opts, name, make, act=None, node=None):
     return ret
 
 
-def failed(opts, ret, node, error):
+def failed(opts: Mapping[str, Any], ret: dict[str, Any], node: str, error: KindOfFailure) -> dict[str, Any]:
     """Return `ret` with the error. With test=True the states before this one may yet install Docker and Consul."""
     missing = opts["test"] and waits.not_there_yet(error)
     if missing:

@@ -16,6 +16,7 @@ import binascii
 import os
 import re
 from collections.abc import Iterable
+from typing import Any
 
 from omega.core import files
 from omega.core.secretbox import opened
@@ -80,9 +81,9 @@ def _bytes(text: str) -> bytes:
         return b""
 
 
-def _record(data: bytes) -> dict:
+def _record(data: bytes) -> dict[int, Any]:
     """Return {field: value} of a protobuf message with short fields: numbers and bytes."""
-    found: dict = {}
+    found: dict[int, Any] = {}
     at = 0
     while at + 1 < len(data):
         field, kind, size = data[at] >> 3, data[at] & 7, data[at + 1]

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import dataclass
+from typing import Any
 
 from omega.b2.client import B2Error
 from rpiomega.backup.account import Account
@@ -23,18 +24,18 @@ class Wanted:
     hidden_days: int
 
     @property
-    def rules(self) -> list[dict]:
+    def rules(self) -> list[dict[str, Any]]:
         """Return the lifecycle rules, which delete hidden files after `hidden_days`. Nothing else frees space."""
         return [{"fileNamePrefix": PREFIX, "daysFromHidingToDeleting": self.hidden_days}]
 
     @property
-    def retention(self) -> dict:
+    def retention(self) -> dict[str, Any]:
         """Return the default retention of uploads."""
         mode = "compliance" if self.immutable else "none"
         return {"mode": mode, "days": self.immutable}
 
 
-def ensure(account: Account, wanted: Wanted, say: Callable[[str], None], dry_run: bool, change: bool) -> dict:
+def ensure(account: Account, wanted: Wanted, say: Callable[[str], None], dry_run: bool, change: bool) -> dict[str, Any]:
     """Make or check the bucket; return it as `omega.b2.worker` describes it ({} in a dry run that would make it).
 
     :param change: set what differs in a bucket of this cluster, instead of refusing
@@ -62,7 +63,7 @@ def ensure(account: Account, wanted: Wanted, say: Callable[[str], None], dry_run
     return bucket if dry_run else _update(account, wanted, bucket, dict(bucket["info"]))
 
 
-def refuse_foreign(bucket: dict, wanted: Wanted) -> None:
+def refuse_foreign(bucket: dict[str, Any], wanted: Wanted) -> None:
     """Raise NodeError unless a bucket of the account has the mark of this cluster."""
     owner = bucket["info"].get(MARK)
     if owner is None:
@@ -73,7 +74,7 @@ def refuse_foreign(bucket: dict, wanted: Wanted) -> None:
         raise NodeError(cause, "choose another name for backup.bucket in the site file")
 
 
-def differences(bucket: dict, wanted: Wanted) -> list[str]:
+def differences(bucket: dict[str, Any], wanted: Wanted) -> list[str]:
     """Return what differs from the site file, one clause each. Pure."""
     lines = []
     if bucket["type"] != "allPrivate":
@@ -89,7 +90,7 @@ def differences(bucket: dict, wanted: Wanted) -> list[str]:
     return lines
 
 
-def _same(rules: list[dict], wanted: list[dict]) -> bool:
+def _same(rules: list[dict[str, Any]], wanted: list[dict[str, Any]]) -> bool:
     # B2 adds keys without a value.
     return [{key: value for key, value in rule.items() if value is not None} for rule in rules] == wanted
 
@@ -99,7 +100,7 @@ def _described(wanted: Wanted) -> str:
     return f", what is hidden goes after {wanted.hidden_days} days{lock}"
 
 
-def _make(account: Account, wanted: Wanted) -> dict:
+def _make(account: Account, wanted: Wanted) -> dict[str, Any]:
     info = {MARK: wanted.cluster, **({UNFINISHED: "retention"} if wanted.immutable else {})}
     try:
         bucket = account.ask(
@@ -114,12 +115,12 @@ def _make(account: Account, wanted: Wanted) -> dict:
     return _finish(account, wanted, bucket) if wanted.immutable else bucket
 
 
-def _finish(account: Account, wanted: Wanted, bucket: dict) -> dict:
+def _finish(account: Account, wanted: Wanted, bucket: dict[str, Any]) -> dict[str, Any]:
     # The default retention can only be set on a bucket that exists: the mark says that this is still to be done.
     return _update(account, wanted, bucket, {key: text for key, text in bucket["info"].items() if key != UNFINISHED})
 
 
-def _update(account: Account, wanted: Wanted, bucket: dict, info: dict) -> dict:
+def _update(account: Account, wanted: Wanted, bucket: dict[str, Any], info: dict[str, str]) -> dict[str, Any]:
     locks = bool(wanted.immutable) or bucket["retention"]["mode"] not in ("none", "unknown")
     return account.ask(
         "update_bucket", f"bucket {wanted.name}", name=wanted.name, revision=bucket["revision"], type="allPrivate",

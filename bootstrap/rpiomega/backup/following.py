@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from typing import Any
+
 from rpiomega import agent
 from rpiomega.bulk import Row
 from rpiomega.node import answers, job_steps
@@ -20,7 +22,7 @@ def follow(remote: Remote, step: job_steps.JobStep, row: Row, what: str, wait: f
     """
     lost = 0
 
-    def event(found: dict) -> None:
+    def event(found: dict[str, Any]) -> None:
         nonlocal lost
         if found["event"] == "progress":
             lost = 0

@@ -11,6 +11,7 @@ import re
 import time
 from collections.abc import Callable
 from dataclasses import dataclass
+from typing import Any
 
 from rpiomega import agent
 from rpiomega.backup import bucket, phrase
@@ -99,7 +100,7 @@ class Init:
         backup = self.site.backup
         return bucket.Wanted(backup.bucket, self.site.cluster, backup.immutable, backup.hidden_days)
 
-    def _admin(self) -> dict:
+    def _admin(self) -> dict[str, Any]:
         about = self.account.ask("whoami")
         needs = [*ADMIN, *(LOCKS if self.site.backup.immutable else ())]
         missing = [name for name in needs if name not in about["capabilities"]]
@@ -111,7 +112,7 @@ class Init:
             raise NodeError(cause, "use a key of the whole account: keys are made with it")
         return about
 
-    def _same_bucket(self, known: dict) -> None:
+    def _same_bucket(self, known: dict[str, Any]) -> None:
         """Refuse to mix two buckets: the repositories of the first would be left without keys."""
         wanted = {"bucket": self.site.backup.bucket, "cluster": self.site.cluster}
         for name, value in wanted.items():
@@ -120,7 +121,7 @@ class Init:
                 cure = "set it back, or on the master: sudo mv /etc/rpiomega/secrets/backup /root/backup-secrets-old"
                 raise NodeError(cause, cure)
 
-    def _still_there(self, known: dict) -> None:
+    def _still_there(self, known: dict[str, Any]) -> None:
         """Refuse to create a second bucket if the one of the master's keys is not in this account."""
         if not known:
             return
@@ -131,7 +132,9 @@ class Init:
             cure = "use the account it is in; if it is lost: sudo mv /etc/rpiomega/secrets/backup /root/ on the master"
             raise NodeError(cause, cure)
 
-    def _keys(self, made: dict, present: dict[str, str]) -> tuple[dict, dict, list[tuple[str, str]]]:
+    def _keys(
+        self, made: dict[str, Any], present: dict[str, str]
+    ) -> tuple[dict[str, str], dict[str, str], list[tuple[str, str]]]:
         """Create the missing keys; return files to write, IDs of the keys they replace, and keys to delete then."""
         files: dict[str, str] = {}
         replace: dict[str, str] = {}
@@ -164,7 +167,9 @@ class Init:
                 )
         return files, replace, old
 
-    def _not_the_owners(self, key: Key, held: str | None, named: list[dict], everywhere: list[dict]) -> None:
+    def _not_the_owners(
+        self, key: Key, held: str | None, named: list[dict[str, Any]], everywhere: list[dict[str, Any]]
+    ) -> None:
         """Refuse to replace a key on the master that works and was not made by init."""
         found = [other for other in everywhere if other["key_id"] == held and other not in named]
         if found and not self.options.rotate:
@@ -172,7 +177,7 @@ class Init:
             cause = f"{path} on the master has the key {found[0]['name']} ({held}), which init did not make"
             raise NodeError(cause, f"on the master: sudo mv {path} /root/, or replace all keys with --rotate")
 
-    def _bucket_file(self, made: dict, about: dict, known: dict) -> dict[str, str]:
+    def _bucket_file(self, made: dict[str, Any], about: dict[str, Any], known: dict[str, Any]) -> dict[str, str]:
         if known:
             return {}
         wanted = {
@@ -185,11 +190,11 @@ class Init:
         }
         return {"bucket.json": json.dumps(wanted) + "\n"}
 
-    def _job(self, step: job_steps.JobStep, dry_run: bool = False) -> dict:
+    def _job(self, step: job_steps.JobStep, dry_run: bool = False) -> dict[str, Any]:
         return agent.run(self.remote, [step], lambda event: None, dry_run)[step.step]
 
 
-def _fits(found: dict, key: Key) -> bool:
+def _fits(found: dict[str, Any], key: Key) -> bool:
     expires = found["expires"]
     return (
         set(found["capabilities"]) == set(key.capabilities)
@@ -198,7 +203,7 @@ def _fits(found: dict, key: Key) -> bool:
     )
 
 
-def _reason(named: list[dict], held: str | None, rotate: bool) -> str:
+def _reason(named: list[dict[str, Any]], held: str | None, rotate: bool) -> str:
     if rotate:
         return "made in place of the old one (--rotate)"
     if not named and held is None:

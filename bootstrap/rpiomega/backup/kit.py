@@ -6,6 +6,7 @@ import io
 import json
 import re
 import time
+from typing import Any
 
 import segno
 
@@ -47,7 +48,7 @@ If an attacker deleted or overwrote backups, read the bucket as it was before (d
 """
 
 
-def fields(remote: Remote) -> dict:
+def fields(remote: Remote) -> dict[str, Any]:
     """Return the kit's fields (backup_kit.FIELDS) from the master's files. They are in no job, event or log."""
     files = " && ".join(f"cat {name} && printf '\\0'" for name in ("bucket.json", "reader", "recovery"))
     script = f"cd {backup_kit.FOLDER} && {files} && ls -d nodes/*/key"
@@ -68,7 +69,7 @@ def fields(remote: Remote) -> dict:
     return found | {"nodes": sorted(nodes)}
 
 
-def page(found: dict, now: float) -> str:
+def page(found: dict[str, Any], now: float) -> str:
     """Return the kit as text. `now`: seconds since 1970."""
     values = {name: " ".join(found[field]) if field == "nodes" else found[field] for name, field in NAMES.items()}
     lines = "\n".join(f"{name + ':':<17}{value}" for name, value in values.items())
@@ -78,7 +79,7 @@ def page(found: dict, now: float) -> str:
     return PAGE.format(**plain, date=date, lines=lines, check=backup_kit.digest(found)[:8], first=first)
 
 
-def code(found: dict) -> str:
+def code(found: dict[str, Any]) -> str:
     """Return the kit as a QR code, in SVG; it has the JSON that `read` takes."""
     out = io.BytesIO()
     text = json.dumps(found | {"check": backup_kit.digest(found)[:8]}, separators=(",", ":"))
@@ -86,7 +87,7 @@ def code(found: dict) -> str:
     return out.getvalue().decode()
 
 
-def read(text: str) -> dict:
+def read(text: str) -> dict[str, Any]:
     """Return a kit's fields from its page, from lines typed from it, or from its QR code's text.
 
     :raises Failure: a line is missing, or what it says cannot be right; the text quotes no secret
@@ -110,7 +111,7 @@ def read(text: str) -> dict:
     return found
 
 
-def _json(text: str) -> dict:
+def _json(text: str) -> dict[str, Any]:
     try:
         found = json.loads(text)
         kept = {name: found[name] for name in backup_kit.FIELDS}
@@ -121,13 +122,13 @@ def _json(text: str) -> dict:
     return kept | {"check": str(found.get("check") or "")}
 
 
-def _texts(kept: dict) -> list:
+def _texts(kept: dict[str, Any]) -> list[Any]:
     return [part for value in kept.values() for part in (value if isinstance(value, list) else [value])]
 
 
-def _lines(text: str) -> dict:
+def _lines(text: str) -> dict[str, Any]:
     names = "|".join([*NAMES, "check"])
-    found: dict = {}
+    found: dict[str, Any] = {}
     for name, value in re.findall(rf"^({names}):[ \t]*(\S.*?)[ \t]*$", text, re.MULTILINE):
         found.setdefault(NAMES.get(name, name), value)
     found["nodes"] = found.get("nodes", "").split()

@@ -12,6 +12,7 @@ import tempfile
 import time
 from dataclasses import dataclass, field
 from pathlib import Path
+from typing import Any
 
 from omega.core.rfc3339 import seconds
 from omega.core.undo.look import STACKS
@@ -51,7 +52,7 @@ class Found:
     """A verified snapshot of a master's group `salt`. `checked`: how many files match the checksums in its manifest."""
 
     name: str
-    row: dict
+    row: dict[str, Any]
     cluster: str
     site: str  # the site file's text
     files: list[MasterFile] = field(default_factory=list, repr=False)
@@ -87,7 +88,7 @@ def find(reader: Reader, name: str, at: float) -> Found:
     return _verified(reader, node, row)
 
 
-def _verified(reader: Reader, name: str, row: dict) -> Found:
+def _verified(reader: Reader, name: str, row: dict[str, Any]) -> Found:
     kit, where = reader.kit, f"the snapshot {row['id'][:8]} of hosts/{name}"
     at = next((path for path in row["paths"] if path.endswith(MANIFEST)), "")
     manifest = _mapping(reader.read(name, "dump", row["id"], at), at, where) if at else {}
@@ -117,7 +118,7 @@ def _verified(reader: Reader, name: str, row: dict) -> Found:
     return Found(name, row, site.cluster, text, [item for item in files if brought(item.path)], checked)
 
 
-def _mapping(text: bytes, path: str, where: str) -> dict:
+def _mapping(text: bytes, path: str, where: str) -> dict[str, Any]:
     try:
         found = json.loads(text)
     except ValueError:
@@ -127,7 +128,7 @@ def _mapping(text: bytes, path: str, where: str) -> dict:
     return found
 
 
-def _sampled(manifest: dict, contents: dict[str, bytes], where: str) -> int:
+def _sampled(manifest: dict[str, Any], contents: dict[str, bytes], where: str) -> int:
     """Return how many files match their checksums in the manifest; raise NodeError if one does not."""
     count = 0
     for entry in manifest.get("sample") or ():
@@ -230,7 +231,7 @@ def bring(remote: Remote, files: list[MasterFile], force: bool = False, again: b
     return len(job_steps.answer(answers.MasterRestore, data).written)
 
 
-def refuse_other(site: Site, kit: dict) -> None:
+def refuse_other(site: Site, kit: dict[str, Any]) -> None:
     """Raise NodeError if a site file and a kit are not of one cluster."""
     if site.cluster != kit["cluster"]:
         cause = f"the kit is of cluster {kit['cluster']}, the site file of cluster {site.cluster}"

@@ -9,6 +9,7 @@ import re
 import shutil
 import subprocess
 from dataclasses import dataclass
+from typing import Any
 
 from rpiomega.errors import NodeError, last_line
 from rpiomega.report import printable
@@ -65,7 +66,7 @@ def local_restic() -> str:
     return program if found and (int(found[1]), int(found[2])) >= OLDEST else ""
 
 
-def here(kit: dict, program: str) -> list[Opened]:
+def here(kit: dict[str, Any], program: str) -> list[Opened]:
     """Open the repositories of a kit from this machine with its restic."""
     script, secrets = _script(kit, program), given(kit)
     line = ["sh", "-c", script, "sh", *kit["nodes"]]
@@ -76,31 +77,31 @@ def here(kit: dict, program: str) -> list[Opened]:
     return _read(kit, done.stdout.decode(errors="replace"), done.stderr.decode(errors="replace"))
 
 
-def there(kit: dict, remote: Remote) -> list[Opened]:
+def there(kit: dict[str, Any], remote: Remote) -> list[Opened]:
     """Open the repositories of a kit from the master with its restic; the kit's content goes over standard input."""
     script = f"set -- {shell(*kit['nodes'])}\n{_script(kit, 'restic')}"
     done = remote.run(remote.as_root(script), stdin=given(kit), timeout=BOUND)
     return _read(kit, done.stdout.decode(errors="replace"), done.stderr.decode(errors="replace"))
 
 
-def _script(kit: dict, program: str) -> str:
+def _script(kit: dict[str, Any], program: str) -> str:
     return opened(kit, program) + LOOP
 
 
-def opened(kit: dict, program: str) -> str:
+def opened(kit: dict[str, Any], program: str) -> str:
     """Return the first lines of a script. They read `given(kit)` from standard input; then $RESTIC opens $BASE/NODE."""
     base = f"s3:{kit['endpoint'].rstrip('/')}/{kit['bucket']}/hosts"
     values = {"RESTIC": program, "BASE": base, "REGION": kit["region"]}
     return " ".join(f"{name}={shell(value)}" for name, value in values.items()) + OPEN
 
 
-def given(kit: dict) -> bytes:
+def given(kit: dict[str, Any]) -> bytes:
     """Return the standard input for a script that begins with `opened`: the secrets of a kit."""
     aws = f"[default]\naws_access_key_id = {kit['key_id']}\naws_secret_access_key = {kit['key']}\n"
     return f"{kit['recovery']}\n{aws}".encode()
 
 
-def _read(kit: dict, output: str, stderr: str) -> list[Opened]:
+def _read(kit: dict[str, Any], output: str, stderr: str) -> list[Opened]:
     lines = dict(line.split(" ", 1) for line in output.splitlines() if " " in line)
     if not set(kit["nodes"]) <= set(lines):
         said = last_line(stderr)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import subprocess
 from dataclasses import dataclass
+from typing import Any
 
 from omega.core import apt_rules
 from rpiomega.backup import opening
@@ -20,7 +21,7 @@ INSTALL = f"{{ {_APT} install restic || {{ {_APT} update && {_APT} install resti
 class Reader:
     """`program`: the command or path of restic; `remote`: the board that runs it, None: this machine."""
 
-    kit: dict
+    kit: dict[str, Any]
     program: str = "restic"
     remote: Remote | None = None
 
@@ -37,7 +38,7 @@ class Reader:
             raise NodeError(f"restic cannot be installed there ({said})", "install restic 0.17 or newer here")
         return "restic installed there by apt-get"
 
-    def snapshots(self, node: str, group: str = "") -> list[dict]:
+    def snapshots(self, node: str, group: str = "") -> list[dict[str, Any]]:
         """Return the snapshots of a group, or of all groups, oldest first. Raise NodeError."""
         tags = f"rpiomega,group={group}" if group else "rpiomega"
         found = json.loads(self.read(node, "snapshots", "--json", "--tag", tags) or b"null") or []

@@ -119,11 +119,11 @@ def costs(out: Console, names: list[str], facts: Facts, bill: cost.Bill) -> None
         out.print(printable(f"without the storage of {name}: {why}"), markup=False, highlight=False, soft_wrap=True)
 
 
-def _calls(result: dict) -> str:
+def _calls(result: dict[str, Any]) -> str:
     return ", ".join(f"{kind} {number}" for kind, number in cost.calls(result).items()) if result.get("calls") else ""
 
 
-def lines(last: dict, failed: bool = True) -> list[str]:
+def lines(last: dict[str, Any], failed: bool = True) -> list[str]:
     """Return a line for each group that a run saved or (with `failed`) did not save, and for what it left out."""
     found = []
     for group in last.get("groups") or []:
@@ -137,7 +137,7 @@ def lines(last: dict, failed: bool = True) -> list[str]:
     return [printable(line) for line in found]
 
 
-def _saved(group: dict) -> str:
+def _saved(group: dict[str, Any]) -> str:
     paused = group.get("paused_seconds") or 0
     rest = f", paused {paused:.1f} s" if paused else ""
     added, total = size(group.get("bytes_added") or 0), size(group.get("bytes_total") or 0)
@@ -145,7 +145,7 @@ def _saved(group: dict) -> str:
     return f"{group['name']} ({group.get('mode', '')}): {added} added, {total} in {files}{rest}{_stopped(group)}"
 
 
-def ended(what: str, result: dict) -> str:
+def ended(what: str, result: dict[str, Any]) -> str:
     """Return in one line how a run went, and how much of it ended well."""
     seconds = max((result.get("ended") or 0) - (result.get("started") or 0), 0)
     if what == "drill":
@@ -162,13 +162,13 @@ def ended(what: str, result: dict) -> str:
     return f"saved in {seconds:.0f} s: {_good(groups, 'group')}, {added} added of {total}{rest}"
 
 
-def _good(rows: list[dict], noun: str) -> str:
+def _good(rows: list[dict[str, Any]], noun: str) -> str:
     """Return how many rows are ok: ``3 groups``, or ``2 of 3 groups`` where some are not."""
     good = sum(bool(row.get("ok")) for row in rows)
     return f"{good} of " * (good < len(rows)) + count(len(rows), noun)
 
 
-def _stopped(group: dict) -> str:
+def _stopped(group: dict[str, Any]) -> str:
     """Return for how long the services of a group had no replicas, "" if none was stopped."""
     names = ", ".join(group.get("stopped") or [])
     return f", {names} stopped for {group.get('stopped_seconds') or 0:.1f} s" if names else ""
@@ -185,7 +185,7 @@ def as_json(names: list[str], facts: Facts, findings: list[Finding], bill: cost.
     return json.dumps(found, indent=2)
 
 
-def snapshots(out: Console, found: dict[str, list[dict]]) -> None:
+def snapshots(out: Console, found: dict[str, list[dict[str, Any]]]) -> None:
     """Print the snapshots of each node, the newest last."""
     table = Table(box=None, pad_edge=False, header_style="bold")
     for column in ("NODE", "TIME", "GROUP", "MODE", "SNAPSHOT", "RUN"):

@@ -8,6 +8,7 @@ from __future__ import annotations
 import time
 import uuid
 from dataclasses import dataclass, field, replace
+from typing import Any
 
 from omega.core import rfc3339
 from rpiomega import agent, reach
@@ -39,7 +40,7 @@ class Wanted:
     only: list[str] = field(default_factory=list)
 
 
-def remaining(restored: dict) -> Wanted | None:
+def remaining(restored: dict[str, Any]) -> Wanted | None:
     """Return what a new card still lacks: all, what failed in the restore before, or nothing.
 
     What that restore brought back is in use since, so it is newer than its backup.
@@ -77,7 +78,7 @@ def moment(text: str, now: float | None = None) -> float:
     return seconds
 
 
-def run(pool: Pool, site: Site, row: Row, wanted: Wanted, wait: float) -> dict:
+def run(pool: Pool, site: Site, row: Row, wanted: Wanted, wait: float) -> dict[str, Any]:
     """Restore, or with `preview` ask what would be done; return the result of the formula's `backup_restore`.
 
     :param wait: seconds to wait for SSH, also after a connection was lost
@@ -92,7 +93,7 @@ def run(pool: Pool, site: Site, row: Row, wanted: Wanted, wait: float) -> dict:
     return judged(row.name, name, follow(remote, job_steps.RestoreFollow(name), row, "restore", wait))
 
 
-def judged(node: str, name: str, ended: answers.Followed) -> dict:
+def judged(node: str, name: str, ended: answers.Followed) -> dict[str, Any]:
     """Return the result of a restore that ended well.
 
     :raises BadInput, NotSaved, NodeError: it did not
@@ -108,7 +109,7 @@ def judged(node: str, name: str, ended: answers.Followed) -> dict:
     return result
 
 
-def refusal(wanted: Wanted, preview: dict) -> NodeError | None:
+def refusal(wanted: Wanted, preview: dict[str, Any]) -> NodeError | None:
     """Return why a restore that was previewed would not be done, None if it would."""
     if preview.get("in_use") and not wanted.force and not preview["target"].startswith("container "):
         users = ", ".join(preview["in_use"])
@@ -117,7 +118,7 @@ def refusal(wanted: Wanted, preview: dict) -> NodeError | None:
     return None
 
 
-def lines(node: str, result: dict) -> list[str]:
+def lines(node: str, result: dict[str, Any]) -> list[str]:
     """Return what a restore does or did, a line for each step."""
     when = time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(result["time"]))
     head = f"{node}: {result['what']}: snapshot {result['snapshot'][:8]} of {when}"
@@ -129,12 +130,12 @@ def lines(node: str, result: dict) -> list[str]:
     return done
 
 
-def failures(result: dict) -> list[str]:
+def failures(result: dict[str, Any]) -> list[str]:
     """Return the names of the files, folders and volumes that the restore of a node could not restore."""
     return [one["name"] for one in result.get("left") or () if one["failed"]]
 
 
-def node_of(volume: str, states: dict[str, dict]) -> str:
+def node_of(volume: str, states: dict[str, dict[str, Any]]) -> str:
     """Return the node that saves a volume, from the nodes' state.json. Raise ValueError with why not one.
 
     That is the node whose last run saved it. If none did, because the run broke off or the volume was lost, it is the

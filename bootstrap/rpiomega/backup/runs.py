@@ -6,6 +6,8 @@ command follows the same run.
 
 from __future__ import annotations
 
+from typing import Any
+
 from rpiomega import agent, reach
 from rpiomega.backup.following import follow
 from rpiomega.bulk import Row
@@ -18,7 +20,7 @@ from rpiomega.site import Site
 from rpiomega.ssh import Pool
 
 
-def run(pool: Pool, site: Site, row: Row, what: str, wait: float, results: dict[str, dict]) -> None:
+def run(pool: Pool, site: Site, row: Row, what: str, wait: float, results: dict[str, dict[str, Any]]) -> None:
     """Start a backup or a drill on a node, or attach to the one that runs, and follow it to its end.
 
     :param what: ``backup`` or ``drill``

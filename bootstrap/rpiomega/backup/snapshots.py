@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+from typing import Any
+
 from omega.core.rfc3339 import seconds
 
 
-def chosen(listed: list[dict], volume: str = "", until: float | None = None) -> list[dict]:
+def chosen(listed: list[dict[str, Any]], volume: str = "", until: float | None = None) -> list[dict[str, Any]]:
     """Return the snapshots as {"id", "time" (seconds since 1970), "group", "mode", "run", "paths"}, the oldest first.
 
     :param listed: as the formula's `backup.list` returns them
@@ -20,11 +22,11 @@ def chosen(listed: list[dict], volume: str = "", until: float | None = None) -> 
     return sorted(newest.values(), key=lambda one: one["time"])
 
 
-def _one(item: dict) -> dict:
+def _one(item: dict[str, Any]) -> dict[str, Any]:
     kept = {key: item.get(key) or "" for key in ("group", "mode", "run")}
     return {"id": item["id"], "time": seconds(item["time"]), **kept, "paths": item.get("paths") or []}
 
 
-def _has(one: dict, volume: str) -> bool:
+def _has(one: dict[str, Any], volume: str) -> bool:
     """A group of several volumes has the name of the first one; the others are among its paths."""
     return one["group"] == f"volume:{volume}" or any(volume in path.split("/") for path in one["paths"])

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import sys
+from typing import TYPE_CHECKING
 
 import click
 
@@ -11,10 +12,15 @@ from rpiomega.accept import accept as accept_keys
 from rpiomega.commands.options import exit_code, over_ssh, ready
 from rpiomega.errors import NodeError
 
+if TYPE_CHECKING:
+    from pathlib import Path
+
 
 @click.command()
 @over_ssh
-def accept(site_file, nodes, ssh_config, log_dir, jobs, wait) -> None:
+def accept(
+    site_file: Path, nodes: tuple[str, ...], ssh_config: Path | None, log_dir: Path | None, jobs: int, wait: float
+) -> None:
     """Accept minions' keys on the master. Each is first compared, over SSH, with the key on its board."""
     site, pool, bulk = ready(site_file, nodes, ssh_config, log_dir, jobs)
     keys, error = [], None

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import sys
+from typing import TYPE_CHECKING
 
 import click
 
@@ -12,12 +13,24 @@ from rpiomega.commands.options import over_ssh, ready
 from rpiomega.node import job_steps
 from rpiomega.reboot import reboot as reboot_board
 
+if TYPE_CHECKING:
+    from pathlib import Path
+
 
 @click.command()
 @over_ssh
 @click.option("--dry-run", is_flag=True, help="Show what would change; change nothing.")
 @click.option("--reboot", is_flag=True, help="Reboot each board afterwards, and see that it comes back.")
-def address(site_file, nodes, ssh_config, log_dir, jobs, wait, dry_run, reboot) -> None:
+def address(
+    site_file: Path,
+    nodes: tuple[str, ...],
+    ssh_config: Path | None,
+    log_dir: Path | None,
+    jobs: int,
+    wait: float,
+    dry_run: bool,
+    reboot: bool,
+) -> None:
     """Give all boards (or those named) their host name and static address; `bootstrap` does this too.
 
     A board that cannot be reached at its new address goes back to its old one. Exit codes: 0 done,

@@ -8,6 +8,7 @@ import shlex
 import sys
 import time
 from pathlib import Path
+from typing import TYPE_CHECKING, Any
 
 import click
 
@@ -23,8 +24,12 @@ from rpiomega.commands.on_master import reported as _reported
 from rpiomega.commands.on_master import write_new
 from rpiomega.commands.options import Moment, over_master, read_site, site_option
 from rpiomega.errors import NodeError
-from rpiomega.node import job_steps
+from rpiomega.node import backup_kit, job_steps
 from rpiomega.report import printable
+
+if TYPE_CHECKING:
+    from rpiomega.site import Site
+    from rpiomega.ssh import Remote
 
 _FILE = click.Path(path_type=Path, dir_okay=False)
 _PAGE = click.Path(path_type=Path, dir_okay=False, allow_dash=True)
@@ -40,7 +45,16 @@ _PAGE = click.Path(path_type=Path, dir_okay=False, allow_dash=True)
 @click.option("--rotate", is_flag=True, help="Make new keys in the place of all; the recovery phrase stays.")
 @click.option("--change-bucket", is_flag=True, help="Set what differs from the site file in the cluster's own bucket.")
 @click.option("--dry-run", is_flag=True, help="Look, and print what would be done; change nothing.")
-def init(site_file, ssh_config, log_dir, wait, admin_key_file, rotate, change_bucket, dry_run) -> None:
+def init(
+    site_file: Path,
+    ssh_config: Path | None,
+    log_dir: Path | None,
+    wait: float,
+    admin_key_file: Path | None,
+    rotate: bool,
+    change_bucket: bool,
+    dry_run: bool,
+) -> None:
     """Create the bucket and the keys of the site's backups at Backblaze B2, and copy the keys to the master.
 
     Run it again if it was interrupted, or after a new node was added to the site file. Otherwise a second run changes
@@ -69,7 +83,15 @@ def init(site_file, ssh_config, log_dir, wait, admin_key_file, rotate, change_bu
 @click.option("--out", type=_PAGE, help="Where the page goes, mode 0600 (`-`: standard output); FILE.svg beside it.")
 @click.option("--overwrite", is_flag=True, help="Replace a file that is there.")
 @click.option("--check", type=KIT, metavar="FILE|-", help="Read a kit back, and open every repository with it alone.")
-def kit(site_file, ssh_config, log_dir, wait, out, overwrite, check) -> None:
+def kit(
+    site_file: Path,
+    ssh_config: Path | None,
+    log_dir: Path | None,
+    wait: float,
+    out: Path | None,
+    overwrite: bool,
+    check: dict[str, Any] | None,
+) -> None:
     """Write the recovery kit: one page that opens every backup when master and workstation are gone.
 
     With --check, a kit is read back and every repository opened with its content and nothing else: by this machine's
@@ -85,7 +107,9 @@ def kit(site_file, ssh_config, log_dir, wait, out, overwrite, check) -> None:
             _write(site_file, ssh_config, log_dir, wait, out, overwrite)
 
 
-def _write(site_file, ssh_config, log_dir, wait, out, overwrite) -> None:
+def _write(
+    site_file: Path, ssh_config: Path | None, log_dir: Path | None, wait: float, out: Path | None, overwrite: bool
+) -> None:
     site = read_site(site_file)
     path = out or Path(f"rpiomega-kit-{site.cluster}.txt")
     svg = path.with_name(path.name + ".svg")
@@ -105,7 +129,7 @@ def _write(site_file, ssh_config, log_dir, wait, out, overwrite) -> None:
     click.echo("then remove the files from this machine")
 
 
-def _check(site_file, ssh_config, log_dir, wait, found: dict) -> None:
+def _check(site_file: Path, ssh_config: Path | None, log_dir: Path | None, wait: float, found: dict[str, Any]) -> None:
     program = opening.local_restic()
     opened, recorded = [], ""
     if program:
@@ -138,9 +162,9 @@ def _shown(opened: list[opening.Opened]) -> None:
             click.echo(f"{one.node}: opens, {one.snapshots or 'no'} snapshot{many}{'' if one.snapshots else ' yet'}")
 
 
-def _record(site, remote, found: dict) -> str:
+def _record(site: Site, remote: Remote, found: dict[str, Any]) -> str:
     """Let the master record the check; return what to say. Raise NodeError if the kit is not the present one."""
-    hash_ = kits.backup_kit.digest(found)
+    hash_ = backup_kit.digest(found)
     if not agent.ask(remote, job_steps.BackupKit(hash_, int(time.time())), lambda event: None)["current"]:
         left = [name for name in site.nodes if name not in found["nodes"]]
         missing = f": it lacks {', '.join(left)}" if left else ": key, phrase or nodes have changed since"
@@ -154,7 +178,16 @@ def _record(site, remote, found: dict) -> str:
 @click.option("--into", required=True, type=click.Path(path_type=Path, file_okay=False), help="Folder for the copy.")
 @click.option("--kit", "found", type=KIT, help="A recovery kit (`-`: standard input) instead of the master's files.")
 @over_master
-def past(site_file, ssh_config, log_dir, wait, node, at, into, found) -> None:
+def past(
+    site_file: Path,
+    ssh_config: Path | None,
+    log_dir: Path | None,
+    wait: float,
+    node: str,
+    at: float,
+    into: Path,
+    found: dict[str, Any] | None,
+) -> None:
     """Copy NODE's repository as it was at a moment into a folder, from versions that were hidden or overwritten since.
 
     For a repository that an attacker, or a mistake, deleted or overwrote. Nothing at B2 is changed. The folder is a
@@ -183,7 +216,7 @@ def past(site_file, ssh_config, log_dir, wait, node, at, into, found) -> None:
     click.echo(f"next: restic -r {shlex.quote(str(into))} --no-lock snapshots   # the password is the recovery phrase")
 
 
-def _begun(into: Path, what: dict) -> Path:
+def _begun(into: Path, what: dict[str, Any]) -> Path:
     """Create the folder of a copy; return the path of a file beside it that exists until the copy is complete.
 
     :raises NodeError: the folder has something that is not of the same copy

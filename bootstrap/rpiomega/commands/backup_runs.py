@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import sys
+from typing import TYPE_CHECKING, Any
 
 import click
 from click.core import ParameterSource
@@ -18,6 +19,9 @@ from rpiomega.node import answers, job_steps
 from rpiomega.site import Site
 from rpiomega.ssh import Pool
 
+if TYPE_CHECKING:
+    from pathlib import Path
+
 # Seconds to wait for SSH without --wait, in commands where a dead node must not delay the result of the others.
 WAIT = 5.0
 
@@ -25,7 +29,15 @@ WAIT = 5.0
 @click.command()
 @over_ssh
 @click.option("--json", "as_json", is_flag=True, help="Each node's result as JSON on standard output.")
-def now(site_file, nodes, ssh_config, log_dir, jobs, wait, as_json) -> None:
+def now(
+    site_file: Path,
+    nodes: tuple[str, ...],
+    ssh_config: Path | None,
+    log_dir: Path | None,
+    jobs: int,
+    wait: float,
+    as_json: bool,
+) -> None:
     """Back up all nodes (or those named) now, and follow the runs until they have ended.
 
     The runs belong to the nodes: they go on if this command is ended or loses its connection, and a second one follows
@@ -37,7 +49,15 @@ def now(site_file, nodes, ssh_config, log_dir, jobs, wait, as_json) -> None:
 @click.command()
 @over_ssh
 @click.option("--json", "as_json", is_flag=True, help="Each node's result as JSON on standard output.")
-def drill(site_file, nodes, ssh_config, log_dir, jobs, wait, as_json) -> None:
+def drill(
+    site_file: Path,
+    nodes: tuple[str, ...],
+    ssh_config: Path | None,
+    log_dir: Path | None,
+    jobs: int,
+    wait: float,
+    as_json: bool,
+) -> None:
     """Restore the newest backups of all nodes (or those named) into a scratch folder, and compare them.
 
     What runs and what is saved stay as they are. Exit codes: 0 proven, 1 a drill failed, 2 bad input or no backups,
@@ -46,11 +66,20 @@ def drill(site_file, nodes, ssh_config, log_dir, jobs, wait, as_json) -> None:
     _run("drill", site_file, nodes, ssh_config, log_dir, jobs, wait, as_json)
 
 
-def _run(what: str, site_file, nodes, ssh_config, log_dir, jobs, wait, as_json) -> None:
+def _run(
+    what: str,
+    site_file: Path,
+    nodes: tuple[str, ...],
+    ssh_config: Path | None,
+    log_dir: Path | None,
+    jobs: int,
+    wait: float,
+    as_json: bool,
+) -> None:
     site, pool, bulk = with_backups(site_file, nodes, ssh_config, log_dir, jobs)
     if as_json:
         bulk = bulk.aside(jobs=jobs)
-    results: dict[str, dict] = {}
+    results: dict[str, dict[str, Any]] = {}
 
     def work(row: Row) -> None:
         runs.run(pool, site, row, what, wait, results)
@@ -80,7 +109,15 @@ _COMMAND = {"backup": "now", "drill": "drill"}
 @click.command()
 @over_ssh
 @click.option("--json", "as_json", is_flag=True, help="The status as JSON on standard output.")
-def status(site_file, nodes, ssh_config, log_dir, jobs, wait, as_json) -> None:
+def status(
+    site_file: Path,
+    nodes: tuple[str, ...],
+    ssh_config: Path | None,
+    log_dir: Path | None,
+    jobs: int,
+    wait: float,
+    as_json: bool,
+) -> None:
     """Show for each node the age of its newest backup and of its last good drill, what is saved, what is not and why,
     how much the bucket has of it, and about what that costs a month.
 
@@ -114,7 +151,18 @@ def status(site_file, nodes, ssh_config, log_dir, jobs, wait, as_json) -> None:
 @click.option("--volume", default="", metavar="NAME", help="Only snapshots with this volume.")
 @click.option("--at", type=Moment(), help="Only the newest ones up to then: 2026-11-28, or '2026-11-28 14:30'.")
 @click.option("--json", "as_json", is_flag=True, help="The snapshots as JSON on standard output.")
-def list_(site_file, nodes, ssh_config, log_dir, jobs, wait, named, volume, at, as_json) -> None:
+def list_(
+    site_file: Path,
+    nodes: tuple[str, ...],
+    ssh_config: Path | None,
+    log_dir: Path | None,
+    jobs: int,
+    wait: float,
+    named: tuple[str, ...],
+    volume: str,
+    at: float | None,
+    as_json: bool,
+) -> None:
     """List the snapshots of all nodes (or those named), the newest last; each node asks its repository.
 
     --at shows what a restore with the same --at takes: of each group the newest snapshot up to then. Exit codes: 0
@@ -122,7 +170,7 @@ def list_(site_file, nodes, ssh_config, log_dir, jobs, wait, named, volume, at, 
     """
     site, pool, bulk = with_backups(site_file, nodes + named, ssh_config, log_dir, jobs)
     wait, out, bulk = _short(wait), bulk.console, bulk.aside(jobs=jobs, looks=True)
-    found: dict[str, list[dict]] = {}
+    found: dict[str, list[dict[str, Any]]] = {}
 
     def ask(row: Row) -> None:
         listed = _ask(pool, site, row, wait, job_steps.BackupList())["snapshots"]
@@ -149,7 +197,7 @@ def _short(wait: float) -> float:
     return wait if given else WAIT
 
 
-def _ask(pool: Pool, site: Site, row: Row, wait: float, step: job_steps.JobStep) -> dict:
+def _ask(pool: Pool, site: Site, row: Row, wait: float, step: job_steps.JobStep) -> dict[str, Any]:
     """Return the data of a step that changes nothing; it takes no lock of the board."""
     row.start("ssh")
     remote = reach.connected(pool, site, row.name, wait, row.log)

@@ -29,7 +29,18 @@ from rpiomega.ssh import Pool
 @click.option("--json", "as_json", is_flag=True, help="Events as JSON lines on standard output.")
 @click.option("--renew-identity", is_flag=True, help="Renew a copied card's identity also on a member of a swarm.")
 @click.option("--reboot", is_flag=True, help="Reboot boards that need it, and see that they come back.")
-def bootstrap(site_file, nodes, ssh_config, log_dir, jobs, wait, dry_run, limit, as_json, **options) -> None:
+def bootstrap(
+    site_file: Path,
+    nodes: tuple[str, ...],
+    ssh_config: Path | None,
+    log_dir: Path | None,
+    jobs: int,
+    wait: float,
+    dry_run: bool,
+    limit: tuple[str, ...],
+    as_json: bool,
+    **options: bool,
+) -> None:
     """Prepare all boards (or those named): host name, boot flags, clock, address, Salt.
 
     Safe to run again at any time: each board reports what it still lacks, so a run that was cut short is
@@ -44,7 +55,7 @@ def carry_out(
     connection: tuple[Site, Pool, Bulk],
     options: Options,
     as_json: bool = False,
-    show: Callable = report.bootstrap,
+    show: Callable[[Bulk, Bootstrap, NodeError | None], None] = report.bootstrap,
 ) -> int:
     """Bootstrap the nodes of a connection (see `ready`), print how it went, and return the exit code.
 

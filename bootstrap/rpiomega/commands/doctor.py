@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import sys
 import time
+from typing import TYPE_CHECKING
 
 import click
 
@@ -14,6 +15,12 @@ from rpiomega.doctor.finding import Finding
 from rpiomega.doctor.fix import Fixer
 from rpiomega.doctor.run import Doctor
 
+if TYPE_CHECKING:
+    from pathlib import Path
+
+    from rpiomega.site import Site
+    from rpiomega.ssh import Pool
+
 
 @click.command()
 @waits(0)
@@ -21,7 +28,17 @@ from rpiomega.doctor.run import Doctor
 @click.option("--fix", is_flag=True, help="Cure what is safe to cure: clock, boot flags, kernel modules.")
 @click.option("--strict", is_flag=True, help="Warnings count as errors.")
 @click.option("--json", "as_json", is_flag=True, help="Findings and all facts as JSON on standard output.")
-def doctor(site_file, nodes, ssh_config, log_dir, jobs, wait, fix, strict, as_json) -> None:
+def doctor(
+    site_file: Path,
+    nodes: tuple[str, ...],
+    ssh_config: Path | None,
+    log_dir: Path | None,
+    jobs: int,
+    wait: float,
+    fix: bool,
+    strict: bool,
+    as_json: bool,
+) -> None:
     """Examine all nodes (or those named) side by side; name what is wrong, why it matters, and the cure.
 
     Changes nothing without --fix. Exit codes: 0 nothing worse than a warning, 1 an error was found (with --strict
@@ -56,7 +73,7 @@ def doctor(site_file, nodes, ssh_config, log_dir, jobs, wait, fix, strict, as_js
     sys.exit(130 if not finished else int(any(found.severity in bad for found in findings)))
 
 
-def _examine(site, pool, bulk: Bulk, wait: float) -> tuple[Doctor, bool]:
+def _examine(site: Site, pool: Pool, bulk: Bulk, wait: float) -> tuple[Doctor, bool]:
     doctor = Doctor(site, pool, wait)
     return doctor, doctor.run(bulk)
 

@@ -23,7 +23,7 @@ from rpiomega.site.load import unknown_node
               help="The image on the card: Raspberry Pi OS by its Debian name, or Ubuntu.")  # fmt: skip
 @click.option("--key", type=click.Path(path_type=Path, exists=True, dir_okay=False),
               help="The owner's SSH public key; default: that of users.identity.")  # fmt: skip
-def firstboot(node, site_file, output, release, key) -> None:
+def firstboot(node: str, site_file: Path, output: Path, release: str, key: Path | None) -> None:
     """Write what a blank card's boot partition needs: NODE then comes up with user, key, name and address.
 
     Exit codes: 0 written, 1 it could not be, 2 bad input.

@@ -7,6 +7,7 @@ import functools
 import os
 import sys
 import time
+from typing import TYPE_CHECKING, Any, cast
 
 import click
 
@@ -15,6 +16,9 @@ from rpiomega.lab.demo import run as run_demo
 from rpiomega.lab.engine import LabError
 from rpiomega.lab.phases import Phases
 from rpiomega.lab.state import Lab
+
+if TYPE_CHECKING:
+    from rpiomega.commands.options import Command
 
 DOCKER = click.option(
     "--docker",
@@ -40,11 +44,11 @@ def _report(line: str) -> None:
     click.echo(f"{time.strftime('%H:%M:%S')} {line}", err=True)
 
 
-def _errors(function):
+def _errors(function: Command) -> Command:
     """Print a LabError as one line and exit with 1."""
 
     @functools.wraps(function)
-    def wrapped(*args, **kwargs):
+    def wrapped(*args: Any, **kwargs: Any) -> Any:
         try:
             return function(*args, **kwargs)
         except LabError as err:
@@ -59,7 +63,7 @@ def _errors(function):
             )
             return sys.exit(1)
 
-    return wrapped
+    return cast("Command", wrapped)
 
 
 def _command(words: tuple[str, ...], node: str) -> list[str]:
@@ -88,7 +92,9 @@ def lab() -> None:
 @SALT
 @B2
 @_errors
-def up(name: str, nodes: int | None, release: str | None, stack: str | None, b2: bool | None, **sources) -> None:
+def up(
+    name: str, nodes: int | None, release: str | None, stack: str | None, b2: bool | None, **sources: str | None
+) -> None:
     """Bring a lab up: make what is missing, start what is off."""
     made = lifecycle.bring_up(_report, name, nodes, release, stack, b2=b2, **sources)
     for what, meaning in sorted(made.limits.items()):

@@ -6,6 +6,7 @@ import getpass
 import json
 import socket
 import sys
+from typing import TYPE_CHECKING
 
 import click
 from pydantic import TypeAdapter, ValidationError
@@ -16,6 +17,9 @@ from rpiomega.errors import NodeError
 from rpiomega.life import render
 from rpiomega.life.managers import LONGEST, Managers
 from rpiomega.site.values import Duration
+
+if TYPE_CHECKING:
+    from pathlib import Path
 
 
 def _span(_context: click.Context, _parameter: click.Parameter, value: str) -> str:
@@ -35,7 +39,20 @@ def _span(_context: click.Context, _parameter: click.Parameter, value: str) -> s
 @click.option("--timeout", type=click.IntRange(1), default=600, show_default=True, help="Seconds for each service.")
 @click.option("--dry-run", is_flag=True, help="Only say what would move and what would pause.")
 @click.option("--json", "as_json", is_flag=True, help="The result as JSON on standard output.")
-def maintenance(node, site_file, ssh_config, log_dir, wait, span, end, reason, stop, timeout, dry_run, as_json) -> None:
+def maintenance(
+    node: str,
+    site_file: Path,
+    ssh_config: Path | None,
+    log_dir: Path | None,
+    wait: float,
+    span: str,
+    end: bool,
+    reason: str,
+    stop: bool,
+    timeout: int,
+    dry_run: bool,
+    as_json: bool,
+) -> None:
     """Take NODE out of service: its services move to other nodes first, if possible without a failed request.
 
     Then it can be switched off. `--end`, or the end of `--for`, gives it back with the availability it had. Run it

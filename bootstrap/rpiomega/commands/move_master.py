@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import sys
+from typing import TYPE_CHECKING
 
 import click
 
@@ -16,13 +17,18 @@ from rpiomega.move_master.run import Run
 from rpiomega.move_master.turn import turn
 from rpiomega.site.load import unknown_node
 
+if TYPE_CHECKING:
+    from pathlib import Path
+
 
 @click.command()
 @click.argument("name", metavar="NODE")
 @over_master
 @click.option("--dry-run", is_flag=True, help="Look, and print the steps; change nothing.")
 @click.option("--yes", is_flag=True, help="Do not ask.")
-def move_master(name, site_file, ssh_config, log_dir, wait, dry_run, yes) -> None:
+def move_master(
+    name: str, site_file: Path, ssh_config: Path | None, log_dir: Path | None, wait: float, dry_run: bool, yes: bool
+) -> None:
     """Make NODE the Salt master. Give it the role master in the site file first. Services keep running.
 
     The new master gets the old one's keys and secrets, so that every minion trusts it. The old one keeps its other

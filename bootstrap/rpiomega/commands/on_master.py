@@ -7,6 +7,7 @@ import resource
 import sys
 from contextlib import contextmanager
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 import click
 
@@ -14,9 +15,14 @@ from omega.core.errors import Failure
 from rpiomega import reach
 from rpiomega.commands.options import read_site, ready
 
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+    from rpiomega.site import Site
+
 
 @contextmanager
-def reported():
+def reported() -> Iterator[None]:
     """Print an error of the block as cause and next step, and exit with 1. A crash writes no core file with secrets."""
     resource.setrlimit(resource.RLIMIT_CORE, (0, resource.getrlimit(resource.RLIMIT_CORE)[1]))
     try:
@@ -32,7 +38,9 @@ def reported():
 
 
 @contextmanager
-def connected(site_file, ssh_config, log_dir, wait):
+def connected(
+    site_file: Path, ssh_config: Path | None, log_dir: Path | None, wait: float
+) -> Iterator[tuple[Site, reach.Board]]:
     """Yield the site and a connection to its master."""
     name = read_site(site_file).master.name
     site, pool, bulk = ready(site_file, (name,), ssh_config, log_dir, 1)

@@ -8,6 +8,7 @@ import signal
 import sys
 from collections.abc import Callable
 from pathlib import Path
+from typing import Any, TypeVar
 
 import click
 
@@ -18,6 +19,8 @@ from rpiomega.errors import NodeError
 from rpiomega.site import Site, SiteError, load
 from rpiomega.site.load import unknown_node
 from rpiomega.ssh import Pool, Settings
+
+Command = TypeVar("Command", bound=Callable[..., Any])
 
 SITE_FILE = Path("pillar/site.sls")
 SITE = click.option(
@@ -31,12 +34,12 @@ SITE = click.option(
 )
 
 
-class Moment(click.ParamType):
+class Moment(click.ParamType):  # type: ignore[type-arg]  # older releases of click take no type arguments
     """The time of `--at`: seconds since 1970, of the workstation's zone unless the text names one."""
 
     name = "time"
 
-    def convert(self, value, param, ctx) -> float:
+    def convert(self, value: str | float, param: click.Parameter | None, ctx: click.Context | None) -> float:
         """Return the time; end the command with exit code 2 if it is none, or in the future."""
         if isinstance(value, float):
             return value
@@ -60,18 +63,18 @@ def site_option(path: Path) -> str:
     return "" if path == SITE_FILE else f" --site {path}"
 
 
-def over_ssh(command: Callable) -> Callable:
+def over_ssh(command: Command) -> Command:
     """Add the arguments and options of all commands that go to the nodes: those that `ready` takes, and `--wait`."""
     return connection(click.argument("nodes", nargs=-1, metavar="[NODE]...")(command))
 
 
-def connection(command: Callable) -> Callable:
+def connection(command: Command) -> Command:
     """Add the same options without the argument `nodes`, for a command that takes its nodes in another form."""
     jobs = click.option("--jobs", "-j", type=click.IntRange(1), default=16, show_default=True, help="Nodes at once.")
     return jobs(over_master(command))
 
 
-def over_master(command: Callable) -> Callable:
+def over_master(command: Command) -> Command:
     """Add the options of the commands that go to the master alone: those of `over_ssh` without nodes and `--jobs`."""
     command = SITE(command)
     file = click.Path(path_type=Path, exists=True, dir_okay=False)
@@ -83,11 +86,11 @@ def over_master(command: Callable) -> Callable:
     return wait(command)
 
 
-def waits(seconds: float) -> Callable[[Callable], Callable]:
+def waits(seconds: float) -> Callable[[Command], Command]:
     """Give `--wait` another default (seconds), for a command in which one dead node must not delay the others."""
 
-    def change(command: Callable) -> Callable:
-        options = command.__click_params__  # type: ignore[attr-defined]
+    def change(command: Command) -> Command:
+        options = command.__click_params__  # type: ignore[attr-defined]  # where click collects them
         next(each for each in options if each.name == "wait").default = seconds
         return command
 

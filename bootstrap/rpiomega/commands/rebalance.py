@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import sys
+from typing import TYPE_CHECKING, Any
 
 import click
 
@@ -13,6 +14,9 @@ from rpiomega.errors import NodeError
 from rpiomega.life import render
 from rpiomega.life.managers import LONGEST, Managers
 
+if TYPE_CHECKING:
+    from pathlib import Path
+
 
 @click.command()
 @over_master
@@ -20,7 +24,16 @@ from rpiomega.life.managers import LONGEST, Managers
 @click.option("--timeout", type=click.IntRange(1), default=600, show_default=True, help="Seconds for each task.")
 @click.option("--dry-run", is_flag=True, help="Only say what would move.")
 @click.option("--json", "as_json", is_flag=True, help="The result as JSON on standard output.")
-def rebalance(site_file, ssh_config, log_dir, wait, every, timeout, dry_run, as_json) -> None:
+def rebalance(
+    site_file: Path,
+    ssh_config: Path | None,
+    log_dir: Path | None,
+    wait: float,
+    every: bool,
+    timeout: int,
+    dry_run: bool,
+    as_json: bool,
+) -> None:
     """Spread the tasks of services over the nodes again, for example after a node was away. No request fails.
 
     A task moves only if its node has at least two more tasks of the service than another node that can take it. Exit
@@ -35,7 +48,7 @@ def rebalance(site_file, ssh_config, log_dir, wait, every, timeout, dry_run, as_
     with pool:
         try:
             managers = Managers(pool, site, wait, lambda line: click.echo(line, err=as_json))
-            options = {"all": every, "test": dry_run, "timeout": timeout}
+            options: dict[str, Any] = {"all": every, "test": dry_run, "timeout": timeout}
             answer = managers.call("swarm.rebalance", bound=LONGEST, **options)
         except NodeError as error:
             click.echo(f"{joined(error.subject, error.cause)}\n  next: {error.cure}", err=True)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 import sys
 from dataclasses import replace as changed
+from typing import TYPE_CHECKING
 
 import click
 
@@ -14,6 +15,9 @@ from rpiomega.errors import NodeError
 from rpiomega.remove import Master, Options, Removal, in_site
 from rpiomega.site.values import Name
 
+if TYPE_CHECKING:
+    from pathlib import Path
+
 
 @click.command()
 @over_ssh
@@ -21,7 +25,18 @@ from rpiomega.site.values import Name
 @click.option("--yes", is_flag=True, help="Do not ask.")
 @click.option("--force-dead", is_flag=True, help="The node does not answer and never will again.")
 @click.option("--replace", is_flag=True, help="It stays in the site file: a new board gets this dead node's name.")
-def remove(site_file, nodes, ssh_config, log_dir, jobs, wait, dry_run, yes, force_dead, replace) -> None:
+def remove(
+    site_file: Path,
+    nodes: tuple[str, ...],
+    ssh_config: Path | None,
+    log_dir: Path | None,
+    jobs: int,
+    wait: float,
+    dry_run: bool,
+    yes: bool,
+    force_dead: bool,
+    replace: bool,
+) -> None:
     """Take NODE out of swarm, Consul and Salt. Delete its entry in the site file first.
 
     A node that answers is drained and demoted first, then it leaves. Refused where swarm or Consul would lose the

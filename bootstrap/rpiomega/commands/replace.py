@@ -6,6 +6,7 @@ import contextlib
 import sys
 from collections.abc import Iterator
 from pathlib import Path
+from typing import TYPE_CHECKING, Any, cast
 
 import click
 
@@ -19,6 +20,9 @@ from rpiomega.errors import NodeError, Stopped
 from rpiomega.replace import board, plan
 from rpiomega.replace.run import Files, Run
 from rpiomega.site.load import unknown_node
+
+if TYPE_CHECKING:
+    from rpiomega.site import Site
 
 _THERE = click.Path(path_type=Path, dir_okay=False, exists=True)
 
@@ -35,7 +39,20 @@ _THERE = click.Path(path_type=Path, dir_okay=False, exists=True)
 @click.option("--new-swarm", is_flag=True, help="For the master, if it was the only manager: make a new swarm.")
 @click.option("--dry-run", is_flag=True, help="Look at the board and the cluster, print the steps; change nothing.")
 @click.option("--yes", is_flag=True, help="Do not ask.")
-def replace(name, site_file, ssh_config, log_dir, wait, host, saved, phrase, kit, new_swarm, dry_run, yes) -> None:
+def replace(
+    name: str,
+    site_file: Path,
+    ssh_config: Path | None,
+    log_dir: Path | None,
+    wait: float,
+    host: str,
+    saved: Path | None,
+    phrase: Path | None,
+    kit: dict[str, Any] | None,
+    new_swarm: bool,
+    dry_run: bool,
+    yes: bool,
+) -> None:
     """Replace a dead NODE with a blank board, which gets its name, address, roles, labels, and its data from backups.
 
     The old board has to be off, the new one on; the site file stays as it is. Run it again if it was interrupted. Exit
@@ -84,7 +101,7 @@ def _alone(lock: Path, name: str) -> Iterator[None]:
         yield
 
 
-def _refuse(site, name: str, source: object, new_swarm: bool) -> None:
+def _refuse(site: Site, name: str, source: object, new_swarm: bool) -> None:
     """End with exit code 2 if NODE is none of the site's, or if --saved, --kit or --new-swarm do not fit it."""
     wrong = unknown_node(site, (name,))
     if wrong:
@@ -99,7 +116,9 @@ def _refuse(site, name: str, source: object, new_swarm: bool) -> None:
         raise click.UsageError(f"{cause}: leave it out for {name}")
 
 
-def _files(site_file, saved, phrase, kit, dry_run: bool) -> Files | None:
+def _files(
+    site_file: Path, saved: Path | None, phrase: Path | None, kit: dict[str, Any] | None, dry_run: bool
+) -> Files | None:
     """Return a function that reads the lost master's files for the new one, None without --saved and --kit.
 
     The source is checked before anything is changed; with --kit only if this machine has restic. A site file that is
@@ -113,8 +132,8 @@ def _files(site_file, saved, phrase, kit, dry_run: bool) -> Files | None:
     return _from_kit(site_file, kit, dry_run) if kit else None
 
 
-def _from_kit(site_file: Path, kit: dict, dry_run: bool) -> Files:
+def _from_kit(site_file: Path, kit: dict[str, Any], dry_run: bool) -> Files:
     found, site = read_here(kit, site_file, 0, dry_run)
     if found:
         return lambda remote: found.files
-    return lambda remote: read_there(kit, remote, site, site_file, 0, dry_run)[0].files
+    return lambda remote: read_there(kit, remote, cast("Site", site), site_file, 0, dry_run)[0].files

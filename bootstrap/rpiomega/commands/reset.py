@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import sys
 from dataclasses import replace
+from typing import TYPE_CHECKING
 
 import click
 from pydantic import ValidationError
@@ -13,7 +14,14 @@ from rpiomega.commands.options import answerable, asking, exit_code, over_ssh, r
 from rpiomega.errors import NodeError
 from rpiomega.life import reset as resetting
 from rpiomega.life import waves
-from rpiomega.site import Node
+from rpiomega.site import Node, Site
+
+if TYPE_CHECKING:
+    from pathlib import Path
+
+    from rpiomega.bulk import Bulk, Row
+    from rpiomega.node import answers
+    from rpiomega.ssh import Pool
 
 QUESTION = "go on?"
 
@@ -26,7 +34,20 @@ QUESTION = "go on?"
 @click.option("--delete-data", is_flag=True, help="Also delete Docker's volumes, and what opens backups. For good.")
 @click.option("--at", metavar="ADDRESS", default="", help="Where NODE is, if it is not in the site file any more.")
 @click.option("--force", is_flag=True, help="Let NODE go without asking the others: they are gone, or soon will be.")
-def reset(site_file, nodes, ssh_config, log_dir, jobs, wait, everything, dry_run, yes, delete_data, at, force) -> None:
+def reset(
+    site_file: Path,
+    nodes: tuple[str, ...],
+    ssh_config: Path | None,
+    log_dir: Path | None,
+    jobs: int,
+    wait: float,
+    everything: bool,
+    dry_run: bool,
+    yes: bool,
+    delete_data: bool,
+    at: str,
+    force: bool,
+) -> None:
     """Make a board as it was before the bootstrap, and list what stays.
 
     NODE first leaves swarm, Consul and Salt; with --all the whole cluster is reset, the master last. Your data stays
@@ -47,7 +68,7 @@ def reset(site_file, nodes, ssh_config, log_dir, jobs, wait, everything, dry_run
         sys.exit(_one(pool, site, site_file, bulk, wanted, wait, yes))
 
 
-def _besides(site, nodes, at):
+def _besides(site: Site, nodes: tuple[str, ...], at: str) -> Site:
     """Return the site with a node that its file does not have any more."""
     if not nodes or nodes[0] in site.nodes:
         raise click.UsageError("--at is for a node that is not in the site file: rpiomega reset NODE --at ADDRESS")
@@ -59,7 +80,7 @@ def _besides(site, nodes, at):
     return site.model_copy(update={"nodes": {**site.nodes, node.name: node}})
 
 
-def _all(pool, site, bulk, wanted, wait, yes) -> int:
+def _all(pool: Pool, site: Site, bulk: Bulk, wanted: resetting.Wanted, wait: float, yes: bool) -> int:
     answerable(yes or wanted.dry_run)
     asking(len(bulk.rows))
     looking = bulk.aside(looks=True)
@@ -81,7 +102,7 @@ def _all(pool, site, bulk, wanted, wait, yes) -> int:
     return _end(run, site, data, wanted)
 
 
-def _foretell(pool, site, bulk, seen, wanted) -> None:
+def _foretell(pool: Pool, site: Site, bulk: Bulk, seen: waves.Seen, wanted: resetting.Wanted) -> None:
     """Show what would stay, before the question."""
     ahead = bulk.aside()
     look = replace(wanted, dry_run=True)
@@ -89,7 +110,7 @@ def _foretell(pool, site, bulk, seen, wanted) -> None:
     ahead.close()
 
 
-def _kept(data) -> None:
+def _kept(data: dict[str, answers.Reset]) -> None:
     """Print which of the owner's data stays, and which is deleted."""
     for name, found in data.items():
         for path, what in found.kept.items():
@@ -98,7 +119,7 @@ def _kept(data) -> None:
             click.echo(f"{name}: {path} is DELETED: {what}")
 
 
-def _one(pool, site, site_file, bulk, wanted, wait, yes) -> int:
+def _one(pool: Pool, site: Site, site_file: Path, bulk: Bulk, wanted: resetting.Wanted, wait: float, yes: bool) -> int:
     name = next(iter(bulk.rows))
     run, data = resetting.One(pool, site, site_file, name, wanted, click.echo), {}
     try:
@@ -107,7 +128,7 @@ def _one(pool, site, site_file, bulk, wanted, wait, yes) -> int:
         click.echo(report.refused(name, error), err=True)
         return 1
 
-    def work(row):
+    def work(row: Row) -> None:
         data[name] = run.run(row, wait)
 
     answerable(yes or wanted.dry_run)
@@ -136,7 +157,7 @@ def _one(pool, site, site_file, bulk, wanted, wait, yes) -> int:
     return code
 
 
-def _end(bulk, site, data, wanted) -> int:
+def _end(bulk: Bulk, site: Site, data: dict[str, answers.Reset] | None, wanted: resetting.Wanted) -> int:
     """Print the end of a run; return the exit code."""
     report.notes(bulk)
     if wanted.dry_run:

@@ -6,20 +6,24 @@ import json
 import sys
 from collections.abc import Callable
 from dataclasses import replace
+from typing import TYPE_CHECKING, Any
 
 import click
 
 from rpiomega import agent, reach, report
 from rpiomega.backup import restore as restores
-from rpiomega.backup.restore import BadInput, Wanted
+from rpiomega.backup.restore import Wanted
 from rpiomega.bulk import Bulk, Row
-from rpiomega.commands.options import Moment, answerable, connection, exit_code, with_backups
+from rpiomega.commands.options import Command, Moment, answerable, connection, exit_code, with_backups
 from rpiomega.commands.restore_cluster import restore_cluster
 from rpiomega.commands.restore_master import restore_master
-from rpiomega.errors import NodeError
+from rpiomega.errors import BadInput, NodeError
 from rpiomega.node import answers, job_steps
 from rpiomega.site import Site
 from rpiomega.ssh import Pool
+
+if TYPE_CHECKING:
+    from pathlib import Path
 
 
 @click.group()
@@ -31,7 +35,7 @@ restore.add_command(restore_master)
 restore.add_command(restore_cluster)
 
 
-def _options(command: Callable) -> Callable:
+def _options(command: Command) -> Command:
     text = "The newest snapshot up to then: '2026-11-28 14:30'."
     command = click.option("--at", type=Moment(), default=0.0, help=text)(command)
     command = click.option("--dry-run", is_flag=True, help="Show what would be done; write nothing.")(command)
@@ -45,7 +49,20 @@ def _options(command: Callable) -> Callable:
 @_options
 @click.option("--to", default="", metavar="FOLDER", help="A folder on the node that gets it instead of its place.")
 @click.option("--force", is_flag=True, help="Do not keep what is in its place.")
-def file(source, site_file, ssh_config, log_dir, jobs, wait, at, dry_run, yes, as_json, to, force) -> None:
+def file(
+    source: str,
+    site_file: Path,
+    ssh_config: Path | None,
+    log_dir: Path | None,
+    jobs: int,
+    wait: float,
+    at: float,
+    dry_run: bool,
+    yes: bool,
+    as_json: bool,
+    to: str,
+    force: bool,
+) -> None:
     """Restore a file or a folder of a node to its place there, or with --to into another folder.
 
     What is in its place and differs is kept as NAME.before-restore-DATE. Exit codes: 0 done, 1 it failed, 2 bad
@@ -68,7 +85,20 @@ def file(source, site_file, ssh_config, log_dir, jobs, wait, at, dry_run, yes, a
 @_options
 @click.option("--node", default="", metavar="NODE", help="The node of the volume; default: the one that saves it.")
 @click.option("--force", is_flag=True, help="Also while containers use it: they are paused, then restarted.")
-def volume(name, site_file, ssh_config, log_dir, jobs, wait, at, dry_run, yes, as_json, node, force) -> None:
+def volume(
+    name: str,
+    site_file: Path,
+    ssh_config: Path | None,
+    log_dir: Path | None,
+    jobs: int,
+    wait: float,
+    at: float,
+    dry_run: bool,
+    yes: bool,
+    as_json: bool,
+    node: str,
+    force: bool,
+) -> None:
     """Restore a Docker volume on the node that saved it.
 
     Its data is restored beside the present one, compared with the snapshot's manifest, then exchanged with it; the
@@ -88,7 +118,19 @@ def volume(name, site_file, ssh_config, log_dir, jobs, wait, at, dry_run, yes, a
 @click.argument("name", metavar="NODE")
 @_options
 @click.option("--force", is_flag=True, help="Also volumes that containers use: they are paused, then restarted.")
-def node(name, site_file, ssh_config, log_dir, jobs, wait, at, dry_run, yes, as_json, force) -> None:
+def node(
+    name: str,
+    site_file: Path,
+    ssh_config: Path | None,
+    log_dir: Path | None,
+    jobs: int,
+    wait: float,
+    at: float,
+    dry_run: bool,
+    yes: bool,
+    as_json: bool,
+    force: bool,
+) -> None:
     """Restore NODE's folders and volumes from its last backup, on the board that took its place.
 
     Without --at this is the last backup of the former card. Folders below /etc are not restored: they are listed, with
@@ -105,7 +147,7 @@ def node(name, site_file, ssh_config, log_dir, jobs, wait, at, dry_run, yes, as_
 
 def _where(site: Site, pool: Pool, bulk: Bulk, name: str, wait: float) -> Bulk:
     """Ask all nodes which of them saves a volume; return the Bulk of that one, or end with exit code 2."""
-    states: dict[str, dict] = {}
+    states: dict[str, dict[str, Any]] = {}
     bulk = bulk.aside()
 
     def ask(row: Row) -> None:
@@ -128,7 +170,7 @@ def _where(site: Site, pool: Pool, bulk: Bulk, name: str, wait: float) -> Bulk:
 def _run(site: Site, pool: Pool, bulk: Bulk, wanted: Wanted, wait: float, yes: bool, as_json: bool) -> None:
     """Preview, ask, restore, print; end with the exit code."""
     (node,) = bulk.rows
-    result: dict = {}
+    result: dict[str, Any] = {}
 
     def work(what: Wanted) -> Callable[[Row], None]:
         def one(row: Row) -> None:
@@ -157,7 +199,9 @@ def _run(site: Site, pool: Pool, bulk: Bulk, wanted: Wanted, wait: float, yes: b
     _end(bulk, node, finished, result, as_json, restores.refusal(wanted, result) if wanted.preview and result else None)
 
 
-def _end(bulk: Bulk, node: str, finished: bool, result: dict, as_json: bool, refused: NodeError | None = None) -> None:
+def _end(
+    bulk: Bulk, node: str, finished: bool, result: dict[str, Any], as_json: bool, refused: NodeError | None = None
+) -> None:
     """End with the exit code; `refused`: why the restore that was previewed would not be done now."""
     (row,) = bulk.rows.values()
     bulk.close()

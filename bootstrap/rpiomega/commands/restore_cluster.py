@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import sys
 import time
+from typing import TYPE_CHECKING, Any, cast
 
 import click
 
@@ -18,6 +19,11 @@ from rpiomega.commands.restore_master import read_here, read_there
 from rpiomega.errors import Stopped
 from rpiomega.recovery import Incomplete, Recovery
 
+if TYPE_CHECKING:
+    from pathlib import Path
+
+    from rpiomega.site import Site
+
 AGAIN = "run the same command again: it goes on from there"
 
 
@@ -28,7 +34,18 @@ AGAIN = "run the same command again: it goes on from there"
 @click.option("--new-swarm", is_flag=True, help="Make a new swarm, where the old one's state cannot be restored.")
 @click.option("--force", is_flag=True, help="Also over files of the master with other content, which are kept.")
 @connection
-def restore_cluster(site_file, ssh_config, log_dir, jobs, wait, kit, at, dry_run, new_swarm, force) -> None:
+def restore_cluster(
+    site_file: Path,
+    ssh_config: Path | None,
+    log_dir: Path | None,
+    jobs: int,
+    wait: float,
+    kit: dict[str, Any],
+    at: float,
+    dry_run: bool,
+    new_swarm: bool,
+    force: bool,
+) -> None:
     """Restore a whole cluster on blank boards, if no board of it is left. Only the recovery kit is needed.
 
     The blank boards have the addresses of the lost ones, or those that the site file gives as `host`. Run it again if
@@ -47,11 +64,22 @@ def restore_cluster(site_file, ssh_config, log_dir, jobs, wait, kit, at, dry_run
     sys.exit(code)
 
 
-def _run(site_file, ssh_config, log_dir, jobs, wait, kit, at, dry_run, new_swarm, force) -> int:
+def _run(
+    site_file: Path,
+    ssh_config: Path | None,
+    log_dir: Path | None,
+    jobs: int,
+    wait: float,
+    kit: dict[str, Any],
+    at: float,
+    dry_run: bool,
+    new_swarm: bool,
+    force: bool,
+) -> int:
     began = time.monotonic()
     found, site = read_here(kit, site_file, at, dry_run)
     if site is None:
-        site = master.parsed(found.site, "the backup")
+        site = master.parsed(cast("master.Found", found).site, "the backup")
     if dry_run and found:
         _preview(Reader(kit, opening.local_restic()), site, at)
         return 0
@@ -74,7 +102,7 @@ def _run(site_file, ssh_config, log_dir, jobs, wait, kit, at, dry_run, new_swarm
     return 0 if whole else 1
 
 
-def _preview(reader: Reader, site, at: float) -> None:
+def _preview(reader: Reader, site: Site, at: float) -> None:
     """Print for each node the backup that would be restored, and its parts."""
     for name in site.nodes:
         if name not in reader.kit["nodes"]:

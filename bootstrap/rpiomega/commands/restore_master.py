@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import sys
 from pathlib import Path
+from typing import TYPE_CHECKING, Any, cast
 
 import click
 
@@ -17,6 +18,10 @@ from rpiomega.errors import NodeError
 from rpiomega.node import answers, job_steps
 from rpiomega.report import count
 
+if TYPE_CHECKING:
+    from rpiomega.site import Site
+    from rpiomega.ssh import Remote
+
 _GROUPS = (master.SECRETS, "/etc/salt/pki/master", "/etc/salt/pki/minion", "/etc/salt", master.PILLAR)
 
 
@@ -26,7 +31,16 @@ _GROUPS = (master.SECRETS, "/etc/salt/pki/master", "/etc/salt/pki/minion", "/etc
 @click.option("--dry-run", is_flag=True, help="Read and verify the backup, show what would be written; write nothing.")
 @click.option("--force", is_flag=True, help="Also over files with other content, which are moved to a folder in /root.")
 @over_master
-def restore_master(site_file, ssh_config, log_dir, wait, kit, at, dry_run, force) -> None:
+def restore_master(
+    site_file: Path,
+    ssh_config: Path | None,
+    log_dir: Path | None,
+    wait: float,
+    kit: dict[str, Any],
+    at: float,
+    dry_run: bool,
+    force: bool,
+) -> None:
     """Restore the lost master's secrets, keys and site file to the board that takes its place.
 
     The board is blank and has the master's address; only the recovery kit is needed. A site file that is missing here
@@ -41,9 +55,19 @@ def restore_master(site_file, ssh_config, log_dir, wait, kit, at, dry_run, force
         sys.exit(130)
 
 
-def _run(site_file, ssh_config, log_dir, wait, kit, at: float, dry_run: bool, force: bool) -> None:
+def _run(
+    site_file: Path,
+    ssh_config: Path | None,
+    log_dir: Path | None,
+    wait: float,
+    kit: dict[str, Any],
+    at: float,
+    dry_run: bool,
+    force: bool,
+) -> None:
     found, site = read_here(kit, site_file, at, dry_run)
     if site is None:
+        found = cast("master.Found", found)
         click.echo(f"{found.name}: {_counted([item.path for item in found.files])}")
         click.echo(f"nothing is written: without {site_file} no board is asked")
         return
@@ -57,10 +81,13 @@ def _run(site_file, ssh_config, log_dir, wait, kit, at: float, dry_run: bool, fo
     report_written(site, site_file, done, dry_run)
 
 
-def read_here(kit: dict, site_file: Path, at: float, dry_run: bool):
+def read_here(
+    kit: dict[str, Any], site_file: Path, at: float, dry_run: bool
+) -> tuple[master.Found | None, Site | None]:
     """Read the lost master's backup with this machine's restic; write the site file if it is missing.
 
-    Return (Found, None if this machine has no restic; Site, None if the site file is still missing). Raise NodeError.
+    Return (Found, None if this machine has no restic; Site, None if the site file is still missing); never both None.
+    Raise NodeError.
     """
     program = opening.local_restic()
     site = read_site(site_file) if site_file.exists() else None
@@ -76,7 +103,9 @@ def read_here(kit: dict, site_file: Path, at: float, dry_run: bool):
     return None, site
 
 
-def read_there(kit: dict, remote, site, site_file: Path, at: float, dry_run: bool) -> tuple[master.Found, Reader]:
+def read_there(
+    kit: dict[str, Any], remote: Remote, site: Site, site_file: Path, at: float, dry_run: bool
+) -> tuple[master.Found, Reader]:
     """Read the lost master's backup with the restic of the board that takes its place. Raise NodeError."""
     click.echo(f"reading the backup with the restic of {site.master.name}")
     reader = Reader(kit, "restic", remote)
@@ -88,14 +117,14 @@ def read_there(kit: dict, remote, site, site_file: Path, at: float, dry_run: boo
     return found, reader
 
 
-def _found(reader: Reader, site, site_file: Path, at: float) -> master.Found:
+def _found(reader: Reader, site: Site | None, site_file: Path, at: float) -> master.Found:
     found = master.find(reader, site.master.name if site else "", at)
     head = f"{found.name}: snapshot {found.row['id'][:8]} of {found.at}, cluster {found.cluster}"
     click.echo(f"{head}: {count(found.checked, 'file')} compared with its manifest, all as saved")
     return found
 
 
-def write_site_file(text: str, site_file: Path, dry_run: bool):
+def write_site_file(text: str, site_file: Path, dry_run: bool) -> Site | None:
     """Write the site file if it is missing here; return the site, None if it stays missing."""
     if site_file.exists():
         same = site_file.read_text(encoding="utf-8") == text
@@ -110,7 +139,7 @@ def write_site_file(text: str, site_file: Path, dry_run: bool):
     return read_site(site_file)
 
 
-def report_written(site, site_file: Path, done: answers.MasterRestore, dry_run: bool) -> None:
+def report_written(site: Site, site_file: Path, done: answers.MasterRestore, dry_run: bool) -> None:
     """Print what a new master got, what it did not get, and the commands that come next."""
     name = site.master.name
     if done.kept:

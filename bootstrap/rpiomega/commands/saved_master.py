@@ -6,6 +6,7 @@ import os
 import tempfile
 import time
 from pathlib import Path
+from typing import Any
 
 import click
 
@@ -31,7 +32,15 @@ _PASSPHRASE = click.option(
 @over_master
 @_PASSPHRASE
 @click.option("--check", is_flag=True, help="Read FILE back: is it whole, does the passphrase open it? Asks no board.")
-def save_master(file, site_file, ssh_config, log_dir, wait, phrase, check) -> None:
+def save_master(
+    file: Path,
+    site_file: Path,
+    ssh_config: Path | None,
+    log_dir: Path | None,
+    wait: float,
+    phrase: Path | None,
+    check: bool,
+) -> None:
     """Save what a new master needs to FILE, encrypted: secrets, Salt's keys, own settings, site file.
 
     Keep it, with its passphrase, away from the boards. A file of the same master is replaced; any other is refused.
@@ -83,7 +92,16 @@ def _check(file: Path, site_file: Path, phrase: Path | None) -> None:
 @_PASSPHRASE
 @click.option("--dry-run", is_flag=True, help="Open the file, show what would be written; write nothing.")
 @click.option("--force", is_flag=True, help="Also over files with other content, which are moved to a folder in /root.")
-def restore_saved(file, site_file, ssh_config, log_dir, wait, phrase, dry_run, force) -> None:
+def restore_saved(
+    file: Path,
+    site_file: Path,
+    ssh_config: Path | None,
+    log_dir: Path | None,
+    wait: float,
+    phrase: Path | None,
+    dry_run: bool,
+    force: bool,
+) -> None:
     """Restore the secrets, keys and site file of a lost master from FILE to the board that takes its place.
 
     FILE was written by `rpiomega save-master`; the board is blank and has the master's address. `rpiomega replace` does
@@ -102,7 +120,7 @@ def restore_saved(file, site_file, ssh_config, log_dir, wait, phrase, dry_run, f
         report_written(site, site_file, done, dry_run)
 
 
-def _quiet(event: dict) -> None:
+def _quiet(event: dict[str, Any]) -> None:
     """Ignore an event: the progress of these steps is not shown."""
 
 

@@ -18,7 +18,7 @@ from rpiomega.scan import scan as found_on
 from rpiomega.site import SiteError, load
 
 
-def _network(_context, _parameter, values: tuple[str, ...]) -> list[str]:
+def _network(_context: click.Context, _parameter: click.Parameter, values: tuple[str, ...]) -> list[str]:
     for value in values:
         try:
             ipaddress.IPv4Network(value, strict=False)
@@ -35,7 +35,7 @@ def _network(_context, _parameter, values: tuple[str, ...]) -> list[str]:
 @click.option("--user", help="Login to look into boards with; default: users.admin of the site file, else pi.")
 @click.option("--all", "everything", is_flag=True, help="List hosts that do not look like boards as well.")
 @click.option("--json", "as_json", is_flag=True, help="JSON on standard output.")
-def scan(site_file, networks, bound, user, everything, as_json) -> None:
+def scan(site_file: Path, networks: list[str], bound: float, user: str | None, everything: bool, as_json: bool) -> None:
     """List boards on the local network: name, model, system, address, and whether SSH answers.
 
     Works without a site file, and does not use one that has mistakes. Changes nothing and remembers no host key. Exit

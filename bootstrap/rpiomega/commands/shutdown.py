@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import sys
+from typing import TYPE_CHECKING
 
 import click
 
@@ -12,13 +13,26 @@ from rpiomega.life import shutdown as stopping
 from rpiomega.life import waves
 from rpiomega.status import picture
 
+if TYPE_CHECKING:
+    from pathlib import Path
+
 
 @click.command()
 @over_ssh
 @click.option("--dry-run", is_flag=True, help="Show what would stop, and in which order; change nothing.")
 @click.option("--yes", is_flag=True, help="Do not ask.")
 @click.option("--force", is_flag=True, help="Also nodes that the quorum of the others needs.")
-def shutdown(site_file, nodes, ssh_config, log_dir, jobs, wait, dry_run, yes, force) -> None:
+def shutdown(
+    site_file: Path,
+    nodes: tuple[str, ...],
+    ssh_config: Path | None,
+    log_dir: Path | None,
+    jobs: int,
+    wait: float,
+    dry_run: bool,
+    yes: bool,
+    force: bool,
+) -> None:
     """Power the whole cluster off, or the nodes named.
 
     Workers first, then managers, the leader and the master last. Switched on again, in any order, the cluster comes

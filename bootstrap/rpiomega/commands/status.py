@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import sys
 import time
+from typing import TYPE_CHECKING
 
 import click
 from rich.console import Console
 
 from rpiomega import agent, reach
-from rpiomega.bulk import Bulk
+from rpiomega.bulk import Bulk, Row
 from rpiomega.commands.options import asking, over_ssh, ready, waits
 from rpiomega.doctor.finding import Finding
 from rpiomega.node import job_steps
@@ -19,6 +20,9 @@ from rpiomega.site.document import say_the_same
 from rpiomega.ssh import Pool, SshError
 from rpiomega.status import judge, picture, render
 
+if TYPE_CHECKING:
+    from pathlib import Path
+
 PAUSE = 5.0  # between two looks of --watch
 
 
@@ -27,7 +31,16 @@ PAUSE = 5.0  # between two looks of --watch
 @over_ssh
 @click.option("--json", "as_json", is_flag=True, help="The status as JSON on standard output.")
 @click.option("--watch", is_flag=True, help=f"Look again every {PAUSE:g} seconds, until Ctrl-C.")
-def status(site_file, nodes, ssh_config, log_dir, jobs, wait, as_json, watch) -> None:
+def status(
+    site_file: Path,
+    nodes: tuple[str, ...],
+    ssh_config: Path | None,
+    log_dir: Path | None,
+    jobs: int,
+    wait: float,
+    as_json: bool,
+    watch: bool,
+) -> None:
     """Show nodes, leaders, how many more failures the quorums survive, and each problem with its cure. Changes nothing.
 
     Works without quorum, without Salt and with nodes missing, and says so. Exit codes: 0 all is well or only
@@ -77,7 +90,7 @@ def gather(
 ) -> bool:
     """Ask all nodes of `bulk` at once; fill `facts` and `backups`. Return False if interrupted."""
 
-    def ask(row):
+    def ask(row: Row) -> None:
         row.start("ssh")
         remote = reach.connected(pool, site, row.name, wait, row.log)
         saved = [job_steps.BackupState()] if site.backup.bucket else []

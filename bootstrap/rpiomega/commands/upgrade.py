@@ -6,6 +6,7 @@ import functools
 import getpass
 import socket
 import sys
+from typing import TYPE_CHECKING, Any
 
 import click
 
@@ -18,6 +19,9 @@ from rpiomega.errors import NodeError
 from rpiomega.life.upgrade import LOG, Options, Upgrade, lines, salt_line, salt_turns
 from rpiomega.site.load import unknown_node
 
+if TYPE_CHECKING:
+    from pathlib import Path
+
 PARTS = ("docker", "consul", "b2", "os", "all", "salt")
 
 
@@ -29,7 +33,18 @@ PARTS = ("docker", "consul", "b2", "os", "all", "salt")
 @click.option("--skip", metavar="NODE", multiple=True, help="A node to leave alone, such as one that is broken.")
 @click.option("--no-reboot", is_flag=True, help="Reboot no node, also where an update asks for it.")
 @click.option("--no-backup", is_flag=True, help="Go on without a fresh backup of each node.")
-def upgrade(what, site_file, ssh_config, log_dir, wait, dry_run, canary, skip, no_reboot, no_backup) -> None:
+def upgrade(
+    what: str,
+    site_file: Path,
+    ssh_config: Path | None,
+    log_dir: Path | None,
+    wait: float,
+    dry_run: bool,
+    canary: str,
+    skip: tuple[str, ...],
+    no_reboot: bool,
+    no_backup: bool,
+) -> None:
     """Upgrade WHAT on all nodes to what the site file says, one node after the other.
 
     docker, consul and b2 are those of the site file; os are the packages of the system; without WHAT: all of these.
@@ -95,7 +110,7 @@ def _salt(bulk: Bulk, _run: object, error: NodeError | None) -> None:
     report.failures(bulk, error)
 
 
-def _shown(found: dict, names: list[str]) -> int:
+def _shown(found: dict[str, Any], names: list[str]) -> int:
     """Print what a dry run has found on the nodes `names`; return the exit code."""
     for line in lines(found["steps"], names):
         click.echo(line)

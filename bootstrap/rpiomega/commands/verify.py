@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import importlib.util
 import sys
+from typing import TYPE_CHECKING
 
 import click
 
@@ -12,6 +13,11 @@ from rpiomega.commands.options import over_ssh, ready, waits
 from rpiomega.errors import NodeError
 from rpiomega.verify import checks, report
 from rpiomega.verify.checks import Found
+
+if TYPE_CHECKING:
+    from pathlib import Path
+
+    from rpiomega.bulk import Row
 
 
 @click.command()
@@ -23,7 +29,20 @@ from rpiomega.verify.checks import Found
 @click.option("--verbose", "-v", is_flag=True, help="Also list what holds.")
 @click.option("--json", "as_json", is_flag=True, help="The report as JSON on standard output.")
 @click.option("--list", "as_list", is_flag=True, help="Only print the table of all checks.")
-def verify(site_file, nodes, ssh_config, log_dir, jobs, wait, only, salt, install, verbose, as_json, as_list):
+def verify(
+    site_file: Path,
+    nodes: tuple[str, ...],
+    ssh_config: Path | None,
+    log_dir: Path | None,
+    jobs: int,
+    wait: float,
+    only: str,
+    salt: bool,
+    install: bool,
+    verbose: bool,
+    as_json: bool,
+    as_list: bool,
+) -> None:
     """Check on every node (or those named) what bootstrap and states set up. Changes nothing.
 
     Exit codes: 0 everything holds, 1 something does not, 2 bad input, 130 interrupted.
@@ -43,7 +62,7 @@ def verify(site_file, nodes, ssh_config, log_dir, jobs, wait, only, salt, instal
     bulk = bulk.aside([site.master.name] if salt else names, jobs)
     found = {name: Found() for name in names}
 
-    def look(row):
+    def look(row: Row) -> None:
         row.start("ssh")
         remote = reach.connected(pool, site, row.name, wait, row.log)
         row.start("checks")

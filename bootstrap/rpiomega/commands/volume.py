@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import re
 import sys
+from typing import TYPE_CHECKING
 
 import click
 
@@ -17,6 +18,9 @@ from rpiomega.life.volume.run import carry_out
 from rpiomega.node import job_steps
 from rpiomega.node.answers import Volume
 from rpiomega.site.load import unknown_node
+
+if TYPE_CHECKING:
+    from pathlib import Path
 
 # What Docker calls volumes (moby, volume/service: names.RestrictedNamePattern).
 NAME = re.compile(r"[a-zA-Z0-9][a-zA-Z0-9_.-]+")
@@ -39,7 +43,20 @@ def volume() -> None:
 @click.option("--dry-run", is_flag=True, help="Only say what would be done, and what hinders it.")
 @click.option("--yes", is_flag=True, help="Do not ask.")
 @click.option("--json", "as_json", is_flag=True, help="The result as JSON on standard output.")
-def move(names, target, source, site_file, ssh_config, log_dir, wait, pause, delete_old, dry_run, yes, as_json) -> None:
+def move(
+    names: tuple[str, ...],
+    target: str,
+    source: str,
+    site_file: Path,
+    ssh_config: Path | None,
+    log_dir: Path | None,
+    wait: float,
+    pause: int,
+    delete_old: bool,
+    dry_run: bool,
+    yes: bool,
+    as_json: bool,
+) -> None:
     """Move local VOLUMEs and the services that use them to another node.
 
     The data is copied while the services run; they stop only while the last changes are copied and compared. After an

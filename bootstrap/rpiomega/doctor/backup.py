@@ -5,6 +5,7 @@ from __future__ import annotations
 import time
 from collections.abc import Iterator
 from dataclasses import replace
+from typing import Any
 
 from omega.core.errors import steps
 from rpiomega.doctor.finding import Finding
@@ -24,7 +25,7 @@ TIMERS = {
 }
 
 
-def examined(found: dict) -> BackupState | None:
+def examined(found: dict[str, Any]) -> BackupState | None:
     """Return the doctor's facts about a node's backups, None if there are none; an error of its reader is `problem`."""
     if "error" in found:
         return BackupState(problem=found["error"])
@@ -119,20 +120,20 @@ def _future(name: str, check: str, what: str, seconds: float, again: str) -> Fin
     )
 
 
-def failure(last: dict) -> str:
+def failure(last: dict[str, Any]) -> str:
     """Return in one line why a backup or a drill failed: its own cause, else those of its groups or checks."""
     parts = [*last.get("groups", []), *last.get("checks", [])]
     causes = [f"{one['name']}: {one.get('cause', '')}" for one in parts if not one.get("ok")]
     return last.get("cause") or "; ".join(causes) or "no cause is known"
 
 
-def next_step(last: dict) -> str:
+def next_step(last: dict[str, Any]) -> str:
     """Return what to do about a run that failed, as the run itself says: for all of it, else for its groups."""
     groups = (group.get("cure", "") for group in last.get("groups", []) if not group.get("ok"))
     return last.get("cure") or steps(groups, "rpiomega backup status")
 
 
-def next_proof(name: str, drill: dict) -> str:
+def next_proof(name: str, drill: dict[str, Any]) -> str:
     """Return what to do about a drill that failed on a node: what its checks say, else a new backup and drill."""
     again = f"rpiomega backup now {name}, then rpiomega backup drill {name}"
     again += "; if it fails again: docs/backup.md, When a drill fails"

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Callable, Iterator
+from typing import Any
 
 from rpiomega.doctor.finding import Finding
 from rpiomega.site import Site
@@ -11,7 +12,7 @@ from rpiomega.site import Site
 SPREAD = 2.0  # seconds between two clocks
 
 
-def check(site: Site, facts: dict[str, dict]) -> Iterator[Finding]:
+def check(site: Site, facts: dict[str, dict[str, Any]]) -> Iterator[Finding]:
     """Judge all examined nodes together; `facts` is node -> its facts."""
     yield from _names(facts)
     yield from _same(
@@ -30,7 +31,7 @@ def check(site: Site, facts: dict[str, dict]) -> Iterator[Finding]:
     yield from _swarms(facts)
 
 
-def _names(facts: dict[str, dict]) -> Iterator[Finding]:
+def _names(facts: dict[str, dict[str, Any]]) -> Iterator[Finding]:
     held = defaultdict(list)
     for node, found in facts.items():
         held[found["identity"]["hostname"]].append(node)
@@ -67,7 +68,9 @@ def _names(facts: dict[str, dict]) -> Iterator[Finding]:
                 )
 
 
-def _same(facts: dict[str, dict], check: str, values: Callable, why: str) -> Iterator[Finding]:
+def _same(
+    facts: dict[str, dict[str, Any]], check: str, values: Callable[[dict[str, Any]], dict[str, str]], why: str
+) -> Iterator[Finding]:
     held = defaultdict(set)
     for node, found in facts.items():
         for value in filter(None, values(found).values()):
@@ -85,13 +88,13 @@ def _same(facts: dict[str, dict], check: str, values: Callable, why: str) -> Ite
             yield Finding(node, check, "error", f"has no {check}", why, f"rpiomega bootstrap {node}")
 
 
-def _clone_cure(node: str, found: dict) -> str:
+def _clone_cure(node: str, found: dict[str, Any]) -> str:
     if found["docker"]["swarm"].get("state", "inactive") != "inactive":
         return f"rpiomega bootstrap {node}   (asks for --renew-identity: the node is in a swarm)"
     return f"rpiomega bootstrap {node}   (makes new ones on the cloned card)"
 
 
-def _clocks(facts: dict[str, dict]) -> Iterator[Finding]:
+def _clocks(facts: dict[str, dict[str, Any]]) -> Iterator[Finding]:
     offsets = {node: found["clock"]["offset"] for node, found in facts.items()}
     if len(offsets) < 2 or max(offsets.values()) - min(offsets.values()) <= SPREAD:
         return
@@ -107,7 +110,7 @@ def _clocks(facts: dict[str, dict]) -> Iterator[Finding]:
     )
 
 
-def _swarms(facts: dict[str, dict]) -> Iterator[Finding]:
+def _swarms(facts: dict[str, dict[str, Any]]) -> Iterator[Finding]:
     """Yield a finding for each manager if they are in several swarms; workers do not know the ID of their swarm."""
     held = {node: found["docker"]["swarm"].get("cluster", "") for node, found in facts.items()}
     clusters = sorted(set(filter(None, held.values())))

@@ -23,7 +23,7 @@ class Finding:
     cure: str
     fix: str = ""
 
-    def as_dict(self) -> dict:
+    def as_dict(self) -> dict[str, str]:
         """Return it as JSON data."""
         return asdict(self)
 

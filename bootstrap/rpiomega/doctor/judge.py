@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from typing import Any
 
 from rpiomega.doctor import backup, cluster, network, power, software, system
 from rpiomega.doctor.finding import Finding
@@ -11,7 +12,7 @@ from rpiomega.site import Node, Site
 READERS = ("identity", "boot", "power", "storage", "clock", "sources", "kernel", "docker", "leftovers")
 
 
-def judge(site: Site, facts: dict[str, dict]) -> list[Finding]:
+def judge(site: Site, facts: dict[str, dict[str, Any]]) -> list[Finding]:
     """Given the facts of the examined nodes (node -> facts), return what is wrong, in no order."""
     found = []
     whole = {}
@@ -34,7 +35,7 @@ def judge(site: Site, facts: dict[str, dict]) -> list[Finding]:
     return found + list(cluster.check(site, whole))
 
 
-def one(node: Node, facts: dict, site: Site) -> Iterator[Finding]:
+def one(node: Node, facts: dict[str, Any], site: Site) -> Iterator[Finding]:
     """Yield what is wrong with one node, without a look at the others."""
     name, swarm = node.name, site.swarm.enabled
     yield from system.cmdline(name, facts)

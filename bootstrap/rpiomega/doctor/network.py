@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import ipaddress
 from collections.abc import Iterator
+from typing import Any
 
 from rpiomega.doctor.finding import Finding
 from rpiomega.site import Node, Site
@@ -12,7 +13,7 @@ from rpiomega.site import Node, Site
 SWARM_POOL = "10.0.0.0/16"
 
 
-def address(node: Node, facts: dict, site: Site) -> Iterator[Finding]:
+def address(node: Node, facts: dict[str, Any], site: Site) -> Iterator[Finding]:
     """Check that the board has the address of the site file, and that this is not in the swarm's address pool."""
     held = {item["address"]: item for item in facts["identity"]["addresses"]}
     if node.address not in held:
@@ -47,7 +48,7 @@ def address(node: Node, facts: dict, site: Site) -> Iterator[Finding]:
         )
 
 
-def sources(node: str, facts: dict) -> Iterator[Finding]:
+def sources(node: str, facts: dict[str, Any]) -> Iterator[Finding]:
     """Check that names resolve and that the package sources answer."""
     found = facts["sources"]
     failed = {host: said[7:] for host, said in found["dns"].items() if said.startswith("error: ")}
@@ -85,7 +86,7 @@ def _source_cure(said: str, proxy: str) -> str:
     return f"check that {proxy} runs (sources.apt_proxy)" if proxy else "check the route and the firewall to it"
 
 
-def kernel(node: str, facts: dict, swarm: bool) -> Iterator[Finding]:
+def kernel(node: str, facts: dict[str, Any], swarm: bool) -> Iterator[Finding]:
     """Check VXLAN, iptables and IPVS, if the site has a swarm."""
     if not swarm:
         return
@@ -114,7 +115,7 @@ def kernel(node: str, facts: dict, swarm: bool) -> Iterator[Finding]:
         )
 
 
-def _iptables(node: str, found: dict) -> Iterator[Finding]:
+def _iptables(node: str, found: dict[str, Any]) -> Iterator[Finding]:
     tables = found["iptables"]
     if not tables["version"]:
         yield Finding(

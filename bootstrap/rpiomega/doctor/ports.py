@@ -10,6 +10,7 @@ import errno
 import os
 from collections.abc import Iterator
 from dataclasses import dataclass
+from typing import Any
 
 from rpiomega.doctor.finding import Finding
 from rpiomega.node.answers import Hold, Listen
@@ -68,7 +69,9 @@ def listening(site: Site, node: str) -> list[tuple[str, int]]:
     return sorted({(need.protocol, need.port) for need in needs(site) if need.target == node})
 
 
-def judge(tried: dict[str, list[dict]], held: dict[str, Hold], listened: dict[str, Listen]) -> Iterator[Finding]:
+def judge(
+    tried: dict[str, list[dict[str, Any]]], held: dict[str, Hold], listened: dict[str, Listen]
+) -> Iterator[Finding]:
     """Yield a finding for each port that is blocked or could not be tested.
 
     :param tried: node -> results of its connections to the others (step `connect`)
@@ -100,7 +103,7 @@ def judge(tried: dict[str, list[dict]], held: dict[str, Hold], listened: dict[st
             )
 
 
-def explain(result: dict, source: str, held: Hold | None, target: Listen, sender: Listen) -> str:
+def explain(result: dict[str, Any], source: str, held: Hold | None, target: Listen, sender: Listen) -> str:
     """Return why a connection test counts as blocked, "" if it does not."""
     said, busy = result["result"], result.get("busy", False)
     if said == "open":
@@ -125,11 +128,11 @@ def explain(result: dict, source: str, held: Hold | None, target: Listen, sender
     return ""
 
 
-def _holds(flows: list, own: set[str], result: dict) -> bool:
+def _holds(flows: list[list[Any]], own: set[str], result: dict[str, Any]) -> bool:
     return any(source in own and [sport, port] == [result["sport"], result["port"]] for source, sport, port in flows)
 
 
-def _cure(result: dict, said: str, source: str) -> str:
+def _cure(result: dict[str, Any], said: str, source: str) -> str:
     port, protocol, to = result["port"], result["protocol"], result["to"]
     if "own firewall" in said:
         return f"on {source}: find the rule of the OUTPUT chain with `sudo iptables -S OUTPUT; sudo nft list ruleset`"

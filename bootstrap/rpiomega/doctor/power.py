@@ -6,6 +6,7 @@ Source: `vcgencmd get_throttled` in raspberrypi.com/documentation/computers/os.h
 from __future__ import annotations
 
 from collections.abc import Iterator
+from typing import Any
 
 from rpiomega.doctor.finding import Finding
 
@@ -21,7 +22,7 @@ def decode(word: int) -> tuple[list[str], list[str]]:
     return now, past
 
 
-def check(node: str, facts: dict) -> Iterator[Finding]:
+def check(node: str, facts: dict[str, Any]) -> Iterator[Finding]:
     """Yield findings about the power supply and the temperature of a board."""
     word, celsius = facts["power"].get("throttled"), facts["power"].get("celsius")
     if word is not None:

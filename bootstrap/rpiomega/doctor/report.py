@@ -5,13 +5,16 @@ from __future__ import annotations
 import json
 import re
 from collections import Counter
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from rich.console import Console
 
 from rpiomega.doctor.finding import Finding
 from rpiomega.doctor.ports import explain
 from rpiomega.report import count
+
+if TYPE_CHECKING:
+    from rpiomega.doctor.run import Doctor
 
 STYLES = {"error": "bold red", "warning": "yellow", "note": "dim"}
 
@@ -22,7 +25,7 @@ def text(out: Console, findings: list[Finding], nodes: int, seconds: float, fini
     :param nodes: how many were examined
     :param finished: False if the user interrupted it
     """
-    groups: dict[tuple, list[str]] = {}
+    groups: dict[tuple[str, ...], list[str]] = {}
     for found in findings:
         cure = found.cure.replace(found.node, "NODE")
         groups.setdefault((found.severity, found.check, found.what, found.why, cure), []).append(found.node)
@@ -44,7 +47,7 @@ def _of_all(cure: str, names: list[str]) -> str:
     return cure.replace("NODE", " ".join(names))
 
 
-def as_json(findings: list[Finding], doctor: Any, fixed: dict, seconds: float) -> str:
+def as_json(findings: list[Finding], doctor: Doctor, fixed: dict[str, list[str]], seconds: float) -> str:
     """Return everything as one JSON document: findings, facts and port tries per node, what was fixed."""
     return json.dumps(
         {
@@ -58,7 +61,7 @@ def as_json(findings: list[Finding], doctor: Any, fixed: dict, seconds: float) -
     )
 
 
-def _judged(node: str, one: dict, doctor: Any) -> dict:
+def _judged(node: str, one: dict[str, Any], doctor: Doctor) -> dict[str, Any]:
     """Return a port try with ``blocked``: why it counts as blocked, empty if it does not."""
     target, sender = doctor.listened[one["to"]], doctor.listened[node]
     return {**one, "blocked": explain(one, node, doctor.held.get(one["to"]), target, sender)}

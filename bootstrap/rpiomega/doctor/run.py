@@ -6,6 +6,7 @@ import threading
 import time
 from collections.abc import Callable
 from dataclasses import dataclass, field
+from typing import Any
 
 from rpiomega import agent, reach
 from rpiomega.bulk import Bulk, Row
@@ -29,10 +30,10 @@ class Doctor:
     site: Site
     pool: Pool
     wait: float = 0.0
-    facts: dict[str, dict] = field(default_factory=dict)
+    facts: dict[str, dict[str, Any]] = field(default_factory=dict)
     listened: dict[str, answers.Listen] = field(default_factory=dict)
     held: dict[str, answers.Hold] = field(default_factory=dict)
-    tried: dict[str, list[dict]] = field(default_factory=dict)
+    tried: dict[str, list[dict[str, Any]]] = field(default_factory=dict)
 
     def run(self, bulk: Bulk) -> bool:
         """Examine the nodes of `bulk`; return False if interrupted."""
@@ -88,7 +89,7 @@ class Doctor:
             job_steps.Hold(),
         ]
 
-    def _on_event(self, row: Row, event: dict) -> None:
+    def _on_event(self, row: Row, event: dict[str, Any]) -> None:
         if event["event"] == "done":
             with self._changed:
                 if event["step"] == "examine":
@@ -132,11 +133,11 @@ class Doctor:
         wanted, held = self.site.nodes[node].address, [item["address"] for item in listen.addresses]
         return wanted if wanted in held or not held else held[0]
 
-    def _until(self, done: Callable, bound: float, row: Row, what: str) -> None:
+    def _until(self, done: Callable[[], bool], bound: float, row: Row, what: str) -> None:
         if not self._quietly(done, bound):
             raise NodeError(f"waited {bound:.0f} s for {what}", f"see the log {row.log_file}")
 
-    def _quietly(self, done: Callable, bound: float) -> bool:
+    def _quietly(self, done: Callable[[], bool], bound: float) -> bool:
         with self._changed:
             reached = self._changed.wait_for(lambda: done() or self.pool.stop.is_set(), bound)
         if self.pool.stop.is_set():
@@ -147,7 +148,9 @@ class Doctor:
 class _Part:
     """A thread with the job that opens a board's ports and examines it, while `Doctor` tests those of the others."""
 
-    def __init__(self, remote: Remote, row: Row, steps: list[job_steps.JobStep], on_event: Callable):
+    def __init__(
+        self, remote: Remote, row: Row, steps: list[job_steps.JobStep], on_event: Callable[[Row, dict[str, Any]], None]
+    ):
         self.error: BaseException | None = None
         self.ended = False
         self._remote, self._row, self._steps, self._on_event = remote, row, steps, on_event

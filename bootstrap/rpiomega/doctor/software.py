@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from typing import Any
 
 from omega.core import engine_fit
 from rpiomega.doctor.finding import Finding
@@ -12,7 +13,7 @@ from rpiomega.site import Node, Site
 NAMES = {"firewall-backend": "docker-firewall"}
 
 
-def docker(node: str, facts: dict, swarm: bool) -> Iterator[Finding]:
+def docker(node: str, facts: dict[str, Any], swarm: bool) -> Iterator[Finding]:
     """Check that the engine answers, has readable settings, and can run a swarm. A board without Docker is fine."""
     found = facts["docker"]
     daemon, info = found["daemon"], found["info"]
@@ -51,7 +52,7 @@ def docker(node: str, facts: dict, swarm: bool) -> Iterator[Finding]:
     yield from _swarm(node, found["swarm"])
 
 
-def _swarm(node: str, swarm: dict) -> Iterator[Finding]:
+def _swarm(node: str, swarm: dict[str, Any]) -> Iterator[Finding]:
     state = swarm.get("state", "inactive")
     if state in ("error", "locked", "pending"):
         said = f": {swarm['error']}" if swarm["error"] else ""
@@ -67,7 +68,7 @@ def _swarm(node: str, swarm: dict) -> Iterator[Finding]:
         )
 
 
-def leftovers(node: Node, facts: dict, site: Site) -> Iterator[Finding]:
+def leftovers(node: Node, facts: dict[str, Any], site: Site) -> Iterator[Finding]:
     """Check that no other software uses the board's ports, firewall rules and containers."""
     found, name = facts["leftovers"], node.name
     for what in found["software"]:
@@ -136,7 +137,7 @@ def leftovers(node: Node, facts: dict, site: Site) -> Iterator[Finding]:
         )
 
 
-def salt(node: Node, facts: dict, site: Site) -> Iterator[Finding]:
+def salt(node: Node, facts: dict[str, Any], site: Site) -> Iterator[Finding]:
     """Check that the minion, if there is one, runs and belongs to this site."""
     found = facts["identity"]["salt"]
     if not found["minion"]:
@@ -181,6 +182,6 @@ def salt(node: Node, facts: dict, site: Site) -> Iterator[Finding]:
         )
 
 
-def _by(found: dict, key: str) -> str:
+def _by(found: dict[str, Any], key: str) -> str:
     file = found.get(f"{key}_file")
     return f" ({file})" if file else ""

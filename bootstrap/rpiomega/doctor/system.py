@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from typing import Any
 
 from rpiomega.doctor.finding import Finding
 from rpiomega.node.kernel_line import FLAGS
@@ -16,7 +17,7 @@ LATENCY, LATENCY_FATAL, LATENCY_WORST = 100.0, 500.0, 2000.0
 MANAGER_MEMORY = 900  # MB
 
 
-def cmdline(node: str, facts: dict) -> Iterator[Finding]:
+def cmdline(node: str, facts: dict[str, Any]) -> Iterator[Finding]:
     """Check that the first line of cmdline.txt names a root file system. The firmware ignores all other lines."""
     found, problem = facts["boot"]["cmdline"], facts["boot"].get("problem")
     if problem:
@@ -44,7 +45,7 @@ def cmdline(node: str, facts: dict) -> Iterator[Finding]:
         )
 
 
-def memory_cgroup(node: str, facts: dict) -> Iterator[Finding]:
+def memory_cgroup(node: str, facts: dict[str, Any]) -> Iterator[Finding]:
     """Check that the memory cgroup is effective, not only requested on the kernel's command line."""
     boot = facts["boot"]
     if boot["memory_cgroup"]:
@@ -70,7 +71,7 @@ def memory_cgroup(node: str, facts: dict) -> Iterator[Finding]:
         )
 
 
-def userland(node: str, facts: dict) -> Iterator[Finding]:
+def userland(node: str, facts: dict[str, Any]) -> Iterator[Finding]:
     """Check that the system is a 64-bit one."""
     boot = facts["boot"]
     small = boot["bits"] == 32 or boot["userland"] in ("armhf", "armel", "i386")
@@ -98,7 +99,7 @@ def userland(node: str, facts: dict) -> Iterator[Finding]:
         )
 
 
-def memory(node: Node, facts: dict) -> Iterator[Finding]:
+def memory(node: Node, facts: dict[str, Any]) -> Iterator[Finding]:
     """Check that a manager or master has enough memory for Consul, Docker and Salt."""
     total, need = facts["boot"]["memory_mb"], "Salt, Consul and the engine need about 400 MB of it"
     if not 0 < total < MANAGER_MEMORY:
@@ -112,7 +113,7 @@ def memory(node: Node, facts: dict) -> Iterator[Finding]:
         yield Finding(node.name, "memory", "warning", f"the master with {total} MB of memory", need, cure)
 
 
-def clock(node: str, facts: dict) -> Iterator[Finding]:
+def clock(node: str, facts: dict[str, Any]) -> Iterator[Finding]:
     """Check that the clock is right and synchronised."""
     offset, state = facts["clock"]["offset"], facts["clock"]
     container = facts["boot"]["container"]
@@ -160,13 +161,13 @@ def clock(node: str, facts: dict) -> Iterator[Finding]:
         )
 
 
-def storage(node: str, facts: dict) -> Iterator[Finding]:
+def storage(node: str, facts: dict[str, Any]) -> Iterator[Finding]:
     """Check that the file systems have space and are writable, and that writes are fast enough."""
     yield from file_systems(node, facts["storage"]["file_systems"])
     yield from _latency(node, facts["latency"])
 
 
-def file_systems(node: str, found: dict) -> Iterator[Finding]:
+def file_systems(node: str, found: dict[str, Any]) -> Iterator[Finding]:
     """Yield each file system that is read-only, full or without inodes."""
     for path, state in found.items():
         if state["read_only"]:
@@ -193,7 +194,7 @@ def _read_only(node: str, path: str) -> Finding:
     return Finding(node, "read-only", "error", f"{path} is read-only", why, cure)
 
 
-def _space(node: str, path: str, found: dict) -> Iterator[Finding]:
+def _space(node: str, path: str, found: dict[str, Any]) -> Iterator[Finding]:
     what = f"{found['free_mb']} of {found['total_mb']} MB free on {path}"
     if path.startswith("/boot"):
         if found["free_mb"] < BOOT_SPACE:
@@ -208,7 +209,7 @@ def _space(node: str, path: str, found: dict) -> Iterator[Finding]:
         yield Finding(node, "space", severity, what, why, cure)
 
 
-def _latency(node: str, found: dict) -> Iterator[Finding]:
+def _latency(node: str, found: dict[str, Any]) -> Iterator[Finding]:
     if "error" in found:
         yield Finding(
             node,

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import hashlib
 import re
+from typing import Any
 
 import yaml
 
@@ -70,12 +71,12 @@ def _texts(plan: Plan) -> tuple[str, str]:
     return "#cloud-config\n" + _yaml(_user_data(plan)), _yaml(_network(plan))
 
 
-def _yaml(data: dict) -> str:
+def _yaml(data: dict[str, Any]) -> str:
     return yaml.safe_dump(data, sort_keys=False, allow_unicode=True, width=1000)
 
 
-def _user_data(plan: Plan) -> dict:
-    data: dict = {
+def _user_data(plan: Plan) -> dict[str, Any]:
+    data: dict[str, Any] = {
         "hostname": plan.name,
         # The bootstrap writes /etc/hosts; rewriting it at each boot would undo that.
         "manage_etc_hosts": False,
@@ -120,9 +121,9 @@ def _user_data(plan: Plan) -> dict:
     return data
 
 
-def _network(plan: Plan) -> dict:
+def _network(plan: Plan) -> dict[str, Any]:
     # `optional`: a board without its cable must not wait minutes at each boot.
-    card: dict = {"dhcp4": not plan.static, "optional": True}
+    card: dict[str, Any] = {"dhcp4": not plan.static, "optional": True}
     if plan.static:
         card["addresses"] = [f"{plan.address}/{plan.prefix}"]
         card["routes"] = [{"to": "default", "via": plan.gateway}]

@@ -12,6 +12,7 @@ import tarfile
 import tempfile
 from dataclasses import dataclass
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 import docker
 import docker.errors
@@ -21,6 +22,9 @@ from rpiomega.lab.consul import binary
 from rpiomega.lab.engine import LabError
 from rpiomega.lab.folders import cache_folder, whole_file
 from rpiomega.site.schema import Consul
+
+if TYPE_CHECKING:
+    from docker.models.containers import Container
 
 SMOKE = "rpiomega/smoke:1"
 # A program and the shared libraries it names, gathered below /out.
@@ -91,12 +95,14 @@ def path_of(name: str) -> Path:
     return cache_folder() / f"{name.replace('/', '-').replace(':', '-')}-{binary.architecture()}.tar.gz"
 
 
-def _pulled(client, name: str) -> bool:
+def _pulled(client: docker.DockerClient, name: str) -> bool:
     repository, _, tag = name.rpartition(":")
     return image.pull(name, f"{repository}:{tag}")
 
 
-def _assemble(client, release: str, name: str, script: str, files: dict[str, Path], command: list[str]) -> None:
+def _assemble(
+    client: docker.DockerClient, release: str, name: str, script: str, files: dict[str, Path], command: list[str]
+) -> None:
     """Run `script` in the Debian base, and make an image of the file /image.tar that it writes."""
     base = image.ensure_base(client, release, lambda line: None)
     with engine.explained(f"cannot make {name}"):
@@ -118,7 +124,7 @@ def _assemble(client, release: str, name: str, script: str, files: dict[str, Pat
             container.remove(force=True, v=True)
 
 
-def _import(client, container, name: str, command: list[str]) -> None:
+def _import(client: docker.DockerClient, container: Container, name: str, command: list[str]) -> None:
     chunks, _ = container.get_archive("/image.tar")
     with tempfile.TemporaryFile() as outer:
         for chunk in chunks:
@@ -131,7 +137,7 @@ def _import(client, container, name: str, command: list[str]) -> None:
     client.api.import_image_from_data(data, repository=repository, tag=tag, changes=[f"CMD [{listed}]"])
 
 
-def _save(client, name: str, keep: bool = False) -> Archive:
+def _save(client: docker.DockerClient, name: str, keep: bool = False) -> Archive:
     """Write an image's archive unless it exists; then remove the image, unless `keep`."""
     path = path_of(name)
     if not path.exists():

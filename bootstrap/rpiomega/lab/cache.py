@@ -6,12 +6,16 @@ One container with apt-cacher-ng and proxpi; it joins the network of every lab, 
 from __future__ import annotations
 
 import contextlib
+from typing import TYPE_CHECKING
 
 import docker
 import docker.errors
 
 from rpiomega.lab import engine
 from rpiomega.lab.state import Lab
+
+if TYPE_CHECKING:
+    from docker.models.containers import Container
 
 NAME = "rpiomega-cache"
 APT_PORT, PIP_PORT = 3142, 5000
@@ -66,7 +70,7 @@ def purge(client: docker.DockerClient) -> list[str]:
     return []
 
 
-def _container(client, image: str):
+def _container(client: docker.DockerClient, image: str) -> Container:
     try:
         container = client.containers.get(NAME)
         # Another release's image serves as well; a change of it must not cut off labs that are using the cache.
@@ -86,7 +90,7 @@ def _container(client, image: str):
     )
 
 
-def _labs(container) -> list[str]:
+def _labs(container: Container) -> list[str]:
     """Return the names of the labs whose networks the cache has joined."""
     networks = container.attrs["NetworkSettings"]["Networks"]
     return [name.removeprefix("rpiomega-") for name in networks if name.startswith("rpiomega-")]

@@ -6,6 +6,7 @@ import os
 import subprocess
 import sys
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 import click
 
@@ -14,11 +15,14 @@ from rpiomega.lab.engine import LabError
 from rpiomega.lab.phases import Phases
 from rpiomega.lab.state import Lab
 
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
 ROOT = Path(__file__).resolve().parents[3]
 APPLY_BOUND = 1500
 
 
-def run(bring_up, phases: Phases) -> Lab:
+def run(bring_up: Callable[[], Lab], phases: Phases) -> Lab:
     """Run the demo on the lab that `bring_up` returns; raise LabError at the first thing that does not work."""
     with phases.phase("virtual Pis"):
         lab = bring_up()

@@ -7,13 +7,15 @@ A node has its own address once it has been bootstrapped, a leased one before. T
 again would look like a scan: sshd of OpenSSH 9.8 and newer locks out who connects often without logging in.
 """
 
+from __future__ import annotations
+
 import socket
 import sys
 
 BOUND = 3.0
 
 
-def main(addresses):
+def main(addresses: list[str]) -> None:
     """Pass a connected socket to the ssh process at the other end of standard output."""
     cause = None
     for address in addresses:

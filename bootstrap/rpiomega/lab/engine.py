@@ -8,6 +8,7 @@ import re
 import struct
 from collections.abc import Callable, Iterator
 from pathlib import Path
+from typing import Any
 
 import docker
 import docker.errors
@@ -92,7 +93,7 @@ def settings_to_pass_on(*names: str) -> dict[str, str]:
     return {name: os.environ[name] for name in names if os.environ.get(name)}
 
 
-def ask(container: Container, method: str, what: str, bound: float) -> dict:
+def ask(container: Container, method: str, what: str, bound: float) -> dict[str, Any]:
     """Ask the engine about one container, such as GET ``json`` or POST ``kill``; return its answer, {} if it is empty.
 
     Killing a container that is off is no error.

@@ -116,7 +116,15 @@ def _package_lists(release: str) -> list[str]:
     return ["packages-pi", f"packages-pi-{release}"]
 
 
-def _ensure(client, kind: str, release: str, parts: list[str], report: Report, environment=None, script="") -> str:
+def _ensure(
+    client: docker.DockerClient,
+    kind: str,
+    release: str,
+    parts: list[str],
+    report: Report,
+    environment: dict[str, str] | None = None,
+    script: str = "",
+) -> str:
     script = script or f"provision-{kind}.sh"
     names = [script, "common.sh", *parts]
     ca = _host_certificates()
@@ -135,7 +143,14 @@ def _ensure(client, kind: str, release: str, parts: list[str], report: Report, e
     return tag
 
 
-def _provision(client, base: str, script: str, payload: dict[str, bytes], environment, tag: str) -> None:
+def _provision(
+    client: docker.DockerClient,
+    base: str,
+    script: str,
+    payload: dict[str, bytes],
+    environment: dict[str, str],
+    tag: str,
+) -> None:
     with engine.explained(f"cannot make image {tag}"):
         container = client.containers.create(
             base, ["sh", f"/lab/{script}"], environment=environment, labels={engine.LABEL: "image"}
@@ -153,7 +168,7 @@ def _provision(client, base: str, script: str, payload: dict[str, bytes], enviro
             container.remove(force=True, v=True)
 
 
-def _mmdebstrap(client, release: str, tag: str) -> None:
+def _mmdebstrap(client: docker.DockerClient, release: str, tag: str) -> None:
     if not shutil.which("mmdebstrap"):
         raise LabError("mmdebstrap is missing: `apt-get install mmdebstrap`, or use a machine with a registry")
     packages = [name for part in _package_lists(release) for name in (FILES / part).read_text().split()]
@@ -184,7 +199,7 @@ def pull(reference: str, tag: str) -> bool:
         return False
 
 
-def _exists(client, tag: str) -> bool:
+def _exists(client: docker.DockerClient, tag: str) -> bool:
     try:
         client.images.get(tag)
         return True
@@ -192,7 +207,7 @@ def _exists(client, tag: str) -> bool:
         return False
 
 
-def _remove_older(client, prefix: str, current: str) -> None:
+def _remove_older(client: docker.DockerClient, prefix: str, current: str) -> None:
     for image in client.images.list(name=REPOSITORY):
         for tag in image.tags:
             if tag.startswith(prefix) and tag != current:

@@ -6,6 +6,7 @@ import json
 import shutil
 from concurrent.futures import Future, ThreadPoolExecutor
 from pathlib import Path
+from typing import Any
 
 import docker
 import docker.errors
@@ -82,13 +83,13 @@ def bring_up(
     return up(client, known, report)
 
 
-def _prepare(client, lab: Lab, report: Report) -> tuple[str, list[archives.Archive]]:
+def _prepare(client: docker.DockerClient, lab: Lab, report: Report) -> tuple[str, list[archives.Archive]]:
     """Make images, archives, network and helpers; return the nodes' image and the archives they need."""
     _refuse_others(client, lab)
     with ThreadPoolExecutor() as pool, image.makers_end(client):
         image.ensure_base(client, lab.release, report)
         makers = (image.ensure_cache, archives.consul, archives.smoke)
-        jobs: list[Future] = [pool.submit(make, client, lab.release, report) for make in makers]
+        jobs: list[Future[Any]] = [pool.submit(make, client, lab.release, report) for make in makers]
         vendors = lab.vendor and pool.submit(image.ensure_vendor, client, lab.release, report, "salt" in lab.vendor)
         b2_image = lab.b2 and pool.submit(image.ensure_b2, client, lab.release, report)
         node_image = image.ensure_pi(client, lab.release, report, lab.stack)
@@ -113,7 +114,7 @@ def _refuse_others(client: docker.DockerClient, lab: Lab) -> None:
         raise LabError(cause, f"take another --name, or remove it: `rpiomega lab down --name {lab.name}`")
 
 
-def _place(lab: Lab, consul: archives.Archive, smoke: archives.Archive, vendors: dict[str, dict]) -> None:
+def _place(lab: Lab, consul: archives.Archive, smoke: archives.Archive, vendors: dict[str, dict[str, Any]]) -> None:
     """Copy the image archives to the folder of the site file, and write the site file."""
     for archive in (consul, smoke):
         target = lab.folder / archive.path.name
@@ -124,7 +125,7 @@ def _place(lab: Lab, consul: archives.Archive, smoke: archives.Archive, vendors:
     sitefile.write(lab, {"image": consul.image, "archive": consul.path.name}, repositories)
 
 
-def status(client: docker.DockerClient, lab: Lab) -> list[dict]:
+def status(client: docker.DockerClient, lab: Lab) -> list[dict[str, Any]]:
     """Return one dict per node: node, address, roles, power, systemd, image."""
     rows = []
     names = lab.node_names()
@@ -198,7 +199,7 @@ def _volumes(client: docker.DockerClient, name: str) -> list[Volume]:
     return [volume for volume in client.volumes.list() if volume.name.startswith(f"rpiomega-{name}-")]
 
 
-def describe(lab: Lab, rows: list[dict]) -> str:
+def describe(lab: Lab, rows: list[dict[str, Any]]) -> str:
     """Return a lab as JSON text."""
     keep = {"name": lab.name, "release": lab.release, "subnet": lab.subnet, "limits": lab.limits}
     files = {"site": str(lab.site_file), "ssh_config": str(lab.ssh_config)}

@@ -9,6 +9,7 @@ from __future__ import annotations
 import ipaddress
 import json
 import subprocess
+from typing import Any
 
 import docker
 import docker.errors
@@ -72,7 +73,14 @@ def ensure_router(client: docker.DockerClient, lab: Lab, image: str) -> None:
 
 
 def start_service(
-    client, lab: Lab, name: str, image: str, command, address: str, files: dict[str, bytes] | None = None, **options
+    client: docker.DockerClient,
+    lab: Lab,
+    name: str,
+    image: str,
+    command: list[str],
+    address: str,
+    files: dict[str, bytes] | None = None,
+    **options: Any,
 ) -> None:
     """Create or start a helper container of the lab, on its network at `address`; `files`: path -> content, put into
     a new one.
@@ -107,7 +115,7 @@ def remove(client: docker.DockerClient, lab_network: str) -> bool:
         raise
 
 
-def _used(client) -> list[ipaddress.IPv4Network]:
+def _used(client: docker.DockerClient) -> list[ipaddress.IPv4Network]:
     """Return the IPv4 subnets of Docker's networks and of this machine's routing table."""
     found = []
     for network in client.networks.list():

@@ -12,7 +12,7 @@ import click
 class Phases:
     """Announces each phase as it starts, remembers how long it took."""
 
-    def __init__(self):
+    def __init__(self) -> None:
         self.durations: dict[str, float] = {}
 
     @contextmanager

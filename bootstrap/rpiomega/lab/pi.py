@@ -6,6 +6,7 @@ import contextlib
 import subprocess
 import time
 from pathlib import Path
+from typing import TYPE_CHECKING, TypeVar
 
 import docker
 import docker.errors
@@ -17,12 +18,16 @@ from rpiomega.lab.engine import LabError
 from rpiomega.lab.image import archive
 from rpiomega.lab.state import Lab
 
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
 BOOT_BOUND = 180
 OFF_BOUND = 90
 ANSWER_BOUND = 15  # seconds for one request to the engine
 DATA = ("/var/lib/docker", "/var/lib/containerd")
 # Docker's default profiles forbid system calls and mounts that a board's systemd and dockerd need.
 _OPEN = ["seccomp=unconfined", "apparmor=unconfined"]
+_T = TypeVar("_T")
 
 
 def container_name(lab: Lab, node: str) -> str:
@@ -66,7 +71,7 @@ def wait_booted(lab: Lab, node: str, container: Container, bound: float = BOOT_B
 def wait_login(lab: Lab, node: str, bound: float = 60) -> None:
     """Wait until pi can log in over SSH and become root without a password."""
 
-    def login():
+    def login() -> tuple[bool, str]:
         done = subprocess.run(
             ["ssh", "-F", str(lab.ssh_config), "-o", "BatchMode=yes", "-o", "ConnectTimeout=5", node, "sudo -n true"],
             capture_output=True, text=True, timeout=30, check=False,
@@ -144,7 +149,7 @@ def _erase(client: docker.DockerClient, name: str) -> None:
             client.volumes.get(volume).remove(force=True)
 
 
-def _create(client, lab: Lab, node: str, image: str) -> Container:
+def _create(client: docker.DockerClient, lab: Lab, node: str, image: str) -> Container:
     name, address = container_name(lab, node), lab.leased_address(node)
     # If a container was removed by hand, its volumes still have that cluster's data; a new board has an empty card.
     _erase(client, name)
@@ -201,5 +206,5 @@ def _systemd(container: Container) -> tuple[str, str]:
     return ("running" if state == "running" else ""), state
 
 
-def _wait(bound: float, what: str, probe):
+def _wait(bound: float, what: str, probe: Callable[[], tuple[_T, str]]) -> _T:
     return until(seeing(probe), bound, what, failure=lambda late: LabError(late.cause))

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from typing import Any
+
 import yaml
 
 from rpiomega.lab import b2_container, cache
@@ -17,14 +19,16 @@ def roles(position: int, total: int) -> list[str]:
     return ["manager"] if total >= MANAGERS and position < MANAGERS else ["worker"]
 
 
-def write(lab: Lab, consul: dict[str, str] | None = None, repositories: dict[str, dict] | None = None) -> None:
+def write(
+    lab: Lab, consul: dict[str, str] | None = None, repositories: dict[str, dict[str, str]] | None = None
+) -> None:
     """Write the lab's site.sls.
 
     `consul`: its section of the site file (image, archive). `repositories`: section (docker, salt) -> `repository`.
     """
     repositories = repositories or {}
     names = lab.node_names()
-    content: dict = {
+    content: dict[str, Any] = {
         "cluster": lab.name,
         "nodes": {
             name: {

@@ -8,6 +8,7 @@ them.
 from __future__ import annotations
 
 import json
+from typing import Any
 
 import docker
 
@@ -34,7 +35,7 @@ def ensure(client: docker.DockerClient, lab: Lab, image: str) -> None:
     network.start_service(client, lab, container_name(lab), image, command, lab.address(HOST))
 
 
-def repositories(client: docker.DockerClient, lab: Lab) -> dict[str, dict]:
+def repositories(client: docker.DockerClient, lab: Lab) -> dict[str, dict[str, Any]]:
     """Return what a lab's repositories are: part -> `repository` (as in the site file), `versions`, oldest first."""
     with engine.explained(f"no repositories in lab {lab.name}"):
         container = client.containers.get(container_name(lab))

@@ -6,6 +6,7 @@ import contextlib
 import json
 import threading
 from collections.abc import Callable, Iterator
+from typing import Any
 
 from rpiomega import agent, reach
 from rpiomega.errors import NodeError, Stopped
@@ -42,7 +43,7 @@ class Managers:
                 return min(found, key=lambda one: (one == rather_not, one))
         raise NodeError("no manager of the swarm answers", "rpiomega status says what is wrong with the swarm")
 
-    def call(self, function: str, *words: str, node: str = "", bound: int = 300, **named: object) -> dict:
+    def call(self, function: str, *words: str, node: str = "", bound: int = 300, **named: object) -> dict[str, Any]:
         """
         Call an execution function on a manager; return its answer.
 
@@ -65,7 +66,7 @@ class Managers:
         """Show the progress that Consul records of a node's maintenance while the block runs."""
         remote = reach.board(self.pool, self.site, self.site.master)
 
-        def event(found: dict) -> None:
+        def event(found: dict[str, Any]) -> None:
             if found["event"] == "progress":
                 self.say(f"{node}: {found['what']}")
 

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+from typing import Any
+
 from rpiomega.report import local
 
 
-def drained(answer: dict, containers: list[str]) -> list[str]:
+def drained(answer: dict[str, Any], containers: list[str]) -> list[str]:
     """
     Return the lines on a node that is, or would be, out of service.
 
@@ -23,6 +25,6 @@ def drained(answer: dict, containers: list[str]) -> list[str]:
     return lines
 
 
-def spread(answer: dict) -> list[str]:
+def spread(answer: dict[str, Any]) -> list[str]:
     """Return the lines on services that were, or would be, spread: the answer of `swarm.rebalance`."""
     return [str(answer["comment"]), *(f"  left as it is: {name}: {why}" for name, why in answer["stays"].items())]

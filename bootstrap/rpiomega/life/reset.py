@@ -167,7 +167,7 @@ def stays(name: str, address: str, data: answers.Reset, delete_data: bool = Fals
     return lines
 
 
-def _inside(path: str, folders: dict) -> bool:
+def _inside(path: str, folders: dict[str, str]) -> bool:
     return any(
         path == folder or f"{path}/".startswith(f"{folder}/") or folder.startswith(f"{path}/") for folder in folders
     )

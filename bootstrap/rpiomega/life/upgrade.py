@@ -11,7 +11,7 @@ import queue
 import re
 import threading
 import time
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -47,7 +47,7 @@ class Upgrade:
     def __init__(self, site: Site, site_file: Path, remote: Remote, options: Options):
         self.site, self.site_file, self.remote, self.options = site, site_file, remote, options
         self.error: BaseException | None = None
-        self._events: dict[str, queue.Queue] = {}
+        self._events: dict[str, queue.Queue[dict[str, Any] | BaseException | None]] = {}
         self._last: dict[str, str] = {}
 
     # -- before --------------------------------------------------------------------------------------------
@@ -113,7 +113,7 @@ class Upgrade:
             rest = Stopped() if error and name in self._last else None
             events.put(error if name == at else rest)
 
-    def _one(self, event: dict, name: str) -> bool:
+    def _one(self, event: dict[str, Any], name: str) -> bool:
         """Pass one event to a node's row; return whether the master has to be rebooted before the run can continue."""
         kind = event["event"]
         if kind == "plan":
@@ -143,7 +143,7 @@ class Upgrade:
         seconds = round(time.monotonic() - began, 1)
         events.put({"event": "done", "step": "reboot", "status": "done", "seconds": seconds, "diff": [], "notes": []})
 
-    def _stream(self, **more: Any) -> Any:
+    def _stream(self, **more: Any) -> Iterator[dict[str, Any]]:
         """Start `upgrade.run` on the master; yield its events. Raise SshError, Stopped; NodeError if it breaks off."""
         options = self.options
         arguments = {

@@ -25,8 +25,7 @@ from rpiomega.move_master.plan import Plan
 from rpiomega.node import answers, job_steps, mark
 from rpiomega.node.answers import Membership
 from rpiomega.node.job_steps import MasterFile
-from rpiomega.node.steps.master_retire import KEPT
-from rpiomega.node.steps.standing import HELD, TAKEOVER
+from rpiomega.node.steps.standing import HELD, KEPT, TAKEOVER
 from rpiomega.remove import Master
 from rpiomega.salt_builds import Cache, default_folder
 from rpiomega.saved import master as saved

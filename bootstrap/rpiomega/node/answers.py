@@ -277,8 +277,8 @@ class Listen:
     rpiomega.node.doctor.identity.
     """
 
-    busy: list[list]
-    problems: list[list]
+    busy: list[list[Any]]
+    problems: list[list[Any]]
     addresses: list[dict[str, Any]]
 
 
@@ -288,8 +288,8 @@ class Hold:
     (None without connection tracking).
     """
 
-    seen: list[list]
-    passed: Optional[list[list]]
+    seen: list[list[Any]]
+    passed: Optional[list[list[Any]]]
 
 
 # -- backups ------------------------------------------------------------------------------------------------------

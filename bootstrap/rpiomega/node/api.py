@@ -29,7 +29,7 @@ def consul(board: Board, path: str) -> tuple[Any, str]:
     return _get(http.client.HTTPConnection("127.0.0.1", CONSUL_PORT, timeout=SECONDS), path, {"X-Consul-Token": token})
 
 
-def _get(connection: http.client.HTTPConnection, path: str, headers: dict) -> tuple[Any, str]:
+def _get(connection: http.client.HTTPConnection, path: str, headers: dict[str, str]) -> tuple[Any, str]:
     try:
         connection.request("GET", path, headers=headers)
         response = connection.getresponse()

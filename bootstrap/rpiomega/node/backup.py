@@ -10,6 +10,7 @@ import json
 import re
 import time
 from collections.abc import Callable
+from typing import Any
 
 from omega.core import files
 from omega.core.backup_state import misshapen
@@ -54,7 +55,7 @@ def read(board: Board) -> answers.BackupState:
     )
 
 
-def document(board: Board, path: str) -> tuple[dict, str]:
+def document(board: Board, path: str) -> tuple[dict[str, Any], str]:
     """Return (the JSON object of a file, ""), ({}, why it is none) if it is damaged, ({}, "") if there is no file."""
     text = board.read(path)
     if text is None:
@@ -66,7 +67,7 @@ def document(board: Board, path: str) -> tuple[dict, str]:
     return (found, "") if isinstance(found, dict) else ({}, f"{path} is damaged: it is not an object")
 
 
-def show(board: Board, name: str) -> dict:
+def show(board: Board, name: str) -> dict[str, Any]:
     """Return what systemd says of a unit (see `unit`), {} where there is no systemd."""
     if not board.has("systemctl"):
         return {}
@@ -75,7 +76,7 @@ def show(board: Board, name: str) -> dict:
     return unit(board.shell.run(asked, env={"TZ": "UTC"}).values)
 
 
-def unit(values: dict[str, str]) -> dict:
+def unit(values: dict[str, str]) -> dict[str, Any]:
     """Given a unit's properties, return ``load``, ``active``, ``sub``, ``result``, ``busy``, ``next``.
 
     ``busy``: the unit's program runs, or a job for it waits. A service that systemd will start again later
@@ -101,7 +102,7 @@ def _epoch(text: str) -> int:
         return 0
 
 
-def running(board: Board, units: dict[str, dict], progress: dict) -> str:
+def running(board: Board, units: dict[str, dict[str, Any]], progress: dict[str, Any]) -> str:
     """Return what is under way: ``backup``, ``drill``, ``restore`` or empty. Runs started by hand count, too.
 
     A backup, a drill and a restore have the same lock; the progress says which of them has it.
@@ -115,7 +116,7 @@ def running(board: Board, units: dict[str, dict], progress: dict) -> str:
     return what if what in ("drill", "restore") else "backup" if progress else "restore"
 
 
-def follow(step: Step, what: str, unit: str, ended: Callable[[Board, dict], bool], only: str = "") -> None:
+def follow(step: Step, what: str, unit: str, ended: Callable[[Board, dict[str, Any]], bool], only: str = "") -> None:
     """Wait until a run has ended; send the workstation each change of its progress.
 
     :param what: for the log and the error
@@ -123,7 +124,7 @@ def follow(step: Step, what: str, unit: str, ended: Callable[[Board, dict], bool
     :param only: the kind of progress that belongs to the run; while another run has the lock, report which one
     """
     board = step.board
-    shown: dict = {}
+    shown: dict[str, Any] = {}
     # `look` runs twice a second: too often for the node's log.
     quiet = Board(board.root, cancelled=board.cancelled)
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 from omega.core import recovery_kit
 from omega.core.errors import Failure
@@ -18,7 +18,7 @@ MARK = f"{FOLDER}/{recovery_kit.MARK}"
 INIT = "run `rpiomega backup init` on the workstation"
 
 
-def fields(board: Board) -> dict:
+def fields(board: Board) -> dict[str, Any]:
     """Return the kit's fields from the files of the master. Raise StepError if a file is missing."""
     try:
         return recovery_kit.fields(str(board.path(FOLDER)))
@@ -26,7 +26,7 @@ def fields(board: Board) -> dict:
         raise StepError(f"{FOLDER}: {error.cause}", error.cure) from None
 
 
-def mark(board: Board) -> dict:
+def mark(board: Board) -> dict[str, Any]:
     """Return `recovery_kit.mark` of the board. Raise StepError as `fields`."""
     try:
         return recovery_kit.mark(str(board.path(FOLDER)))

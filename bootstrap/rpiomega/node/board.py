@@ -34,7 +34,7 @@ class Board:
         self.tell = tell or (lambda event, **values: None)
         self.cancelled = cancelled or threading.Event()
         self.shell = Shell(self.log, self.cancelled)
-        self.shared: dict = {}  # what one step of a job leaves for the next
+        self.shared: dict[str, Any] = {}  # what one step of a job leaves for the next
 
     @property
     def live(self) -> bool:
@@ -62,7 +62,7 @@ class Board:
         """Return whether a command is on the board."""
         return self.live and shutil.which(command, path="/usr/sbin:/usr/bin:/sbin:/bin:/usr/local/bin") is not None
 
-    def ask(self, argv: list[str], env: dict) -> tuple[int, str]:
+    def ask(self, argv: list[str], env: dict[str, str]) -> tuple[int, str]:
         """Run a command that changes nothing; return its exit code and output (what `omega.core.dropin` needs)."""
         result = self.shell.run(argv, env=env)
         return result.code, result.output
@@ -79,7 +79,9 @@ class Board:
         if lost:
             raise StepError(lost[0].cause(path), f"{lost[0].cure(path)}{f', or {cure}' if cure else ''}")
 
-    def wait(self, what: str, probe: Callable, bound: float, cure: str, pause: float = 0.3) -> Any:
+    def wait(
+        self, what: str, probe: Callable[[], tuple[Any, object]], bound: float, cure: str, pause: float = 0.3
+    ) -> Any:
         """Return the first true value of `probe`, which returns (value, what it saw).
 
         Raise StepError naming `what`, the bound and the last thing seen; Cancelled if cancelled.
@@ -95,7 +97,7 @@ class Board:
         except TimedOut as late:
             raise StepError(late.cause, cure) from None
 
-    def release(self) -> dict:
+    def release(self) -> dict[str, str]:
         """Return os-release as a dict (keys in capitals)."""
         text = self.read("/etc/os-release") or self.read("/usr/lib/os-release") or ""
         pairs = (line.partition("=") for line in text.splitlines() if "=" in line and not line.startswith("#"))
@@ -131,7 +133,7 @@ class Board:
             cure = "expand the root file system or remove what is not needed (`df -h`, `apt-get clean`)"
             raise StepError(f"{free} MB free at {absolute}, {what} needs {megabytes} MB", cure)
 
-    def facts(self) -> dict:
+    def facts(self) -> dict[str, Any]:
         """Return what the workstation needs to know before it decides anything."""
         release = self.release()
         return {

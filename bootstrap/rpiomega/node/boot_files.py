@@ -178,7 +178,7 @@ def _last(board: Board, path: str, fragments: str, name: str) -> str | None:
     return setting[-1] if setting else None
 
 
-def _assigned(text: str, name: str) -> list[re.Match]:
+def _assigned(text: str, name: str) -> list[re.Match[str]]:
     return list(re.finditer(rf"^[ \t]*(?:export[ \t]+)?{name}=(.*)$", text, re.MULTILINE))
 
 

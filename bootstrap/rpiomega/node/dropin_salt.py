@@ -79,7 +79,7 @@ def python(board: Board, kind: str) -> str:
     return board.path(path) if board.exists(path) else ""
 
 
-def read(board: Board, program: str, role: str, ours: str, text: str | None, keys: list[str]) -> dict:
+def read(board: Board, program: str, role: str, ours: str, text: str | None, keys: list[str]) -> dict[str, Any]:
     """Return what Salt reads: ``files`` ([path, its keys, {key: value}], in the order of reading) and ``values``.
 
     `role`: minion or master; `ours`: path of our file, with `text` in place of what is on the card (None: as it is);
@@ -105,9 +105,9 @@ def read(board: Board, program: str, role: str, ours: str, text: str | None, key
     return found
 
 
-def lost(found: dict, keys: list[str], ours: str) -> list[Lost]:
+def lost(found: dict[str, Any], keys: list[str], ours: str) -> list[Lost]:
     """Return those of `keys` that our file sets and that are not in force, each with the last file that sets it."""
-    wanted: dict = next((values for path, _, values in found["files"] if path == ours), {})
+    wanted: dict[str, Any] = next((values for path, _, values in found["files"] if path == ours), {})
     lacking = []
     for key in keys:
         now = found["values"].get(key)
@@ -118,7 +118,7 @@ def lost(found: dict, keys: list[str], ours: str) -> list[Lost]:
     return lacking
 
 
-def leftovers(found: dict, lacking: list[Lost], ours: str) -> list[str]:
+def leftovers(found: dict[str, Any], lacking: list[Lost], ours: str) -> list[str]:
     """Return the files read after ours that set a key of `lacking` and have no other keys than those of LEFTOVER.
 
     The minion's main file is never one of them.

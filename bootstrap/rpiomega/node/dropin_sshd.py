@@ -81,7 +81,9 @@ def includes(path: str, folder: str) -> bool:
     return any(os.path.dirname(os.path.join(FOLDER, word)) == folder for value in values for word in _words(value))
 
 
-def lost(main: str, ours: str, run: Callable, user: str, wanted: dict[str, str]) -> list[Lost]:
+def lost(
+    main: str, ours: str, run: Callable[[list[str], dict[str, str]], tuple[int, str]], user: str, wanted: dict[str, str]
+) -> list[Lost]:
     """Return the settings of our file that are not in force for every connection.
 
     :param main: sshd's configuration file; `ours`: our file
@@ -95,7 +97,7 @@ def lost(main: str, ours: str, run: Callable, user: str, wanted: dict[str, str])
     tries = [(block, found) for block in sorted(blocks) for found in [_of(block, user)] if found]
     # These are last: if a Match block fits them, too, the loop below has reported it already.
     tries += [("", _connection(user=user)), ("", _connection(user="root"))]
-    lacking: dict[tuple, Lost] = {}
+    lacking: dict[tuple[str, str], Lost] = {}
     for block, connection in tries:
         code, output = run(["sshd", "-T", "-f", main, "-C", connection], {})
         if code:

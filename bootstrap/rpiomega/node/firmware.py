@@ -9,7 +9,6 @@ from __future__ import annotations
 import posixpath
 import re
 from collections.abc import Callable
-from typing import Any
 
 CONFIG, DEFAULT = "config.txt", "cmdline.txt"
 _SETTING = re.compile(r"(os_prefix|cmdline)\s*[= \t]\s*(.*)")
@@ -47,7 +46,13 @@ def _inside(name: str) -> str:
 
 
 def _follow(
-    read: Callable[[str], str | None], name: str, models: Any, state: dict, values: dict, given: Any, depth: int
+    read: Callable[[str], str | None],
+    name: str,
+    models: set[str] | None,
+    state: dict[str, bool | None],
+    values: dict[str, set[str]],
+    given: set[str],
+    depth: int,
 ) -> None:
     """Read a file into `values` and `given`. `state`: kind of filter -> whether it holds (None: cannot be decided)."""
     if depth > _DEPTH:
@@ -70,13 +75,13 @@ def _follow(
                 values[key] = {value} if active else values[key] | {value}
 
 
-def _all(state: dict) -> bool | None:
+def _all(state: dict[str, bool | None]) -> bool | None:
     if False in state.values():
         return False
     return None if None in state.values() else True
 
 
-def _section(name: str, models: set[str] | None, state: dict) -> None:
+def _section(name: str, models: set[str] | None, state: dict[str, bool | None]) -> None:
     """Add a filter to `state`: it replaces one of the same kind; filters of several kinds must all hold."""
     if name == "all":
         state.clear()

@@ -11,10 +11,12 @@ import sys
 import threading
 import time
 import traceback
+from collections.abc import Iterator
+from typing import Any
 
 from rpiomega.node import job_steps
 from rpiomega.node.board import Board
-from rpiomega.node.step import Cancelled, StepError
+from rpiomega.node.step import Cancelled, Step, StepError
 from rpiomega.node.steps import STEPS
 from rpiomega.node.volume import pipe
 
@@ -27,7 +29,7 @@ _lock = threading.Lock()
 _CREDENTIALS = re.compile(r"(https?://)[^/@\s:]+:[^/@\s]+@")
 
 
-def emit(event: str, **values) -> None:
+def emit(event: str, **values: object) -> None:
     """Write one event as a line of JSON.
 
     A broken pipe means that the workstation is gone: `_watch` cancels the job. A command that must not be
@@ -82,14 +84,14 @@ def _watch(cancelled: threading.Event) -> None:
 
 
 @contextlib.contextmanager
-def _locked(board: Board, job: dict):
+def _locked(board: Board, job: dict[str, Any]) -> Iterator[None]:
     """Hold the board's lock: two bootstraps at once would undo each other's work. A dry run reads only."""
     if job.get("dry_run") or not board.live:
         yield
         return
     with open(LOCK, "a+", encoding="utf-8") as handle:
 
-        def take():
+        def take() -> tuple[bool, str]:
             try:
                 fcntl.flock(handle, fcntl.LOCK_EX | fcntl.LOCK_NB)
                 return True, ""
@@ -104,7 +106,7 @@ def _locked(board: Board, job: dict):
         yield
 
 
-def _run(board: Board, job: dict) -> int:
+def _run(board: Board, job: dict[str, Any]) -> int:
     for args in [job_steps.read(item) for item in job["steps"]]:
         name = args.step
         step = STEPS[name](board, args)
@@ -131,7 +133,7 @@ def _run(board: Board, job: dict) -> int:
     return 0
 
 
-def _one(step, dry_run: bool) -> dict:
+def _one(step: Step, dry_run: bool) -> dict[str, Any]:
     diff = step.check()
     if not diff:
         return {"status": "ok", "diff": []}

@@ -337,7 +337,7 @@ class Examine(JobStep, step="examine"):
 class Listen(JobStep, step="listen"):
     """`ports`: [protocol, port] each."""
 
-    ports: list[list]
+    ports: list[list[Any]]
 
 
 class Hold(JobStep, step="hold"):
@@ -501,12 +501,12 @@ def read(item: Any) -> JobStep:
     return made(name, item.get("args", {}))
 
 
-def made(name: str, arguments: dict) -> JobStep:
+def made(name: str, arguments: dict[str, Any]) -> JobStep:
     """Return the step `name` with these arguments. Raise ValueError as `read`."""
     return _value(KINDS[name], arguments, f"step {name}")
 
 
-def answer(kind: type[Answer], data: dict) -> Answer:
+def answer(kind: type[Answer], data: dict[str, Any]) -> Answer:
     """Return the data of a step as its type of `rpiomega.node.answers`. Raise ValueError as `read`."""
     return _value(kind, data, kind.__name__)
 
@@ -526,14 +526,12 @@ def _value(kind: Any, value: Any, at: str) -> Any:
         return {_value(inside[0], key, at): _value(inside[1], each, f"{at}.{key}") for key, each in value.items()}
     if kind is float and type(value) is int:
         return float(value)
-    if kind is list and isinstance(value, (list, tuple)):
-        return list(value)
     if type(value) is not kind:
         raise ValueError(f"{at}: {type(value).__name__} where {getattr(kind, '__name__', kind)} belongs")
     return value
 
 
-def _fields(kind: Any, given: dict, at: str) -> Any:
+def _fields(kind: Any, given: dict[str, Any], at: str) -> Any:
     hints = get_type_hints(kind)
     fields = {each.name: each for each in dataclasses.fields(kind)}
     needed = {n for n, f in fields.items() if f.default is f.default_factory is dataclasses.MISSING}

@@ -5,7 +5,10 @@ from __future__ import annotations
 import json
 import re
 from dataclasses import dataclass
-from typing import Any
+from typing import TYPE_CHECKING, Any
+
+if TYPE_CHECKING:
+    from rpiomega.node.board import Board
 
 PATH = "/etc/rpiomega/node.json"
 # The minion's configuration: boards that an older version has set up have no other mark.
@@ -45,7 +48,7 @@ def parse(text: str) -> Mark:
     return Mark(node or (identity[1] if identity else ""), cluster, master[1] if master else "")
 
 
-def of_board(board: Any) -> Mark:
+def of_board(board: Board) -> Mark:
     """Return the mark of the board that this runs on."""
     return parse("\n".join(board.read(path) or "" for path in (PATH, MINION)))
 

@@ -8,6 +8,7 @@ from __future__ import annotations
 import http.client
 import os
 import urllib.request
+from collections.abc import Mapping
 
 from omega.core import apt_sources, openpgp
 from rpiomega.node import apt, files, salt_pip
@@ -143,7 +144,7 @@ class Onedir:
             raise
         self.notes += change.remarks
 
-    def _write(self, texts: dict, modes: dict) -> None:
+    def _write(self, texts: Mapping[str, str | bytes | None], modes: dict[str, int]) -> None:
         for path, text in texts.items():
             if text is None:
                 File(path, None).apply(self.board)

@@ -10,6 +10,7 @@ import json
 import os
 import shutil
 import sys
+from typing import Any
 
 from omega.core import files as core_files
 from rpiomega.node import answers, apt, files, job_steps
@@ -39,7 +40,7 @@ def key(board: Board, version: str) -> str:
     return "-".join([f"salt{version}", result.output.strip(), release.get("ID", "linux"), codename, python, REVISION])
 
 
-def installed(board: Board) -> dict:
+def installed(board: Board) -> dict[str, Any]:
     """Return the marker of the finished build that is in use ({"key", "salt", ...}), an empty dict if there is none."""
     try:
         return json.loads(board.read(f"{LINK}/{MARK}") or "{}")

@@ -5,7 +5,7 @@ from __future__ import annotations
 import hashlib
 import json
 import os
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
     from rpiomega.node.board import Board
@@ -33,7 +33,7 @@ def digest(board: Board) -> str:
     return found.hexdigest()
 
 
-def state(board: Board) -> dict:
+def state(board: Board) -> dict[str, Any]:
     """Return ``at`` (when it was saved, seconds since 1970) and ``stale`` (SECRETS have changed since); {} if never."""
     try:
         found = json.loads(board.read(MARK) or "{}")

@@ -42,7 +42,9 @@ class Shell:
         self.log = log
         self.cancelled = cancelled
 
-    def run(self, argv: list[str], timeout: float = 60, env: dict | None = None, finish: bool = False) -> Result:
+    def run(
+        self, argv: list[str], timeout: float = 60, env: dict[str, str] | None = None, finish: bool = False
+    ) -> Result:
         """Run a command and return its Result, whatever its exit code.
 
         `finish`: let it end even if the user cancels (a package manager killed half-way leaves a mess).
@@ -79,12 +81,12 @@ class Shell:
             raise StepError(f"`{' '.join(argv[:4])}` failed: {result.last}", cure)
         return result
 
-    def _read(self, process: subprocess.Popen, lines: list[str]) -> None:
+    def _read(self, process: subprocess.Popen[str], lines: list[str]) -> None:
         for line in process.stdout or ():
             lines.append(line)
             self.log(line.rstrip())
 
-    def _wait(self, process: subprocess.Popen, argv: list[str], timeout: float, finish: bool) -> None:
+    def _wait(self, process: subprocess.Popen[str], argv: list[str], timeout: float, finish: bool) -> None:
         deadline = time.monotonic() + timeout
         while True:
             try:
@@ -101,7 +103,7 @@ class Shell:
                 raise StepError(cause, "see this node's log for its last output")
 
     @staticmethod
-    def _end(process: subprocess.Popen) -> None:
+    def _end(process: subprocess.Popen[str]) -> None:
         for number in (signal.SIGTERM, signal.SIGKILL):
             try:
                 os.killpg(process.pid, number)

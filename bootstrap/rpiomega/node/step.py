@@ -60,7 +60,7 @@ class Step:
         self.board = board
         self.args = job_steps.made(self.name, args) if isinstance(args, dict) else args
         self.notes: list[str] = []
-        self.data: dict = {}
+        self.data: dict[str, Any] = {}
 
     def check(self) -> Diff:
         """Return what differs from what should be."""

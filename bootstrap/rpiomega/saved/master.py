@@ -10,7 +10,9 @@ import tarfile
 import time
 import zlib
 from dataclasses import dataclass, field, replace
+from typing import Any
 
+from omega.core.undo.look import STACKS
 from rpiomega.backup import master
 from rpiomega.errors import NodeError, last_line
 from rpiomega.node.job_steps import MasterFile
@@ -18,7 +20,7 @@ from rpiomega.saved import sealed
 from rpiomega.site import Site
 from rpiomega.ssh import Remote, shell
 
-PLACES = (master.SECRETS, *master.OF_SALT, master.PILLAR, master.STACKS)
+PLACES = (master.SECRETS, *master.OF_SALT, master.PILLAR, STACKS)
 CONSUL = f"{master.SECRETS}/consul"
 KEYS = ("/etc/salt/pki/master/master.pem", "/etc/salt/pki/master/master.pub")
 AUTHORITY = f"{CONSUL}/ca.pem"
@@ -72,7 +74,7 @@ def opened(data: bytes, passphrase: str, where: str) -> Saved:
     return _made(archive, head, where)
 
 
-def refuse_other(site: Site, head: dict, where: str) -> None:
+def refuse_other(site: Site, head: dict[str, Any], where: str) -> None:
     """Raise NodeError if a file is of another cluster than a site file, or of another master."""
     if head["cluster"] != site.cluster:
         cause = f"{where} is of cluster {head['cluster']}, the site file of cluster {site.cluster}"
@@ -82,7 +84,7 @@ def refuse_other(site: Site, head: dict, where: str) -> None:
         raise NodeError(cause, f"give the role master to {head['master']} again: the other nodes know it")
 
 
-def refuse_loss(head: dict, saved: Saved, where: str) -> None:
+def refuse_loss(head: dict[str, Any], saved: Saved, where: str) -> None:
     """Raise NodeError if an existing file has other secrets than this master: it may be their only copy."""
     if (head["cluster"], head["authority"]) != (saved.cluster, saved.authority):
         cause = f"{where} has the secrets of another master of cluster {head['cluster']}, and may be their only copy"
@@ -95,7 +97,7 @@ def _archive(remote: Remote, name: str) -> bytes:
     They are written to no disk on the way.
     """
     there = f'set --; for one in {shell(*PLACES)}; do [ ! -e "$one" ] || set -- "$@" "$one"; done'
-    large = f"find {master.STACKS} -type f -size +{master.LARGE}c 2>/dev/null"
+    large = f"find {STACKS} -type f -size +{master.LARGE}c 2>/dev/null"
     tar = 'tar --anchored --no-wildcards --exclude-from=- --hard-dereference -cf - "$@"'
     script = f"{there}; [ $# != 0 ] || set -- --files-from=/dev/null; {large} | {tar}"
     for _ in range(TRIES):
@@ -122,7 +124,7 @@ def _plain(files: list[MasterFile]) -> list[MasterFile]:
     return list(found.values())
 
 
-def _made(archive: bytes, head: dict, where: str) -> Saved:
+def _made(archive: bytes, head: dict[str, Any], where: str) -> Saved:
     try:
         files = _plain([item for item in master.entries(archive) if master.brought(item.path)])
     except (tarfile.TarError, EOFError):

@@ -19,6 +19,7 @@ import json
 import os
 import unicodedata
 from pathlib import Path
+from typing import Any
 
 from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
@@ -33,7 +34,7 @@ SUM = hashlib.sha256().digest_size
 _UNCHANGED = "nothing was written: give another copy of it"
 
 
-def seal(content: bytes, head: dict, passphrase: str) -> bytes:
+def seal(content: bytes, head: dict[str, Any], passphrase: str) -> bytes:
     """Return content as the bytes of a file.
 
     :param head: ``cluster``, ``master``, ``saved`` (seconds since 1970) and ``authority``; they stay readable
@@ -54,7 +55,7 @@ def read(file: Path) -> bytes:
     return file.read_bytes()
 
 
-def head(data: bytes, where: str) -> dict:
+def head(data: bytes, where: str) -> dict[str, Any]:
     """Return what anybody may read of a file. `where`: its name, for the error.
 
     :raises NodeError: it is no such file, of a newer version, or damaged

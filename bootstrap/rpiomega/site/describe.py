@@ -6,6 +6,7 @@ Not pydantic's own JSON Schema: that knows nothing of our `Shape`s, and differs 
 from __future__ import annotations
 
 import types
+from collections.abc import Iterable
 from typing import Annotated, Any, Literal, Union, get_args, get_origin, get_type_hints
 
 from pydantic import AfterValidator, BaseModel
@@ -16,7 +17,7 @@ from rpiomega.site.values import Shape
 _SCALARS = {str: "text", int: "whole number", bool: "true or false", Any: "anything"}
 
 
-def describe(model: type[BaseModel]) -> dict:
+def describe(model: type[BaseModel]) -> dict[str, Any]:
     """Return a section: ``{"type": "section", "text", "keys": {name: description}, "required": [names]}``.
 
     A description has a `type` ("text", "whole number", "true or false", "anything", "list", "mapping" or "section"),
@@ -39,7 +40,7 @@ def describe(model: type[BaseModel]) -> dict:
     return {"type": "section", "text": " ".join((model.__doc__ or "").split()), "keys": found, "required": required}
 
 
-def _type(hint: Any) -> dict:
+def _type(hint: Any) -> dict[str, Any]:
     origin, arguments = get_origin(hint), get_args(hint)
     if origin is Annotated:
         return {**_type(arguments[0]), **_bounds(arguments[1:])}
@@ -62,14 +63,14 @@ def _is_key(name: str, field: FieldInfo) -> bool:
     return name == "name" and not field.description
 
 
-def _own_name(hint: Any) -> dict | None:
+def _own_name(hint: Any) -> dict[str, Any] | None:
     fields = getattr(hint, "model_fields", {})
     if "name" in fields and _is_key("name", fields["name"]):
         return _type(get_type_hints(hint, include_extras=True)["name"])
     return None
 
 
-def _bounds(metadata: Any) -> dict:
+def _bounds(metadata: Iterable[object]) -> dict[str, Any]:
     found: dict[str, Any] = {}
     for item in metadata:
         if isinstance(item, AfterValidator) and isinstance(item.func, Shape):

@@ -6,7 +6,7 @@ import yaml
 
 from omega.core import mask, plain_yaml
 from rpiomega.site import mistakes
-from rpiomega.site.errors import Problem
+from rpiomega.site.errors import KeyPath, Problem
 
 TOP = "rpiomega"
 _TEXT = "tag:yaml.org,2002:str"
@@ -42,13 +42,13 @@ class Document:
 
     def __init__(self, text: str):
         self.data: object = None
-        self.lines: dict[tuple, int] = {}
-        self.plain: dict[tuple, str] = {}
+        self.lines: dict[KeyPath, int] = {}
+        self.plain: dict[KeyPath, str] = {}
         self.problems: list[Problem] = []
         self.odd: list[Problem] = []
         self._parse(text)
 
-    def line(self, key: tuple) -> int | None:
+    def line(self, key: KeyPath) -> int | None:
         """Return the line of `key`, or of the nearest parent that is in the file."""
         for length in range(len(key), -1, -1):
             if key[:length] in self.lines:
@@ -77,7 +77,7 @@ class Document:
             place, cause, cure = mistakes.explain(text, error)
             self.problems.append(Problem((), f"not YAML: {cause}", cure, place))
 
-    def _walk(self, node: yaml.Node, path: tuple, parents: set[int]) -> None:
+    def _walk(self, node: yaml.Node, path: KeyPath, parents: set[int]) -> None:
         self.lines.setdefault(path, node.start_mark.line + 1)
         if id(node) in parents:  # an alias that contains itself
             raise yaml.MarkedYAMLError(problem="an alias contains itself", problem_mark=node.start_mark)
@@ -101,7 +101,7 @@ class Document:
         elif isinstance(node, yaml.MappingNode):
             self._walk_mapping(node, path, parents)
 
-    def _walk_mapping(self, node: yaml.MappingNode, path: tuple, parents: set[int]) -> None:
+    def _walk_mapping(self, node: yaml.MappingNode, path: KeyPath, parents: set[int]) -> None:
         seen: dict[str, int] = {}
         for key_node, value in node.value:
             line = key_node.start_mark.line + 1

@@ -4,16 +4,19 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 from pathlib import Path
+from typing import Union
 
 from omega.core import mask
 from omega.core.errors import Failure, line
+
+KeyPath = tuple[Union[str, int], ...]
 
 
 @dataclass(frozen=True)
 class Problem:
     """One defect: where it is (`key` is a path such as ``("nodes", "pi", "address")``), why, and what is allowed."""
 
-    key: tuple
+    key: KeyPath
     cause: str
     allowed: str = ""
     line: int | None = None

@@ -6,6 +6,7 @@ import datetime
 import difflib
 from collections.abc import Iterable
 from pathlib import Path
+from typing import Any
 
 from pydantic import ValidationError
 
@@ -13,7 +14,7 @@ from omega.core import mask
 from rpiomega.site import checks
 from rpiomega.site.describe import describe
 from rpiomega.site.document import TOP, Document
-from rpiomega.site.errors import Problem, SiteError
+from rpiomega.site.errors import KeyPath, Problem, SiteError
 from rpiomega.site.schema import Site
 
 _PLAIN = {
@@ -58,7 +59,7 @@ def load(path: Path, files: bool = True) -> Site:
     return site
 
 
-def _validate(data: object, plain: dict[tuple, str]) -> tuple[Site | None, list[Problem]]:
+def _validate(data: object, plain: dict[KeyPath, str]) -> tuple[Site | None, list[Problem]]:
     if not isinstance(data, dict) or TOP not in data:
         return None, [Problem((), f"the top-level key `{TOP}` is missing", _top(data))]
     extra = [Problem((str(key),), "not known here", f"all settings are below `{TOP}`") for key in data if key != TOP]
@@ -78,7 +79,7 @@ def _number(problem: Problem) -> Problem:
     return Problem(problem.key, problem.cause, "write the number you mean in plain digits, as 24", problem.line)
 
 
-def _merged(key: tuple) -> tuple:
+def _merged(key: KeyPath) -> KeyPath:
     """Return the key path that a value below a merge key (`<<`) gets."""
     return tuple(part for part in key if part != "<<")
 
@@ -108,7 +109,7 @@ def _named(body: object) -> tuple[object, list[Problem]]:
     return {**body, "nodes": named}, renamed
 
 
-def _joined(details: list[dict]) -> list[dict]:
+def _joined(details: list[dict[str, Any]]) -> list[dict[str, Any]]:
     """Return one error for each value: pydantic has two for a value that may be text or a number."""
     texts = {item["loc"][:-1] for item in details if item["loc"] and item["loc"][-1] == "str"}
     kept = [item for item in details if item["loc"][:-1] not in texts or item["loc"][-1] == "str"]
@@ -127,7 +128,7 @@ def _with_line(problem: Problem, document: Document) -> Problem:
     return Problem(key, problem.cause, problem.allowed, problem.line or document.line(key))
 
 
-def _translate(item: dict, plain: str | None) -> Problem:
+def _translate(item: dict[str, Any], plain: str | None) -> Problem:
     key, kind, value = tuple(item["loc"]), item["type"], item["input"]
     context = item.get("ctx", {})
     if kind == "extra_forbidden":
@@ -167,14 +168,14 @@ def _quoted(value: object, plain: str | None) -> str:
     return f'; put it in quotes: "{plain}"' if plain else "; put it in quotes as it is there"
 
 
-def _shown(value: object, key: tuple = ()) -> str:
+def _shown(value: object, key: KeyPath = ()) -> str:
     text = value.isoformat() if isinstance(value, datetime.date) else repr(value)  # YAML reads 2026-09-12 as one
     if _item_at(key).get("hidden") or mask.may_have_login(text):
         return "what is written here"
     return text if len(text) < 40 else text[:37] + "..."
 
 
-def _expected(key: tuple) -> str:
+def _expected(key: KeyPath) -> str:
     if key == ("cluster",):
         return "give the cluster a short name"
     return "every node needs an address" if key[-1] == "address" else "it has no default"
@@ -185,7 +186,7 @@ def _meant(word: str, known: list[str]) -> str:
     return f"did you mean `{close[0]}`?" if close else f"allowed: {', '.join(known)}"
 
 
-def _item_at(path: tuple) -> dict:
+def _item_at(path: KeyPath) -> dict[str, Any]:
     """Return the description of what is at a path of the schema, an empty dict where it has none."""
     item = describe(Site)
     for part in path:
@@ -193,7 +194,7 @@ def _item_at(path: tuple) -> dict:
     return item
 
 
-def _keys_at(path: tuple) -> list[str]:
+def _keys_at(path: KeyPath) -> list[str]:
     return list(_item_at(path)["keys"])
 
 

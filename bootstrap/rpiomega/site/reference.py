@@ -15,6 +15,7 @@ import pprint
 import re
 import sys
 from pathlib import Path
+from typing import Any
 
 import yaml
 
@@ -59,7 +60,7 @@ def files() -> dict[str, str]:
     }
 
 
-def page(root: dict) -> str:
+def page(root: dict[str, Any]) -> str:
     """Return the reference as Markdown."""
     loose = {name: item for name, item in root["keys"].items() if item["type"] != "section"}
     parts = [_HEAD, _table(loose, root["required"])]
@@ -68,24 +69,24 @@ def page(root: dict) -> str:
     return "\n".join(parts)
 
 
-def defaults(root: dict) -> str:
+def defaults(root: dict[str, Any]) -> str:
     """Return the defaults as YAML: `site` for the file, `node` for each entry of `nodes`."""
     made = {"site": _defaults(root), "node": _defaults(root["keys"]["nodes"]["each"])}
     head = f"# The site file's defaults. Made by `{AGAIN}`: change the schema instead.\n"
     return head + yaml.dump(made, Dumper=_Indented, sort_keys=False, width=110)
 
 
-def keys(root: dict) -> str:
+def keys(root: dict[str, Any]) -> str:
     """Return keys and types as a Python module of plain data."""
     head = (
         f'"""Keys and types of the site file. Made by `{AGAIN}`: change the schema instead."""\n\n# ruff: noqa: E501\n'
     )
     node = _defaults(root["keys"]["nodes"]["each"])
     known = pprint.pformat(_without_words(root), width=110, sort_dicts=False)
-    return f"{head}NODE_DEFAULTS: dict = {node}\n\nSITE: dict = {known}\n"
+    return f"{head}from typing import Any\n\nNODE_DEFAULTS: dict[str, Any] = {node}\n\nSITE: dict[str, Any] = {known}\n"
 
 
-def _defaults(section: dict) -> dict:
+def _defaults(section: dict[str, Any]) -> dict[str, Any]:
     return {
         name: item["default"] if "default" in item else _defaults(item)
         for name, item in section["keys"].items()
@@ -93,7 +94,7 @@ def _defaults(section: dict) -> dict:
     }
 
 
-def _without_words(item: dict) -> dict:
+def _without_words(item: dict[str, Any]) -> dict[str, Any]:
     """Return a description without its texts for people and without defaults."""
     kept = {name: value for name, value in item.items() if name not in ("text", "default")}
     if "keys" in kept:
@@ -103,7 +104,7 @@ def _without_words(item: dict) -> dict:
     return kept
 
 
-def _section(name: str, item: dict) -> list[str]:
+def _section(name: str, item: dict[str, Any]) -> list[str]:
     if item["type"] in ("mapping", "list"):
         return _section(f"{name}.NAME" if item["type"] == "mapping" else f"{name}, each", item["each"])
     if item["type"] != "section":
@@ -115,7 +116,7 @@ def _section(name: str, item: dict) -> list[str]:
     return parts
 
 
-def _table(keys: dict, required: list[str]) -> str:
+def _table(keys: dict[str, Any], required: list[str]) -> str:
     rows = ["| key | type | default | allowed | meaning |", "|---|---|---|---|---|"]
     for name, item in keys.items():
         default = "*needed*" if name in required else _code(item.get("default"))
@@ -124,7 +125,7 @@ def _table(keys: dict, required: list[str]) -> str:
     return "\n".join(rows) + "\n"
 
 
-def _type(item: dict) -> str:
+def _type(item: dict[str, Any]) -> str:
     each = item.get("each", {})
     if item["type"] == "list":
         return f"list of {_plural(each)}"
@@ -133,11 +134,11 @@ def _type(item: dict) -> str:
     return "keys" if item["type"] == "section" else item["type"]
 
 
-def _plural(item: dict) -> str:
+def _plural(item: dict[str, Any]) -> str:
     return f"{item['type']}s"
 
 
-def _allowed(item: dict) -> str:
+def _allowed(item: dict[str, Any]) -> str:
     if item["type"] == "list":
         return _allowed(item["each"])
     if item["type"] == "mapping":

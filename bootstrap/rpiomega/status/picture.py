@@ -5,6 +5,7 @@ from __future__ import annotations
 import time
 from collections import Counter
 from dataclasses import dataclass, field
+from typing import Any
 
 from omega.core import rfc3339
 from rpiomega.errors import NodeError
@@ -62,7 +63,7 @@ class Picture:
     consul_leader: str = ""
     consul: Quorum = field(default_factory=Quorum)
     members: dict[str, Member] = field(default_factory=dict)
-    record: dict = field(default_factory=dict)
+    record: dict[str, Any] = field(default_factory=dict)
     published: dict[str, Published] = field(default_factory=dict)
     maintenance: dict[str, dict[str, str]] = field(default_factory=dict)  # name -> what Consul records
     other_site: bool = False  # whether the master has another site file than this command

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+from typing import Any
 
 from rich.console import Console
 from rich.table import Table
@@ -15,7 +16,7 @@ from rpiomega.report import local
 from rpiomega.status.picture import Picture, Quorum
 
 
-def rows(picture: Picture) -> list[dict]:
+def rows(picture: Picture) -> list[dict[str, Any]]:
     """Return one dict per node of the site: name, address, roles, swarm, consul, docker, b2, containers.
 
     With `backup` and `proven` where the site has backups.
@@ -116,7 +117,7 @@ def _words(picture: Picture, quorum: Quorum, leader: str, nobody: str) -> str:
 def as_json(picture: Picture, findings: list[Finding]) -> str:
     """Return everything as one JSON document."""
 
-    def quorum(found: Quorum, leader: str) -> dict:
+    def quorum(found: Quorum, leader: str) -> dict[str, Any]:
         words = {"leader": leader, "voters": found.total, "up": found.up, "to_lose": found.to_lose}
         return {**words, "quorum": bool(found.holds and leader)}
 

@@ -147,7 +147,7 @@ def through_salt(site: Site, remote: Remote, names: list[str], only: str = "", i
     return _read(text)
 
 
-def _pytest(arguments: list[str]) -> tuple[subprocess.CompletedProcess, list[Check]]:
+def _pytest(arguments: list[str]) -> tuple[subprocess.CompletedProcess[str], list[Check]]:
     with tempfile.NamedTemporaryFile(prefix="rpiomega-verify-", suffix=".jsonl") as report:
         command = [sys.executable, "-m", "pytest", str(FOLDER), f"--rootdir={FOLDER}", f"--report={report.name}"]
         try:
@@ -163,5 +163,5 @@ def _read(text: str) -> list[Check]:
     return [Check(**json.loads(line)) for line in text.splitlines() if line.startswith("{")]
 
 
-def _last(done: subprocess.CompletedProcess) -> str:
+def _last(done: subprocess.CompletedProcess[str]) -> str:
     return ((done.stdout + done.stderr).strip().splitlines() or ["no output"])[-1]

@@ -6,11 +6,10 @@ import contextlib
 import time
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
-from typing import Any
 
 from omega.backup.stopping.plan import Answer
 from omega.consul import lock as consul_lock
-from omega.consul.client import ConsulError
+from omega.consul.client import Client, ConsulError
 from omega.consul.policies import STOP, STOPPED
 from omega.core.errors import Failure
 from omega.core.polling import NotYet, TimedOut, until
@@ -36,12 +35,14 @@ class Rest:
 
 
 @contextlib.contextmanager
-def stopped(client: Any, node: str, volumes: Sequence[str], services: Sequence[str], seconds: float) -> Iterator[Rest]:
+def stopped(
+    client: Client, node: str, volumes: Sequence[str], services: Sequence[str], seconds: float
+) -> Iterator[Rest]:
     """Keep the services of these volumes at 0 replicas while the block runs; yield a Rest.
 
     They are scaled back when it ends, when this process or node dies, and when `seconds` have passed.
 
-    :param client: omega.consul.client.Client with this node's token
+    :param client: with this node's token
     :param node: this node's name
     :param volumes: names of volumes
     :param services: IDs of further services
@@ -62,13 +63,13 @@ def stopped(client: Any, node: str, volumes: Sequence[str], services: Sequence[s
     _back(client, node, lock.fence, rest)
 
 
-def _answer(client: Any, node: str, fence: int) -> Answer | None:
+def _answer(client: Client, node: str, fence: int | None) -> Answer | None:
     entry = client.get(STOPPED + node)
     found = Answer.of(entry.json()) if entry else None
     return found if found and found.fence == fence else None
 
 
-def _stopped(client: Any, node: str, lock: Any) -> Answer:
+def _stopped(client: Client, node: str, lock: consul_lock.Lock) -> Answer:
     """Wait until all tasks have ended; return the answer."""
     began, since = time.monotonic(), 0.0
 
@@ -97,7 +98,7 @@ def _stopped(client: Any, node: str, lock: Any) -> Answer:
     return found
 
 
-def _disturbed(client: Any, node: str, lock: Any) -> str:
+def _disturbed(client: Client, node: str, lock: consul_lock.Lock) -> str:
     """Return why the services may have run while their data was read, "" if they did not."""
     try:
         lock.verify()
@@ -109,7 +110,7 @@ def _disturbed(client: Any, node: str, lock: Any) -> str:
     return answer.cause if answer and answer.cause else "the services were started before their data was read"
 
 
-def _back(client: Any, node: str, fence: int, rest: Rest) -> None:
+def _back(client: Client, node: str, fence: int | None, rest: Rest) -> None:
     """Wait until the managers have scaled the services back; note the time that they were at 0."""
 
     def over() -> Answer | None:

@@ -61,7 +61,9 @@ class Keys:
         parts = urlsplit(url)
         self.host, self.port, self.token = parts.hostname or "127.0.0.1", parts.port or 8500, token
 
-    def _ask(self, method: str, path: str, patience: float, body: Any = None) -> tuple[int, Any, Any]:
+    def _ask(
+        self, method: str, path: str, patience: float, body: Any = None
+    ) -> tuple[int, Any, http.client.HTTPMessage]:
         connection = http.client.HTTPConnection(self.host, self.port, timeout=patience)
         status, found, headers = _call(connection, "Consul", method, path, body, self.token())
         if status not in (http.client.OK, http.client.NOT_FOUND):

@@ -7,14 +7,16 @@ is written to a root-only file on the minion if `path` says so; otherwise only i
 
 from __future__ import annotations
 
+from typing import Any
+
 from omega.consul import acl
-from omega.consul.client import ConsulError
-from omega.consul.exec.common import data, done, names, need, refused, want
+from omega.consul.client import Client, ConsulError
+from omega.consul.exec.common import Needed, data, done, names, need, refused, want
 
 MANAGEMENT = "global-management"
 
 
-def acl_policy_list(client):
+def acl_policy_list(client: Client) -> dict[str, Any]:
     """
     Names, IDs and descriptions of the policies.
 
@@ -29,7 +31,7 @@ def acl_policy_list(client):
     return data(acl.list_policies(client))
 
 
-def acl_policy_read(client, name=None):
+def acl_policy_read(client: Client, name: Needed = None) -> dict[str, Any]:
     """
     A policy with its rules.
 
@@ -48,7 +50,9 @@ def acl_policy_read(client, name=None):
     return data(policy) if policy else refused(f"No policy {name}.", "not_found")
 
 
-def acl_policy_create(client, name=None, rules=None, description=""):
+def acl_policy_create(
+    client: Client, name: Needed = None, rules: Needed = None, description: str = ""
+) -> dict[str, Any]:
     """
     Create a policy, or give an existing one these rules.
 
@@ -68,7 +72,7 @@ def acl_policy_create(client, name=None, rules=None, description=""):
     return done(f"Policy {name} {'written' if changed else 'is as asked for'}.", changed=changed)
 
 
-def acl_policy_delete(client, name=None):
+def acl_policy_delete(client: Client, name: Needed = None) -> dict[str, Any]:
     """
     Delete a policy; tokens lose what it allowed at once.
 
@@ -86,7 +90,7 @@ def acl_policy_delete(client, name=None):
     return done(f"Policy {name} {'deleted' if existed else 'does not exist'}.", changed=existed)
 
 
-def acl_token_list(client):
+def acl_token_list(client: Client) -> dict[str, Any]:
     """
     Tokens without their secrets: accessor, description, policies.
 
@@ -101,7 +105,7 @@ def acl_token_list(client):
     return data(acl.list_tokens(client))
 
 
-def acl_token_read(client, accessor=None):
+def acl_token_read(client: Client, accessor: Needed = None) -> dict[str, Any]:
     """
     A token without its secret.
 
@@ -120,7 +124,13 @@ def acl_token_read(client, accessor=None):
     return data(token) if token else refused(f"No token {accessor}.", "not_found")
 
 
-def acl_token_create(client, description="", policies=None, path=None, ttl=None):
+def acl_token_create(
+    client: Client,
+    description: str = "",
+    policies: str | list[str] | None = None,
+    path: str | None = None,
+    ttl: str | None = None,
+) -> dict[str, Any]:
     """
     Create a token.
 
@@ -141,7 +151,7 @@ def acl_token_create(client, description="", policies=None, path=None, ttl=None)
     return done(f"Token {accessor} created.", accessor=accessor)
 
 
-def acl_token_delete(client, accessor=None):
+def acl_token_delete(client: Client, accessor: Needed = None) -> dict[str, Any]:
     """
     Delete a token.
 
@@ -159,7 +169,13 @@ def acl_token_delete(client, accessor=None):
     return done(f"Token {accessor} {'deleted' if existed else 'does not exist'}.", changed=existed)
 
 
-def acl_create(client, name=None, type="client", rules=None, path=None):
+def acl_create(
+    client: Client,
+    name: Needed = None,
+    type: str = "client",
+    rules: str | dict[str, Any] | None = None,
+    path: str | None = None,
+) -> dict[str, Any]:
     """
     Create a policy ``name`` with ``rules``, and a token with that policy. The arguments are those of Salt's former
     module; the policy and the token are those of the ACL system that Consul has since 1.4.
@@ -181,7 +197,7 @@ def acl_create(client, name=None, type="client", rules=None, path=None):
     return done(f"ACL {name} created.", ID=accessor)
 
 
-def _policies_of(client, name, type, rules):
+def _policies_of(client: Client, name: str, type: str, rules: str | dict[str, Any] | None) -> list[str] | None:
     """Names of the policies that were asked for, None if nothing was."""
     if type not in ("client", "management"):
         raise ConsulError("bad_request", "Consul ACL: type must be client or management")
@@ -193,7 +209,13 @@ def _policies_of(client, name, type, rules):
     return None
 
 
-def acl_update(client, id=None, name=None, type="client", rules=None):
+def acl_update(
+    client: Client,
+    id: Needed = None,
+    name: Needed = None,
+    type: str = "client",
+    rules: str | dict[str, Any] | None = None,
+) -> dict[str, Any]:
     """
     Give the token with the AccessorID ``id`` the description ``name`` and, with ``rules``, the policy ``name`` in place
     of its policies. All else stays: its roles and identities, and its policies where no ``rules`` are given.
@@ -218,7 +240,7 @@ def acl_update(client, id=None, name=None, type="client", rules=None):
     return done(f"ACL {name} updated.")
 
 
-def acl_delete(client, id=None):
+def acl_delete(client: Client, id: Needed = None) -> dict[str, Any]:
     """
     Delete the token with the AccessorID ``id``.
 
@@ -237,7 +259,7 @@ def acl_delete(client, id=None):
     return refused(f"No token {id}.", "not_found")
 
 
-def acl_info(client, id=None):
+def acl_info(client: Client, id: Needed = None) -> dict[str, Any]:
     """
     The token with the AccessorID ``id``, without its secret.
 
@@ -255,7 +277,7 @@ def acl_info(client, id=None):
     return data([answer["data"]]) if answer["res"] else answer
 
 
-def acl_clone(client, id=None, path=None):
+def acl_clone(client: Client, id: Needed = None, path: str | None = None) -> dict[str, Any]:
     """
     Create a token with the same policies, roles and identities as the token with the AccessorID ``id``.
 
@@ -275,7 +297,7 @@ def acl_clone(client, id=None, path=None):
     return done(f"ACL {id} cloned.", ID=acl.clone_token(client, id, path))
 
 
-def acl_list(client):
+def acl_list(client: Client) -> dict[str, Any]:
     """
     Tokens without their secrets.
 

@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
-from omega.consul.client import ConsulError
-from omega.consul.exec.common import data, done, fields, known, names, need, query, texts, truth, want, whole
+from collections.abc import Mapping
+from typing import Any
+
+from omega.consul.client import Client, ConsulError
+from omega.consul.exec.common import Needed, data, done, fields, known, names, need, query, texts, truth, want, whole
 
 CHECK_KINDS = ("http", "tcp", "ttl", "script", "args", "docker_container_id", "grpc")
 CHECK_OPTIONS = (*CHECK_KINDS, "interval", "timeout", "status", "notes", "deregister_after")
@@ -12,7 +15,7 @@ FLAT_CHECK = ("script", "http", "ttl", "interval")
 SERVICE_OPTIONS = ("name", "id", "address", "port", "tags", "meta", "enabletagoverride", "check")
 
 
-def agent_checks(client):
+def agent_checks(client: Client) -> dict[str, Any]:
     """
     Checks this agent manages.
 
@@ -27,7 +30,7 @@ def agent_checks(client):
     return data(client.request("get", "/v1/agent/checks", what="listing the agent's checks")[1])
 
 
-def agent_services(client):
+def agent_services(client: Client) -> dict[str, Any]:
     """
     Services this agent manages.
 
@@ -42,7 +45,7 @@ def agent_services(client):
     return data(client.request("get", "/v1/agent/services", what="listing the agent's services")[1])
 
 
-def agent_members(client, wan=False):
+def agent_members(client: Client, wan: bool = False) -> dict[str, Any]:
     """
     Members of the cluster as this agent sees them (not by quorum: works without a leader).
 
@@ -60,7 +63,7 @@ def agent_members(client, wan=False):
     return data(client.request("get", "/v1/agent/members", params, what="listing the members")[1])
 
 
-def agent_self(client):
+def agent_self(client: Client) -> dict[str, Any]:
     """
     Configuration and member entry of this agent; Consul itself hides the secrets in it.
 
@@ -75,7 +78,7 @@ def agent_self(client):
     return data(client.request("get", "/v1/agent/self", what="reading the agent's configuration")[1])
 
 
-def agent_maintenance(client, enable=None, reason=None):
+def agent_maintenance(client: Client, enable: Needed = None, reason: str | None = None) -> dict[str, Any]:
     """
     Put this node into maintenance mode (its checks are critical), or end that.
 
@@ -95,7 +98,7 @@ def agent_maintenance(client, enable=None, reason=None):
     return done(f"Agent maintenance mode {'en' if truth(enable) else 'dis'}abled.")
 
 
-def agent_join(client, address=None, wan=False):
+def agent_join(client: Client, address: Needed = None, wan: bool = False) -> dict[str, Any]:
     """
     Make this agent join the cluster of the agent at ``address``.
 
@@ -115,7 +118,7 @@ def agent_join(client, address=None, wan=False):
     return done(f"Agent joined {address}.")
 
 
-def agent_leave(client, node=None):
+def agent_leave(client: Client, node: Needed = None) -> dict[str, Any]:
     """
     Force the failed node ``node`` into the state "left". A node that lives joins again.
 
@@ -134,7 +137,7 @@ def agent_leave(client, node=None):
     return done(f"Node {node} put in leave state.")
 
 
-def check_definition(given):
+def check_definition(given: Mapping[str, Any]) -> dict[str, Any]:
     """
     Consul's spelling of a check: http, tcp, args, docker_container_id and grpc need an interval, ttl does not.
 
@@ -164,12 +167,14 @@ def check_definition(given):
     )
 
 
-def _duration(value):
+def _duration(value: int | str | None) -> int | str | None:
     """Return a duration with a unit, as Consul wants it; a number without one is in seconds."""
     return f"{value}s" if str(value).isdigit() else value
 
 
-def agent_check_register(client, name=None, id=None, service_id=None, **kwargs):
+def agent_check_register(
+    client: Client, name: Needed = None, id: str | None = None, service_id: str | None = None, **kwargs: Any
+) -> dict[str, Any]:
     """
     Register a check with this agent.
 
@@ -192,7 +197,7 @@ def agent_check_register(client, name=None, id=None, service_id=None, **kwargs):
     return done(f"Check {name} added to agent.")
 
 
-def agent_check_deregister(client, checkid=None):
+def agent_check_deregister(client: Client, checkid: Needed = None) -> dict[str, Any]:
     """
     Remove a check from this agent.
 
@@ -211,7 +216,7 @@ def agent_check_deregister(client, checkid=None):
     return done(f"Check {checkid} removed from agent.")
 
 
-def agent_check_pass(client, checkid=None, note=None):
+def agent_check_pass(client: Client, checkid: Needed = None, note: str | None = None) -> dict[str, Any]:
     """
     Mark a TTL check as passing and restart its clock.
 
@@ -228,7 +233,7 @@ def agent_check_pass(client, checkid=None, note=None):
     return _mark(client, "pass", "passing", checkid, note)
 
 
-def agent_check_warn(client, checkid=None, note=None):
+def agent_check_warn(client: Client, checkid: Needed = None, note: str | None = None) -> dict[str, Any]:
     """
     Mark a TTL check as warning and restart its clock.
 
@@ -245,7 +250,7 @@ def agent_check_warn(client, checkid=None, note=None):
     return _mark(client, "warn", "warning", checkid, note)
 
 
-def agent_check_fail(client, checkid=None, note=None):
+def agent_check_fail(client: Client, checkid: Needed = None, note: str | None = None) -> dict[str, Any]:
     """
     Mark a TTL check as critical and restart its clock.
 
@@ -262,14 +267,14 @@ def agent_check_fail(client, checkid=None, note=None):
     return _mark(client, "fail", "critical", checkid, note)
 
 
-def _mark(client, verb, state, checkid, note):
+def _mark(client: Client, verb: str, state: str, checkid: Needed, note: str | None) -> dict[str, Any]:
     need(checkid=checkid)
     path = f"/v1/agent/check/{verb}/{checkid}"
     client.request("put", path, query(note=note), what=f"marking check {checkid} as {state}")
     return done(f"Check {checkid} marked as {state}.")
 
 
-def agent_service_register(client, name=None, **kwargs):
+def agent_service_register(client: Client, name: Needed = None, **kwargs: Any) -> dict[str, Any]:
     """
     Register a service with this agent.
 
@@ -311,7 +316,7 @@ def agent_service_register(client, name=None, **kwargs):
     return done(f"Service {name} registered on agent.")
 
 
-def agent_service_deregister(client, serviceid=None):
+def agent_service_deregister(client: Client, serviceid: Needed = None) -> dict[str, Any]:
     """
     Remove a service, and its checks, from this agent.
 
@@ -330,7 +335,9 @@ def agent_service_deregister(client, serviceid=None):
     return done(f"Service {serviceid} removed from agent.")
 
 
-def agent_service_maintenance(client, serviceid=None, enable=None, reason=None):
+def agent_service_maintenance(
+    client: Client, serviceid: Needed = None, enable: Needed = None, reason: str | None = None
+) -> dict[str, Any]:
     """
     Put a service of this agent into maintenance mode, or end that.
 

@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import base64
+from typing import Any
 
-from omega.consul.client import ConsulError
-from omega.consul.exec.common import data, done, fields, known, names, need, query, texts, want, whole
+from omega.consul.client import Client, ConsulError
+from omega.consul.exec.common import Needed, data, done, fields, known, names, need, query, texts, want, whole
 
 CATALOG_SERVICE = ("service", "service_id", "service_address", "service_port", "service_tags")
 CATALOG_CHECK = ("check", "check_id", "check_status", "check_service", "check_notes")
@@ -23,12 +24,16 @@ CATALOG_META = {
 STATES = ("any", "unknown", "passing", "warning", "critical")
 
 
-def _read(client, path, what, dc=None, stale=False, **more):
+def _read(
+    client: Client, path: str, what: str, dc: str | None = None, stale: bool = False, **more: Any
+) -> dict[str, Any]:
     """The cluster's answer; consistent unless `stale`."""
     return data(client.request("get", path, query(dc, stale, not stale, **more), what=what)[1])
 
 
-def catalog_register(client, node=None, address=None, datacenter=None, **kwargs):
+def catalog_register(
+    client: Client, node: Needed = None, address: Needed = None, datacenter: str | None = None, **kwargs: Any
+) -> dict[str, Any]:
     """
     Register a node, service or check directly in the catalog, for a machine that has no agent.
 
@@ -76,7 +81,13 @@ def catalog_register(client, node=None, address=None, datacenter=None, **kwargs)
     return done(f"Catalog registration for {node} successful.")
 
 
-def catalog_deregister(client, node=None, datacenter=None, checkid=None, serviceid=None):
+def catalog_deregister(
+    client: Client,
+    node: Needed = None,
+    datacenter: str | None = None,
+    checkid: str | None = None,
+    serviceid: str | None = None,
+) -> dict[str, Any]:
     """
     Remove a node from the catalog, or only a service or check of it. An agent that runs registers its own again.
 
@@ -98,7 +109,7 @@ def catalog_deregister(client, node=None, datacenter=None, checkid=None, service
     return done(f"Catalog item {node} removed.")
 
 
-def catalog_datacenters(client):
+def catalog_datacenters(client: Client) -> dict[str, Any]:
     """
     Names of the datacenters.
 
@@ -113,7 +124,7 @@ def catalog_datacenters(client):
     return data(client.request("get", "/v1/catalog/datacenters", what="listing the datacenters")[1])
 
 
-def catalog_nodes(client, dc=None, stale=False):
+def catalog_nodes(client: Client, dc: str | None = None, stale: bool = False) -> dict[str, Any]:
     """
     Nodes.
 
@@ -130,7 +141,7 @@ def catalog_nodes(client, dc=None, stale=False):
     return _read(client, "/v1/catalog/nodes", "listing the nodes", dc, stale)
 
 
-def catalog_services(client, dc=None, stale=False):
+def catalog_services(client: Client, dc: str | None = None, stale: bool = False) -> dict[str, Any]:
     """
     Services with their tags.
 
@@ -147,7 +158,9 @@ def catalog_services(client, dc=None, stale=False):
     return _read(client, "/v1/catalog/services", "listing the services", dc, stale)
 
 
-def catalog_service(client, service=None, dc=None, tag=None, stale=False):
+def catalog_service(
+    client: Client, service: Needed = None, dc: str | None = None, tag: str | None = None, stale: bool = False
+) -> dict[str, Any]:
     """
     Nodes that provide ``service``.
 
@@ -168,7 +181,7 @@ def catalog_service(client, service=None, dc=None, tag=None, stale=False):
     return _read(client, path, f"reading service {service}", dc, stale, tag=tag)
 
 
-def catalog_node(client, node=None, dc=None, stale=False):
+def catalog_node(client: Client, node: Needed = None, dc: str | None = None, stale: bool = False) -> dict[str, Any]:
     """
     A node and its services; ``data`` is None if there is none such.
 
@@ -187,7 +200,7 @@ def catalog_node(client, node=None, dc=None, stale=False):
     return _read(client, f"/v1/catalog/node/{node}", f"reading node {node}", dc, stale)
 
 
-def health_node(client, node=None, dc=None, stale=False):
+def health_node(client: Client, node: Needed = None, dc: str | None = None, stale: bool = False) -> dict[str, Any]:
     """
     Checks of a node.
 
@@ -206,7 +219,7 @@ def health_node(client, node=None, dc=None, stale=False):
     return _read(client, f"/v1/health/node/{node}", f"reading the health of {node}", dc, stale)
 
 
-def health_checks(client, service=None, dc=None, stale=False):
+def health_checks(client: Client, service: Needed = None, dc: str | None = None, stale: bool = False) -> dict[str, Any]:
     """
     Checks of a service.
 
@@ -226,7 +239,14 @@ def health_checks(client, service=None, dc=None, stale=False):
     return _read(client, path, f"reading the checks of {service}", dc, stale)
 
 
-def health_service(client, service=None, dc=None, tag=None, passing=False, stale=False):
+def health_service(
+    client: Client,
+    service: Needed = None,
+    dc: str | None = None,
+    tag: str | None = None,
+    passing: bool = False,
+    stale: bool = False,
+) -> dict[str, Any]:
     """
     Nodes that provide a service, with the health of each.
 
@@ -248,7 +268,7 @@ def health_service(client, service=None, dc=None, tag=None, passing=False, stale
     return _read(client, path, what, dc, stale, tag=tag, passing=passing)
 
 
-def health_state(client, state=None, dc=None, stale=False):
+def health_state(client: Client, state: Needed = None, dc: str | None = None, stale: bool = False) -> dict[str, Any]:
     """
     Checks in a state: any, unknown, passing, warning or critical.
 
@@ -269,7 +289,7 @@ def health_state(client, state=None, dc=None, stale=False):
     return _read(client, f"/v1/health/state/{state}", f"listing the {state} checks", dc, stale)
 
 
-def alive(client):
+def alive(client: Client) -> dict[str, Any]:
     """
     Sorted names of the nodes that are alive: their check serfHealth passes, or gossip calls them alive.
 
@@ -284,7 +304,7 @@ def alive(client):
     return data(sorted(client.alive()))
 
 
-def status_leader(client):
+def status_leader(client: Client) -> dict[str, Any]:
     """
     Address of the Raft leader; ``res`` is False with kind "no_leader" if there is none (Consul itself answers
     that with success and an empty string).
@@ -303,7 +323,7 @@ def status_leader(client):
     return data(address)
 
 
-def status_peers(client):
+def status_peers(client: Client) -> dict[str, Any]:
     """
     Addresses of the Raft peers.
 
@@ -318,7 +338,15 @@ def status_peers(client):
     return data(client.request("get", "/v1/status/peers", what="listing the Raft peers")[1])
 
 
-def event_fire(client, name=None, payload=None, dc=None, node=None, service=None, tag=None):
+def event_fire(
+    client: Client,
+    name: Needed = None,
+    payload: object = None,
+    dc: str | None = None,
+    node: str | None = None,
+    service: str | None = None,
+    tag: str | None = None,
+) -> dict[str, Any]:
     """
     Fire a user event. Gossip spreads it: quickly, but without a guarantee.
 
@@ -343,7 +371,7 @@ def event_fire(client, name=None, payload=None, dc=None, node=None, service=None
     return done(f"Event {name} fired.", data=event)
 
 
-def event_list(client, name=None):
+def event_list(client: Client, name: str | None = None) -> dict[str, Any]:
     """
     Recent events this agent has seen, all or those called ``name``; payloads as text.
 

@@ -11,14 +11,19 @@ from __future__ import annotations
 
 import functools
 import inspect
+from collections.abc import Callable, Iterable
+from typing import Any
 
 from salt.exceptions import SaltInvocationError
 
-from omega.consul.client import ConsulError
+from omega.consul.client import Client, ConsulError
 from omega.core import plain_yaml
 
+# An argument that `need` or `want` asks for: whatever Salt's command line made of it, None if it was left out.
+Needed = Any
 
-def expose(function, connect):
+
+def expose(function: Callable[..., Any], connect: Callable[[str | None, str | None], Client]) -> Callable[..., Any]:
     """
     `function(client, ...)` as a function of the execution module: with the arguments consul_url and token, in
     the order that its attribute `leading` names (that of Salt's former module). An argument whose default is True
@@ -35,7 +40,7 @@ def expose(function, connect):
     switches = {name for name, parameter in own.items() if isinstance(parameter.default, bool)}
     signature = inner.replace(parameters=[*first, *own.values()])
 
-    def exposed(*args, **kwargs):
+    def exposed(*args: Any, **kwargs: Any) -> Any:
         bound = signature.bind(*args, **{name: v for name, v in kwargs.items() if not name.startswith("__")})
         given = dict(bound.arguments)
         given.update(given.pop("kwargs", {}))
@@ -55,21 +60,21 @@ def expose(function, connect):
     return exposed
 
 
-def need(**arguments):
+def need(**arguments: object) -> None:
     """Raise SaltInvocationError naming the first argument that has no value."""
     for name, value in arguments.items():
         if value is None or value == "":
             raise SaltInvocationError(f'Required argument "{name}" is missing.')
 
 
-def want(**arguments):
+def want(**arguments: object) -> None:
     """As `need`, but raise ConsulError: the function then returns ``res`` False, as in Salt's former module."""
     for name, value in arguments.items():
         if value is None or value == "":
             raise ConsulError("bad_request", f'Required argument "{name}" is missing.')
 
 
-def known(what, given, names):
+def known(what: str, given: Iterable[str], names: Iterable[str]) -> None:
     """
     Refuse a call with arguments that are not among `names`. Without them it might do something else than is wanted.
 
@@ -81,57 +86,60 @@ def known(what, given, names):
         raise ConsulError("bad_request", f"{what}: unknown argument {', '.join(unknown)}; it takes {takes}")
 
 
-def data(value):
+def data(value: object) -> dict[str, Any]:
     """A successful answer with data."""
     return {"res": True, "data": value}
 
 
-def done(message, **more):
+def done(message: str, **more: object) -> dict[str, Any]:
     """A successful answer that says what was done."""
     return {"res": True, "message": message, **more}
 
 
-def failed(error):
+def failed(error: ConsulError) -> dict[str, Any]:
     """The answer for a call that failed."""
     return {"res": False, "message": str(error), "kind": error.kind}
 
 
-def refused(message, kind="conflict", **more):
+def refused(message: str, kind: str = "conflict", **more: object) -> dict[str, Any]:
     """The answer for a request that Consul refused."""
     return {"res": False, "message": message, "kind": kind, **more}
 
 
-def query(dc=None, stale=False, consistent=False, **more):
+def query(
+    dc: str | None = None, stale: bool = False, consistent: bool = False, **more: object
+) -> list[tuple[str, Any]]:
     """Query parameters of a read; `more` is left out where it is None or False."""
+    params: list[tuple[str, Any]]
     params = [("dc", dc), ("stale", "1" if stale else None), ("consistent", "1" if consistent else None)]
     for name, value in more.items():
         params.append((name.replace("_", "-"), "1" if value is True else value or None))
     return [(name, value) for name, value in params if value is not None]
 
 
-def fields(**values):
+def fields(**values: object) -> dict[str, Any]:
     """A request body without the values that are None."""
     return {name: value for name, value in values.items() if value is not None}
 
 
-def names(value):
+def names(value: object) -> list[str] | None:
     """A list of texts from one name or a list of names; Salt's command line turns some names into numbers."""
     return None if value is None else [str(each) for each in (value if isinstance(value, (list, tuple)) else [value])]
 
 
-def texts(mapping):
+def texts(mapping: Any) -> Any:
     """A mapping whose values are texts, as Consul's metadata is."""
     if not isinstance(mapping, dict):
         return mapping
     return {str(key): plain_yaml.text(value) for key, value in mapping.items()}
 
 
-def truth(value):
+def truth(value: object) -> bool:
     """Bool of what the command line gives: True, "true", "False", 1, ..."""
     return str(value).strip().lower() in ("true", "1", "yes", "on")
 
 
-def whole(name, value):
+def whole(name: str, value: object) -> int:
     """The argument `name` as a whole number: 15 or "15"."""
     try:
         return int(str(value))
@@ -139,7 +147,7 @@ def whole(name, value):
         raise SaltInvocationError(f"{name}: {value!r} is not a whole number") from None
 
 
-def seconds(value):
+def seconds(value: object) -> float:
     """Number of a duration as people write it: 15, "15", "15s"."""
     try:
         return float(str(value).strip().removesuffix("s"))

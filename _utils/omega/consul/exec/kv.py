@@ -3,16 +3,24 @@
 from __future__ import annotations
 
 import base64
+from typing import Any
 
-from omega.consul.client import ConsulError
-from omega.consul.exec.common import data, done, need, query, refused, whole
+from omega.consul.client import Client, ConsulError
+from omega.consul.exec.common import Needed, data, done, need, query, refused, whole
 from omega.consul.policies import WORKER_TOKEN
 
 # Shown instead of the worker token: returns stay in the master's job cache, and with the token any machine can join.
 HIDDEN = "[join token]"
 
 
-def list_(client, key=None, recurse=False, separator=None, dc=None, stale=False):
+def list_(
+    client: Client,
+    key: str | None = None,
+    recurse: bool = False,
+    separator: str | None = None,
+    dc: str | None = None,
+    stale: bool = False,
+) -> dict[str, Any]:
     """
     Names of the keys below ``key``, all if it is not given. Consul leaves out those the token may not read.
 
@@ -38,7 +46,15 @@ def list_(client, key=None, recurse=False, separator=None, dc=None, stale=False)
     return refused(none, "not_found", data="Key not found.")
 
 
-def get(client, key=None, recurse=False, decode=False, raw=False, dc=None, stale=False):
+def get(
+    client: Client,
+    key: Needed = None,
+    recurse: bool = False,
+    decode: bool = False,
+    raw: bool = False,
+    dc: str | None = None,
+    stale: bool = False,
+) -> dict[str, Any]:
     """
     A key with its indexes, flags and session; values are Base64 unless decoded. The swarm's worker token is not shown.
 
@@ -70,18 +86,26 @@ def get(client, key=None, recurse=False, decode=False, raw=False, dc=None, stale
     return data(items)
 
 
-def _shown(item):
+def _shown(item: dict[str, Any]) -> dict[str, Any]:
     return {**item, "Value": base64.b64encode(HIDDEN.encode()).decode()} if item["Key"] == WORKER_TOKEN else item
 
 
 vars(get)["leading"] = ("consul_url", "key", "token")
 
 
-def _text(value):
+def _text(value: str | None) -> str:
     return base64.b64decode(value or "").decode("utf-8", "replace")
 
 
-def put(client, key=None, value=None, flags=None, cas=None, acquire=None, release=None):
+def put(
+    client: Client,
+    key: Needed = None,
+    value: object = None,
+    flags: int | None = None,
+    cas: int | str | None = None,
+    acquire: str | None = None,
+    release: str | None = None,
+) -> dict[str, Any]:
     """
     Write a key. Text is stored as it is, other types as JSON. The value is not repeated in the return.
 
@@ -123,11 +147,13 @@ def put(client, key=None, value=None, flags=None, cas=None, acquire=None, releas
     return refused(f"Unable to add key {key}: {cause}.", data=f"Unable to add key {key}.")
 
 
-def _value(value):
+def _value(value: object) -> object:
     return "" if value is None else value
 
 
-def why_not(client, key, cas=None, acquire=None, release=None):
+def why_not(
+    client: Client, key: str, cas: int | str | None = None, acquire: str | None = None, release: str | None = None
+) -> str:
     """Return, as text, why Consul refused a conditional write."""
     entry = client.get(key)
     if cas is not None:
@@ -140,7 +166,7 @@ def why_not(client, key, cas=None, acquire=None, release=None):
     return f"the lock-delay of an earlier holder is not over, or session {acquire} is not valid"
 
 
-def delete(client, key=None, recurse=False, cas=None):
+def delete(client: Client, key: Needed = None, recurse: bool = False, cas: int | str | None = None) -> dict[str, Any]:
     """
     Delete a key.
 
@@ -162,7 +188,7 @@ def delete(client, key=None, recurse=False, cas=None):
     return refused(f"Unable to delete key {key}: {why_not(client, key, cas)}.")
 
 
-def txn(client, ops=None):
+def txn(client: Client, ops: Needed = None) -> dict[str, Any]:
     """
     Apply all operations or none.
 

@@ -2,11 +2,16 @@
 
 from __future__ import annotations
 
+from typing import TYPE_CHECKING, Any
+
 from omega.consul import servers as consul_servers
 from omega.consul.exec.common import data, seconds
 
+if TYPE_CHECKING:
+    from omega.consul.client import Client
 
-def servers(client):
+
+def servers(client: Client) -> dict[str, Any]:
     """
     Consul's servers by Raft and autopilot; needs a token with ``operator`` read.
 
@@ -22,7 +27,7 @@ def servers(client):
     return data(_shown(consul_servers.read(client)))
 
 
-def wait_voters(client, names="", timeout=120):
+def wait_voters(client: Client, names: str | list[str] = "", timeout: float | str = 120) -> dict[str, Any]:
     """
     Wait until every server is a healthy voter, and those named are among them. A restarted server is
     "alive" among the members long before it votes.
@@ -42,7 +47,7 @@ def wait_voters(client, names="", timeout=120):
     return data(_shown(consul_servers.wait_good(client, wanted, seconds(timeout))))
 
 
-def _shown(found):
+def _shown(found: list[consul_servers.Server]) -> dict[str, Any]:
     shown = [
         {name: getattr(server, name) for name in ("name", "address", "voter", "leader", "healthy")} for server in found
     ]

@@ -2,13 +2,23 @@
 
 from __future__ import annotations
 
-from omega.consul.client import ConsulError
-from omega.consul.exec.common import data, done, fields, need, query, refused, seconds
+from typing import Any
+
+from omega.consul.client import Client, ConsulError, Entry
+from omega.consul.exec.common import Needed, data, done, fields, need, query, refused, seconds
 from omega.consul.lock import node_of
 from omega.core.polling import TimedOut, until
 
 
-def session_create(client, name=None, node=None, checks=None, behavior="release", ttl=None, lockdelay=15):
+def session_create(
+    client: Client,
+    name: Needed = None,
+    node: str | None = None,
+    checks: list[str] | None = None,
+    behavior: str = "release",
+    ttl: float | str | None = None,
+    lockdelay: float | str = 15,
+) -> dict[str, Any]:
     """
     Create a session.
 
@@ -33,7 +43,9 @@ def session_create(client, name=None, node=None, checks=None, behavior="release"
     return done(f"Created session {name}.", data=session)
 
 
-def session_list(client, return_list=False, dc=None, stale=False):
+def session_list(
+    client: Client, return_list: bool = False, dc: str | None = None, stale: bool = False
+) -> dict[str, Any] | list[str]:
     """
     Sessions the token may read.
 
@@ -53,7 +65,7 @@ def session_list(client, return_list=False, dc=None, stale=False):
     return [session["ID"] for session in sessions] if return_list else data(sessions)
 
 
-def session_info(client, session=None, dc=None):
+def session_info(client: Client, session: Needed = None, dc: str | None = None) -> dict[str, Any]:
     """
     One session.
 
@@ -73,7 +85,7 @@ def session_info(client, session=None, dc=None):
     return data(found) if found else refused(f"No session {session}.", "not_found")
 
 
-def session_renew(client, session=None):
+def session_renew(client: Client, session: Needed = None) -> dict[str, Any]:
     """
     Extend a session by its TTL; ``res`` is False with kind "lost" if it has ended.
 
@@ -91,7 +103,7 @@ def session_renew(client, session=None):
     return done(f"Renewed session {session}.")
 
 
-def session_destroy(client, session=None, dc=None):
+def session_destroy(client: Client, session: Needed = None, dc: str | None = None) -> dict[str, Any]:
     """
     End a session; what it still holds stays closed for its lock-delay.
 
@@ -111,7 +123,15 @@ def session_destroy(client, session=None, dc=None):
     return done(f"Destroyed session {session}.")
 
 
-def lock(client, key=None, name=None, ttl=60, lock_delay=15, wait=0, session=None):
+def lock(
+    client: Client,
+    key: Needed = None,
+    name: str | None = None,
+    ttl: float | str = 60,
+    lock_delay: float | str = 15,
+    wait: float | str = 0,
+    session: str | None = None,
+) -> dict[str, Any]:
     """
     Take a lock that outlives this call. It is held until ``consul.unlock``, or until its session ends: between
     ``ttl`` and twice ``ttl`` seconds after the last ``consul.session_renew``, or when this node fails.
@@ -136,14 +156,14 @@ def lock(client, key=None, name=None, ttl=60, lock_delay=15, wait=0, session=Non
     """
     need(key=key)
     own, name = session is None, name or client.name
-    if own:
+    if session is None:
         session = client.session_create(f"{key} {name}", int(seconds(ttl)), seconds(lock_delay))
     operations = [
         {"verb": "lock", "key": key, "value": {"node": name}, "session": session},
         {"verb": "get", "key": key},
     ]
 
-    def taken():
+    def taken() -> int:
         if own:
             client.session_renew(session)  # its TTL also runs while this call waits
         return client.txn(operations)[-1].modify_index
@@ -160,11 +180,11 @@ def lock(client, key=None, name=None, ttl=60, lock_delay=15, wait=0, session=Non
     return answer
 
 
-def _taken(error):
+def _taken(error: BaseException) -> bool:
     return isinstance(error, ConsulError) and error.kind == "conflict" and "invalid session" not in str(error)
 
 
-def _held(key, entry, client):
+def _held(key: str, entry: Entry | None, client: Client) -> dict[str, Any]:
     if entry is None or not entry.session:
         text = f"{key} is closed: an earlier holder ended without a release, its lock-delay is not over."
         return refused(text, holder=None)
@@ -172,7 +192,7 @@ def _held(key, entry, client):
     return refused(f"{key} is held by {holder}.", holder=holder)
 
 
-def unlock(client, key=None, session=None, destroy=True):
+def unlock(client: Client, key: Needed = None, session: Needed = None, destroy: bool = True) -> dict[str, Any]:
     """
     Give back a lock of ``consul.lock``; ``res`` is False, and the session goes on, if it did not hold it.
 
@@ -199,7 +219,9 @@ def unlock(client, key=None, session=None, destroy=True):
     return done(f"Released {key}.")
 
 
-def elect(client, key=None, name=None, ttl=60, lock_delay=15):
+def elect(
+    client: Client, key: Needed = None, name: str | None = None, ttl: float | str = 60, lock_delay: float | str = 15
+) -> dict[str, Any]:
     """
     Stand for election; call it again, more often than every ``ttl`` seconds, to stay leader (from Salt's
     scheduler, for instance). Never waits.
@@ -219,7 +241,7 @@ def elect(client, key=None, name=None, ttl=60, lock_delay=15):
     need(key=key)
     name = name or client.name
     entry, mine = _leadership(client, key, name)
-    if mine:
+    if mine and entry and entry.session:
         try:
             client.session_renew(entry.session)
             return done(f"{name} leads {key}.", elected=True, leader=name, **_grip(entry))
@@ -238,7 +260,7 @@ def elect(client, key=None, name=None, ttl=60, lock_delay=15):
     return done(answer["message"], elected=False, leader=answer["holder"])
 
 
-def leader(client, key=None, stale=False):
+def leader(client: Client, key: Needed = None, stale: bool = False) -> dict[str, Any]:
     """
     Name of the leader that ``consul.elect`` elected, None if there is none.
 
@@ -257,7 +279,7 @@ def leader(client, key=None, stale=False):
     return data(node_of(client, entry) if entry and entry.session else None)
 
 
-def resign(client, key=None, name=None):
+def resign(client: Client, key: Needed = None, name: str | None = None) -> dict[str, Any]:
     """
     Give up the leadership that this node's ``consul.elect`` won; ``res`` is False if it has none.
 
@@ -274,19 +296,19 @@ def resign(client, key=None, name=None):
     need(key=key)
     name = name or client.name
     entry, mine = _leadership(client, key, name)
-    if not mine:
+    if not mine or entry is None:
         return refused(f"{name} does not lead {key}.", "lost")
     return unlock(client, key, entry.session)
 
 
-def _leadership(client, key, name):
+def _leadership(client: Client, key: str, name: str | None) -> tuple[Entry | None, bool]:
     """(the key's Entry, whether the session that holds it was made by `elect` of this candidate)"""
     entry = client.get(key)
     session = client.session_info(entry.session) if entry and entry.session else None
     return entry, bool(session and session["Name"] == f"{key} {name}")
 
 
-def _grip(entry):
+def _grip(entry: Entry) -> dict[str, Any]:
     return fields(session=entry.session, fence=entry.modify_index)
 
 

@@ -2,11 +2,18 @@
 
 from __future__ import annotations
 
+from typing import TYPE_CHECKING, Any
+
 from omega.consul import snapshot
-from omega.consul.exec.common import data, done, need, refused, seconds, whole
+from omega.consul.exec.common import Needed, data, done, need, refused, seconds, whole
+
+if TYPE_CHECKING:
+    from omega.consul.client import Client
 
 
-def snapshot_save(client, path=None, stale=False, timeout=60):
+def snapshot_save(
+    client: Client, path: Needed = None, stale: bool = False, timeout: float | str = 60
+) -> dict[str, Any]:
     """
     Save everything in Consul (keys, sessions, ACLs with their secrets) to a new file, mode 0600. The file
     appears only after the snapshot was verified by its own checksums.
@@ -27,7 +34,9 @@ def snapshot_save(client, path=None, stale=False, timeout=60):
     return done(f"Saved Consul's state to {path}.", data=info)
 
 
-def snapshot_restore(client, path=None, force=False, timeout=60):
+def snapshot_restore(
+    client: Client, path: Needed = None, force: bool = False, timeout: float | str = 60
+) -> dict[str, Any]:
     """
     Replace Consul's state by a snapshot. All present keys, sessions and ACLs are lost, in the whole cluster: done only
     with ``force=True``.
@@ -53,7 +62,9 @@ def snapshot_restore(client, path=None, force=False, timeout=60):
     return done(f"Restored Consul's state from {path}.", data=info)
 
 
-def snapshot_rotate(client, path=None, keep=14, token_file=None, timeout=60):
+def snapshot_rotate(
+    client: Client, path: Needed = None, keep: int | str = 14, token_file: str | None = None, timeout: float | str = 60
+) -> dict[str, Any]:
     """
     Save a snapshot in the folder ``path``, named after date and time (UTC). Then delete the oldest snapshots of this
     function until ``keep`` are left; none if the new one is damaged. The systemd timer
@@ -76,7 +87,7 @@ def snapshot_rotate(client, path=None, keep=14, token_file=None, timeout=60):
     return done(f"Saved Consul's state to {info['path']}.", data=info)
 
 
-def snapshot_list(client, path=None):
+def snapshot_list(client: Client, path: Needed = None) -> dict[str, Any]:
     """
     Snapshots in a folder, oldest first, each verified: ``index`` is None for a damaged one, and ``message`` says why.
     Consul is not asked.

@@ -15,6 +15,7 @@ import pwd
 import stat
 import time
 from dataclasses import asdict, dataclass, field
+from typing import Any
 
 from omega.core import edited, files
 from omega.core.edited import below
@@ -122,7 +123,7 @@ def write(made: Record, root: str = "/") -> None:
     files.write(path, json.dumps(asdict(made)) + "\n", 0o600)
 
 
-def look(root: str = "/") -> dict:
+def look(root: str = "/") -> dict[str, Any]:
     """Return the fields of a record that say what is on the board: packages, units, users, groups, paths, texts."""
     live = root == "/"
     return {

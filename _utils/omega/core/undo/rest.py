@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from typing import Any
+
 from omega.core.undo import record
 from omega.core.undo.concerns import matches
 from omega.core.undo.record import Record
@@ -43,7 +45,7 @@ IDENTITY = ("/etc/machine-id", "/etc/ssh/ssh_host_*", "/var/lib/dbus/machine-id"
 GROUPS = {"its network settings": NETWORK, "its own identity": IDENTITY}
 
 
-def differences(before: Record, now: dict) -> dict[str, list[str]]:
+def differences(before: Record, now: dict[str, Any]) -> dict[str, list[str]]:
     """Return ``{what: names}`` of all that differs between a record and now, without the system's bookkeeping.
 
     :param now: as `record.look` returns it
@@ -67,7 +69,7 @@ def differences(before: Record, now: dict) -> dict[str, list[str]]:
     return found
 
 
-def now() -> dict:
+def now() -> dict[str, Any]:
     """Return what is on the board now, for `differences`."""
     return record.look()
 

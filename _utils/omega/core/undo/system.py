@@ -17,7 +17,7 @@ class UndoError(Failure):
     """Something cannot be undone; the text says what, why, and what to do next."""
 
 
-def run(*command: str, bound: float = BOUND) -> subprocess.CompletedProcess:
+def run(*command: str, bound: float = BOUND) -> subprocess.CompletedProcess[str]:
     """Run a command without a terminal; return the finished process, both streams as one text.
 
     :raises UndoError: it did not end within `bound` seconds

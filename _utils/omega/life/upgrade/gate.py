@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from dataclasses import dataclass
+from typing import Any
 
 FREE = 500  # MB that must be free for packages; the engine's images have a bound of their own, swarm.min_free_mb
 HOUR = 3600
@@ -20,7 +21,7 @@ class Seen:
 Problem = tuple[str, str]
 
 
-def fit(name: str, facts: dict, now: float, backup: bool = True) -> Iterator[Problem]:
+def fit(name: str, facts: dict[str, Any], now: float, backup: bool = True) -> Iterator[Problem]:
     """Yield why a node must not be upgraded, whatever the others do.
 
     :param facts: of `omega.life.upgrade.look.node`

@@ -22,7 +22,7 @@ def identity() -> str:
     return f"{boot} {process[19]}"
 
 
-def node(engine: Engine, packages: bool, backups: dict | None) -> dict[str, Any]:
+def node(engine: Engine, packages: bool, backups: dict[str, Any] | None) -> dict[str, Any]:
     """Return what is known of this node: packages, reboot, free (MB), backup, identity, node_id (in the swarm).
 
     :param engine: of this node

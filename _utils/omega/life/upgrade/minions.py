@@ -42,7 +42,9 @@ class Minions:
 
         self._client = salt.client.get_local_client(self._config)
 
-    def ask(self, names: Iterable[str], function: str, *arguments: Any, bound: float = LOOK, **more: Any) -> dict:
+    def ask(
+        self, names: Iterable[str], function: str, *arguments: Any, bound: float = LOOK, **more: Any
+    ) -> dict[str, Any]:
         """
         Call an execution function on some nodes at once; return {node: answer} of those that gave one.
 
@@ -73,7 +75,9 @@ class Minions:
             until(answered, bound, f"{function} on {', '.join(names)}", pause=0.25)
         return found
 
-    def _publish(self, names: list[str], function: str, arguments: tuple, more: dict[str, Any]) -> dict[str, Any]:
+    def _publish(
+        self, names: list[str], function: str, arguments: tuple[Any, ...], more: dict[str, Any]
+    ) -> dict[str, Any]:
         """Publish a job, again while the master restarts; return what Salt's `run_job` does."""
         import salt.utils.jid
 

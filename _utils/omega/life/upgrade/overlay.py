@@ -8,15 +8,18 @@ reach no service (moby#35941).
 
 from __future__ import annotations
 
-from typing import Any
+from typing import TYPE_CHECKING
+
+if TYPE_CHECKING:
+    from omega.swarm.api import Engine
 
 OVERLAY = "overlay"
 
 
-def running(engine: Any) -> dict[str, dict[str, str]]:
+def running(engine: Engine) -> dict[str, dict[str, str]]:
     """Return {network ID: {address: service}} of the running tasks in overlay networks, as managers know them.
 
-    :param engine: omega.swarm.api.Engine of a manager
+    :param engine: of a manager
     :raises omega.swarm.api.SwarmError: it is no manager, or there is no leader
     """
     names = {service["ID"]: service["Spec"]["Name"] for service in engine.services()}
@@ -32,10 +35,10 @@ def running(engine: Any) -> dict[str, dict[str, str]]:
     return found
 
 
-def known(engine: Any) -> dict[str, list[str]]:
+def known(engine: Engine) -> dict[str, list[str]]:
     """Return {network ID: addresses of tasks} that this node's engine knows, where a container of the node is in it.
 
-    :param engine: omega.swarm.api.Engine of any node
+    :param engine: of any node
     """
     found = {}
     for network in engine.listed("networks", {"driver": OVERLAY}):

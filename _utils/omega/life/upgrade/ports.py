@@ -10,14 +10,17 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from concurrent.futures import ThreadPoolExecutor
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from omega.swarm import check
+
+if TYPE_CHECKING:
+    from omega.swarm.api import Engine
 
 MOST = 16  # ports that are tried at the same time
 
 
-def expected(services: Iterable[dict], tasks: Iterable[dict], node_ids: set[str]) -> dict[str, str]:
+def expected(services: Iterable[dict[str, Any]], tasks: Iterable[dict[str, Any]], node_ids: set[str]) -> dict[str, str]:
     """Return the ports that should answer on a node, {port: name of its service}.
 
     Those of the routing mesh (mode ingress) if any task of the service has a node, those of mode host if one is on this
@@ -42,14 +45,14 @@ def expected(services: Iterable[dict], tasks: Iterable[dict], node_ids: set[str]
     return found
 
 
-def look(engine: Any, name: str, address: str) -> dict[str, dict[str, str]]:
+def look(engine: Engine, name: str, address: str) -> dict[str, dict[str, str]]:
     """Try the published TCP ports of a node; return {"answering": {port: service}, "silent": {port: service}}.
 
     If there is another manager, it does this: its connections take the same way as a client's. A port answers if it
     accepts a connection; nothing is sent. A port whose NAT rules are lost still counts as answering, because the engine
     itself listens there, too.
 
-    :param engine: omega.swarm.api.Engine of a manager
+    :param engine: of a manager
     :param name: of the node that is tried
     :param address: of that node
     :raises omega.swarm.api.SwarmError: it is no manager, or there is no leader

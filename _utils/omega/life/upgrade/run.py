@@ -70,7 +70,7 @@ class Found:
 class Upgrade:
     """
     :param site: the site file's content, with its defaults
-    :param client: omega.consul.client.Client of the master's agent, with the management token
+    :param client: of the master's agent, with the management token
     :param minions: how to call the nodes
     :param tell: called with each event: ``tell(event, **values)``
     :param stopped: returns whether the user has ended the run
@@ -78,7 +78,7 @@ class Upgrade:
 
     def __init__(
         self,
-        site: dict,
+        site: dict[str, Any],
         client: Client,
         minions: Minions,
         options: Options,
@@ -143,7 +143,7 @@ class Upgrade:
         return Found(steps, problems, boots, {node.name for node in nodes if node.restarts})
 
     @staticmethod
-    def _serves(member: dict, before: dict) -> bool:
+    def _serves(member: dict[str, Any], before: dict[str, Any]) -> bool:
         """Return whether the run has to drain a node: not if its owner has drained it, who also ends that."""
         theirs = member.get("drained") or member.get("resting")
         return bool(member) and bool(not theirs or before.get("drained") or member.get("resting") == REASON)
@@ -161,7 +161,7 @@ class Upgrade:
         return replace(step, pauses={**found["waits"], **found["pauses"]})
 
     @staticmethod
-    def _due(found: dict, before: dict) -> bool:
+    def _due(found: dict[str, Any], before: dict[str, Any]) -> bool:
         """Return whether a node is still in the boot that an interrupted run wanted to end."""
         return bool(before.get("boot")) and before["boot"] == found["identity"]
 
@@ -445,7 +445,7 @@ def _passing(error: BaseException) -> bool:
     return unsettled(error) if isinstance(error, ConsulError) else isinstance(error, (UpgradeError, MinionError))
 
 
-def _ill(node: dict) -> str:
+def _ill(node: dict[str, Any]) -> str:
     """Return what is wrong with a node of the swarm. One that an interrupted upgrade has drained is well."""
     if not node["ready"]:
         return "is down"

@@ -49,15 +49,15 @@ def mark_of(spec: Mapping[str, Any]) -> Mark | None:
         raise SwarmError("refused", f"service {spec.get('Name')}: its label {LABEL} cannot be read", cure) from None
 
 
-def stopped(mark: Mark) -> Callable[[dict], dict]:
+def stopped(mark: Mark) -> Callable[[dict[str, Any]], dict[str, Any]]:
     """Return the change of a service's spec to 0 replicas, with the mark."""
     return lambda spec: {**_marked(spec, mark), "Mode": {"Replicated": {"Replicas": 0}}}
 
 
-def turned(mark: Mark, state: str) -> Callable[[dict], dict]:
+def turned(mark: Mark, state: str) -> Callable[[dict[str, Any]], dict[str, Any]]:
     """Return the change of a marked service's spec to another state."""
 
-    def change(spec: dict) -> dict:
+    def change(spec: dict[str, Any]) -> dict[str, Any]:
         _own(spec, mark)
         if state == READY and dockerd.replicas(spec):
             raise _changed(spec)
@@ -66,13 +66,13 @@ def turned(mark: Mark, state: str) -> Callable[[dict], dict]:
     return change
 
 
-def started(mark: Mark, constraints: Sequence[str]) -> Callable[[dict], dict]:
+def started(mark: Mark, constraints: Sequence[str]) -> Callable[[dict[str, Any]], dict[str, Any]]:
     """Return the change that takes the mark away, and gives a service these constraints and its replicas.
 
     A count other than 0 is its owner's and stays.
     """
 
-    def change(spec: dict) -> dict:
+    def change(spec: dict[str, Any]) -> dict[str, Any]:
         _own(spec, mark)
         labels = {key: value for key, value in spec["Labels"].items() if key != LABEL}
         mode = {"Replicated": {"Replicas": dockerd.replicas(spec) or mark.replicas}}
@@ -81,16 +81,16 @@ def started(mark: Mark, constraints: Sequence[str]) -> Callable[[dict], dict]:
     return change
 
 
-def _marked(spec: dict, mark: Mark) -> dict:
+def _marked(spec: dict[str, Any], mark: Mark) -> dict[str, Any]:
     return {**spec, "Labels": {**(spec.get("Labels") or {}), LABEL: json.dumps(asdict(mark), sort_keys=True)}}
 
 
-def _own(spec: dict, mark: Mark) -> None:
+def _own(spec: dict[str, Any], mark: Mark) -> None:
     if mark_of(spec) != mark:
         raise _changed(spec)
 
 
-def _changed(spec: dict) -> SwarmError:
+def _changed(spec: dict[str, Any]) -> SwarmError:
     """Return the error for a service that another manager or its owner was first to change."""
     return SwarmError("refused", f"service {spec['Name']} was started again by somebody else meanwhile")
 

@@ -11,7 +11,7 @@ from __future__ import annotations
 import contextlib
 import time
 from collections.abc import Callable, Iterable, Mapping
-from typing import Any
+from typing import Any, cast
 
 from omega.consul import lock as consul_lock
 from omega.core.polling import NotYet, TimedOut, until
@@ -24,8 +24,8 @@ from omega.life.volume.orders import Orders, Silent
 from omega.life.volume.plan import Move, Plan
 from omega.life.volume.settle import LOCK, settle
 from omega.swarm import maintenance
-from omega.swarm.api import Node, SwarmError
-from omega.swarm.record import PREFIX
+from omega.swarm.api import Engine, Node, SwarmError
+from omega.swarm.record import PREFIX, Published, Store
 from omega.swarm.stack.declared import Declared
 from omega.swarm.stack.diff import NAMESPACE
 from omega.swarm.waits import closing, retried
@@ -40,8 +40,7 @@ class Mover:
     """
     The move of some volumes.
 
-    :param engine: omega.swarm.api.Engine of a manager
-    :param store: omega.swarm.record.Store
+    :param engine: of a manager
     :param volumes: their names
     :param source: name of the old node; target: of the new one
     :param declare: takes the decoded services that use them, returns {name: Declared}
@@ -49,19 +48,19 @@ class Mover:
 
     def __init__(
         self,
-        engine: Any,
-        store: Any,
+        engine: Engine,
+        store: Store,
         volumes: Iterable[str],
         source: str,
         target: str,
-        declare: Callable[[list[dict]], Mapping[str, Declared]],
+        declare: Callable[[list[dict[str, Any]]], Mapping[str, Declared]],
     ) -> None:
         self.engine, self.store, self.declare = engine, store, declare
         self.volumes = tuple(sorted(volumes))
         published = store.snapshot().published
         self.source, self.target = (self._node(published, name) for name in (source, target))
 
-    def _node(self, published: dict, name: str) -> Node:
+    def _node(self, published: dict[str, Published], name: str) -> Node:
         node = retried(lambda: maintenance.find(self.engine, published, name), self.engine)
         if node is None:
             raise SwarmError("not_found", f"the swarm has no node {name}; `rpiomega status` shows the nodes")
@@ -76,7 +75,7 @@ class Mover:
 
         return retried(look, self.engine)
 
-    def _users(self) -> list[dict]:
+    def _users(self) -> list[dict[str, Any]]:
         return [
             one
             for one in self.engine.services()
@@ -104,9 +103,9 @@ class Mover:
                 while orders.next() == "stop":
                     for one in locks:
                         one.check()
-                    self._paused(locks[0].fence, orders, tell, pause)
+                    self._paused(cast(int, locks[0].fence), orders, tell, pause)
 
-    def _held(self, key: str) -> contextlib.AbstractContextManager:
+    def _held(self, key: str) -> contextlib.AbstractContextManager[consul_lock.Lock]:
         return consul_lock.hold(self.store.client, key, self.store.node)
 
     def _paused(self, run: int, orders: Orders, tell: Callable[..., None], pause: float) -> None:
@@ -171,7 +170,7 @@ class Mover:
             return str(error)
         return ""
 
-    def _update(self, service: str, change: Callable[[dict], dict]) -> None:
+    def _update(self, service: str, change: Callable[[dict[str, Any]], dict[str, Any]]) -> None:
         retried(lambda: self.engine.update_service(service, change), self.engine)
 
     def _runs(self, names: Mapping[str, str]) -> bool:

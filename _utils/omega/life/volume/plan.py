@@ -84,7 +84,7 @@ def mounts(template: Mapping[str, Any], kind: str = "volume") -> list[str]:
     return [mount["Source"] for mount in found if mount.get("Type") == kind and mount.get("Source")]
 
 
-def rebound(constraints: Iterable[str], source: dict, target: dict) -> tuple[str, ...]:
+def rebound(constraints: Iterable[str], source: dict[str, Any], target: dict[str, Any]) -> tuple[str, ...]:
     """Return the constraints of a service that is bound to the node `target` instead of `source` (decoded nodes)."""
     by_name = f"node.hostname=={target['Description']['Hostname']}"
     found = []
@@ -95,7 +95,7 @@ def rebound(constraints: Iterable[str], source: dict, target: dict) -> tuple[str
     return tuple(dict.fromkeys([*found, *([] if bound else [by_name])]))
 
 
-def _fits(constraints: Iterable[str], raw: dict) -> bool:
+def _fits(constraints: Iterable[str], raw: dict[str, Any]) -> bool:
     return all(placement.meets(constraint, raw) for constraint in constraints)
 
 

@@ -11,8 +11,8 @@ from omega.consul import lock as consul_lock
 from omega.consul.client import ConsulError
 from omega.life.volume import marks as volume_marks
 from omega.life.volume.marks import LABEL, READY, STOPPED, Mark
-from omega.swarm.api import SwarmError
-from omega.swarm.record import PREFIX
+from omega.swarm.api import Engine, SwarmError
+from omega.swarm.record import PREFIX, Store
 from omega.swarm.waits import retried
 
 log = logging.getLogger(__name__)
@@ -21,7 +21,7 @@ LOCK = PREFIX + "volumes/"  # <volume>: held as long as it moves
 TRIES = 5  # attempts, if others change the services at the same time
 
 
-def _marked(engine: Any, volumes: Iterable[str] = ()) -> dict[str, Mark]:
+def _marked(engine: Engine, volumes: Iterable[str] = ()) -> dict[str, Mark]:
     """Return {ID of a service: its mark}; with `volumes`, only of services that were stopped for one of them."""
     services = engine.listed("services", {"label": LABEL})
     marks = {service["ID"]: volume_marks.mark_of(service["Spec"]) for service in services}
@@ -29,7 +29,7 @@ def _marked(engine: Any, volumes: Iterable[str] = ()) -> dict[str, Mark]:
     return {one: mark for one, mark in marks.items() if mark and (not wanted or wanted & {*mark.volumes})}
 
 
-def settle(engine: Any, volumes: Iterable[str]) -> bool:
+def settle(engine: Engine, volumes: Iterable[str]) -> bool:
     """
     Start the services that were stopped for volumes: on the new node if all were ready for it, else on the old one.
     Return whether it was the new one.
@@ -60,7 +60,7 @@ def settle(engine: Any, volumes: Iterable[str]) -> bool:
     raise SwarmError("refused", f"the services of {', '.join(volumes)} are changed by others all the time")
 
 
-def _unless_first(engine: Any, service: str, change: Callable[[dict], dict]) -> None:
+def _unless_first(engine: Engine, service: str, change: Callable[[dict[str, Any]], dict[str, Any]]) -> None:
     """Change a service; one that somebody else has changed, or removed, is looked at again."""
     try:
         engine.update_service(service, change)
@@ -69,7 +69,7 @@ def _unless_first(engine: Any, service: str, change: Callable[[dict], dict]) -> 
             raise
 
 
-def settle_due(engine: Any, store: Any) -> list[str]:
+def settle_due(engine: Engine, store: Store) -> list[str]:
     """Do `settle` for the volumes whose mover has died; return their names. The managers' schedule calls it."""
     done: list[str] = []
     groups = {mark.volumes: mark for mark in _marked(engine).values()} if engine.local().control else {}

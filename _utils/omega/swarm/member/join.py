@@ -1,7 +1,10 @@
 """The step of `swarm.member` that takes this node into the swarm, through one manager after the other."""
 
+from __future__ import annotations
+
 import re
 import time
+from typing import TYPE_CHECKING
 
 from omega.core.polling import until_clear
 from omega.swarm import check
@@ -9,27 +12,31 @@ from omega.swarm.api import MANAGER, SwarmError
 from omega.swarm.member import repair_plan
 from omega.swarm.waits import CONTEND, POLL, Failed, logged
 
+if TYPE_CHECKING:
+    from omega.swarm.member.facts import Facts, Step, Wanted
+    from omega.swarm.member.run import Run
+
 TOKEN_AGAIN = 10.0  # seconds until a token that was refused is tried again, should Consul have no other one by then
 # Errors for a wrong token: a manager's for its secret, this node's engine's for its digest of the CA (swarmkit
 # ca/server.go, ca/certificates.go).
 _REFUSED = re.compile(r"valid join token is necessary|invalid join token|remote CA does not match fingerprint")
 
 
-def addresses(facts, want):
+def addresses(facts: Facts, want: Wanted) -> list[str]:
     """Return addresses to join through, with the swarm port: those that managers have published, then the site's."""
     published = [
         entry.address
         for name, entry in facts.published.items()
-        if entry.role_now == MANAGER and entry.cluster_id == facts.record.cluster_id and name != facts.node
+        if entry.role_now == MANAGER and entry.cluster_id == facts.known_record.cluster_id and name != facts.node
     ]
     hosts = dict.fromkeys([*filter(None, published), *want.others.values()])
     return [check.with_port(host) for host in hosts]
 
 
-def join(run, facts, _step):
+def join(run: Run, facts: Facts, _step: Step) -> None:
     """Join through the first manager that accepts this node; raise Failed if none has within the bound."""
     run.refuse_unfit(facts)
-    token = run.store.token(facts.record.cluster_id)
+    token = run.store.token(facts.known_record.cluster_id) or ""
     if token and token == run.refused_token and not run.over("token", TOKEN_AGAIN):
         time.sleep(2 * POLL)
         return
@@ -52,13 +59,13 @@ def join(run, facts, _step):
     if run.over("join", run.bounds.join):
         tried = "; ".join(problems) or "no manager's address is known"
         raise Failed(
-            f"{facts.node}: no manager of swarm {facts.record.cluster_id} could be joined within "
+            f"{facts.node}: no manager of swarm {facts.known_record.cluster_id} could be joined within "
             f"{run.bounds.join:g} s: {tried}; {_cure(run, facts, tried)}"
         )
     time.sleep(2 * POLL)
 
 
-def _cure(run, facts, tried):
+def _cure(run: Run, facts: Facts, tried: str) -> str:
     if run.refused_token:
         return f"apply the state on {run.want.other_names}, which publishes the swarm's token, at the same time"
     if repair_plan.by_clock(tried):
@@ -66,7 +73,7 @@ def _cure(run, facts, tried):
     return "see that a manager runs and that 2377/tcp, 7946/tcp+udp and 4789/udp are open between the nodes"
 
 
-def _join_through(run, address, token):
+def _join_through(run: Run, address: str, token: str) -> str:
     """Join; return why it failed, empty if it did not."""
     try:
         run.asked = address

@@ -1,23 +1,30 @@
 """Collect the Facts of a run of `swarm.member` from this node, Consul and the other managers."""
 
+from __future__ import annotations
+
 import datetime
 import os
 import time
 from dataclasses import replace
+from typing import TYPE_CHECKING
 
 from omega.consul.client import ConsulError
 from omega.core import files
 from omega.swarm import check, clock
-from omega.swarm.api import MANAGER, WORKER
+from omega.swarm.api import MANAGER, WORKER, Local
 from omega.swarm.member import plan, repair_plan
-from omega.swarm.member.facts import Facts
+from omega.swarm.member.facts import Facts, Wanted
 from omega.swarm.member.join import addresses
 from omega.swarm.member.roles import not_promotable
 from omega.swarm.record import INITIALIZING, Snapshot
 from omega.swarm.waits import Failed
 
+if TYPE_CHECKING:
+    from omega.swarm.member.run import Run
+    from omega.swarm.settings.key import Keyring
 
-def look(run):
+
+def look(run: Run) -> Facts:
     """Return the Facts of this moment: one /info and one read of Consul; more only where a decision needs it."""
     local = run.engine.local()
     has_address = _has_address(run, local)
@@ -34,14 +41,14 @@ def look(run):
     return _more(run, _damage(run, facts), snapshot.token)
 
 
-def _has_address(run, local):
+def _has_address(run: Run, local: Local) -> bool | None:
     """Whether this host has the site's address; None if the engine is another host's."""
     if local.hostname != os.uname().nodename:
         return None
     return check.has_address(check.split(run.want.address)[0])
 
 
-def _snapshot(run, local, has_address):
+def _snapshot(run: Run, local: Local, has_address: bool | None) -> Snapshot:
     """Return Consul's Snapshot. On a board without the site's address its agent does not run: Failed then says so."""
     try:
         return run.store.snapshot(stale_allowed=local.state == "active")
@@ -52,13 +59,13 @@ def _snapshot(run, local, has_address):
         raise Failed(f"{facts.node}: {repair_plan.without_address(facts).reason}; {error}") from None
 
 
-def _towards(want):
+def _towards(want: Wanted) -> str:
     """The address that this host has towards the managers."""
     hosts = [check.split(address)[0] for address in want.others.values()]
     return next(filter(None, map(check.address_towards, hosts)), "")
 
 
-def _damage(run, facts):
+def _damage(run: Run, facts: Facts) -> Facts:
     """Return the facts; if the node's membership is damaged, with those that its repair depends on."""
     local = facts.local
     if local.state == "locked":
@@ -74,7 +81,7 @@ def _damage(run, facts):
     return replace(facts, reach=check.managers_unreachable(managers))
 
 
-def _unlock_state(keyring):
+def _unlock_state(keyring: Keyring | None) -> str:
     """Return "ready" if there is a key to try, else why there is none."""
     if not keyring or not keyring.keys():
         where = f" (no key is kept in {keyring.path})" if keyring else ""
@@ -84,7 +91,7 @@ def _unlock_state(keyring):
     return "ready"
 
 
-def _more(run, facts, token):
+def _more(run: Run, facts: Facts, token: str) -> Facts:
     """Return the facts with those added that only some decisions need."""
     local, record, consul = facts.local, facts.record, run.store.client
     if facts.demoted.get(facts.node, "") == local.node_id != "":
@@ -112,6 +119,6 @@ def _more(run, facts, token):
     return facts
 
 
-def _needs_nodes(facts):
+def _needs_nodes(facts: Facts) -> bool:
     waits = plan.candidates(facts) or plan.demotion_requests(facts)
-    return facts.role == WORKER or waits or repair_plan.address_differs(facts)
+    return facts.role == WORKER or bool(waits) or repair_plan.address_differs(facts)

@@ -5,8 +5,11 @@ Every wait has a bound of its own (Bounds) and ends with what was seen last. A d
 without a leader for a moment is retried within a bound; nothing is ever forced.
 """
 
+from __future__ import annotations
+
 import logging
 import time
+from typing import TYPE_CHECKING, Any
 
 from omega.consul.client import ConsulError
 from omega.swarm.api import MANAGER, SwarmError
@@ -16,17 +19,17 @@ from omega.swarm.member.look import look
 from omega.swarm.member.steps import STEPS, Act
 from omega.swarm.waits import POLL, Failed, logged, not_there_yet
 
+if TYPE_CHECKING:
+    from omega.swarm.member.facts import Facts, Step
+    from omega.swarm.member.run import Run
+
 log = logging.getLogger(__name__)
 
 LONGEST_CALL = 5  # seconds of one request to a daemon that does not answer, rounded up
 
 
-def apply(run):
-    """
-    Do what is needed; return (result, comment). What was changed is in `run.changes`, also after a failure.
-
-    :param run: omega.swarm.member.run.Run
-    """
+def apply(run: Run) -> tuple[bool, str]:
+    """Do what is needed; return (result, comment). What was changed is in `run.changes`, also after a failure."""
     try:
         return _apply(run)
     except (Failed, SwarmError, ConsulError) as error:
@@ -37,7 +40,7 @@ def apply(run):
         run.engine.close()
 
 
-def predict(run):
+def predict(run: Run) -> tuple[bool | None, str, dict[str, Any]]:
     """
     Return what `apply` would do now: (result, comment, changes) for test=True. Writes nothing.
 
@@ -63,7 +66,7 @@ def predict(run):
     return None, f"{facts.node} would: {reasons}", changes
 
 
-def _look_patiently(run):
+def _look_patiently(run: Run) -> Facts:
     """Return the Facts; look again while the engine restarts, or while the swarm or Consul elects a leader."""
     while True:
         began = time.monotonic()
@@ -79,7 +82,7 @@ def _look_patiently(run):
             _pause(run, error, began)
 
 
-def _apply(run):
+def _apply(run: Run) -> tuple[bool, str]:
     while True:
         began = time.monotonic()
         try:
@@ -104,14 +107,14 @@ def _apply(run):
             _pause(run, error, began)
 
 
-def _comment(run, step, facts):
+def _comment(run: Run, step: Step, facts: Facts) -> str:
     text = f"{facts.node}: {step.reason}"
     if facts.stale:
         text += " (read stale: Consul has no leader, bring back its servers)"
     return "; ".join([text, *run.notes])
 
 
-def _pause(run, error, began):
+def _pause(run: Run, error: SwarmError | ConsulError, began: float) -> None:
     """Pause before the next attempt. Raise Failed if an attempt as long as this one would end after the bound."""
     # A lock that was lost or a key that somebody else wrote first: look again, the decision may be another one.
     if not error.transient and error.kind not in ("lost", "conflict"):
@@ -128,7 +131,7 @@ def _pause(run, error, began):
     time.sleep(2 * POLL)
 
 
-def _show_presence(run, facts):
+def _show_presence(run: Run, facts: Facts) -> None:
     """Show the other managers that this run goes on: they wait for it and promote this node."""
     if facts.role != MANAGER or run.present:
         return

@@ -6,15 +6,22 @@ What a node has to do next to become the swarm member that its pillar says: pure
 whose membership is damaged; `steps` is the table of what each step is.
 """
 
-from omega.swarm.api import MANAGER, WORKER, demotion_problem, describe
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from omega.swarm.api import MANAGER, WORKER, Local, demotion_problem, describe
 from omega.swarm.member import repair_plan
-from omega.swarm.member.facts import Step
+from omega.swarm.member.facts import Facts, Step
 from omega.swarm.record import INITIALIZING, READY, VACANT, Published
+
+if TYPE_CHECKING:
+    from collections.abc import Container
 
 PREVIOUS = 5  # former NodeIDs an entry remembers
 
 
-def decide(facts):
+def decide(facts: Facts) -> Step:
     """Return the next Step for these facts."""
     step = _decide(facts)
     if facts.stale and step.kind == "await_managers":
@@ -24,7 +31,7 @@ def decide(facts):
     return step
 
 
-def _decide(facts):
+def _decide(facts: Facts) -> Step:
     local = facts.local
     if facts.role not in (MANAGER, WORKER):
         return Step("refuse", f"{facts.node} has neither role manager nor worker in the site's nodes")
@@ -50,7 +57,7 @@ def _decide(facts):
 # -- in a swarm ---------------------------------------------------------------------------------------------
 
 
-def _member(facts):
+def _member(facts: Facts) -> Step:
     local, record = facts.local, facts.record
     if record is None or record.state == VACANT:
         if facts.role == MANAGER and local.control:
@@ -78,17 +85,17 @@ def _member(facts):
     return _manager(facts) if local.control else _worker(facts)
 
 
-def _leaving(local):
+def _leaving(local: Local) -> str:
     if not local.control:
         return "run `docker swarm leave` there"
     # Without --force the engine refuses it to a manager.
     return "move its services and run `docker swarm leave --force` there (its last manager deletes that swarm)"
 
 
-def _manager(facts):
+def _manager(facts: Facts) -> Step:
     if facts.role == WORKER:
         return _surplus_manager(facts)
-    if facts.token_cluster != facts.record.cluster_id or facts.token_old:
+    if facts.token_cluster != facts.known_record.cluster_id or facts.token_old:
         return Step("publish_token", "publish the token with which workers join")
     if outdated(facts):
         return Step("publish", "publish this node's membership")
@@ -96,7 +103,7 @@ def _manager(facts):
     return _for_others(facts) or Step("done", reason)
 
 
-def _for_others(facts):
+def _for_others(facts: Facts) -> Step | None:
     """What this manager does for others; None if nothing."""
     released = releasable(facts)
     if released:
@@ -111,7 +118,7 @@ def _for_others(facts):
     return None
 
 
-def held_back(facts):
+def held_back(facts: Facts) -> list[str]:
     """Return one clause for each manager-to-be that cannot be promoted: its name and the reason."""
     half = {node.id for node in facts.nodes if node.half_demoted}
     reasons = {
@@ -123,14 +130,14 @@ def held_back(facts):
     return [f"{name} is not promoted: {reason}" for name, reason in reasons.items() if reason]
 
 
-def missed(facts, expected):
+def missed(facts: Facts, expected: Container[str]) -> list[str]:
     """Return one clause for each of these managers-to-be that has not joined and whose run is not seen."""
     entries = {name: facts.published.get(name, Published()) for name in facts.managers if name in expected}
     missing = [name for name, entry in entries.items() if not entry.role_now and not entry.present]
     return [f"{name} has not joined, though Consul sees it alive: apply the state there" for name in missing]
 
 
-def _surplus_manager(facts):
+def _surplus_manager(facts: Facts) -> Step:
     """
     Return the next Step of a manager that the site calls a worker: it steps down, after the promotion of nodes that the
     same change of the site file makes managers.
@@ -156,7 +163,7 @@ def _surplus_manager(facts):
     return Step("demote", f"demote {facts.node} to worker, as the site says")
 
 
-def _unreached_managers(facts):
+def _unreached_managers(facts: Facts) -> tuple[str, ...]:
     """Managers that the leader does not reach, on nodes that answer: their engines have just been promoted."""
     return tuple(
         node.hostname
@@ -165,13 +172,13 @@ def _unreached_managers(facts):
     )
 
 
-def _unproblematic(facts):
+def _unproblematic(facts: Facts) -> tuple[str, ...]:
     """Managers-to-be that have not published why they cannot be one. Their runs may begin later than this one."""
     others = [name for name in facts.managers if name != facts.node]
     return tuple(name for name in others if not facts.published.get(name, Published()).problem)
 
 
-def _worker(facts):
+def _worker(facts: Facts) -> Step:
     if outdated(facts):
         return Step("publish", "publish this node's membership")
     if facts.role == MANAGER and facts.problem:
@@ -182,14 +189,14 @@ def _worker(facts):
     return Step("done", f"worker of swarm {facts.local.cluster_id}")
 
 
-def outdated(facts):
+def outdated(facts: Facts) -> bool:
     """Whether this node's entry differs from what its engine says."""
     own, local = facts.own, facts.local
     published = (own.node_id, own.cluster_id, own.address, own.role_now, own.problem, own.wish)
     return published != (local.node_id, local.cluster_id, facts.address, local.role, facts.problem, "")
 
 
-def candidates(facts):
+def candidates(facts: Facts) -> tuple[str, ...]:
     """Return the names of managers-to-be whose entries say worker of this very swarm."""
     return tuple(
         name
@@ -200,22 +207,22 @@ def candidates(facts):
     )
 
 
-def waiting(facts):
+def waiting(facts: Facts) -> tuple[str, ...]:
     """
     Return the candidates that a manager may promote now: the swarm's node with the published NodeID has the same
     hostname, answers and is a worker, and no reason against its promotion is known.
     """
     nodes = {node.id: node for node in facts.nodes}
 
-    def fits(name):
+    def fits(name: str) -> bool:
         node, entry = nodes.get(facts.published[name].node_id), facts.published[name]
         fit = node and node.hostname == name and node.ready and node.role == WORKER and not node.half_demoted
-        return fit and not entry.problem and name not in facts.blocked
+        return bool(fit) and not entry.problem and name not in facts.blocked
 
     return tuple(name for name in candidates(facts) if fits(name))
 
 
-def demotion_requests(facts):
+def demotion_requests(facts: Facts) -> tuple[str, ...]:
     """Return the names of nodes whose run waits to be demoted."""
     return tuple(
         name
@@ -227,14 +234,14 @@ def demotion_requests(facts):
     )
 
 
-def releasable(facts):
+def releasable(facts: Facts) -> tuple[str, ...]:
     """
     Return the first of `demotion_requests` that is a manager and can be demoted without a loss of the quorum, or that
     was demoted by hand, which Consul does not record yet; () if there is none.
     """
     nodes = {node.id: node for node in facts.nodes}
 
-    def may(name):
+    def may(name: str) -> bool:
         node = nodes.get(facts.published[name].node_id)
         if not node or node.hostname != name:
             return False
@@ -245,10 +252,10 @@ def releasable(facts):
     return tuple(name for name in demotion_requests(facts) if may(name))[:1]
 
 
-def _joining(facts):
+def _joining(facts: Facts) -> tuple[str, ...]:
     """Managers-to-be whose run is going on, or that are expected, and that are no managers yet."""
 
-    def is_joining(name):
+    def is_joining(name: str) -> bool:
         entry = facts.published.get(name)
         if entry and entry.problem:
             return False
@@ -262,7 +269,7 @@ def _joining(facts):
 # -- in no swarm --------------------------------------------------------------------------------------------
 
 
-def _outside(facts):
+def _outside(facts: Facts) -> Step:
     record = facts.record
     if renamed := repair_plan.other_hostname(facts):
         return Step("refuse", renamed)
@@ -287,16 +294,16 @@ def _outside(facts):
     return _clock_first(facts) or Step("bootstrap", "initialise the swarm, unless another manager-to-be does first")
 
 
-def _clock_first(facts):
+def _clock_first(facts: Facts) -> Step | None:
     return Step("await_clock", f"waiting until the clock is synchronised: {facts.clock}") if facts.clock else None
 
 
-def _bootstrapper(facts):
+def _bootstrapper(facts: Facts) -> str:
     return facts.holder or f"one of {', '.join(facts.managers)}"
 
 
-def _other_initializer(facts):
-    by = facts.record.by
+def _other_initializer(facts: Facts) -> Step:
+    by = facts.known_record.by
     if facts.holder == by != facts.node or (by in facts.published and facts.published[by].present):
         return Step("wait_bootstrap", f"waiting for bootstrap by {by}")
     message = (
@@ -311,7 +318,7 @@ def _other_initializer(facts):
 # -- what it publishes --------------------------------------------------------------------------------------
 
 
-def entry_of(facts, wish=""):
+def entry_of(facts: Facts, wish: str = "") -> Published:
     """
     Return the Published that this node should have written. Until it has joined (again) it keeps its last NodeID: the
     managers take a node without one for one that has left, and remove its entry with the labels that it shall inherit.

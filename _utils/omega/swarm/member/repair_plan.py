@@ -12,12 +12,16 @@ Facts of the engine (measured on 20.10 unless a source is named):
   join again (moby#42660).
 """
 
+from __future__ import annotations
+
 import ipaddress
 import re
+from datetime import datetime
+from typing import cast
 
 from omega.swarm import owner
-from omega.swarm.api import MANAGER, demotion_problem, describe
-from omega.swarm.member.facts import Step
+from omega.swarm.api import MANAGER, Local, demotion_problem, describe
+from omega.swarm.member.facts import Facts, Step
 from omega.swarm.record import READY
 
 DEMOTION = "demotion"  # what a node can ask for in its published entry (`wish`)
@@ -27,7 +31,7 @@ MANUAL = "docs/operations.md"
 # -- locked -------------------------------------------------------------------------------------------------
 
 
-def locked(facts):
+def locked(facts: Facts) -> Step:
     """Step of a manager whose swarm state is locked."""
     if facts.unlock == "ready":
         return Step("unlock", "unlock the swarm state with the kept unlock key")
@@ -42,17 +46,17 @@ _UNREACHED = re.compile(r"connection (refused|reset)|no route to host|unreachabl
 _BY_CLOCK = re.compile(r"not valid (before|after)|not yet valid|has expired")  # swarmkit ca/certificates.go, Go's x509
 
 
-def by_clock(text):
+def by_clock(text: str) -> bool:
     """Whether an error is about a certificate that a clock finds not valid."""
     return bool(_BY_CLOCK.search(text))
 
 
-def unanswered(text):
+def unanswered(text: str) -> bool:
     """Whether an error is about a manager that did not answer."""
     return bool(_UNREACHED.search(text))
 
 
-def broken(facts):
+def broken(facts: Facts) -> Step:
     """
     Step of a node whose engine reports its swarm state as broken, with a certificate that is valid now or none.
 
@@ -71,14 +75,14 @@ def broken(facts):
         # A manager of which the others have just lost the quorum; the engine tries again as above.
         return Step("settle", f"waiting until the swarm has a leader: bring managers back ({local.error})")
     if unanswered(local.error):
-        if keeps_old_address(facts) and local.cluster_id == facts.record.cluster_id:
+        if keeps_old_address(facts) and local.cluster_id == facts.known_record.cluster_id:
             return with_old_address(facts)  # the managers cannot dial it back at the address that it advertises
         return Step("settle", f"the engine asks the managers again, for one did not answer ({local.error})")
     if by_clock(local.error) and local.expires and not facts.restarted:
         return Step(
             "restart",
             f"restart the engine: it started with another clock, and the certificate of {facts.node} is valid by this "
-            f"node's clock, {_time(facts.now)}",
+            f"node's clock, {_time(cast(datetime, facts.now))}",
         )
     return Step("refuse", describe(local))
 
@@ -86,24 +90,26 @@ def broken(facts):
 # -- certificate --------------------------------------------------------------------------------------------
 
 
-def out_of_date(facts):
+def out_of_date(facts: Facts) -> bool:
     """Whether the node's certificate is not valid by this node's clock."""
     local = facts.local
-    if local.state == "inactive" or facts.now is None or local.expires is None:
+    if local.state == "inactive" or facts.now is None or local.begins is None or local.expires is None:
         return False
     return not local.begins <= facts.now <= local.expires
 
 
-def expired(facts):
+def expired(facts: Facts) -> Step:
     """Step of a node whose certificate is not valid."""
-    local, clock = facts.local, f"this node's clock says {_time(facts.now)}"
-    if facts.now < local.begins:
+    # `out_of_date` has compared the three, so none is None.
+    now, begins, expires = cast("tuple[datetime, ...]", (facts.now, facts.local.begins, facts.local.expires))
+    local, clock = facts.local, f"this node's clock says {_time(now)}"
+    if now < begins:
         return Step(
             "refuse",
-            f"the node certificate of {facts.node} is valid from {_time(local.begins)}, but {clock}: the clock is "
+            f"the node certificate of {facts.node} is valid from {_time(begins)}, but {clock}: the clock is "
             "behind; set it (`timedatectl`), run again",
         )
-    text = f"the node certificate of {facts.node} expired at {_time(local.expires)}, {clock}"
+    text = f"the node certificate of {facts.node} expired at {_time(expires)}, {clock}"
     if not facts.rejoin:
         return Step(
             "refuse",
@@ -113,12 +119,12 @@ def expired(facts):
     return _not_rejoining(facts, text) or Step("rejoin", f"leave and join swarm {local.cluster_id} again: {text}")
 
 
-def _not_rejoining(facts, text):
+def _not_rejoining(facts: Facts, text: str) -> Step | None:
     why = _may_not_rejoin(facts)
     return Step("refuse", f"{text}: {why}") if why else None
 
 
-def _may_not_rejoin(facts):
+def _may_not_rejoin(facts: Facts) -> str:
     local, record = facts.local, facts.record
     if record is None or record.state != READY or facts.token_cluster != record.cluster_id:
         return "it cannot leave, because Consul has no swarm and token with which it could join again"
@@ -137,14 +143,14 @@ def _may_not_rejoin(facts):
     return ""
 
 
-def _time(moment):
+def _time(moment: datetime) -> str:
     return moment.strftime("%Y-%m-%d %H:%M:%S UTC")
 
 
 # -- removed from the node list -----------------------------------------------------------------------------
 
 
-def not_listed(facts):
+def not_listed(facts: Facts) -> bool:
     """
     Whether this node has to give up its NodeID and join again, because the node list lacks it (`docker node rm
     --force`), because the managers can never promote it (Node.half_demoted), or because the node has had another one
@@ -159,7 +165,7 @@ def not_listed(facts):
     return marked and here and not (local.state == "active" and _can_act(local))
 
 
-def removed(facts):
+def removed(facts: Facts) -> Step:
     """Step of a node that the swarm's node list lacks: it gets no tasks and cannot come back under its NodeID."""
     local = facts.local
     text = f"the swarm's managers have lost the entry {local.node_id} of {facts.node}: somebody removed it, or it was "
@@ -176,7 +182,7 @@ def removed(facts):
 # -- hostname and address -----------------------------------------------------------------------------------
 
 
-def other_hostname(facts):
+def other_hostname(facts: Facts) -> str:
     """Return why a node with another hostname than its name can neither join nor be promoted; "" if it has its name."""
     name, hostname = facts.node, facts.local.hostname
     if hostname in ("", name):
@@ -184,7 +190,7 @@ def other_hostname(facts):
     return f"its hostname is {hostname}, not {name}: run `rpiomega bootstrap {name}`, then apply again"
 
 
-def address_differs(facts):
+def address_differs(facts: Facts) -> bool:
     """Whether the swarm knows this node at another address than the site's, or the board does not have that one."""
     if facts.has_address is False:
         return True
@@ -194,12 +200,12 @@ def address_differs(facts):
         return False
 
 
-def keeps_old_address(facts):
+def keeps_old_address(facts: Facts) -> bool:
     """Whether an engine that is "pending" is a member with another address: it may stay so for minutes."""
     return facts.local.joined and facts.record is not None and facts.record.state == READY and address_differs(facts)
 
 
-def without_address(facts):
+def without_address(facts: Facts) -> Step:
     """Step of a node whose board does not have the site's address."""
     has = f"; towards the managers it has {facts.towards}" if facts.towards else ""
     at = f", and the swarm knows it at {facts.local.address}" if facts.local.address else ""
@@ -210,7 +216,7 @@ def without_address(facts):
     )
 
 
-def with_old_address(facts):
+def with_old_address(facts: Facts) -> Step:
     """Step of a member whose address changed."""
     if facts.has_address is False:
         return without_address(facts)
@@ -238,15 +244,15 @@ def with_old_address(facts):
     return Step("readdress", f"leave and join again as {facts.address}: {text}")
 
 
-def _manages(local):
+def _manages(local: Local) -> bool:
     return local.control or local.certified == MANAGER
 
 
-def _can_act(local):
+def _can_act(local: Local) -> bool:
     return local.state == "active" and local.control and not local.leaderless
 
 
-def _may_readdress(facts):
+def _may_readdress(facts: Facts) -> str:
     local = facts.local
     if renamed := other_hostname(facts):
         return renamed
@@ -267,7 +273,7 @@ def _may_readdress(facts):
 # -- quorum -------------------------------------------------------------------------------------------------
 
 
-def without_leader(facts):
+def without_leader(facts: Facts) -> Step:
     """
     Step of a manager without a leader: managers that reach a quorum of each other elect one (10 to 20 s, swarmkit
     manager/state/raft), fewer never do. Without its certificate the node's state is not certain enough to wait.
@@ -286,11 +292,12 @@ def without_leader(facts):
     return Step("refuse", text)
 
 
-def given_up(facts):
+def given_up(facts: Facts) -> Step:
     """Step of a former manager that was given up when the swarm lost its quorum for ever."""
+    record = facts.known_record
     return Step(
         "refuse",
-        f"{facts.node} was given up when the swarm was re-created from {facts.record.by} ({facts.record.at}); the "
+        f"{facts.node} was given up when the swarm was re-created from {record.by} ({record.at}); the "
         "state of its engine is of the time before and must not meet the swarm again: run `docker swarm leave --force` "
         "there, then apply again",
     )

@@ -2,16 +2,25 @@
 One run of `swarm.member` on one node: its goal, the objects that it works with, and its state between two steps.
 """
 
+from __future__ import annotations
+
 import time
 from dataclasses import dataclass, field
-from typing import Any, Callable, Optional
+from typing import TYPE_CHECKING, Any, Callable
 
 from omega.core import clock as core_clock
 from omega.site import nodes as site_nodes
 from omega.swarm import check
-from omega.swarm.api import MANAGER, WORKER, SwarmError
+from omega.swarm.api import MANAGER, WORKER, Engine, SwarmError
+from omega.swarm.member.facts import Facts, Wanted
 from omega.swarm.nodes.labels import KEEP
 from omega.swarm.waits import Failed
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+
+    from omega.swarm.record import Store
+    from omega.swarm.settings.key import Keyring
 
 JOINED_EVENT = "rpiomega/swarm/joined"
 
@@ -33,31 +42,15 @@ class Bounds:
     notice: float = 20  # until the engine of a manager that was demoted has noticed it
 
 
-@dataclass(frozen=True)
-class Wanted:
-    """What the pillar says and the caller allows."""
-
-    node: str
-    role: str
-    address: str
-    managers: dict  # {name: address}
-    swarm: dict = field(default_factory=dict)  # settings for `swarm init` and a join
-    readdress: bool = False  # a node whose address has changed may leave and join again
-    rejoin: bool = False  # a node whose certificate has expired may leave and join again
-    min_free_mb: int = 0  # free space below which a node is not taken into the swarm or made a manager
-
-    @property
-    def others(self):
-        """{name: address} of the managers-to-be but this node."""
-        return {name: address for name, address in self.managers.items() if name != self.node}
-
-    @property
-    def other_names(self):
-        """The names of `others` for a sentence."""
-        return " or ".join(self.others) or "a manager"
-
-
-def wanted(site, node, role=None, address=None, managers=None, swarm=None, **allowed):
+def wanted(
+    site: dict[str, Any],
+    node: str,
+    role: str | None = None,
+    address: str | None = None,
+    managers: Mapping[str, str] | None = None,
+    swarm: Mapping[str, Any] | None = None,
+    **allowed: Any,
+) -> Wanted:
     """
     Return the Wanted of `node` from the site's pillar; arguments that are given replace the pillar's values.
 
@@ -86,43 +79,44 @@ def wanted(site, node, role=None, address=None, managers=None, swarm=None, **all
 class Run:
     """One run on one node; omega.swarm.member.loop carries it out."""
 
-    engine: Any  # omega.swarm.api.Engine
-    store: Any  # omega.swarm.record.Store
+    engine: Engine
+    store: Store
     want: Wanted
     bounds: Bounds = field(default_factory=Bounds)
-    notify: Callable = lambda node: None  # called with this node's name when it waits for a manager; best effort
-    keyring: Any = None  # omega.swarm.settings.key.Keyring with the unlock key, if there may be one
+    # Called with this node's name when it waits for a manager; best effort.
+    notify: Callable[[str], None] = lambda node: None
+    keyring: Keyring | None = None  # with the unlock key, if there may be one
     # Called with this node's name, restarts its engine; returns what went wrong in words, or None.
-    restart: Callable = lambda node: "this run has no way to restart it"
-    synchronised: Callable = core_clock.synchronised
+    restart: Callable[[str], str | None] = lambda node: "this run has no way to restart it"
+    synchronised: Callable[[], bool | None] = core_clock.synchronised
 
     # What it returns.
-    changes: dict = field(default_factory=dict)
-    notes: list = field(default_factory=list)  # clauses for the comment
-    warnings: list = field(default_factory=list)
+    changes: dict[str, Any] = field(default_factory=dict)
+    notes: list[str] = field(default_factory=list)  # clauses for the comment
+    warnings: list[str] = field(default_factory=list)
 
     # What it remembers.
-    since: dict = field(default_factory=dict)  # {what it waits for: when that began}
+    since: dict[str, float] = field(default_factory=dict)  # {what it waits for: when that began}
     looked: bool = False  # it has looked at this node before
     present: bool = False  # the other managers see that it is going on
-    first_role: Optional[str] = None  # the role this node had published before the run
+    first_role: str | None = None  # the role this node had published before the run
     clock_trusted: bool = False  # it goes on, though nobody has confirmed the clock
     bootstrapped: float = 0.0  # when it recorded the swarm
-    expected: set = field(default_factory=set)  # names of the managers-to-be that it waited for after that
+    expected: set[str] = field(default_factory=set)  # names of the managers-to-be that it waited for after that
     asked: str = ""  # address of the manager through which it has asked to join
     refused_token: str = ""  # worker token that a manager has refused
     restarted: bool = False  # it has restarted the engine
     successors_late: bool = False  # it has waited long enough for other managers, before this node steps down
 
-    def over(self, what, bound):
+    def over(self, what: str, bound: float) -> bool:
         """Return whether `bound` seconds have passed since the first call for `what`."""
         return time.monotonic() - self.since.setdefault(what, time.monotonic()) > bound
 
-    def host_problems(self, facts):
+    def host_problems(self, facts: Facts) -> tuple[list[str], list[str]]:
         """Return (problems, warnings) of this host, as omega.swarm.check.host_problems."""
         return check.host_problems(facts.local, self.want.min_free_mb)
 
-    def refuse_unfit(self, facts):
+    def refuse_unfit(self, facts: Facts) -> None:
         """Raise Failed if this host is not fit for a swarm."""
         problems = self.host_problems(facts)[0]
         if problems:

@@ -4,24 +4,30 @@ The table of all steps of `swarm.member`: what carries each out, its bound, and 
 `omega.swarm.member.plan` decides which step comes next; "done" and "refuse" end a run and are no steps.
 """
 
+from __future__ import annotations
+
 import time
 from dataclasses import dataclass
-from typing import Callable, Union
+from typing import TYPE_CHECKING, Any, Callable
 
 from omega.swarm.api import MANAGER, WORKER
 from omega.swarm.member import bootstrap, join, outcome, repair, roles, waiting
 from omega.swarm.member.outcome import NEW
 from omega.swarm.waits import POLL
 
+if TYPE_CHECKING:
+    from omega.swarm.member.facts import Facts, Step
+    from omega.swarm.member.run import Run
+
 
 @dataclass(frozen=True)
 class Act:
     """A step that writes."""
 
-    do: Callable  # carries it out: (run, facts, step)
-    after: Callable  # returns the Facts after it: (facts, step)
+    do: Callable[[Run, Facts, Step], None]  # carries it out
+    after: Callable[[Facts, Step], Facts]  # returns the Facts after it
     # Returns the changes that test=True shows: (facts before the first step, step).
-    change: Callable = lambda facts, step: {}
+    change: Callable[[Facts, Step], dict[str, Any]] = lambda facts, step: {}
 
 
 @dataclass(frozen=True)
@@ -29,17 +35,18 @@ class Wait:
     """A step that waits for another node, for this node's engine or for its clock."""
 
     bound: str  # the field of Bounds
-    after: Callable  # as in Act
-    change: Callable = lambda facts, step: {}  # as in Act
-    cure: Callable = lambda run, facts: ""  # returns what to do next, once the bound has passed
-    meanwhile: Callable = lambda run, facts, step, first: None  # called at each look within the bound
-    expired: Callable = waiting.fail  # called once the bound has passed: (run, facts, step, this Wait)
+    after: Callable[[Facts, Step], Facts]  # as in Act
+    change: Callable[[Facts, Step], dict[str, Any]] = lambda facts, step: {}  # as in Act
+    cure: Callable[[Run, Facts], str] = lambda run, facts: ""  # returns what to do next, once the bound has passed
+    # Called at each look within the bound.
+    meanwhile: Callable[[Run, Facts, Step, bool], None] = lambda run, facts, step, first: None
+    expired: Callable[[Run, Facts, Step, Wait], Step | None] = waiting.fail  # called once the bound has passed
 
-    def seconds(self, run):
+    def seconds(self, run: Run) -> float:
         """Return the bound in this run."""
         return getattr(run.bounds, self.bound)
 
-    def do(self, run, facts, step):
+    def do(self, run: Run, facts: Facts, step: Step) -> Step | None:
         """Pause within the bound; after it return what `expired` does: None to look again, else the last Step."""
         first = step.kind not in run.since
         if run.over(step.kind, self.seconds(run)):
@@ -49,19 +56,19 @@ class Wait:
         return None
 
 
-def _changed(key, old, new):
+def _changed(key: str, old: str | None, new: str) -> dict[str, Any]:
     return {key: {"old": old, "new": new}}
 
 
-def _found(facts, _step):
+def _found(facts: Facts, _step: Step) -> dict[str, Any]:
     return _changed("swarm", "not recorded", f"manager of {facts.local.cluster_id}")
 
 
-def _moved(facts, _step):
+def _moved(facts: Facts, _step: Step) -> dict[str, Any]:
     return _changed("address", facts.local.address, facts.address)
 
 
-STEPS: dict[str, Union[Act, Wait]] = {
+STEPS: dict[str, Act | Wait] = {
     # A swarm for the cluster.
     "bootstrap": Act(
         bootstrap.bootstrap,

@@ -4,7 +4,15 @@ The spec that a node of the swarm gets: pure functions from a decoded spec to th
 Labels of our own record on the node itself what an earlier run did there, so every manager knows it.
 """
 
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Sequence
+from typing import TYPE_CHECKING, Any
+
 from omega.site import nodes as site_nodes
+
+if TYPE_CHECKING:
+    from omega.swarm.api import Node
 
 GIVEN = "rpiomega.given"  # names of the labels that the site file gave, separated by spaces
 HELD = "rpiomega.held"  # "<availability now>:<availability before>" of a node this project holds back
@@ -12,16 +20,19 @@ MAINTENANCE = "rpiomega.maintenance"  # the NodeID of a node in maintenance: see
 OWN = (GIVEN, HELD, MAINTENANCE)
 ACTIVE, PAUSE, DRAIN, KEEP = "active", "pause", "drain", "keep"
 
+Spec = dict[str, Any]  # of a node, decoded
+Change = Callable[[Spec], Spec]
 
-def of(node):
+
+def of(node: Node) -> Spec:
     """Return the part of a node's spec that an omega.swarm.api.Node contains."""
     return {"Role": node.role, "Availability": node.availability, "Labels": dict(node.labels)}
 
 
-def holding(availability):
+def holding(availability: str) -> Change:
     """Return the change that holds a node back: pause or drain, remembering what it was. Never weakens a drain."""
 
-    def change(spec):
+    def change(spec: Spec) -> Spec:
         if spec["Availability"] in (availability, DRAIN):
             return spec
         labels = dict(spec.get("Labels") or {})
@@ -31,23 +42,23 @@ def holding(availability):
     return change
 
 
-def _released(availability, labels):
+def _released(availability: str, labels: dict[str, str]) -> str:
     """Return the availability a node had before it was held back, unless somebody has changed it since."""
     now, _, before = labels.get(HELD, "").partition(":")
     return before if now == availability and before else availability
 
 
-def released(spec):
+def released(spec: Spec) -> Spec:
     """Return the spec of a node that is held back no more."""
     own = dict(spec.get("Labels") or {})
     availability = _released(spec["Availability"], own)
     return {**spec, "Availability": availability, "Labels": {key: own[key] for key in own if key != HELD}}
 
 
-def inheriting(former):
-    """Return the change that gives a node what its `former` entries (Nodes) had; what it has itself wins."""
+def inheriting(former: Sequence[Node]) -> Change:
+    """Return the change that gives a node what its `former` entries had; what it has itself wins."""
 
-    def change(spec):
+    def change(spec: Spec) -> Spec:
         spec = released(spec)
         own, availability, labels = spec["Labels"], spec["Availability"], {}
         given = set(own.get(GIVEN, "").split())
@@ -62,14 +73,14 @@ def inheriting(former):
     return change
 
 
-def settings(site, name, former=()):
-    """Return the change that gives a known node what the site says, over what its `former` entries (Nodes) had."""
+def settings(site: dict[str, Any], name: str, former: Sequence[Node] = ()) -> Change:
+    """Return the change that gives a known node what the site says, over what its `former` entries had."""
     entry = site_nodes.nodes(site).get(name) or {}
     wanted = {key: str(value) for key, value in (entry.get("labels") or {}).items()}
     replace = (site.get("swarm") or {}).get("labels") == "replace"
     wanted_availability = entry.get("availability") or KEEP
 
-    def change(spec):
+    def change(spec: Spec) -> Spec:
         spec = inheriting(former)(spec)
         given = spec["Labels"].get(GIVEN, "").split()
         kept = {} if replace else {key: value for key, value in spec["Labels"].items() if key not in given}
@@ -79,10 +90,10 @@ def settings(site, name, former=()):
     return change
 
 
-def in_maintenance(change):
+def in_maintenance(change: Change) -> Change:
     """Return `change` for a node in maintenance: its labels follow the site, what holds it back stays as it is."""
 
-    def changed(spec):
+    def changed(spec: Spec) -> Spec:
         after, own = change(spec), spec.get("Labels") or {}
         marks = {key: own[key] for key in (HELD, MAINTENANCE) if key in own}
         return {**after, "Availability": spec["Availability"], "Labels": {**after["Labels"], **marks}}
@@ -90,7 +101,7 @@ def in_maintenance(change):
     return changed
 
 
-def _marked(labels, given):
+def _marked(labels: dict[str, str], given: Collection[str]) -> dict[str, str]:
     """Return the labels with GIVEN added, the names of those that the site file gave."""
     labels = {key: value for key, value in labels.items() if key != GIVEN}
     return {**labels, GIVEN: " ".join(sorted(given))} if given else labels

@@ -7,14 +7,22 @@ rotation, and what a person should know. The run carries it out and plans again,
 An entry is known by the NodeID that a node of the site has published (omega.swarm.owner), not by its hostname.
 """
 
+from __future__ import annotations
+
 import datetime
 from dataclasses import dataclass, field, replace
-from typing import Callable, Optional
+from typing import TYPE_CHECKING, Any
 
 from omega.site import nodes as site_nodes
 from omega.swarm import maintenance, owner
 from omega.swarm.api import MANAGER, WORKER, Node, demotion_problem
 from omega.swarm.nodes import labels as spec
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable
+
+    from omega.swarm.maintenance import Maintenance
+    from omega.swarm.record import Published
 
 # Seconds after which a join that left an entry without a hostname has ended: `swarm.member` gives up after 120.
 JOIN_ENDS = 600
@@ -25,10 +33,10 @@ class Rotation:
     """NodeIDs of all nodes, and of the managers, at the last rotation of the join tokens."""
 
     cluster_id: str = ""
-    nodes: frozenset = frozenset()
-    managers: frozenset = frozenset()
+    nodes: frozenset[str] = frozenset()
+    managers: frozenset[str] = frozenset()
 
-    def value(self):
+    def value(self) -> dict[str, Any]:
         """The JSON value to write."""
         return {"cluster_id": self.cluster_id, "nodes": sorted(self.nodes), "managers": sorted(self.managers)}
 
@@ -37,18 +45,19 @@ class Rotation:
 class Facts:
     """Everything a plan is made from. Made by keywords only."""
 
-    site: dict  # the pillar's `rpiomega`
+    site: dict[str, Any]  # the pillar's `rpiomega`
     cluster_id: str  # the engine's swarm
-    nodes: tuple  # the swarm's node list
-    now: Optional[datetime.datetime] = None  # this node's clock
+    nodes: tuple[Node, ...]  # the swarm's node list
+    now: datetime.datetime | None = None  # this node's clock
     # What Consul contains.
-    published: dict = field(default_factory=dict)  # {name: omega.swarm.record.Published}
-    alive: dict = field(default_factory=dict)  # {name: address} of the nodes that it sees alive, where they are needed
-    unlisted: dict = field(default_factory=dict)  # {name: NodeID} marked there: they have to join again
+    published: dict[str, Published] = field(default_factory=dict)  # by name
+    # {name: address} of the nodes that it sees alive, where they are needed
+    alive: dict[str, str] = field(default_factory=dict)
+    unlisted: dict[str, str] = field(default_factory=dict)  # {name: NodeID} marked there: they have to join again
     rotation: Rotation = field(default_factory=Rotation)  # the last one
     token_known: bool = True  # it contains the present worker token
-    maintenance: dict = field(default_factory=dict)  # {name: omega.swarm.maintenance.Maintenance}
-    tried: frozenset = frozenset()  # names of those whose maintenance this run has tried to end
+    maintenance: dict[str, Maintenance] = field(default_factory=dict)  # by name
+    tried: frozenset[str] = frozenset()  # names of those whose maintenance this run has tried to end
 
 
 @dataclass(frozen=True)
@@ -56,7 +65,7 @@ class Update:
     """`change` (a decoded spec -> the new one) is applied to one node; `why` is one clause."""
 
     node: Node
-    change: Callable
+    change: spec.Change
     why: str
 
 
@@ -72,32 +81,33 @@ class Removal:
 class Plan:
     """findings: one line each, for the reader; warnings: those of them that a person has to act on."""
 
-    updates: list = field(default_factory=list)
-    removals: list = field(default_factory=list)
-    forget: list = field(default_factory=list)  # names whose key in Consul is no longer needed
-    mark: dict = field(default_factory=dict)  # {name: NodeID} that the swarm's node list lacks; the node reads it
-    unmark: list = field(default_factory=list)  # names whose mark does not apply any more
-    back: list = field(default_factory=list)  # names of nodes whose maintenance is over
-    findings: list = field(default_factory=list)
-    warnings: list = field(default_factory=list)
-    rotate: tuple = ()  # roles whose tokens are due
+    updates: list[Update] = field(default_factory=list)
+    removals: list[Removal] = field(default_factory=list)
+    forget: list[str] = field(default_factory=list)  # names whose key in Consul is no longer needed
+    # {name: NodeID} that the swarm's node list lacks; the node reads it
+    mark: dict[str, str] = field(default_factory=dict)
+    unmark: list[str] = field(default_factory=list)  # names whose mark does not apply any more
+    back: list[str] = field(default_factory=list)  # names of nodes whose maintenance is over
+    findings: list[str] = field(default_factory=list)
+    warnings: list[str] = field(default_factory=list)
+    rotate: tuple[str, ...] = ()  # roles whose tokens are due
     early: str = ""  # the finding if they are rotated before every node has joined
     republish: bool = False  # Consul contains another worker token than the swarm
-    awaited: tuple = ()  # what a run that has time may wait for, one clause each
+    awaited: tuple[str, ...] = ()  # what a run that has time may wait for, one clause each
 
     @property
-    def acts(self):
+    def acts(self) -> bool:
         """Whether there is anything to write."""
         changed = self.updates or self.removals or self.forget or self.mark or self.unmark or self.back
         return bool(changed or self.rotate or self.republish)
 
-    def warn(self, line):
+    def warn(self, line: str) -> None:
         """Add a finding that a person has to act on."""
         self.findings.append(line)
         self.warnings.append(line)
 
 
-def plan(facts, waits=False):
+def plan(facts: Facts, waits: bool = False) -> Plan:
     """
     Return the Plan for these facts.
 
@@ -118,45 +128,45 @@ def plan(facts, waits=False):
     return found
 
 
-def asks_who_is_alive(facts):
+def asks_who_is_alive(facts: Facts) -> bool:
     """Return whether the plan for these facts depends on which nodes Consul sees alive."""
     in_order = all(_owner(facts, node) in site_nodes.nodes(facts.site) for node in facts.nodes)
     return not in_order or bool(due(facts, Plan()))
 
 
-def with_alive(facts, alive):
+def with_alive(facts: Facts, alive: dict[str, str]) -> Facts:
     """Return the facts with the answer of Consul."""
     return replace(facts, alive=alive)
 
 
-def member(facts, name):
+def member(facts: Facts, name: str) -> Node | None:
     """Return the swarm's Node that the site's or a former node `name` has published, None if there is none."""
     return next((node for node in facts.nodes if name and _owner(facts, node) == name), None)
 
 
-def label(facts, node):
+def label(facts: Facts, node: Node) -> str:
     """Return how an entry is named to the reader: as the node it is, else by its hostname and NodeID."""
     return _owner(facts, node) or f"{owner.shown(node)} ({node.id})"
 
 
-def _owner(facts, node):
+def _owner(facts: Facts, node: Node) -> str:
     return owner.current(facts.published, node, site_nodes.nodes(facts.site))
 
 
-def _refers(facts, name, entry, nodes):
+def _refers(facts: Facts, name: str, entry: Published, nodes: Iterable[Node]) -> bool:
     """Return whether the key of `name` is needed to tell to which node one of these entries belongs."""
     mine = [node for node in nodes if node.id in (entry.node_id, *entry.previous)]
     return any((_owner(facts, node) or _former_owner(facts, node) or name) == name for node in mine)
 
 
-def _former_owner(facts, node):
+def _former_owner(facts: Facts, node: Node) -> str:
     return owner.former(facts.published, node, site_nodes.nodes(facts.site))
 
 
 # -- one node -----------------------------------------------------------------------------------------------
 
 
-def _judge(facts, node, found):
+def _judge(facts: Facts, node: Node, found: Plan) -> None:
     name, before = _owner(facts, node), _former_owner(facts, node)
     if name:
         (_known if name in site_nodes.nodes(facts.site) else _surplus)(facts, node, name, found)
@@ -176,11 +186,11 @@ def _judge(facts, node, found):
         _unknown(node, node.hostname in site_nodes.nodes(facts.site), found)
 
 
-def _publishers(facts, node):
+def _publishers(facts: Facts, node: Node) -> list[str]:
     return [name for name, entry in facts.published.items() if entry.node_id == node.id]
 
 
-def _seen_in_consul(facts, node):
+def _seen_in_consul(facts: Facts, node: Node) -> bool:
     """
     Whether Consul shows that the machine at this node's address is the site's node of that name: its agent there has
     that node's own token. So a node is not held back between its join and its publication.
@@ -188,7 +198,7 @@ def _seen_in_consul(facts, node):
     return node.ready and facts.alive.get(node.hostname) == node.address != ""
 
 
-def _known(facts, node, name, found):
+def _known(facts: Facts, node: Node, name: str, found: Plan) -> None:
     former = _formers(facts, node, name)
     change = spec.settings(facts.site, name, former)
     if node.hostname and not owner.same_host(name, node.hostname):
@@ -208,7 +218,7 @@ def _known(facts, node, name, found):
     _update(node, change, why, found)
 
 
-def _maintained(facts, found):
+def _maintained(facts: Facts, found: Plan) -> None:
     """Report the nodes in maintenance; plan the end of each maintenance that is over."""
     for name, record in facts.maintenance.items():
         node = member(facts, name)
@@ -219,23 +229,23 @@ def _maintained(facts, found):
             found.findings.append(f"{name} is {record.text()}")
 
 
-def _formers(facts, node, name):
+def _formers(facts: Facts, node: Node, name: str) -> list[Node]:
     """Return the entries that the node `name` had before its present one, `node`."""
     return [old for old in facts.nodes if node.ready and old.state == "down" and _former_owner(facts, old) == name]
 
 
-def _update(node, change, why, found):
+def _update(node: Node, change: spec.Change, why: str, found: Plan) -> None:
     if change(spec.of(node)) != spec.of(node):
         found.updates.append(Update(node, change, why))
 
 
-def _surplus(facts, node, name, found):
+def _surplus(facts: Facts, node: Node, name: str, found: Plan) -> None:
     line = f"{name} is not in the site file any more: `rpiomega remove {name}` takes it out of the cluster"
     found.warn(f"{line}; until then it is drained" if node.ready else f"{line}; it is down")
     _update(node, spec.holding(spec.DRAIN), "not in the site file any more", found)
 
 
-def _unknown(node, in_site, found):
+def _unknown(node: Node, in_site: bool, found: Plan) -> None:
     line = f"{owner.shown(node)} ({node.id}, {node.address or 'no address'}, {node.state}) is in the swarm, but "
     if in_site:
         line += f"the site's {node.hostname} has not published this NodeID: it gets no new tasks until it does"
@@ -247,7 +257,7 @@ def _unknown(node, in_site, found):
     _update(node, spec.holding(spec.PAUSE), "unknown to the site", found)
 
 
-def _eviction(node):
+def _eviction(node: Node) -> str:
     # The engine removes no manager, and lets none leave.
     demoted = f"docker node demote {node.id} && " if node.role == MANAGER else ""
     if node.state == "down":
@@ -258,7 +268,7 @@ def _eviction(node):
     )
 
 
-def _unfinished_join(facts, node, found):
+def _unfinished_join(facts: Facts, node: Node, found: Plan) -> None:
     """
     Plan for an entry without a hostname: remove it once its join must have ended. A manager adds the entry when a node
     asks for its certificate, before that node's engine reports (swarmkit ca/server.go). It has no tasks, so it is not
@@ -274,7 +284,7 @@ def _unfinished_join(facts, node, found):
     found.removals.append(Removal(node, f"its join has not ended in {age / 60:.0f} minutes, no engine reports as it"))
 
 
-def _lost(facts, found):
+def _lost(facts: Facts, found: Plan) -> None:
     """Mark nodes that have to join again: in this swarm as their engines say, but not as its node list does."""
     listed, marked = {node.id: node for node in facts.nodes}, {}
     for name, entry in facts.published.items():
@@ -295,7 +305,7 @@ def _lost(facts, found):
     found.unmark = [name for name in facts.unlisted if name not in marked]
 
 
-def _former(facts, node, name, found):
+def _former(facts: Facts, node: Node, name: str, found: Plan) -> None:
     entry, replacement = facts.published[name], member(facts, name)
     if node.state != "down":
         if replacement is not None:
@@ -318,14 +328,14 @@ def _former(facts, node, name, found):
     found.removals.append(Removal(node, why))
 
 
-def _role(site, name):
+def _role(site: dict[str, Any], name: str) -> str:
     return MANAGER if MANAGER in site_nodes.roles(site, name) else WORKER
 
 
 # -- tokens -------------------------------------------------------------------------------------------------
 
 
-def after(facts, found):
+def after(facts: Facts, found: Plan) -> Rotation:
     """Return the Rotation that the swarm would have if its tokens were rotated after this plan."""
     removed = {removal.node.id for removal in found.removals}
     # An entry without a hostname is no member yet, and would change the set when it becomes one.
@@ -334,7 +344,7 @@ def after(facts, found):
     return Rotation(facts.cluster_id, frozenset(node.id for node in nodes), managers)
 
 
-def missing(facts):
+def missing(facts: Facts) -> tuple[str, ...]:
     """Return the names of the site's nodes that Consul sees alive and that are not in the swarm as they should be."""
     found = []
     for name in site_nodes.nodes(facts.site):
@@ -344,7 +354,7 @@ def missing(facts):
     return tuple(found)
 
 
-def due(facts, found):
+def due(facts: Facts, found: Plan) -> tuple[str, ...]:
     """Return the roles whose tokens were last rotated before a node joined, left, or was promoted or demoted."""
     now, last = after(facts, found), facts.rotation
     other = last.cluster_id != facts.cluster_id
@@ -352,7 +362,7 @@ def due(facts, found):
     return roles + ((MANAGER,) if other or now.managers != last.managers else ())
 
 
-def _tokens(facts, found, waits):
+def _tokens(facts: Facts, found: Plan, waits: bool) -> None:
     roles = due(facts, found)
     names = missing(facts) if roles else ()
     if names and waits:
@@ -368,7 +378,7 @@ def _tokens(facts, found, waits):
     found.republish = not facts.token_known and WORKER not in roles
 
 
-def read_rotation(data):
+def read_rotation(data: dict[str, Any] | None) -> Rotation:
     """Return the Rotation of its JSON value."""
     data = data or {}
     nodes, managers = (frozenset(data.get(key) or ()) for key in ("nodes", "managers"))

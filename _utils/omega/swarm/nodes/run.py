@@ -10,17 +10,18 @@ from __future__ import annotations
 import datetime
 import logging
 import time
+from typing import Any
 
-from omega.consul.client import ConsulError
+from omega.consul.client import ConsulError, Entry
 from omega.site import nodes as site_nodes
 from omega.swarm import maintenance
 from omega.swarm import removal as swarm_removal
-from omega.swarm.api import MANAGER, WORKER, SwarmError, describe
+from omega.swarm.api import MANAGER, WORKER, Engine, Local, SwarmError, describe
 from omega.swarm.member import run as member_run
 from omega.swarm.member.roles import promote_waiting
-from omega.swarm.nodes import plan
+from omega.swarm.nodes import labels, plan
 from omega.swarm.owner import shown
-from omega.swarm.record import NODES, PREFIX, READY, TOKEN, UNLISTED, snapshot_of
+from omega.swarm.record import NODES, PREFIX, READY, TOKEN, UNLISTED, Store, snapshot_of
 from omega.swarm.waits import not_there_yet
 
 log = logging.getLogger(__name__)
@@ -34,7 +35,7 @@ NOBODY_ELSE = "a manager does this"
 class Verdict(Exception):
     """This node cannot or need not reconcile the nodes: (result, why)."""
 
-    def __init__(self, result, why, warn=False):
+    def __init__(self, result: bool, why: str, warn: bool = False) -> None:
         super().__init__(why)
         self.result, self.warn = result, warn
 
@@ -43,25 +44,27 @@ class Reconciler:
     """
     One run on one node.
 
-    :param engine: omega.swarm.api.Engine
-    :param store: omega.swarm.record.Store
     :param site: the pillar's `rpiomega`
     :param gather: seconds to wait for nodes that Consul sees alive and that are joining, before the tokens are
         rotated; None: leave the tokens to another run while such nodes are missing
     :param patience: seconds to retry while the engine or Consul does not answer
     """
 
-    def __init__(self, engine, store, site, gather=20, patience=30):
+    def __init__(
+        self, engine: Engine, store: Store, site: dict[str, Any], gather: float | None = 20, patience: float = 30
+    ) -> None:
         self.engine, self.store, self.site = engine, store, site
         self.gather, self.patience = gather, patience
-        self.changes, self.warnings = {}, []
-        self._indices, self._since = {}, {}
+        self.changes: dict[str, Any] = {}
+        self.warnings: list[str] = []
+        self._indices: dict[str, int] = {}
+        self._since: dict[str, float] = {}
         self._began, self._early = time.monotonic(), ""
-        self._tried = set()  # names of nodes whose maintenance was to be ended
+        self._tried: set[str] = set()  # names of nodes whose maintenance was to be ended
 
     # -- looking -------------------------------------------------------------------------------------------
 
-    def look(self):
+    def look(self) -> plan.Facts:
         """Return the present plan.Facts; raise Verdict if this node has nothing to do."""
         local = self.engine.local()
         if not local.control:
@@ -83,7 +86,7 @@ class Reconciler:
             nodes=tuple(self.engine.nodes()),
             published=snap.published,
             rotation=plan.read_rotation(rotation.json() if rotation else None),
-            token_known=bool(token) and token.json().get("token") == self.engine.worker_token(),
+            token_known=token is not None and token.json().get("token") == self.engine.worker_token(),
             unlisted=snap.unlisted,
             now=datetime.datetime.now(datetime.timezone.utc),
             # Read after the nodes: a node's record is written before the node is held back.
@@ -92,7 +95,7 @@ class Reconciler:
         )
         return plan.with_alive(facts, self._alive()) if plan.asks_who_is_alive(facts) else facts
 
-    def _as_worker(self, local):
+    def _as_worker(self, local: Local) -> Verdict:
         """Return the Verdict of a node that is no manager: its engine does not show that it was removed."""
         entry = self._entries().get(UNLISTED + self.store.node)
         if local.node_id and entry and entry.json().get("node_id") == local.node_id:
@@ -100,7 +103,7 @@ class Reconciler:
             return Verdict(False, f"{why}; on the master: `sudo salt {self.store.node} state.apply`: it joins again")
         return Verdict(True, NOBODY_ELSE)
 
-    def _entries(self):
+    def _entries(self) -> dict[str, Entry]:
         try:
             found = {entry.key: entry for entry in self.store.client.list(PREFIX)}
         except ConsulError as error:
@@ -111,14 +114,14 @@ class Reconciler:
         self._indices = {key: entry.modify_index for key, entry in found.items()}
         return found
 
-    def _alive(self):
+    def _alive(self) -> dict[str, str]:
         """{name: address} of the nodes that Consul sees alive."""
         names, client = self.store.client.alive(), self.store.client
         what = "listing the nodes of the catalog"
         nodes = client.request("get", "/v1/catalog/nodes", [("consistent", "1")], what=what)[1]
         return {node["Node"]: node["Address"] for node in nodes or [] if node["Node"] in names}
 
-    def predict(self):
+    def predict(self) -> tuple[bool | None, str]:
         """What `run` would do now: (result, comment); `changes` as a run's are. Writes nothing."""
         try:
             facts = self._look_patiently()
@@ -132,7 +135,7 @@ class Reconciler:
             found.warn(found.early)
         return (None if found.acts else True), self._comment(facts, found, "would reconcile" if found.acts else "")
 
-    def _look_patiently(self):
+    def _look_patiently(self) -> plan.Facts:
         while True:
             try:
                 return self.look()
@@ -143,7 +146,7 @@ class Reconciler:
 
     # -- the loop ------------------------------------------------------------------------------------------
 
-    def run(self, test=False):
+    def run(self, test: bool = False) -> tuple[bool | None, str]:
         """
         Reconcile, or with `test` predict; return (result, comment). What was changed is in `changes`, also after a
         failure.
@@ -159,7 +162,7 @@ class Reconciler:
         finally:
             self.engine.close()
 
-    def _run(self):
+    def _run(self) -> tuple[bool, str]:
         self._began, acted = time.monotonic(), ""
         while True:
             try:
@@ -185,14 +188,14 @@ class Reconciler:
             except (SwarmError, ConsulError) as error:
                 self._retry(error)
 
-    def _waits(self):
+    def _waits(self) -> bool:
         """Return whether the tokens stay as they are for now, for nodes that are joining."""
         return self.gather is None or self._spent() < self.gather
 
-    def _spent(self):
+    def _spent(self) -> float:
         return time.monotonic() - self._began
 
-    def _retry(self, error):
+    def _retry(self, error: SwarmError | ConsulError) -> None:
         if not error.transient and error.kind not in ("lost", "conflict"):
             raise error
         if time.monotonic() - self._since.setdefault("trouble", time.monotonic()) > self.patience:
@@ -201,18 +204,18 @@ class Reconciler:
         self.engine.close()
         time.sleep(POLL)
 
-    def _verdict(self, verdict):
+    def _verdict(self, verdict: Verdict) -> tuple[bool, str]:
         if verdict.warn:
             self.warnings.append(str(verdict))
         return verdict.result, f"{self.store.node}: {verdict}"
 
-    def _comment(self, facts, found, what):
+    def _comment(self, facts: plan.Facts, found: plan.Plan, what: str) -> str:
         head = f"{self.store.node}: swarm {facts.cluster_id}, {len(facts.nodes)} nodes"
         return "\n".join([f"{head}, {what}" if what else head, *found.findings])
 
     # -- acting --------------------------------------------------------------------------------------------
 
-    def _act(self, facts, found, test=False):
+    def _act(self, facts: plan.Facts, found: plan.Plan, test: bool = False) -> None:
         """Carry out the plan, or with `test` only note what that changes."""
         for update in found.updates:
             self._update(facts, update, test)
@@ -240,19 +243,19 @@ class Reconciler:
         elif found.rotate or found.republish:
             self._rotate()
 
-    def _delete(self, key):
+    def _delete(self, key: str) -> bool:
         return self.store.client.delete(key, index=self._indices[key])
 
-    def _promote(self):
+    def _promote(self) -> None:
         """Promote the nodes that wait for it: their runs may have begun after the others looked for them."""
         done, _ = promote_waiting(self.engine, self.store, member_run.wanted(self.site, self.store.node))
         if done:
             self.changes.setdefault("promoted", []).extend(done)
 
-    def _update(self, facts, update, test):
+    def _update(self, facts: plan.Facts, update: plan.Update, test: bool) -> None:
         try:
             if test:
-                before = plan.spec.of(update.node)
+                before = labels.of(update.node)
                 after = update.change(before)
             else:
                 before, after = self.engine.update_node(update.node.id, update.change)
@@ -269,7 +272,7 @@ class Reconciler:
                 first = changed.get(key.lower(), {"old": old})["old"]
                 changed[key.lower()] = {"old": first, "new": new}
 
-    def _rotate(self):
+    def _rotate(self) -> None:
         """Rotate the tokens and publish the worker token, under the lock: the facts are read again."""
         with self.store.hold_rotation() as lock:
             facts = self.look()
@@ -285,10 +288,10 @@ class Reconciler:
                 lock.write(ROTATION, plan.after(facts, found).value(), self._indices.get(ROTATION, 0))
             self._note_tokens(found)
 
-    def _note(self, what, item):
+    def _note(self, what: str, item: str) -> None:
         self.changes.setdefault(what, []).append(item)
 
-    def _note_tokens(self, found):
+    def _note_tokens(self, found: plan.Plan) -> None:
         if found.rotate:
             self.changes["join tokens"] = {"old": "as before", "new": f"rotated: {', '.join(found.rotate)}"}
         elif found.republish:

@@ -1,12 +1,16 @@
 """The swarm's CA and join tokens: rotate them, wait until every node has followed, publish the new token."""
 
+from __future__ import annotations
+
 import hashlib
 import re
+from collections.abc import Callable
+from typing import Any
 
 from omega.consul.client import ConsulError
 from omega.core.polling import NotYet, until, until_clear
-from omega.swarm.api import MANAGER, WORKER, SwarmError, describe
-from omega.swarm.record import TOKEN
+from omega.swarm.api import MANAGER, WORKER, Engine, Local, Node, SwarmError, describe
+from omega.swarm.record import TOKEN, Store
 from omega.swarm.waits import closing
 
 ATTEMPTS = 4  # to publish the worker token: after each write it is compared with the swarm's again
@@ -14,31 +18,31 @@ SETTLE = 30  # seconds in which a new leader hears from every node that is up
 _CERTIFICATE = re.compile(r"-----BEGIN CERTIFICATE-----(.*?)-----END CERTIFICATE-----", re.DOTALL)
 
 
-def fingerprint(pem):
+def fingerprint(pem: str | None) -> str:
     """Return a short name of a CA certificate for people: half of the SHA-256 of its text; "" if there is none."""
     found = _CERTIFICATE.search(pem or "")
     return hashlib.sha256("".join(found[1].split()).encode()).hexdigest()[:32] if found else ""
 
 
-def root_of(attrs):
+def root_of(attrs: dict[str, Any]) -> str:
     """Return the PEM of the CA that the swarm trusts, from the engine's description of the swarm."""
     return (attrs.get("TLSInfo") or {}).get("TrustRoot") or ""
 
 
-def down(engine, bound=SETTLE):
+def down(engine: Engine, bound: float = SETTLE) -> list[str]:
     """
     Return the hostnames of nodes that do not answer: a rotation ends only when they are back or removed. A new leader
     calls every node "unknown" until it has heard from it, so that is waited for.
     """
 
-    def unknown():
+    def unknown() -> list[Node]:
         return [node for node in engine.nodes() if node.state == "unknown" and not node.ready]
 
     until_clear(unknown, bound, passing=())
     return sorted(node.hostname or node.id for node in engine.nodes() if not node.ready)
 
 
-def progress(engine):
+def progress(engine: Engine) -> tuple[bool, str]:
     """Return (finished, one clause on how far the nodes are) of a rotation of the CA."""
     attrs = engine.cluster()
     nodes = engine.raw_nodes()
@@ -52,19 +56,19 @@ def progress(engine):
     return not behind, _count(nodes, behind)
 
 
-def _count(nodes, behind):
+def _count(nodes: list[dict[str, Any]], behind: list[str]) -> str:
     text = f"{len(nodes) - len(behind)} of {len(nodes)} nodes have certificates of it"
     return f"{text}, not {', '.join(behind)}" if behind else text
 
 
-def wait(engine, bound):
+def wait(engine: Engine, bound: float) -> str:
     """
     Wait until every node has a certificate of the swarm's CA.
 
     :raises SwarmError: "refused" with what was seen last once `bound` seconds have passed
     """
 
-    def finished():
+    def finished() -> str:
         done, seen = progress(engine)
         if not done:
             raise NotYet(seen)
@@ -76,7 +80,7 @@ def wait(engine, bound):
     return until(closing(finished, engine), bound, failure=late)
 
 
-def refuse_if_down(engine, even_if_down=False):
+def refuse_if_down(engine: Engine, even_if_down: bool = False) -> None:
     """:raises SwarmError: "refused" if a node is down, unless that is accepted."""
     missing = [] if even_if_down else down(engine)
     if missing:
@@ -87,7 +91,7 @@ def refuse_if_down(engine, even_if_down=False):
         )
 
 
-def rotate_ca(engine, store, bound=600, even_if_down=False):
+def rotate_ca(engine: Engine, store: Store, bound: float = 600, even_if_down: bool = False) -> tuple[str, str]:
     """
     Make the recorded swarm a new CA, wait until every node has a certificate of it, and publish the worker token,
     which names the CA. Returns (fingerprint before, after).
@@ -99,7 +103,7 @@ def rotate_ca(engine, store, bound=600, even_if_down=False):
     cluster_id = _recorded(engine, store)
     before = fingerprint(root_of(engine.cluster()))
 
-    def counted(spec):
+    def counted(spec: dict[str, Any]) -> dict[str, Any]:
         config = spec.get("CAConfig") or {}
         return {**spec, "CAConfig": {**config, "ForceRotate": (config.get("ForceRotate") or 0) + 1}}
 
@@ -114,7 +118,7 @@ def rotate_ca(engine, store, bound=600, even_if_down=False):
 # -- the token with which workers join ------------------------------------------------------------------------
 
 
-def token_outdated(engine, store, local, rotating=False):
+def token_outdated(engine: Engine, store: Store, local: Local, rotating: bool = False) -> bool:
     """
     Whether Consul has another worker token than the swarm's own; False where the swarm is not the recorded one
     or Consul has none, because then `swarm.member` writes it. `rotating`: the swarm's own is about to change.
@@ -126,7 +130,7 @@ def token_outdated(engine, store, local, rotating=False):
     return bool(held) and (rotating or held != engine.worker_token())
 
 
-def _recorded(engine, store):
+def _recorded(engine: Engine, store: Store) -> str:
     """Return the ClusterID of this engine's swarm; raise SwarmError if Consul has not recorded this swarm."""
     local = engine.local()
     if not local.control or local.leaderless:
@@ -137,7 +141,7 @@ def _recorded(engine, store):
     return local.cluster_id
 
 
-def publish_token(engine, store, cluster_id, rotate=lambda: None):
+def publish_token(engine: Engine, store: Store, cluster_id: str, rotate: Callable[[], None] = lambda: None) -> bool:
     """
     Write the worker token of the recorded swarm to Consul; return whether Consul had another one.
 
@@ -162,7 +166,7 @@ def publish_token(engine, store, cluster_id, rotate=lambda: None):
     raise SwarmError("conflict", "others change the worker token at the same time; run again")
 
 
-def rotate_token(engine, store, role):
+def rotate_token(engine: Engine, store: Store, role: str) -> None:
     """
     Rotate the join token of `role`; publish it in Consul if it is the workers'. A manager's is not published, so that
     needs no Consul.

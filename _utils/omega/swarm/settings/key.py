@@ -7,18 +7,21 @@ in KEY_FILE, and `swarm.member` unlocks the manager with it. The key before the 
 file: an engine that restarts during a rotation may still be locked with it.
 """
 
+from __future__ import annotations
+
 import contextlib
 import os
+from typing import Any
 
 from omega.core import files
 from omega.core import pillar as salt_pillar
-from omega.swarm.api import MANAGER, SwarmError
+from omega.swarm.api import MANAGER, Engine, SwarmError
 
 KEY_FILE = "/etc/rpiomega/secrets/swarm/unlock-key"
 PREVIOUS = ".previous"
 
 
-def path_of(opts, pillar, path=None):
+def path_of(opts: dict[str, Any], pillar: dict[str, Any], path: str | None = None) -> str:
     """Return the key file's path: the argument, minion configuration `swarm.unlock_key_file`, or KEY_FILE."""
     return path or salt_pillar.setting(opts, pillar, "swarm.unlock_key_file") or KEY_FILE
 
@@ -26,15 +29,15 @@ def path_of(opts, pillar, path=None):
 class Keyring:
     """The key file at `path`, which only root can read; so is its folder, if this class has to make it."""
 
-    def __init__(self, path=KEY_FILE):
+    def __init__(self, path: str = KEY_FILE) -> None:
         self.path = path
 
-    def keys(self):
+    def keys(self) -> list[str]:
         """Return the keys to try when the engine is locked, the likeliest first; often just one, or none."""
         found = (files.read(path) for path in (self.path, self.path + PREVIOUS))
         return [text.strip() for text in found if text and text.strip()]
 
-    def problem(self, key):
+    def problem(self, key: str) -> str:
         """Return why the file is not what it should be ("absent", "outdated", "readable by others"), or ""."""
         kept = (files.read(self.path) or "").strip()
         if not kept:
@@ -43,7 +46,7 @@ class Keyring:
             return "outdated"
         return "readable by others" if (files.mode_of(self.path) or 0) & 0o077 else ""
 
-    def keep(self, key):
+    def keep(self, key: str) -> None:
         """
         Write `key`; what the file held before becomes the previous key.
 
@@ -59,7 +62,7 @@ class Keyring:
             cure += "locked after a restart"
             raise SwarmError("refused", f"{cause}; {cure}") from None
 
-    def _write(self, key):
+    def _write(self, key: str) -> None:
         folder = os.path.dirname(self.path)
         if not os.path.isdir(folder):
             os.makedirs(os.path.dirname(folder), mode=0o700, exist_ok=True)
@@ -69,18 +72,18 @@ class Keyring:
             files.write(self.path + PREVIOUS, kept + "\n", 0o600)
         files.write(self.path, key + "\n", 0o600)
 
-    def exists(self):
+    def exists(self) -> bool:
         """Whether any key is kept."""
         return any(os.path.exists(path) for path in (self.path, self.path + PREVIOUS))
 
-    def forget(self):
+    def forget(self) -> None:
         """Delete what is kept."""
         for path in (self.path, self.path + PREVIOUS):
             with contextlib.suppress(FileNotFoundError):
                 os.unlink(path)
 
 
-def rotate(engine, keyring=None):
+def rotate(engine: Engine, keyring: Keyring | None = None) -> list[str]:
     """
     Rotate the swarm's unlock key; if there is a keyring, keep the new key on this node.
 
@@ -95,7 +98,7 @@ def rotate(engine, keyring=None):
     return sorted(node.hostname or node.id for node in engine.nodes() if node.role == MANAGER and node.id != own)
 
 
-def keep(engine, keyring):
+def keep(engine: Engine, keyring: Keyring) -> str:
     """Bring the key file of this manager up to date; returns why that was needed, "" if it was not."""
     _locked(engine)
     key = engine.unlock_key()
@@ -105,7 +108,7 @@ def keep(engine, keyring):
     return problem
 
 
-def _locked(engine):
+def _locked(engine: Engine) -> None:
     spec = engine.cluster()["Spec"]
     if not (spec.get("EncryptionConfig") or {}).get("AutoLockManagers"):
         raise SwarmError("refused", "the swarm is not autolocked, so there is no unlock key: set swarm.spec.autolock")

@@ -1,13 +1,24 @@
 """Change the spec of a node in the swarm: role, availability and labels."""
 
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from typing import Any
+
 from omega.core import plain_yaml
-from omega.swarm.api import MANAGER, WORKER, SwarmError, demotion_problem
+from omega.swarm.api import MANAGER, WORKER, Engine, SwarmError, demotion_problem
 
 AVAILABILITIES = ("active", "pause", "drain")
 MERGE, REPLACE = "merge", "replace"
 
 
-def problem(role=None, availability=None, labels=None, labels_state=MERGE, labels_to_remove=None):
+def problem(
+    role: object = None,
+    availability: object = None,
+    labels: object = None,
+    labels_state: object = MERGE,
+    labels_to_remove: object = None,
+) -> str:
     """Return what is wrong with these arguments, one clause that names the argument; "" if nothing is."""
     if role not in (None, MANAGER, WORKER):
         return f"role {role!r}: must be manager or worker"
@@ -22,7 +33,12 @@ def problem(role=None, availability=None, labels=None, labels_state=MERGE, label
     return ""
 
 
-def merged_labels(current, labels=None, labels_state=MERGE, labels_to_remove=None):
+def merged_labels(
+    current: dict[str, str] | None,
+    labels: Mapping[str, Any] | None = None,
+    labels_state: str = MERGE,
+    labels_to_remove: Iterable[str] | None = None,
+) -> dict[str, str]:
     """
     Return the labels that result. Values become strings. With `replace` only those given are left. A label
     that is both given and to be removed stays.
@@ -33,7 +49,14 @@ def merged_labels(current, labels=None, labels_state=MERGE, labels_to_remove=Non
     return {name: value for name, value in {**kept, **given}.items() if name not in removed}
 
 
-def changed(spec, role=None, availability=None, labels=None, labels_state=MERGE, labels_to_remove=None):
+def changed(
+    spec: dict[str, Any],
+    role: str | None = None,
+    availability: str | None = None,
+    labels: Mapping[str, Any] | None = None,
+    labels_state: str = MERGE,
+    labels_to_remove: Iterable[str] | None = None,
+) -> dict[str, Any]:
     """Return a node's decoded spec with what is given changed and all else as it was."""
     if labels is None and labels_state == MERGE and not labels_to_remove:
         after = dict(spec)
@@ -44,7 +67,7 @@ def changed(spec, role=None, availability=None, labels=None, labels_state=MERGE,
     return after
 
 
-def differences(before, after):
+def differences(before: dict[str, Any], after: dict[str, Any]) -> dict[str, dict[str, Any]]:
     """Return {"role": {"old": .., "new": ..}, ..} of two decoded specs; empty if they say the same."""
     return {
         key.lower(): {"old": before.get(key), "new": after.get(key)}
@@ -53,7 +76,7 @@ def differences(before, after):
     }
 
 
-def apply(engine, name, test=False, **wanted):
+def apply(engine: Engine, name: str, test: bool = False, **wanted: Any) -> dict[str, dict[str, Any]]:
     """
     Change the node `name` (hostname, if only one node has it, or NodeID) and return the differences; with `test`
     those that would be made, and nothing is sent.

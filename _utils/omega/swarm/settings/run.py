@@ -1,12 +1,20 @@
 """One run of `swarm.cluster` on one node: settings, CA, unlock key, and Consul's copy of the worker token."""
 
+from __future__ import annotations
+
 import os
+from collections.abc import Collection
+from typing import TYPE_CHECKING, Any, cast
 
 from omega.consul import client
-from omega.swarm.api import SwarmError, describe
+from omega.swarm.api import Change, Engine, Local, SwarmError, describe
 from omega.swarm.certificate import started_with
 from omega.swarm.settings import ca, spec
 from omega.swarm.waits import retried
+
+if TYPE_CHECKING:
+    from omega.swarm.record import Store
+    from omega.swarm.settings.key import Keyring
 
 RETRIES = 2  # the update, and once more after a conflict, when the spec has been read again
 KEEP, NEVER = "keep", "never"
@@ -14,24 +22,32 @@ KEEP, NEVER = "keep", "never"
 
 class Cluster:
     """
-    :param engine: omega.swarm.api.Engine
     :param wanted: {name of omega.swarm.settings.spec.NAMES: value}
-    :param keyring: omega.swarm.settings.key.Keyring
-    :param store: omega.swarm.record.Store
     :param fixed: {name: value} of settings that only `swarm init` or a join takes
     :param addresses: addresses that `data_path_addr` means on this node
     :param signing: (path of a CA certificate, path of its key) on this node, or None
     """
 
-    def __init__(self, engine, wanted, keyring, store, fixed=None, addresses=(), signing=None, **options):
+    def __init__(
+        self,
+        engine: Engine,
+        wanted: dict[str, Any],
+        keyring: Keyring,
+        store: Store,
+        fixed: dict[str, Any] | None = None,
+        addresses: Collection[str] = (),
+        signing: tuple[str | None, str | None] | None = None,
+        **options: Any,
+    ) -> None:
         self.engine, self.wanted, self.keyring, self.store = engine, wanted, keyring, store
         self.fixed, self.addresses, self.signing = fixed or {}, addresses, signing
         self.unlock = options.get("unlock") or KEEP
         self.ca_timeout = options.get("ca_timeout", 600)
         self.even_if_down = options.get("even_if_down", False)
-        self.changes, self.warnings = {}, []
+        self.changes: dict[str, dict[str, Any]] = {}
+        self.warnings: list[str] = []
 
-    def run(self, test=False):
+    def run(self, test: bool = False) -> tuple[bool | None, str]:
         """
         (result, comment); what was changed, or with `test` would be, is in `changes`. An engine that restarts and an
         election are waited for.
@@ -41,7 +57,7 @@ class Cluster:
         finally:
             self.engine.close()
 
-    def _run(self, test):
+    def _run(self, test: bool) -> tuple[bool | None, str]:
         if self.unlock not in (KEEP, NEVER):
             raise SwarmError("refused", f"unlock {self.unlock!r}: must be {KEEP} or {NEVER}")
         local = self.engine.local()
@@ -70,7 +86,7 @@ class Cluster:
         self.warnings += spec.fixed_differences(self.engine.cluster(), self.fixed, self._data_path())
         return self._result(test, f"swarm {local.cluster_id} has the settings of the site")
 
-    def _result(self, test, settled):
+    def _result(self, test: bool, settled: str) -> tuple[bool | None, str]:
         if not self.changes:
             return True, settled
         names = ", ".join(self.changes)
@@ -78,8 +94,8 @@ class Cluster:
 
     # -- settings and CA -----------------------------------------------------------------------------------
 
-    def _change(self, authority):
-        def change(before):
+    def _change(self, authority: tuple[str, str] | None) -> Change:
+        def change(before: dict[str, Any]) -> dict[str, Any]:
             after = spec.merged(before, self.wanted)
             if authority:
                 # Sent twice, as by two managers at once, it is one rotation: the engine compares it with its own.
@@ -89,7 +105,7 @@ class Cluster:
 
         return change
 
-    def _signing(self):
+    def _signing(self) -> tuple[str, str] | None:
         """(certificate, key) to rotate the CA to; None if none is given or the swarm has it."""
         if not self.signing or not any(self.signing):
             return None
@@ -97,12 +113,12 @@ class Cluster:
             raise SwarmError("refused", "signing_ca_cert and ca_force_rotate: give one of them, each rotates the CA")
         certificate = _read("signing_ca_cert", self.signing[0], "BEGIN CERTIFICATE")
         key = _read("signing_ca_key", self.signing[1], "PRIVATE KEY")
-        if os.stat(self.signing[1]).st_mode & 0o077:
+        if os.stat(cast(str, self.signing[1])).st_mode & 0o077:  # `_read` has refused None
             raise SwarmError("refused", f"signing_ca_key {self.signing[1]}: others can read it; chmod 600 it first")
         has = ca.fingerprint(ca.root_of(self.engine.cluster()))
         return None if has == ca.fingerprint(certificate) else (certificate, key)
 
-    def _predict(self, authority):
+    def _predict(self, authority: tuple[str, str] | None) -> tuple[dict[str, Any], bool]:
         attrs = self.engine.cluster()
         after = self._change(None)(attrs["Spec"])
         self.changes.update(spec.differences(attrs["Spec"], after))
@@ -111,7 +127,7 @@ class Cluster:
             ca.refuse_if_down(self.engine, self.even_if_down)
         return after, rotates
 
-    def _settle(self, authority):
+    def _settle(self, authority: tuple[str, str] | None) -> tuple[dict[str, Any], bool]:
         """Update the swarm; return (its spec, whether this update made it rotate its CA)."""
         attrs = self.engine.cluster()
         change = self._change(authority)
@@ -121,7 +137,7 @@ class Cluster:
         self.changes.update(spec.differences(before, after))
         return after, bool(authority) or self._rotates(before, after)
 
-    def _follow(self, local, ends):
+    def _follow(self, local: Local, ends: bool) -> None:
         """
         Wait for the rotation of the CA if this run began it and it can end now. For any other one add a warning on how
         far it is: it goes on without this run.
@@ -135,13 +151,13 @@ class Cluster:
             self.warnings.append(f"{ca.progress(self.engine)[1]}: {hint}")
 
     @staticmethod
-    def _rotates(before, after):
+    def _rotates(before: dict[str, Any], after: dict[str, Any]) -> bool:
         old, new = ((item.get("CAConfig") or {}).get("ForceRotate") or 0 for item in (before, after))
         return new != old
 
     # -- unlock key ----------------------------------------------------------------------------------------
 
-    def _key(self, after, test):
+    def _key(self, after: dict[str, Any], test: bool) -> None:
         locks = bool((after.get("EncryptionConfig") or {}).get("AutoLockManagers"))
         if not locks or self.unlock == NEVER:
             self._forget(test)
@@ -156,7 +172,7 @@ class Cluster:
             self.keyring.keep(key)
         self.changes["unlock key"] = {"old": problem, "new": f"kept in {self.keyring.path}"}
 
-    def _forget(self, test):
+    def _forget(self, test: bool) -> None:
         if self.keyring.exists():
             self.changes["unlock key"] = {"old": f"kept in {self.keyring.path}", "new": "absent"}
             if not test:
@@ -164,7 +180,7 @@ class Cluster:
 
     # -- Consul's copy of the worker token -----------------------------------------------------------------
 
-    def _token(self, local, test=False, rotating=False):
+    def _token(self, local: Local, test: bool = False, rotating: bool = False) -> None:
         try:
             if not ca.token_outdated(self.engine, self.store, local, rotating):
                 return
@@ -175,7 +191,7 @@ class Cluster:
 
     # -- what cannot be changed ----------------------------------------------------------------------------
 
-    def _data_path(self):
+    def _data_path(self) -> tuple[str, Collection[str]] | None:
         """(data path address that the engine runs with, those wanted on this node), None if the first is not known."""
         if not self.fixed.get("data_path_addr"):
             return None
@@ -183,7 +199,7 @@ class Cluster:
         return (former.get("DataPathAddr") or "", self.addresses) if former else None
 
 
-def _read(name, path, holds):
+def _read(name: str, path: str | None, holds: str) -> str:
     if not path:
         raise SwarmError("refused", f"{name}: missing; signing_ca_cert and signing_ca_key belong together")
     try:

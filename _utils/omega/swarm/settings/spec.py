@@ -11,8 +11,12 @@ Facts of the engine that shape this file (measured on 20.10):
 - The engine never returns a signing key, and answers an external CA's certificate only as far as it knows it.
 """
 
+from __future__ import annotations
+
 import copy
 import re
+from collections.abc import Collection, Iterable, Mapping
+from typing import Any
 
 from omega.swarm.api import SwarmError
 from omega.swarm.settings import node as labels_of
@@ -42,7 +46,7 @@ NAMES = ("autolock", *NUMBERS, *DURATIONS, "external_cas", "labels", "labels_sta
 FIXED = {"data_path_port": "DataPathPort", "default_addr_pool": "DefaultAddrPool", "subnet_size": "SubnetSize"}
 
 
-def seconds(name, value):
+def seconds(name: str, value: object) -> int:
     """
     Return a duration in whole seconds: an int is seconds, a text is like "90d", "2160h" or "1h30m".
 
@@ -56,7 +60,7 @@ def seconds(name, value):
     return sum(int(part[:-1]) * UNITS[part[-1]] for part in match.groups() if part)
 
 
-def shown(name, value):
+def shown(name: str, value: Any) -> Any:
     """Return a value of the spec as it is shown in changes: durations as text, all else as it is."""
     if name not in DURATIONS or not value:
         return value
@@ -67,7 +71,7 @@ def shown(name, value):
     return text or f"{value}ns"
 
 
-def _whole(name, value, least):
+def _whole(name: str, value: object, least: int) -> int:
     if isinstance(value, bool) or not isinstance(value, int):
         raise SwarmError("refused", f"{name} {value!r}: must be a whole number")
     if value < least:
@@ -75,17 +79,17 @@ def _whole(name, value, least):
     return value
 
 
-def _get(spec, path):
+def _get(spec: Any, path: tuple[str, str]) -> Any:
     for key in path:
         spec = (spec or {}).get(key)
     return spec
 
 
-def _put(spec, path, value):
+def _put(spec: dict[str, Any], path: tuple[str, str], value: object) -> None:
     spec[path[0]] = {**(spec.get(path[0]) or {}), path[1]: value}
 
 
-def merged(spec, wanted):
+def merged(spec: dict[str, Any], wanted: Mapping[str, Any]) -> dict[str, Any]:
     """
     Return a copy of the decoded spec with the wanted settings put in; all else as it is.
 
@@ -115,7 +119,7 @@ def merged(spec, wanted):
     return after
 
 
-def _put_labels(after, given):
+def _put_labels(after: dict[str, Any], given: dict[str, Any]) -> None:
     about = {name: given[name] for name in ("labels", "labels_state", "labels_to_remove") if name in given}
     wrong = labels_of.problem(**about)
     if wrong:
@@ -124,7 +128,7 @@ def _put_labels(after, given):
         after["Labels"] = labels_of.merged_labels(after.get("Labels"), **about)
 
 
-def _put_external(after, wanted):
+def _put_external(after: dict[str, Any], wanted: Iterable[object]) -> None:
     before = _get(after, EXTERNAL_CAS) or []
     made = [_external(number, item) for number, item in enumerate(wanted)]
     if [_comparable(item) for item in made] == [_comparable(item) for item in before]:
@@ -135,7 +139,7 @@ def _put_external(after, wanted):
         del after["CAConfig"]["ExternalCAs"]
 
 
-def _external(number, item):
+def _external(number: int, item: object) -> dict[str, Any]:
     if not isinstance(item, dict) or not str(item.get("url") or "").startswith("https://"):
         raise SwarmError("refused", f"external_cas.{number}: needs `url`, an https:// address of its signing endpoint")
     unknown = sorted(set(item) - {"protocol", "url", "options", "ca_cert"})
@@ -153,11 +157,11 @@ def _external(number, item):
     return made
 
 
-def _comparable(item):
+def _comparable(item: dict[str, Any]) -> dict[str, Any]:
     return {**item, "Options": item.get("Options") or {}, "CACert": (item.get("CACert") or "").strip()}
 
 
-def _check_ticks(after, given):
+def _check_ticks(after: dict[str, Any], given: dict[str, Any]) -> None:
     heartbeat, election = (_get(after, NUMBERS[name][0]) or 0 for name in ("heartbeat_tick", "election_tick"))
     if {"heartbeat_tick", "election_tick"} & set(given) and election <= heartbeat:
         raise SwarmError(
@@ -166,7 +170,7 @@ def _check_ticks(after, given):
         )
 
 
-def _check_counter(before, after):
+def _check_counter(before: dict[str, Any], after: dict[str, Any]) -> None:
     old, new = (_get(spec, NUMBERS["ca_force_rotate"][0]) or 0 for spec in (before, after))
     if new < old:
         raise SwarmError(
@@ -176,7 +180,7 @@ def _check_counter(before, after):
         )
 
 
-def differences(before, after):
+def differences(before: dict[str, Any], after: dict[str, Any]) -> dict[str, dict[str, Any]]:
     """Return {setting: {"old": .., "new": ..}} of two decoded specs, by the names of the site file."""
     paths = {name: path for name, (path, _) in {**NUMBERS, **DURATIONS}.items()}
     paths.update(autolock=AUTOLOCK, external_cas=EXTERNAL_CAS)
@@ -190,11 +194,13 @@ def differences(before, after):
     return found
 
 
-def _readable(name, value):
+def _readable(name: str, value: Any) -> Any:
     return [item["URL"] for item in value or []] if name == "external_cas" else value
 
 
-def fixed_differences(attrs, wanted, data_path=None):
+def fixed_differences(
+    attrs: dict[str, Any], wanted: Mapping[str, Any], data_path: tuple[str, Collection[str]] | None = None
+) -> list[str]:
     """
     Return one line for each setting that differs from the swarm's and cannot be changed any more.
 
@@ -220,9 +226,9 @@ def fixed_differences(attrs, wanted, data_path=None):
 _ONLY_INIT = "it can be set only when a swarm is made: write the present value into the site file"
 
 
-def _same_kind(value):
+def _same_kind(value: object) -> list[str] | str:
     return sorted(str(item) for item in value) if isinstance(value, (list, tuple)) else str(value)
 
 
-def _as_text(value):
+def _as_text(value: object) -> str:
     return ", ".join(str(item) for item in value) if isinstance(value, (list, tuple)) else str(value)

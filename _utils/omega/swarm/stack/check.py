@@ -6,10 +6,18 @@ its node.
 Limits are those of swarmkit (manager/controlapi/service.go, config.go, secret.go); texts were read on engine 20.10.
 """
 
+from __future__ import annotations
+
 import base64
 import json
 import os
 import re
+from collections.abc import Iterator
+from typing import TYPE_CHECKING, Any
+
+if TYPE_CHECKING:
+    from omega.swarm.stack.files import Files
+    from omega.swarm.stack.proxy import Noted
 
 MAX_NAME = 63
 MAX_DATA = {"config": 1024000, "secret": 512000}  # bytes, each less than this
@@ -25,15 +33,15 @@ _PATH = re.compile(r"[a-z0-9]+((\.|_|__|-+)[a-z0-9]+)*")
 _HOST = re.compile(r"[a-zA-Z0-9.\[\]:-]+")
 
 
-def problems(noted, services, files):
+def problems(noted: list[Noted], services: list[dict[str, Any]], files: Files) -> list[str]:
     """
     Return one clause, with the next step, for each thing that cannot work; empty if all can.
 
-    :param noted: list of omega.swarm.stack.proxy.Noted: what the docker command would send
+    :param noted: what the docker command would send
     :param services: decoded services that the swarm has
-    :param files: omega.swarm.stack.files.Files, for the folders of the stack
+    :param files: for the folders of the stack
     """
-    found = []
+    found: list[str] = []
     local = {item.body.get("Name"): item.body["Driver"] for item in noted if item.body.get("Driver") in LOCAL_DRIVERS}
     for item in noted:
         if item.verb == "remove":
@@ -47,7 +55,7 @@ def problems(noted, services, files):
     return list(dict.fromkeys(found + _ports(noted, services)))
 
 
-def _service(body, files):
+def _service(body: dict[str, Any], files: Files) -> Iterator[str]:
     name = body.get("Name") or "?"
     container = (body.get("TaskTemplate") or {}).get("ContainerSpec") or {}
     image = container.get("Image") or ""
@@ -72,7 +80,7 @@ def _service(body, files):
         yield from _mount(f"service {name}: volume {_inside(mount, files)}:{target}", mount, files)
 
 
-def _spec(body, local):
+def _spec(body: dict[str, Any], local: dict[str | None, str]) -> Iterator[str]:
     """What swarmkit and the engine refuse of a service; `local`: {network that the stack makes: its driver}."""
     name, task, endpoint = body.get("Name") or "?", body.get("TaskTemplate") or {}, body.get("EndpointSpec") or {}
     for target in sorted({item.get("Target") for item in task.get("Networks") or []} & set(local)):
@@ -99,7 +107,7 @@ def _spec(body, local):
             yield f"service {name}: {where} {given}; write one of {', '.join(allowed)}"
 
 
-def _inside(mount, files):
+def _inside(mount: dict[str, Any], files: Files) -> str:
     """Return the source of a mount, about as the owner wrote it."""
     source = mount.get("Source") or ""
     if source == files.working:
@@ -109,7 +117,7 @@ def _inside(mount, files):
     return os.path.join(".", os.path.relpath(source, files.working)) if source.startswith(files.folder) else source
 
 
-def _mount(where, mount, files):
+def _mount(where: str, mount: dict[str, Any], files: Files) -> Iterator[str]:
     kind, source, target = mount.get("Type"), mount.get("Source") or "", mount.get("Target") or ""
     if kind == "bind":
         yield from _host_path(where, source, files)
@@ -124,7 +132,7 @@ def _mount(where, mount, files):
         yield f"{where}: the path in the container must begin with /"
 
 
-def _host_path(where, path, files):
+def _host_path(where: str, path: str | None, files: Files) -> Iterator[str]:
     path = path or ""
     if path.startswith(files.home):
         yield (
@@ -140,7 +148,7 @@ def _host_path(where, path, files):
         yield f"{where}: no absolute path of a Linux node; write one that begins with /"
 
 
-def _left(kind, body, files):
+def _left(kind: str, body: dict[str, Any], files: Files) -> Iterator[str]:
     """Yield a clause if ${PWD}, `.` or ${HOME} is in another value: these folders exist only during a deployment."""
     text = json.dumps({key: value for key, value in body.items() if key != "Data"}, ensure_ascii=False)
     container = (body.get("TaskTemplate") or {}).get("ContainerSpec") or {}
@@ -153,7 +161,7 @@ def _left(kind, body, files):
         )
 
 
-def _data(kind, body):
+def _data(kind: str, body: dict[str, Any]) -> Iterator[str]:
     size = len(base64.b64decode(body.get("Data") or ""))
     if not body.get("Driver") and not 0 < size < MAX_DATA[kind]:
         yield (
@@ -162,7 +170,7 @@ def _data(kind, body):
         )
 
 
-def image_is_valid(image):
+def image_is_valid(image: str) -> bool:
     """Return whether `image` has the form [HOST[:PORT]/]NAME[:TAG][@DIGEST] (distribution/reference)."""
     rest, at, digest = image.partition("@")
     if at and not re.fullmatch(r"[a-z0-9+._-]+:[0-9a-fA-F]{32,}", digest):
@@ -179,7 +187,7 @@ def image_is_valid(image):
     return all(_PATH.fullmatch(part) for part in parts)
 
 
-def moved_ports(noted, services):
+def moved_ports(noted: list[Noted], services: list[dict[str, Any]]) -> dict[str, list[dict[str, Any]]]:
     """
     Return {ID of a service: ports that it publishes now and that another service of the stack is to publish}.
 
@@ -188,7 +196,7 @@ def moved_ports(noted, services):
     sent = [item for item in noted if item.kind == "services" and item.verb != "remove"]
     wanted = {item.target: {_key(port) for port in _published(item.body)} for item in sent if item.verb == "update"}
     all_wanted = {_key(port) for item in sent for port in _published(item.body)}
-    found: dict[str, list] = {}
+    found: dict[str, list[dict[str, Any]]] = {}
     for item in services:
         leaving = all_wanted - wanted.get(item["ID"], all_wanted)
         ports = [port for port in _published(item["Spec"]) if _key(port) in leaving]
@@ -197,21 +205,21 @@ def moved_ports(noted, services):
     return found
 
 
-def _published(spec):
+def _published(spec: dict[str, Any]) -> list[dict[str, Any]]:
     return [port for port in (spec.get("EndpointSpec") or {}).get("Ports") or [] if port.get("PublishedPort")]
 
 
-def _key(port):
+def _key(port: dict[str, Any]) -> tuple[int, str]:
     return port["PublishedPort"], port.get("Protocol") or "tcp"
 
 
-def _ports(noted, services):
+def _ports(noted: list[Noted], services: list[dict[str, Any]]) -> list[str]:
     """Published ports that two services of the swarm would have once all is deployed."""
     gone = {item.target for item in noted if item.kind == "services" and item.verb != "create"}
     after = [item["Spec"] for item in services if item["ID"] not in gone]
     after += [item.body for item in noted if item.kind == "services" and item.verb != "remove"]
     mine = {item.body.get("Name") for item in noted if item.kind == "services"}
-    found, held = [], dict[tuple, list]()
+    found, held = [], dict[tuple[int, str], list[tuple[str, str]]]()
     for spec in after:
         for port in _published(spec):
             number, protocol = _key(port)

@@ -1,16 +1,20 @@
 """The docker command of one stack: what it would do, and its failures in one line with the next step."""
 
+from __future__ import annotations
+
 import os
 import re
 import shutil
 import subprocess
+from collections.abc import Callable, Iterator
+from typing import Any
 
 from omega.core import plain_yaml
 from omega.core.mask import HIDDEN
-from omega.swarm.api import SwarmError
+from omega.swarm.api import Engine, SwarmError
 from omega.swarm.stack import check, hints
-from omega.swarm.stack.files import Files
-from omega.swarm.stack.proxy import rehearsal
+from omega.swarm.stack.files import Compose, Files
+from omega.swarm.stack.proxy import Noted, rehearsal
 
 BOUND = 300  # seconds; asking a registry for digests may take long
 RESOLVE = ("always", "changed", "never")
@@ -34,14 +38,14 @@ class Command:
 
     def __init__(
         self,
-        name,
-        env=None,
-        prune=False,
-        resolve_image="changed",
-        with_registry_auth=False,
-        docker="docker",
-        home="/root",
-    ):
+        name: str,
+        env: dict[str, Any] | None = None,
+        prune: bool = False,
+        resolve_image: str = "changed",
+        with_registry_auth: bool = False,
+        docker: str = "docker",
+        home: str = "/root",
+    ) -> None:
         if resolve_image not in RESOLVE:
             raise SwarmError("refused", f"resolve_image {resolve_image!r}: must be one of {', '.join(RESOLVE)}")
         self.name, self.binary, self.home = name, docker, home
@@ -51,15 +55,14 @@ class Command:
         self._options += ["--prune"] if prune else []
         self._options += ["--with-registry-auth"] if with_registry_auth else []
 
-    def lay_out(self, compose, folder, fetch):
+    def lay_out(self, compose: Compose, folder: str, fetch: Callable[[str, str], str]) -> None:
         """Make private copies of the compose files; arguments as of omega.swarm.stack.files.Files."""
         self.files = Files(compose, folder, fetch, self.home)
 
-    def rehearse(self, engine):
+    def rehearse(self, engine: Engine) -> tuple[list[Noted], Iterator[str]]:
         """
         Return (list of Noted that the command would send, iterator of warnings).
 
-        :param engine: omega.swarm.api.Engine
         :raises SwarmError: "refused" for what the command refuses or what cannot work in this swarm, with the next step
         """
         while True:
@@ -77,7 +80,7 @@ class Command:
             raise self._refused(self.hidden("; ".join(found)))
         return noted, self._warnings(noted, said)
 
-    def deploy(self, address):
+    def deploy(self, address: str) -> None:
         """
         Deploy.
 
@@ -88,7 +91,7 @@ class Command:
         if code:
             raise self._failed(said)
 
-    def _warnings(self, noted, said):
+    def _warnings(self, noted: list[Noted], said: str) -> Iterator[str]:
         names = hints.remarks(said)
         if names:
             yield f"stack {self.name}: docker leaves out what it does not support in a stack: {', '.join(names)}"
@@ -100,16 +103,16 @@ class Command:
                 "`docker secret create` and write `external: true`, or give an absolute path on the managers"
             )
 
-    def _refused(self, said):
+    def _refused(self, said: str) -> SwarmError:
         return SwarmError("refused", f"stack {self.name}: {said}")
 
-    def _failed(self, said):
+    def _failed(self, said: str) -> SwarmError:
         line = hints.failure(said)
         shown = self.hidden(self.files.readable(line))
         named = ", ".join(self.files.shown)
         return self._refused(f"docker stack deploy: {shown}; {hints.of_deployment(line)} ({named})")
 
-    def _run(self, address):
+    def _run(self, address: str) -> tuple[int, str]:
         """Run the command; return (exit code, its warnings or errors)."""
         binary = shutil.which(self.binary)
         if not binary:
@@ -142,7 +145,7 @@ class Command:
             raise SwarmError("timeout", cause, cure, f"stack {self.name}") from None
         return done.returncode, done.stderr or (done.stdout if done.returncode else "")
 
-    def hidden(self, value):
+    def hidden(self, value: Any) -> Any:
         """`value`, a text or what JSON has, without the values of `env` that may be secret."""
         if isinstance(value, dict):
             return {key: self.hidden(item) for key, item in value.items()}
@@ -156,5 +159,5 @@ class Command:
         return value
 
 
-def _text(value):
+def _text(value: object) -> str:
     return "" if value is None else plain_yaml.text(value)

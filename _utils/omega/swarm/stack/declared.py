@@ -5,10 +5,14 @@ from __future__ import annotations
 import tempfile
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from omega.swarm.stack.command import Command
 from omega.swarm.stack.diff import NAMESPACE
+
+if TYPE_CHECKING:
+    from omega.swarm.api import Engine
+    from omega.swarm.stack.files import Files
 
 FILES = "/srv/rpiomega/files/"  # `salt://` of the master for files of the owner
 
@@ -23,7 +27,7 @@ class Declared:
 
 
 def declared(
-    engine: Any, services: Iterable[Mapping[str, Any]], stacks: Mapping[str, Any], fetch: Callable[[str, str], str]
+    engine: Engine, services: Iterable[Mapping[str, Any]], stacks: Mapping[str, Any], fetch: Callable[[str, str], str]
 ) -> dict[str, Declared]:
     """
     Return {name: Declared} of those services that belong to stacks of the site.
@@ -49,7 +53,7 @@ def declared(
     return found
 
 
-def _lines(files: Any) -> Iterable[tuple[str, str]]:
+def _lines(files: Files) -> Iterable[tuple[str, str]]:
     for path, shown in zip(files.paths, files.shown):
         with open(path, encoding="utf-8", errors="replace") as file:
             for number, text in enumerate(file, 1):

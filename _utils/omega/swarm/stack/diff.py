@@ -4,11 +4,19 @@ The engine completes a spec it is given (measured with engine 20.10 and CLIs 20.
 place of networks' names, empty values left out. Both sides are brought into that form before they are compared.
 """
 
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator
+from typing import TYPE_CHECKING, Any
+
 from omega.core import dockerd
 from omega.core.mask import HIDDEN, masked
 from omega.docker import marks
 from omega.swarm import maintenance
-from omega.swarm.api import SwarmError
+from omega.swarm.api import Engine, SwarmError
+
+if TYPE_CHECKING:
+    from omega.swarm.stack.proxy import Noted
 
 NAMESPACE = "com.docker.stack.namespace"
 _SORTED = ("Aliases", "CapabilityAdd", "CapabilityDrop", "Env", "Hosts")
@@ -18,12 +26,12 @@ _OWNERS_NAMES = ("Labels", "Sysctls", "Options", "DriverOpts")
 _MEANT = {"ContainerSpec": {"StopGracePeriod", "Init"}, "RestartPolicy": {"Delay"}}
 
 
-def held(spec):
+def held(spec: dict[str, Any]) -> str:
     """Return why a service has no replicas for now, as a clause; "" if it is not held back."""
     return next((why for label, why in marks.WHY.items() if label in (spec.get("Labels") or {})), "")
 
 
-def _owners(spec, scaled, resting):
+def _owners(spec: dict[str, Any], scaled: bool, resting: Collection[str]) -> dict[str, Any]:
     """Return a spec without what this project has changed for a while; `scaled`: its replicas are not the owner's."""
     spec = {"TaskTemplate": {}, **spec}  # of one that was removed meanwhile nothing is left
     kept = [one for one in maintenance.constraints(spec) if not maintenance.of_any(one, resting)]
@@ -34,7 +42,7 @@ def _owners(spec, scaled, resting):
     return made
 
 
-def _completed(spec, networks):
+def _completed(spec: dict[str, Any], networks: dict[str, str]) -> dict[str, Any]:
     task = dict(spec.get("TaskTemplate") or {})
     container = dict(task.get("ContainerSpec") or {})
     container.setdefault("Isolation", "default")
@@ -70,11 +78,11 @@ def _completed(spec, networks):
     return made
 
 
-def _port(item):
+def _port(item: dict[str, Any]) -> dict[str, Any]:
     return {**item, "Protocol": item.get("Protocol") or "tcp", "PublishMode": item.get("PublishMode") or "ingress"}
 
 
-def _compact(value, key=""):
+def _compact(value: Any, key: str = "") -> Any:
     """Return a value without empty parts that mean the same as none; lists whose order means nothing are sorted."""
     if isinstance(value, dict):
         kept = {name: _compact(item, name) for name, item in value.items()}
@@ -90,7 +98,7 @@ def _compact(value, key=""):
     return value
 
 
-def _walk(old, new, path=()):
+def _walk(old: Any, new: Any, path: tuple[str, ...] = ()) -> Iterator[tuple[tuple[str, ...], Any, Any]]:
     if isinstance(old, dict) and isinstance(new, dict):
         for key in sorted({**old, **new}):
             yield from _walk(old.get(key), new.get(key), (*path, key))
@@ -101,7 +109,9 @@ def _walk(old, new, path=()):
             yield path, old, new
 
 
-def service_differences(has, sent, networks, resting=()):
+def service_differences(
+    has: dict[str, Any], sent: dict[str, Any], networks: dict[str, str], resting: Collection[str] = ()
+) -> dict[str, dict[str, Any]]:
     """
     Return {path: {"old": .., "new": ..}} of two service specs; environment values and passwords are hidden.
 
@@ -120,17 +130,15 @@ def service_differences(has, sent, networks, resting=()):
     return found
 
 
-def _names_of_changed(env, other):
+def _names_of_changed(env: list[str] | None, other: list[str] | None) -> list[str]:
     changed = [item for item in env or [] if item not in (other or [])]
     return [item.partition("=")[0] + f"={HIDDEN}" for item in changed]
 
 
-def planned(noted, engine):
+def planned(noted: list[Noted], engine: Engine) -> dict[str, dict[str, Any]]:
     """
     Return what the noted requests would change: {"service NAME": .., "network NAME": .., ..}; empty if nothing.
 
-    :param noted: list of omega.swarm.stack.proxy.Noted
-    :param engine: omega.swarm.api.Engine
     :raises SwarmError: "refused" for a config whose content would change, which the engine cannot do
     """
     has = {
@@ -139,7 +147,7 @@ def planned(noted, engine):
         "secrets": {item["ID"]: item for item in engine.listed("secrets")},
     }
     networks, resting = _networks(noted, engine), maintenance.resting(engine.nodes())
-    found = {}
+    found: dict[str, dict[str, Any]] = {}
     for item in noted:
         kind = item.kind[:-1]
         before = has.get(item.kind, {}).get(item.target, {}).get("Spec", {})
@@ -164,11 +172,11 @@ def planned(noted, engine):
     return found
 
 
-def _image(spec):
+def _image(spec: dict[str, Any]) -> str:
     return ((spec.get("TaskTemplate") or {}).get("ContainerSpec") or {}).get("Image") or "present"
 
 
-def _networks(noted, engine):
+def _networks(noted: list[Noted], engine: Engine) -> dict[str, str]:
     """{name: ID} of the swarm's networks. The predefined ones, as `host`, are in no list and have their own ID."""
     found = {item["Name"]: item["Id"] for item in engine.listed("networks", {"scope": "swarm"})}
     for item in noted:

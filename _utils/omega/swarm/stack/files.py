@@ -5,13 +5,22 @@ The docker command itself says what a compose file refers to: it is run on priva
 not find beside them is fetched from the master's file server. So its own rules for YAML, `${NAME}` and merging decide.
 """
 
+from __future__ import annotations
+
 import base64
 import json
 import os
 import re
 import shutil
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Any, Union
 
 from omega.swarm.api import SwarmError
+
+if TYPE_CHECKING:
+    from omega.swarm.stack.proxy import Noted
+
+Compose = Union[str, dict[str, Any], list[Union[str, dict[str, Any]]]]  # see `Files`
 
 SALT = "salt://"
 # What stacks are called: also the first part of each service's name, which is a DNS name.
@@ -20,7 +29,7 @@ _NAME = re.compile(r"[a-z0-9]([a-z0-9_-]{0,61}[a-z0-9])?")
 _MISSING = re.compile(r"(?:open|stat|lstat) (/.+?): no such file or directory")
 
 
-def check_name(name):
+def check_name(name: str) -> None:
     """:raises SwarmError: "refused" if a stack cannot be called so"""
     if not _NAME.fullmatch(str(name)):
         raise SwarmError("refused", f"stack {name!r}: its name must be small letters, digits, - and _, up to 63")
@@ -44,12 +53,13 @@ class Files:
     of them.
     """
 
-    def __init__(self, compose, folder, fetch, home="/root"):
+    def __init__(self, compose: Compose, folder: str, fetch: Callable[[str, str], str], home: str = "/root") -> None:
         items = compose if isinstance(compose, (list, tuple)) else [compose]
         if not items or not all(items):
             raise SwarmError("refused", "compose: name a compose file, or give its content")
         self._fetch, self._environment = fetch, ""
-        self._fetched, self._asked = [], set()
+        self._fetched: list[str] = []
+        self._asked: set[str] = set()
         self.folder = os.path.realpath(folder)
         # Deep in it, so that `../../x` still leads into the folder, and is recognised.
         self.root, self.home = os.path.join(self.folder, *"_____", "files"), os.path.join(self.folder, "home")
@@ -59,7 +69,7 @@ class Files:
         self.paths = [self._one(item, number) for number, item in enumerate(items)]
         self.working = os.path.dirname(self.paths[0])
 
-    def _one(self, item, number):
+    def _one(self, item: str | dict[str, Any], number: int) -> str:
         if isinstance(item, dict):
             path = os.path.join(self.root, f".compose-{number}.yml")
             with open(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "w", encoding="utf-8") as file:
@@ -73,7 +83,7 @@ class Files:
         self._environment = self._environment or mark + environment
         return self._copied(source, mark + environment, "compose file")
 
-    def _copied(self, source, environment, what):
+    def _copied(self, source: str, environment: str, what: str) -> str:
         """Copy a file of the master to its place below `root`; return the path."""
         path = os.path.join(self.root, os.path.normpath(source[len(SALT) :]))
         os.makedirs(os.path.dirname(path), 0o700, exist_ok=True)
@@ -86,7 +96,7 @@ class Files:
             shutil.copyfile(found, path)
         return path
 
-    def fetch_missing(self, said):
+    def fetch_missing(self, said: str) -> bool:
         """
         Fetch the file that the docker command did not find; True if it shall look again.
 
@@ -107,10 +117,10 @@ class Files:
         self._fetched.append(self._copied(source, self._environment, f"named in {self._named()}"))
         return True
 
-    def _named(self):
+    def _named(self) -> str:
         return ", ".join(self.shown)
 
-    def secrets_of_master(self, noted):
+    def secrets_of_master(self, noted: list[Noted]) -> list[str]:
         """Names of the secrets whose content came from a file of the master, which every node can read."""
         contents = set()
         for path in self._fetched:
@@ -119,14 +129,14 @@ class Files:
         made = [item.body for item in noted if item.kind == "secrets" and item.verb != "remove"]
         return sorted(body.get("Name") or "?" for body in made if body.get("Data") in contents)
 
-    def readable(self, text):
+    def readable(self, text: str) -> str:
         """`text` with the names of the files as the owner knows them in place of those of the copies."""
         for number, path in enumerate(self.paths):
             text = text.replace(path, self.shown[number])
         return text.replace(self.root + os.sep, SALT).replace(self.home, "~")
 
 
-def _shown(item):
+def _shown(item: object) -> str:
     if isinstance(item, dict):
         return "the given content"
     if not isinstance(item, str):
@@ -134,7 +144,7 @@ def _shown(item):
     return item if item.startswith(("/", SALT)) else SALT + item
 
 
-def _check_readable(path):
+def _check_readable(path: str) -> None:
     try:
         with open(path, "rb") as file:
             file.read(1)
@@ -142,7 +152,7 @@ def _check_readable(path):
         raise SwarmError("refused", f"compose file {path}: {error.strerror}") from None
 
 
-def _plain(value):
+def _plain(value: object) -> object:
     """Return a value with plain types for JSON: Salt passes types of its own, and YAML has keys that are no text."""
     if isinstance(value, dict):
         return {str(key): _plain(item) for key, item in value.items()}

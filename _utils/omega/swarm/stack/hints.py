@@ -1,6 +1,9 @@
 """The next step for what the docker command, the engine or a task says of a stack. Pure."""
 
+from __future__ import annotations
+
 import re
+from collections.abc import Iterable
 
 from omega.core.mask import HIDDEN
 
@@ -86,7 +89,7 @@ _TASK = (
 )
 
 
-def _first(table, said):
+def _first(table: Iterable[tuple[str, str]], said: str) -> tuple[str, tuple[str, ...]]:
     for pattern, step in table:
         found = re.search(pattern, said)
         if found:
@@ -99,7 +102,7 @@ _WARNING = re.compile(r'^time="[^"]*" level=warning msg="(.*)"$', re.MULTILINE)
 _WARNED = (("ignoring IP-address", "a port of a stack is open on every address of the nodes: filter it in a firewall"),)
 
 
-def warnings(said):
+def warnings(said: str) -> list[str]:
     """
     Return what the docker command warns of, a clause each, with what follows from it.
 
@@ -110,7 +113,7 @@ def warnings(said):
     return [f"{message} ({step})" if step else message for message, step in steps]
 
 
-def failure(said):
+def failure(said: str) -> str:
     """
     Return in one line what the docker command said of a failure, without its remarks on itself and without what it
     quotes of the files: a line of an env_file or a value may be a password.
@@ -125,7 +128,7 @@ def failure(said):
     return re.sub(r"(cannot unmarshal \S+) `.*?`", rf"\1 {HIDDEN}", line)
 
 
-def remarks(said):
+def remarks(said: str) -> list[str]:
     """
     Return the names of the options that the docker command says it does not support in a stack and leaves out.
 
@@ -142,13 +145,13 @@ def remarks(said):
     return names
 
 
-def of_deployment(said):
+def of_deployment(said: str) -> str:
     """Return what to do about a failed `docker stack deploy`, as a clause."""
     step, groups = _first(_DEPLOY, said)
     return step.format(*groups) if step else "correct it"
 
 
-def of_task(error, node, service):
+def of_task(error: str, node: str, service: str) -> str:
     """
     Return what to do about a task's error, as a clause.
 

@@ -5,6 +5,8 @@ Only `docker stack deploy` turns compose files into specs, no API does. Through 
 as in a deployment, so the changes are known before, exactly as the installed docker command would make them.
 """
 
+from __future__ import annotations
+
 import contextlib
 import http.client
 import http.server
@@ -14,10 +16,15 @@ import socketserver
 import tempfile
 import threading
 import urllib.parse
+from collections.abc import Iterator
 from dataclasses import dataclass, field
+from typing import TYPE_CHECKING, Any
 
 from omega.core import dockerd
 from omega.swarm.api import SwarmError
+
+if TYPE_CHECKING:
+    import socket
 
 _VERSION = re.compile(r"^/v\d+\.\d+(?=/)")
 _CREATE = re.compile(r"^/(services|networks|secrets|configs)/create$")
@@ -33,35 +40,35 @@ class Noted:
     verb: str
     kind: str
     target: str = ""  # ID or name; empty for create
-    body: dict = field(default_factory=dict)
+    body: dict[str, Any] = field(default_factory=dict)
 
 
 class _Handler(http.server.BaseHTTPRequestHandler):
     protocol_version = "HTTP/1.1"
-    server: "_Server"
+    server: _Server
 
-    def address_string(self):
+    def address_string(self) -> str:
         return "cli"
 
-    def log_message(self, *_arguments):
+    def log_message(self, *_arguments: object) -> None:
         """Log nothing: a request may contain a secret."""
 
-    def do_HEAD(self):
+    def do_HEAD(self) -> None:
         self._forward()
 
-    def do_GET(self):
+    def do_GET(self) -> None:
         self._forward()
 
-    def do_POST(self):
+    def do_POST(self) -> None:
         self._note("POST")
 
-    def do_DELETE(self):
+    def do_DELETE(self) -> None:
         self._note("DELETE")
 
-    def do_PUT(self):
+    def do_PUT(self) -> None:
         self._note("PUT")
 
-    def _forward(self):
+    def _forward(self) -> None:
         upstream = dockerd.Connection(self.server.engine_path, self.server.timeout_upstream)
         try:
             headers = {key: value for key, value in self.headers.items() if key.lower() not in ("host", "connection")}
@@ -79,7 +86,7 @@ class _Handler(http.server.BaseHTTPRequestHandler):
             body = json.dumps((json.loads(body) or []) + self.server.made(kind)).encode()
         self._send(answer.status, kept, body)
 
-    def _note(self, method):
+    def _note(self, method: str) -> None:
         size = int(self.headers.get("Content-Length") or 0)
         raw = self._chunks() if "chunked" in (self.headers.get("Transfer-Encoding") or "") else self.rfile.read(size)
         path = _VERSION.sub("", urllib.parse.urlsplit(self.path).path)
@@ -93,7 +100,7 @@ class _Handler(http.server.BaseHTTPRequestHandler):
         else:
             self._answer(201 if made else 200, made or {"Warnings": None})
 
-    def _chunks(self):
+    def _chunks(self) -> bytes:
         whole = b""
         while True:
             size = int(self.rfile.readline().split(b";")[0], 16)
@@ -102,10 +109,10 @@ class _Handler(http.server.BaseHTTPRequestHandler):
             if not size:
                 return whole
 
-    def _answer(self, status, value):
+    def _answer(self, status: int, value: dict[str, Any]) -> None:
         self._send(status, {"Content-Type": "application/json"}, json.dumps(value).encode())
 
-    def _send(self, status, headers, body):
+    def _send(self, status: int, headers: dict[str, str], body: bytes) -> None:
         self.send_response_only(status)
         for name, value in headers.items():
             self.send_header(name, value)
@@ -118,19 +125,21 @@ class _Handler(http.server.BaseHTTPRequestHandler):
 class _Server(socketserver.ThreadingMixIn, socketserver.UnixStreamServer):
     daemon_threads = True
 
-    def __init__(self, path, engine_path, timeout):
+    def __init__(self, path: str, engine_path: str, timeout: float) -> None:
         super().__init__(path, _Handler)
         self.engine_path, self.timeout_upstream = engine_path, timeout
-        self.noted, self.unknown, self._lock = [], [], threading.Lock()
+        self.noted: list[Noted] = []
+        self.unknown: list[str] = []
+        self._lock = threading.Lock()
 
-    def get_request(self):
+    def get_request(self) -> tuple[socket.socket, tuple[str, int]]:
         request, _ = super().get_request()
         return request, ("cli", 0)
 
-    def handle_error(self, request, client_address):
+    def handle_error(self, request: object, client_address: object) -> None:
         """Ignore errors: the docker command leaves connections open when it ends."""
 
-    def note(self, method, path, body):
+    def note(self, method: str, path: str, body: dict[str, Any]) -> dict[str, str] | None:
         """Keep a request; return what to answer, None if it is of no known kind."""
         with self._lock:
             create, update, remove = _CREATE.match(path), _UPDATE.match(path), _REMOVE.match(path)
@@ -147,7 +156,7 @@ class _Server(socketserver.ThreadingMixIn, socketserver.UnixStreamServer):
             self.unknown.append(f"{method} {path}")
             return None
 
-    def made(self, kind):
+    def made(self, kind: str) -> list[dict[str, Any]]:
         """Return the secrets or configs that the dry run has created, as the engine would list them."""
         with self._lock:
             noted = list(enumerate(self.noted, 1))
@@ -159,7 +168,7 @@ class _Server(socketserver.ThreadingMixIn, socketserver.UnixStreamServer):
 
 
 @contextlib.contextmanager
-def rehearsal(base_url, timeout=60):
+def rehearsal(base_url: str, timeout: float = 60) -> Iterator[tuple[str, list[Noted], list[str]]]:
     """
     Context manager: (address for DOCKER_HOST, list of Noted that grows, list of requests of no known kind).
 

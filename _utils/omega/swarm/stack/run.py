@@ -4,26 +4,35 @@ Stacks: deployed from compose files by the docker CLI, by one manager at a time,
 A dry run (omega.swarm.stack.proxy) shows what would change: so changes by hand are found, and test=True is exact.
 """
 
+from __future__ import annotations
+
 import tempfile
 import time
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Any
 
 from omega.consul import lock as consul_lock
 from omega.swarm import maintenance
-from omega.swarm.api import SwarmError, describe
-from omega.swarm.record import PREFIX
+from omega.swarm.api import Change, Engine, SwarmError, describe
+from omega.swarm.record import PREFIX, Store
 from omega.swarm.stack import check, diff, files
 from omega.swarm.stack.command import Command
 from omega.swarm.stack.tasks import Judge
 from omega.swarm.waits import retried, wait
 
+if TYPE_CHECKING:
+    from contextlib import AbstractContextManager
+
+    from omega.swarm.stack.proxy import Noted
+
 _GONE = {"old": "present", "new": "absent"}
 RUNNING = ("pending", "assigned", "accepted", "preparing", "ready", "starting", "running")
 
 
-def without(ports):
+def without(ports: list[dict[str, Any]]) -> Change:
     """Return what takes published ports out of a service's spec."""
 
-    def change(spec):
+    def change(spec: dict[str, Any]) -> dict[str, Any]:
         spec["EndpointSpec"]["Ports"] = [port for port in spec["EndpointSpec"]["Ports"] if port not in ports]
         return spec
 
@@ -32,22 +41,22 @@ def without(ports):
 
 class Stack:
     """
-    :param engine: omega.swarm.api.Engine
-    :param store: omega.swarm.record.Store, for the lock in Consul
+    :param store: for the lock in Consul
     :param name: the stack's name
     """
 
-    def __init__(self, engine, store, name, timeout=300):
+    def __init__(self, engine: Engine, store: Store, name: str, timeout: float = 300) -> None:
         files.check_name(name)
         self.engine, self.store, self.name, self.timeout = engine, store, name, timeout
-        self.changes, self.warnings = {}, []
+        self.changes: dict[str, dict[str, Any]] = {}
+        self.warnings: list[str] = []
         self._end = time.monotonic() + timeout
 
-    def _refused(self, test):
+    def _refused(self, test: bool) -> tuple[bool | None, str] | None:
         """(result, why this node cannot act), None if it can."""
         return retried(lambda: self._problem(test), self.engine, test)
 
-    def _problem(self, test):
+    def _problem(self, test: bool) -> tuple[bool | None, str] | None:
         local = self.engine.local()
         if local.leaderless:
             raise SwarmError("no_leader", describe(local))
@@ -57,10 +66,10 @@ class Stack:
             return False, f"{self.store.node}: {describe(local)}; stacks are managed on managers"
         return None
 
-    def _lock(self):
+    def _lock(self) -> AbstractContextManager[consul_lock.Lock]:
         return consul_lock.hold(self.store.client, f"{PREFIX}stacks/{self.name}", self.store.node, wait=self.timeout)
 
-    def _until(self, look, what):
+    def _until(self, look: Callable[[], list[str]], what: str) -> None:
         """Wait until `look()` returns an empty list of clauses."""
         left = wait(lambda: "; ".join(look()), self._end - time.monotonic(), self.engine)
         if left:
@@ -70,12 +79,21 @@ class Stack:
 class Present(Stack):
     """One run of `swarm.stack`."""
 
-    def __init__(self, engine, store, name, compose, fetch, **options):
+    def __init__(
+        self,
+        engine: Engine,
+        store: Store,
+        name: str,
+        compose: files.Compose,
+        fetch: Callable[[str, str], str],
+        **options: Any,
+    ) -> None:
         super().__init__(engine, store, name, options.pop("timeout", 300))
         self.compose, self.fetch, self.wait = compose, fetch, options.pop("wait", True)
-        self._command, self._noted = Command(name, **options), []
+        self._command = Command(name, **options)
+        self._noted: list[Noted] = []
 
-    def run(self, test=False):
+    def run(self, test: bool = False) -> tuple[bool | None, str]:
         """(result, comment); what was changed, or with `test` would be, is in `changes`."""
         try:
             with tempfile.TemporaryDirectory(prefix="rpiomega-") as folder:  # mode 0700
@@ -83,7 +101,7 @@ class Present(Stack):
         finally:
             self.engine.close()
 
-    def _run(self, folder, test):
+    def _run(self, folder: str, test: bool) -> tuple[bool | None, str]:
         refused = self._refused(test)
         if refused:
             return refused
@@ -105,7 +123,7 @@ class Present(Stack):
             self._wait(bool(planned))
         return True, f"stack {self.name} was deployed{self._and_runs()}" if self.changes else self._as_wanted(test)
 
-    def _held(self):
+    def _held(self) -> list[str]:
         """
         Return a clause for each service that is held back for a while: a deployment sends all services of the stack.
 
@@ -127,7 +145,7 @@ class Present(Stack):
             found += [f"service {name} {why}"] if why else []
         return found
 
-    def _deploy(self, planned):
+    def _deploy(self, planned: dict[str, dict[str, Any]]) -> None:
         try:
             for identity, ports in check.moved_ports(self._noted, self.engine.services()).items():
                 self.engine.update_service(identity, without(ports))
@@ -138,7 +156,7 @@ class Present(Stack):
             raise SwarmError(error.kind, f"{error}{went_on}") from None
         self.changes = planned
 
-    def _done(self, planned):
+    def _done(self, planned: dict[str, dict[str, Any]]) -> dict[str, dict[str, Any]]:
         """Return what a failed deployment has changed: the planned changes that are no longer left to do."""
         try:
             left = retried(self._planned, self.engine)
@@ -147,15 +165,15 @@ class Present(Stack):
             return {}
         return {name: change for name, change in planned.items() if left.get(name) != change}
 
-    def _wait(self, deployed):
+    def _wait(self, deployed: bool) -> None:
         judge = Judge(self.engine, self.name, deployed)
         self._until(judge.unfinished, "not all services run")
         self.warnings += judge.remarks
 
-    def _and_runs(self):
+    def _and_runs(self) -> str:
         return ", all its services run" if self.wait else ""
 
-    def _as_wanted(self, test):
+    def _as_wanted(self, test: bool) -> str:
         if not test:
             return f"stack {self.name} is as wanted{self._and_runs()}"
         judge = Judge(self.engine, self.name, False)
@@ -163,12 +181,12 @@ class Present(Stack):
         self.warnings += judge.remarks
         return f"stack {self.name} is as wanted" + (f", but: {'; '.join(left)}" if left else "")
 
-    def _planned(self):
+    def _planned(self) -> dict[str, dict[str, Any]]:
         self._noted, warnings = self._command.rehearse(self.engine)
         self.warnings += [clause for clause in warnings if clause not in self.warnings]
         return self._command.hidden(diff.planned(self._noted, self.engine))
 
-    def _look_again(self):
+    def _look_again(self) -> None:
         left = self._planned()
         if left:
             fields = sorted({f"{name}: {field}" for name, changed in left.items() for field in changed})
@@ -181,14 +199,14 @@ class Present(Stack):
 class Absent(Stack):
     """One run of `swarm.stack_absent`: services first, then what they used, then until no task is left."""
 
-    def run(self, test=False):
+    def run(self, test: bool = False) -> tuple[bool | None, str]:
         """(result, comment); what was removed, or with `test` would be, is in `changes`."""
         try:
             return self._run(test)
         finally:
             self.engine.close()
 
-    def _run(self, test):
+    def _run(self, test: bool) -> tuple[bool | None, str]:
         refused = self._refused(test)
         if refused:
             return refused
@@ -202,7 +220,7 @@ class Absent(Stack):
             self._until(self._remove, "still there")
         return True, f"stack {self.name} was removed"
 
-    def _there(self):
+    def _there(self) -> dict[str, tuple[str, str]]:
         """{"service web_app": (kind, ID)} of all that carries the stack's label."""
         found = {}
         for kind in ("services", "secrets", "configs", "networks"):
@@ -211,7 +229,7 @@ class Absent(Stack):
                 found[f"{kind[:-1]} {name}"] = (kind, item.get("ID") or item["Id"])
         return found
 
-    def _remove(self):
+    def _remove(self) -> list[str]:
         """Remove what is left; return clauses on what is there still. A network goes when its last task has."""
         left = []
         for name, (kind, identity) in self._there().items():

@@ -5,11 +5,15 @@ The engine's own count (`docker service ls`) is of no use for a global service: 
 this moment, which are none while all of them wait to be started again, so it says 0/0 (measured on 20.10).
 """
 
+from __future__ import annotations
+
 import time
+from collections.abc import Iterable, Iterator
+from typing import Any
 
 from omega.core import dockerd, rfc3339
 from omega.swarm import maintenance
-from omega.swarm.api import Node, SwarmError
+from omega.swarm.api import Engine, Node, SwarmError
 from omega.swarm.stack import hints
 from omega.swarm.stack.diff import NAMESPACE
 
@@ -24,7 +28,7 @@ FAILED = ("failed", "rejected")
 
 class Judge:
     """
-    :param engine: omega.swarm.api.Engine of a manager
+    :param engine: that of a manager
     :param stack: the stack's name
     :param deployed: True: this run has deployed the stack. Then a rollback is a failure of this deployment, and a task
         counts only after SETTLE seconds
@@ -32,12 +36,12 @@ class Judge:
     `remarks`: what the last look found that is no failure, a clause each.
     """
 
-    def __init__(self, engine, stack, deployed):
+    def __init__(self, engine: Engine, stack: str, deployed: bool) -> None:
         self._engine, self._stack, self._deployed = engine, stack, deployed
-        self._since = {}  # task ID: when this object saw it run first
-        self.remarks = []
+        self._since: dict[str, float] = {}  # task ID: when this object saw it run first
+        self.remarks: list[str] = []
 
-    def unfinished(self):
+    def unfinished(self) -> list[str]:
         """
         Return one clause for each service that does not run as its spec says.
 
@@ -46,13 +50,14 @@ class Judge:
         label = {"label": f"{NAMESPACE}={self._stack}"}
         nodes = {node.id: node for node in map(Node.of, self._engine.raw_nodes())}
         tasks = self._engine.listed("tasks", label)
-        self.remarks, found = [], []
+        self.remarks = []
+        found: list[str] = []
         for attrs in self._engine.listed("services", label, status=True):
             own = [task for task in tasks if task["ServiceID"] == attrs["ID"]]
             found += self._judge(Service(attrs, own, nodes))
         return found
 
-    def _judge(self, service):
+    def _judge(self, service: Service) -> Iterator[str]:
         state = service.update
         node = service.awaited()
         if node:
@@ -74,10 +79,10 @@ class Judge:
         if runs < wanted or state in UPDATING or starting:
             yield f"{service.name}: {runs} of {wanted} tasks run{service.why()}"
 
-    def _replicated(self, service):
+    def _replicated(self, service: Service) -> tuple[int, int, bool]:
         return self._count(service.places().values(), service), service.replicas, False
 
-    def _global(self, service):
+    def _global(self, service: Service) -> tuple[int, int, bool]:
         places = service.places()
         wanted = [tasks for node, tasks in places.items() if service.wants(node, tasks)]
         made = any(service.current(task) for tasks in places.values() for task in tasks)
@@ -89,7 +94,7 @@ class Judge:
             )
         return self._count(wanted, service), len(wanted), starting
 
-    def _replicated_job(self, service):
+    def _replicated_job(self, service: Service) -> tuple[int, int, bool]:
         total = service.detail.get("TotalCompletions") or 1
         places = service.places()
         bad = [tasks for tasks in places.values() if not self._fine(tasks, service)]
@@ -97,14 +102,14 @@ class Judge:
         fine = min(total, service.completed + len(places) - len(bad))
         return (fine, total, False) if bad or not fine else (total, total, False)
 
-    def _global_job(self, service):
+    def _global_job(self, service: Service) -> tuple[int, int, bool]:
         places = [tasks for node, tasks in service.places().items() if service.answers(node)]
         return self._count(places, service), len(places), not places and service.age() < YOUNG
 
-    def _count(self, places, service):
+    def _count(self, places: Iterable[list[dict[str, Any]]], service: Service) -> int:
         return len([tasks for tasks in places if self._fine(tasks, service)])
 
-    def _fine(self, tasks, service):
+    def _fine(self, tasks: list[dict[str, Any]], service: Service) -> bool:
         """Return whether one of a place's tasks runs and stays up, or the last one is complete and was to end."""
         live = [task for task in tasks if service.current(task) and task["DesiredState"] in ("running", "complete")]
         if any(self._goes_on(task, tasks, service) for task in live if task["Status"]["State"] == "running"):
@@ -112,7 +117,7 @@ class Judge:
         last = max(tasks, key=_created)
         return service.current(last) and last["Status"]["State"] == "complete" and service.ends(tasks)
 
-    def _goes_on(self, task, tasks, service):
+    def _goes_on(self, task: dict[str, Any], tasks: list[dict[str, Any]], service: Service) -> bool:
         """
         Return whether a running task is old enough to count as stable: twice the age at which those before it failed,
         because starts differ in length.
@@ -129,7 +134,7 @@ class Judge:
 class Service:
     """A service (decoded, as the engine describes it) with its decoded tasks. nodes: {NodeID: Node} of the swarm."""
 
-    def __init__(self, attrs, tasks, nodes):
+    def __init__(self, attrs: dict[str, Any], tasks: list[dict[str, Any]], nodes: dict[str, Node]) -> None:
         spec, update = attrs["Spec"], attrs.get("UpdateStatus") or {}
         self.name, self._attrs, self._tasks, self._nodes = spec["Name"], attrs, tasks, nodes
         self.update, self.said = update.get("State") or "", update.get("Message")
@@ -142,9 +147,9 @@ class Service:
         self.constraints = (spec["TaskTemplate"].get("Placement") or {}).get("Constraints") or []
         self._restart = spec["TaskTemplate"].get("RestartPolicy") or {}
 
-    def places(self):
+    def places(self) -> dict[Any, list[dict[str, Any]]]:
         """Return {slot, or NodeID for a global service: its tasks}; for a job only the tasks of its last start."""
-        found: dict = {}
+        found: dict[Any, list[dict[str, Any]]] = {}
         start = _index((self._attrs.get("JobStatus") or {}).get("JobIteration"))
         for task in self._tasks:
             if self.is_job and _index(task.get("JobIteration")) != start:
@@ -153,17 +158,17 @@ class Service:
             found.setdefault(key, []).append(task)
         return found
 
-    def current(self, task):
+    def current(self, task: dict[str, Any]) -> bool:
         """
         Whether a task was made of the spec that the service has now. The engine keeps a task whose node still fits if
         only the placement has changed (swarmkit, manager/orchestrator/task.go: IsTaskDirty).
         """
         return _without(task["Spec"], "Runtime", "Placement") == _without(self._template, "Placement")
 
-    def wants(self, node_id, tasks):
+    def wants(self, node_id: str, tasks: list[dict[str, Any]]) -> bool:
         """Whether this service, which is global, is to run on a node: by what the engine has made of it there."""
         node = self._nodes.get(node_id)
-        if not self.answers(node_id) or node.availability == "drain":
+        if node is None or not self.answers(node_id) or node.availability == "drain":
             return False
         if any(map(_is_live, tasks)):
             return True
@@ -173,36 +178,36 @@ class Service:
         same = _without(last["Spec"], "Runtime") == self._template
         return node.availability == "active" and same and (state in FAILED or state == "complete")
 
-    def awaited(self):
+    def awaited(self) -> str:
         """Return the node in maintenance for which this service waits, by its hostname; "" if it does not wait."""
         resting = maintenance.resting(self._nodes.values())
         found = maintenance.awaited(self.constraints, resting)
         return self._nodes[found].hostname or found if found else ""
 
-    def answers(self, node_id):
+    def answers(self, node_id: str) -> bool:
         """Whether a node is in the swarm and ready."""
         node = self._nodes.get(node_id)
         return node is not None and node.ready
 
     @property
-    def may_end(self):
+    def may_end(self) -> bool:
         """Whether a task of this service may end with exit code 0."""
         return self.is_job or self._restart.get("Condition") in ("none", "on-failure")
 
-    def ends(self, tasks):
+    def ends(self, tasks: list[dict[str, Any]]) -> bool:
         """Whether a task of this service may end, and no other was made in its place."""
         return self.may_end and not any(map(_is_live, tasks))
 
-    def failed(self, task):
+    def failed(self, task: dict[str, Any]) -> bool:
         """Whether a task ended and should not have. One that was shut down was asked to."""
         state = task["Status"]["State"]
         return state in FAILED or (state == "complete" and not self.may_end)
 
-    def age(self):
+    def age(self) -> float:
         """Seconds since the service was changed."""
         return _seconds_since(self._attrs.get("UpdatedAt") or self._attrs["CreatedAt"])
 
-    def why(self):
+    def why(self) -> str:
         """The last error of the service's tasks with the next step, as a clause to append."""
         ended = [task for task in self._tasks if task["Status"].get("Err") or self.failed(task)]
         now = [task for task in ended if self.current(task)] or ended
@@ -210,7 +215,7 @@ class Service:
             return ""
         last = max(now, key=lambda task: task["Status"].get("Timestamp") or "")
         error = " ".join((last["Status"].get("Err") or "").split())
-        node = self._nodes.get(last.get("NodeID"))
+        node = self._nodes.get(last.get("NodeID", ""))
         where = f" on {node.hostname or node.id}" if node else ""
         if not error:
             step = "correct `command` so that it goes on, or set `restart_policy: {condition: none}`"
@@ -220,28 +225,28 @@ class Service:
         return f", last error{where}: {error}{gone} ({cure})"
 
 
-def _is_live(task):
+def _is_live(task: dict[str, Any]) -> bool:
     """Whether the managers want a task to run, or have yet to see that it ended."""
     wanted = task["DesiredState"]
     return wanted in LIVE or (wanted == "complete" and task["Status"]["State"] != "complete")
 
 
-def _without(template, *keys):
+def _without(template: dict[str, Any], *keys: str) -> dict[str, Any]:
     return {key: value for key, value in template.items() if key not in keys}
 
 
-def _index(version):
+def _index(version: dict[str, Any] | None) -> int:
     return (version or {}).get("Index") or 0
 
 
-def _created(task):
+def _created(task: dict[str, Any]) -> float:
     return rfc3339.seconds(task["CreatedAt"])
 
 
-def _life(task):
+def _life(task: dict[str, Any]) -> float:
     """Seconds from when the managers made a task until it ended."""
     return rfc3339.seconds(task["Status"]["Timestamp"]) - _created(task)
 
 
-def _seconds_since(stamp):
+def _seconds_since(stamp: str) -> float:
     return time.time() - rfc3339.seconds(stamp)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import threading
 from dataclasses import dataclass
+from typing import Any
 
 # kind -> status, S3 code, message. `slow` delays, `cut` closes the connection in the middle of the answer.
 ANSWERS = {
@@ -38,23 +39,24 @@ class Fault:
 class Faults:
     """The faults that are switched on."""
 
-    def __init__(self):
-        self._lock, self._on = threading.Lock(), []
+    def __init__(self) -> None:
+        self._lock = threading.Lock()
+        self._on: list[Fault] = []
         self.hits = 0
 
-    def add(self, kind, **options):
+    def add(self, kind: str, **options: Any) -> None:
         """Switch a fault on; options are those of `Fault`. Raise ValueError for an unknown kind."""
         if kind not in KINDS:
             raise ValueError(f"there is no fault {kind}: one of {', '.join(KINDS)}")
         with self._lock:
             self._on.append(Fault(kind, **options))
 
-    def clear(self):
+    def clear(self) -> None:
         """Switch all off."""
         with self._lock:
             self._on.clear()
 
-    def take(self, method, path):
+    def take(self, method: str, path: str) -> Fault | None:
         """Return the fault that hits a request, or None."""
         with self._lock:
             for fault in self._on:

@@ -8,14 +8,22 @@ import json
 import re
 import urllib.parse
 from base64 import b64decode
+from typing import TYPE_CHECKING, Any, Protocol
 
 from b2sdk.v3 import (
     BucketRetentionSetting,
     EncryptionSettingFactory,
     FileRetentionSetting,
+    KeySimulator,
     RawSimulator,
     exception,
 )
+
+if TYPE_CHECKING:
+    from collections import Counter
+    from email.message import Message
+
+    from rpiomega.lab.b2.service import Account, Bucket
 
 # Values that the simulator wants as objects, by their name in B2's API.
 OBJECTS = {
@@ -60,7 +68,16 @@ CLASSES = {"list_buckets": "C", "list_file_names": "C", "list_file_versions": "C
            "create_bucket": "C", "update_bucket": "C", "authorize_account": "C", "get_file_info": "B"}  # fmt: skip
 
 
-def answer(server, method, path, headers, body):
+class Service(Protocol):
+    """What the native API uses of `server.Server`."""
+
+    url: str
+    simulator: Account
+    requests: list[str]
+    calls: Counter[str]
+
+
+def answer(server: Service, method: str, path: str, headers: Message, body: bytes) -> tuple[int, dict[str, str], bytes]:
     """Return status, headers and content of the answer to a request."""
     try:
         content = _Call(server, headers).make(method, path, body)
@@ -75,17 +92,17 @@ def answer(server, method, path, headers, body):
 class _Call:
     """One request to a `Server`."""
 
-    def __init__(self, server, headers):
+    def __init__(self, server: Service, headers: Message) -> None:
         self.server, self.simulator, self.headers = server, server.simulator, headers
         self.token = headers.get("Authorization", "")
 
-    def make(self, method, path, body):
+    def make(self, method: str, path: str, body: bytes) -> dict[str, Any] | tuple[dict[str, str], bytes]:
         if method == "POST":
             plain = path.partition("?")[0]
             return self._upload(plain, body) if plain.startswith("/upload/") else self._call(plain, body)
         return self._download(path) if "/file/" in path or "by_id" in path else self._call(path)
 
-    def _call(self, path, body=b""):
+    def _call(self, path: str, body: bytes = b"") -> dict[str, Any]:
         name = path.rpartition("/")[2].partition("?")[0]
         self.server.requests.append(name)
         short = name[len("b2_") :]
@@ -107,13 +124,13 @@ class _Call:
                 given[ours] = OBJECTS[each](value) if each in OBJECTS else value
         return self._own_urls(method(RawSimulator.API_URL, self.token, **given))
 
-    def _key(self):
+    def _key(self) -> KeySimulator:
         key = self.simulator.auth_token_to_key.get(self.token)
         if key is None or self.simulator.usable(key.application_key_id) is not key:
             raise exception.InvalidAuthToken("unknown token", "bad_auth_token")
         return key
 
-    def _check(self, short, key, values):
+    def _check(self, short: str, key: KeySimulator, values: dict[str, Any]) -> None:
         if short not in WHERE:
             return
         bucket_id = values.get("bucketId") or self.simulator.file_id_to_bucket_id.get(values.get("fileId"))
@@ -123,14 +140,14 @@ class _Call:
             name = values.get("prefix") or ""
         self.simulator.need(key, WHERE[short], bucket, name)
 
-    def _own_urls(self, answer):
+    def _own_urls(self, answer: dict[str, Any]) -> dict[str, Any]:
         """Replace the simulator's addresses by this server's."""
         text = json.dumps(answer, default=list)
         text = text.replace("https://upload.example.com", f"{self.server.url}/upload")
         text = text.replace(RawSimulator.API_URL, self.server.url).replace(RawSimulator.DOWNLOAD_URL, self.server.url)
         return json.loads(text)
 
-    def _upload(self, path, body):
+    def _upload(self, path: str, body: bytes) -> dict[str, Any]:
         headers, simulator = self.headers, self.simulator
         url = "https://upload.example.com" + path[len("/upload") :]
         token = headers["Authorization"].replace(f"{self.server.url}/upload", "https://upload.example.com")
@@ -145,7 +162,7 @@ class _Call:
         kind = headers.get("Content-Type", "b2/x-auto")
         return simulator.upload_file(url, token, name, size, kind, sha1, {}, stream)
 
-    def _download(self, path):
+    def _download(self, path: str) -> tuple[dict[str, str], bytes]:
         simulator, key = self.simulator, self._key()
         self.server.calls["B"] += 1
         bucket, file = self._wanted(path)
@@ -155,7 +172,7 @@ class _Call:
         with simulator.download_file_from_url(self.token, RawSimulator.DOWNLOAD_URL + path, range_=span) as found:
             return dict(found.headers), found.raw.data_bytes
 
-    def _wanted(self, path):
+    def _wanted(self, path: str) -> tuple[Bucket | None, str]:
         """Return the bucket and the name of the file that a download asks for."""
         if "/file/" in path:
             bucket, _, name = path.partition("/file/")[2].partition("/")
@@ -165,7 +182,7 @@ class _Call:
         return bucket, bucket.file_id_to_file[file_id].name if bucket else ""
 
 
-def _status(error):
+def _status(error: Exception) -> tuple[int, str]:
     for kind, status, code in STATUS:
         if isinstance(error, kind):
             return status, code

@@ -11,35 +11,44 @@ import hashlib
 import urllib.parse
 import uuid
 import xml.etree.ElementTree as ET
+from typing import TYPE_CHECKING
 from xml.sax.saxutils import escape
 
-from b2sdk.v3 import FileRetentionSetting, RetentionMode, exception
+from b2sdk.v3 import FileRetentionSetting, FileSimulator, KeySimulator, RetentionMode, exception
 
 from rpiomega.lab.b2.signature import Refused
 
+if TYPE_CHECKING:
+    from collections.abc import Callable
+    from email.message import Message
+
+    from rpiomega.lab.b2.service import Account, Bucket
+
 NAMESPACE = "http://s3.amazonaws.com/doc/2006-03-01/"
 MODES = {"GOVERNANCE": RetentionMode.GOVERNANCE, "COMPLIANCE": RetentionMode.COMPLIANCE}
+Upload = tuple["Bucket", str, str, dict[int, bytes]]  # bucket, file name, content type, parts by number
 
 
 class Reply:
     """`status`, `headers` and `body` of an answer."""
 
-    def __init__(self, status=200, headers=None, body=b""):
+    def __init__(self, status: int = 200, headers: dict[str, str] | None = None, body: bytes = b"") -> None:
         self.status, self.headers, self.body = status, headers or {}, body
 
 
 class Front:
     """Answers S3 requests of one account. `uploads`: unfinished multipart uploads."""
 
-    def __init__(self, account):
-        self.account, self.uploads = account, {}
+    def __init__(self, account: Account) -> None:
+        self.account = account
+        self.uploads: dict[str, Upload] = {}
 
-    def find_key(self, key_id):
+    def find_key(self, key_id: str) -> KeySimulator | None:
         """Return an application key that S3 takes, or None; the master key does not work with S3."""
         key = self.account.usable(key_id)
         return key if key is not None and key.name != "master" else None
 
-    def answer(self, key, method, path, headers, body):
+    def answer(self, key: KeySimulator, method: str, path: str, headers: Message, body: bytes) -> Reply:
         """Return the Reply to a request that `key` signed. Raise Refused."""
         try:
             return self._answer(key, method, path, headers, body)
@@ -51,9 +60,9 @@ class Front:
             message = "Cannot upload files, storage cap exceeded. See the Caps & Alerts page to increase your cap."
             raise Refused(403, "AccessDenied", message) from None
 
-    def _answer(self, key, method, path, headers, body):
-        wire, _, query = path.partition("?")
-        query = dict(urllib.parse.parse_qsl(query, keep_blank_values=True))
+    def _answer(self, key: KeySimulator, method: str, path: str, headers: Message, body: bytes) -> Reply:
+        wire, _, asked = path.partition("?")
+        query = dict(urllib.parse.parse_qsl(asked, keep_blank_values=True))
         name, _, file = urllib.parse.unquote(wire).lstrip("/").partition("/")
         if not name:
             self.account.need(key, "listAllBucketNames")
@@ -68,7 +77,7 @@ class Front:
 
     # -- buckets -----------------------------------------------------------------------------------------------
 
-    def _bucket(self, key, method, bucket, query, body):
+    def _bucket(self, key: KeySimulator, method: str, bucket: Bucket, query: dict[str, str], body: bytes) -> Reply:
         if method == "POST" and "delete" in query:
             return self._delete_many(key, bucket, body)
         if method not in ("GET", "HEAD"):
@@ -92,7 +101,7 @@ class Front:
             return self._unfinished(bucket)
         return self._list(bucket, query)
 
-    def _list(self, bucket, query):
+    def _list(self, bucket: Bucket, query: dict[str, str]) -> Reply:
         prefix, delimiter = query.get("prefix", ""), query.get("delimiter", "")
         limit = min(int(query.get("max-keys", 1000)), 1000)
         after = query.get("continuation-token") or query.get("start-after") or query.get("marker", "")
@@ -132,7 +141,7 @@ class Front:
         inner += [f"<KeyCount>{len(found) + len(groups)}</KeyCount>"] * ("list-type" in query)
         return _xml("ListBucketResult", "".join(inner))
 
-    def _delete_many(self, key, bucket, body):
+    def _delete_many(self, key: KeySimulator, bucket: Bucket, body: bytes) -> Reply:
         done = []
         for item in ET.fromstring(body).iter(f"{{{NAMESPACE}}}Object"):
             name = item.findtext(f"{{{NAMESPACE}}}Key") or ""
@@ -146,7 +155,7 @@ class Front:
                 done.append(f"<Error><Key>{escape(name)}</Key>{text}</Error>")
         return _xml("DeleteResult", "".join(done))
 
-    def _unfinished(self, bucket):
+    def _unfinished(self, bucket: Bucket) -> Reply:
         items = [
             f"<Upload><Key>{escape(name)}</Key><UploadId>{upload}</UploadId></Upload>"
             for upload, (where, name, _, _) in self.uploads.items()
@@ -156,7 +165,16 @@ class Front:
 
     # -- files -------------------------------------------------------------------------------------------------
 
-    def _file(self, key, method, bucket, name, query, headers, body):
+    def _file(
+        self,
+        key: KeySimulator,
+        method: str,
+        bucket: Bucket,
+        name: str,
+        query: dict[str, str],
+        headers: Message,
+        body: bytes,
+    ) -> Reply:
         if method in ("GET", "HEAD"):
             if "uploadId" in query:
                 self.account.need(key, "writeFiles", bucket, name)
@@ -193,17 +211,17 @@ class Front:
             return self._complete(bucket, name, query["uploadId"], body)
         raise Refused(501, "NotImplemented", f"not in this stand-in: {method} {','.join(query)}")
 
-    def _upload(self, upload):
+    def _upload(self, upload: str) -> Upload:
         if upload not in self.uploads:
             raise Refused(404, "NoSuchUpload", "there is no such upload")
         return self.uploads[upload]
 
-    def _parts(self, upload):
+    def _parts(self, upload: str) -> Reply:
         parts = self._upload(upload)[3]
         items = [f"<Part><PartNumber>{n}</PartNumber><Size>{len(parts[n])}</Size></Part>" for n in sorted(parts)]
         return _xml("ListPartsResult", "".join(items) + "<IsTruncated>false</IsTruncated>")
 
-    def _complete(self, bucket, name, upload, body):
+    def _complete(self, bucket: Bucket, name: str, upload: str, body: bytes) -> Reply:
         _, _, kind, parts = self._upload(upload)
         numbers = [int(item.text or 0) for item in ET.fromstring(body).iter() if item.tag.endswith("PartNumber")]
         if not numbers or any(number not in parts for number in numbers):
@@ -215,14 +233,16 @@ class Front:
         inner = f"<Bucket>{bucket.bucket_name}</Bucket><Key>{escape(name)}</Key><ETag>&quot;{file.etag}&quot;</ETag>"
         return _xml("CompleteMultipartUploadResult", inner, {"x-amz-version-id": file.file_id})
 
-    def _find(self, bucket, name, version):
+    def _find(self, bucket: Bucket, name: str, version: str | None) -> FileSimulator:
         files = bucket.versions(name)
         file = next((f for f in files if f.file_id == version), None) if version else next(iter(files), None)
         if file is None or not file.is_visible():
             raise Refused(404, "NoSuchVersion" if version else "NoSuchKey", "The specified key does not exist.")
         return file
 
-    def _delete(self, key, bucket, name, version, headers):
+    def _delete(
+        self, key: KeySimulator, bucket: Bucket, name: str, version: str | None, headers: Message | dict[str, str]
+    ) -> Reply:
         self.account.need(key, "deleteFiles" if version else "writeFiles", bucket, name)
         files = bucket.versions(name)
         if version:
@@ -239,14 +259,16 @@ class Front:
             return Reply(204, {"x-amz-delete-marker": "true", "x-amz-version-id": made["fileId"]})
         return Reply(204)
 
-    def _asked(self, key, bucket, name, headers):
+    def _asked(self, key: KeySimulator, bucket: Bucket, name: str, headers: Message) -> FileRetentionSetting | None:
         mode = headers.get("x-amz-object-lock-mode")
         if not mode:
             return None
         self.account.need(key, "writeFileRetentions", bucket, name)
         return FileRetentionSetting(MODES[mode], _millis(headers["x-amz-object-lock-retain-until-date"]))
 
-    def _retain(self, key, bucket, name, query, headers, body):
+    def _retain(
+        self, key: KeySimulator, bucket: Bucket, name: str, query: dict[str, str], headers: Message, body: bytes
+    ) -> Reply:
         self.account.need(key, "writeFileRetentions", bucket, name)
         file, asked = self._find(bucket, name, query.get("versionId")), ET.fromstring(body)
         fields = {item.tag.rpartition("}")[2]: item.text or "" for item in asked}
@@ -256,7 +278,7 @@ class Front:
         return Reply()
 
 
-def call_class(method, path):
+def call_class(method: str, path: str) -> str:
     """Return the class by which B2 bills a request (backblaze.com/cloud-storage/transaction-pricing): A, B or C."""
     wire, _, query = path.partition("?")
     if method in ("PUT", "POST", "DELETE"):
@@ -264,13 +286,13 @@ def call_class(method, path):
     return "B" if "/" in wire.strip("/") and "uploads" not in query else "C"
 
 
-def error_reply(error, path):
+def error_reply(error: Refused, path: str) -> Reply:
     """Return the Reply of a Refused."""
     inner = f"<Code>{error.code}</Code><Message>{escape(str(error))}</Message><Resource>{escape(path)}</Resource>"
     return Reply(error.status, {"Content-Type": "application/xml"}, f"<Error>{inner}</Error>".encode())
 
 
-def _token(account, key):
+def _token(account: Account, key: KeySimulator) -> str:
     """Return a token of the native API for a key, as its methods want one."""
     for token, known in account.auth_token_to_key.items():
         if known is key:
@@ -278,26 +300,26 @@ def _token(account, key):
     return account.authorize_account("", key.application_key_id, key.key)["authorizationToken"]
 
 
-def _xml(name, inner, headers=None):
+def _xml(name: str, inner: str, headers: dict[str, str] | None = None) -> Reply:
     text = f'<?xml version="1.0" encoding="UTF-8"?>\n<{name} xmlns="{NAMESPACE}">{inner}</{name}>'
     return Reply(200, {"Content-Type": "application/xml", **(headers or {})}, text.encode())
 
 
-def _etag(file):
+def _etag(file: FileSimulator) -> str:
     if not getattr(file, "etag", ""):
         file.etag = hashlib.md5(file.data_bytes).hexdigest()
     return f'"{file.etag}"'
 
 
-def _time(millis):
+def _time(millis: int) -> datetime.datetime:
     return datetime.datetime.fromtimestamp(millis / 1000, datetime.timezone.utc)
 
 
-def _millis(text):
+def _millis(text: str) -> int:
     return int(datetime.datetime.fromisoformat(text.replace("Z", "+00:00")).timestamp() * 1000)
 
 
-def _entry(file, quote, versions, latest):
+def _entry(file: FileSimulator, quote: Callable[[str], str], versions: bool, latest: bool) -> str:
     when = _time(file.upload_timestamp).strftime("%Y-%m-%dT%H:%M:%S.%f")[:-3] + "Z"
     inner = f"<Key>{quote(file.name)}</Key><LastModified>{when}</LastModified>"
     if versions:
@@ -309,11 +331,11 @@ def _entry(file, quote, versions, latest):
     return f"<Version>{inner}</Version>" if versions else f"<Contents>{inner}</Contents>"
 
 
-def _stored(file):
+def _stored(file: FileSimulator) -> Reply:
     return Reply(200, {"ETag": _etag(file), "x-amz-version-id": file.file_id})
 
 
-def _content(file, span):
+def _content(file: FileSimulator, span: str | None) -> Reply:
     headers = {
         "ETag": _etag(file),
         "Content-Type": file.content_type,
@@ -332,7 +354,7 @@ def _content(file, span):
     return Reply(206, {**headers, "Content-Range": f"bytes {start}-{end}/{total}"}, data[start : end + 1])
 
 
-def _retention_reply(file):
+def _retention_reply(file: FileSimulator) -> Reply:
     kept = file.file_retention
     if kept is None or not kept.retain_until:
         raise Refused(404, "NoSuchObjectLockConfiguration", "the file has no retention")

@@ -14,10 +14,14 @@ import os
 import threading
 import time
 from collections import Counter
+from typing import TYPE_CHECKING, Any
 
 from rpiomega.lab.b2 import native, s3, signature
-from rpiomega.lab.b2.faults import ANSWERS, Faults
+from rpiomega.lab.b2.faults import ANSWERS, Fault, Faults
 from rpiomega.lab.b2.service import Account
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
 
 REGION = "us-west-004"
 
@@ -31,7 +35,9 @@ class Server(http.server.ThreadingHTTPServer):
 
     daemon_threads = True
 
-    def __init__(self, address="127.0.0.1", port=0, url="", key_id="", key=""):
+    def __init__(
+        self, address: str = "127.0.0.1", port: int = 0, url: str = "", key_id: str = "", key: str = ""
+    ) -> None:
         super().__init__((address, port), Handler)
         self.simulator = Account()
         self.simulator.region = REGION
@@ -47,10 +53,10 @@ class Server(http.server.ThreadingHTTPServer):
         self.calls: Counter[str] = Counter()
         self.lock = threading.Lock()
 
-    def handle_error(self, request, client_address):
+    def handle_error(self, request: object, client_address: object) -> None:
         """Stay silent when a client hangs up: the b2 command does that with connections it no longer needs."""
 
-    def control(self, call, **arguments):
+    def control(self, call: str, **arguments: Any) -> list[str] | dict[str, Any] | None:
         """Do what a test asks: fault, clear, clock, lifecycle, capped, expire, revoke, counters. Return JSON data."""
         account = self.simulator
         if call == "fault":
@@ -81,7 +87,7 @@ class Handler(http.server.BaseHTTPRequestHandler):
     protocol_version = "HTTP/1.1"
     server: Server
 
-    def _any(self):
+    def _any(self) -> None:
         body = self.rfile.read(int(self.headers.get("Content-Length") or 0))
         if self.path == "/control":
             self._control(body)
@@ -101,10 +107,10 @@ class Handler(http.server.BaseHTTPRequestHandler):
 
     do_GET = do_HEAD = do_POST = do_PUT = do_DELETE = _any
 
-    def log_message(self, *_):
+    def log_message(self, *_: object) -> None:
         """Write no log."""
 
-    def _s3(self, body):
+    def _s3(self, body: bytes) -> s3.Reply:
         server = self.server
         try:
             key, body = signature.verify(self.command, self.path, self.headers, body, server.front.find_key)
@@ -119,12 +125,12 @@ class Handler(http.server.BaseHTTPRequestHandler):
             server.s3_requests.append((self.command, self.path, reply.status))
         return reply
 
-    def _native(self, body):
+    def _native(self, body: bytes) -> s3.Reply:
         with self.server.lock:
             status, headers, content = native.answer(self.server, self.command, self.path, self.headers, body)
         return s3.Reply(status, headers, content)
 
-    def _control(self, body):
+    def _control(self, body: bytes) -> None:
         wanted = base64.b64encode(f"{self.server.key_id}:{self.server.key}".encode()).decode()
         if not hmac.compare_digest(self.headers.get("Authorization", ""), f"Basic {wanted}"):
             self._send(s3.Reply(401, {}, b'{"error": "not the account\'s key"}'))
@@ -136,7 +142,7 @@ class Handler(http.server.BaseHTTPRequestHandler):
             status, answer = 400, {"error": str(error)}
         self._send(s3.Reply(status, {"Content-Type": "application/json"}, json.dumps(answer).encode()))
 
-    def _fault(self, fault, s3_asked):
+    def _fault(self, fault: Fault, s3_asked: bool) -> None:
         status, code, message = ANSWERS[fault.kind]
         headers = {} if fault.retry_after is None else {"Retry-After": str(fault.retry_after)}
         if s3_asked:
@@ -148,7 +154,7 @@ class Handler(http.server.BaseHTTPRequestHandler):
         reply.headers.update(headers)
         self._send(reply)
 
-    def _send(self, reply, cut=False):
+    def _send(self, reply: s3.Reply, cut: bool = False) -> None:
         self.send_response(reply.status)
         headers = {name: value for name, value in reply.headers.items() if name.lower() != "content-length"}
         if reply.status != 204:
@@ -168,7 +174,7 @@ class Handler(http.server.BaseHTTPRequestHandler):
 
 
 @contextlib.contextmanager
-def running(**options):
+def running(**options: Any) -> Iterator[Server]:
     """Serve until the end of the block; yields the `Server`; options are those of it."""
     server = Server(**options)
     thread = threading.Thread(target=server.serve_forever, kwargs={"poll_interval": 0.05})
@@ -181,6 +187,6 @@ def running(**options):
         thread.join(10)
 
 
-def new_key():
+def new_key() -> tuple[str, str]:
     """Return a key ID and a secret for the account, as long as B2's."""
     return os.urandom(6).hex(), os.urandom(21).hex()

@@ -12,6 +12,13 @@ import hmac
 import re
 import time
 import urllib.parse
+from typing import TYPE_CHECKING
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+    from email.message import Message
+
+    from b2sdk.v3 import KeySimulator
 
 EMPTY = hashlib.sha256(b"").hexdigest()
 SKEW = 15 * 60
@@ -24,12 +31,14 @@ _HEADER = re.compile(
 class Refused(Exception):
     """A request that is answered with an error: HTTP status, code and message of S3."""
 
-    def __init__(self, status, code, message):
+    def __init__(self, status: int, code: str, message: str) -> None:
         super().__init__(message)
         self.status, self.code = status, code
 
 
-def verify(method, path, headers, body, find_key):
+def verify(
+    method: str, path: str, headers: Message, body: bytes, find_key: Callable[[str], KeySimulator | None]
+) -> tuple[KeySimulator, bytes]:
     """Return the key that signed a request, and the content of its body.
 
     :param path: with the query, as it was sent
@@ -66,7 +75,7 @@ def verify(method, path, headers, body, find_key):
     return key, body
 
 
-def _timely(date):
+def _timely(date: str) -> None:
     try:
         at = datetime.datetime.strptime(date, "%Y%m%dT%H%M%SZ").replace(tzinfo=datetime.timezone.utc).timestamp()
     except ValueError:
@@ -76,37 +85,37 @@ def _timely(date):
         raise Refused(403, "RequestTimeTooSkewed", message)
 
 
-def _plain(headers, name):
+def _plain(headers: Message, name: str) -> str:
     return ",".join(" ".join(value.split()) for value in headers.get_all(name) or [""])
 
 
-def _quoted(path):
+def _quoted(path: str) -> str:
     return urllib.parse.quote(urllib.parse.unquote(path), safe="/-_.~")
 
 
-def _query(text):
+def _query(text: str) -> str:
     pairs = urllib.parse.parse_qsl(text, keep_blank_values=True)
     quoted = sorted((urllib.parse.quote(k, safe="-_.~"), urllib.parse.quote(v, safe="-_.~")) for k, v in pairs)
     return "&".join(f"{key}={value}" for key, value in quoted)
 
 
-def _hash(data):
+def _hash(data: bytes) -> str:
     return hashlib.sha256(data).hexdigest()
 
 
-def _hmac(key, text):
+def _hmac(key: bytes, text: str) -> bytes:
     return hmac.new(key, text.encode(), hashlib.sha256).digest()
 
 
-def _sign(key, text):
+def _sign(key: bytes, text: str) -> str:
     return _hmac(key, text).hex()
 
 
-def _signing_key(secret, day, region):
+def _signing_key(secret: str, day: str, region: str) -> bytes:
     return _hmac(_hmac(_hmac(_hmac(b"AWS4" + secret.encode(), day), region), "s3"), "aws4_request")
 
 
-def _chunks(body, chain, previous):
+def _chunks(body: bytes, chain: tuple[bytes, str, str] | None, previous: str) -> bytes:
     """Return the content of a body in chunks; `chain`: signing key, date, scope, or None if they are not signed."""
     content: list[bytes] = []
     at = 0

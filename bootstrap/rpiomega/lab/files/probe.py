@@ -1,5 +1,7 @@
 """Runs in a node: prints a JSON list of kernel features that it does not have."""
 
+from __future__ import annotations
+
 import ctypes
 import json
 import socket
@@ -7,7 +9,7 @@ import struct
 import subprocess
 
 
-def generic_netlink_family(name):
+def generic_netlink_family(name: str) -> bool:
     """Ask for a family by name; the kernel loads its module if there is one. linux/genetlink.h: CTRL_CMD_GETFAMILY."""
     value = name.encode() + b"\0"
     attribute = struct.pack("HH", 4 + len(value), 2) + value + b"\0" * (-len(value) % 4)
@@ -19,11 +21,11 @@ def generic_netlink_family(name):
     return not (struct.unpack_from("H", answer, 4)[0] == 2 and struct.unpack_from("i", answer, 16)[0] < 0)
 
 
-def works(command):
+def works(command: str) -> bool:
     return subprocess.run(command, shell=True, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL).returncode == 0
 
 
-def synchronised():
+def synchronised() -> bool:
     """adjtimex(2) with no modes set reads the state; TIME_ERROR (5) means unsynchronised."""
     return ctypes.CDLL(None, use_errno=True).adjtimex(ctypes.create_string_buffer(512)) not in (5, -1)
 

@@ -1,5 +1,7 @@
 """Debian packages taken apart and put together again, and a signed apt repository of them. Runs in the image maker."""
 
+from __future__ import annotations
+
 import email.utils
 import gzip
 import hashlib
@@ -9,14 +11,15 @@ import pathlib
 import re
 import subprocess
 import tempfile
+from typing import Any
 
 
-def run(*command, **options):
+def run(*command: str, **options: Any) -> str:
     """Run a command, give what it prints; CalledProcessError if it fails."""
     return subprocess.run(command, check=True, stdout=subprocess.PIPE, text=True, **options).stdout
 
 
-def download(package, folder):
+def download(package: str, folder: pathlib.Path) -> pathlib.Path:
     """Fetch a package of the distribution into `folder`; return the unpacked tree, with control data in DEBIAN."""
     folder.mkdir(parents=True)
     run("apt-get", "-q", "-o", "APT::Sandbox::User=root", "download", package, cwd=folder)
@@ -26,13 +29,13 @@ def download(package, folder):
     return tree
 
 
-def fields(tree):
+def fields(tree: pathlib.Path) -> dict[str, str]:
     """Return a tree's control fields."""
     text = (tree / "DEBIAN/control").read_text()
     return dict(re.findall(r"^(\S+): ((?:.|\n )*)$", text, re.MULTILINE))
 
 
-def build(tree, control, pool):
+def build(tree: pathlib.Path, control: dict[str, str], pool: pathlib.Path) -> None:
     """Make a package of `tree` with these control fields, in the folder `pool`."""
     (tree / "DEBIAN").mkdir(parents=True, exist_ok=True)
     control = {"Maintainer": "rpiomega lab <root@localhost>", "Architecture": architecture(), **control}
@@ -44,12 +47,12 @@ def build(tree, control, pool):
     run("dpkg-deb", "--root-owner-group", "-Zzstd", "-z1", "--build", str(tree), str(target))
 
 
-def architecture():
+def architecture() -> str:
     """Return dpkg's name of this machine's architecture."""
     return run("dpkg", "--print-architecture").strip()
 
 
-def publish(root, suite, component, key_file, about):
+def publish(root: pathlib.Path, suite: str, component: str, key_file: pathlib.Path, about: dict[str, Any]) -> None:
     """Index the packages below `root`, sign the index with a new key, and leave its public half in `key_file`.
 
     `about` is written to `root`/about.json, with the key's fingerprint.
@@ -73,14 +76,14 @@ def publish(root, suite, component, key_file, about):
     (root / "about.json").write_text(json.dumps(about))
 
 
-def _entry(deb, root):
+def _entry(deb: pathlib.Path, root: pathlib.Path) -> str:
     data = deb.read_bytes()
     head = run("dpkg-deb", "--field", str(deb)).strip()
     digest = hashlib.sha256(data).hexdigest()
     return f"{head}\nFilename: {deb.relative_to(root)}\nSize: {len(data)}\nSHA256: {digest}\n\n"
 
 
-def _sign(release, key_file):
+def _sign(release: pathlib.Path, key_file: pathlib.Path) -> str:
     """Sign with a key that ends with this function; return its fingerprint."""
     with tempfile.TemporaryDirectory() as home:
         gpg = ("gpg", "--homedir", home, "--batch", "--yes", "--pinentry-mode", "loopback", "--passphrase", "")

@@ -1,5 +1,7 @@
 """`vendor_docker.py RELEASE ROOT`: Debian's Docker under the names, versions and paths of Docker's own repository."""
 
+from __future__ import annotations
+
 import pathlib
 import shutil
 import subprocess
@@ -32,7 +34,7 @@ RELATIONS = {
 }
 
 
-def main(release, root):
+def main(release: str, root: pathlib.Path) -> None:
     """Make the repository for a release of Debian in the folder `root`."""
     linux = root / "linux/debian"
     pool = linux / f"dists/{release}/pool/stable/{apt.architecture()}"
@@ -65,7 +67,7 @@ def main(release, root):
     apt.publish(linux, release, "stable", linux / "gpg", {"versions": versions})
 
 
-def restart_on_upgrade(script):
+def restart_on_upgrade(script: pathlib.Path) -> None:
     """Let an upgrade restart the engine, as Docker's package does; Debian's leaves the old one running."""
     text, start = script.read_text(), "deb-systemd-invoke start 'docker.service'"
     if start not in text:
@@ -73,18 +75,18 @@ def restart_on_upgrade(script):
     script.write_text(text.replace(start, "deb-systemd-invoke ${2:+re}start 'docker.service'"))
 
 
-def has(package):
+def has(package: str) -> bool:
     """Tell whether the distribution has a package of that name."""
     return bool(subprocess.run(["apt-cache", "show", package], capture_output=True, check=False).stdout)
 
 
-def split_client(engine, client):
+def split_client(engine: pathlib.Path, client: pathlib.Path) -> None:
     """Move the command line, which older releases pack with the engine, into a tree of its own."""
     (client / "usr/bin").mkdir(parents=True)
     (engine / "usr/bin/docker").rename(client / "usr/bin/docker")
 
 
-def described(package, needs, depends=""):
+def described(package: str, needs: dict[str, list[str]], depends: str = "") -> dict[str, str]:
     """Return the relations of a package: Docker's, with the libraries that Debian's build of the program needs."""
     libraries = [
         need for line in needs.get(package, []) for need in line.split(", ") if need.startswith(("lib", "adduser"))

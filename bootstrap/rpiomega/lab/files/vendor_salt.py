@@ -4,6 +4,8 @@ Two point releases, and the second looks for the libraries of `salt-pip` in anot
 Python that is bundled (salt#70513).
 """
 
+from __future__ import annotations
+
 import importlib.metadata
 import pathlib
 import shutil
@@ -47,7 +49,7 @@ exec {home}/bin/python3 -m pip "$@"
 """
 
 
-def main(release, root):
+def main(release: str, root: pathlib.Path) -> None:
     """Make the repository in the folder `root`/saltproject-deb; `release` does not matter to it, as with Salt's own."""
     top = root / "saltproject-deb"
     subprocess.run([sys.executable, "-m", "venv", "--copies", HOME], check=True)
@@ -70,7 +72,7 @@ def main(release, root):
     apt.publish(top, "stable", "main", root / "public", {"versions": versions})
 
 
-def build(package, version, tree, pool):
+def build(package: str, version: str, tree: pathlib.Path, pool: pathlib.Path) -> None:
     """Make one package of a release in `tree`."""
     binaries = tree / "usr/bin"
     binaries.mkdir(parents=True)

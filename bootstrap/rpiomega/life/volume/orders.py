@@ -7,6 +7,7 @@ import json
 import queue
 import threading
 import time
+from typing import Any
 
 from rpiomega.errors import NodeError
 from rpiomega.life.volume.process import AGAIN, Process
@@ -24,7 +25,7 @@ class Orders(Process):
         words = [f"{key}={json.dumps(value)}" for key, value in arguments.items()]
         command = shell("salt-call", "--out=json", "--log-level=error", "swarm.volume_orders", *words)
         super().__init__(remote, node, remote.start(remote.as_root(command)))
-        self._events: queue.Queue[dict] = queue.Queue()
+        self._events: queue.Queue[dict[str, Any]] = queue.Queue()
         self._lock, self._over = threading.Lock(), threading.Event()
         threading.Thread(target=self._listen, daemon=True).start()
         threading.Thread(target=self._live, daemon=True).start()
@@ -45,12 +46,12 @@ class Orders(Process):
             self.input.write(f"{word}\n".encode())
             self.input.flush()
 
-    def give(self, order: str, answer: str, bound: float = ENDING) -> dict:
+    def give(self, order: str, answer: str, bound: float = ENDING) -> dict[str, Any]:
         """Send an order; return the event of the kind `answer`. Raise NodeError as `wait`."""
         self._say(order)
         return self.wait(answer, bound)
 
-    def wait(self, answer: str, bound: float = ENDING) -> dict:
+    def wait(self, answer: str, bound: float = ENDING) -> dict[str, Any]:
         """Return the next event of the kind `answer`. Raise NodeError with what the manager says instead."""
         end = time.monotonic() + bound
         while True:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import json
 import subprocess
+from typing import Any
 
 from rpiomega import agent
 from rpiomega.errors import NodeError, Stopped
@@ -23,7 +24,7 @@ class Peer(Process):
             if not line:
                 raise self._lost()
 
-    def read(self) -> tuple[dict, bytes]:
+    def read(self) -> tuple[dict[str, Any], bytes]:
         """Return the next message. Raise NodeError with what failed there."""
         try:
             header, data = wire.read(self.output)
@@ -33,7 +34,7 @@ class Peer(Process):
             raise NodeError(header["failed"], header["cure"], subject=self.node)
         return header, data
 
-    def write(self, header: dict, data: bytes = b"", last: bool = True) -> None:
+    def write(self, header: dict[str, Any], data: bytes = b"", last: bool = True) -> None:
         """Send a message; `last`: the other end waits for it."""
         try:
             wire.write(self.input, header, data)

@@ -6,7 +6,7 @@ import contextlib
 import subprocess
 import threading
 from collections import deque
-from typing import Any
+from typing import IO, cast
 
 from rpiomega.ssh import Remote
 
@@ -16,10 +16,10 @@ AGAIN = "run the same command again"
 class Process:
     """`node` is where it runs; `errors` has the last lines of its standard error."""
 
-    def __init__(self, remote: Remote, node: str, process: subprocess.Popen) -> None:
+    def __init__(self, remote: Remote, node: str, process: subprocess.Popen[bytes]) -> None:
         self.remote, self.node, self.process = remote, node, process
-        self.input: Any = process.stdin
-        self.output: Any = process.stdout
+        self.input = cast("IO[bytes]", process.stdin)
+        self.output = cast("IO[bytes]", process.stdout)
         self.errors: deque[bytes] = deque(maxlen=20)
         threading.Thread(target=self.errors.extend, args=(process.stderr,), daemon=True).start()
 

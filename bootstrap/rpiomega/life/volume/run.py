@@ -25,7 +25,13 @@ PASSES = 4
 
 
 def carry_out(
-    pool: Pool, site: Site, wanted: Wanted, looks: Looks, wait: float, say: Callable, goes_on: Callable
+    pool: Pool,
+    site: Site,
+    wanted: Wanted,
+    looks: Looks,
+    wait: float,
+    say: Callable[[str], None],
+    goes_on: Callable[[], bool],
 ) -> dict[str, Any]:
     """
     Move volumes; return what `Move.run` does, or only what would move if `goes_on()` says no.

@@ -10,6 +10,7 @@ import json
 import pkgutil
 import platform
 import re
+from typing import Any
 
 from rpiomega.node.board import Board
 
@@ -17,12 +18,12 @@ from rpiomega.node.board import Board
 ORDER = ("raspberrypi", "armbian", "ubuntu", "debian")
 
 
-def profiles() -> list[dict]:
+def profiles() -> list[dict[str, Any]]:
     """Return all profiles in the order they are tried."""
     return [json.loads(pkgutil.get_data(__name__, f"{name}.json") or "") for name in ORDER]
 
 
-def find(board: Board) -> dict:
+def find(board: Board) -> dict[str, Any]:
     """Return the profile of a board; the last one fits everything."""
     armbian = re.search(r"^BOARD=\"?([^\"\n]+)", board.read("/etc/armbian-release") or "", re.MULTILINE)
     facts = {

@@ -6,6 +6,7 @@ import os
 import platform
 import re
 import sys
+from typing import Any
 
 from rpiomega.node import boot_files, kernel_line
 from rpiomega.node.board import Board
@@ -20,7 +21,7 @@ THROTTLED = (
 TEMPERATURE = "/sys/class/thermal/thermal_zone0/temp"
 
 
-def read(board: Board, args: dict) -> dict:
+def read(board: Board, args: dict[str, Any]) -> dict[str, Any]:
     """Return ``cmdline`` (see `_cmdline`), ``memory_cgroup`` (effective), ``flags_missing``, ``bits``...
 
     ``problem`` is [cause, cure] where a boot file is damaged or cannot be found, else None.
@@ -49,7 +50,7 @@ def read(board: Board, args: dict) -> dict:
     }
 
 
-def _cmdline(board: Board) -> dict:
+def _cmdline(board: Board) -> dict[str, Any]:
     """Return what is known of the command line file that the firmware reads, {} if there is none.
 
     ``path``; ``root``: whether the effective line has `root=`; ``lines``: how many lines are not empty; ``ignored``:
@@ -83,9 +84,9 @@ def _memory(board: Board, key: str = "MemTotal") -> int:
     return int(found.group(1)) // 1024 if found else 0
 
 
-def power(board: Board, args: dict) -> dict:
+def power(board: Board, args: dict[str, Any]) -> dict[str, Any]:
     """Return the firmware's throttling bits (None where there is no such firmware) and the temperature in degrees."""
-    found: dict = {"throttled": None, "celsius": None}
+    found: dict[str, Any] = {"throttled": None, "celsius": None}
     if board.has("vcgencmd"):
         output = board.shell.run(["vcgencmd", "get_throttled"], timeout=5).output
         word = re.search(r"throttled=(0x[0-9a-fA-F]+)", output)

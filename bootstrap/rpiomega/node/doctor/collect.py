@@ -6,6 +6,7 @@ import time
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import asdict
+from typing import Any
 
 from rpiomega.node import backup
 from rpiomega.node.board import Board
@@ -27,17 +28,19 @@ READERS = {
 }
 
 
-def facts(board: Board, args: dict) -> dict:
+def facts(board: Board, args: dict[str, Any]) -> dict[str, Any]:
     """Return name -> what each reader found; a reader that fails gives ``{"error": "..."}``."""
     with ThreadPoolExecutor(max_workers=len(READERS)) as pool:
         found = {name: pool.submit(_one, reader, board, args) for name, reader in READERS.items()}
-        result: dict[str, dict | float] = {name: future.result() for name, future in found.items()}
+        result: dict[str, dict[str, Any] | float] = {name: future.result() for name, future in found.items()}
     # Last, right before it is sent: the workstation compares it with its own clock as it arrives.
     result["now"] = time.time()
     return result
 
 
-def _one(reader: Callable, board: Board, args: dict) -> dict:
+def _one(
+    reader: Callable[[Board, dict[str, Any]], dict[str, Any]], board: Board, args: dict[str, Any]
+) -> dict[str, Any]:
     began = time.monotonic()
     try:
         found = reader(board, args)

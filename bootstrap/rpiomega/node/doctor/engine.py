@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+from typing import Any
 
 from omega.core import dockerd, engine_fit
 from rpiomega.node import api
@@ -21,9 +22,9 @@ KEPT = (
 )
 
 
-def read(board: Board, args: dict) -> dict:
+def read(board: Board, args: dict[str, Any]) -> dict[str, Any]:
     """Return whether Docker is there, what /info says of it and of the swarm, and what daemon.json says."""
-    found: dict = {"installed": board.has("dockerd"), "daemon": _daemon(board), "info": {}, "swarm": {}}
+    found: dict[str, Any] = {"installed": board.has("dockerd"), "daemon": _daemon(board), "info": {}, "swarm": {}}
     if not board.exists(api.DOCKER):
         return found
     info, problem = api.docker(board, "/info")
@@ -42,7 +43,7 @@ def read(board: Board, args: dict) -> dict:
     return found
 
 
-def _daemon(board: Board) -> dict:
+def _daemon(board: Board) -> dict[str, Any]:
     """Return daemon.json, or ``{"error": ...}`` if it is not JSON: then Docker does not start."""
     text = board.read(DAEMON)
     try:

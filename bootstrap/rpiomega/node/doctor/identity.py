@@ -8,13 +8,14 @@ import hashlib
 import json
 import os
 import re
+from typing import Any
 
 from rpiomega.node.board import Board
 
 KEYS = "/etc/ssh/ssh_host_*_key.pub"
 
 
-def read(board: Board, args: dict) -> dict:
+def read(board: Board, args: dict[str, Any]) -> dict[str, Any]:
     """Return host name (running and written), machine-id, host key fingerprints, addresses, Salt's id and master."""
     return {
         "hostname": os.uname().nodename if board.live else (board.read("/etc/hostname") or "").strip(),
@@ -39,7 +40,7 @@ def host_keys(board: Board) -> dict[str, str]:
     return found
 
 
-def addresses(board: Board) -> list[dict]:
+def addresses(board: Board) -> list[dict[str, Any]]:
     """Return the board's IPv4 addresses of scope global: ``{"device", "address", "prefix", "dynamic"}``."""
     if not board.has("ip"):
         return []
@@ -61,7 +62,7 @@ def addresses(board: Board) -> list[dict]:
     ]
 
 
-def _salt(board: Board) -> dict:
+def _salt(board: Board) -> dict[str, str | bool]:
     """Return what the minion's configuration says: ``id``, ``master``, ``file_client``, each with its ``KEY_file``.
 
     The files are parsed here, because starting Salt takes too long on an old board: ``key: value`` and lists only.

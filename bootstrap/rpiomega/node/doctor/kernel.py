@@ -5,13 +5,14 @@ from __future__ import annotations
 import os
 import platform
 import re
+from typing import Any
 
 from rpiomega.node.board import Board
 from rpiomega.node.shell import Result
 from rpiomega.node.step import StepError
 
 
-def read(board: Board, args: dict) -> dict:
+def read(board: Board, args: dict[str, Any]) -> dict[str, Any]:
     """Return ``vxlan``, ``iptables`` (version, backend, nat), ``legacy_rules``, ``ipvs`` and ``firewall``."""
     return {
         "vxlan": _vxlan(board),
@@ -31,14 +32,14 @@ def _in_namespace(board: Board, *argv: str) -> Result:
         return Result(127, error.cause)
 
 
-def _vxlan(board: Board) -> dict:
+def _vxlan(board: Board) -> dict[str, Any]:
     if not board.has("unshare") or not board.has("ip"):
         return {"works": None, "said": "no unshare or ip command"}
     tried = _in_namespace(board, "ip", "link", "add", "rpodoctor", "type", "vxlan", "id", "4242", "dstport", "4789")
     return {"works": tried.code == 0, "said": tried.last if tried.code else ""}
 
 
-def _iptables(board: Board) -> dict:
+def _iptables(board: Board) -> dict[str, Any]:
     if not board.has("iptables"):
         return {"version": "", "backend": "", "nat": None, "said": "no iptables command"}
     version = board.shell.run(["iptables", "--version"], timeout=5).output.strip()

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from typing import Any
 
 from rpiomega.node.board import Board
 
@@ -18,7 +19,7 @@ PATHS = {
 PACKAGES = ("docker.io", "docker-ce", "podman-docker", "docker-ce-rootless-extras", "consul", "salt-minion", "nftables")
 
 
-def read(board: Board, args: dict) -> dict:
+def read(board: Board, args: dict[str, Any]) -> dict[str, Any]:
     """Return ``software``, ``packages`` (installed ones of interest), ``pip_salt`` and ``services``."""
     software = [what for path, what in PATHS.items() if board.exists(path)]
     services = {}

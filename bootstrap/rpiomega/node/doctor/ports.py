@@ -21,6 +21,7 @@ import struct
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
+from typing import Any
 
 MAGIC = b"rpio"
 TCP_BOUND = 3.0
@@ -112,7 +113,7 @@ class Listeners:
         for channel in self._sockets:
             channel.close()
 
-    def report(self, address: str) -> dict:
+    def report(self, address: str) -> dict[str, Any]:
         """Return ``seen`` and ``passed`` ([source, source port, port]); passed is None without connection tracking."""
         busy = [port for protocol, port in self.busy if protocol == "udp"]
         return {"seen": sorted(self.seen), "passed": _passed(address, busy) if busy else []}
@@ -161,7 +162,7 @@ def holder(protocol: str, port: int) -> str:
     return "the kernel"
 
 
-def connect(targets: list[dict]) -> list[dict]:
+def connect(targets: list[dict[str, Any]]) -> list[dict[str, Any]]:
     """Try every target ({"to", "address", "port", "protocol"}) side by side; return them with ``result`` and ``sport``.
 
     `result`: ``open``, ``refused``, ``silent`` (no answer within the bound), or what the system said.
@@ -172,7 +173,7 @@ def connect(targets: list[dict]) -> list[dict]:
         return list(pool.map(_one, targets))
 
 
-def _one(target: dict) -> dict:
+def _one(target: dict[str, Any]) -> dict[str, Any]:
     try:
         found = _tcp(target) if target["protocol"] == "tcp" else _udp(target)
     except (TimeoutError, socket.timeout):  # two classes before Python 3.10
@@ -184,12 +185,12 @@ def _one(target: dict) -> dict:
     return {**target, **found}
 
 
-def _tcp(target: dict) -> dict:
+def _tcp(target: dict[str, Any]) -> dict[str, Any]:
     with socket.create_connection((target["address"], target["port"]), timeout=TCP_BOUND):
         return {"result": "open"}
 
 
-def _udp(target: dict) -> dict:
+def _udp(target: dict[str, Any]) -> dict[str, Any]:
     nonce = MAGIC + secrets.token_bytes(12)
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as channel:
         channel.connect((target["address"], target["port"]))

@@ -12,6 +12,7 @@ import time
 import urllib.error
 import urllib.request
 from concurrent.futures import ThreadPoolExecutor
+from typing import Any
 from urllib.parse import urlsplit
 
 from omega.core import apt_sources as reader
@@ -24,14 +25,14 @@ BOUND = 5.0
 NTP_EPOCH = 2208988800
 
 
-def clock(board: Board, args: dict) -> dict:
+def clock(board: Board, args: dict[str, Any]) -> dict[str, Any]:
     """Return how the clock is kept, and if it is not synchronised, which time server answers.
 
     ``synchronised``; ``can``, ``on``: whether systemd has a time service, and whether it is on; ``timezone``;
     ``server``: the first one that answers, with ``server_offset`` in seconds; ``refused``: server -> why it did not.
     """
     state = _properties(board, "show")
-    found: dict = {
+    found: dict[str, Any] = {
         "synchronised": state.get("NTPSynchronized") == "yes",
         "can": state.get("CanNTP") == "yes",
         "on": state.get("NTP") == "yes",
@@ -93,7 +94,7 @@ def _properties(board: Board, verb: str) -> dict[str, str]:
     return board.shell.run(["timedatectl", verb], timeout=8).values
 
 
-def sources(board: Board, args: dict) -> dict:
+def sources(board: Board, args: dict[str, Any]) -> dict[str, Any]:
     """Return ``dns`` (host -> address or why not), ``apt`` (URL -> "" or why not), ``proxy`` and ``nameservers``.
 
     `args`: `apt_proxy`, the site's proxy, which is used instead of the board's own.

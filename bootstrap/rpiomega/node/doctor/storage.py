@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import tempfile
 import time
+from typing import Any
 
 from rpiomega.node.board import Board
 
@@ -16,7 +17,7 @@ WRITES = 24
 BOUND = 3.0
 
 
-def read(board: Board, args: dict) -> dict:
+def read(board: Board, args: dict[str, Any]) -> dict[str, Any]:
     """Return per file system free and total MB and free inodes in percent, and whether it is read-only.
 
     `args`: `folders`, more paths to look at, as the engine's data root. A folder that is mounted read-only on its own
@@ -58,7 +59,7 @@ def _options(path: str) -> set[str]:
     return found[1]
 
 
-def latency(board: Board, args: dict) -> dict:
+def latency(board: Board, args: dict[str, Any]) -> dict[str, Any]:
     """Write 4 KiB and fsync, at most 24 times and 3 s; return the median and the worst in milliseconds.
 
     /var/tmp is on the card also where /tmp is in memory. The file has no name: nothing is left behind.

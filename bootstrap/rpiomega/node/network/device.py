@@ -8,6 +8,7 @@ from __future__ import annotations
 import json
 import os
 import re
+from typing import Any
 
 from rpiomega.node.board import Board
 from rpiomega.node.step import StepError
@@ -35,7 +36,7 @@ def names() -> list[str]:
     return sorted(name for name in os.listdir(SYSFS) if os.path.isdir(f"{SYSFS}/{name}"))
 
 
-def facts(board: Board, interface: str) -> dict:
+def facts(board: Board, interface: str) -> dict[str, Any]:
     """Return what the kernel knows: ``kind`` (of a virtual device), ``devtype``, ``arphrd``, ``master``, ``ports``."""
     shown = board.shell.run(["ip", "-d", "-j", "link", "show", "dev", interface], timeout=15)
     link = (json.loads(shown.output) if not shown.code and shown.output.strip() else [{}])[0]
@@ -51,7 +52,7 @@ def facts(board: Board, interface: str) -> dict:
     }
 
 
-def unsupported(interface: str, found: dict) -> str:
+def unsupported(interface: str, found: dict[str, Any]) -> str:
     """Return why an interface cannot be configured here, as the end of a sentence; empty if it can."""
     kind, devtype = found["kind"], found["devtype"]
     if found["master"]:

@@ -24,7 +24,7 @@ _OURS = re.compile(r"static\s+(ip_address|routers|domain_name_servers)\s*=\s*(.*
 _DEFAULT = re.compile(r"static\s+\w*routes\s*=.*(?<![\d.])0\.0\.0\.0/0(?!\d)")
 
 
-def _block(interface: str) -> tuple[str, str, re.Pattern]:
+def _block(interface: str) -> tuple[str, str, re.Pattern[str]]:
     begin, end = f"# rpiomega: begin {interface} (from the site file)", f"# rpiomega: end {interface}"
     pattern = rf"^\n?# rpiomega: begin {re.escape(interface)} .*?^{re.escape(end)}$\n?"
     return begin, end, re.compile(pattern, re.M | re.S)

@@ -10,12 +10,15 @@ guard.py radio IFACE wait until NetworkManager has a wireless interface switched
 Beside it: pending.json (what was there, what to run, whether `activate` began), lock, outcome.json (how it ended).
 """
 
+from __future__ import annotations
+
 import fcntl
 import json
 import os
 import subprocess
 import sys
 import time
+from typing import Any
 
 FOLDER = "/var/lib/rpiomega/network"
 PYTHON = "/usr/bin/python3"
@@ -58,7 +61,7 @@ def main(mode: str, folder: str) -> int:
     return 0
 
 
-def restore(pending: dict) -> None:
+def restore(pending: dict[str, Any]) -> None:
     """Write every file back as it was; what was not there is removed."""
     for item in pending["files"]:
         path = item["path"]
@@ -85,7 +88,7 @@ def write(path: str, text: str, mode: int, uid: int = 0, gid: int = 0) -> None:
     os.replace(temporary, path)
 
 
-def run(commands: list, stop: bool) -> str:
+def run(commands: list[list[str]], stop: bool) -> str:
     """Run commands one after the other; return the first failure as one line, empty if there is none.
 
     `stop`: end at the first failure. As in systemd's units, a command with a `-` before its name may fail.
@@ -109,7 +112,7 @@ def run(commands: list, stop: bool) -> str:
     return failure
 
 
-def has_address(pending: dict) -> bool:
+def has_address(pending: dict[str, Any]) -> bool:
     """Wait until the interface has an address other than the one that was taken back; return whether it has."""
     for _ in range(SETTLE):
         shown = subprocess.run(

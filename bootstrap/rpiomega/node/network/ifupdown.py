@@ -13,7 +13,7 @@ PATH = "/etc/network/interfaces"
 _RUN_PARTS = re.compile(r"[A-Za-z0-9_-]+")
 
 
-def lines(board: Board, path: str = PATH, seen: frozenset = frozenset()) -> list[tuple[str, list[str]]]:
+def lines(board: Board, path: str = PATH, seen: frozenset[str] = frozenset()) -> list[tuple[str, list[str]]]:
     """Return (path, words) of every logical line, those of sourced files in their place."""
     found: list[tuple[str, list[str]]] = []
     if path in seen:

@@ -86,9 +86,9 @@ def _read(root: str) -> dict[str, str]:
     return found
 
 
-def entries(text: str) -> Counter:
+def entries(text: str) -> Counter[tuple[str, str, str]]:
     """Return how often a generated file has each (section, key, value); of a route or rule, the lines are one value."""
-    found: Counter = Counter()
+    found: Counter[tuple[str, str, str]] = Counter()
     for block in re.split(r"^(?=\[)", text, flags=re.M):
         lines = [line.strip() for line in block.splitlines() if line.strip() and not line.lstrip().startswith("#")]
         if not lines:
@@ -111,7 +111,7 @@ def of(name: str, path: str) -> bool:
     return base == f"10-netplan-{name}.network" or keyfile
 
 
-def refuse_loss(before: dict, after: dict, name: str, wanted: Wanted, gone: set[str]) -> None:
+def refuse_loss(before: dict[str, str], after: dict[str, str], name: str, wanted: Wanted, gone: set[str]) -> None:
     """Raise StepError if netplan's output changes more than intended, or lacks the wanted address.
 
     `before`, `after`: path -> text; `gone`: the values that were removed on purpose.
@@ -151,7 +151,7 @@ def _meant(section: str, key: str, value: str, gone: set[str], wanted: Wanted) -
     return False
 
 
-def _refuse_beside(file: str, found: Counter, wanted: Wanted, cure: str) -> None:
+def _refuse_beside(file: str, found: Counter[tuple[str, str, str]], wanted: Wanted, cure: str) -> None:
     """Raise StepError if a generated file does not have the wanted address, or has a lease beside it."""
     if file.endswith(".network"):
         leases = [value for section, key, value in found if (section, key) == ("Network", "DHCP")]

@@ -14,7 +14,8 @@ import re
 from dataclasses import dataclass, field
 from typing import Any
 
-from rpiomega.node.network.stack import MARK, Wanted, Wifi, family, gives_way
+from rpiomega.node.job_steps import Wifi
+from rpiomega.node.network.stack import MARK, Wanted, family, gives_way
 from rpiomega.node.network.wifi import derived
 from rpiomega.node.step import StepError
 
@@ -88,7 +89,7 @@ def _refuse_twice(node: Any, path: str, way: list[str]) -> None:
         _refuse_twice(item, path, [])
 
 
-def _items(node: Any) -> list:
+def _items(node: Any) -> list[Any]:
     return node.value if getattr(node, "id", "") == "sequence" else []
 
 
@@ -96,7 +97,7 @@ def _drop(node: Any, key: str) -> None:
     node.value = [(name, item) for name, item in node.value if name.value != key]
 
 
-def _keep(node: Any, key: str, items: list) -> None:
+def _keep(node: Any, key: str, items: list[Any]) -> None:
     """Set the list `key` of a mapping to `items`; without items, remove the key."""
     value(node, key).value = items
     if not items:
@@ -112,7 +113,7 @@ def _entry(route: Any) -> dict[str, str]:
     return {name.value: item.value for name, item in route.value} if _mapping(route) else {}
 
 
-def _is_default(entry: dict, path: str) -> bool:
+def _is_default(entry: dict[str, str], path: str) -> bool:
     """Return whether a route is IPv4's default route in the main table."""
     if entry.get("to") not in ("default", "0.0.0.0/0") or entry.get("table", "254") != "254" or "from" in entry:
         return False
@@ -148,7 +149,7 @@ class Definition:
         found = [value(node, *keys) for node in self.nodes.values()]
         return next((str(node.value) for node in reversed(found) if node is not None), "")
 
-    def defaults(self) -> list[tuple[str, dict]]:
+    def defaults(self) -> list[tuple[str, dict[str, str]]]:
         """Return (path, entry) of each IPv4 default route in the main table."""
         found = []
         for path, node in self.nodes.items():
@@ -282,7 +283,7 @@ def _scalar(text: str) -> Any:
     return _yaml().ScalarNode("tag:yaml.org,2002:str", text, style='"')
 
 
-def _own(definition: Definition, wanted: Wanted, defaults: list, before: Any) -> str:
+def _own(definition: Definition, wanted: Wanted, defaults: list[tuple[str, dict[str, str]]], before: Any) -> str:
     """Return our file: only what has to differ; everything else is merged from the owner's files."""
     kind, name = definition.kind, definition.name
     carried = _options(definition, defaults, before)
@@ -318,7 +319,7 @@ def _wifi(before: Any) -> Wifi:
     return Wifi(ssid.value if ssid else "", _entry(point).get("password", ""), country.value if country else "")
 
 
-def _options(definition: Definition, defaults: list, before: Any) -> dict:
+def _options(definition: Definition, defaults: list[tuple[str, dict[str, str]]], before: Any) -> dict[str, int | bool]:
     """Return the options of the default route: the owner's, else the lease's metric, else those ours has already."""
     if defaults:
         found = {key: item for _, entry in defaults for key, item in entry.items() if key in _CARRIED}

@@ -10,6 +10,7 @@ import secrets
 import stat
 from collections.abc import Iterator
 from contextlib import contextmanager
+from typing import Any
 
 from rpiomega.node import files
 from rpiomega.node.board import Board
@@ -39,13 +40,13 @@ WantedBy=multi-user.target
 """
 
 
-def pending(board: Board) -> dict | None:
+def pending(board: Board) -> dict[str, Any] | None:
     """Return the change that is not confirmed yet, None if there is none."""
     text = board.read(f"{FOLDER}/pending.json")
     return json.loads(text) if text else None
 
 
-def outcome(board: Board) -> dict:
+def outcome(board: Board) -> dict[str, Any]:
     """Return the last rollback: the change's `token`, `why`, `failure` (of a command), `when`; {} if there was none."""
     return json.loads(board.read(f"{FOLDER}/outcome.json") or "{}")
 
@@ -81,7 +82,7 @@ def arm(board: Board, stack: Stack, wanted: Wanted, changed: list[files.File], b
     return token
 
 
-def _snapshot(board: Board, path: str) -> dict:
+def _snapshot(board: Board, path: str) -> dict[str, Any]:
     text = board.read(path)
     item = {"path": path, "text": text, "mode": 0, "uid": 0, "gid": 0}
     if text is not None:

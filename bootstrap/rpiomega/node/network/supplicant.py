@@ -10,9 +10,10 @@ import re
 
 from rpiomega.node.board import Board
 from rpiomega.node.files import File
+from rpiomega.node.job_steps import Wifi
 from rpiomega.node.network import links
 from rpiomega.node.network.concealed import Concealed, kept
-from rpiomega.node.network.stack import MARK, Wanted, Wifi
+from rpiomega.node.network.stack import MARK, Wanted
 from rpiomega.node.network.wifi import derived
 from rpiomega.node.step import StepError
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import dataclasses
+from typing import Any
 
 from rpiomega.node import answers, backup, job_steps
 from rpiomega.node.board import Board
@@ -13,12 +14,12 @@ from rpiomega.node.steps import keys
 LIST_BOUND = 900.0
 
 
-def result(what: str, state: dict) -> dict:
+def result(what: str, state: dict[str, Any]) -> dict[str, Any]:
     """Return what state.json says of the last run (`what`: ``backup``) or of the last drill."""
     return state.get("last" if what == "backup" else "drill") or {}
 
 
-def marker(what: str, state: dict) -> str:
+def marker(what: str, state: dict[str, Any]) -> str:
     """Return what tells one run, or one drill, from the one before; empty if there was none."""
     found = result(what, state)
     return str(found.get("id") or found.get("started") or "")
@@ -79,7 +80,7 @@ class BackupFollow(Step):
         what = self.args.what
         unit = f"{backup.UNITS[what]}.service"
 
-        def ended(board: Board, progress: dict) -> bool:
+        def ended(board: Board, progress: dict[str, Any]) -> bool:
             return backup.running(board, {unit: backup.show(board, unit)}, progress) != what
 
         backup.follow(self, what, unit, ended)
@@ -112,7 +113,7 @@ class BackupList(Step):
         return Diff()
 
 
-def listed(done: Result) -> list[dict]:
+def listed(done: Result) -> list[dict[str, Any]]:
     """Return the snapshots that `salt-call backup.list` printed. Raise StepError with what it said instead."""
     found = keys.answers(done.output).get("local")
     if done.code == 0 and isinstance(found, list):

@@ -7,6 +7,7 @@ import json
 import os
 import re
 import time
+from typing import Any
 
 from rpiomega.node import answers, backup_kit, files, job_steps
 from rpiomega.node.backup_kit import FOLDER
@@ -106,7 +107,7 @@ class BackupKit(Step):
         self.data.update(found)
 
 
-def _json(text: str) -> dict:
+def _json(text: str) -> dict[str, Any]:
     try:
         found = json.loads(text)
     except ValueError:

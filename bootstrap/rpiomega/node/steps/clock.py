@@ -22,7 +22,7 @@ class Clock(Step):
     name = job_steps.Clock.step
     args: job_steps.Clock
 
-    def __init__(self, board: Board, args: Any) -> None:
+    def __init__(self, board: Board, args: job_steps.Clock | dict[str, Any]) -> None:
         super().__init__(board, args)
         # The workstation's time is this plus our monotonic clock, however long the steps before took.
         self.reference = self.args.now - board.shared.get("began", time.monotonic())

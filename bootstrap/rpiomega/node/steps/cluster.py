@@ -83,7 +83,7 @@ class ClusterStatus(Step):
         return self.board.shell.run(["systemctl", "is-active", "--quiet", unit]).code == 0
 
 
-def _swarm(info: dict, error: str) -> answers.Swarm:
+def _swarm(info: dict[str, Any], error: str) -> answers.Swarm:
     swarm = info.get("Swarm") or {}
     return answers.Swarm(
         error=error or swarm.get("Error") or "",
@@ -97,7 +97,7 @@ def _swarm(info: dict, error: str) -> answers.Swarm:
     )
 
 
-def _tasks(service: dict) -> answers.Tasks:
+def _tasks(service: dict[str, Any]) -> answers.Tasks:
     """Return how many tasks of a service run and should run; for a job both are 0, because its tasks end."""
     said = {} if any("Job" in mode for mode in service["Spec"]["Mode"]) else service.get("ServiceStatus") or {}
     placed = (service["Spec"].get("TaskTemplate") or {}).get("Placement") or {}
@@ -113,7 +113,7 @@ def _b2(command: str) -> str:
     return ""
 
 
-def _node(node: dict) -> answers.SwarmNode:
+def _node(node: dict[str, Any]) -> answers.SwarmNode:
     manager = node.get("ManagerStatus") or {}
     return answers.SwarmNode(
         id=node["ID"],
@@ -127,7 +127,7 @@ def _node(node: dict) -> answers.SwarmNode:
     )
 
 
-def _record(entries: Any) -> dict:
+def _record(entries: Any) -> dict[str, Any]:
     try:
         return json.loads(base64.b64decode(entries[0]["Value"]))
     except (TypeError, IndexError, KeyError, ValueError):
@@ -140,7 +140,7 @@ def _published(entries: Any) -> dict[str, answers.Published]:
     for entry in entries or []:
         said = _record([entry])
         said = said if isinstance(said, dict) else {}
-        previous: list = said["previous"] if isinstance(said.get("previous"), list) else []
+        previous: list[Any] = said["previous"] if isinstance(said.get("previous"), list) else []
         found[entry["Key"].rpartition("/")[2]] = answers.Published(
             node_id=said["node_id"] if isinstance(said.get("node_id"), str) else "",
             previous=[node_id for node_id in previous if isinstance(node_id, str)],

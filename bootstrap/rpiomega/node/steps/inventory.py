@@ -5,6 +5,7 @@ from __future__ import annotations
 import dataclasses
 import json
 import os
+from typing import Any
 
 from rpiomega.node import answers, formula_tree, job_steps, salt_onedir, salt_pip, saltkeys
 from rpiomega.node.board import Board
@@ -26,7 +27,7 @@ def missing_files(board: Board, wanted: list[job_steps.ServedFile]) -> list[str]
     return missing
 
 
-def known_sums(board: Board) -> dict:
+def known_sums(board: Board) -> dict[str, list[Any]]:
     """Return name -> `sum_entry` of the files above, as they were placed."""
     try:
         return json.loads(board.read(SUMS) or "{}")
@@ -34,7 +35,7 @@ def known_sums(board: Board) -> dict:
         return {}
 
 
-def sum_entry(path: str, sha256: str) -> list:
+def sum_entry(path: str, sha256: str) -> list[Any]:
     """Return what is remembered about a file whose sum was seen to be `sha256`."""
     found = os.stat(path)
     return [sha256, found.st_size, found.st_mtime_ns]
@@ -63,7 +64,7 @@ class Inventory(Step):
         key = salt_pip.key(self.board, wanted.version) if kind == "pip" else ""
         return answers.SaltKind(kind, key, bool(key) and pip.get("key") == key)
 
-    def _kind(self, source: str, package: str, pip: dict, repository: job_steps.Repository) -> str:
+    def _kind(self, source: str, package: str, pip: dict[str, Any], repository: job_steps.Repository) -> str:
         if source == "pip" and package:
             cure = "remove them (`apt-get purge 'salt-*'`) or write `source: onedir` in section salt of the site file"
             raise StepError(f"Salt {package} is here as packages, the site file says pip", cure)

@@ -7,6 +7,7 @@ import dataclasses
 import json
 import os
 from collections.abc import Iterable
+from typing import Any
 
 from rpiomega.node import job_steps, saltkeys
 from rpiomega.node.answers import Minion
@@ -26,7 +27,7 @@ class Keys(Step):
     def check(self) -> Diff:
         fingers = self.args.fingers
 
-        def all_there() -> tuple[bool, list]:
+        def all_there() -> tuple[bool, list[str]]:
             self.data["seen"] = {name: saltkeys.seen_by_master(self.board, name) for name in fingers}
             missing = [name for name, finger in fingers.items() if finger and finger not in self._of(name)]
             return not missing, missing
@@ -79,7 +80,7 @@ class Answering(Step):
     def check(self) -> Diff:
         names = self.args.names
 
-        def all_answer() -> tuple[bool, list]:
+        def all_answer() -> tuple[bool, list[str]]:
             # Asking a minion that is not connected would only cost Salt's time-outs.
             there = connected(self.board, self.args.minions, names)
             self.data["silent"] = [name for name in names if name not in there]
@@ -125,7 +126,7 @@ def connected(board: Board, minions: dict[str, str], names: list[str]) -> list[s
     return [name for name in names if name in present]
 
 
-def ask(board: Board, names: Iterable[str], function: str, timeout: int, bound: float = 120) -> dict:
+def ask(board: Board, names: Iterable[str], function: str, timeout: int, bound: float = 120) -> dict[str, Any]:
     """Return minion -> what a function of Salt returned there, without the minions that did not answer.
 
     After `timeout` seconds Salt goes on to wait for those that still work; raise StepError after `bound` seconds.
@@ -136,7 +137,7 @@ def ask(board: Board, names: Iterable[str], function: str, timeout: int, bound: 
     return answers(board.shell.run(command, timeout=bound).output)
 
 
-def answers(output: str) -> dict:
+def answers(output: str) -> dict[str, Any]:
     """Return the JSON object in the output of `salt --out=json --static`, which may have other lines; {} if none."""
     try:
         return json.loads(output[output.index("{") : output.rindex("}") + 1])

@@ -6,6 +6,7 @@ import dataclasses
 import json
 import os
 import re
+from typing import Any
 
 from rpiomega.node import answers, backup, files, job_steps
 from rpiomega.node.board import Board
@@ -49,9 +50,9 @@ class RestoreStart(Step):
         command = ["systemd-run", *options, *described, "/usr/bin/env", *salt, "backup_restore.request", self.args.name]
         self.board.shell.must(command, f"on the node: journalctl -u {unit(self.args.name)}")
 
-    def request(self) -> dict:
+    def request(self) -> dict[str, Any]:
         """Return the request, as the formula's omega.backup.requests reads it."""
-        found: dict = {"what": self.args.what, "dry_run": self.args.preview, "force": self.args.force}
+        found: dict[str, Any] = {"what": self.args.what, "dry_run": self.args.preview, "force": self.args.force}
         if KEYS[self.args.what]:
             found[KEYS[self.args.what]] = self.args.path
         if self.args.to:
@@ -75,7 +76,7 @@ class RestoreFollow(Step):
     def check(self) -> Diff:
         name, path = unit(self.args.name), f"{REQUESTS}/{self.args.name}.result"
 
-        def ended(board: Board, _progress: dict) -> bool:
+        def ended(board: Board, _progress: dict[str, Any]) -> bool:
             return board.exists(path) or not backup.show(board, name).get("busy", False)
 
         backup.follow(self, "restore", name, ended, only="restore")

@@ -21,7 +21,7 @@ class Salt(Step):
     name = job_steps.Salt.step
     args: job_steps.Salt
 
-    def __init__(self, board: Board, args: Any) -> None:
+    def __init__(self, board: Board, args: job_steps.Salt | dict[str, Any]) -> None:
         super().__init__(board, args)
         if self.args.kind == "onedir":
             assert self.args.repository  # comes with onedir

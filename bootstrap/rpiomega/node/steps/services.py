@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import dataclasses
+from typing import Any
 
 from rpiomega.node import answers, api, job_steps
 from rpiomega.node.step import Diff, Step, StepError
@@ -45,7 +46,7 @@ class Services(Step):
         return {one["Spec"]["Name"]: service(one, tasks) for one in found}, ""
 
 
-def service(one: dict, tasks: list[dict]) -> answers.Service:
+def service(one: dict[str, Any], tasks: list[dict[str, Any]]) -> answers.Service:
     """Return what is known of a service from its entry and the tasks of all services."""
     status = one.get("ServiceStatus") or {}
     own = sorted((task for task in tasks if task["ServiceID"] == one["ID"]), key=lambda task: task["CreatedAt"])

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import tempfile
+from typing import Any
 
 from rpiomega.node import job_steps
 from rpiomega.node.step import Diff, Step, StepError
@@ -47,7 +48,7 @@ class States(Step):
         """Nothing: Salt has reported the result of each state."""
 
 
-def returned(text: str) -> list[dict]:
+def returned(text: str) -> list[dict[str, Any]]:
     """Return the states in what `salt-call state.apply` printed, [] if it could not begin."""
     found = keys.answers(text).get("local")
     return list(found.values()) if isinstance(found, dict) else []

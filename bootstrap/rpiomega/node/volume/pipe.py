@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import base64
 import errno
-from typing import IO
+from typing import IO, Any
 
 from omega.core.errors import Failure
 from rpiomega.node.step import StepError
@@ -13,7 +13,7 @@ from rpiomega.node.volume.receive import Receiver
 from rpiomega.node.volume.send import Sender
 
 
-def main(job: dict, source: IO[bytes], out: IO[bytes]) -> int:
+def main(job: dict[str, Any], source: IO[bytes], out: IO[bytes]) -> int:
     """Carry out the messages until they end; return 0, or 1 after sending a message with the failure.
 
     :param job: pipe: `send` or `receive`; name: of the volume; for `receive` its labels, and the images that its
@@ -60,7 +60,7 @@ def _sending(name: str, source: IO[bytes], out: IO[bytes]) -> None:
         _say(out, end=True)
 
 
-def _receiving(job: dict, source: IO[bytes], out: IO[bytes]) -> None:
+def _receiving(job: dict[str, Any], source: IO[bytes], out: IO[bytes]) -> None:
     folder, lock = place.prepare(job["name"], job["labels"])
     with lock:
         receiver = Receiver(folder)

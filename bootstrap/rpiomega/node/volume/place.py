@@ -41,7 +41,7 @@ def ask(method: str, path: str, body: Any = None, known: tuple[int, ...] = ()) -
     return status, answer
 
 
-def inspect(name: str) -> dict | None:
+def inspect(name: str) -> dict[str, Any] | None:
     """Return a volume as the engine describes it, None if there is none."""
     try:
         status, found = ask("GET", f"/volumes/{quote(name)}", known=(http.client.NOT_FOUND,))
@@ -52,7 +52,7 @@ def inspect(name: str) -> dict | None:
     return found if status == http.client.OK else None
 
 
-def users(name: str) -> list[dict]:
+def users(name: str) -> list[dict[str, Any]]:
     """Return the running or paused containers that have the volume."""
     found = ask("GET", f"/containers/json?filters={quote(json.dumps({'volume': [name]}))}")[1]
     # The filter also takes the beginning of a path.
@@ -80,7 +80,7 @@ def look(name: str) -> answers.Volume:
     return dataclasses.replace(result, data=count > 1, bytes=size, staged=under_way, **_copy(place, newest))
 
 
-def _copy(place: str, newest: int) -> dict:
+def _copy(place: str, newest: int) -> dict[str, Any]:
     path = os.path.join(_beside(place), "placed")
     noted = json.loads(files.read(path) or "null")
     if not noted or not os.path.isdir(place) or os.stat(place).st_ino != noted["inode"]:
@@ -108,7 +108,7 @@ def fetch(image: str) -> str:
     return f"image {image} cannot be pulled" if missing else ""
 
 
-def prepare(name: str, labels: dict[str, str]) -> tuple[str, IO]:
+def prepare(name: str, labels: dict[str, str]) -> tuple[str, IO[str]]:
     """
     Return (the folder for the copy, a lock file that this process holds). Files of an interrupted copy are kept there.
 

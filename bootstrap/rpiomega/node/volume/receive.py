@@ -6,7 +6,7 @@ import base64
 import os
 import shutil
 import stat
-from typing import IO
+from typing import IO, Any
 
 from omega.core import files
 from rpiomega.node.step import StepError
@@ -41,7 +41,7 @@ class Receiver:
         :raises StepError: what is on the disk is not what was sent
         """
         seen: dict[str, str] = {}  # path -> kind
-        folders: list[dict] = []  # their times change with what is in them: they get them last
+        folders: list[dict[str, Any]] = []  # their times change with what is in them: they get them last
         fresh: list[tuple[str, str]] = []  # files that were written, and their digests
         while True:
             entry, _ = wire.read(source)
@@ -70,7 +70,7 @@ class Receiver:
     def _place(self, path: str) -> str:
         return os.path.join(self.root, path)
 
-    def _one(self, entry: dict, seen: dict[str, str], source: IO[bytes]) -> str:
+    def _one(self, entry: dict[str, Any], seen: dict[str, str], source: IO[bytes]) -> str:
         """Make what `entry` describes; return the digest that a file must have, "" for anything else."""
         place, kind = self._place(entry["path"]), entry["kind"]
         there = os.lstat(place) if os.path.lexists(place) else None
@@ -133,7 +133,7 @@ class Receiver:
         finally:
             os.close(file)
 
-    def _give(self, entry: dict) -> None:
+    def _give(self, entry: dict[str, Any]) -> None:
         """Give a file its owner, mode, time and attributes, and look whether it has them."""
         place = self._place(entry["path"])
         tree.give(place, entry)

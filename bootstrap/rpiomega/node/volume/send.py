@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 import time
-from typing import IO
+from typing import IO, Any
 
 from rpiomega.node.step import StepError
 from rpiomega.node.volume import tree, wire
@@ -25,7 +25,7 @@ class Sender:
 
     def __init__(self, root: str) -> None:
         self.root = root
-        self.known: dict[str, tuple[tuple | None, bytes]] = {}
+        self.known: dict[str, tuple[tuple[int, ...] | None, bytes]] = {}
 
     def send(self, out: IO[bytes], quiet: bool) -> None:
         """
@@ -36,7 +36,7 @@ class Sender:
         since = time.time_ns()
         if not quiet:  # the last pass needs no stamps, and services wait for it
             os.sync()
-        known: dict[str, tuple[tuple | None, bytes]] = {}
+        known: dict[str, tuple[tuple[int, ...] | None, bytes]] = {}
         links: dict[tuple[int, int], str] = {}
         for path, found in tree.walk(self.root):
             place = os.path.join(self.root, path)
@@ -60,8 +60,8 @@ class Sender:
                     raise written(path)
 
     def _file(
-        self, out: IO[bytes], entry: dict, place: str, found: os.stat_result, since: int
-    ) -> tuple[tuple | None, bytes]:
+        self, out: IO[bytes], entry: dict[str, Any], place: str, found: os.stat_result, since: int
+    ) -> tuple[tuple[int, ...] | None, bytes]:
         """Send one file; return its entry in `known`."""
         stamp, digests = self.known.get(entry["path"], (None, b""))
         if stamp == _stamp(found):
@@ -85,7 +85,7 @@ class Sender:
             os.close(file)
 
 
-def _stamp(found: os.stat_result) -> tuple:
+def _stamp(found: os.stat_result) -> tuple[int, ...]:
     return found.st_ino, found.st_size, found.st_mtime_ns, found.st_ctime_ns
 
 

@@ -8,6 +8,7 @@ import hashlib
 import os
 import stat
 from collections.abc import Iterator
+from typing import Any
 
 BLOCK = 1 << 20  # bytes that are compared, and sent, as one
 DIGEST = 32  # bytes
@@ -42,10 +43,15 @@ def walk(root: str) -> Iterator[tuple[str, os.stat_result]]:
                 folders.append(path)
 
 
-def described(place: str, found: os.stat_result) -> dict:
+def described(place: str, found: os.stat_result) -> dict[str, Any]:
     """Return the properties of a file, for the other node. A socket has no `kind`: its program makes it again."""
     kind = KINDS.get(stat.S_IFMT(found.st_mode), "")
-    entry: dict = {"kind": kind, "mode": stat.S_IMODE(found.st_mode), "uid": found.st_uid, "gid": found.st_gid}
+    entry: dict[str, Any] = {
+        "kind": kind,
+        "mode": stat.S_IMODE(found.st_mode),
+        "uid": found.st_uid,
+        "gid": found.st_gid,
+    }
     entry["mtime"] = found.st_mtime_ns
     entry["attributes"] = attributes(place)
     if kind == "link":
@@ -66,7 +72,7 @@ def attributes(place: str) -> dict[str, str]:
     return {name: base64.b64encode(os.getxattr(place, name, follow_symlinks=False)).decode() for name in sorted(names)}
 
 
-def give(place: str, entry: dict) -> None:
+def give(place: str, entry: dict[str, Any]) -> None:
     """Set what `described` returns. The owner comes first: a new one clears capabilities and the set-user-ID bit."""
     os.chown(place, entry["uid"], entry["gid"], follow_symlinks=False)
     now = attributes(place)
