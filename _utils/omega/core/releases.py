@@ -36,7 +36,7 @@ def store(home: str) -> str:
     return os.path.join(home, "store.git")
 
 
-def mend(repository: str) -> None:
+def repair(repository: str) -> None:
     """Remove from a bare repository what git refuses every later fetch for: refs that a power cut has emptied, and the
     locks of a git that was killed. The next fetch writes the refs again.
     """

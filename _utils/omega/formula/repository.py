@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from omega.core.git import FormulaError, GitFailed, check_signature, run
-from omega.core.releases import PACKED, mend
+from omega.core.releases import PACKED, repair
 
 __all__ = ["FormulaError", "GitFailed", "check_signature", "descends", "edits", "fetch", "head", "run", "tip"]
 FETCH_SECONDS = 600
@@ -46,7 +46,7 @@ def tip(folder: str, remote: str, rev: str) -> tuple[str, str]:
 def fetch(store: str, remote: str, ref: str) -> str:
     """Bring a branch or tag into the bare repository ``store``; return its commit."""
     local = ref.replace("refs/heads/", "refs/remotes/origin/")
-    mend(store)
+    repair(store)
     try:
         options = (*PACKED, "fetch", "--quiet", "--no-tags")
         run(store, *options, "--", remote, f"+{ref}:{local}", seconds=FETCH_SECONDS)

@@ -29,7 +29,7 @@ NAMES = {  # line of the page -> field
 PAGE = """\
 rpiomega recovery kit of cluster {cluster}, {date}
 
-Whoever has this page can read every backup, and delete none. Keep it on paper, away from the boards.
+Anyone with this page can read every backup, and delete none. Keep it on paper, away from the boards.
 
 {lines}
 check: {check}

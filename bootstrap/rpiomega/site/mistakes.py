@@ -35,7 +35,7 @@ def explain(text: str, error: Exception) -> tuple[int | None, str, str]:
     # The parser reports a wrong indentation or a missing colon at the next key or value.
     before = next((number for number in range(line - 1, 0, -1) if _said(lines[number - 1]).strip(" ")), 0)
     for number in filter(None, (min(line, len(lines)), before)):
-        found = _slip(_said(lines[number - 1]), number == before)
+        found = _mistake_in_line(_said(lines[number - 1]), number == before)
         if found:
             return (number, *found)
     if "block mapping" in (error.context or "") or error.problem == "mapping values are not allowed here":
@@ -48,7 +48,7 @@ def _said(words: str) -> str:
     return re.split(r"(?:^|(?<=\s))#", words, maxsplit=1)[0]
 
 
-def _slip(words: str, before: bool) -> tuple[str, str] | None:
+def _mistake_in_line(words: str, before: bool) -> tuple[str, str] | None:
     if "\t" in words and not before:
         return "a tab", "YAML takes spaces only"
     if _ODD_SPACE.search(words):

@@ -25,7 +25,7 @@ def expected(services: Iterable[dict[str, Any]], tasks: Iterable[dict[str, Any]]
 
     Those of the routing mesh (mode ingress) if any task of the service has a node, those of mode host if one is on this
     node. Left out are UDP and SCTP, which cannot be tried by connecting, and ports that the engine chooses for each
-    task anew.
+    task.
 
     :param services: decoded descriptions
     :param tasks: decoded descriptions of those that are to run

@@ -75,7 +75,7 @@ class Formula(Step):
             return
         if not self.args.bundle:
             raise StepError("the formula did not arrive", "run the bootstrap again")
-        releases.mend(BARE)
+        releases.repair(BARE)
         self.board.shell.must(["git", "init", "--quiet", "--bare", BARE], LOG)
         branch = f"refs/heads/{self.args.branch}"
         fetch = ["git", "--git-dir", BARE, "fetch", "--quiet", self.args.bundle, f"+{branch}:{branch}"]
@@ -106,7 +106,7 @@ class Formula(Step):
         if not self._head():
             shutil.rmtree(store, ignore_errors=True)  # half-made or damaged, and no revision in use depends on it
         os.makedirs(home, exist_ok=True)
-        releases.mend(store)
+        releases.repair(store)
         self.board.shell.must(["git", "init", "--quiet", "--bare", store], LOG)
         self._git("config", "remote.origin.url", self._origin())
         self._git("config", "remote.origin.fetch", releases.REFSPEC)

@@ -13,7 +13,7 @@ MAIN = "/etc/ssh/sshd_config"
 # sshd takes the first value it reads (sshd_config(5)), so this must sort before 50-cloud-init.conf.
 PATH = "/etc/ssh/sshd_config.d/10-rpiomega.conf"
 # Marker of a pending reload: `sshd -T` shows the files' settings, which the running sshd may not have read yet.
-OWED = "/var/lib/rpiomega/reload-ssh"
+PENDING = "/var/lib/rpiomega/reload-ssh"
 ROOT = "PermitRootLogin prohibit-password\n"
 TEXT = f"""# Written by rpiomega (system.ssh_passwords of the site file).
 PasswordAuthentication no
@@ -33,14 +33,14 @@ class Sshd(Step):
         diff, off = Diff(), self.args.passwords == "off"
         # Only what we have written ourselves is taken back.
         if not off and not self.board.exists(PATH):
-            if self.board.exists(OWED):
+            if self.board.exists(PENDING):
                 diff.add("reload sshd: a run before was cut short")
             return diff
         if off and not dropin_sshd.includes(self.board.path(MAIN), os.path.dirname(PATH)):
             cure = f"put `Include /etc/ssh/sshd_config.d/*.conf` at the top of {MAIN}"
             raise StepError(f"{MAIN} does not include {os.path.dirname(PATH)}", cure)
         diff += self._file(off).diff(self.board)
-        if not diff and self.board.exists(OWED):
+        if not diff and self.board.exists(PENDING):
             diff.add("reload sshd: a run before was cut short")
         if off and not diff:
             self._in_force()
@@ -51,17 +51,17 @@ class Sshd(Step):
         if off:
             self._proven()
         before = self.board.read(PATH)
-        files.write(self.board.path(OWED), "")
+        files.write(self.board.path(PENDING), "")
         self._file(off).apply(self.board)
         if self.board.live:
             checked = self.board.shell.run(["sshd", "-t"], timeout=15)
             if checked.code:
                 File(PATH, before, 0o644).apply(self.board)
-                os.unlink(OWED)
+                os.unlink(PENDING)
                 raise StepError(f"sshd refuses its configuration: {checked.last}", "see `sshd -t` on the board")
             # Reload: sessions that are open stay open.
             self.board.shell.must(["systemctl", "reload-or-restart", "ssh"], "see `journalctl -u ssh`", timeout=30)
-        os.unlink(self.board.path(OWED))
+        os.unlink(self.board.path(PENDING))
 
     def _proven(self) -> None:
         user = self.args.user
