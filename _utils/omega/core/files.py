@@ -10,7 +10,7 @@ import hashlib
 import os
 import shutil
 import tempfile
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from typing import IO, TYPE_CHECKING, Any, TypeVar, cast
 
 from omega.core import edited
@@ -57,6 +57,25 @@ def remove_tree(path: str) -> None:
         remove(path)
 
 
+@contextlib.contextmanager
+def replacing(path: str, rename: Callable[[str, str], None] | None = None) -> Iterator[IO[bytes]]:
+    """Yield a new file of mode 0600 beside ``path``. After the block it is synced and replaces ``path`` in one step.
+
+    After an error or an interrupt ``path`` is unchanged, and the new file is removed.
+
+    :param rename: called with the new file's path and ``path``, instead of os.replace
+    """
+    handle, temporary = tempfile.mkstemp(prefix=".", suffix=".rpiomega", dir=os.path.dirname(path))
+    try:
+        with open(handle, "wb") as file:
+            yield file
+            file.flush()
+            os.fsync(handle)
+        (rename or os.replace)(temporary, path)
+    finally:
+        remove(temporary)
+
+
 def write(path: str, text: str, mode: int = 0o644, owner: str | os.PathLike[str] | None = None) -> None:
     """Replace ``path`` by ``text`` with permission bits ``mode``, surviving a power cut at any moment.
 
@@ -64,22 +83,14 @@ def write(path: str, text: str, mode: int = 0o644, owner: str | os.PathLike[str]
     """
     folder = os.path.dirname(path)
     os.makedirs(folder, exist_ok=True)
-    handle, temporary = tempfile.mkstemp(dir=folder, prefix=".rpiomega-")
-    try:
-        with open(handle, "w", encoding="utf-8", errors="surrogateescape") as file:
-            file.write(text)
-            file.flush()
-            if owner:
-                give(file.fileno(), owner)
-            os.fchmod(file.fileno(), mode)
-            os.fsync(file.fileno())
-        os.replace(temporary, path)
-    except BaseException:
-        with contextlib.suppress(FileNotFoundError):
-            os.unlink(temporary)
-        raise
+    data = text.encode("utf-8", "surrogateescape")
+    with replacing(path) as file:
+        file.write(data)
+        if owner:
+            give(file.fileno(), owner)
+        os.fchmod(file.fileno(), mode)
     sync_folder(folder)
-    edited.note(path, text.encode("utf-8", "surrogateescape"))
+    edited.note(path, data)
 
 
 def give(path: str | os.PathLike[str] | int, folder: str | os.PathLike[str]) -> None:

@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-import os
-import tempfile
 import time
 from pathlib import Path
 from typing import Any
 
 import click
 
+from omega.core.files import replacing
 from rpiomega import agent
 from rpiomega.backup.master import for_site
 from rpiomega.commands.on_master import connected, reported
@@ -130,14 +129,5 @@ def _described(saved: master.Saved) -> str:
 
 def _write(file: Path, data: bytes) -> None:
     """Replace a file atomically, with mode 0600: an interrupted run leaves the old one."""
-    file = file.resolve()  # a link stays one
-    handle, temporary = tempfile.mkstemp(prefix=f".{file.name}.", dir=file.parent)
-    try:
-        with open(handle, "wb") as stream:
-            stream.write(data)
-            stream.flush()
-            os.fsync(stream.fileno())
-        os.replace(temporary, file)
-    except BaseException:
-        os.unlink(temporary)
-        raise
+    with replacing(str(file.resolve())) as stream:  # a link stays one
+        stream.write(data)

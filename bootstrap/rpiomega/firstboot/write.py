@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-import os
 import re
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from pathlib import Path
 
 from omega.core.edited import KEPT
+from omega.core.files import replacing
 from rpiomega.errors import NodeError
 from rpiomega.firstboot import cloudinit, firstrun
 from rpiomega.firstboot.plan import Plan
@@ -126,14 +126,5 @@ def _has_cloud_init(folder: Path) -> bool:
 
 def _private(path: Path, text: str) -> None:
     """Write a file atomically, readable by its owner alone (on FAT, which has no modes, the mount options decide)."""
-    temporary = path.with_name(f".{path.name}.rpiomega")
-    handle = os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600)
-    try:
-        with os.fdopen(handle, "w", encoding="utf-8", errors="surrogateescape", newline="") as stream:
-            stream.write(text)
-            stream.flush()
-            os.fsync(stream.fileno())
-        os.replace(temporary, path)
-    except BaseException:
-        temporary.unlink()
-        raise
+    with replacing(str(path)) as stream:
+        stream.write(text.encode("utf-8", "surrogateescape"))

@@ -2,16 +2,18 @@
 
 from __future__ import annotations
 
+import contextlib
 import errno
+import functools
 import grp
 import os
 import pwd
 import stat
-import tempfile
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 from omega.core import edited
+from omega.core.files import replacing, sync_folder
 from rpiomega.node.step import Diff, StepError
 
 if TYPE_CHECKING:
@@ -40,18 +42,11 @@ def write(path: str, text: str | bytes, mode: int | None = None, owner: tuple[in
     try:
         os.makedirs(folder, mode=0o755, exist_ok=True)
         mode, owner = _kept(path, mode, owner)
-        handle, temporary = tempfile.mkstemp(prefix=f".{os.path.basename(path)}.", suffix=".rpiomega", dir=folder)
-        try:
-            with os.fdopen(handle, "wb") as stream:
-                stream.write(data)
-                stream.flush()
-                _give(stream.fileno(), mode, owner)
-                os.fsync(stream.fileno())
-            _rename(temporary, path, data)
-        finally:
-            if os.path.exists(temporary):
-                os.unlink(temporary)
-        _sync(folder)
+        with replacing(path, functools.partial(_rename, data=data)) as stream:
+            stream.write(data)
+            _give(stream.fileno(), mode, owner)
+        with contextlib.suppress(OSError):  # FAT and overlay folders may refuse
+            sync_folder(folder)
         edited.note(path, data)
     except OSError as error:
         raise StepError(f"{path} cannot be written: {error.strerror}", _cure(error)) from None
@@ -96,16 +91,6 @@ def _rename(temporary: str, path: str, data: bytes) -> None:
             stream.write(data)
             stream.truncate()
             os.fsync(stream.fileno())
-
-
-def _sync(folder: str) -> None:
-    handle = os.open(folder, os.O_RDONLY)
-    try:
-        os.fsync(handle)
-    except OSError:
-        pass  # FAT and overlay folders may refuse
-    finally:
-        os.close(handle)
 
 
 @dataclass
