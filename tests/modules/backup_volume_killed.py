@@ -7,7 +7,7 @@ import signal
 import sys
 
 sys.path.insert(0, str(pathlib.Path(__file__).resolve().parents[2] / "_utils"))
-from omega.backup import quiesce, restic, restore_volume, swap
+from omega.backup import placing, quiesce, restic, restore_volume
 from omega.backup.restore import Wanted
 from omega.backup.settings import Places
 from omega.docker import engine
@@ -36,30 +36,30 @@ def after_the_journal():
 
 
 def while_paused():
-    swap.put = die
+    placing.put = die
 
 
 def before_the_exchange():
-    swap.exchange = die
+    placing.exchange = die
 
 
 def after_the_exchange():
-    after(swap, "exchange")
+    after(placing, "exchange")
 
 
 def between_two_steps():
-    real, swap.exchange = os.rename, lambda one, other: False
+    real, placing.exchange = os.rename, lambda one, other: False
 
     def rename(one, other):
         real(one, other)
-        if ".before-restore-" in other and swap.STAGING not in one:
+        if ".before-restore-" in other and placing.STAGING not in one:
             die()
 
     os.rename = rename
 
 
 def after_the_swap():
-    after(swap, "put")
+    after(placing, "put")
 
 
 def before_the_restart():

@@ -7,7 +7,7 @@ import time
 import backup_repository
 import pytest
 
-from omega.backup import fetch, pick, restore, swap
+from omega.backup import fetch, pick, placing, restore
 from omega.backup.pick import RestoreError
 from omega.backup.restic_errors import ResticError
 from omega.backup.restore import Wanted
@@ -233,11 +233,11 @@ def test_it_waits_for_another_run_and_then_says_so(repo, home, get, tmp_path, mo
 @pytest.mark.parametrize("exchange", [True, False])
 def test_a_swap_works_where_the_file_system_cannot_exchange(tmp_path, monkeypatch, exchange):
     if not exchange:
-        monkeypatch.setattr(swap, "exchange", lambda one, other: False)
+        monkeypatch.setattr(placing, "exchange", lambda one, other: False)
     (tmp_path / "old").mkdir()
     (tmp_path / "made").mkdir()
     (tmp_path / "made/new").touch()
-    assert swap.put(str(tmp_path / "made"), str(tmp_path / "old"), str(tmp_path / "kept"))
+    assert placing.put(str(tmp_path / "made"), str(tmp_path / "old"), str(tmp_path / "kept"))
     assert names(tmp_path) == ["kept", "old"]
     assert names(tmp_path / "old") == ["new"]
 

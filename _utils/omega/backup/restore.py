@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterator
 from dataclasses import asdict, dataclass, field
 from typing import Any
 
-from omega.backup import fetch, logins, pick, restic, restored, swap
+from omega.backup import fetch, logins, pick, placing, restic, restored
 from omega.backup.pick import RestoreError
 from omega.backup.progress import Progress
 from omega.backup.restic import Repository
@@ -71,26 +71,26 @@ def restore_file(
     report = Report(path, row["id"], pick.taken(row), place, wanted.dry_run, size["files"], size["bytes"])
     if os.path.exists(folder) and not os.path.isdir(folder):
         raise RestoreError("bad_request", f"{folder} is no folder", "name a folder with --to", path)
-    swap.refuse_mount(place)
+    placing.refuse_mount(place)
     fetch.room(folder, size["bytes"], path)
     if os.path.lexists(place) and not wanted.force:
-        report.kept = swap.kept_name(place, pick.stamp(time.time()))
+        report.kept = placing.kept_name(place, pick.stamp(time.time()))
     report.actions = _file_actions(report, folder, wanted.force)
     if wanted.dry_run:
         return report
     with alone(places), disk(path):
         if not os.path.isdir(folder):
             os.makedirs(folder)
-        staging = swap.cleared(place)
+        staging = placing.cleared(place)
         try:
             made = fetch.into(repository, row, path, staging, progress(places, path, size["bytes"]))
             if not to and (why := logins.locked_out(place, made)):
                 raise RestoreError("link", why, f"mount its disk, or restore what it leads to: {place} stays", path)
             kept = [] if to else logins.keep(place, made)
-            if report.kept and swap.equal(made, place):
+            if report.kept and placing.equal(made, place):
                 report.kept, report.actions = "", [f"leave {place}: it is as it was saved"]
             else:
-                swap.put(made, place, report.kept or None)
+                placing.put(made, place, report.kept or None)
                 report.actions += kept
         finally:
             files.remove_tree(staging)

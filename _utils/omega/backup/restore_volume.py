@@ -16,7 +16,7 @@ import time
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
-from omega.backup import compare, dump_restore, fetch, pick, quiesce, restic, restored, swap
+from omega.backup import compare, dump_restore, fetch, pick, placing, quiesce, restic, restored
 from omega.backup.facts import Container, Volume, data_of_bind, volume_path
 from omega.backup.pick import RestoreError
 from omega.backup.restic import Repository
@@ -102,7 +102,7 @@ def finish(client: DockerClient, name: str, places: Places) -> str:
     quiesce.release(client, places.quiesced)
     data, kept, made, inode = noted["data"], noted["kept"], noted["made"], noted["inode"]
     if not os.path.lexists(data) and _inode(made) == inode:
-        os.rename(made, data)  # killed between the two steps of `swap.put`
+        os.rename(made, data)  # killed between the two steps of `placing.put`
     if _inode(data) == inode:
         _restart(client, name, inode)
         done = f"complete the restore of {noted['begun']} that was interrupted: volume {name} has its data now"
@@ -110,7 +110,7 @@ def finish(client: DockerClient, name: str, places: Places) -> str:
         if _inode(kept) == inode:
             files.remove_tree(kept)
         done = f"undo the restore of {noted['begun']} that was interrupted: volume {name} has its data from before"
-    swap.cleared(data)
+    placing.cleared(data)
     files.remove(path)
     return done
 
@@ -160,9 +160,9 @@ def _report(repository: Repository, found: Found, name: str, users: list[Contain
     if not found.data:
         report.actions.append(f"create volume {name}")
     else:
-        swap.refuse_mount(found.data)
+        placing.refuse_mount(found.data)
         fetch.room(found.data, size["bytes"], f"volume {name}")
-        report.kept = swap.kept_name(found.data, pick.stamp(time.time()))
+        report.kept = placing.kept_name(found.data, pick.stamp(time.time()))
     many = f"{report.files} entries, {report.bytes} bytes"
     report.actions.append(f"restore its data ({many}) from the snapshot of {when}, and compare it with its manifest")
     if users:
@@ -181,8 +181,8 @@ def _restore(
     if not found.data:
         found.data = report.target = _create(client, name, found.volume)
         fetch.room(found.data, report.bytes, f"volume {name}")
-        report.kept = swap.kept_name(found.data, pick.stamp(time.time()))
-    staging = swap.cleared(found.data)
+        report.kept = placing.kept_name(found.data, pick.stamp(time.time()))
+    staging = placing.cleared(found.data)
     try:
         made = fetch.into(repository, found.row, found.source, staging, progress(places, report.what, report.bytes))
         _verify(found, made, name)
@@ -194,7 +194,7 @@ def _restore(
     files.write(journal(places, name), json.dumps(noted), 0o600)
     try:
         with quiesce.paused(client, using(client, name), places.quiesced, "restore"):
-            swap.put(made, found.data, report.kept)
+            placing.put(made, found.data, report.kept)
     finally:
         finish(client, name, places)
 

@@ -12,7 +12,7 @@ import time
 from collections.abc import Iterable, Mapping
 from typing import Any
 
-from omega.backup import fetch, manifest, pick, restic, swap
+from omega.backup import fetch, manifest, pick, placing, restic
 from omega.backup.pick import RestoreError
 from omega.backup.restic import Repository
 from omega.backup.restore import Wanted, alone, disk, progress
@@ -112,7 +112,7 @@ class Restore:
             return done
         fetch.room(local.data_root, size["bytes"], "swarm")
         with alone(self.places), disk("swarm"):
-            staging = swap.cleared(place)
+            staging = placing.cleared(place)
             try:
                 made = fetch.into(self.repository, row, saved, staging, progress(self.places, "swarm", size["bytes"]))
                 self._unlocked(staging, pick.taken(row))
@@ -133,8 +133,8 @@ class Restore:
         self._must(self.service.stop())
         try:
             there = os.path.isdir(place) and os.listdir(place)
-            kept = swap.kept_name(place, pick.stamp(time.time())) if there else ""
-            swap.put(made, place, kept or None)
+            kept = placing.kept_name(place, pick.stamp(time.time())) if there else ""
+            placing.put(made, place, kept or None)
         finally:
             self.engine.close()
             self._must(self.service.restart())
