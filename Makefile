@@ -61,6 +61,7 @@ lint:
 	.venv/bin/ruff check .
 	.venv/bin/ruff format --check .
 	.venv/bin/lint-imports --no-logo --no-cache
+	.venv/bin/python -m pytest -qq --noconftest tests/unit/test_import_rules.py
 	.venv/bin/mypy
 	.venv/bin/yamllint --strict .
 	.venv/bin/salt-lint $$(git ls-files '*.sls' | grep -v '^pillar/site.sls$$')
