@@ -322,7 +322,7 @@ def test_a_lock_that_was_waited_for_has_its_whole_time(consul, name):
     consul("unlock", key=name, session=second["session"])
 
 
-def test_values_of_the_command_line_are_taken_as_what_they_are_meant_as(consul, name):
+def test_values_of_the_command_line_are_taken_as_what_they_are_meant_as(consul, refused, name):
     """Salt makes numbers and mappings of texts that look like them."""
     consul("put", key=2024, value="x")
     assert consul("get", key=2024, raw=True) == "x"
@@ -330,6 +330,10 @@ def test_values_of_the_command_line_are_taken_as_what_they_are_meant_as(consul, 
     rules = {"key_prefix": {"web/": {"policy": "read"}}}
     assert consul("acl_policy_create", name=name, rules=rules)["changed"] is True
     assert consul("acl_policy_create", name=name, rules=rules)["changed"] is False
+    consul("acl_policy_create", name=2024, rules=rules)
+    assert consul("acl_policy_read", name=2024)["Name"] == "2024"
+    assert consul("acl_policy_delete", name=2024)["changed"] is True
+    assert "2024" in refused("wait_voters", names=2024, timeout=0)["message"]
     accessor = consul("acl_token_create", description=name, policies=name)["accessor"]
     assert consul("acl_token_read", accessor=accessor)["policies"] == [name]
     consul("acl_token_delete", accessor=accessor)

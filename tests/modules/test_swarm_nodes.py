@@ -82,6 +82,16 @@ def test_site_gives_availability_and_labels_and_leaves_what_was_made_by_hand(sit
     assert spec_of(site, "pi4") == ("drain", {"color": "green", "slots": "3"})
 
 
+def test_a_damaged_record_of_the_rotation_is_named(site, kv):
+    kv.put(ROTATION, "[1]")
+    try:
+        result, comment = reconciler(site, "pi1", patience=0).run()
+    finally:
+        kv.delete(ROTATION)
+    assert result is False and f"{ROTATION}: expected a JSON object" in comment
+    reconcile(site, "pi1")
+
+
 def test_replace_leaves_no_label_but_the_sites(site):
     label(site, "pi4", color="green")
     site.pillar["rpiomega"]["swarm"] = {"labels": "replace"}

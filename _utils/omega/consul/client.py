@@ -110,6 +110,13 @@ class Entry(NamedTuple):
         except (ValueError, RecursionError) as error:
             raise ConsulError("bad_request", f"Consul key {self.key}: not JSON ({error})") from None
 
+    def document(self) -> dict[str, Any]:
+        """As `json`, with the same error if the value is not a JSON object."""
+        data = self.json()
+        if not isinstance(data, dict):
+            raise ConsulError("bad_request", f"Consul key {self.key}: expected a JSON object")
+        return data
+
 
 def load_library() -> ModuleType:
     """

@@ -113,15 +113,8 @@ def _fence(lock: Lock) -> int:
     return cast(int, lock.fence)  # a lock that is held has one
 
 
-def _parse(entry: Entry) -> dict[str, Any]:
-    data = entry.json()
-    if not isinstance(data, dict):
-        raise ConsulError("bad_request", f"Consul key {entry.key}: expected a JSON object")
-    return data
-
-
 def _record(entry: Entry) -> Record:
-    data = _parse(entry)
+    data = entry.document()
     if data.get("state") not in (INITIALIZING, READY, VACANT):
         raise ConsulError("bad_request", f"Consul key {entry.key}: unknown state {data.get('state')!r}")
     if data["state"] == INITIALIZING and not data.get("by"):
@@ -142,7 +135,7 @@ def _record(entry: Entry) -> Record:
 def _published(entry: Entry) -> Published:
     """Return a node's Published; an invalid entry counts as empty, so that one node cannot stop all others."""
     try:
-        data = _parse(entry)
+        data = entry.document()
     except ConsulError as error:
         log.warning("%s; `swarm.member` on that node rewrites it", error)
         data = {}
@@ -161,9 +154,9 @@ def snapshot_of(entries: Iterable[Entry], stale: bool = False) -> Snapshot:
         if entry.key == RECORD:
             record = _record(entry)
         elif entry.key == LOCK and entry.session:
-            holder = str(_parse(entry).get("node") or f"session {entry.session}")
+            holder = str(entry.document().get("node") or f"session {entry.session}")
         elif entry.key == TOKEN:
-            data = _parse(entry)
+            data = entry.document()
             token_cluster, token = data.get("cluster_id") or "", data.get("token") or ""
         elif entry.key.startswith(NODES) and entry.key != NODES:
             published[entry.key[len(NODES) :]] = _published(entry)
@@ -248,7 +241,7 @@ class Store:
     def token(self, cluster_id: str) -> str | None:
         """The worker token of `cluster_id`, or None. For this project's own use: never return it."""
         entry = self.client.get(TOKEN)
-        data = _parse(entry) if entry else {}
+        data = entry.document() if entry else {}
         return data.get("token") if data.get("cluster_id") == cluster_id else None
 
     def write_demoted(self, name: str, node_id: str) -> None:

@@ -46,7 +46,7 @@ def acl_policy_read(client: Client, name: Needed = None) -> dict[str, Any]:
         salt master consul.acl_policy_read name=rpiomega-node-pi1
     """
     need(name=name)
-    policy = acl.read_policy(client, name)
+    policy = acl.read_policy(client, str(name))
     return data(policy) if policy else refused(f"No policy {name}.", "not_found")
 
 
@@ -68,7 +68,7 @@ def acl_policy_create(
         salt master consul.acl_policy_create name=reader rules='key_prefix "web/" { policy = "read" }'
     """
     need(name=name, rules=rules)
-    changed = acl.ensure_policy(client, name, rules, description)
+    changed = acl.ensure_policy(client, str(name), rules, description)
     return done(f"Policy {name} {'written' if changed else 'is as asked for'}.", changed=changed)
 
 
@@ -86,7 +86,7 @@ def acl_policy_delete(client: Client, name: Needed = None) -> dict[str, Any]:
         salt master consul.acl_policy_delete name=reader
     """
     need(name=name)
-    existed = acl.delete_policy(client, name)
+    existed = acl.delete_policy(client, str(name))
     return done(f"Policy {name} {'deleted' if existed else 'does not exist'}.", changed=existed)
 
 
@@ -193,7 +193,7 @@ def acl_create(
         salt master consul.acl_create name=reader rules='key_prefix "web/" { policy = "read" }'
     """
     need(name=name)
-    accessor = acl.create_token(client, name, _policies_of(client, name, type, rules) or [], path)
+    accessor = acl.create_token(client, str(name), _policies_of(client, name, type, rules) or [], path)
     return done(f"ACL {name} created.", ID=accessor)
 
 
@@ -204,8 +204,8 @@ def _policies_of(client: Client, name: str, type: str, rules: str | dict[str, An
     if type == "management":
         return [MANAGEMENT]
     if rules:
-        acl.ensure_policy(client, name, rules)
-        return [name]
+        acl.ensure_policy(client, str(name), rules)
+        return [str(name)]
     return None
 
 
@@ -236,7 +236,7 @@ def acl_update(
     need(name=name)
     if acl.read_token(client, id) is None:
         return refused(f"No token {id}.", "not_found")
-    acl.update_token(client, id, name, _policies_of(client, name, type, rules))
+    acl.update_token(client, id, str(name), _policies_of(client, name, type, rules))
     return done(f"ACL {name} updated.")
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any
 
 from omega.consul import servers as consul_servers
+from omega.consul.exec import common
 from omega.consul.exec.common import data, seconds
 
 if TYPE_CHECKING:
@@ -42,8 +43,8 @@ def wait_voters(client: Client, names: str | list[str] = "", timeout: float | st
 
         salt master consul.wait_voters names=pi1,pi2,pi3
     """
-    names = names.split(",") if isinstance(names, str) else names
-    wanted = [name.strip() for name in names if name.strip()]
+    given = ",".join(common.names(names) or ())
+    wanted = [name.strip() for name in given.split(",") if name.strip()]
     return data(_shown(consul_servers.wait_good(client, wanted, seconds(timeout))))
 
 

@@ -75,7 +75,7 @@ def read(client: Client) -> tuple[dict[str, Any], int]:
     entry = client.get(RUN)
     if entry is None:
         return {}, 0
-    content = entry.json()
+    content = entry.document()
     if content.get("ended") or time.time() - content.get("written", 0) > RESUMED:
         content = {"nodes": content["nodes"]} if content.get("nodes") else {}
     return content, entry.modify_index

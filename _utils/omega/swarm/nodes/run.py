@@ -85,8 +85,8 @@ class Reconciler:
             cluster_id=local.cluster_id,
             nodes=tuple(self.engine.nodes()),
             published=snap.published,
-            rotation=plan.read_rotation(rotation.json() if rotation else None),
-            token_known=token is not None and token.json().get("token") == self.engine.worker_token(),
+            rotation=plan.read_rotation(rotation.document() if rotation else None),
+            token_known=token is not None and token.document().get("token") == self.engine.worker_token(),
             unlisted=snap.unlisted,
             now=datetime.datetime.now(datetime.timezone.utc),
             # Read after the nodes: a node's record is written before the node is held back.
@@ -98,7 +98,7 @@ class Reconciler:
     def _as_worker(self, local: Local) -> Verdict:
         """Return the Verdict of a node that is no manager: its engine does not show that it was removed."""
         entry = self._entries().get(UNLISTED + self.store.node)
-        if local.node_id and entry and entry.json().get("node_id") == local.node_id:
+        if local.node_id and entry and entry.document().get("node_id") == local.node_id:
             why = f"the swarm's managers have no entry {local.node_id} of it, somebody removed it: it gets no tasks"
             return Verdict(False, f"{why}; on the master: `sudo salt {self.store.node} state.apply`: it joins again")
         return Verdict(True, NOBODY_ELSE)
