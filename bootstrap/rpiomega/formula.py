@@ -30,7 +30,7 @@ class Formula:
 
 def find(start: Path) -> Formula:
     """Return the formula whose checkout contains `start` (a folder). Raise NodeError if there is none."""
-    cure = "run the bootstrap from a git checkout of the formula, or set formula.remote in the site file"
+    cure = "install rpiomega with `pip install -e .` in its git checkout, or set formula.remote in the site file"
     try:
         root = Path(_git(start, "rev-parse", "--show-toplevel"))
         commit = head(root)

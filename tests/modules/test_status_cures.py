@@ -9,7 +9,9 @@ import pytest
 from dockerds import Dockerds, missing
 from swarm_site import until
 
+from rpiomega.node import api
 from rpiomega.node.answers import ClusterStatus, Consul
+from rpiomega.node.board import Board
 from rpiomega.node.steps import cluster
 from rpiomega.site.schema import Site
 from rpiomega.status import judge, picture
@@ -94,6 +96,19 @@ def test_a_manager_of_another_swarm_leaves_it(dockerds):
     do(dockerds["pi2"], found.cure, r"sudo docker swarm leave [a-z-]+")
     assert dockerds["pi2"].info()["LocalNodeState"] == "inactive"
     assert "one-swarm" not in looked(dockerds, ("pi1", "pi2"))
+
+
+def test_a_manager_whose_leader_just_died_is_not_taken_for_a_dead_engine(formed, monkeypatch):
+    leader = next(node.name for node in listed(formed) if node.leader)
+    follower = next(name for name in NAMES if name != leader)
+    formed[leader].unplug()
+    try:
+        monkeypatch.setattr(api, "DOCKER", str(formed[follower].socket))
+        info, error = api.docker_info(Board("/"))
+        assert not error and info["Swarm"]["ControlAvailable"]
+    finally:
+        formed[leader].plug()
+    until(lambda: len(reachable(formed)) == 3, 90, "three managers again")
 
 
 def test_an_old_entry_of_a_manager_is_removed(formed):

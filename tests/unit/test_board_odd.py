@@ -60,7 +60,8 @@ def test_a_node_that_has_not_reported_to_its_swarm_is_shown_by_its_id():
 
 def test_why_a_manager_lists_no_nodes_is_what_its_engine_reports(board, monkeypatch):
     said = {"/info": ({"Swarm": {"LocalNodeState": "active", "ControlAvailable": True}}, "")}
-    monkeypatch.setattr(api, "docker", lambda board, path: said.get(path, (None, "500: no leader")))
+    said["/version"] = ({"Version": "29.0"}, "")
+    monkeypatch.setattr(api, "docker", lambda board, path, *_: said.get(path, (None, "500: no leader")))
     step = ClusterStatus(board, {})
     step.check()
     assert (step.data["nodes"], step.data["swarm"]["error"]) == ([], "500: no leader")

@@ -68,8 +68,8 @@ def picture(up=3, total=3):
 
 def test_one_of_three_managers_may_go_and_no_second_one():
     assert shutdown.refusal(picture(), ["a"]) == shutdown.refusal(picture(2), ["w"]) == ""
-    assert "the swarm would lose its quorum: 3 of 3 voters" in shutdown.refusal(picture(), ["a", "b"])
-    assert "the swarm would lose its quorum: 2 of 3 voters" in shutdown.refusal(picture(2), ["a"])
+    assert "the swarm would lose its quorum: 1 of 3 voters would be left" in shutdown.refusal(picture(), ["a", "b"])
+    assert "the swarm would lose its quorum: 1 of 3 voters would be left" in shutdown.refusal(picture(2), ["a"])
     assert "has no quorum even now" in shutdown.refusal(picture(1), ["m"])
 
 

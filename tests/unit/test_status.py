@@ -125,6 +125,13 @@ def test_a_healthy_cluster_has_leaders_and_no_findings(site, facts):
     assert (seen.swarm.to_lose, seen.consul.to_lose) == (1, 1)
 
 
+def test_right_after_an_election_the_dead_leader_has_no_vote(site, facts):
+    unreached = lose(facts, "b")
+    for node in (*facts["m"]["nodes"], *facts["a"]["nodes"]):
+        node.update(state="unknown", reachable=node["manager"])
+    assert look(site, facts, unreached)[0].swarm.up == 2
+
+
 def test_workers_alone_cannot_say_whether_the_swarm_has_a_leader(site, facts):
     seen, found = look(site, {"w": facts["w"]})
     assert (seen.swarm.total, found) == (0, {})

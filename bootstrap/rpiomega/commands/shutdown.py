@@ -56,7 +56,7 @@ def shutdown(
             click.echo(f"  next: bring the others back (`rpiomega status`), {cure}", err=True)
             sys.exit(1)
         names = [name for wave in waves.order(site, names, seen.leader) for name in wave]
-        click.echo(f"powered off in this order: {', '.join(names)}")
+        click.echo(f"to be powered off, in this order: {', '.join(names)}")
         for line in stopping.stops(seen, names, everything):
             click.echo(f"  {line}")
         for name in names:

@@ -36,7 +36,8 @@ def _lost(quorum: Quorum, leaving: int) -> str:
         return ""
     if not quorum.holds:
         return "has no quorum even now"
-    return f"would lose its quorum: {quorum.up} of {quorum.total} voters answer, {quorum.needed} are needed"
+    left = quorum.up - leaving
+    return f"would lose its quorum: {left} of {quorum.total} voters would be left, {quorum.needed} are needed"
 
 
 def stops(seen: Seen, names: list[str], everything: bool) -> list[str]:

@@ -12,13 +12,23 @@ from rpiomega.node.board import Board
 DOCKER = dockerd.SOCKET
 CONSUL_PORT = 8500
 SECONDS = dockerd.SECONDS
+ELECTION = 25.0  # seconds: managers elect 10 to 20 s after the last heartbeat (ElectionTick of `docker info`)
 
 
-def docker(board: Board, path: str) -> tuple[Any, str]:
+def docker(board: Board, path: str, seconds: float = SECONDS) -> tuple[Any, str]:
     """Ask the engine; return (decoded answer, "") or (None, the reason why there is none)."""
     if not board.exists(DOCKER):
         return None, "the Docker Engine is not running"
-    return _get(dockerd.Connection(board.path(DOCKER)), path, {})
+    return _get(dockerd.Connection(board.path(DOCKER), seconds), path, {})
+
+
+def docker_info(board: Board) -> tuple[Any, str]:
+    """Return `docker` of ``/info``; wait up to ELECTION seconds for an engine that answers other requests.
+
+    A manager asks the swarm's leader for a part of it. After the leader's power cut it is silent until the election.
+    """
+    version, error = docker(board, "/version")
+    return docker(board, "/info", ELECTION) if version else (None, error)
 
 
 def consul(board: Board, path: str) -> tuple[Any, str]:

@@ -70,7 +70,7 @@ def _maintenance(picture: Picture) -> Iterator[Finding]:
             f"maintenance since {record.get('since', '?')}{f', until {end}' if end else ''}{by}{reason}{doing}",
             "its end has passed: the managers give it back within minutes"
             if over
-            else "it gets no services until then",
+            else "it gets no services until the maintenance ends",
             f"rpiomega maintenance {name} --end",
         )
 

@@ -150,8 +150,10 @@ def _named(picture: Picture, node: SwarmNode) -> Entry:
         names = [name for name, said in picture.published.items() if node.id in said.previous]
     if len(names) > 1:
         names = [name for name in names if name.casefold() == hostname.casefold()]
-    known = {"name": names[0], "is_former": is_former} if len(names) == 1 else {}
-    return Entry(**{**vars(node), "hostname": hostname, **known})
+    known: dict[str, Any] = {"name": names[0], "is_former": is_former} if len(names) == 1 else {}
+    # A new leader calls all nodes unknown until they report, and for some seconds a dead manager reachable.
+    silent = node.state == "unknown" and known.get("name", node.name) in picture.unreached
+    return Entry(**{**vars(node), "hostname": hostname, "reachable": node.reachable and not silent, **known})
 
 
 def _consul(picture: Picture) -> None:

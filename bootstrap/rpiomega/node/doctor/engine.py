@@ -27,7 +27,7 @@ def read(board: Board, args: dict[str, Any]) -> dict[str, Any]:
     found: dict[str, Any] = {"installed": board.has("dockerd"), "daemon": _daemon(board), "info": {}, "swarm": {}}
     if not board.exists(api.DOCKER):
         return found
-    info, problem = api.docker(board, "/info")
+    info, problem = api.docker_info(board)
     if info is None:
         found["said"] = problem
         return found

@@ -32,7 +32,7 @@ class ClusterStatus(Step):
     args: job_steps.ClusterStatus
 
     def check(self) -> Diff:
-        info, error = api.docker(self.board, "/info")
+        info, error = api.docker_info(self.board)
         swarm, nodes, deployed = _swarm(info or {}, error), None, None
         if swarm.manager:
             nodes, error = api.docker(self.board, "/nodes")

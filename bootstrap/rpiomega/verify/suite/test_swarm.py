@@ -52,6 +52,10 @@ def test_the_record_names_this_swarm(record, docker_info, node):
 @pytest.mark.cure("rpiomega status: the node that is named is away, not {node}")
 def test_a_manager_sees_every_node_ready(seen, site):
     states = {row["Hostname"]: row["Status"] for row in seen}
+    cut_off = (
+        row for row in seen if row["Status"] == "Ready" and row["ManagerStatus"] not in ("", "Leader", "Reachable")
+    )
+    states.update({row["Hostname"]: row["ManagerStatus"] for row in cut_off})
     wrong = [f"{name} is {states.get(name, 'absent')}" for name in site["nodes"] if states.get(name) != "Ready"]
     assert wrong == [], ", ".join(wrong)
 
@@ -63,6 +67,6 @@ def test_the_swarm_has_no_nodes_but_the_sites(seen, site):
 
 
 def test_a_manager_sees_every_node_in_its_role(seen, site):
-    managers = {row["Hostname"] for row in seen if row["ManagerStatus"] in ("Leader", "Reachable")}
+    managers = {row["Hostname"] for row in seen if row["ManagerStatus"]}
     wanted = {name for name, entry in site["nodes"].items() if "manager" in entry["roles"]}
-    assert managers == wanted, f"they are {', '.join(sorted(managers))}"
+    assert managers == wanted, f"the managers are {', '.join(sorted(managers))}"
