@@ -17,7 +17,7 @@ from typing import Any
 from rpiomega.node import job_steps
 from rpiomega.node.board import Board
 from rpiomega.node.step import Cancelled, Step, StepError
-from rpiomega.node.steps import STEPS
+from rpiomega.node.steps.table import STEPS
 from rpiomega.node.volume import pipe
 
 LOCK = "/run/rpiomega-bootstrap.lock"
