@@ -158,6 +158,17 @@ def test_a_full_card_is_named_and_keeps_no_half_file(site, tmp_path, monkeypatch
     assert not list((tmp_path / "card").iterdir())
 
 
+def test_what_a_killed_run_left_on_the_card_is_removed(site, tmp_path, monkeypatch):
+    file = site()
+    with monkeypatch.context() as killed:
+        for call in ("replace", "unlink"):
+            killed.setattr(os, call, lambda *_: None)
+        run(file, tmp_path / "card")
+    left = list((tmp_path / "card").iterdir())
+    assert left and run(file, tmp_path / "card").exit_code == 0
+    assert not [path for path in left if path.exists()]
+
+
 def test_a_private_key_never_reaches_a_card(site, tmp_path):
     done = run(site(), tmp_path / "card", "--key", str(tmp_path / "id"))
     assert done.exit_code == 1 and "is a private key" in done.output

@@ -19,6 +19,7 @@ from omega.core.polling import TimedOut, until
 if TYPE_CHECKING:
     from omega.core.errors import Failure
 
+TEMPORARY = ".rpiomega"  # ends the name of a file until it replaces another
 State = TypeVar("State", bound=Callable[..., dict[str, Any]])
 
 
@@ -65,7 +66,7 @@ def replacing(path: str, rename: Callable[[str, str], None] | None = None) -> It
 
     :param rename: called with the new file's path and ``path``, instead of os.replace
     """
-    handle, temporary = tempfile.mkstemp(prefix=".", suffix=".rpiomega", dir=os.path.dirname(path))
+    handle, temporary = tempfile.mkstemp(prefix=".", suffix=TEMPORARY, dir=os.path.dirname(path))
     try:
         with open(handle, "wb") as file:
             yield file
@@ -105,7 +106,7 @@ def give(path: str | os.PathLike[str] | int, folder: str | os.PathLike[str]) -> 
 
 def link(path: str, target: str) -> None:
     """Make ``path`` a symbolic link to ``target``. A link or a file that was there is replaced in one step."""
-    temporary = f"{path}.rpiomega"
+    temporary = f"{path}{TEMPORARY}"
     remove(temporary)
     os.symlink(target, temporary)
     os.replace(temporary, path)

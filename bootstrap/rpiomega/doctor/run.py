@@ -13,14 +13,14 @@ from rpiomega.bulk import Bulk, Row
 from rpiomega.doctor import judge, ports
 from rpiomega.doctor.finding import Finding, ordered
 from rpiomega.errors import NodeError, Stopped
-from rpiomega.node import answers, job_steps
+from rpiomega.node import answers, api, job_steps
 from rpiomega.site import Site
 from rpiomega.ssh import Pool, Remote
 
 LISTEN_BOUND = 30.0
 # Seconds to wait for the other nodes before and after the port tests; slower ones are left out of them.
 STRAGGLER = 8.0
-EXAMINE_BOUND = 30.0
+EXAMINE_BOUND = api.ELECTION + 5  # seconds; the engine is the slowest to answer
 
 
 @dataclass

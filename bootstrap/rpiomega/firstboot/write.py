@@ -8,7 +8,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from omega.core.edited import KEPT
-from omega.core.files import replacing
+from omega.core.files import TEMPORARY, replacing
 from rpiomega.errors import NodeError
 from rpiomega.firstboot import cloudinit, firstrun
 from rpiomega.firstboot.plan import Plan
@@ -77,6 +77,8 @@ def write(plan: Plan, release: str, folder: Path) -> Written:
             for name in lines:
                 done.notes += cloudinit.overrides(kernel_line.split(_read(folder / name) or "")[1], name)
             wanted |= _edited(folder, lines, lambda line: cloudinit.edit_line(line, identity))
+        for left in folder.glob(f".*{TEMPORARY}"):  # of a run that was killed; it may contain secrets
+            left.unlink()
         for name, text in wanted.items():
             if done.mounted:
                 _keep(folder, name)
