@@ -12,8 +12,8 @@ import pytest
 from rpiomega import agent
 from rpiomega.node import answers, job_steps
 from rpiomega.node.board import Board
-from rpiomega.node.steps import STEPS as STEPS_OF_THE_BOARD
 from rpiomega.node.steps.sources import Sources
+from rpiomega.node.steps.table import STEPS as STEPS_OF_THE_BOARD
 
 PI_CMDLINE = "console=tty1 root=PARTUUID=deadbeef-02 rootwait\n"
 TREE = {
