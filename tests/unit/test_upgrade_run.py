@@ -1,11 +1,13 @@
 """The upgrade of a simulated cluster: interrupted before each step and in the middle of it, and resumed."""
 
+import json
 import time
 from types import SimpleNamespace
 
 import pytest
 from salt.exceptions import AuthenticationError, SaltClientError
 
+from omega.consul.client import Entry
 from omega.consul.servers import Server
 from omega.life.upgrade import minions, save
 from omega.life.upgrade import run as upgrade_run
@@ -451,7 +453,7 @@ def test_services_have_as_many_tasks_after_a_turn_as_their_owner_wants(site, mon
 def test_a_run_that_nobody_resumed_for_a_day_is_over(hours, resumed):
     """What it has saved is no way back from a later upgrade."""
     value = {"nodes": {"pi3": {}}, "saved": ["x"], "since": 1, "written": time.time() - hours * 3600}
-    entry = SimpleNamespace(json=lambda: value, modify_index=7)
+    entry = Entry("run", json.dumps(value).encode(), 7)
     content, index = read(SimpleNamespace(get=lambda key: entry))
     assert (index, content["nodes"], "saved" in content) == (7, {"pi3": {}}, resumed)
 
