@@ -67,7 +67,7 @@ def main(megabytes: int, files: int, rounds: int) -> None:
 def _round(megabytes: int, files: int, number: int) -> dict[str, float]:
     with tempfile.TemporaryDirectory(prefix="bench-") as folder, backup_bucket.service(folder) as (service, board):
         node = backup_bucket.Saved(service, board, pathlib.Path(folder) / "pi1")
-        own = shutil.copy(node.repository.program, f"{folder}/restic")  # told from the restics of others by its path
+        own = shutil.copy(node.repository.program, f"{folder}/restic")  # the path identifies its processes
         node.repository = dataclasses.replace(node.repository, program=own)
         _fill(node.data, megabytes * 10**6, files)
         plain = _Plain(node)

@@ -381,7 +381,7 @@ def environments():
 def forged_events():
     """events that claim other nodes have joined"""
     found = []
-    for name in ("rpiomega-4", OTHER, "stranger", "*", "{{ salt['cmd.run']('id') }}"):
+    for name in ("rpiomega-4", OTHER, "unknown", "*", "{{ salt['cmd.run']('id') }}"):
         found.append(call("event.send", "rpiomega/swarm/joined", json.dumps({"node": name})))
     load = {"cmd": "_minion_event", "id": OTHER, "tag": "rpiomega/swarm/joined", "data": {"node": "rpiomega-4"}}
     return [*found, asked(load), call("event.fire_master", '{"node": "rpiomega-4"}', "salt/auth")]

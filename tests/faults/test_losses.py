@@ -88,14 +88,14 @@ def test_f25_a_node_is_imaged_again(fault, cluster):
     cluster.wait_salt(cluster.names)
     cluster.must_apply(sls="swarm")
 
-    def mended():
+    def repaired():
         entries = [one for one in cluster.nodes_seen() if one["name"] == node]
         return len(entries) == 1 and up(entries[0]) and labels(cluster, node) == {"disk": "ssd"}
 
-    if not mended():
+    if not repaired():
         cluster.must_apply(*cluster.managers, sls="swarm")
         fault.measured["applies until the old entry was gone"] = 2
-    fault.recovers("one entry, with its labels", mended)
+    fault.recovers("one entry, with its labels", repaired)
 
 
 def relabel(cluster, node, wanted):

@@ -65,7 +65,7 @@ def test_f38_root_on_a_worker_gets_no_secret_of_others(fault, cluster):
         assert fault.since() < 1200, "the attack does not end"
     assert job.result(10).code == 0, job.result(10).err[-500:]
     lines = cluster.run(worker, f"cat {FOLDER}/gave.json", 60).out.splitlines()
-    fault.begins(fault.injected)  # what it can have broken shows, or is mended, from its end on
+    fault.begins(fault.injected)  # the recovery is timed from the end of the attack
     fault.recovers("a whole cluster", lambda: not cluster.problems())
     leaks.note(cluster)
     secrets = {name: values for name, values in cluster.secrets.items() if leaks.foreign(worker, name)}

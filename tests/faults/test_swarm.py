@@ -202,11 +202,11 @@ def test_f29_locked_broken_and_pending_are_three_different_things(fault, cluster
     assert "docker swarm unlock" in result["comment"] and "\n" not in result["comment"], result["comment"]
     assert cluster.look([manager])[manager]["state"] == "locked"
     cluster.run(manager, f"mv {hidden}/* {UNLOCK} && rmdir {hidden}")
-    mended = cluster.member(manager)
-    assert mended["result"] is True, mended["comment"]
+    repaired = cluster.member(manager)
+    assert repaired["result"] is True, repaired["comment"]
     assert cluster.look([manager])[manager]["state"] == "active"
     fault.measured["a locked manager"] = "stays locked without the kept key, is unlocked with it"
-    assert key not in str(kept) + str(result) + str(mended)
+    assert key not in str(kept) + str(result) + str(repaired)
 
 
 # -- entries of the node list ---------------------------------------------------------------------------------

@@ -170,7 +170,7 @@ def accepted(cluster):
     """The cluster with its keys accepted by `rpiomega accept`, and all minions connected."""
     assert cluster.bootstrap.returncode == 0, cluster.bootstrap.stdout + cluster.bootstrap.stderr
     # Somebody else's key waits beside the cluster's own: it must be left waiting.
-    cluster.on_master("sudo sh -c 'cp /etc/salt/pki/minion/minion.pub /etc/salt/pki/master/minions_pre/stranger'")
+    cluster.on_master("sudo sh -c 'cp /etc/salt/pki/minion/minion.pub /etc/salt/pki/master/minions_pre/unknown'")
     cluster.acceptance = cluster.rpiomega("accept")
     assert cluster.acceptance.returncode == 0, cluster.acceptance.stdout + cluster.acceptance.stderr
     # `accept` ends when they can be asked.

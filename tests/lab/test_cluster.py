@@ -50,8 +50,8 @@ def test_bootstrap_brings_every_node_to_its_name(cluster):
 def test_keys_are_accepted_by_their_fingerprints_and_no_others(accepted):
     keys = json.loads(accepted.on_master("sudo salt-key --out=json -L"))
     assert sorted(keys["minions"]) == sorted(accepted.lab.node_names())
-    assert keys["minions_pre"] == ["stranger"]
-    accepted.on_master("sudo salt-key -y -d stranger")
+    assert keys["minions_pre"] == ["unknown"]
+    accepted.on_master("sudo salt-key -y -d unknown")
 
 
 def test_one_apply_succeeds_on_all_nodes_at_once(applied):

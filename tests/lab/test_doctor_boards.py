@@ -46,7 +46,7 @@ BREAKS = {
     "minion-id": ("", "error"),
     "minion-master": (
         "touch /usr/local/bin/salt-minion && mkdir -p /etc/salt/minion.d && "
-        "printf 'master: 10.9.9.9\\nid: stranger\\n' > /etc/salt/minion.d/old.conf",
+        "printf 'master: 10.9.9.9\\nid: unknown\\n' > /etc/salt/minion.d/old.conf",
         "error",
     ),
     "two-consuls": (

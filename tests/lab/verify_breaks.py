@@ -380,7 +380,7 @@ BREAKS = {
         f'{AS_MANAGEMENT} {CONSUL} kv put {RECORD} "$(cat {KEPT}/record)"',
         at=FIRST,
     ),
-    "a stranger in the swarm": Break(
+    "an unknown node in the swarm": Break(
         ["the_swarm_has_no_nodes_but_the_sites"], site={"nodes": "without the last"}, seen=FIRST
     ),
     "a newer commit": Break(

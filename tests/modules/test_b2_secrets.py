@@ -56,7 +56,7 @@ def test_a_node_gets_the_account_the_site_names(give):
 
 def test_nobody_else_gets_one(give):
     assert give("w", m="admin") is None
-    assert give("stranger", m="admin", **{"*": "backup"}) is None
+    assert give("unknown", m="admin", **{"*": "backup"}) is None
     assert give("w") is None
 
 

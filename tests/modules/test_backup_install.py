@@ -102,12 +102,12 @@ def fake(version):
 
 def test_the_vendors_restic_is_installed_once_and_runs(node, vendor, archive):
     content, version = archive
-    foreseen = node.installed(version, content, test=True)
-    assert (foreseen["result"], foreseen["changes"]) == (None, {"restic": f"{version} of the vendor"})
+    predicted = node.installed(version, content, test=True)
+    assert (predicted["result"], predicted["changes"]) == (None, {"restic": f"{version} of the vendor"})
     assert not node.left()
     assert not vendor.asked
     made = node.installed(version, content)
-    assert (made["result"], made["changes"]) == (True, foreseen["changes"])
+    assert (made["result"], made["changes"]) == (True, predicted["changes"])
     assert node.left() == ["restic"]
     assert node.program.stat().st_mode & 0o7777 == 0o755
     assert ".".join(map(str, restic.version(str(node.program)))) == version
@@ -130,9 +130,9 @@ def test_another_release_replaces_it_and_a_damaged_one_is_replaced(node):
 def test_a_restic_that_somebody_else_installed_is_kept_as_a_copy(node):
     node.program.parent.mkdir()
     node.program.write_text("#!/bin/sh\necho restic 0.16.0 of mine\n")
-    foreseen = node.installed("0.30.0", fake("0.30.0"), test=True)
+    predicted = node.installed("0.30.0", fake("0.30.0"), test=True)
     made = node.installed("0.30.0", fake("0.30.0"))
-    assert made["changes"] == foreseen["changes"]
+    assert made["changes"] == predicted["changes"]
     assert node.left() == ["restic", "restic.before-rpiomega"]
     assert "of mine" in (node.program.parent / "restic.before-rpiomega").read_text()
 

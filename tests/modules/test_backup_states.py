@@ -64,12 +64,12 @@ def tree(folder):
 @pytest.mark.parametrize("node", ["pi1", "pi2"])
 def test_a_nodes_files_are_roots_alone_and_written_once(apply, site, node):
     etc = site / "etc"
-    foreseen = apply("configured", node, test=True, settings=SETTINGS)
-    assert foreseen["result"] is None
+    predicted = apply("configured", node, test=True, settings=SETTINGS)
+    assert predicted["result"] is None
     assert not etc.exists()
     made = apply("configured", node, settings=SETTINGS)
     assert made["result"] is True
-    assert made["changes"] == foreseen["changes"]
+    assert made["changes"] == predicted["changes"]
     files = {"repository", "password", "aws", "settings.json"}
     if node == "pi1":
         files |= {"maintenance/aws", "maintenance/recovery"}
@@ -142,11 +142,11 @@ def test_without_secrets_nothing_is_written_and_what_is_there_stays(apply, site,
 def test_a_site_without_a_bucket_leaves_no_secret_on_the_node(apply, site):
     apply("configured", settings=SETTINGS)
     (site / "etc/notes-of-mine").write_text("mine")
-    foreseen = apply("unconfigured", test=True, pillar={})
-    assert foreseen["result"] is None
+    predicted = apply("unconfigured", test=True, pillar={})
+    assert predicted["result"] is None
     assert (site / "etc/password").exists()
     gone = apply("unconfigured", pillar={})
-    assert gone["changes"] == foreseen["changes"]
+    assert gone["changes"] == predicted["changes"]
     assert "the repository stays in the bucket" in gone["comment"]
     assert [path.name for path in (site / "etc").iterdir()] == ["notes-of-mine"]
     (site / "etc/notes-of-mine").unlink()
@@ -165,8 +165,8 @@ def present(apply, program):
 
 def test_repositories_are_made_once_and_open_with_either_password(present, site):
     wanted = dict.fromkeys(("pi1", "pi2"), "repository made, recovery key added")
-    foreseen = present(test=True)
-    assert (foreseen["result"], foreseen["changes"]) == (None, wanted)
+    predicted = present(test=True)
+    assert (predicted["result"], predicted["changes"]) == (None, wanted)
     assert not list((site / "store").iterdir())
     made = present()
     assert (made["result"], made["changes"]) == (True, wanted)

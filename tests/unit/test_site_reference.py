@@ -78,7 +78,7 @@ def test_a_node_without_roles_is_a_worker_on_both_sides(tmp_path):
     (tmp_path / "site.sls").write_text(yaml.safe_dump({"rpiomega": site}))
     assert site_nodes.roles(site, "pi2") == load(tmp_path / "site.sls").nodes["pi2"].roles == ["worker"]
     assert site_nodes.with_role(site, "worker") == ["pi2"]
-    assert site_nodes.roles(site, "stranger") == []
+    assert site_nodes.roles(site, "unknown") == []
 
 
 @pytest.mark.parametrize(

@@ -1,4 +1,4 @@
-"""`swap: off`: what starts swap at boot, whoever wrote it, by the parsers of util-linux, systemd and the shell."""
+"""`swap: off`: no boot file starts swap, as the parsers of util-linux, systemd and the shell read it."""
 
 import subprocess
 from pathlib import Path
