@@ -10,6 +10,7 @@ from pydantic import ValidationError
 
 from omega.site import check
 from omega.site import nodes as site_nodes
+from rpiomega.doctor import ports
 from rpiomega.site import checks, load, reference
 from rpiomega.site.describe import describe
 from rpiomega.site.schema import Site
@@ -79,6 +80,17 @@ def test_a_node_without_roles_is_a_worker_on_both_sides(tmp_path):
     assert site_nodes.roles(site, "pi2") == load(tmp_path / "site.sls").nodes["pi2"].roles == ["worker"]
     assert site_nodes.with_role(site, "worker") == ["pi2"]
     assert site_nodes.roles(site, "unknown") == []
+
+
+@pytest.mark.parametrize("managers", [1, 2, 3, 5])
+@pytest.mark.parametrize("master", [0, 3, 5])
+def test_both_sides_choose_the_same_consul_servers(tmp_path, managers, master):
+    roles = [["manager" if n < managers else "worker"] for n in range(6)]
+    roles[master].append("master")
+    nodes = {f"pi{n}": {"address": f"192.168.1.{10 + n}", "roles": roles[n]} for n in range(6)}
+    site = {"cluster": "omega", "nodes": nodes}
+    (tmp_path / "site.sls").write_text(yaml.safe_dump({"rpiomega": site}))
+    assert ports.consul_servers(load(tmp_path / "site.sls")) == site_nodes.consul_servers(site)
 
 
 @pytest.mark.parametrize(
