@@ -52,7 +52,8 @@ def write(config, rows):
 
 def pytest_collection_finish(session):
     if session.config.option.collectonly:
-        write(session.config, [described(item) for item in session.items])
+        checks = {(item.path, item.originalname): item for item in session.items}  # parameters add no row
+        write(session.config, [described(item) for item in checks.values()])
 
 
 @pytest.hookimpl(wrapper=True)
