@@ -42,7 +42,7 @@ _PAGE = click.Path(path_type=Path, dir_okay=False, allow_dash=True)
     type=_FILE,
     help="File with `key_id: ...` and `key: ...`, mode 0600; without it you are asked. The key stays on this machine.",
 )
-@click.option("--rotate", is_flag=True, help="Make new keys in the place of all; the recovery phrase stays.")
+@click.option("--rotate", is_flag=True, help="Replace all keys with new ones; the recovery phrase stays.")
 @click.option("--change-bucket", is_flag=True, help="Set what differs from the site file in the cluster's own bucket.")
 @click.option("--dry-run", is_flag=True, help="Look, and print what would be done; change nothing.")
 def init(

@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 @click.command()
 @waits(0)
 @over_ssh
-@click.option("--fix", is_flag=True, help="Cure what is safe to cure: clock, boot flags, kernel modules.")
+@click.option("--fix", is_flag=True, help="Repair what is safe to repair: clock, boot flags, kernel modules.")
 @click.option("--strict", is_flag=True, help="Warnings count as errors.")
 @click.option("--json", "as_json", is_flag=True, help="Findings and all facts as JSON on standard output.")
 def doctor(

@@ -26,7 +26,7 @@ from rpiomega.site.load import unknown_node
 def firstboot(node: str, site_file: Path, output: Path, release: str, key: Path | None) -> None:
     """Write what a blank card's boot partition needs: NODE then comes up with user, key, name and address.
 
-    Exit codes: 0 written, 1 it could not be, 2 bad input.
+    Exit codes: 0 written, 1 writing failed, 2 bad input.
     """
     site = read_site(site_file)
     wrong = unknown_node(site, [node])

@@ -34,10 +34,11 @@ def rebalance(
     dry_run: bool,
     as_json: bool,
 ) -> None:
-    """Spread the tasks of services over the nodes again, for example after a node was away. No request fails.
+    """Spread the tasks of services over the nodes again, for example after a node was away.
 
-    A task moves only if its node has at least two more tasks of the service than another node that can take it. Exit
-    codes: 0 done or nothing to do, 1 failed, 2 bad input, 130 interrupted.
+    A task moves only if its node has at least two more tasks of the service than another node that can take it. Without
+    --all only services with `order: start-first` move, so that no request fails. Exit codes: 0 done or nothing to do,
+    1 failed, 2 bad input, 130 interrupted.
     """
     site, pool, bulk = ready(site_file, (), ssh_config, log_dir, 1)
     bulk.close()

@@ -28,12 +28,12 @@ QUESTION = "go on?"
 
 @click.command()
 @over_ssh
-@click.option("--all", "everything", is_flag=True, help="The whole cluster: it ends.")
+@click.option("--all", "everything", is_flag=True, help="Reset all nodes of the cluster.")
 @click.option("--dry-run", is_flag=True, help="Show what would go and what would stay; change nothing.")
 @click.option("--yes", is_flag=True, help="Do not ask.")
-@click.option("--delete-data", is_flag=True, help="Also delete Docker's volumes, and what opens backups. For good.")
+@click.option("--delete-data", is_flag=True, help="Also delete Docker's volumes and the backups' keys, permanently.")
 @click.option("--at", metavar="ADDRESS", default="", help="Where NODE is, if it is not in the site file any more.")
-@click.option("--force", is_flag=True, help="Let NODE go without asking the others: they are gone, or soon will be.")
+@click.option("--force", is_flag=True, help="Reset NODE without contacting the other nodes, as when they are lost.")
 def reset(
     site_file: Path,
     nodes: tuple[str, ...],

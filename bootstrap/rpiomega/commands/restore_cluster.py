@@ -32,7 +32,7 @@ AGAIN = "run the same command again: it goes on from there"
 @click.option("--at", type=Moment(), default=0.0, help="The newest backups up to then: '2026-11-28 14:30'.")
 @click.option("--dry-run", is_flag=True, help="Read the backups, show what would come back; change no board.")
 @click.option("--new-swarm", is_flag=True, help="Make a new swarm, where the old one's state cannot be restored.")
-@click.option("--force", is_flag=True, help="Also over files of the master with other content, which are kept.")
+@click.option("--force", is_flag=True, help="Also replace files of the master that differ; a copy is kept.")
 @connection
 def restore_cluster(
     site_file: Path,
@@ -46,11 +46,11 @@ def restore_cluster(
     new_swarm: bool,
     force: bool,
 ) -> None:
-    """Restore a whole cluster on blank boards, if no board of it is left. Only the recovery kit is needed.
+    """Restore a whole cluster on blank boards, if no board of it is left.
 
-    The blank boards have the addresses of the lost ones, or those that the site file gives as `host`. Run it again if
-    it was interrupted. Exit codes: 0 all is back, 1 something failed or is lost (it is named), 2 bad input,
-    130 interrupted.
+    You need the recovery kit, and either the site file or restic 0.17 or newer on this machine. The blank boards have
+    the addresses of the lost ones, or those that the site file gives as `host`. Run it again if it was interrupted.
+    Exit codes: 0 all is back, 1 something failed or is lost (it is named), 2 bad input, 130 interrupted.
     """
     try:
         with reported():

@@ -29,7 +29,7 @@ _GROUPS = (master.SECRETS, "/etc/salt/pki/master", "/etc/salt/pki/minion", "/etc
 @click.option("--kit", type=KIT, required=True, metavar="FILE|-", help="The recovery kit (`-`: typed in).")
 @click.option("--at", type=Moment(), default=0.0, help="The newest snapshot up to then: '2026-11-28 14:30'.")
 @click.option("--dry-run", is_flag=True, help="Read and verify the backup, show what would be written; write nothing.")
-@click.option("--force", is_flag=True, help="Also over files with other content, which are moved to a folder in /root.")
+@click.option("--force", is_flag=True, help="Also replace files that differ; they are moved to a folder in /root.")
 @over_master
 def restore_master(
     site_file: Path,

@@ -40,7 +40,7 @@ def save_master(
     phrase: Path | None,
     check: bool,
 ) -> None:
-    """Save what a new master needs to FILE, encrypted: secrets, Salt's keys, own settings, site file.
+    """Save what a new master needs to FILE, encrypted: secrets, Salt's keys and settings, site file, compose files.
 
     Keep it, with its passphrase, away from the boards. A file of the same master is replaced; any other is refused.
     Exit codes: 0 done, 1 refused or failed, 2 bad input, 130 interrupted.
@@ -90,7 +90,7 @@ def _check(file: Path, site_file: Path, phrase: Path | None) -> None:
 @over_master
 @_PASSPHRASE
 @click.option("--dry-run", is_flag=True, help="Open the file, show what would be written; write nothing.")
-@click.option("--force", is_flag=True, help="Also over files with other content, which are moved to a folder in /root.")
+@click.option("--force", is_flag=True, help="Also replace files that differ; they are moved to a folder in /root.")
 def restore_saved(
     file: Path,
     site_file: Path,

@@ -45,9 +45,9 @@ def upgrade(
     no_reboot: bool,
     no_backup: bool,
 ) -> None:
-    """Upgrade WHAT on all nodes to what the site file says, one node after the other.
+    """Upgrade all nodes to the releases of the site file, one node after the other.
 
-    docker, consul and b2 are those of the site file; os are the packages of the system; without WHAT: all of these.
+    The argument chooses a part: docker, consul, b2, or os for the packages of the system. The default is all four.
     Each node's services move away before its engine stops or it reboots, and the next node's turn begins when it works
     again. Run the same command again if it was interrupted.
 

@@ -26,7 +26,7 @@ if TYPE_CHECKING:
 @click.option("--only", default="", metavar="WORDS", help="Only checks of these names, as pytest's -k takes them.")
 @click.option("--salt", is_flag=True, help="Let the master look through Salt, instead of SSH to every node.")
 @click.option("--install", is_flag=True, help="With --salt: bring the test tools to the master if it has none.")
-@click.option("--verbose", "-v", is_flag=True, help="Also list what holds.")
+@click.option("--verbose", "-v", is_flag=True, help="Also list the checks that passed.")
 @click.option("--json", "as_json", is_flag=True, help="The report as JSON on standard output.")
 @click.option("--list", "as_list", is_flag=True, help="Only print the table of all checks.")
 def verify(
@@ -45,7 +45,7 @@ def verify(
 ) -> None:
     """Check on every node (or those named) what bootstrap and states set up. Changes nothing.
 
-    Exit codes: 0 everything holds, 1 something does not, 2 bad input, 130 interrupted.
+    Exit codes: 0 all checks passed, 1 a check failed, 2 bad input, 130 interrupted.
     """
     if importlib.util.find_spec("testinfra") is None:
         raise click.UsageError("testinfra is not installed: pip install 'rpiomega[verify]' into this environment")

@@ -40,7 +40,7 @@ def volume() -> None:
     "--pause", type=click.IntRange(1), default=1800, show_default=True, help="Seconds that services may stop."
 )
 @click.option("--delete-old", is_flag=True, help="Remove the old volume at the end; else it is kept.")
-@click.option("--dry-run", is_flag=True, help="Only say what would be done, and what hinders it.")
+@click.option("--dry-run", is_flag=True, help="Only print what would be done, and what prevents it.")
 @click.option("--yes", is_flag=True, help="Do not ask.")
 @click.option("--json", "as_json", is_flag=True, help="The result as JSON on standard output.")
 def move(

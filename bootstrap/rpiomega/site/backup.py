@@ -31,7 +31,7 @@ class Keep(Section):
 
 
 class Drill(Section):
-    """Restores for proof: the newest snapshots go to a scratch folder and are compared with what was saved."""
+    """Test restores: the newest snapshots are restored to a scratch folder and compared with what was saved."""
 
     every: Literal["weekly", "monthly", "off"] = Field("weekly", description='How often; `"off"`: only by hand.')
 
@@ -77,7 +77,7 @@ class Backup(Section):
     keep: Keep = Keep()
     paths: list[SavedPath] = Field(
         ["/home", "/etc"],
-        description="Folders of every node that are saved; volumes of Docker are, without being named.",
+        description="Folders of every node that are saved; Docker's volumes are saved without an entry.",
     )
     exclude: list[Pattern] = Field([], description="What of `paths` is left out, as patterns of restic.")
     volumes: dict[VolumeName, BackupMode] = Field(

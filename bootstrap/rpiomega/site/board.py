@@ -37,16 +37,16 @@ class Node(Section):
 
     name: Name = ""  # from the node's key, never written below it
     host: Host = Field(
-        "", description="How SSH reaches the board now, if not at its address; a name of your ssh_config will do."
+        "", description="How SSH reaches the board now, if not at its address; may be a name of your ssh_config."
     )
     address: Address = Field(description="The IPv4 address the node has, or will have, in the cluster.")
     interface: Interface = Field(
-        "", description="Which one gets the address, where the board's default route does not tell."
+        "", description="The interface that gets the address; empty: that of the board's default route."
     )
     roles: list[Role] = Field(
         ["worker"],
         min_length=1,
-        description="`master` carries the Salt master (exactly one node); "
+        description="`master` runs the Salt master (exactly one node); "
         "`manager` is a Swarm manager (1, 3 or 5 nodes), `worker` a Swarm worker: one of these two.",
     )
     packages: list[Package] = Field([], description="Debian packages for this node alone.")
@@ -74,7 +74,7 @@ class Wifi(Section):
     country: Country = Field("", description="Where the boards are: it decides which channels they may use.")
     secret_file: LocalFile = Field(
         "",
-        description="A file that only its owner reads, with the network's secret; else RPIOMEGA_WIFI_SECRET has it.",
+        description="A file with the network's secret, readable by its owner only; RPIOMEGA_WIFI_SECRET overrides it.",
     )
 
 
@@ -111,6 +111,6 @@ class System(Section):
     timezone: Timezone = Field("", description="The time zone.")
     locale: Locale = Field("", description="The locale.")
     swap: Literal["keep", "off", "zram"] = Field(
-        "keep", description="Swap: none, or compressed memory; both spare the card."
+        "keep", description="Swap: none, or compressed memory; both reduce writes to the card."
     )
-    ssh_passwords: Literal["keep", "off"] = Field("keep", description="Whether SSH lets people in with passwords.")
+    ssh_passwords: Literal["keep", "off"] = Field("keep", description="Whether SSH allows logins with a password.")

@@ -98,7 +98,7 @@ class Docker(Section):
     )
     daemon: dict[str, DaemonValue] = Field(
         {},
-        description="Joins what the owner has in /etc/docker/daemon.json; null leaves a key to that file. Where "
+        description="Merged into the node's /etc/docker/daemon.json; null leaves a key to that file. Where "
         "neither decides on logs, they are rotated: json-file, three files of 10 MB.",
     )
     unused_images: int = Field(
@@ -138,7 +138,10 @@ class Consul(Section):
         description="Seconds a node waits for Consul: the other nodes may still be installing Docker.",
     )
     raft_multiplier: int = Field(
-        5, ge=1, le=10, description="Consul's patience with a silent leader: 1 on a good wired network, 5 elsewhere."
+        5,
+        ge=1,
+        le=10,
+        description="Scales the time until Consul elects a new leader: 1 on a good wired network, 5 elsewhere.",
     )
 
 
@@ -147,7 +150,7 @@ class Bucket(Section):
 
     type: Literal["allPrivate", "allPublic"] = Field("allPrivate", description="Who may read its files.")
     lifecycle_rules: list[dict[str, str | int]] | None = Field(
-        None, description="When old files go, in B2's own words; `[]`: never; not given: as it is."
+        None, description="B2's rules for deleting old files; `[]`: never; not given: as it is."
     )
 
 
@@ -155,12 +158,12 @@ class ApplicationKey(Section):
     """A key of Backblaze B2 with no more rights than it needs."""
 
     capabilities: list[str] = Field(
-        min_length=1, description="What it may do, in B2's words: `listFiles`, `readFiles`..."
+        min_length=1, description="Its capabilities, by B2's names: `listFiles`, `readFiles`..."
     )
     file: FileName = Field(description="Where its secret goes, among the B2 secrets of the master.")
-    bucket: BucketName | None = Field(None, description="The one bucket it opens.")
-    all_buckets: bool = Field(False, description="It opens every bucket, instead of one.")
-    name_prefix: str = Field("", description="It opens only files whose names begin so.")
+    bucket: BucketName | None = Field(None, description="The one bucket it has access to.")
+    all_buckets: bool = Field(False, description="It has access to every bucket, instead of one.")
+    name_prefix: str = Field("", description="It has access only to files with this prefix.")
     replace: bool = Field(False, description="If its rights are not these, make a new one and revoke the old.")
 
 
@@ -168,7 +171,7 @@ class B2(Section):
     """The Backblaze B2 command on every node, and what the master keeps in the account."""
 
     enabled: bool = Field(
-        True, description="Whether the nodes get the command; false takes the account away and leaves the command."
+        True, description="Whether the nodes get the command; false removes the account's key and keeps the command."
     )
     version: Release = Field("5.0.2", description="Its release; empty: the newest when it is installed.")
     endpoint: Url = Field("", description="Another service's address; empty: Backblaze.")
@@ -194,10 +197,11 @@ class Formula(Section):
     remote: Remote = Field("", description="A git remote; empty: what `rpiomega bootstrap` brings.")
     branch: Branch = Field("main", description="A branch or a tag.")
     signers: list[Signer] = Field(
-        [], description="Public keys, one of which must have signed a commit before it is used; empty: not asked for."
+        [],
+        description="Public keys, one of which must have signed a commit before it is used; empty: no check.",
     )
     every: int = Field(
-        0, ge=0, le=10080, description="Minutes between two looks at the remote; 0: only with `state.apply`."
+        0, ge=0, le=10080, description="Minutes between two fetches from the remote; 0: only with `state.apply`."
     )
 
 
@@ -211,7 +215,9 @@ class Swarm(Section):
         le=3600,
         description="Seconds a node waits for the first manager, which may still be installing Docker.",
     )
-    promote_timeout: int = Field(120, ge=30, le=3600, description="Seconds a manager-to-be waits to be promoted.")
+    promote_timeout: int = Field(
+        120, ge=30, le=3600, description="Seconds a node with the role manager waits to be promoted."
+    )
     min_free_mb: int = Field(
         500, ge=0, le=1000000, description="MiB that must be free before a node joins the swarm or becomes a manager."
     )

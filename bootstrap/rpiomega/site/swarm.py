@@ -32,7 +32,10 @@ class SwarmSpec(Section):
     )
     heartbeat_tick: int | None = Field(None, ge=1, le=600, description="Seconds between two heartbeats of the leader.")
     election_tick: int | None = Field(
-        None, ge=2, le=600, description="Seconds without one until a new leader is elected; above heartbeat_tick."
+        None,
+        ge=2,
+        le=600,
+        description="Seconds without a heartbeat until a new leader is elected; above heartbeat_tick.",
     )
     snapshot_interval: int | None = Field(
         None, ge=1, le=10_000_000, description="Raft log entries between two snapshots."
@@ -42,10 +45,10 @@ class SwarmSpec(Section):
         None, ge=0, le=10_000_000, description="Raft log entries kept beyond a snapshot."
     )
     dispatcher_heartbeat: Duration | None = Field(None, description="Period of the nodes' heartbeats.")
-    cert_expiry: Duration | None = Field(None, description="Life of the nodes' certificates, one hour at least.")
-    external_cas: list[ExternalCA] | None = Field(None, description="All signing endpoints there are.")
+    cert_expiry: Duration | None = Field(None, description="Validity of the nodes' certificates, one hour at least.")
+    external_cas: list[ExternalCA] | None = Field(None, description="The complete list of external signing endpoints.")
     ca_force_rotate: int | None = Field(
-        None, ge=0, le=1_000_000, description="Counter: each higher number makes the swarm a new CA once."
+        None, ge=0, le=1_000_000, description="Counter: each increase rotates the swarm's CA once."
     )
     labels: dict[str, NoPassword] = Field({}, description="Labels of the swarm itself.")
     labels_state: Literal["merge", "replace"] = Field(
@@ -58,7 +61,7 @@ class Stack(Section):
 
     state: Literal["present", "absent"] = Field("present", description="Whether it runs; `absent` removes it.")
     compose: SaltFile = Field(description="The compose file: a file in the master's /srv/rpiomega/files.")
-    overrides: list[SaltFile] = Field([], description="More such files, each laid over the ones before.")
+    overrides: list[SaltFile] = Field([], description="More compose files; each overrides those before it.")
     env: dict[str, NoPassword] = Field(
         {}, description="Values for `${NAME}` in the files; nothing secret, all nodes see it."
     )

@@ -19,23 +19,23 @@ class Journal(Section):
     """systemd's journal."""
 
     storage: Literal["keep", "volatile", "persistent"] = Field(
-        "keep", description="`volatile`: in memory, which spares the card and ends with a reboot; `keep`: as it is."
+        "keep", description="`volatile`: in memory, with no writes to the card, lost at a reboot; `keep`: as it is."
     )
-    max_use: Size = Field("", description="What it may take of the card or of the memory; empty: systemd's own limit.")
+    max_use: Size = Field("", description="Its maximum size on the card or in memory; empty: systemd's own limit.")
 
 
 class Upgrades(Section):
     """Unattended updates, one node after the other."""
 
     security: bool = Field(
-        False, description="Install the distribution's security updates each day. Docker and Salt are held out."
+        False, description="Install the distribution's security updates each day. Docker and Salt are excluded."
     )
     start: TimeOfDay = Field("02:00", description="When the first node of the file begins, in the nodes' time zone.")
     gap: int = Field(30, ge=5, le=1440, description="Minutes until the next node of the file begins.")
     reboot: bool = Field(
         False, description="Reboot after an update that needs it, if every manager of the swarm can be reached."
     )
-    hold: list[PackagePattern] = Field([], description="More packages to hold out.")
+    hold: list[PackagePattern] = Field([], description="More packages to exclude.")
 
 
 class Cache(Section):
