@@ -161,6 +161,22 @@ def test_another_passphrase_for_the_same_file_is_said(place):
     assert ["had another passphrase" in text for text in said] == [False, False, True]
 
 
+def test_another_passphrase_is_said_also_if_the_run_is_interrupted_after_the_file_was_replaced(place, monkeypatch):
+    assert place.rpiomega("save-master", "saved").exit_code == 0
+    former = place.file.read_bytes()
+    (place.path / "other").write_text("a second one, as long as it has to be\n")
+    (place.path / "other").chmod(0o600)
+
+    def run(*_, **__):
+        if place.file.read_bytes() != former:
+            raise KeyboardInterrupt
+        return {"master_saved": {"data": {"digest": "d"}}}
+
+    monkeypatch.setattr(agent, "run", run)
+    done = place.rpiomega("save-master", "saved", phrase="other")
+    assert (done.exit_code, "had another passphrase" in done.output) == (130, True)
+
+
 def test_a_master_without_secrets_is_not_saved(place):
     del place.remote.files["etc/rpiomega/secrets/consul/ca-key.pem"]
     done = place.rpiomega("save-master", "saved")

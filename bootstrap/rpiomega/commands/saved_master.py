@@ -42,8 +42,8 @@ def save_master(
 ) -> None:
     """Save what a new master needs to FILE, encrypted: secrets, Salt's keys and settings, site file, compose files.
 
-    Keep it, with its passphrase, away from the boards. A file of the same master is replaced; any other is refused.
-    Exit codes: 0 done, 1 refused or failed, 2 bad input, 130 interrupted.
+    Keep it, with its passphrase, away from the boards. A file of the same master is replaced, also if it had another
+    passphrase; any other file is refused. Exit codes: 0 done, 1 refused or failed, 2 bad input, 130 interrupted.
     """
     with reported():
         if check:
@@ -59,12 +59,13 @@ def save_master(
             saved, content = master.collect(remote, site, time.time())
             if before:
                 master.refuse_loss(before, saved, str(file))
+            new_passphrase = former is not None and not sealed.opens(former, text)
             _write(file, master.seal(saved, content, text))
+            if new_passphrase:  # at once: a later step may fail or be interrupted
+                click.echo(f"{file} had another passphrase: only the one that you gave now opens it")
             master.opened(sealed.read(file), text, str(file))
             agent.run(remote, [job_steps.MasterSaved(saved.at, digest)], _quiet)
         click.echo(f"{file}: {_described(saved)}; read back, it is whole")
-        if former is not None and not sealed.opens(former, text):
-            click.echo(f"{file} had another passphrase: only the one that you gave now opens it")
         click.echo("`rpiomega status` says when it is stale; a lost master: rpiomega replace NODE --saved FILE")
 
 
