@@ -104,6 +104,19 @@ def test_who_interrupts_it_reads_that_a_manager_goes_on_and_how_to_undo_it(call,
     assert (done.exit_code, "a manager that has begun goes on" in done.output) == (130, True)
 
 
+@pytest.mark.parametrize("arguments", [("maintenance", "w"), ("maintenance", "w", "--end"), ("rebalance",)])
+def test_an_interrupted_dry_run_says_that_nothing_was_changed(call, monkeypatch, arguments):
+    def stopped(*_arguments, **_options):
+        raise KeyboardInterrupt
+
+    monkeypatch.setattr("rpiomega.life.managers.Managers.call", stopped)
+    done, _ = call(*arguments, "--dry-run")
+    assert (done.exit_code, done.stderr.splitlines()[-1].removeprefix("w: ")) == (
+        130,
+        "interrupted; nothing was changed",
+    )
+
+
 def test_another_manager_is_asked_than_the_one_that_goes(call):
     _, calls = call("maintenance", "a", "--end", **{"swarm.undrain": {"comment": "a is back"}})
     assert [one[:3] for one in calls] == [("m", "swarm.undrain", ["a"])]

@@ -85,7 +85,7 @@ def maintenance(
             click.echo(report.refused(node, error), err=True)
             sys.exit(1)
         except KeyboardInterrupt:
-            click.echo(f"\n{node}: interrupted here; a manager that has begun goes on with it", err=True)
+            click.echo(f"\n{node}: {render.interrupted(dry_run)}", err=True)
             if not (end or dry_run):
                 click.echo(f"  next: rpiomega maintenance {node} --end   # undoes it, once that is over", err=True)
             sys.exit(130)

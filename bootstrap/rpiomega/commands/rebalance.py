@@ -55,7 +55,7 @@ def rebalance(
             click.echo(f"{joined(error.subject, error.cause)}\n  next: {error.cure}", err=True)
             sys.exit(1)
         except KeyboardInterrupt:
-            click.echo("\ninterrupted here; a manager that has begun goes on with it", err=True)
+            click.echo(f"\n{render.interrupted(dry_run)}", err=True)
             sys.exit(130)
     if as_json:
         click.echo(json.dumps(answer, indent=2))

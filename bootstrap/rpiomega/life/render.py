@@ -28,3 +28,10 @@ def drained(answer: dict[str, Any], containers: list[str]) -> list[str]:
 def spread(answer: dict[str, Any]) -> list[str]:
     """Return the lines on services that were, or would be, spread: the answer of `swarm.rebalance`."""
     return [str(answer["comment"]), *(f"  left as it is: {name}: {why}" for name, why in answer["stays"].items())]
+
+
+def interrupted(dry_run: bool) -> str:
+    """Return the line that says what becomes of a manager's job after Ctrl-C."""
+    if dry_run:
+        return "interrupted; nothing was changed"
+    return "interrupted here; a manager that has begun goes on with it"
