@@ -63,7 +63,8 @@ def found(board, name="w", made=None, **changes):
 def state(board, last=GOOD, saved=HOUR, proven=DAY, drill=None):
     """Write a state: ages in seconds, None for never."""
     ages = {"success": saved, "proven": proven}
-    stamps = {key: None if seconds is None else NOW - seconds for key, seconds in ages.items()}
+    now = time.time()  # not NOW: this module is imported up to an hour before its tests run
+    stamps = {key: None if seconds is None else now - seconds for key, seconds in ages.items()}
     put(board, backup.STATE, {"version": 1, "last": last, "drill": drill or {"ok": True}, **stamps})
 
 
