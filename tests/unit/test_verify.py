@@ -116,8 +116,9 @@ def test_the_docs_have_the_table_of_all_checks():
     listed = CliRunner().invoke(cli.main, ["verify", "--list"])
     assert listed.exit_code == 0, listed.output
     table = listed.output.strip()
+    assert table.count("\n") > 20
     rows = table.splitlines()
-    assert len(set(rows)) == len(rows) > 20
+    assert len(set(rows)) == len(rows)
     begin, _, rest = DOCS.read_text().partition("<!-- rpiomega verify --list -->\n")
     assert rest.partition("<!-- end -->")[0].strip() == table, (
         "put what `rpiomega verify --list` prints in docs/verify.md"
