@@ -92,11 +92,12 @@ def test_a_dry_run_says_at_once_who_is_asked(call, arguments):
     assert (done.exit_code, done.stderr) == (0, "asking the managers...\n")
 
 
-def test_who_interrupts_it_reads_that_a_manager_goes_on_and_how_to_undo_it(call, monkeypatch):
-    def stopped(*_arguments, **_options):
-        raise KeyboardInterrupt
+def stopped(*_arguments, **_options):
+    raise KeyboardInterrupt
 
-    monkeypatch.setattr("rpiomega.commands.maintenance.Managers.call", stopped)
+
+def test_who_interrupts_it_reads_that_a_manager_goes_on_and_how_to_undo_it(call, monkeypatch):
+    monkeypatch.setattr("rpiomega.life.managers.Managers.call", stopped)
     done, _ = call("maintenance", "w")
     assert done.exit_code == 130
     assert "a manager that has begun goes on" in done.output and "rpiomega maintenance w --end" in done.output
@@ -106,9 +107,6 @@ def test_who_interrupts_it_reads_that_a_manager_goes_on_and_how_to_undo_it(call,
 
 @pytest.mark.parametrize("arguments", [("maintenance", "w"), ("maintenance", "w", "--end"), ("rebalance",)])
 def test_an_interrupted_dry_run_says_that_nothing_was_changed(call, monkeypatch, arguments):
-    def stopped(*_arguments, **_options):
-        raise KeyboardInterrupt
-
     monkeypatch.setattr("rpiomega.life.managers.Managers.call", stopped)
     done, _ = call(*arguments, "--dry-run")
     assert (done.exit_code, done.stderr.splitlines()[-1].removeprefix("w: ")) == (

@@ -154,9 +154,13 @@ def test_a_master_whose_authority_was_renewed_is_the_same(place):
     assert place.rpiomega("save-master", "saved").exit_code == 0
 
 
-def test_another_passphrase_for_the_same_file_is_said(place):
+def write_other_passphrase(place):
     (place.path / "other").write_text("a second one, as long as it has to be\n")
     (place.path / "other").chmod(0o600)
+
+
+def test_another_passphrase_for_the_same_file_is_said(place):
+    write_other_passphrase(place)
     said = [place.rpiomega("save-master", "saved", phrase=phrase).output for phrase in ("phrase", "phrase", "other")]
     assert ["had another passphrase" in text for text in said] == [False, False, True]
 
@@ -164,8 +168,7 @@ def test_another_passphrase_for_the_same_file_is_said(place):
 def test_another_passphrase_is_said_also_if_the_run_is_interrupted_after_the_file_was_replaced(place, monkeypatch):
     assert place.rpiomega("save-master", "saved").exit_code == 0
     former = place.file.read_bytes()
-    (place.path / "other").write_text("a second one, as long as it has to be\n")
-    (place.path / "other").chmod(0o600)
+    write_other_passphrase(place)
 
     def run(*_, **__):
         if place.file.read_bytes() != former:
