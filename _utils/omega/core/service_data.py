@@ -1,0 +1,183 @@
+"""
+What a service's data is: the one definition for deploy, drain, rebalance, upgrade, backup, restore, remove and status.
+
+Data is node-local: a volume of the driver `local`, an anonymous volume, or a writable bind mount. Swarm does not take
+it into account, and starts a task on any node, with a new empty volume. So each piece of data has a node label, which
+only managers can set, and its services have a placement constraint on that label.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import posixpath
+import re
+from collections.abc import Mapping
+from dataclasses import dataclass
+from typing import Any
+
+VOLUME, ANONYMOUS, BIND = "volume", "anonymous", "bind"
+# The owner's label of a service: `disposable`, `shared`, or for single mounts `disposable:/cache, shared:/mnt/nas`.
+LABEL = "rpiomega.data"
+DISPOSABLE, SHARED = "disposable", "shared"
+# Node labels: PREFIX + the data's name. MISSING: the data belongs on this node, but no manager has seen it there yet.
+PREFIXES = {VOLUME: "rpiomega.volume.", BIND: "rpiomega.bind."}
+HERE, MISSING = "here", "missing"
+
+NETWORK_FILE_SYSTEMS = ("nfs", "nfs4", "cifs", "smb3", "9p", "ceph", "glusterfs", "sshfs", "davfs")
+MEMORY_FILE_SYSTEMS = ("tmpfs", "ramfs")
+# What every node has of its own. Of the first list only these very folders: /etc/pihole or /var/www is data.
+_SYSTEM_FOLDERS = ("/", "/etc", "/var", "/var/lib", "/var/log")
+_SYSTEM_TREES = (
+    *("/proc", "/sys", "/dev", "/run", "/var/run", "/tmp", "/boot", "/bin", "/sbin", "/lib", "/usr/bin", "/usr/lib"),
+    *("/usr/share/zoneinfo", "/var/lib/docker", "/var/lib/containerd", "/var/log/journal", "/etc/ssl/certs"),
+    *("/etc/localtime", "/etc/timezone", "/etc/machine-id", "/etc/hostname", "/etc/hosts", "/etc/resolv.conf"),
+    *("/etc/passwd", "/etc/group", "/etc/os-release"),
+)
+_GENERATED_NAME = re.compile(r"[0-9a-f]{64}")
+_PLAIN_NAME = re.compile(r"[\w.-]+", re.ASCII)  # what the key of a constraint may contain (swarmkit, constraint.go)
+
+
+@dataclass(frozen=True)
+class Data:
+    """One mount of a service whose content is on a single node.
+
+    :param kind: VOLUME, ANONYMOUS or BIND
+    :param source: the volume's name or the path on the node; "" for an anonymous volume
+    :param target: the path in the container
+    :param device: the folder of the node that a volume with `o: bind` stands for
+    """
+
+    kind: str
+    source: str
+    target: str = ""
+    read_only: bool = False
+    device: str = ""
+
+    def __str__(self) -> str:
+        if self.kind == ANONYMOUS:
+            return f"anonymous volume {self.target}"
+        return f"{'volume' if self.kind == VOLUME else 'bind mount'} {self.source}"
+
+    @property
+    def path(self) -> str:
+        """The folder or file of the node that has the data; "" if Docker manages it."""
+        return self.source if self.kind == BIND else self.device
+
+    @property
+    def label(self) -> str:
+        """The key of its node label. An anonymous volume has none: it ends with its task."""
+        name = self.source
+        if not _PLAIN_NAME.fullmatch(name):
+            name = f"{slug(name)[-40:]}-{hashlib.sha256(name.encode()).hexdigest()[:6]}"
+        return PREFIXES[self.kind] + name
+
+    @property
+    def constraint(self) -> str:
+        """The placement constraint that keeps a service on the node that has this data."""
+        return f"node.labels.{self.label}=={HERE}"
+
+    def overlaps(self, other: Data) -> bool:
+        """Return whether both are the same volume, or one's path contains the other's."""
+        if self.path and other.path:
+            return within(self.path, other.path) or within(other.path, self.path)
+        return self.kind == other.kind == VOLUME and self.source == other.source
+
+
+def of_service(spec: Mapping[str, Any]) -> list[Data]:
+    """Return the data of a service, given its decoded spec. A bind mount that it only reads is no data of its own."""
+    return [one for one in local_mounts(spec) if not (one.kind == BIND and one.read_only)]
+
+
+def local_mounts(spec: Mapping[str, Any]) -> list[Data]:
+    """Return the data of a service, and the bind mounts that it only reads.
+
+    Left out: network volumes, tmpfs, system paths, and what the owner has labelled as disposable or shared.
+    """
+    container = (spec.get("TaskTemplate") or {}).get("ContainerSpec") or {}
+    labels, found = owner_labels(spec), []
+    for mount in container.get("Mounts") or []:
+        source, target, read_only = mount.get("Source") or "", mount.get("Target") or "", bool(mount.get("ReadOnly"))
+        if exemption(labels, source, target):
+            continue
+        if mount.get("Type") == "bind" and not is_system_path(source):
+            found.append(Data(BIND, posixpath.normpath(source), target, read_only))
+        elif mount.get("Type") == "volume":
+            driver = (mount.get("VolumeOptions") or {}).get("DriverConfig") or {}
+            options = driver.get("Options") or {}
+            if is_local_volume(driver.get("Name"), options) and (source or not read_only):
+                found.append(Data(VOLUME if source else ANONYMOUS, source, target, read_only, bound_folder(options)))
+    return found
+
+
+def owner_labels(spec: Mapping[str, Any]) -> dict[str, str]:
+    """Return the labels of a service (`deploy.labels`) and of its containers (`labels`), which take precedence."""
+    container = (spec.get("TaskTemplate") or {}).get("ContainerSpec") or {}
+    return {**(spec.get("Labels") or {}), **(container.get("Labels") or {})}
+
+
+def exemption(labels: Mapping[str, str], source: str, target: str) -> str:
+    """Return DISPOSABLE or SHARED if the owner's label says so of a mount, else "".
+
+    :param labels: of the service or container
+    :param source: the volume's name, or the path on the node
+    :param target: the path in the container
+    """
+    names = {"", *(posixpath.normpath(name) for name in (source, target) if name)}
+    return next((kind for kind, name in exemptions(labels) if kind in (DISPOSABLE, SHARED) and name in names), "")
+
+
+def exemptions(labels: Mapping[str, str]) -> list[tuple[str, str]]:
+    """Return the entries of the owner's label as (kind, mount), unchecked; mount is "" for all mounts."""
+    entries = [entry.partition(":") for entry in labels.get(LABEL, "").split(",") if entry.strip()]
+    return [(kind.strip(), name.strip() and posixpath.normpath(name.strip())) for kind, _, name in entries]
+
+
+def is_local_volume(driver: str | None, options: Mapping[str, str]) -> bool:
+    """Return whether a volume with this driver and these `driver_opts` keeps its data on the node's own disks."""
+    kind = options.get("type", "").removeprefix("fuse.")
+    return (driver or "local") == "local" and kind not in (*NETWORK_FILE_SYSTEMS, *MEMORY_FILE_SYSTEMS)
+
+
+def bound_folder(options: Mapping[str, str]) -> str:
+    """Return the folder of the node that a volume stands for by its `driver_opts`, "" if they name none."""
+    device = options.get("device") or ""
+    is_bind = {"bind", "rbind"} & {*(options.get("o") or "").split(",")}
+    return posixpath.normpath(device) if is_bind and device.startswith("/") else ""
+
+
+def is_system_path(path: str) -> bool:
+    """Return whether a path is part of every node's system, such as the Docker socket, and so no service's data."""
+    path = posixpath.normpath(path)
+    return path in _SYSTEM_FOLDERS or any(within(path, tree) for tree in _SYSTEM_TREES)
+
+
+def is_anonymous(volume: str) -> bool:
+    """Return whether a volume's name is one that the engine generates."""
+    return bool(_GENERATED_NAME.fullmatch(volume))
+
+
+def is_node_label(key: str) -> bool:
+    """Return whether the key of a node label is that of some data."""
+    return key.startswith(tuple(PREFIXES.values()))
+
+
+def pinned_labels(spec: Mapping[str, Any]) -> list[str]:
+    """Return the keys of the node labels of data to which a service is constrained."""
+    constraints = ((spec.get("TaskTemplate") or {}).get("Placement") or {}).get("Constraints") or []
+    return [key for key in map(label_of, constraints) if key]
+
+
+def label_of(constraint: str) -> str:
+    """Return the key of the node label in a constraint as `Data.constraint` has it, "" for any other constraint."""
+    key, _, value = constraint.replace(" ", "").removeprefix("node.labels.").partition("==")
+    return key if value == HERE and is_node_label(key) else ""
+
+
+def within(path: str, folder: str) -> bool:
+    """Return whether `path` is `folder` or below it."""
+    return bool(folder) and (path == folder or path.startswith(folder.rstrip("/") + "/"))
+
+
+def slug(text: str) -> str:
+    """Return a path as a part of a name: `/var/lib/app` becomes `var-lib-app`."""
+    return re.sub(r"[^\w.]+", "-", text, flags=re.ASCII).strip("-")
