@@ -1,8 +1,9 @@
 # make demo        a whole cluster of virtual Pis on this machine     make demo-down   remove it
-# make test        everything CI runs                                make lint        only the linters
-# make test-long   the long tests that `make test` leaves out, without those that have passed already; FRESH=1 for all
+# make test        lint, unit tests, the basics with real daemons     make lint        only the linters
+# make test-cluster  the journey on virtual Pis, then the tests marked `cluster`; CI runs this and `make test`
+# make test-long   the tests marked `long`                            TESTS=FILES      only these, of any of the three
 # make test-salt   tests/modules with another release of Salt, SALT=3007 or 3006
-# make faults      faults of a whole cluster on virtual Pis: those not passed yet, ONLY=F21,G01, or FRESH=1 for all
+# make faults      faults of a whole cluster on virtual Pis: all, or ONLY=F21,G01
 # make nemesis     a random mix of faults with a checked history, SEED=1 MINUTES=30
 # make lab-stacks  addresses on virtual Pis of every network stack
 # make bench       what a finished demo costs: an apply with nothing to do, memory per node
@@ -17,12 +18,14 @@ TESTS ?= tests/lab $(wildcard tests/modules/test_swarm_*.py) tests/modules tests
 WORKERS ?= 3
 SALT ?= 3007
 
+journey = tests/lab/test_journey.py
+pytest = .venv/bin/python -m pytest -p tests.phases -rfEs
 parallel = -n $(WORKERS) --dist loadfile --no-loadscope-reorder
 options = $(if $(NODES),--nodes $(NODES)) $(if $(RELEASE),--release $(RELEASE))
 started := $(shell date +%s)
 phase = @echo "$(1): $$(( $$(date +%s) - $(started) )) s after the start"
 
-.PHONY: demo demo-down test test-long test-salt faults nemesis lint lab-stacks bench kitchen clean
+.PHONY: demo demo-down test test-cluster test-long test-salt faults nemesis lint lab-stacks bench kitchen clean
 demo:
 	@sh bootstrap/workstation.sh lab
 	@.venv/bin/rpiomega lab demo $(options)
@@ -37,12 +40,25 @@ test:
 	$(call phase,workstation ready)
 	@$(MAKE) --no-print-directory lint
 	$(call phase,lint done)
-	@.venv/bin/python -m pytest -p tests.phases -p tests.alone -rfEs $(parallel) -m 'not long' $(TESTS)
+	@$(pytest) $(parallel) -m 'not cluster and not long' $(TESTS)
+	$(call phase,tests done)
 
+# The journey has both cores to itself. A test with both markers is `long`.
+test-cluster:
+	@sh bootstrap/workstation.sh test
+ifneq ($(filter tests/lab tests/lab/ $(journey),$(TESTS)),)
+	@$(pytest) $(journey)
+	$(call phase,journey done)
+endif
+ifneq ($(filter-out $(journey),$(TESTS)),)
+	@$(pytest) $(parallel) -m 'cluster and not long' --ignore $(journey) $(filter-out $(journey),$(TESTS))
+	$(call phase,tests done)
+endif
+
+test-long: WORKERS = 2
 test-long:
 	@sh bootstrap/workstation.sh test
-	@RPIOMEGA_LONG_FRESH=$(FRESH) .venv/bin/python -m pytest -p tests.phases -p tests.parts -rfEs -n 2 --dist loadfile -m long \
-	  $(TESTS)
+	@$(pytest) $(parallel) -m long $(TESTS)
 
 test-salt:
 	@sh bootstrap/workstation.sh salt $(SALT)
@@ -50,7 +66,7 @@ test-salt:
 
 faults:
 	@sh bootstrap/workstation.sh test
-	@RPIOMEGA_FAULTS_ONLY=$(ONLY) RPIOMEGA_FAULTS_FRESH=$(FRESH) .venv/bin/python -m pytest -p tests.phases tests/faults
+	@RPIOMEGA_FAULTS_ONLY=$(ONLY) $(pytest) tests/faults
 
 nemesis:
 	@sh bootstrap/workstation.sh test
@@ -68,7 +84,7 @@ lint:
 
 lab-stacks:
 	@sh bootstrap/workstation.sh test
-	@RPIOMEGA_STACKS=$${RPIOMEGA_STACKS:-all} .venv/bin/python -m pytest -p tests.phases tests/lab/test_network_stacks.py
+	@RPIOMEGA_STACKS=$${RPIOMEGA_STACKS:-all} $(pytest) tests/lab/test_network_stacks.py
 
 bench:
 	@sh bootstrap/workstation.sh lab

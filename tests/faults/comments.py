@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import re
 
-from tests.product import ROOT
+import results
 
 # States of the product; Salt's own say what Salt says.
-OWN = {path.stem for path in (ROOT / "_states").glob("*.py")}
+OWN = {path.stem for path in (results.ROOT / "_states").glob("*.py")}
 # A node, an address, a file or a key: whatever is wrong, it has a name.
 SUBJECT = re.compile(r"https?://|(^|[ (`])/\w|\d+\.\d+\.\d+\.\d+")
 STEPS = "apply bring check correct free give install let open recover reboot remove rename restart restore retire run"

@@ -1,8 +1,7 @@
 """Faults of a whole cluster, on one lab. `make faults` runs them; their own files say what each row does.
 
-A test is named after its row of faults.yaml (test_f21_...). What has passed with the product's files as they are is not
-run again: results are kept in .lab/faults-results/results.json. Environment: RPIOMEGA_FAULTS_ONLY=F21,G01 runs these in
-any case, RPIOMEGA_FAULTS_FRESH=1 all.
+A test is named after its row of faults.yaml (test_f21_...). Results are written to
+.lab/faults-results/results.json, for the report. RPIOMEGA_FAULTS_ONLY=F21,G01 runs only these rows.
 """
 
 from __future__ import annotations
@@ -29,15 +28,13 @@ from inject import Injector
 from nodes import TROUBLE
 from repair import repair
 
-from tests.product import ROOT
-
 OUTCOME, SHOWN = pytest.StashKey(), pytest.StashKey()
 # Rows that take the swarm apart come last.
 LAST = ("test_losses.py", "test_forming.py")
 
 
 def pytest_configure(config):
-    config.stash[SHOWN] = shown.Shown(config, HERE.relative_to(ROOT).as_posix())
+    config.stash[SHOWN] = shown.Shown(config, HERE.relative_to(results.ROOT).as_posix())
     config.pluginmanager.register(config.stash[SHOWN], "faults-shown")
 
 
@@ -51,19 +48,11 @@ def pytest_collection_modifyitems(config, items):
         only = results.chosen(os.environ.get("RPIOMEGA_FAULTS_ONLY", ""), known)
     except ValueError as error:
         raise pytest.UsageError(f"RPIOMEGA_FAULTS_ONLY: {error}") from None
-    if os.environ.get("RPIOMEGA_FAULTS_FRESH"):
+    if not only and known == set(results.table()) and not config.option.collectonly:
         results.forget()
-    results.prune({item.name for item in rows})
-    done, old = results.standing(results.load())
-    for item in rows:
-        if not only and item.name in old:
-            again = f"{item.name} passed at {old[item.name]}; the product's files changed since, so it runs again"
-            config.stash[SHOWN].say(again)
 
     def wanted(item):
-        if item not in rows:
-            return not only
-        return results.row_of(item.name) in only if only else item.name not in done
+        return not only or (item in rows and results.row_of(item.name) in only)
 
     kept = [item for item in items if wanted(item)]
     config.hook.pytest_deselected(items=[item for item in items if not wanted(item)])

@@ -1,7 +1,7 @@
 """Put the measured table into docs/reliability.md: `python -m tests.faults.report [results.json ...]`.
 
 Takes what `make faults` has recorded (default: .lab/faults-results/results.json) and writes the lines between two
-marks. The results themselves go beside this file; commit both.
+marks.
 """
 
 from __future__ import annotations
@@ -15,23 +15,19 @@ sys.path.insert(0, str(Path(__file__).parent))
 
 import results  # beside this file
 
-from tests.product import ROOT
-
-PAGE = ROOT / "docs" / "reliability.md"
+PAGE = results.ROOT / "docs" / "reliability.md"
 BEGIN, END = "<!-- begin of the table: python -m tests.faults.report -->", "<!-- end of the table -->"
 # What invariants.check_group looks at.
 GROUP = "no secret found by its value, nothing changed by a second apply, nothing written by test=True"
 HEAD = "| row | fault | what was injected | result | seconds (bound) | lost |\n|---|---|---|---|---|---|"
 
 
-def lines(known: dict[str, dict], differ=results.changed) -> list[str]:
+def lines(known: dict[str, dict]) -> list[str]:
     """One line of the table per test, in the order of the rows; rows without a result are said to have none.
 
-    A result of another commit than the last one measured is said to be of that, and whether the product is another.
-
-    :param differ: between which two commits which product files differ
+    A result of another commit than the last one measured is said to be of that.
     """
-    found, marks = [], of_others(known, differ)
+    found, marks = [], of_others(known)
     for key, row in results.table().items():
         entries = [entry for entry in known.values() if entry.get("row") == key]
         fault = row["fault"].replace("|", "/")
@@ -42,11 +38,11 @@ def lines(known: dict[str, dict], differ=results.changed) -> list[str]:
     return found
 
 
-def of_others(known: dict[str, dict], differ=results.changed) -> dict[str, str]:
-    """Return what to say of each commit that is not the last one measured; `differ` as for `lines`."""
+def of_others(known: dict[str, dict]) -> dict[str, str]:
+    """Return what to say of each commit that is not the last one measured."""
     newest = max((entry["at"], entry["commit"]) for entry in known.values())[1] if known else ""
     others = {entry["commit"] for entry in known.values()} - {newest}
-    return {of: f" at {of}" + (", product changed since" if differ(of, newest) else "") for of in others}
+    return {of: f" at {of}" for of in others}
 
 
 def _middle(entry: dict, row: dict, marks: dict[str, str]) -> str:
@@ -60,9 +56,9 @@ def _middle(entry: dict, row: dict, marks: dict[str, str]) -> str:
     return f"{what} | {entry['outcome']}{commit} | {seconds}({entry['bound']}) | {entry['lost']}"
 
 
-def others(known: dict[str, dict], differ=results.changed) -> list[str]:
-    """One line per check after a run of rows, and per nemesis. `differ` as for `lines`."""
-    found, marks = [], of_others(known, differ)
+def others(known: dict[str, dict]) -> list[str]:
+    """One line per check after a run of rows, and per nemesis."""
+    found, marks = [], of_others(known)
     for key, entry in known.items():
         outcome = f"{entry['outcome']}{marks.get(entry['commit'], '')}"
         problems = f": {'; '.join(entry['problems'])[:400]}" if entry.get("problems") else ""
@@ -79,20 +75,17 @@ def others(known: dict[str, dict], differ=results.changed) -> list[str]:
     return found
 
 
-def summary(known: dict[str, dict], differ=results.changed) -> str:
-    """How many rows passed, of which commits, when; and which of them with another product. `differ` as for `lines`."""
+def summary(known: dict[str, dict]) -> str:
+    """How many rows passed, of which commits, when."""
     rows = results.table()
     by_row = {key: [e["outcome"] for e in known.values() if e.get("row") == key] for key in rows}
     passed = sum(bool(found) and set(found) == {results.PASSED} for found in by_row.values())
     commits = [e["commit"] for e in sorted(known.values(), key=lambda entry: entry["at"])]
-    marks = of_others(known, differ)
-    older = sorted({e["row"] for e in known.values() if "row" in e and "product changed" in marks.get(e["commit"], "")})
     days = sorted({entry["at"][:10] for entry in known.values()})
     return (
         f"{passed} of {len(rows)} rows passed with all their tests, on {', '.join(days) or 'no day'} "
         f"(commit {', '.join(dict.fromkeys(commits)) or 'none'}). "
-        + (f"With other files of the product than the last commit's: {', '.join(older)}. " if older else "")
-        + "Each time is one measurement on a noisy shared machine."
+        "Each time is one measurement on a noisy shared machine."
     )
 
 
@@ -101,13 +94,14 @@ def main(paths: list[str]) -> None:
     known = {} if paths else results.load()
     for path in paths:
         known |= json.loads(Path(path).read_text())
+    if not known:
+        sys.exit(f"{results.path()} has no results: run `make faults` first")
     text = PAGE.read_text()
     before, after = text.index(BEGIN) + len(BEGIN), text.index(END)
     more = [textwrap.fill(line, 120, subsequent_indent="  ", break_on_hyphens=False) for line in others(known)]
     table = "\n".join([textwrap.fill(summary(known), 120), "", HEAD, *lines(known), *([""] if more else []), *more])
     PAGE.write_text(f"{text[:before]}\n{table}\n{text[after:]}")
-    results.write(known, results.COPY)
-    print(f"{PAGE.relative_to(ROOT)}: {len(known)} results")
+    print(f"{PAGE.relative_to(results.ROOT)}: {len(known)} results")
 
 
 if __name__ == "__main__":

@@ -1,7 +1,6 @@
 """The table of faults and what came of each: `.lab/<lab>-results/results.json`, one entry per test, written as it ends.
 
-`rpiomega lab down` keeps that folder. A row that passed counts as long as the product's files are those it passed with,
-also on another machine: `tests.faults.report` writes a copy into the repository, with which a first run begins.
+`rpiomega lab down` keeps that folder. `tests.faults.report` makes the table of docs/reliability.md from it.
 """
 
 from __future__ import annotations
@@ -9,16 +8,16 @@ from __future__ import annotations
 import json
 import os
 import re
+import subprocess
 import time
 from pathlib import Path
 
 import yaml
 
 from rpiomega.lab import state
-from tests.product import changed, commit, write
 
 HERE = Path(__file__).parent
-COPY = HERE / "results.json"  # the results behind the table in the docs, in the repository
+ROOT = HERE.parents[1]
 PASSED, FAILED, SKIPPED = "passed", "failed", "skipped"
 
 
@@ -41,15 +40,15 @@ def chosen(words: str, rows) -> set[str]:
     return found
 
 
+def commit() -> str:
+    """The checkout's commit, abbreviated."""
+    command = ["git", "-C", str(ROOT), "rev-parse", "--short=7", "HEAD"]
+    return subprocess.run(command, capture_output=True, text=True, check=False).stdout.strip() or "unknown"
+
+
 def folder() -> Path:
-    """Where results and histories are kept; what an earlier version left in the lab's own folder is moved there."""
-    lab = state.Lab(os.environ.get("RPIOMEGA_FAULTS_LAB", "faults"))
-    for pattern in ("results.json", "nemesis-*.jsonl"):
-        for old in lab.folder.glob(pattern):
-            lab.results.mkdir(parents=True, exist_ok=True)
-            if not (lab.results / old.name).exists():
-                old.rename(lab.results / old.name)
-    return lab.results
+    """Where results and histories are kept."""
+    return state.Lab(os.environ.get("RPIOMEGA_FAULTS_LAB", "faults")).results
 
 
 def path() -> Path:
@@ -59,37 +58,24 @@ def path() -> Path:
 
 def load() -> dict[str, dict]:
     """Row ID -> entry; empty if nothing has been run."""
-    file = path() if path().exists() else COPY
-    return json.loads(file.read_text()) if file.exists() else {}
+    return json.loads(path().read_text()) if path().exists() else {}
 
 
 def save(key: str, entry: dict, of: str = "") -> None:
     """Put one entry in; `of`: the commit that the cluster runs, if it is not the checkout's."""
     known = load()
     known[key] = {**entry, "commit": of or commit(), "at": time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime())}
-    write(known, path())
-
-
-def prune(names: set[str]) -> None:
-    """Forget tests that are no more: their row has tests among `names`, but by other names."""
-    rows = {row_of(name) for name in names}
-    known = load()
-    kept = {key: entry for key, entry in known.items() if key in names or entry.get("row") not in rows}
-    if kept != known:
-        write(kept, path())
+    _write(known)
 
 
 def forget() -> None:
     """Forget the rows, and what was checked after them; a nemesis is not run again with them."""
-    write({key: entry for key, entry in load().items() if key.startswith("nemesis")}, path())
+    _write({key: entry for key, entry in load().items() if key.startswith("nemesis")})
 
 
-def standing(known: dict[str, dict], differ=changed) -> tuple[set[str], dict[str, str]]:
-    """Return the tests that have passed on the product as it is, and commit by test of those that passed on another.
-
-    :param known: as of `load`
-    :param differ: since which commit which product files have changed
-    """
-    passed = {key: entry["commit"] for key, entry in known.items() if entry["outcome"] == PASSED}
-    old = {of for of in set(passed.values()) if differ(of)}
-    return {key for key, of in passed.items() if of not in old}, {k: of for k, of in passed.items() if of in old}
+def _write(known: dict[str, dict]) -> None:
+    # A run that is killed leaves the file whole.
+    folder().mkdir(parents=True, exist_ok=True)
+    new = path().with_suffix(".new")
+    new.write_text(json.dumps(dict(sorted(known.items())), indent=1) + "\n")
+    new.replace(path())

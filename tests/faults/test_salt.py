@@ -4,14 +4,13 @@ import subprocess
 import time
 
 import engine_log
+import results
 import yaml
 from cluster import MEMBER, changes, returned_by
 from invariants import logged
 from nodes import FOLDER
 from test_host import ready
 from test_swarm import leaderless, leave
-
-from tests.product import ROOT
 
 PAUSE = """
 
@@ -57,7 +56,7 @@ def masterless(fault, cluster, node):
     folder, made = f"{FOLDER}/checkout", "/etc/rpiomega/secrets/consul"
     fault.undo_later("the checkout", lambda: cluster.run(node, f"rm -rf {folder} {made}"))
     cluster.run(node, f"test ! -e {made} && mkdir -p {folder}")
-    tree = subprocess.run(["git", "-C", str(ROOT), "archive", "HEAD"], check=True, capture_output=True).stdout
+    tree = subprocess.run(["git", "-C", str(results.ROOT), "archive", "HEAD"], check=True, capture_output=True).stdout
     cluster.container(node).put_archive(folder, tree)
     cluster.put(node, f"{folder}/pillar/site.sls", cluster.lab.site_file.read_text())
     command = f"cd {folder} && salt-call --id {node} --out=json --log-level=quiet state.apply consul"
