@@ -71,6 +71,11 @@ def ensure_b2(client: docker.DockerClient, release: str, report: Report) -> str:
     return _ensure(client, "b2", release, [], report)
 
 
+def ensure_registry(client: docker.DockerClient, release: str, report: Report) -> str:
+    """Return the tag of the image with the stand-in for Docker Hub."""
+    return _ensure(client, "registry", release, ["registry_images.py", "docker-entrypoint.sh"], report)
+
+
 def ensure_base(client: docker.DockerClient, release: str, report: Report) -> str:
     """Return the tag of a Debian base image: the registry's where one answers, else made with mmdebstrap."""
     tag = f"{REPOSITORY}:base-{release}"

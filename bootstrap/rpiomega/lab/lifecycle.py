@@ -22,6 +22,7 @@ from rpiomega.lab import (
     limits,
     network,
     pi,
+    registry,
     sitefile,
     state,
     vendor,
@@ -92,6 +93,8 @@ def _prepare(client: docker.DockerClient, lab: Lab, report: Report) -> tuple[str
         jobs: list[Future[Any]] = [pool.submit(make, client, lab.release, report) for make in makers]
         vendors = lab.vendor and pool.submit(image.ensure_vendor, client, lab.release, report, "salt" in lab.vendor)
         b2_image = lab.b2 and pool.submit(image.ensure_b2, client, lab.release, report)
+        lab.registry = lab.registry or not registry.hub_answers()
+        registry_image = lab.registry and pool.submit(image.ensure_registry, client, lab.release, report)
         node_image = image.ensure_pi(client, lab.release, report, lab.stack)
         helper_image, *archived = [job.result() for job in jobs]
     network.ensure(client, lab)
@@ -101,6 +104,9 @@ def _prepare(client: docker.DockerClient, lab: Lab, report: Report) -> tuple[str
     cache.ensure(client, lab, helper_image)
     if vendors:
         vendor.ensure(client, lab, vendors.result())
+    if registry_image:
+        report(f"no image registry answers: stand-in for Docker Hub at {registry.url(lab)}")
+        registry.ensure(client, lab, registry_image.result())
     if b2_image:
         report(f"stand-in for B2 at {b2_container.endpoint(lab)}")
         b2_container.ensure(client, lab, b2_image.result())

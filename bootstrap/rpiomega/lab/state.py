@@ -24,7 +24,7 @@ class Lab:
     """One lab. `subnet` is empty until the network exists; `limits` is what this host cannot give its Pis.
 
     `vendor`: whose repositories are served: "docker", "docker salt", or "" for none (the distribution's Docker then).
-    `b2`: whether a stand-in for Backblaze B2 runs.
+    `b2`: whether a stand-in for Backblaze B2 runs. `registry`: whether one for Docker Hub does.
     """
 
     name: str
@@ -34,6 +34,7 @@ class Lab:
     stack: str = "networkmanager"
     vendor: str = "docker"
     b2: bool = False
+    registry: bool = False
     limits: dict[str, str] = field(default_factory=dict)
 
     @property
@@ -77,7 +78,7 @@ class Lab:
 
     def address(self, number: int) -> str:
         """Return an address of the lab's network: 1 is this machine, 2 DHCP and DNS, 3 the cache, 4 the vendors,
-        5 the stand-in for B2.
+        5 the stand-in for B2, 6 that for Docker Hub.
         """
         return self.subnet.split("/")[0].rpartition(".")[0] + f".{number}"
 

@@ -1,0 +1,116 @@
+"""Runs in the registry's container: builds stand-ins for public images from Debian's packages, and pushes them.
+
+A stand-in has the environment, volume, stop signal and entrypoint of the official image, dash as `sh`, and busybox for
+all other tools. Formats: github.com/distribution/distribution, docs/content/spec (api.md, manifest-v2-2.md).
+"""
+
+from __future__ import annotations
+
+import gzip
+import hashlib
+import json
+import subprocess
+import tempfile
+import urllib.request
+from pathlib import Path
+from typing import Any
+
+TYPE = "application/vnd.docker"
+PATH = "PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
+# `add PATH...` copies files and folders to $out, with the shared libraries that they need.
+PRELUDE = """
+set -eu
+mkdir -p $out/usr/bin $out/usr/sbin $out/usr/lib $out/usr/lib64 $out/usr/local/bin
+for folder in bin sbin lib lib64; do ln -s usr/$folder $out/$folder; done
+add() { cp -a --parents "$@" $out; libraries "$@"; }
+libraries() {
+    find -L "$@" -type f \\( -perm -100 -o -name '*.so' \\) ! -name 'llvmjit*' -exec ldd {} + 2>/dev/null |
+        awk '/^\\t/ { for (i = 1; i <= NF; i++) if ($i ~ /^\\//) print $i }' | sort -u |
+        while read -r file; do mkdir -p "$out/usr$(dirname "${file#/usr}")"; cp -L "$file" "$out/usr${file#/usr}"; done
+}
+"""
+BASE = """
+mkdir -p $out/etc $out/root $out/run $out/var/lib && mkdir -m 1777 $out/tmp && ln -s /run $out/var/run
+cp -L /bin/dash $out/usr/bin/sh && cp "$(command -v busybox)" $out/usr/bin/ && libraries /bin/dash
+for applet in $(busybox --list); do [ -e $out/usr/bin/$applet ] || ln -s busybox $out/usr/bin/$applet; done
+printf 'root:x:0:0::/root:/bin/sh\\npostgres:x:999:999::/var/lib/postgresql:/bin/sh\\n' > $out/etc/passwd
+printf 'root:x:0:\\npostgres:x:999:\\n' > $out/etc/group
+add /usr/lib/locale/C.utf8 /usr/share/zoneinfo
+"""
+PYTHON = """
+python=$(readlink -f /usr/bin/python3)
+add $python /usr/lib/$(basename $python)
+for name in python python3; do ln -s $python $out/usr/local/bin/$name; done
+"""
+POSTGRES = """
+add /usr/lib/postgresql /usr/share/postgresql
+rm -rf $out/usr/lib/postgresql/*/lib/bitcode $out/usr/lib/postgresql/*/lib/llvmjit*
+cp /usr/bin/setpriv /lab/docker-entrypoint.sh $out/usr/local/bin/ && libraries /usr/bin/setpriv
+ln -s /usr/lib/postgresql/*/bin/* $out/usr/local/bin/
+echo "listen_addresses = '*'" | tee -a $out/usr/share/postgresql/*/postgresql.conf.sample
+install -d -o 999 -g 999 -m 1777 $out/var/lib/postgresql $out/var/lib/postgresql/data $out/run/postgresql
+mkdir $out/docker-entrypoint-initdb.d
+"""
+IMAGES: dict[str, tuple[str, dict[str, Any]]] = {
+    "python:3-slim": (PYTHON, {"Env": [PATH, "LANG=C.UTF-8"], "Cmd": ["python3"]}),
+    "postgres:17": (
+        POSTGRES,
+        {
+            "Env": [PATH, "LANG=C.UTF-8", "PGDATA=/var/lib/postgresql/data"],
+            "Entrypoint": ["docker-entrypoint.sh"],
+            "Cmd": ["postgres"],
+            "Volumes": {"/var/lib/postgresql/data": {}},
+            "ExposedPorts": {"5432/tcp": {}},
+            "StopSignal": "SIGINT",
+        },
+    ),
+}
+
+
+def layer(script: str) -> bytes:
+    """Return a tar of what a shell script writes to the folder $out."""
+    with tempfile.TemporaryDirectory() as out:
+        subprocess.run(["sh", "-c", f"out={out}; chmod 755 $out\n{PRELUDE}{script}"], check=True)
+        return subprocess.check_output(["tar", "--numeric-owner", "-C", out, "-c", "."])
+
+
+def digest(data: bytes) -> str:
+    return f"sha256:{hashlib.sha256(data).hexdigest()}"
+
+
+def send(method: str, url: str, data: bytes = b"", kind: str = "application/octet-stream") -> str:
+    """Send a request to the registry, and return the Location of its answer."""
+    opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+    with opener.open(urllib.request.Request(url, data, {"Content-Type": kind}, method=method)) as answer:
+        return answer.headers["Location"]
+
+
+def upload(repository: str, kind: str, data: bytes) -> dict[str, Any]:
+    """Upload a blob, and return its descriptor."""
+    send("PUT", f"{send('POST', f'{repository}/blobs/uploads/')}&digest={digest(data)}", data)
+    return {"mediaType": f"{TYPE}.{kind}", "size": len(data), "digest": digest(data)}
+
+
+def push(image: str, layers: list[bytes], settings: dict[str, Any]) -> None:
+    name, _, tag = image.partition(":")
+    repository = f"http://127.0.0.1/v2/library/{name}"
+    config = {
+        "architecture": subprocess.check_output(["dpkg", "--print-architecture"], text=True).strip(),
+        "os": "linux",
+        "config": {**settings, "Labels": {"rpiomega.lab.stand-in": f"not the official {image}: Debian's packages"}},
+        "rootfs": {"type": "layers", "diff_ids": [digest(tar) for tar in layers]},
+    }
+    kind = f"{TYPE}.distribution.manifest.v2+json"
+    manifest = {
+        "schemaVersion": 2,
+        "mediaType": kind,
+        "config": upload(repository, "container.image.v1+json", json.dumps(config).encode()),
+        "layers": [upload(repository, "image.rootfs.diff.tar.gzip", gzip.compress(tar, 1, mtime=0)) for tar in layers],
+    }
+    send("PUT", f"{repository}/manifests/{tag}", json.dumps(manifest).encode(), kind)
+
+
+if __name__ == "__main__":
+    base = layer(BASE)
+    for reference, (recipe, defaults) in IMAGES.items():
+        push(reference, [base, layer(recipe)], defaults)
