@@ -5,8 +5,9 @@ import subprocess
 from types import SimpleNamespace
 
 import pytest
+import yaml
 
-from rpiomega.lab import archives, engine, image, lifecycle, network
+from rpiomega.lab import archives, engine, image, lifecycle, network, sitefile
 from rpiomega.lab.engine import LabError
 from rpiomega.lab.state import Lab
 from rpiomega.site.schema import Consul
@@ -81,3 +82,29 @@ def test_an_image_that_was_there_before_the_lab_stays(tmp_path, monkeypatch, bef
     found = archives.consul(SimpleNamespace(images=engine_images), "trixie", print)
     assert found.path.exists()
     assert images == set(before)
+
+
+def test_up_keeps_the_owners_edits_of_the_site_file(tmp_path, monkeypatch):
+    monkeypatch.setattr("rpiomega.lab.state.ROOT", tmp_path)
+    lab = Lab("demo", subnet="192.168.140.0/24")
+    lab.save()
+    sitefile.write(lab, {"image": "consul:1"})
+    site = yaml.safe_load(lab.site_file.read_text())["rpiomega"]
+    site |= {"backup": {"bucket": "mine"}, "swarm": {"stacks": {"web": {"compose": "web.yml"}}}}
+    site["nodes"]["rpiomega-2"]["roles"] = ["worker"]
+    del site["nodes"]["rpiomega-3"]
+    text = "# my comment\n" + yaml.safe_dump({"rpiomega": site})
+    lab.site_file.write_text(text)
+
+    sitefile.write(lab, {"image": "consul:1"})
+    assert lab.site_file.read_text() == text
+
+    lab.nodes = 4
+    sitefile.write(lab, {"image": "consul:2"})
+    site["consul"]["image"] = "consul:2"
+    site["nodes"]["rpiomega-4"] = {"host": "192.168.140.14", "address": "192.168.140.114", "roles": ["worker"]}
+    assert yaml.safe_load(lab.site_file.read_text()) == {"rpiomega": site}
+
+    lab.site_file.unlink()
+    sitefile.write(lab, {"image": "consul:2"})
+    assert list(yaml.safe_load(lab.site_file.read_text())["rpiomega"]["nodes"]) == lab.node_names()

@@ -1,0 +1,199 @@
+"""A cluster of virtual Pis, as the tests drive it: with the commands of the README."""
+
+import json
+import subprocess
+import sys
+import time
+from concurrent.futures import ThreadPoolExecutor
+
+import yaml
+from salt.utils.dictupdate import update
+
+from rpiomega.lab import demo, engine, household, lifecycle, pi, remote
+
+BUCKET = "lab-backup"
+# Two releases of the engine in the lab's repository.
+OLDER, NEWER = "28.5.1", "28.5.2"
+
+
+class Cluster:
+    """The cluster of a lab. Commands and their durations are printed, for the report of a test that fails."""
+
+    def __init__(self, lab):
+        self.lab, self.names = lab, lab.node_names()
+        self.master = self.names[0]
+        self.kit = str(lab.folder / "kit.txt")
+
+    def command(self, *arguments):
+        """Return the argv of `rpiomega ARGUMENTS` for this lab."""
+        return [sys.executable, "-m", "rpiomega", *arguments, "--site", str(self.lab.site_file)]
+
+    def rpiomega(self, *arguments, timeout=1800):
+        """Run `rpiomega ARGUMENTS` on this machine; return the finished process."""
+        return run(self.command(*arguments), timeout)
+
+    def must(self, *arguments, timeout=1800):
+        """Run `rpiomega ARGUMENTS`, which has to succeed; return its standard output."""
+        done = self.rpiomega(*arguments, timeout=timeout)
+        assert done.returncode == 0, done.stdout + done.stderr
+        return done.stdout
+
+    def on(self, node, script, timeout=120, check=True):
+        """Run a shell script on a node as root; return its output."""
+        return remote.run(self.lab, node, f"sudo sh -c {remote.quote(script)}", timeout, check)
+
+    def on_master(self, command, timeout=120):
+        """Run a command on the master as pi; return its output."""
+        return remote.run(self.lab, self.master, command, timeout)
+
+    def salt(self, node, function, *arguments):
+        """Return the result of a Salt function on one node."""
+        command = ["sudo", "salt", "--out=json", "--static", node, function, *arguments]
+        return json.loads(self.on_master(remote.quote(*command)))[node]
+
+    def apply(self, states=""):
+        """Apply states, by default all, on all nodes at once; return node -> state id -> result."""
+        start, command = time.monotonic(), f"sudo salt --out=json --static '*' state.apply {states}"
+        text = remote.run(self.lab, self.master, command, demo.APPLY_BOUND, check=False)
+        print(f"$ {command}   # {time.monotonic() - start:.0f} s")
+        return json.loads(text)
+
+    def edit_site(self, **sections):
+        """Change the site file, as its owner does: `edit_site(docker={"version": "28.5.2"})`."""
+        content = update(yaml.safe_load(self.lab.site_file.read_text()), {"rpiomega": sections})
+        self.lab.site_file.write_text(yaml.safe_dump(content, sort_keys=False))
+
+    def set_up(self):
+        """Turn the blank boards into a cluster; with backups if the lab has a stand-in for B2."""
+        if self.lab.b2:
+            self.edit_site(backup={"bucket": BUCKET})
+        self.must("bootstrap")
+        self.must("accept")
+        if self.lab.b2:
+            self.must("backup", "init", "--admin-key-file", str(self.lab.folder / "b2-admin"))
+        assert failed(self.apply()) == {}
+        return self
+
+    def deploy(self, states="swarm"):
+        """Deploy the household stack and check it; return the results of the apply."""
+        household.add(self.lab)
+        self.must("bootstrap", self.master)
+        results = self.apply(states)
+        assert failed(results) == {}
+        household.check(self.lab)
+        return results
+
+    def running(self, service, nodes=None):
+        """Return those of `nodes`, by default of all, whose own engine runs a service of the household stack."""
+        command = f"docker ps -q --filter label=com.docker.swarm.service.name={household.STACK}_{service}"
+        return [node for node in nodes or self.names if self.on(node, command)]
+
+    def node_of(self, service):
+        """Return the one node that runs a service of the household stack."""
+        (node,) = self.running(service)
+        return node
+
+    def others(self, node):
+        """Return the names of all other nodes."""
+        return [name for name in self.names if name != node]
+
+    def new_cards(self, *nodes):
+        """Put blank boards in the place of nodes. The workstation still knows the old host keys at their addresses."""
+        known, client = self.lab.known_hosts.read_text().splitlines(), engine.connect()
+        with ThreadPoolExecutor() as pool:
+            list(pool.map(lambda node: pi.remove(client, pi.find(client, self.lab, node)), nodes))
+        lifecycle.up(client, self.lab, print)
+        # The lab itself logs in by the nodes' names.
+        fresh = [line for line in self.lab.known_hosts.read_text().splitlines() if line.split()[0] in nodes]
+        old = [line for line in known if line.split()[0] not in nodes]
+        self.lab.known_hosts.write_text("\n".join([*fresh, *old]) + "\n")
+
+    def forget_host_keys(self, *nodes):
+        """Run `ssh-keygen -R` for the addresses of nodes, as the docs say after a new card."""
+        for node in nodes:
+            for address in (self.lab.leased_address(node), self.lab.node_address(node)):
+                command = ["ssh-keygen", "-R", address, "-f", str(self.lab.known_hosts)]
+                subprocess.run(command, capture_output=True, check=True, timeout=30)
+
+    def swarm_id(self, manager=None):
+        """Return the swarm's ClusterID."""
+        return self.on(manager or self.master, "docker info -f '{{.Swarm.Cluster.ID}}'")
+
+    def swarm_nodes(self, manager=None):
+        """Return the swarm's nodes, sorted: "NAME Ready Active Reachable"; the leader is Reachable, too."""
+        columns = "{{.Hostname}} {{.Status}} {{.Availability}} {{.ManagerStatus}}"
+        lines = self.on(manager or self.master, f"docker node ls --format '{columns}'").splitlines()
+        return sorted(line.replace("Leader", "Reachable").strip() for line in lines)
+
+    def voters(self):
+        """Return the names of Consul's healthy voters, sorted."""
+        servers = self.salt(self.master, "consul.servers")["data"]["servers"]
+        return sorted(server["name"] for server in servers if server["voter"] and server["healthy"])
+
+    def wait_healthy(self):
+        """Wait until `rpiomega status` ends with 0, and each node of a cluster of managers is in service, once."""
+        expected = sorted(f"{name} Ready Active Reachable" for name in self.names)
+        poll("all managers in service", 120, lambda: self.swarm_nodes() == expected)
+        poll("all Consul servers to vote", 120, lambda: self.voters() == sorted(self.names))
+        poll("`rpiomega status` to end with 0", 120, lambda: self.rpiomega("status").returncode == 0)
+
+    def assert_converged(self):
+        """Assert that an apply succeeds and changes nothing."""
+        results = self.apply()
+        assert (failed(results), changed(results)) == ({}, {})
+
+
+def run(command, timeout, **options):
+    """Run a command of `rpiomega`, print it with its duration and output, and return the finished process."""
+    start = time.monotonic()
+    done = subprocess.run(
+        command, stdin=subprocess.DEVNULL, capture_output=True, text=True, timeout=timeout, check=False, **options
+    )
+    output = done.stderr if "--json" in command else done.stdout + done.stderr
+    print(f"$ {' '.join(command[2:])}   # exit code {done.returncode}, {time.monotonic() - start:.0f} s\n{output}")
+    return done
+
+
+def failed(results):
+    """Return node -> the comments of the states that did not succeed, for the nodes that have such states."""
+    found = {
+        node: [state["comment"] for state in states.values() if state["result"] is not True]
+        if isinstance(states, dict)
+        else [states]
+        for node, states in results.items()
+    }
+    return {node: comments for node, comments in found.items() if comments}
+
+
+def changed(results):
+    """Return "NODE STATE-ID" -> changes, for the states that have any."""
+    return {
+        f"{node} {state['__id__']}": state["changes"]
+        for node, states in results.items()
+        for state in states.values()
+        if state["changes"]
+    }
+
+
+def reboot(lab, node):
+    """Reboot a node from within, wait until it has booted and pi can log in."""
+    container = pi.find(engine.connect(), lab, node)
+    started = container.attrs["State"]["StartedAt"]
+    engine.run(container, "systemctl reboot", check=False)
+
+    def restarted():
+        container.reload()
+        return container.attrs["State"]["StartedAt"] != started
+
+    poll(f"{node} to go down and come back", 180, restarted)
+    pi.wait_booted(lab, node, container)
+    pi.wait_login(lab, node)
+
+
+def poll(what, timeout, probe):
+    """Wait until `probe()` is true, at most `timeout` seconds; the failure says what was waited for."""
+    deadline = time.monotonic() + timeout
+    while not (seen := probe()):
+        assert time.monotonic() < deadline, f"waited {timeout} s in vain for {what}; last seen: {seen!r}"
+        time.sleep(0.5)
+    return seen

@@ -1,0 +1,162 @@
+"""A cluster's life on one lab, with the household stack: after each step no acknowledged write may be lost.
+
+The tests are the steps, in their order; after one that fails the others are skipped. To work on one step:
+
+    RPIOMEGA_KEEP_LAB=1 .venv/bin/python -m pytest tests/lab/test_journey.py
+    RPIOMEGA_LAB=journey .venv/bin/python -m pytest tests/lab/test_journey.py -s -k replace
+"""
+
+import json
+import os
+import subprocess
+import sys
+import time
+from pathlib import Path
+
+import commands
+import pytest
+from lab_cluster import BUCKET, NEWER, OLDER, Cluster, changed, failed, poll, run
+
+from rpiomega.lab import demo, household, pi, remote, state
+from tests import restic_program
+
+pytestmark = pytest.mark.cluster
+POWER_CUT = 60  # seconds
+# An execution module that says what its job got from the memory of the minion.
+PROBE = "import sys\\n\\ndef seen(): return sorted(name for name in sys.modules if name.startswith('omega'))\\n"
+PROBE_PATH = "/var/cache/salt/minion/extmods/modules/probe_memory.py"
+
+
+@pytest.fixture(scope="module")
+def cluster(make_lab):
+    """Three blank boards and a stand-in for B2, or the lab that RPIOMEGA_LAB names."""
+    name = os.environ.get("RPIOMEGA_LAB")
+    return Cluster(state.existing(name) if name else make_lab("journey", 3, b2=True))
+
+
+@pytest.fixture(scope="module")
+def failures_before(request):
+    return request.session.testsfailed
+
+
+@pytest.fixture(autouse=True)
+def skip_after_a_failed_step(request, failures_before):
+    if request.session.testsfailed > failures_before:
+        pytest.skip("an earlier step of the journey has failed")
+
+
+def test_set_up(cluster):
+    cluster.edit_site(backup={"bucket": BUCKET}, docker={"version": OLDER})
+    cluster.must("bootstrap")
+    assert remote.run_everywhere(cluster.lab, "hostname") == {name: name for name in cluster.names}
+
+    cluster.on(cluster.master, "cp /etc/salt/pki/minion/minion.pub /etc/salt/pki/master/minions_pre/stranger")
+    cluster.must("accept")
+    keys = "cd /etc/salt/pki/master && echo minions/* minions_pre/* && rm minions_pre/stranger"
+    expected = {*(f"minions/{name}" for name in cluster.names), "minions_pre/stranger"}
+    assert set(cluster.on(cluster.master, keys).split()) == expected
+
+    cluster.must("backup", "init", "--admin-key-file", str(cluster.lab.folder / "b2-admin"))
+    assert failed(cluster.apply()) == {}
+
+
+def test_deploy(cluster):
+    """This is the second bootstrap and the second apply: they change nothing but the stack."""
+    changes = changed(cluster.deploy(states=""))
+    assert [name for name in changes if household.STACK not in name] == [], changes
+
+    # A minion that kept our modules in memory would mix old and new code after the next update of the formula.
+    remote.run_everywhere(cluster.lab, f"printf {remote.quote(PROBE)} | sudo tee {PROBE_PATH}")
+    seen = json.loads(cluster.on_master("sudo salt --out=json --static '*' probe_memory.seen"))
+    remote.run_everywhere(cluster.lab, f"sudo rm {PROBE_PATH}")
+    assert seen == dict.fromkeys(cluster.names, [])
+
+
+def test_back_up(cluster):
+    cluster.must("backup", "now")
+    cluster.must("backup", "drill")
+    cluster.must("backup", "kit", "--out", cluster.kit)
+    cluster.must("backup", "kit", "--check", cluster.kit)
+    cluster.must("verify")
+    status = commands.parsed(cluster.rpiomega("status", "--json"))
+    assert status["findings"] == []
+    assert (status["swarm"]["voters"], status["swarm"]["up"], status["swarm"]["quorum"]) == (3, 3, True)
+    household.check(cluster.lab)
+
+
+def test_power_cut_of_the_databases_node(cluster, docker):
+    node = cluster.node_of("db")
+    others, board = cluster.others(node), pi.find(docker, cluster.lab, node)
+    pi.kill(board)
+    end = time.monotonic() + POWER_CUT
+
+    def time_is_up():
+        assert cluster.running("db", others) == [], "the database runs on a node that does not have its data"
+        return time.monotonic() > end
+
+    try:
+        poll("the end of the power cut", 2 * POWER_CUT, time_is_up)
+        status = cluster.rpiomega("status")
+    finally:
+        board.start()
+        pi.wait_booted(cluster.lab, node, board)
+    assert status.returncode == 1
+    assert "household_db" in status.stdout
+    household.check(cluster.lab, timeout=240)
+    assert cluster.node_of("db") == node
+    cluster.wait_healthy()
+
+
+def test_maintenance(cluster):
+    node = cluster.node_of("inbox")
+    stay = [service for service in ("db", "notes", "sensors", "inbox") if cluster.node_of(service) == node]
+    cluster.must("maintenance", node)
+    assert [service for service in stay if cluster.running(service)] == []
+    assert cluster.running("web") == cluster.others(node)
+    cluster.must("maintenance", node, "--end")
+    household.check(cluster.lab)
+
+
+def test_replace_the_databases_node(cluster):
+    node = cluster.node_of("db")
+    cluster.must("backup", "now", node)
+    cluster.new_cards(node)
+    cluster.must("replace", node, "--yes", *(("--kit", cluster.kit) if node == cluster.master else ()))
+    household.check(cluster.lab)
+    assert cluster.node_of("db") == node
+    cluster.wait_healthy()
+
+
+def test_upgrade(cluster):
+    cluster.edit_site(docker={"version": NEWER})
+    cluster.must("upgrade", "docker")
+    versions = remote.run_everywhere(cluster.lab, "dpkg-query -W -f '${Version}' docker-ce")
+    assert [node for node, version in versions.items() if NEWER not in version] == []
+    household.check(cluster.lab)
+
+
+def test_restore_the_cluster_after_all_cards_and_the_workstation_burnt(cluster, tmp_path):
+    """The owner has the kit, and the SSH key of the blank boards."""
+    cluster.must("backup", "now")
+    swarm, site = cluster.swarm_id(), cluster.lab.site_file.read_text()
+    cluster.new_cards(*cluster.names)
+    cluster.forget_host_keys(*cluster.names)
+
+    checkout, home = tmp_path / "rpiomega", tmp_path / "home"
+    subprocess.run(["git", "clone", "-q", str(demo.ROOT), str(checkout)], check=True)
+    home.mkdir()
+    environment = {
+        "HOME": str(home),
+        "PATH": f"{Path(restic_program.path()).parent}:{os.defpath}",  # the test must not depend on restic's site
+        "PYTHONPATH": f"{checkout}/bootstrap:{checkout}/_utils",
+    }
+    (checkout / "pillar/site.sls").unlink()
+    command = [sys.executable, "-m", "rpiomega", "restore", "cluster", "--kit", cluster.kit]
+    done = run(command, 2400, cwd=checkout, env=environment)
+    assert done.returncode == 0, done.stdout + done.stderr
+
+    household.check(cluster.lab)
+    assert (checkout / "pillar/site.sls").read_text() == site
+    assert cluster.swarm_id() == swarm
+    cluster.wait_healthy()
+    cluster.assert_converged()
