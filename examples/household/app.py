@@ -1,10 +1,10 @@
 """The household's apps, in the standard library. Each serves HTTP on port 8000.
 
-    app.py sqlite FILE, app.py postgres HOST    a store that writes all the time
-        GET /                {"ticks": number of its own writes, "entries": {id: value}}
-        POST /ID/VALUE       adds an entry; answers after the commit
-    app.py web STORE...                         the front end
-        GET /                its hostname and the stores' ticks; /STORE/... is passed on to that store
+app.py sqlite FILE, app.py postgres HOST    a store that writes all the time
+    GET /                {"ticks": number of its own writes, "entries": {id: value}}
+    POST /ID/VALUE       adds an entry; answers after the commit
+app.py web STORE...                         the front end
+    GET /                its hostname and the stores' ticks; /STORE/... is passed on to that store
 """
 
 import base64

@@ -70,10 +70,7 @@ class Cluster(Nodes):
         if not self._all_on():
             self.say(f"lab {NAME}: its nodes are made or started")
             self._thaw()
-            known = self.lab.site_file.read_text() if self.lab.site_file.exists() else ""
             lifecycle.up(engine.connect(), self.lab, self.say)
-            if known:
-                self.lab.site_file.write_text(known)  # `lab up` writes its own again
         for node in self.names:
             self.equip(node)
         has = self.commit()

@@ -7,11 +7,13 @@ A file takes its labs down as it ends; files run side by side, so each names its
 import functools
 import logging
 import os
+from pathlib import Path
 
 import pytest
 from lab_cluster import Cluster, poll, reboot
 
 from rpiomega.lab import engine, lifecycle, remote, state
+from tests import restic_program
 
 logging.getLogger("urllib3").setLevel(logging.WARNING)
 
@@ -79,3 +81,9 @@ def finished(make_lab):
     if name := os.environ.get("RPIOMEGA_LAB"):
         return state.existing(name)
     return Cluster(make_lab("finished", 3)).set_up().lab
+
+
+@pytest.fixture
+def restic(monkeypatch):
+    """A restic on this machine's PATH: the restore of a master reads with it, and would download one otherwise."""
+    monkeypatch.setenv("PATH", str(Path(restic_program.path()).parent), prepend=os.pathsep)

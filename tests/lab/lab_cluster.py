@@ -74,9 +74,9 @@ class Cluster:
         assert failed(self.apply()) == {}
         return self
 
-    def deploy(self, states="swarm"):
+    def deploy(self, states="swarm", manager=None):
         """Deploy the household stack and check it; return the results of the apply."""
-        household.add(self.lab)
+        household.add(self.lab, manager)
         self.must("bootstrap", self.master)
         results = self.apply(states)
         assert failed(results) == {}
@@ -125,16 +125,20 @@ class Cluster:
         lines = self.on(manager or self.master, f"docker node ls --format '{columns}'").splitlines()
         return sorted(line.replace("Leader", "Reachable").strip() for line in lines)
 
-    def voters(self):
-        """Return the names of Consul's healthy voters, sorted."""
-        servers = self.salt(self.master, "consul.servers")["data"]["servers"]
-        return sorted(server["name"] for server in servers if server["voter"] and server["healthy"])
+    def wait_for_voters(self):
+        """Wait until all nodes are healthy voters of Consul."""
+
+        def voters():
+            servers = self.salt(self.master, "consul.servers")["data"]["servers"]
+            return sorted(server["name"] for server in servers if server["voter"] and server["healthy"])
+
+        poll("all Consul servers to vote", 120, lambda: voters() == sorted(self.names))
 
     def wait_healthy(self):
         """Wait until `rpiomega status` ends with 0, and each node of a cluster of managers is in service, once."""
         expected = sorted(f"{name} Ready Active Reachable" for name in self.names)
         poll("all managers in service", 120, lambda: self.swarm_nodes() == expected)
-        poll("all Consul servers to vote", 120, lambda: self.voters() == sorted(self.names))
+        self.wait_for_voters()
         poll("`rpiomega status` to end with 0", 120, lambda: self.rpiomega("status").returncode == 0)
 
     def assert_converged(self):

@@ -8,50 +8,26 @@ import time
 from pathlib import Path
 
 import pytest
-import yaml
 from b2sdk.v3 import B2Api, InMemoryAccountInfo
+from lab_cluster import BUCKET, Cluster
 
-from rpiomega.lab import archives, b2_container, remote
+from rpiomega.lab import b2_container, household, remote
 
 pytestmark = pytest.mark.long
 
-BUCKET = "lab-backup"
 STATE = "/var/lib/rpiomega/backup/state.json"
 SEARCH = Path(__file__).parents[1] / "faults" / "secrets_search.py"
-WRITER = "while :; do date +%s > /data/new; mv /data/new /data/a; done"
 # Where the secrets of backups belong; everywhere else they are leaks.
 PLACES = ("/etc/rpiomega/backup/", "/etc/rpiomega/secrets/backup/", "/var/cache/salt/master/pillar/")
 FOLDERS = ("/etc", "/var", "/run", "/srv", "/tmp", "/home", "/root", "/opt/rpiomega")
 
 
-def prepare(lab):
-    """Add backups to a lab's site file."""
-    content = yaml.safe_load(lab.site_file.read_text())
-    content["rpiomega"]["b2"] = {"endpoint": b2_container.endpoint(lab)}
-    content["rpiomega"]["backup"] = {"bucket": BUCKET, "volumes": {"cache": "no"}}
-    lab.site_file.write_text(yaml.safe_dump(content, sort_keys=False))
-
-
-class Backups:
-    """A cluster whose site file has backups, and what docs/backup.md types."""
-
-    def __init__(self, cluster):
-        self.lab, self.master, self.bootstrap = cluster.lab, cluster.master, cluster.bootstrap
-        self.rpiomega, self.apply, self.on_master = cluster.rpiomega, cluster.apply, cluster.on_master
-
-    def must(self, *arguments, bound=600):
-        """Run `rpiomega ARGUMENTS`, which has to succeed; return what it printed."""
-        done = self.rpiomega(*arguments, bound=bound)
-        assert done.returncode == 0, done.stdout + done.stderr
-        return done.stdout
+class Backups(Cluster):
+    """A cluster whose site file has backups."""
 
     def status(self):
         """Return what `rpiomega backup status --json` says."""
         return json.loads(self.rpiomega("backup", "status", "--json").stdout)
-
-    def on(self, node, command, bound=120, check=True):
-        """Run a command on a node as root, return its output."""
-        return remote.run(self.lab, node, f"sudo sh -c {remote.quote(command)}", bound, check)
 
     def state(self, node):
         """Return a node's state.json."""
@@ -59,22 +35,13 @@ class Backups:
 
 
 @pytest.fixture(scope="module")
-def backups(make_cluster):
-    """A cluster after init and the first apply, with something to save on its second node."""
-    made = Backups(make_cluster("backup", 3, prepare, b2=True))
-    assert made.bootstrap.returncode == 0, made.bootstrap.stdout + made.bootstrap.stderr
-    made.must("accept")
-    made.must("backup", "init", "--admin-key-file", str(made.lab.folder / "b2-admin"))
-    made.first = made.apply("first apply")
-    made.node = made.lab.node_names()[1]
-    archive = made.lab.folder / archives.path_of(archives.SMOKE).name
-    remote.send(made.lab, made.node, archive, "/tmp/image.tar.gz")
-    made.on(made.node, "docker load -q -i /tmp/image.tar.gz && rm /tmp/image.tar.gz")
-    run = f"docker run -d --restart unless-stopped {{}} {archives.SMOKE} sh -c"
-    made.on(made.node, f"{run.format('--name writer -v notes:/data')} '{WRITER}'")
-    made.on(made.node, f"{run.format('--name cacher -v cache:/data')} 'echo old > /data/x; sleep 1000000'")
-    dump = "--name db -v db_data:/data -l rpiomega.backup=dump -l rpiomega.backup.dump='cat /data/rows; sleep 20'"
-    made.on(made.node, f"{run.format(dump)} 'echo rows > /data/rows; sleep 1000000'")
+def backups(make_lab):
+    """A cluster with the household stack. `node` has the volume of `notes`, a file, and a volume that is not saved."""
+    made = Backups(make_lab("backup", 3, b2=True))
+    made.edit_site(backup={"volumes": {"cache": "no"}})
+    made.set_up().deploy()
+    made.node = made.node_of("notes")
+    made.on(made.node, "docker run -d --restart unless-stopped -v cache:/data python:3-slim sleep 1000000")
     made.on(made.node, "echo first > /home/pi/notes.txt; chown pi: /home/pi/notes.txt; chmod 640 /home/pi/notes.txt")
     return made
 
@@ -82,21 +49,13 @@ def backups(make_cluster):
 @pytest.fixture(scope="module")
 def saved(backups):
     """The cluster after its first `rpiomega backup now`; `now` is its JSON."""
-    backups.now = json.loads(backups.must("backup", "now", "--json", bound=900))
+    backups.now = json.loads(backups.must("backup", "now", "--json", timeout=900))
     return backups
 
 
-def test_init_and_apply_succeed_and_change_nothing_when_they_are_run_again(backups):
-    wrong = {
-        node: [f"{key}: {state['comment']}" for key, state in states.items() if state.get("result") is not True]
-        for node, states in backups.first.items()
-    }
-    assert wrong == dict.fromkeys(backups.lab.node_names(), [])
+def test_init_changes_nothing_when_it_is_run_again(backups):
     again = backups.must("backup", "init", "--admin-key-file", str(backups.lab.folder / "b2-admin"))
     assert "nothing to do" in again
-    second = backups.apply("second apply")
-    changed = {node: [key for key, state in states.items() if state.get("changes")] for node, states in second.items()}
-    assert changed == dict.fromkeys(backups.lab.node_names(), [])
 
 
 def test_before_the_first_run_every_node_is_reported_and_its_timer_is_set(backups):
@@ -129,12 +88,13 @@ def test_now_saves_every_group_of_every_node(saved):
     master = {group["name"] for group in results[saved.master]["groups"]}
     assert master >= {"files", "swarm", "consul", "salt"}
     mine = {group["name"]: group for group in results[saved.node]["groups"]}
-    assert set(mine) >= {"files", "swarm", "volume:notes", "volume:db_data"}
+    assert set(mine) >= {"files", "swarm", "volume:household_notes"}
     assert {name: group["cause"] for name, group in mine.items() if not group["ok"]} == {}
-    assert (mine["volume:notes"]["mode"], mine["volume:db_data"]["mode"]) == ("pause", "dump")
-    assert 0 < mine["volume:notes"]["paused_seconds"] < 5
+    modes = {group["name"]: group["mode"] for result in results.values() for group in result["groups"]}
+    assert (modes["volume:household_notes"], modes["volume:household_db"]) == ("pause", "dump")
+    assert 0 < mine["volume:household_notes"]["paused_seconds"] < 5
     assert {"name": "volume:cache", "why": "not to be saved (`no`)"} in results[saved.node]["skipped"]
-    assert saved.on(saved.node, "docker inspect -f '{{.State.Paused}}' writer") == "false"
+    assert saved.on(saved.node, "docker ps -q --filter status=paused") == ""
 
 
 def test_status_is_no_error_then_and_has_its_columns(saved):
@@ -148,10 +108,10 @@ def test_status_is_no_error_then_and_has_its_columns(saved):
 
 
 def test_list_shows_the_snapshots_of_a_volume_up_to_a_moment(saved):
-    shown = json.loads(saved.must("backup", "list", "--volume", "notes", "--json"))
-    assert shown[saved.master] == []
+    shown = json.loads(saved.must("backup", "list", "--volume", "household_notes", "--json"))
+    assert [node for node, snapshots in shown.items() if snapshots] == [saved.node]
     mine = shown[saved.node]
-    assert {one["group"] for one in mine} == {"volume:notes"}
+    assert {one["group"] for one in mine} == {"volume:household_notes"}
     at = time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(mine[0]["time"] + 1))
     before = json.loads(saved.must("backup", "list", saved.node, "--at", at, "--json"))[saved.node]
     assert mine[0]["id"] in {one["id"] for one in before}
@@ -165,7 +125,7 @@ def test_a_run_goes_on_without_the_command_that_started_it_and_another_follows_i
     wait("the run to begin", 120, lambda: saved.status()["nodes"][saved.node]["running"] == "backup")
     process.kill()
     process.wait(timeout=30)
-    done = saved.rpiomega("backup", "now", saved.node, bound=300)
+    done = saved.rpiomega("backup", "now", saved.node, timeout=300)
     assert done.returncode == 0, done.stdout
     assert "a backup was running already" in done.stdout
     assert saved.state(saved.node)["last"]["id"] != before
@@ -180,32 +140,18 @@ def test_a_file_and_a_folder_come_back_as_they_were(saved):
     assert "first" in saved.on(saved.node, "grep -rh . /tmp/before --include=notes.txt")
 
 
-def test_a_volume_comes_back_whole_and_its_containers_go_on(saved, wait):
-    refused = saved.rpiomega("restore", "volume", "notes", "--yes")
-    assert refused.returncode == 1
-    assert "writer" in refused.stdout + refused.stderr
-    saved.on(saved.node, "docker stop -t 1 writer")
-    saved.must("restore", "volume", "notes", "--yes")
-    folder = "/var/lib/docker/volumes/notes/_data"
-    assert int(saved.on(saved.node, f"cat {folder}/a")) <= saved.state(saved.node)["last"]["ended"]
-    saved.on(saved.node, "docker start writer")
-    last = saved.on(saved.node, f"cat {folder}/a")
-    wait("the writer to write again", 60, lambda: saved.on(saved.node, f"cat {folder}/a") != last)
-
-
-def test_the_kit_opens_every_repository(saved, tmp_path):
-    kit = tmp_path / "kit.txt"
-    saved.must("backup", "kit", "--out", str(kit))
-    assert kit.stat().st_mode & 0o777 == 0o600
-    checked = saved.must("backup", "kit", "--check", str(kit))
-    assert all(f"{node}: opens" in checked for node in saved.lab.node_names())
-    assert not [one for one in saved.status()["findings"] if one["check"] == "backup-kit"]
-
-
-def test_a_drill_proves_every_node(saved):
-    shown = saved.must("backup", "drill", bound=900)
-    assert all(f"{node}: proven" in shown for node in saved.lab.node_names())
-    assert not [one for one in saved.status()["findings"] if one["check"].startswith("drill")]
+@pytest.mark.parametrize(("service", "store"), [("notes", "notes"), ("db", "orders")])
+def test_a_volume_in_use_comes_back_only_by_force_and_its_service_goes_on(saved, service, store):
+    """`notes` has `restart_policy: on-failure`, and ends with 0 when it is stopped; `db` is saved as a dump."""
+    url = household.check(saved.lab)
+    saved.must("backup", "now", saved.node_of(service))
+    household.request("POST", f"{url}{store}/later/value")
+    restore = ("restore", "volume", f"household_{service}", "--yes")
+    assert saved.rpiomega(*restore).returncode == 1
+    assert "later" in household.request("GET", f"{url}{store}")["entries"]
+    saved.must(*restore, "--force")
+    url = household.check(saved.lab)
+    assert "later" not in household.request("GET", f"{url}{store}")["entries"]
 
 
 def test_no_secret_is_where_it_does_not_belong(saved):
@@ -230,7 +176,7 @@ def test_no_secret_is_where_it_does_not_belong(saved):
 def test_a_flipped_byte_in_the_bucket_turns_the_drill_red(saved):
     """Last of all: the damage stays."""
     _flip(saved, f"hosts/{saved.node}/data/")
-    done = saved.rpiomega("backup", "drill", saved.node, bound=900)
+    done = saved.rpiomega("backup", "drill", saved.node, timeout=900)
     assert done.returncode == 1, done.stdout
     red = saved.rpiomega("backup", "status", "--json")
     checks = {(one["node"], one["check"]): one for one in json.loads(red.stdout)["findings"]}

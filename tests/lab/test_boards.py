@@ -2,7 +2,11 @@
 
 import os
 
+import pytest
+
 from rpiomega.lab import lifecycle, pi, remote
+
+pytestmark = pytest.mark.long
 
 
 def test_boards_have_one_name_and_an_identity_each(boards):

@@ -9,6 +9,7 @@ import yaml
 
 from rpiomega.lab import remote
 
+pytestmark = pytest.mark.long
 # Each breaks one thing for real on rpiomega-2; `finds` is what the doctor must say of it.
 BREAKS = {
     "cmdline": ("printf 'console=tty1 rootwait\\n#root=/dev/mmcblk0p2\\n' > /boot/firmware/cmdline.txt", "error"),

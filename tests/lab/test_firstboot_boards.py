@@ -11,6 +11,7 @@ import yaml
 from rpiomega.firstboot import firstrun, plan, radio
 from rpiomega.lab import engine, lifecycle, pi, state
 
+pytestmark = pytest.mark.long
 NODE = "rpiomega-master"
 
 

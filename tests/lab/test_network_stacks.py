@@ -17,7 +17,7 @@ from rpiomega import agent, site, static_address
 from rpiomega.lab import engine, image, lifecycle, pi, state
 from rpiomega.ssh import Pool, Settings
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.long
 NODE = "rpiomega-master"
 ROLLBACK = 20
 

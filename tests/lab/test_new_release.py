@@ -11,11 +11,9 @@ import threading
 from pathlib import Path
 
 import pytest
-import yaml
-from test_backup_master import BOOK, load, must, on, page, prepare, with_data
-from test_master_lost import ask, changed, entries, voters, wrong
+from lab_cluster import Cluster, failed
 
-from rpiomega.lab import engine, lifecycle, pi, state
+from rpiomega.lab import household
 from tests import restic_program
 
 pytestmark = pytest.mark.long
@@ -46,52 +44,26 @@ def vendor(lab, folder, port):
     return {"version": version, "mirror": f"http://{gateway}:{port}", "sha256": sums}
 
 
-@pytest.fixture(scope="module")
-def cluster(make_cluster, mirror, wait):
-    """Three managers on the old release with backups, and two services whose data is on the last one."""
-
-    def site(lab):
-        prepare(lab)
-        content = yaml.safe_load(lab.site_file.read_text())
-        content["rpiomega"]["backup"]["restic"] = vendor(lab, *mirror)
-        lab.site_file.write_text(yaml.safe_dump(content, sort_keys=False))
-
-    return with_data(make_cluster("newrelease", 3, site, b2=True, release=OLD, vendor=""), wait)
-
-
-def new_card(lab, node):
-    """Write the new release to a node's card."""
-    client, lab = engine.connect(), state.existing(lab.name)
-    pi.remove(client, pi.find(client, lab, node))
-    lab.release = NEW
-    lifecycle.up(client, lab, print)
-
-
-def test_each_node_gets_the_new_release_and_its_data(cluster, tmp_path, wait):
-    lab, names = cluster.lab, cluster.lab.node_names()
-    master, other, last = names
-    kit = str(tmp_path / "kit")
-    for node in (last, other, master):
-        text = lab.site_file.read_text()
-        print(must(cluster, "maintenance", node, "--stop", "--reason", f"{OLD} to {NEW}"))
-        print(must(cluster, "backup", "now", node))
+def test_each_node_gets_the_new_release_and_its_data(make_lab, mirror):
+    lab = make_lab("newrelease", 3, b2=True, release=OLD, vendor="")
+    cluster = Cluster(lab)
+    cluster.edit_site(backup={"restic": vendor(lab, *mirror)})
+    cluster.set_up().deploy()
+    swarm, lab.release = cluster.swarm_id(), NEW
+    for node in reversed(cluster.names):
+        cluster.must("maintenance", node, "--stop", "--reason", f"{OLD} to {NEW}")
+        cluster.must("backup", "now", node)
         more = ()
-        if node == master:
-            must(cluster, "backup", "kit", "--out", kit)
-            more = ("--kit", kit)
-        print(must(cluster, "shutdown", node, "--yes"))
-        new_card(lab, node)
-        lab.site_file.write_text(text)
-        print(must(cluster, "replace", node, "--yes", *more, bound=2400))
-        if node == last:
-            load(cluster, last)  # their image is on no registry
-        assert f"VERSION_CODENAME={NEW}" in on(cluster, node, "cat /etc/os-release")
-        wait("three voters again", 120, lambda: voters(cluster) == sorted(names))
-        wait("the service to answer", 120, lambda: page(cluster, last, "data/text") == "kept")
-        assert on(cluster, last, f"cat {BOOK}") == "kept"
-    assert ask(cluster, other, "swarm.info")["cluster_id"] == cluster.id
-    assert entries(cluster, other) == sorted(f"{name} Ready Reachable" for name in names)
-    assert wrong(cluster.apply("apply")) == {}
-    again = cluster.apply("apply again")
-    assert (wrong(again), changed(again)) == ({}, {})
-    assert must(cluster, "status")
+        if node == cluster.master:
+            cluster.must("backup", "kit", "--out", cluster.kit)
+            more = ("--kit", cluster.kit)
+        cluster.must("shutdown", node, "--yes")
+        cluster.new_cards(node)
+        cluster.must("replace", node, "--yes", *more, timeout=2400)
+        assert f"VERSION_CODENAME={NEW}" in cluster.on(node, "cat /etc/os-release")
+        household.check(lab)
+        cluster.wait_for_voters()
+    assert cluster.swarm_id() == swarm
+    assert failed(cluster.apply()) == {}
+    cluster.assert_converged()
+    cluster.wait_healthy()

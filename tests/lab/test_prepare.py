@@ -15,6 +15,8 @@ from rpiomega.node.answers import Identity
 from rpiomega.site import load
 from rpiomega.ssh import Pool, Settings
 
+pytestmark = pytest.mark.long
+
 
 @pytest.fixture(scope="module")
 def lab(make_lab):

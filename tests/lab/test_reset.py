@@ -4,8 +4,9 @@ import json
 import re
 
 import pytest
+from lab_cluster import Cluster
 
-from rpiomega.lab import demo, engine, pi, smoke
+from rpiomega.lab import engine, pi, smoke
 
 pytestmark = pytest.mark.long
 # All that is on a board's card, without what the printed list calls logs, caches and package lists.
@@ -54,16 +55,10 @@ def unsaid(different, printed):
 
 
 @pytest.fixture(scope="module")
-def cluster(docker, make_cluster):
-    before = {}
-    made = make_cluster(
-        "reset", 3, lambda lab: before.update({node: look(docker, lab, node) for node in lab.node_names()})
-    )
-    assert made.bootstrap.returncode == 0, made.bootstrap.stdout + made.bootstrap.stderr
-    made.before = before
-    demo.accept(made.lab)
-    demo.apply(made.lab)
-    return made
+def cluster(docker, make_lab):
+    made = Cluster(make_lab("reset", 3))
+    made.before = {node: look(docker, made.lab, node) for node in made.names}
+    return made.set_up()
 
 
 def status(cluster):
@@ -97,14 +92,14 @@ def test_one_board_is_given_back_while_the_others_go_on(docker, cluster):
     lab, node = cluster.lab, "rpiomega-3"
     cluster.on_node = lambda command: engine.run(pi.find(docker, lab, node), command)
     cluster.on_node("docker volume create db")
-    ahead = cluster.rpiomega("reset", node, "--dry-run", bound=600)
+    ahead = cluster.rpiomega("reset", node, "--dry-run", timeout=600)
     assert ahead.returncode == 0, ahead.stdout + ahead.stderr
     assert "1 volume (db)" in ahead.stdout
-    done = cluster.rpiomega("reset", node, "--yes", bound=900)
+    done = cluster.rpiomega("reset", node, "--yes", timeout=900)
     assert done.returncode == 0, done.stdout + done.stderr
     assert "1 volume (db)" in done.stdout
     assert unsaid(differences(cluster.before[node], look(docker, lab, node)), done.stdout) == []
-    again = cluster.rpiomega("reset", node, "--yes", "--delete-data", bound=600)
+    again = cluster.rpiomega("reset", node, "--yes", "--delete-data", timeout=600)
     assert again.returncode == 0, again.stdout + again.stderr
     assert cluster.on_node("ls /var/lib/docker") == ""
     assert status(cluster)["swarm"]["voters"] == 2
@@ -112,9 +107,9 @@ def test_one_board_is_given_back_while_the_others_go_on(docker, cluster):
 
 def test_a_cluster_ends_and_its_boards_are_as_before(docker, cluster):
     lab = cluster.lab
-    done = cluster.rpiomega("reset", "--all", "--yes", bound=1200)
+    done = cluster.rpiomega("reset", "--all", "--yes", timeout=1200)
     assert done.returncode == 0, done.stdout + done.stderr
     for node in lab.node_names():
         assert unsaid(differences(cluster.before[node], look(docker, lab, node)), done.stdout) == [], node
-    again = cluster.rpiomega("reset", "--all", "--yes", bound=600)
+    again = cluster.rpiomega("reset", "--all", "--yes", timeout=600)
     assert again.returncode == 0, again.stdout + again.stderr

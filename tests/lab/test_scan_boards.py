@@ -4,8 +4,11 @@ import subprocess
 import sys
 
 import commands
+import pytest
 
 from rpiomega.lab import engine, pi
+
+pytestmark = pytest.mark.long
 
 
 def scan(lab, *arguments):

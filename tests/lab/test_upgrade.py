@@ -7,19 +7,17 @@ import re
 import signal
 import socket
 import subprocess
-import sys
 import threading
 import time
 import urllib.error
 import urllib.request
 
 import pytest
-import yaml
+from lab_cluster import NEWER, OLDER, Cluster, reboot
 
-from rpiomega.lab import archives, remote, sitefile
+from rpiomega.lab import archives, household, remote, sitefile, smoke
 
 pytestmark = pytest.mark.long
-OLDER, NEWER = "28.5.1", "28.5.2"
 NODES = 5
 # Each service's port on the nodes that run it, and its tasks. Both start on another node before they stop on theirs.
 SERVICES = {"web": (8098, 2), "one": (8099, 1)}
@@ -27,24 +25,13 @@ SERVICES = {"web": (8098, 2), "one": (8099, 1)}
 VOTERS = {"swarm": 2377, "Consul": 8300}
 
 
-def pin(lab, version):
-    content = yaml.safe_load(lab.site_file.read_text())
-    content["rpiomega"]["docker"]["version"] = version
-    lab.site_file.write_text(yaml.safe_dump(content, sort_keys=False))
-
-
 @pytest.fixture(scope="module")
-def pinned(make_cluster):
-    """Five nodes with the older engine, and the services."""
-    cluster = make_cluster("upgrade", NODES, lambda lab: pin(lab, OLDER), vendor="docker")
-    assert cluster.bootstrap.returncode == 0, cluster.bootstrap.stdout + cluster.bootstrap.stderr
-    assert cluster.rpiomega("accept").returncode == 0
-    cluster.apply("first apply")
-    lab = cluster.lab
-    archive = lab.folder / archives.path_of(archives.SMOKE).name
-    for node in lab.node_names():
-        remote.send(lab, node, archive, "/tmp/web.tar.gz")
-    remote.run_everywhere(lab, "sudo docker load -q -i /tmp/web.tar.gz")
+def pinned(make_lab):
+    """Five nodes with the older engine, the household stack, and the services that have to answer all the time."""
+    cluster = Cluster(make_lab("upgrade", NODES))
+    cluster.edit_site(docker={"version": OLDER})
+    cluster.set_up().deploy()
+    smoke.load(cluster.lab)
     for name, (port, tasks) in SERVICES.items():
         cluster.on_master(
             f"sudo docker service create --quiet --detach --name {name} --replicas {tasks} --update-order start-first "
@@ -161,7 +148,7 @@ def running(cluster):
 def test_all_is_upgraded_on_every_node_without_a_failed_request(pinned, wait):
     lab = pinned.lab
     wait("all tasks", 120, lambda: running(pinned))
-    pin(lab, NEWER)
+    pinned.edit_site(docker={"version": NEWER})
     remote.run_everywhere(lab, "sudo touch /run/reboot-required")
     before = boots(pinned)
     ahead = pinned.rpiomega("upgrade", "--dry-run")
@@ -171,10 +158,11 @@ def test_all_is_upgraded_on_every_node_without_a_failed_request(pinned, wait):
     assert len({node for _, node in steps}) == NODES
     assert ahead.stdout.count("clock, engine, swarm, Consul, published ports") == NODES
     ports = {port: name for node in lab.node_names() for port, name in answering(pinned, node).items()}
+    assert ports.pop(str(household.PORT)) == "household_web"
     assert ports == {str(port): name for name, (port, _) in SERVICES.items()}
     assert all(OLDER in version for version in engines(pinned))
     with Watch(lab) as watch:
-        command = [sys.executable, "-m", "rpiomega", "upgrade", "--site", str(lab.site_file)]
+        command = pinned.command("upgrade")
         run = subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True)
         first = ""
         for line in run.stdout:
@@ -194,7 +182,7 @@ def test_all_is_upgraded_on_every_node_without_a_failed_request(pinned, wait):
         assert "Drain" not in pinned.on_master("sudo docker node ls --format '{{.Availability}}'")
         again = pinned.rpiomega("upgrade", "--dry-run")
         rest = planned(again.stdout)
-        second = pinned.rpiomega("upgrade", bound=1800)
+        second = pinned.rpiomega("upgrade", timeout=1800)
         assert second.returncode == 0, second.stdout + second.stderr
     print(f"{first}{second.stdout}{watch}")
     pinned.upgraded = watch
@@ -205,6 +193,7 @@ def test_all_is_upgraded_on_every_node_without_a_failed_request(pinned, wait):
     assert pinned.on_master("sudo docker node ls --format '{{.Availability}}'").split() == ["Active"] * NODES
     assert watch.failed == {}
     assert max(watch.most_down.values()) <= 1
+    household.check(lab)
     assert pinned.rpiomega("upgrade", "--dry-run").stdout == "nothing to do\n"
 
 
@@ -224,12 +213,13 @@ def test_nodes_reboot_one_by_one_the_master_too(pinned):
         remote.run(lab, name, "sudo touch /run/reboot-required")
     ahead = planned(pinned.rpiomega("upgrade", "os", "--dry-run").stdout)
     with Watch(lab) as watch:
-        done = pinned.rpiomega("upgrade", "os", bound=1200)
+        done = pinned.rpiomega("upgrade", "os", timeout=1200)
     assert done.returncode == 0, done.stdout + done.stderr
     assert taken(done.stdout) == ahead
     assert rebooted(pinned, before) == [master, last]
     assert watch.failed == {}
     assert max(watch.most_down.values()) <= 1
+    household.check(lab)
 
 
 def test_salt_alone_does_the_same(pinned):
@@ -264,7 +254,7 @@ def test_the_same_by_hand_takes_services_down(pinned, wait):
         return not shown.strip() and running_elsewhere(node)
 
     def running_elsewhere(node):
-        shown = on_other(node, "service ls --format '{{.Replicas}}'").split()
+        shown = on_other(node, "service ls -f name=web -f name=one --format '{{.Replicas}}'").split()
         return all(one.split("/")[0] == one.split("/")[1] for one in shown)
 
     with Watch(lab) as watch:
@@ -273,7 +263,7 @@ def test_the_same_by_hand_takes_services_down(pinned, wait):
             wait(f"{node} to be empty", 120, lambda node=node: empty(node))
             install = "sudo apt-get install -qq --yes --allow-downgrades --allow-change-held-packages"
             remote.run(lab, node, f"v=$({find}); {install} docker-ce=$v docker-ce-cli=$v", 600)
-            pinned.reboot(node)
+            reboot(lab, node)
             wait(f"{node} to be ready", 300, lambda node=node: state(node) == "ready")
             on_other(node, f"node update --availability active {node}")
     print(f"by hand: {watch}")

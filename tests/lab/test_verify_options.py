@@ -1,6 +1,6 @@
 """With every option of the site on, all checks hold; with them taken away again as well, and nothing of them goes on.
 
-`test_verify_red.py` sees checks fail on a lab that has most options off. Here one virtual Pi has them all.
+`test_finished_cluster.py` sees checks fail on a lab that has most options off. Here one virtual Pi has them all.
 """
 
 import json
@@ -8,6 +8,7 @@ import os
 
 import pytest
 import yaml
+from lab_cluster import Cluster
 from salt.utils.dictupdate import update
 
 from rpiomega.lab import demo, engine, remote, vendor
@@ -66,12 +67,12 @@ class Node:
 
     def bootstrap(self):
         """Bring the site file to the node."""
-        done = self.cluster.rpiomega("bootstrap", bound=600)
+        done = self.cluster.rpiomega("bootstrap", timeout=600)
         assert done.returncode == 0, done.stdout + done.stderr
 
     def verified(self):
         """Return what `rpiomega verify` says: check -> result, failures with their cause."""
-        done = self.cluster.rpiomega("verify", "--json", bound=600)
+        done = self.cluster.rpiomega("verify", "--json", timeout=600)
         (report,) = json.loads(done.stdout)["nodes"].values()
         assert not report["error"], report["error"]
         return {row["check"]: row["cause"] if row["result"] == "failed" else row["result"] for row in report["checks"]}
@@ -86,9 +87,9 @@ class Node:
 
 
 @pytest.fixture(scope="module")
-def node(make_cluster):
+def node(make_lab):
     """The virtual Pi after its first apply, with every option on."""
-    node = Node(make_cluster("options", 1))
+    node = Node(Cluster(make_lab("options", 1)))
     node.site(**options(node.lab))
     node.bootstrap()
     node.cluster.on_master(f"sudo mkdir {DISK} && sudo mount -t tmpfs none {DISK}")

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 
 import click
 
-from rpiomega.lab import remote, smoke
+from rpiomega.lab import household, remote, smoke
 from rpiomega.lab.engine import LabError
 from rpiomega.lab.phases import Phases
 from rpiomega.lab.state import Lab
@@ -38,6 +38,8 @@ def run(bring_up: Callable[[], Lab], phases: Phases) -> Lab:
         verify(lab)
     with phases.phase("smoke service"):
         check_service(lab)
+    with phases.phase("household stack"):
+        deploy_household(lab)
     click.echo()
     _rpiomega(lab, "status", 120)
     return lab
@@ -73,6 +75,15 @@ def check_service(lab: Lab) -> None:
             click.echo(f"overlay network: {len(pairs)} of {lab.nodes * (lab.nodes - 1)} directions carry traffic")
 
 
+def deploy_household(lab: Lab) -> None:
+    """Deploy the household stack as a stack of the site file, and check it. It stays for the owner to try things."""
+    master = lab.node_names()[0]
+    household.add(lab)
+    _rpiomega(lab, f"bootstrap {master}", 1800)
+    _on_master(lab, f"sudo salt {master} state.apply swarm", APPLY_BOUND)
+    click.echo(f"the household stack (examples/household) answers at {household.check(lab)}")
+
+
 def _on_master(lab: Lab, command: str, bound: float) -> None:
     master = lab.node_names()[0]
     click.secho(f"{master}$ {command}", fg="cyan")
@@ -81,7 +92,7 @@ def _on_master(lab: Lab, command: str, bound: float) -> None:
 
 def _rpiomega(lab: Lab, command: str, bound: float) -> None:
     """Run a command of `rpiomega` on the lab's site file, as a person would."""
-    arguments = [command, "--site", str(lab.site_file)]
+    arguments = [*command.split(), "--site", str(lab.site_file)]
     click.secho(f"$ {remote.quote('rpiomega', *arguments)}", fg="cyan")
     _stream([sys.executable, "-m", "rpiomega", *arguments], f"`rpiomega {command}`", bound)
 

@@ -28,10 +28,12 @@ class _NoAnswer(LabError):
     """A request has failed."""
 
 
-def add(lab: Lab) -> None:
-    """Put the stack's files and secret on the master, and the stack into the site file.
+def add(lab: Lab, manager: str | None = None) -> None:
+    """Put the stack's files on the master, its secret into the swarm, and the stack into the site file.
 
     The swarm has to exist. `rpiomega bootstrap` and the state `swarm` then deploy the stack.
+
+    :param manager: the node that creates the secret, if the master is no manager
     """
     master, folder = lab.node_names()[0], f"/srv/rpiomega/files/{STACK}"
     files = {name: (EXAMPLE / name).read_text() for name in ("compose.yml", "app.py")}
@@ -43,17 +45,16 @@ def add(lab: Lab) -> None:
         install = f"sudo install -D -m 644 /dev/stdin {folder}/{name}"
         remote.run(lab, master, f"{remote.quote('printf', '%s', text)} | {install}")
     create = f"head -c 18 /dev/urandom | base64 | sudo docker secret create {_SECRET} -"
-    remote.run(lab, master, f"sudo docker secret inspect {_SECRET} || {create}")
+    remote.run(lab, manager or master, f"sudo docker secret inspect {_SECRET} || {create}")
     sitefile.update(lab, {"swarm": {"stacks": {STACK: stack}}})
 
 
-def check(lab: Lab, write: bool = True, timeout: float = 120) -> str:
+def check(lab: Lab, timeout: float = 120) -> str:
     """Check that each service answers, that each writer makes progress, and that every acknowledged write is there.
 
     The acknowledged writes are in a ledger in the lab's folder. Their values are random, so a database that has started
-    empty never catches up.
+    empty never catches up. Each check adds an entry to each store: do not call it between a backup and its restore.
 
-    :param write: then add an entry to each store. False between a backup and its restore, which cannot have the entry
     :param timeout: seconds to wait for the services; missing data is an error at once
     :return: the URL of a web replica
     :raises LabError: naming the service that does not answer, or the entries that a store has lost
@@ -68,13 +69,13 @@ def check(lab: Lab, write: bool = True, timeout: float = 120) -> str:
         for node in lab.node_names():
             url = f"http://{lab.node_address(node)}:{PORT}"
             try:
-                replicas[_request("GET", url)["web"]] = url
+                replicas[request("GET", url)["web"]] = url
             except _NoAnswer as error:
                 errors.append(str(error))
         if len(replicas) < _replicas(lab):
             raise NotYet(f"{len(replicas)} of {_replicas(lab)} web replicas answer: {'; '.join(errors)}")
         url = list(replicas.values())[-1]
-        found = {store: _request("GET", f"{url}/{store}") for store in STORES}
+        found = {store: request("GET", f"{url}/{store}") for store in STORES}
         lost = {store: sorted(dict(ledger[store].items() - found[store]["entries"].items())) for store in STORES}
         if any(lost.values()):
             names = "; ".join(f"{store} lacks {', '.join(keys)}" for store, keys in lost.items() if keys)
@@ -85,9 +86,9 @@ def check(lab: Lab, write: bool = True, timeout: float = 120) -> str:
         return url
 
     url = until(healthy, timeout, f"the {STACK} stack", _NoAnswer, failure=lambda late: LabError(late.cause))
-    for store in STORES if write else ():
+    for store in STORES:
         key, value = f"entry{len(ledger[store]) + 1}_{secrets.token_hex(2)}", secrets.token_hex(8)
-        _request("POST", f"{url}/{store}/{key}/{value}")
+        request("POST", f"{url}/{store}/{key}/{value}")
         ledger[store][key] = value
         path.write_text(json.dumps(ledger, indent=1))
     return f"{url}/"
@@ -107,7 +108,7 @@ def _without_ipvs(lab: Lab) -> dict[str, Any]:
     return {"version": compose["version"], "services": services}
 
 
-def _request(method: str, url: str) -> Any:
+def request(method: str, url: str) -> Any:
     """Return the JSON of an answer; raise _NoAnswer with the error if there is none."""
     opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))  # the lab's addresses are local
     try:

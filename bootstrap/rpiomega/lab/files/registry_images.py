@@ -12,7 +12,6 @@ import json
 import subprocess
 import tempfile
 import urllib.request
-from pathlib import Path
 from typing import Any
 
 TYPE = "application/vnd.docker"

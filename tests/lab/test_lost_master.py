@@ -1,0 +1,242 @@
+"""The master's card is lost, in one way after the other, and the same cluster goes on; at last the master moves.
+
+One lab with the household stack, whose data is on the other nodes (docs/operations.md, docs/backup.md).
+"""
+
+import json
+import re
+import shlex
+import subprocess
+from pathlib import Path
+
+import pytest
+import yaml
+from lab_cluster import Cluster, failed
+
+from rpiomega.lab import household, remote
+
+pytestmark = [pytest.mark.long, pytest.mark.usefixtures("restic")]
+DOCUMENT = Path(__file__).parents[2] / "docs" / "backup.md"
+COPIED = "etc/rpiomega/secrets srv/rpiomega/files"
+OWN = "/srv/rpiomega/files/own.txt"
+SUMS = "sudo sh -c 'cd /etc && sha256sum rpiomega/secrets/consul/ca.pem salt/pki/master/master.pub'"
+CA = "cd /etc/rpiomega/secrets/consul && sha256sum ca.pem ca-key.pem gossip.key management.token"
+
+
+@pytest.fixture(scope="module")
+def cluster(make_lab, tmp_path_factory):
+    """Three managers with backups and the household stack, and a copy of the master's secrets and files."""
+    cluster = Cluster(make_lab("lostmaster", 3, b2=True)).set_up()
+    cluster.on(cluster.master, f"docker node update --availability pause {cluster.master}")
+    cluster.deploy()
+    cluster.on(cluster.master, f"docker node update --availability active {cluster.master}")
+    cluster.must("backup", "now")
+    cluster.must("backup", "kit", "--out", cluster.kit)
+    cluster.wait_healthy()  # until then the master is the only voter, and its loss the loss of Consul
+    cluster.id, cluster.task, cluster.record = cluster.swarm_id(), task(cluster), record(cluster)
+    cluster.sums, cluster.ca = cluster.on_master(SUMS), cluster.on(cluster.master, CA)
+
+    folder = tmp_path_factory.mktemp("copy")
+    (folder / "phrase").write_text("correct horse battery staple")
+    (folder / "phrase").chmod(0o600)
+    cluster.phrase, cluster.saved = ("--passphrase-file", str(folder / "phrase")), str(folder / "master")
+    cluster.copy = folder / "secrets.tar"
+    with cluster.copy.open("wb") as file:
+        over_ssh(cluster, f"sudo tar -C / -cpf - {COPIED}", stdout=file)
+    return cluster
+
+
+def put_back(cluster):
+    with cluster.copy.open("rb") as file:
+        over_ssh(cluster, "sudo tar -C / -xpf -", stdin=file)
+
+
+def over_ssh(cluster, command, **streams):
+    """Run a command on the master, with a file as its input or its output."""
+    argv = remote.argv(cluster.lab, cluster.master, command)
+    subprocess.run(argv, check=True, timeout=60, **streams)
+
+
+def record(cluster):
+    """The swarm's record in Consul with its indexes: what was written before, and not again."""
+    return cluster.salt(cluster.master, "consul.get", "key=rpiomega/swarm/record")["data"][0]
+
+
+def task(cluster):
+    """The database's container, and when it started."""
+    command = "docker ps -q --filter name=household_db | xargs docker inspect -f '{{.Id}} {{.State.StartedAt}}'"
+    return cluster.on(cluster.node_of("db"), command)
+
+
+def assert_same_cluster(cluster):
+    """Swarm and Consul are the old ones, the database never stopped, and another apply changes nothing."""
+    cluster.wait_healthy()
+    assert (cluster.swarm_id(), record(cluster), task(cluster)) == (cluster.id, cluster.record, cluster.task)
+    household.check(cluster.lab)
+    cluster.assert_converged()
+
+
+def test_with_its_secrets_put_back_the_cluster_is_the_old_one(cluster):
+    cluster.new_cards(cluster.master)
+    cluster.forget_host_keys(cluster.master)
+    done = cluster.rpiomega("bootstrap", "--new-master", timeout=600)
+    assert done.returncode == 0, done.stdout + done.stderr
+    put_back(cluster)
+    assert cluster.rpiomega("accept").returncode == 0
+    assert failed(cluster.apply()) == {}
+    assert_same_cluster(cluster)
+
+
+def test_without_its_secrets_no_second_cluster_begins(cluster):
+    cluster.new_cards(cluster.master)
+    cluster.forget_host_keys(cluster.master)
+    assert cluster.rpiomega("bootstrap", "--new-master", timeout=600).returncode == 0
+    assert cluster.rpiomega("accept").returncode == 0
+    said = failed(cluster.apply())
+    assert "no Consul cluster is started here" in " ".join(said.pop(cluster.master))
+    assert len(said) == 2
+    assert all("belongs to a Consul cluster with another" in " ".join(comments) for comments in said.values()), said
+    assert cluster.on_master("sudo docker ps -aq") == ""
+    assert task(cluster) == cluster.task
+
+    put_back(cluster)
+    cluster.on_master("sudo salt '*' saltutil.refresh_pillar")
+    assert failed(cluster.apply()) == {}
+    assert_same_cluster(cluster)
+
+
+def test_a_node_that_works_is_not_replaced(cluster):
+    done = cluster.rpiomega("replace", cluster.lab.node_names()[1], "--yes")
+    assert done.returncode == 1
+    assert "itself, and no blank one" in done.stderr
+
+
+def test_the_dead_master_is_replaced_with_its_saved_file(cluster):
+    cluster.sums = cluster.on_master(SUMS)  # the tests above have given the master new keys of Salt
+    cluster.must("save-master", cluster.saved, *cluster.phrase)
+    cluster.must("save-master", cluster.saved, "--check", *cluster.phrase)
+    cluster.must("backup", "now", cluster.master)
+    cluster.new_cards(cluster.master)
+    done = cluster.rpiomega("replace", cluster.master, "--yes")
+    assert (done.returncode, "give --saved FILE" in done.stderr) == (2, True)
+    cluster.must("replace", cluster.master, "--saved", cluster.saved, *cluster.phrase, "--yes")
+    assert cluster.on_master(SUMS) == cluster.sums
+    assert_same_cluster(cluster)
+
+
+def test_a_blank_board_and_the_kit_make_the_same_cluster_again(cluster):
+    lab, master = cluster.lab, cluster.master
+    cluster.on(master, "docker volume create notes && echo kept > /var/lib/docker/volumes/notes/_data/text")
+    cluster.on(master, "echo of-pi > /home/pi/letter && chown pi: /home/pi/letter")
+    cluster.must("backup", "now")
+    cluster.new_cards(master)
+    cluster.forget_host_keys(master)
+    lab.site_file.unlink()  # that of the backup is written again
+    shown = cluster.must("restore", "master", "--kit", cluster.kit, "--dry-run")
+    assert "would be written" in shown
+    done = cluster.must("restore", "master", "--kit", cluster.kit)
+    assert "left to do:" in done
+    assert "all is there as it was saved" in cluster.must("restore", "master", "--kit", cluster.kit)
+
+    cluster.must("bootstrap", timeout=1800)  # no --new-master, and no acceptance after it
+    assert cluster.on_master(SUMS) == cluster.sums
+    keys = json.loads(cluster.on(master, "salt-key --out=json -L"))
+    assert (sorted(keys["minions"]), keys["minions_pre"]) == (sorted(lab.node_names()), [])
+    answers = json.loads(cluster.on(master, "salt --out=json --static '*' test.ping"))
+    assert answers == dict.fromkeys(lab.node_names(), True)
+
+    assert failed(cluster.apply()) == {}
+    assert cluster.on(master, CA) == cluster.ca
+
+    shown = cluster.must("restore", "node", master, "--yes")
+    assert "not restored: /etc" in shown
+    assert cluster.on(master, "cat /var/lib/docker/volumes/notes/_data/text /home/pi/letter") == "kept\nof-pi"
+    cluster.must("backup", "now")
+    cluster.must("backup", "kit", "--check", cluster.kit)
+    assert_same_cluster(cluster)
+
+
+def documented():
+    """Return the commands of the section "All cards died", without their comments."""
+    section = re.search(r"^### All cards died\n(.*?)^##", DOCUMENT.read_text(), re.DOTALL | re.MULTILINE)[1]
+    lines = re.findall(r"^    (\S.*)$", section, re.MULTILINE)
+    return [re.sub(r"\s+#.*", "", line) for line in lines]
+
+
+def typed(cluster, line):
+    """Run a line of the document, with this lab's addresses, kit and known_hosts in the place of the example's."""
+    for number, name in enumerate(cluster.lab.node_names()):
+        line = line.replace(f"192.168.1.1{number}", cluster.lab.node_address(name))
+    words = shlex.split(line.replace("FILE", cluster.kit))
+    if words[0] == "ssh-keygen":
+        words += ["-f", str(cluster.lab.known_hosts)]
+        return subprocess.run(words, capture_output=True, text=True, check=True, timeout=30)
+    assert words[0] == "rpiomega", line
+    return cluster.rpiomega(*words[1:], timeout=2400)
+
+
+def test_all_blank_boards_and_the_kit_make_the_same_cluster_again_with_autolock(cluster):
+    """By the commands of the document. The journey does the same without autolock."""
+    cluster.edit_site(swarm={"spec": {"autolock": True}})
+    cluster.must("bootstrap")
+    assert failed(cluster.apply()) == {}
+    cluster.must("backup", "now")
+    cluster.new_cards(*cluster.names)
+    cluster.forget_host_keys(*cluster.names)
+    cluster.lab.site_file.unlink()
+    for line in documented():
+        done = typed(cluster, line)
+        assert done.returncode == 0, done.stdout + done.stderr
+    household.check(cluster.lab)
+    assert "SWMKEY" in cluster.on(cluster.master, "docker swarm unlock-key")
+    assert (cluster.swarm_id(), cluster.on(cluster.master, CA)) == (cluster.id, cluster.ca)
+    cluster.wait_healthy()
+    cluster.assert_converged()
+    cluster.task, cluster.record = task(cluster), record(cluster)
+
+
+def give_role(lab, master):
+    """Move the word `master` in the site file, as its owner does."""
+    content = yaml.safe_load(lab.site_file.read_text())
+    for name, node in content["rpiomega"]["nodes"].items():
+        node["roles"] = ["master", "manager"] if name == master else ["manager"]
+    lab.site_file.write_text(yaml.safe_dump(content, sort_keys=False))
+
+
+def masters(lab):
+    """The nodes on which a Salt master runs."""
+    states = remote.run_everywhere(lab, "systemctl is-active salt-master || true")
+    return [name for name, state in states.items() if state.strip() == "active"]
+
+
+def test_the_master_moves_also_after_the_workstation_died(cluster):
+    lab = cluster.lab
+    old, new, _ = lab.node_names()
+    cluster.on(old, f"echo mine > {OWN}")
+    done = cluster.rpiomega("move-master", new, "--yes")
+    assert (done.returncode, f"give that role to {new}" in done.stderr) == (2, True), done.stderr
+    give_role(lab, new)
+    done = cluster.rpiomega("bootstrap", timeout=600)
+    assert (done.returncode, f"`rpiomega move-master {new}`" in done.stdout) == (1, True), done.stdout
+    assert "2. stop the master of" in cluster.must("move-master", new, "--dry-run")
+    assert masters(lab) == [old]
+
+    command = cluster.command("move-master", new, "--yes")
+    with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as process:
+        for line in process.stdout:
+            print(line, end="")
+            if line.startswith("step 2 of 6"):
+                process.kill()
+    assert len(masters(lab)) <= 1
+    cluster.must("move-master", new, "--yes")
+    cluster.master = new
+
+    assert_same_cluster(cluster)
+    assert masters(lab) == [new]
+    assert remote.run(lab, new, SUMS) == cluster.sums
+    assert remote.run(lab, new, f"sudo cat {OWN}").strip() == "mine"
+    left = "sudo sh -c 'ls -d /etc/salt/pki/master /etc/rpiomega/secrets/consul /root/rpiomega-master-until-*'"
+    assert remote.run(lab, old, f"{left} 2>/dev/null || true").strip() == "", "no private key of a master is left"
+    assert "nothing to do" in cluster.must("move-master", new, "--yes")
+    for command in (["check"], ["upgrade", "--dry-run"], ["verify"]):
+        cluster.must(*command)
