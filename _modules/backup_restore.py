@@ -51,13 +51,16 @@ def volume(name, at=None, dry_run=False, force=False):
     """
     Restore a Docker volume of this node. The saved data is written beside the present data, compared with the manifest
     of the snapshot, and then exchanged for it; the present data is kept as _data.before-restore-DATE. A volume that is
-    saved as a dump is restored by the command of the label rpiomega.backup.restore, in the running container.
+    saved as a dump is restored by the command of the label rpiomega.backup.restore: in the running container, whose
+    database is first dumped to the file `kept`, or else in a temporary container without a network.
 
     :param name: the volume's name; a missing volume is created
     :param at: take the newest snapshot up to then (2026-11-28, '2026-11-28 14:00', or seconds since 1970); default: now
     :param dry_run: return what would be done, write nothing
-    :param force: also while containers use it: they are paused for the exchange, then restarted
-    :return: dict: as `file` returns it, and in_use (the names of the containers that use it)
+    :param force: also while containers use it: they are paused for the exchange, then restarted; also into a running
+        database
+    :return: dict: as `file` returns it, in_use (the names of the containers that use it) and stopped (services that do
+        not run again; then the exit code is 1: run `docker service update --force NAME` on a manager)
     :raises CommandExecutionError: containers use it; no snapshot has it; no space; the restored data is not what the
         manifest says; another run works; restic or the engine failed
 
@@ -69,7 +72,10 @@ def volume(name, at=None, dry_run=False, force=False):
     """
     with _engine() as client:
         wanted = restore.Wanted(at, bool(dry_run), bool(force))
-        return restore_volume.restore_volume(restic.own(), client, str(name), wanted, settings.Places()).data()
+        report = restore_volume.restore_volume(restic.own(), client, str(name), wanted, settings.Places())
+    if report.stopped:
+        __context__["retcode"] = 1
+    return report.data()
 
 
 @execution.errors_of_node
@@ -106,7 +112,7 @@ def node(at=None, dry_run=False, force=False, only=()):
     finally:
         if client is not None:
             client.close()
-    if any(one["failed"] for one in report["left"]):
+    if report["stopped"] or any(one["failed"] for one in report["left"]):
         __context__["retcode"] = 1
     return report
 

@@ -42,6 +42,8 @@ class Report:
     bytes: int = 0
     kept: str = ""
     in_use: list[str] = field(default_factory=list)
+    hint: str = ""  # the next step if `in_use` is why it is refused
+    stopped: list[str] = field(default_factory=list)  # services whose tasks the swarm has not replaced
     actions: list[str] = field(default_factory=list)
     seconds: float = 0.0
 

@@ -130,10 +130,11 @@ class Restore:
         any_row = groups.get("files") or next(iter(groups.values()))
         self.report = {"what": f"node {self.node}", "run": name, "snapshot": any_row["id"], "time": _ended(groups)}
         self.report.update(target="", dry_run=self.wanted.dry_run, files=0, bytes=0, actions=[], kept=[], left=[])
-        self.report["in_use"] = []
+        self.report.update(in_use=[], stopped=[])
         if "files" in groups:
             self._files(groups["files"])
-        for group in sorted(groups):
+        # Dumps last: the container that loads one may need its service's other volumes.
+        for group in sorted(groups, key=lambda group: (pick.mode_of(groups[group]) == "dump", group)):
             if group.startswith("volume:"):
                 self._volumes(group, groups[group])
         if not self.only:
@@ -250,7 +251,7 @@ class Restore:
             return
         wanted = Wanted(pick.taken(row), self.wanted.dry_run, self.wanted.force)
         done = restore_volume.restore_volume(self.repository, self.client, name, wanted, self.places)
-        if done.in_use and self.wanted.dry_run and not self.wanted.force and not done.target.startswith("container "):
+        if done.in_use and self.wanted.dry_run and not self.wanted.force:
             raise RestoreError("in_use", f"used by {', '.join(done.in_use)}", "", f"volume {name}")
         self._add(done)
 
@@ -274,6 +275,7 @@ class Restore:
 
     def _add(self, done: Report) -> None:
         self.report["files"] += done.files
+        self.report["stopped"] += done.stopped
         self.report["bytes"] += done.bytes
         self.report["actions"] += [f"{done.what}: {line}" if "volume" in done.what else line for line in done.actions]
         if done.kept and os.path.lexists(done.kept):

@@ -2,7 +2,8 @@
 Restores a volume: writes the saved data beside the present data, compares it with the manifest, exchanges the names.
 
 A journal in `state` has the inode number of the restored folder before anything is paused or renamed. With it `finish`
-completes or undoes an interrupted restore. At any moment the volume has all of the old data or all of the new.
+completes or undoes an interrupted restore. At any moment the volume has all of the old data or all of the new. A
+missing volume is created only when its data is complete, because its services may start as soon as it exists.
 """
 
 from __future__ import annotations
@@ -13,6 +14,8 @@ import os
 import shutil
 import tempfile
 import time
+from collections import Counter
+from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
@@ -31,7 +34,8 @@ if TYPE_CHECKING:
 
 BUSY = ("running", "paused", "restarting")
 RESTARTED = 60.0  # seconds until no container has the old data mounted
-_TASK = "com.docker.swarm.task.id"
+REPLACE_TIMEOUT = 30.0  # seconds until the swarm has replaced a task; its default restart delay is 5
+_TASK, _SERVICE = "com.docker.swarm.task.id", "com.docker.swarm.service.name"
 
 
 @dataclass
@@ -52,7 +56,8 @@ def restore_volume(
     Restore a volume of this node. Its present data is kept beside it as NAME.before-restore-DATE.
 
     :param name: of the volume; one that is missing is created as the manifest says
-    :param wanted: `force`: containers that use the volume are paused for the exchange, then restarted
+    :param wanted: `force`: containers that use the volume are paused for the exchange, then restarted; a
+        running database is dumped (`kept` of the report), then replaced by the saved dump
     :raises RestoreError: in_use, no_space, not_found, damaged (the restored data is not what the manifest says)
     :raises ResticError: as `restic.run`
     :raises omega.docker.engine.EngineError: the engine refused or does not answer
@@ -65,19 +70,20 @@ def restore_volume(
             stack.enter_context(disk(f"volume {name}"))
             ended = finish(client, name, places)
         found = _find(repository, client, name, at)
-        users = using(client, name)
-        report = _report(repository, found, name, users, wanted)
+        names = [one["name"] for one in found.manifest["volumes"]] if _is_dump(found) else [name]
+        users = list({item.id: item for one in names for item in using(client, one)}.values())
+        report = _report(repository, found, name, users, wanted, places)
         if ended:
             report.actions.insert(0, ended)
-        if users and not wanted.force and not (wanted.dry_run or _is_dump(found)):
-            cure = "stop them, or give --force, which pauses them for the exchange and restarts them"
-            raise RestoreError("in_use", f"used by {', '.join(report.in_use)}", cure, f"volume {name}")
+        if users and not wanted.force and not wanted.dry_run:
+            raise RestoreError("in_use", f"used by {', '.join(report.in_use)}", report.hint, f"volume {name}")
         if not wanted.dry_run:
             if _is_dump(found):
-                dump_restore.run(repository, client, found.row, found.manifest, users, places)
+                _restore_dump(repository, client, found, users, report, places)
             else:
                 _restore(repository, client, found, name, report, places)
             restored.caught_up(places.report, f"volume {name}")
+            report.stopped = _stopped_services(client, names, users)
     report.seconds = round(time.monotonic() - began, 1)
     return report
 
@@ -99,10 +105,16 @@ def finish(client: DockerClient, name: str, places: Places) -> str:
     noted = json.loads(files.read(path) or "null")
     if not noted:
         return ""
+    if "inode" not in noted:  # nothing was put in its place yet
+        dump_restore.clear(client, places)
+        for folder in noted["staging"]:
+            files.remove_tree(folder)
+        files.remove(path)
+        return f"undo the restore of {noted['begun']} that was interrupted: volume {name} is as it was before"
     quiesce.release(client, places.quiesced)
     data, kept, made, inode = noted["data"], noted["kept"], noted["made"], noted["inode"]
     if not os.path.lexists(data) and _inode(made) == inode:
-        os.rename(made, data)  # killed between the two steps of `placing.put`
+        os.rename(made, data)  # killed between the two steps of `placing.put`, or after the volume's creation
     if _inode(data) == inode:
         _restart(client, name, inode)
         done = f"complete the restore of {noted['begun']} that was interrupted: volume {name} has its data now"
@@ -110,7 +122,7 @@ def finish(client: DockerClient, name: str, places: Places) -> str:
         if _inode(kept) == inode:
             files.remove_tree(kept)
         done = f"undo the restore of {noted['begun']} that was interrupted: volume {name} has its data from before"
-    placing.cleared(data)
+    files.remove_tree(noted["staging"])
     files.remove(path)
     return done
 
@@ -145,26 +157,38 @@ def _find(repository: Repository, client: DockerClient, name: str, at: float | N
     return Found(row, manifest, source, volume or saved, data)
 
 
-def _report(repository: Repository, found: Found, name: str, users: list[Container], wanted: Wanted) -> Report:
+def _report(
+    repository: Repository, found: Found, name: str, users: list[Container], wanted: Wanted, places: Places
+) -> Report:
     row, when = found.row, pick.shown(pick.taken(found.row))
     report = Report(f"volume {name}", row["id"], pick.taken(row), found.data, wanted.dry_run)
     report.in_use = [item.name for item in users]
+    report.hint = "stop them, or give --force, which pauses them for the exchange and restarts them" * bool(users)
     if _is_dump(found):
-        item, command = dump_restore.target(name, found.manifest, users)
-        report.target = f"container {item.name}"
+        item = dump_restore.running_container(found.manifest, users)
+        command = dump_restore.restore_command(found.manifest, item)
         report.files, report.bytes = 1, int(found.manifest["dump"]["size"])
-        report.actions = [f"run `{command}` in container {item.name} with the dump of {when}"]
-        return report
-    size = fetch.measured(repository, row, found.source)
-    report.files, report.bytes = size["files"], size["bytes"]
+        if item:
+            report.target, report.kept = f"container {item.name}", dump_restore.kept_path(places, name)
+            report.hint = f"give --force, which dumps the running database, then replaces it by the dump of {when}"
+            report.actions = [
+                f"dump the present database of container {item.name}, and keep that as {report.kept}",
+                f"replace the database by the dump of {when}, without all changes since: run `{command}`",
+            ]
+            return report
+        action = f"load the dump of {when} with a temporary container of {found.manifest['container']['image']}"
+    else:
+        size = fetch.measured(repository, row, found.source)
+        report.files, report.bytes = size["files"], size["bytes"]
+        many = f"{report.files} entries, {report.bytes} bytes"
+        action = f"restore its data ({many}) from the snapshot of {when}, and compare it with its manifest"
     if not found.data:
         report.actions.append(f"create volume {name}")
     else:
         placing.refuse_mount(found.data)
-        fetch.room(found.data, size["bytes"], f"volume {name}")
+        fetch.room(found.data, report.bytes, f"volume {name}")
         report.kept = placing.kept_name(found.data, pick.stamp(time.time()))
-    many = f"{report.files} entries, {report.bytes} bytes"
-    report.actions.append(f"restore its data ({many}) from the snapshot of {when}, and compare it with its manifest")
+    report.actions.append(action)
     if users:
         report.actions.append(f"pause {', '.join(report.in_use)}")
     if report.kept:
@@ -178,25 +202,79 @@ def _report(repository: Repository, found: Found, name: str, users: list[Contain
 def _restore(
     repository: Repository, client: DockerClient, found: Found, name: str, report: Report, places: Places
 ) -> None:
-    if not found.data:
-        found.data = report.target = _create(client, name, found.volume)
-        fetch.room(found.data, report.bytes, f"volume {name}")
-        report.kept = placing.kept_name(found.data, pick.stamp(time.time()))
-    staging = placing.cleared(found.data)
-    try:
+    placing.refuse_mount(place := found.data or _future_place(client, found.volume or Volume(name)))
+    staging = placing.cleared(place)
+    fetch.room(staging, report.bytes, f"volume {name}")
+    with _staged(client, name, [staging], places):
         made = fetch.into(repository, found.row, found.source, staging, progress(places, report.what, report.bytes))
         _verify(found, made, name)
+    report.target = _install(client, found.volume or Volume(name), made, report.kept, places)
+
+
+def _restore_dump(
+    repository: Repository, client: DockerClient, found: Found, users: list[Container], report: Report, places: Places
+) -> None:
+    """Restore a dump into its running database; if none runs, build new files for all volumes of that database."""
+    with dump_restore.fetched(repository, found.row, found.manifest, report.what, places) as path:
+        if item := dump_restore.running_container(found.manifest, users):
+            dump_restore.into_running(client, item, found.manifest, path, report.kept)
+            return
+        volumes = [_volume(one) for one in found.manifest["volumes"]]
+        present = {one.name: volume_path(there) for one in volumes if (there := inspect(client, one.name))}
+        folders = {}
+        for number, one in enumerate(volumes):
+            placing.refuse_mount(place := present.get(one.name) or _future_place(client, one))
+            staging = f"{placing.staging(place)}-{number}"
+            files.remove_tree(staging)
+            os.makedirs(staging, mode=0o700)
+            folders[one.name] = os.path.join(staging, "data")
+        with _staged(client, volumes[0].name, [*map(os.path.dirname, folders.values())], places):
+            dump_restore.into_folders(client, found.manifest, path, folders, places)
+    for one in volumes:
+        data, named = present.get(one.name), one.name == (found.volume and found.volume.name)
+        kept = report.kept if named else placing.kept_name(data, pick.stamp(time.time())) if data else ""
+        data = _install(client, one, folders[one.name], kept, places)
+        report.target = data if named else report.target
+
+
+def _future_place(client: DockerClient, volume: Volume) -> str:
+    """Return a path on the file system that will have the data of a missing volume."""
+    with asking("the Docker Engine does not say where its data is"):
+        root = client.info()["DockerRootDir"]
+    # Not inside `volumes` if it can be avoided: the engine takes each folder there for a volume when it starts.
+    folder = volumes if os.path.ismount(volumes := os.path.join(root, "volumes")) else root
+    return data_of_bind(volume.options) or os.path.join(folder, "new-volume")
+
+
+@contextlib.contextmanager
+def _staged(client: DockerClient, name: str, folders: list[str], places: Places) -> Iterator[None]:
+    """Remove the staging folders if the block fails; if the process is killed, the next `finish` does."""
+    files.write(journal(places, name), json.dumps({"staging": folders, "begun": pick.shown(time.time())}), 0o600)
+    try:
+        yield
     except BaseException:
-        files.remove_tree(staging)
+        finish(client, name, places)
         raise
-    noted = {"volume": name, "data": found.data, "kept": report.kept, "made": made, "inode": _inode(made)}
-    noted.update(snapshot=found.row["id"], begun=pick.shown(time.time()))
+
+
+def _install(client: DockerClient, volume: Volume, made: str, kept: str, places: Places) -> str:
+    """Make the complete folder `made` the data of a volume, which is created if it is missing; return its path."""
+    name, there = volume.name, inspect(client, volume.name)
+    data = volume_path(there) if there else _create(client, name, volume)
+    if not kept and os.path.lexists(data):
+        try:
+            os.rmdir(data)  # the engine has just created it
+        except OSError:
+            kept = placing.kept_name(data, pick.stamp(time.time()))
+    noted = {"volume": name, "data": data, "kept": kept, "made": made, "inode": _inode(made)}
+    noted.update(staging=os.path.dirname(made), begun=pick.shown(time.time()))
     files.write(journal(places, name), json.dumps(noted), 0o600)
     try:
         with quiesce.paused(client, using(client, name), places.quiesced, "restore"):
-            placing.put(made, found.data, report.kept)
+            placing.put(made, data, kept or None)
     finally:
         finish(client, name, places)
+    return data
 
 
 def _verify(found: Found, made: str, name: str) -> None:
@@ -226,7 +304,7 @@ def _restart(client: DockerClient, name: str, inode: int) -> None:
         left = [item for item in using(client, name) if not _sees(client, item, name, inode)]
         for item in left:
             with asking(f"container {item.name} cannot be restarted"):
-                _again(client, item)
+                _again(client, item, name)
         return ", ".join(item.name for item in left)
 
     left = until_clear(stale, RESTARTED)
@@ -235,15 +313,35 @@ def _restart(client: DockerClient, name: str, inode: int) -> None:
         raise RestoreError("not_restored", f"still has the old data mounted: {left}", cure, f"volume {name}")
 
 
-def _again(client: DockerClient, item: Container) -> None:
+def _again(client: DockerClient, item: Container, name: str) -> None:
     """Restart a container within the time that it has to end; one that its owner had paused is paused again."""
     if _TASK in item.labels:
-        client.api.stop(item.id)  # the swarm starts another task in its place
+        # With `restart_policy: on-failure` the swarm does not replace a task that ends with 0, and a worker cannot
+        # update a service. So a task is killed, unless it has other data to close, or its label asks for a clean stop.
+        mounts = client.api.inspect_container(item.id)["Mounts"]
+        others = [one for one in mounts if one["RW"] and one["Type"] != "tmpfs" and one.get("Name") != name]
+        if others or item.status != "running" or item.labels.get("rpiomega.backup") == "stop":
+            client.api.stop(item.id)
+        else:
+            client.api.kill(item.id)
+            client.api.wait(item.id)
         return
     seconds = client.api.inspect_container(item.id)["Config"].get("StopTimeout")
     client.api.restart(item.id, timeout=10 if seconds is None else seconds)
     if item.status == "paused":
         client.api.pause(item.id)
+
+
+def _stopped_services(client: DockerClient, names: list[str], before: list[Container]) -> list[str]:
+    """Wait until the services that used these volumes have as many tasks here again; return those that do not."""
+
+    def tasks(items: Iterable[Container]) -> Counter[str]:
+        return Counter({item.id: item.labels[_SERVICE] for item in items if _SERVICE in item.labels}.values())
+
+    def missing() -> list[str]:
+        return sorted(tasks(before) - tasks(item for name in names for item in using(client, name)))
+
+    return list(until_clear(missing, REPLACE_TIMEOUT, ()))
 
 
 def _sees(client: DockerClient, item: Container, name: str, inode: int) -> bool:

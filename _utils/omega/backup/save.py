@@ -10,12 +10,13 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
-from omega.backup import at_rest, dump, manifest, pick, raft, restic
+from omega.backup import at_rest, dump, manifest, pick, raft, restic, standalone
 from omega.backup.facts import volume_path
 from omega.backup.plan import Group
 from omega.backup.progress import Progress
 from omega.backup.restic_errors import ResticError
 from omega.backup.settings import Places, Settings
+from omega.core import files
 
 if TYPE_CHECKING:
     from docker import DockerClient
@@ -131,11 +132,13 @@ def _dump(context: Context, item: Group) -> dict[str, Any]:
         counts = {"files": 1, "bytes": written["size"]}
         found = os.lstat(written["path"])
         sample = [{**{key: written[key] for key in ("path", "size", "sha256")}, "mtime": found.st_mtime_ns}]
-        sha = _manifest(context, item, sample, counts, {"dump": written})
+        container = standalone.describe(context.client, item.containers[0].id)
+        sha = _manifest(context, item, sample, counts, {"dump": written, "container": container})
         parent = last(context, item.name)
         return _entry(item, _backup(context, item, (written["path"],), parent, written["size"]), sha)
     finally:
         shutil.rmtree(folder, ignore_errors=True)
+        files.remove(manifest.path(context.places.run, item.name))  # it has the container's secrets
 
 
 @contextlib.contextmanager

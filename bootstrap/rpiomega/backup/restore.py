@@ -14,11 +14,13 @@ from omega.core import rfc3339
 from rpiomega import agent, reach
 from rpiomega.backup.following import follow
 from rpiomega.bulk import Row
-from rpiomega.errors import BadInput, NodeError
+from rpiomega.errors import BadInput, NodeError, last_line
 from rpiomega.node import answers, job_steps
 from rpiomega.report import count, local, printable, size
 from rpiomega.site import Site
-from rpiomega.ssh import Pool
+from rpiomega.ssh import Pool, shell
+
+START_TIMEOUT = 300  # seconds until a service runs again
 
 
 class NotSaved(NodeError):
@@ -90,7 +92,33 @@ def run(pool: Pool, site: Site, row: Row, wanted: Wanted, wait: float) -> dict[s
     name = uuid.uuid4().hex
     start = job_steps.RestoreStart(name, **vars(wanted))
     agent.run(remote, [start], row.event)
-    return judged(row.name, name, follow(remote, job_steps.RestoreFollow(name), row, "restore", wait))
+    result = judged(row.name, name, follow(remote, job_steps.RestoreFollow(name), row, "restore", wait))
+    for service in dict.fromkeys(result.get("stopped") or ()):
+        row.start("start services")
+        if cause := _start(pool, site, row, service):
+            hint = f"on a manager: docker service ps --no-trunc {service}; docker service update --force {service}"
+            left = {"name": f"service {service}", "why": f"it does not run again: {cause}", "cure": hint}
+            result.setdefault("left", []).append({**left, "failed": True})
+        else:
+            result["actions"].append(f"start service {service} again")
+    return result
+
+
+def _start(pool: Pool, site: Site, row: Row, service: str) -> str:
+    """Have a manager replace the tasks of a service, and wait until they run; return why they do not, else ""."""
+    update = shell("timeout", str(START_TIMEOUT), "docker", "service", "update", "--force", "--quiet", "--", service)
+    cause = "the site has no manager"
+    for manager in site.managers:
+        try:
+            remote = reach.connected(pool, site, manager.name, 10, row.log)
+            done = remote.run(remote.as_root(update), timeout=START_TIMEOUT + 30)
+        except NodeError as error:
+            cause = f"{manager.name}: {error.cause}"
+            continue
+        if done.returncode == 124:  # timeout(1)
+            return f"its tasks have not started within {START_TIMEOUT} s"
+        return last_line(done.stderr) or "the update failed" if done.returncode else ""
+    return cause
 
 
 def judged(node: str, name: str, ended: answers.Followed) -> dict[str, Any]:
@@ -111,10 +139,9 @@ def judged(node: str, name: str, ended: answers.Followed) -> dict[str, Any]:
 
 def refusal(wanted: Wanted, preview: dict[str, Any]) -> NodeError | None:
     """Return why a restore that was previewed would not be done, None if it would."""
-    if preview.get("in_use") and not wanted.force and not preview["target"].startswith("container "):
+    if preview.get("in_use") and not wanted.force:
         users = ", ".join(preview["in_use"])
-        cure = "stop them, or give --force, which pauses them for the exchange and restarts them"
-        return NodeError(f"volume {wanted.path}: used by {users}", cure)
+        return NodeError(f"volume {wanted.path}: used by {users}", printable(local(preview["hint"])))
     return None
 
 

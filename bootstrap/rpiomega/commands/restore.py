@@ -84,7 +84,7 @@ def file(
 @click.argument("name", metavar="NAME")
 @_options
 @click.option("--node", default="", metavar="NODE", help="The node of the volume; default: the one that saves it.")
-@click.option("--force", is_flag=True, help="Also while containers use it: they are paused, then restarted.")
+@click.option("--force", is_flag=True, help="Also while containers use it, or its database runs.")
 def volume(
     name: str,
     site_file: Path,
@@ -102,8 +102,9 @@ def volume(
     """Restore a Docker volume on the node that saved it.
 
     Its data is restored beside the present one, compared with the snapshot's manifest, then exchanged with it; the
-    present one is kept as _data.before-restore-DATE beside it. Exit codes: 0 done, 1 it failed, 2 bad input,
-    130 interrupted.
+    present one is kept as _data.before-restore-DATE beside it, and containers that use it are restarted. A dump
+    replaces a running database only after that was dumped to a file on the node. Exit codes: 0 done, 1 it failed,
+    2 bad input, 130 interrupted.
     """
     wanted = Wanted("volume", name, "", at, dry_run, force)
     nodes = (node,) if node else ()
@@ -117,7 +118,7 @@ def volume(
 @restore.command()
 @click.argument("name", metavar="NODE")
 @_options
-@click.option("--force", is_flag=True, help="Also volumes that containers use: they are paused, then restarted.")
+@click.option("--force", is_flag=True, help="Also volumes that containers use, and running databases.")
 def node(
     name: str,
     site_file: Path,

@@ -1,0 +1,183 @@
+"""Restores for services of a real swarm: a dump before its service exists, into a running database, and restarts."""
+
+import json
+import pathlib
+import uuid
+
+import backup_site
+import database_image
+import docker
+import pytest
+import tiny_image
+from dockerds import missing
+from test_backup_databases import recipes
+
+from omega.backup import dump_restore, restore_node, restore_volume
+from omega.backup.pick import RestoreError
+from omega.backup.restore import Wanted
+from omega.core.polling import until
+
+pytestmark = [pytest.mark.cluster, pytest.mark.skipif(bool(missing()), reason=missing())]
+
+daemon, node = backup_site.daemon, backup_site.node
+
+PASSWORD = "secret of the database"
+# As the official image: a temporary server on the Unix socket creates what the dump needs, then the real one starts.
+POSTGRES = """
+mkdir -p /run/postgresql; chown postgres /run/postgresql $PGDATA
+as="setpriv --reuid=postgres --regid=postgres --clear-groups"
+if [ ! -s $PGDATA/PG_VERSION ]; then
+  $as initdb --no-sync --auth=trust --pwfile=$POSTGRES_PASSWORD_FILE
+  $as pg_ctl -w -o "-c listen_addresses=" start
+  sleep 2; createuser -U postgres shop; createdb -U postgres -O shop app
+  $as pg_ctl -w -m fast stop
+fi
+exec $as postgres -c 'listen_addresses=*'
+"""
+POLITE = "trap 'exit 0' TERM; while :; do sleep 0.1; done"
+COPY = {
+    "rpiomega.backup": "dump",
+    "rpiomega.backup.dump": "cat /data/rows",
+    "rpiomega.backup.restore": "cat >/data/rows",
+}
+
+
+@pytest.fixture(scope="module", autouse=True)
+def swarm(daemon):
+    client = daemon.client()
+    client.swarm.init(advertise_addr=daemon.address)
+    client.close()
+
+
+class Service:
+    """A service with one task and a new volume."""
+
+    def __init__(self, node, script, image=tiny_image.TAG, target="/data", volume=None, mounts=(), **options):
+        self.node, self.volume = node, volume or node.volume().name
+        mounts = [f"{self.volume}:{target}", *mounts]
+        name = f"s{uuid.uuid4().hex[:8]}"
+        self.service = node.client.services.create(image, ["sh", "-ec", script], name=name, mounts=mounts, **options)
+        until(self.tasks, 60, "its task")
+
+    def tasks(self, **options):
+        label = f"com.docker.swarm.service.id={self.service.id}"
+        return self.node.client.containers.list(filters={"label": label}, ignore_removed=True, **options)
+
+    def run(self, *command):
+        code, output = self.tasks()[0].exec_run(command)
+        return output.decode().strip() or "done" if code == 0 else ""
+
+    def save(self):
+        report = self.node.run(only=[f"volume:{self.volume}"])
+        assert report["ok"], report
+        return report
+
+    def burn(self):
+        self.service.remove()
+        until(lambda: not self.tasks(all=True), 60, "the end of its task")
+        until(lambda: not self.node.client.api.remove_volume(self.volume), 30, passing=docker.errors.APIError)
+
+
+def restore(node, name, **options):
+    return restore_volume.restore_volume(node.repository, node.client, name, Wanted(**options), node.places)
+
+
+def restore_all(node, **options):
+    return restore_node.Restore(node.repository, node.client, "pi1", Wanted(**options), node.places).run()
+
+
+def inventory(node):
+    temporary = node.client.containers.list(all=True, filters={"label": "rpiomega.restore"})
+    staged = list(pathlib.Path(node.client.info()["DockerRootDir"]).glob(".rpiomega*"))
+    return {one.name for one in node.client.volumes.list()}, temporary, staged
+
+
+def test_postgresql_is_back_before_its_service_exists(node, daemon):
+    secret = node.client.secrets.create(name="db", data=PASSWORD)
+    options = {
+        "image": database_image.build(daemon.client(timeout=600)),
+        "target": "/var/lib/postgresql/data",
+        "env": ["PGDATA=/var/lib/postgresql/data", "POSTGRES_PASSWORD_FILE=/run/secrets/db", "TOKEN=of the service"],
+        "secrets": [docker.types.SecretReference(secret.id, "db")],
+        "container_labels": recipes()["postgres"]["labels"],
+    }
+    psql = ["psql", "-h", "127.0.0.1", "-U", "shop", "-At", "app", "-c"]
+    db = Service(node, POSTGRES, **options)
+    until(lambda: db.run(*psql, "create table notes as select generate_series(1, 900)"), 120, "PostgreSQL")
+    saved = db.save()
+    db.burn()
+    before = inventory(node)
+
+    report = restore_all(node)
+    assert not report["left"], report
+    assert inventory(node) == (before[0] | {db.volume}, [], [])
+    left = [path.read_text() for name in ("var", "run") for path in (node.root / name).rglob("*") if path.is_file()]
+    assert not [text for text in (json.dumps([saved, report]), *left) if PASSWORD in text or "of the service" in text]
+    again = Service(node, POSTGRES, volume=db.volume, **options)
+    assert until(lambda: again.run(*psql, "select count(*) from notes"), 60, "PostgreSQL") == "900"
+    again.burn()
+
+
+def test_a_dump_is_restored_though_its_app_does_not_start_alone(node, tmp_path):
+    (tmp_path / "peer").mkdir()
+    script = f"test -d /peer; echo saved >/data/rows; {POLITE}"
+    app = Service(node, script, mounts=[f"{tmp_path / 'peer'}:/peer:ro"], container_labels=COPY)
+    app.save()
+    app.burn()
+    (tmp_path / "peer").rmdir()
+    restore(node, app.volume)
+    assert (node.path(node.client.volumes.get(app.volume)) / "rows").read_text() == "saved\n"
+
+
+@pytest.mark.parametrize("mode", ["dump", "pause"])
+def test_a_restore_that_fails_leaves_no_volume(node, monkeypatch, mode):
+    labels = {**COPY, "rpiomega.backup": mode, "rpiomega.backup.restore": "exit 3"}
+    app = Service(node, f"echo saved >/data/rows; {POLITE}", container_labels=labels)
+    app.save()
+    app.burn()
+    before = inventory(node)
+
+    def damaged(*_):
+        raise RestoreError("damaged", "by the test")
+
+    monkeypatch.setattr(restore_volume, "_verify", damaged)
+    monkeypatch.setattr(dump_restore, "ACCEPT_TIMEOUT", 0)
+    assert [one["name"] for one in restore_all(node)["left"] if one["failed"]] == [f"volume {app.volume}"]
+    assert inventory(node) == before
+
+
+def test_a_running_database_is_replaced_only_with_force_and_is_kept(node):
+    app = Service(node, f"echo 113 >/data/rows; {POLITE}", container_labels=COPY)
+    app.save()
+    app.run("sh", "-c", "echo 280 >/data/rows")
+    with pytest.raises(RestoreError, match="--force"):
+        restore(node, app.volume)
+    assert [one["failed"] for one in restore_all(node)["left"]] == [True]
+    assert app.run("cat", "/data/rows") == "280"
+
+    (kept,) = map(pathlib.Path, restore_all(node, force=True)["kept"])
+    assert (app.run("cat", "/data/rows"), kept.read_text(), kept.stat().st_mode & 0o777) == ("113", "280\n", 0o600)
+
+    app.run("sh", "-c", ": >/data/rows")  # a database that cannot be dumped is not replaced
+    with pytest.raises(RestoreError, match="cannot be kept"):
+        restore(node, app.volume, force=True)
+    app.burn()
+
+
+def test_a_service_that_restarts_on_failure_runs_again_or_is_named(node, monkeypatch):
+    policy = docker.types.RestartPolicy("on-failure", delay=10**8)
+    app = Service(node, POLITE, restart_policy=policy)
+    app.run("sh", "-c", "echo saved >/data/rows")
+    app.save()
+    app.run("sh", "-c", "echo newer >/data/rows")
+    assert restore(node, app.volume, force=True).stopped == []
+    assert app.run("cat", "/data/rows") == "saved"
+
+    # With other data it is stopped cleanly; `rpiomega restore` then has a manager start it.
+    mounts = [f"{node.volume().name}:/other"]
+    second = Service(node, POLITE, volume=app.volume, mounts=mounts, restart_policy=policy)
+    app.service.remove()
+    until(lambda: not app.tasks(), 30)
+    monkeypatch.setattr(restore_volume, "REPLACE_TIMEOUT", 1)
+    assert restore(node, app.volume, force=True).stopped == [second.service.name]
+    second.service.remove()
