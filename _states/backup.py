@@ -10,7 +10,7 @@ import os
 from omega.backup import configured as backup_files
 from omega.backup import install, repositories, restic
 from omega.backup.stopping import managers, talk
-from omega.core import apt, pillar
+from omega.core import apt, pillar, restic_release
 from omega.core import files as core_files
 from omega.docker import packages
 
@@ -33,7 +33,7 @@ def _would(ret, comment):
 def restic_installed(
     name,
     source="auto",
-    version=install.NEWEST_TESTED,
+    version=restic_release.NEWEST_TESTED,
     sha256=None,
     mirror="",
     program=install.PROGRAM,

@@ -153,9 +153,7 @@ class Bootstrap:
         return remote
 
     def _first_steps(self, node: Node) -> list[JobStep]:
-        site, base = self.site, self.site_file.parent
-        bundle = site.sources.ca_bundle and base / Path(site.sources.ca_bundle).expanduser()
-        ca = bundle.read_text(encoding="utf-8", errors="replace") if bundle else ""  # its comments may not be UTF-8
+        site, ca = self.site, self._ca_bundle()
         nodes = {name: other.address for name, other in site.nodes.items()}
         files = [file for _, file in self._files()] if node is site.master else []
         return [
@@ -169,6 +167,17 @@ class Bootstrap:
             *prepare.steps(site),
             job_steps.Inventory(_salt_wanted(site), files, site.formula.branch),
         ]
+
+    def _ca_bundle(self) -> str:
+        name = self.site.sources.ca_bundle
+        path = self.site_file.parent / Path(name).expanduser()
+        return path.read_text(encoding="utf-8", errors="replace") if name else ""  # its comments may not be UTF-8
+
+    def _named(self) -> dict[str, str]:
+        """Return the small files that the site file names, for the master's backup; of Wi-Fi the derived key only."""
+        wifi = static_address.wifi_settings(self.site, self.site_file.parent) if self.site.network.manage else None
+        texts = {job_steps.CA_BUNDLE: self._ca_bundle(), job_steps.WIFI_SECRET: wifi.psk if wifi else ""}
+        return {key: text for key, text in texts.items() if text}
 
     def _job(self, remote: Remote, row: Row, steps: list[JobStep]) -> dict[str, dict[str, Any]]:
         return agent.run(remote, steps, row.event, self.options.dry_run)
@@ -229,7 +238,9 @@ class Bootstrap:
             files.append(file)
         text = self.site_file.read_text(encoding="utf-8")
         signers = list(site.formula.signers) if site.formula.remote else []
-        step = job_steps.Formula(site.formula.branch, text, site.formula.remote, signers, files=files)
+        step = job_steps.Formula(
+            site.formula.branch, text, site.formula.remote, signers, files=files, named=self._named()
+        )
         if site.formula.remote:
             return step
         here = formula.find(Path(__file__).parent)

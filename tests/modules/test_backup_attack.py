@@ -19,7 +19,7 @@ from click.testing import CliRunner
 from omega.backup import restic, restic_errors
 from omega.core.errors import Failure
 from rpiomega import cli
-from rpiomega.backup import kit, opening, phrase
+from rpiomega.backup import kit, phrase
 from rpiomega.commands import backup_keys
 from rpiomega.lab.b2 import server
 from rpiomega.node import backup_kit
@@ -171,11 +171,9 @@ def test_a_kit_is_checked_with_its_content_alone(cluster, tmp_path, monkeypatch)
     mark = (cluster.board.folder / "kit.json").read_text()
     assert backup_kit.digest(kit.read(file.read_text())) in mark
     assert not any(secret in checked.output for secret in (cluster.phrase, cluster.board.key("reader")[1]))
-    # by the master's restic, and from standard input
-    monkeypatch.setattr(opening, "local_restic", lambda: "")
+    # from standard input
     again = cluster.command(monkeypatch, "kit", "--check", "-", given=file.read_text())
     assert again.exit_code == 0, again.output
-    assert "with the restic of pi1" in again.output
     assert not list(pathlib.Path("/dev/shm").glob("rpiomega-kit.*"))
 
 

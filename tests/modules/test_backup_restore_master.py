@@ -10,17 +10,19 @@ import pathlib
 import shutil
 import subprocess
 import sys
+import time
 
 import backup_master
 import pytest
 import restic_program
 from click.testing import CliRunner
 
-from omega.backup import restic
+from omega.backup import fetch, restic
 from rpiomega import agent, cli
 from rpiomega.backup import kit as kits
 from rpiomega.backup import master
 from rpiomega.backup.reading import Reader
+from rpiomega.commands.restore_master import read_backup
 from rpiomega.errors import NodeError
 from rpiomega.lab.b2 import server
 from rpiomega.node import job_steps
@@ -250,3 +252,47 @@ def test_the_command_writes_a_missing_site_file_and_no_board_in_a_dry_run(lost, 
     site.write_text(backup_master.text(lost.service, cluster="other"))
     refused = CliRunner().invoke(cli.main, [*line, "--dry-run"])
     assert (refused.exit_code, "the kit is of cluster omega" in refused.output) == (1, True), refused.output
+
+
+def test_a_new_checkout_gets_the_site_file_and_the_files_that_it_names(lost, tmp_path):
+    site = json.loads(lost.site)
+    site["rpiomega"]["consul"] = {"archive": "/lost/workstation/consul.tar"}
+    site["rpiomega"]["sources"] = {"ca_bundle": "certs/ca.pem"}
+    site["rpiomega"]["users"] = {"identity": "/lost/workstation/key", "known_hosts": "/lost/workstation/hosts"}
+    pillar = lost.board.root / "srv/rpiomega/pillar"
+    (pillar / "site-files").mkdir()
+    (pillar / "site-files/sources.ca_bundle").write_text("certificates")
+    (pillar / "site.sls").write_text(json.dumps(site))
+    lost.save()
+    (pillar / "site.sls").write_text(lost.site)
+    shutil.rmtree(pillar / "site-files")
+    site_file = pathlib.Path(shutil.copy(ROOT / "pillar/site.sls", tmp_path))  # the example
+
+    assert read_backup(lost.kit, site_file, 0, dry_run=True)[1] is None
+    restored = read_backup(lost.kit, site_file, 0, dry_run=False)[1]
+    assert restored.backup.bucket == lost.kit["bucket"]
+    assert (tmp_path / restored.consul.archive).read_text() == FILES["srv/rpiomega/served/consul.tar"]
+    assert (tmp_path / "certs/ca.pem").read_text() == "certificates"
+    assert (restored.users.identity, (tmp_path / restored.users.known_hosts).parent.is_dir()) == ("", True)
+    assert not os.path.exists("/lost"), "a backup names no place outside the site file's folder"
+    (tmp_path / "certs/ca.pem").unlink()  # as in a checkout that has the site file, but not its files
+    assert read_backup(lost.kit, site_file, 0, dry_run=False)[1] == restored
+
+
+def test_compose_files_come_back_from_a_folder_that_is_too_large(lost, monkeypatch):
+    monkeypatch.setattr(master, "MOST", 1 << 20)
+    lost.write(master.find(lost.reader, "pi1", 0))
+    name = "srv/rpiomega/files/web/compose.yml"
+    assert (lost.there(name).read_text(), lost.there("srv/rpiomega/files/film").exists()) == (FILES[name], False)
+
+
+def test_a_restore_reads_without_a_lock_at_the_storage_cap(lost, tmp_path):
+    lost.service.control("capped", on=True)
+    try:
+        began = time.monotonic()
+        (row,) = restic.snapshots(lost.repository)
+        restored = fetch.into(lost.repository, row, "/srv/rpiomega/pillar/site.sls", str(tmp_path / "to"))
+        assert time.monotonic() - began < restic.PATIENCE.refused
+    finally:
+        lost.service.control("capped", on=False)
+    assert pathlib.Path(restored).read_text() == lost.site

@@ -37,8 +37,8 @@ exec $as postgres -c 'listen_addresses=*'
 POLITE = "trap 'exit 0' TERM; while :; do sleep 0.1; done"
 COPY = {
     "rpiomega.backup": "dump",
-    "rpiomega.backup.dump": "cat /data/rows",
-    "rpiomega.backup.restore": "cat >/data/rows",
+    "rpiomega.backup.dump": "read rows </data/rows; echo $rows",
+    "rpiomega.backup.restore": "read rows; echo $rows >/data/rows",
 }
 
 
@@ -153,10 +153,14 @@ def test_a_running_database_is_replaced_only_with_force_and_is_kept(node):
     with pytest.raises(RestoreError, match="--force"):
         restore(node, app.volume)
     assert [one["failed"] for one in restore_all(node)["left"]] == [True]
-    assert app.run("cat", "/data/rows") == "280"
+    assert app.run("sh", "-c", COPY["rpiomega.backup.dump"]) == "280"
 
     (kept,) = map(pathlib.Path, restore_all(node, force=True)["kept"])
-    assert (app.run("cat", "/data/rows"), kept.read_text(), kept.stat().st_mode & 0o777) == ("113", "280\n", 0o600)
+    assert (app.run("sh", "-c", COPY["rpiomega.backup.dump"]), kept.read_text(), kept.stat().st_mode & 0o777) == (
+        "113",
+        "280\n",
+        0o600,
+    )
 
     app.run("sh", "-c", ": >/data/rows")  # a database that cannot be dumped is not replaced
     with pytest.raises(RestoreError, match="cannot be kept"):
@@ -171,7 +175,7 @@ def test_a_service_that_restarts_on_failure_runs_again_or_is_named(node, monkeyp
     app.save()
     app.run("sh", "-c", "echo newer >/data/rows")
     assert restore(node, app.volume, force=True).stopped == []
-    assert app.run("cat", "/data/rows") == "saved"
+    assert app.run("sh", "-c", COPY["rpiomega.backup.dump"]) == "saved"
 
     # With other data it is stopped cleanly; `rpiomega restore` then has a manager start it.
     mounts = [f"{node.volume().name}:/other"]

@@ -9,6 +9,7 @@ import pytest
 from omega.backup import install, restored, retention, run, state
 from omega.backup.restic import Repository
 from omega.backup.settings import Places, Settings
+from omega.core import restic_release
 from rpiomega.site.backup import Restic
 
 A, B = "a" * 64, "b" * 64
@@ -33,7 +34,7 @@ def decide(source="auto", version="0.19.1", sha256=None, mirror="", **changed):
     return install.plan(source, version, sha256 or {}, mirror, facts(**changed))
 
 
-OURS = {"stamp": {"version": "0.19.1", "archive": install.SHA256["0.19.1"]["arm64"], "binary": B}, "binary": B}
+OURS = {"stamp": {"version": "0.19.1", "archive": restic_release.SHA256["0.19.1"]["arm64"], "binary": B}, "binary": B}
 
 
 @pytest.mark.parametrize(
@@ -90,14 +91,14 @@ def test_a_restic_that_cannot_be_had_is_said_with_the_cure(given, said):
 def test_the_vendors_file_is_that_of_the_architecture():
     for debian, vendor in (("amd64", "amd64"), ("arm64", "arm64"), ("armhf", "arm")):
         made = decide(architecture=debian)
-        assert made.url == f"{install.RELEASES}/v0.19.1/restic_0.19.1_linux_{vendor}.bz2"
-        assert made.archive == install.SHA256["0.19.1"][vendor]
+        assert made.url == f"{restic_release.RELEASES}/v0.19.1/restic_0.19.1_linux_{vendor}.bz2"
+        assert made.archive == restic_release.SHA256["0.19.1"][vendor]
     assert decide(mirror="http://10.0.0.9/restic/").url.startswith("http://10.0.0.9/restic/v0.19.1/")
 
 
 def test_the_default_release_is_one_whose_checksums_are_known():
-    assert Restic().version == install.NEWEST_TESTED
-    assert set(install.SHA256[Restic().version]) == set(install.ARCHITECTURES.values())
+    assert Restic().version == restic_release.NEWEST_TESTED
+    assert set(restic_release.SHA256[Restic().version]) == set(restic_release.ARCHITECTURES.values())
 
 
 # -- retention ----------------------------------------------------------------------------------------------

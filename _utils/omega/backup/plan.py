@@ -20,7 +20,7 @@ DEFAULT = "pause"
 # Saved on the master, as the group `salt`.
 MASTER_PATHS = ("/etc/salt", "/var/lib/salt", "/etc/rpiomega/secrets", "/srv/rpiomega")
 # Never saved: the repository's own password and keys, and what is another group or can be made again.
-NEVER = ("/etc/rpiomega/backup", "/var/cache/rpiomega", "/var/lib/rpiomega/backup", "/srv/rpiomega/served")
+NEVER = ("/etc/rpiomega/backup", "/var/cache/rpiomega", "/var/lib/rpiomega/backup")
 
 _MEMORY = ("tmpfs", "ramfs")
 _NO_DATA = (

@@ -17,10 +17,10 @@ from dataclasses import dataclass, field
 from typing import IO, Any
 
 from omega.backup.meter import Meter, of_process
-from omega.backup.restic_errors import Patience, ResticError, judge, late
+from omega.backup.restic_errors import Patience, ResticError, judge, late, lock_refused
+from omega.core.restic_release import OLDEST
 
 FOLDER = "/etc/rpiomega/backup"
-OLDEST = (0, 17, 0)  # --stdin-from-command and the exit codes 10 to 12 came with 0.17
 
 # Measured with 922 MB in 8,153 files: 94 MB of memory instead of 168 MB.
 _ENVIRONMENT = {"GOGC": "20", "GOMAXPROCS": "1", "RESTIC_PROGRESS_FPS": "2", "LC_ALL": "C.UTF-8"}
@@ -28,6 +28,7 @@ _OPTIONS = ("-o", "s3.connections=2", "--pack-size", "8", "--retry-lock", "30m",
 _INSTALL = "set `backup.restic.source: vendor` in the site file, and apply the state `backup`"
 _LIBC = ctypes.CDLL(None)  # loaded before any fork: in the child of a process with threads nothing may take a lock
 _PR_SET_PDEATHSIG = 1  # prctl(2)
+_READING = ("snapshots", "ls", "restore", "dump", "cat", "stats")
 _KEPT_LINES = 200
 PATIENCE = Patience  # ends a restic that retries for too long; tests use a shorter one
 _GRACE = 20  # seconds that restic has for the removal of its lock
@@ -92,6 +93,8 @@ def run(
 
     restic is ended when it has retried a request of the store for longer than `Patience` allows.
 
+    A command that only reads goes on without a lock if the store refuses to write one, as at B2's storage cap.
+
     A line that is no JSON becomes ``{"text": line}``.
 
     :param arguments: the command and its own options, such as ``["backup", "/home"]``
@@ -100,6 +103,23 @@ def run(
     :param seconds: the bound; None: no bound
     :raises ResticError: by exit code and message; its `events` has what restic printed
     """
+    reads = arguments[0] in _READING
+    try:
+        return _run(repository, arguments, on_event, stdin_file, seconds, reads)
+    except ResticError as error:
+        if not (reads and error.lock_refused):
+            raise
+    return _run(repository, [*arguments[:1], "--no-lock", *arguments[1:]], on_event, stdin_file, seconds, False)
+
+
+def _run(
+    repository: Repository,
+    arguments: Sequence[str],
+    on_event: Callable[[dict[str, Any]], Any] | None,
+    stdin_file: str | IO[Any] | None,
+    seconds: float | None,
+    lock_optional: bool,
+) -> list[dict[str, Any]]:
     environment = _environment(repository)
     with ExitStack() as stack:
         if isinstance(stdin_file, str):
@@ -117,7 +137,7 @@ def run(
             )
         except OSError as error:
             raise _not_started(repository.program, error) from None
-        return _follow(process, on_event, seconds, repository.meter, arguments)
+        return _follow(process, on_event, seconds, repository.meter, arguments, lock_optional)
 
 
 def version(program: str = "restic") -> tuple[int, int, int]:
@@ -212,13 +232,14 @@ def _follow(
     seconds: float | None,
     meter: Meter | None = None,
     arguments: Sequence[str] = (),
+    lock_optional: bool = False,
 ) -> list[dict[str, Any]]:
     """Read both streams until the process ends; return its events or raise its failure."""
     lines: list[str] = []
     errors: list[dict[str, Any]] = []
     events: list[dict[str, Any]] = []
     given_up: list[ResticError] = []
-    reader = threading.Thread(target=_read_errors, args=(process, lines, errors, given_up), daemon=True)
+    reader = threading.Thread(target=_read_errors, args=(process, lines, errors, given_up, lock_optional), daemon=True)
     reader.start()
     expired = threading.Event()
     timer = threading.Timer(seconds, _expire, (process, expired)) if seconds else None
@@ -243,6 +264,7 @@ def _follow(
         problem = late(seconds or 0, lines) if expired.is_set() and code else judge(code, lines, [*events, *errors])
     if problem:
         problem.events = [*events, *errors]
+        problem.lock_refused = any(map(lock_refused, [*lines, *(str(one.get("message")) for one in errors)]))
         raise problem
     return events
 
@@ -264,11 +286,17 @@ def _read_events(stream: Any, events: list[dict[str, Any]], on_event: Callable[[
 
 
 def _read_errors(
-    process: subprocess.Popen[str], lines: list[str], errors: list[dict[str, Any]], given_up: list[ResticError]
+    process: subprocess.Popen[str],
+    lines: list[str],
+    errors: list[dict[str, Any]],
+    given_up: list[ResticError],
+    lock_optional: bool,
 ) -> None:
     patience = PATIENCE()
     for line in process.stderr or ():
         problem = None if given_up else patience.over(line.strip(), time.monotonic())
+        if lock_optional and not given_up and lock_refused(line):
+            problem = ResticError("denied", line.strip())
         if problem:
             given_up.append(problem)
             threading.Thread(target=_end, args=(process,), daemon=True).start()

@@ -28,6 +28,7 @@ class ResticError(KindOfFailure):
     def __init__(self, kind: str, cause: str, cure: str = "", subject: str = "") -> None:
         super().__init__(kind, cause, cure, subject)
         self.events: list[dict[str, Any]] = []
+        self.lock_refused = False  # the store did not take restic's lock file
 
 
 _CODES = {10: "no_repository", 11: "locked", 12: "wrong_password", 130: "killed"}
@@ -110,6 +111,12 @@ def judge(code: int, lines: list[str], events: list[dict[str, Any]]) -> ResticEr
     if kind == "dump_failed":
         cause = _dump_cause(lines, cause)
     return ResticError(kind, cause, _CURES.get(kind, ""))
+
+
+def lock_refused(message: str) -> bool:
+    """Return whether a message of restic says that its lock cannot be written until the owner acts."""
+    about_lock = "Save(<lock/" in message or "unable to create lock" in message
+    return about_lock and bool(kind_of(message, ("capped", "denied", "no_space")))
 
 
 def kind_of(message: str, kinds: Collection[str] = ()) -> str:

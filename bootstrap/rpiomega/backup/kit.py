@@ -2,15 +2,20 @@
 
 from __future__ import annotations
 
+import contextlib
 import io
 import json
 import re
+import shlex
 import time
+from pathlib import Path
 from typing import Any
 
 import segno
 
 from omega.core.errors import Failure
+from omega.core.git import GitFailed, run
+from rpiomega import __version__
 from rpiomega.backup import phrase
 from rpiomega.errors import NodeError, last_line
 from rpiomega.node import backup_kit
@@ -37,11 +42,24 @@ check: {check}
 Test it now, and after each change of keys or nodes:
     rpiomega backup kit --check FILE        (or `-`, and type the page's lines)
 
-Restore by hand, on any machine with restic 0.17 or newer:
+To get everything back you need this page, and a Linux machine with git and Python 3.11 or newer.
+1. Get rpiomega:
+{source}
+    cd rpiomega && python3 -m venv .venv && .venv/bin/pip install -e . && . .venv/bin/activate
+2. Type the lines from `cluster` to `check` above into a file, kit.txt.
+3. Prepare blank boards as README.md says (your SSH key, sudo without a password), at the addresses of the lost ones.
+4. Restore. The site file and the files that it names come from the backup; restic is downloaded.
+    rpiomega restore cluster --kit kit.txt --dry-run          # shows what would come back
+    rpiomega restore cluster --kit kit.txt                    # all boards are lost
+    rpiomega replace MASTER --kit kit.txt                     # only the master is lost
+
+As a last resort, restore by hand on any machine with restic 0.17 or newer (https://restic.net):
     export AWS_ACCESS_KEY_ID='{key_id}'  AWS_SECRET_ACCESS_KEY='(the key above)'  AWS_DEFAULT_REGION={region}
     export RESTIC_REPOSITORY=s3:{endpoint}/{bucket}/hosts/{first}     # another node: its name at the end
     restic --no-lock snapshots                                # asks for the password: the recovery phrase above
     restic --no-lock restore latest --tag group=files --target ./restored
+    restic --no-lock restore latest --tag group=volume:NAME --target ./restored    # a volume's files, or its dump
+    restic --no-lock restore latest --tag group=salt --target ./restored           # of the master: the site file
 
 If an attacker deleted or overwrote backups, read the bucket as it was before (docs/backup.md):
     rpiomega backup past {first} --kit FILE --at '2026-05-01 03:00' --into ./repository
@@ -69,14 +87,49 @@ def fields(remote: Remote) -> dict[str, Any]:
     return found | {"nodes": sorted(nodes)}
 
 
-def page(found: dict[str, Any], now: float) -> str:
-    """Return the kit as text. `now`: seconds since 1970."""
+def source(remote: str = "", branch: str = "", checkout: Path = Path(__file__).parent) -> str:
+    """Return the lines of the kit that say where rpiomega comes from, without credentials.
+
+    :param remote: `formula.remote` of the site file, with its `branch`; "": the remote of `checkout`, at its commit
+    """
+
+    def git(*arguments: str) -> str:
+        with contextlib.suppress(GitFailed):
+            return run(str(checkout), *arguments, seconds=60)
+        return ""
+
+    commit, names = git("rev-parse", "HEAD"), git("remote").split()
+    url = remote or (git("remote", "get-url", "origin" if "origin" in names else names[0]) if names else "")
+    url = re.sub(
+        r"^(ssh://[^:/@]*):.*@|^(?!ssh:)(\w[\w+]*://).*@|\?.*", lambda m: f"{m[1]}@" if m[1] else m[2] or "", url
+    )
+    version = f"version {__version__}, commit {commit or 'unknown'}"
+    if not re.match(r"(?!file:)[^/]+:", url):
+        return (
+            f"    This checkout ({version}) has no remote on another machine.\n"
+            "    Keep a copy with this page: git bundle create rpiomega.bundle HEAD\n"
+            "    git clone rpiomega.bundle rpiomega"
+        )
+    lines = [
+        f"    git clone {shlex.quote(url)} rpiomega",
+        f"    git -C rpiomega checkout {branch if remote else commit}",
+    ]
+    if remote:
+        lines.append(f"    (this page is of {version})")
+    elif not git("branch", "--remotes", "--contains", "HEAD"):
+        lines.append("    (this commit was not pushed when the page was written: push it)")
+    return "\n".join(lines)
+
+
+def page(found: dict[str, Any], now: float, origin: str = "") -> str:
+    """Return the kit as text. `now`: seconds since 1970; `origin`: of `source`, by default that of this checkout."""
     values = {name: " ".join(found[field]) if field == "nodes" else found[field] for name, field in NAMES.items()}
     lines = "\n".join(f"{name + ':':<17}{value}" for name, value in values.items())
     date = time.strftime("%Y-%m-%d", time.localtime(now))
     first = found["nodes"][0] if found["nodes"] else "NODE"
     plain = {name: found[name] for name in ("cluster", "key_id", "region", "bucket", "endpoint")}
-    return PAGE.format(**plain, date=date, lines=lines, check=backup_kit.digest(found)[:8], first=first)
+    check = backup_kit.digest(found)[:8]
+    return PAGE.format(**plain, date=date, lines=lines, check=check, first=first, source=origin or source())
 
 
 def code(found: dict[str, Any]) -> str:

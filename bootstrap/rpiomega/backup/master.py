@@ -37,10 +37,14 @@ LARGE = 1 << 20  # bytes; larger files in STACKS are left out: configs of a swar
 # Below /etc/salt: the keys, and what the owner added. The rest comes with Salt, from the bootstrap and the states.
 OF_SALT = ("/etc/salt/pki", "/etc/salt/master.d", "/etc/salt/minion.d")
 MOST = 32 << 20  # bytes of all files
+MOST_SINGLE = 100  # files that are read one by one, each with a run of restic
 NEEDED = (f"{SECRETS}/backup/bucket.json", "/etc/salt/pki/master/master.pem", "/etc/salt/pki/master/master.pub", SITE)
 ELSEWHERE = (
     ("the formula", "the bootstrap brings it"),
-    (f"large files in {STACKS}, or all if they have more than {MOST >> 20} MiB", "rpiomega restore file {name}:FILE"),
+    (
+        f"files over {LARGE >> 20} MiB in {STACKS}; if it has over {MOST >> 20} MiB, all but {MOST_SINGLE}",
+        "rpiomega restore file {name}:FILE",
+    ),
     ("/etc/salt/master, /etc/salt/minion", "Salt's packages bring them"),
     ("folders and volumes", "rpiomega restore node {name}"),
     ("Consul and the swarm", "the other servers and managers have them; with none, docs/backup.md has the commands"),
@@ -96,9 +100,8 @@ def _verified(reader: Reader, name: str, row: dict[str, Any]) -> Found:
         if manifest.get(what) != wanted:
             cause = f"{where} is of the {what} {manifest.get(what) or '(unknown)'}, not {wanted}"
             raise NodeError(cause, "nothing was written: look whether kit and site file are of one cluster")
-    size = reader.folder_size(name, row["id"], STACKS)
-    places = [*READ, *[STACKS] * (size is not None and size <= MOST)]
-    files = [item for place in places for item in entries(reader.tar(name, row["id"], place))]
+    files = [item for place in READ for item in entries(reader.tar(name, row["id"], place))]
+    files += _stack_files(reader, name, row["id"])
     contents = {item.path: base64.b64decode(item.content) for item in files if item.kind == "file"}
     # Since 3008 Salt's master.pem is a link to a key named after the master.
     links = {item.path: posixpath.join(posixpath.dirname(item.path), item.target) for item in files if item.target}
@@ -116,6 +119,20 @@ def _verified(reader: Reader, name: str, row: dict[str, Any]) -> Found:
         cause = f"the site file in {where} is of cluster {site.cluster}, master {site.master.name}"
         raise NodeError(cause, "nothing was written: give another --at")
     return Found(name, row, site.cluster, text, [item for item in files if brought(item.path)], checked)
+
+
+def _stack_files(reader: Reader, name: str, snapshot: str) -> list[MasterFile]:
+    """Return the owner's files in STACKS. Large ones are left out, and must not keep the compose files away."""
+    listed = reader.listing(name, snapshot, STACKS)
+    if sum(one.get("size") or 0 for one in listed) <= MOST:
+        return entries(reader.tar(name, snapshot, STACKS)) if listed else []
+    found = [MasterFile(one["path"], "folder", one["mode"] & 0o777) for one in listed if one["type"] == "dir"]
+    small = [one for one in listed if one["type"] == "file" and one.get("size", 0) <= LARGE]
+    small.sort(key=lambda one: (not one["path"].endswith((".yml", ".yaml")), one.get("size", 0)))
+    for one in small[:MOST_SINGLE]:
+        content = base64.b64encode(reader.read(name, "dump", snapshot, one["path"])).decode()
+        found.append(MasterFile(one["path"], "file", one["mode"] & 0o777, content=content))
+    return found
 
 
 def _mapping(text: bytes, path: str, where: str) -> dict[str, Any]:

@@ -1,4 +1,4 @@
-"""Tests whether a recovery kit alone opens every repository, with restic on this machine or on the master.
+"""Tests whether a recovery kit alone opens every repository, with the restic of this machine.
 
 The secrets go over standard input into files in memory; restic's arguments and environment have none.
 """
@@ -6,17 +6,15 @@ The secrets go over standard input into files in memory; restic's arguments and 
 from __future__ import annotations
 
 import re
-import shutil
 import subprocess
 from dataclasses import dataclass
 from typing import Any
 
 from rpiomega.errors import NodeError, last_line
 from rpiomega.report import printable
-from rpiomega.ssh import Remote, shell
+from rpiomega.ssh import shell
 
 BOUND = 900.0
-OLDEST = (0, 17)
 # restic's exit codes (its documentation, "Scripting"): cause and cure.
 CODES = {
     10: ("there is no repository", "apply the state `backup` on the master: it makes the repositories"),
@@ -53,19 +51,6 @@ class Opened:
     cure: str = ""
 
 
-def local_restic() -> str:
-    """Return this machine's restic if it is new enough, else ""."""
-    program = shutil.which("restic")
-    if not program:
-        return ""
-    try:
-        done = subprocess.run([program, "version"], capture_output=True, text=True, timeout=60, check=False)
-    except (OSError, subprocess.TimeoutExpired):
-        return ""
-    found = re.search(r"restic (\d+)\.(\d+)", done.stdout)
-    return program if found and (int(found[1]), int(found[2])) >= OLDEST else ""
-
-
 def here(kit: dict[str, Any], program: str) -> list[Opened]:
     """Open the repositories of a kit from this machine with its restic."""
     script, secrets = _script(kit, program), given(kit)
@@ -74,13 +59,6 @@ def here(kit: dict[str, Any], program: str) -> list[Opened]:
         done = subprocess.run(line, input=secrets, capture_output=True, timeout=BOUND, check=False)
     except subprocess.TimeoutExpired:
         raise NodeError(f"the repositories did not open within {BOUND:.0f} s", "check this machine's network") from None
-    return _read(kit, done.stdout.decode(errors="replace"), done.stderr.decode(errors="replace"))
-
-
-def there(kit: dict[str, Any], remote: Remote) -> list[Opened]:
-    """Open the repositories of a kit from the master with its restic; the kit's content goes over standard input."""
-    script = f"set -- {shell(*kit['nodes'])}\n{_script(kit, 'restic')}"
-    done = remote.run(remote.as_root(script), stdin=given(kit), timeout=BOUND)
     return _read(kit, done.stdout.decode(errors="replace"), done.stderr.decode(errors="replace"))
 
 
@@ -119,8 +97,6 @@ def judged(node: str, code: int, said: str) -> Opened:
     # A key that was deleted looks like a repository that is not there: the answer to HEAD has no text.
     if code in CODES and "Access Denied" not in said:
         return Opened(node, 0, *CODES[code])
-    if code == 127:
-        return Opened(node, 0, "there is no restic", "apply the state `backup` on the master, or install restic here")
     text = re.sub(r'^\{.*"message":"(.*?)".*\}$', r"\1", said.strip()) or f"restic ended with code {code}"
     return Opened(node, 0, printable(text), _cure(text))
 

@@ -15,7 +15,7 @@ import click
 from omega.core.errors import Failure
 from rpiomega import agent
 from rpiomega.backup import kit as kits
-from rpiomega.backup import opening
+from rpiomega.backup import opening, restic_program
 from rpiomega.backup.account import Account, from_file
 from rpiomega.backup.init import Init, Options
 from rpiomega.commands.kit import KIT
@@ -94,9 +94,8 @@ def kit(
 ) -> None:
     """Write the recovery kit: one page that opens every backup when master and workstation are gone.
 
-    With --check, a kit is read back and every repository opened with its content and nothing else: by this machine's
-    restic if it has 0.17 or newer, else by the master's. Exit codes: 0 done, 1 refused or failed, 2 bad input,
-    130 interrupted.
+    With --check, a kit is read back and every repository opened with its content and nothing else, by this machine's
+    restic, which is downloaded if necessary. Exit codes: 0 done, 1 refused or failed, 2 bad input, 130 interrupted.
     """
     if check and (out or overwrite):
         raise click.UsageError("--check reads a kit; --out and --overwrite write one")
@@ -118,7 +117,7 @@ def _write(
         raise NodeError(f"{there[0]} is there", "name another file with --out, or add --overwrite")
     with _master(site_file, ssh_config, log_dir, wait) as (_, remote):
         found = kits.fields(remote)
-    text = kits.page(found, time.time())
+    text = kits.page(found, time.time(), kits.source(site.formula.remote, site.formula.branch))
     if str(out) == "-":
         click.echo(text, nl=False)
         return
@@ -130,27 +129,17 @@ def _write(
 
 
 def _check(site_file: Path, ssh_config: Path | None, log_dir: Path | None, wait: float, found: dict[str, Any]) -> None:
-    program = opening.local_restic()
-    opened, recorded = [], ""
-    if program:
-        click.echo(f"opening {len(found['nodes'])} repositories with this machine's restic ({program})")
-        opened = opening.here(found, program)
+    program = restic_program.path(click.echo)
+    click.echo(f"opening {len(found['nodes'])} repositories with this machine's restic ({program})")
+    opened = opening.here(found, program)
+    _shown(opened)
+    if any(one.cause for one in opened):
+        sys.exit(1)
     try:
         with _master(site_file, ssh_config, log_dir, wait) as (site, remote):
-            if not program:
-                click.echo(f"opening {len(found['nodes'])} repositories with the restic of {site.master.name}")
-                opened = opening.there(found, remote)
-            _shown(opened)
-            if not [one for one in opened if one.cause]:
-                recorded = _record(site, remote, found)
+            click.echo(_record(site, remote, found))
     except NodeError as error:
-        if not program:
-            raise
-        _shown(opened)
-        recorded = f"the master cannot be asked whether this kit is its present one ({error.cause})"
-    if [one for one in opened if one.cause]:
-        sys.exit(1)
-    click.echo(recorded)
+        click.echo(f"the master cannot be asked whether this kit is its present one ({error.cause})")
 
 
 def _shown(opened: list[opening.Opened]) -> None:

@@ -49,10 +49,10 @@ class Moment(click.ParamType):  # type: ignore[type-arg]  # older releases of cl
             self.fail(str(error), param, ctx)
 
 
-def read_site(path: Path) -> Site:
-    """Return the site, or end the command with every problem of the file and exit code 2."""
+def read_site(path: Path, files: bool = True) -> Site:
+    """Return the site, or end the command with every problem of the file and exit code 2. `files`: as of `load`."""
     try:
-        return load(path)
+        return load(path, files)
     except SiteError as error:
         click.echo(error, err=True)
         sys.exit(2)

@@ -6,16 +6,17 @@ import contextlib
 import sys
 from collections.abc import Iterator
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, cast
+from typing import TYPE_CHECKING, Any
 
 import click
 
 from omega.core import files as core_files
+from rpiomega.backup import site_files
 from rpiomega.commands.kit import KIT
 from rpiomega.commands.on_master import reported
 from rpiomega.commands.options import answerable, over_master, read_site, ready
-from rpiomega.commands.restore_master import read_here, read_there, write_site_file
-from rpiomega.commands.saved_master import open_saved
+from rpiomega.commands.restore_master import read_backup
+from rpiomega.commands.saved_master import open_saved, write_saved_site
 from rpiomega.errors import NodeError, Stopped
 from rpiomega.replace import board, plan
 from rpiomega.replace.run import Files, Run
@@ -61,10 +62,14 @@ def replace(
     if saved and kit:
         raise click.UsageError("--saved and --kit do the same: give one of them")
     with reported():
-        if site_file.exists():
-            _refuse(read_site(site_file), name, saved or kit, new_swarm)
+        missing = site_files.is_missing(site_file) if kit else not site_file.exists()
+        if not missing:
+            _refuse(read_site(site_file, files=False), name, saved or kit, new_swarm)
         answerable(yes or dry_run)
         files = _files(site_file, saved, phrase, kit, dry_run)
+        if files and missing and dry_run:
+            click.echo(f"without {site_file} no board is asked")
+            return
         site = read_site(site_file)
         _refuse(site, name, saved or kit, new_swarm)
         try:
@@ -121,19 +126,14 @@ def _files(
 ) -> Files | None:
     """Return a function that reads the lost master's files for the new one, None without --saved and --kit.
 
-    The source is checked before anything is changed; with --kit only if this machine has restic. A site file that is
-    missing here is written.
+    The source is checked before anything is changed. A site file that is missing here is written.
     """
     if saved:
         found = open_saved(saved, site_file, phrase)
         click.echo(f"{saved}: master {found.name} of cluster {found.cluster}, saved {found.when}")
-        write_site_file(found.site, site_file, dry_run)
+        write_saved_site(found, site_file, dry_run)
         return lambda remote: found.files
-    return _from_kit(site_file, kit, dry_run) if kit else None
-
-
-def _from_kit(site_file: Path, kit: dict[str, Any], dry_run: bool) -> Files:
-    found, site = read_here(kit, site_file, 0, dry_run)
-    if found:
-        return lambda remote: found.files
-    return lambda remote: read_there(kit, remote, cast("Site", site), site_file, 0, dry_run)[0].files
+    if not kit:
+        return None
+    files = read_backup(kit, site_file, 0, dry_run)[0].files
+    return lambda remote: files

@@ -4,18 +4,17 @@ from __future__ import annotations
 
 import sys
 import time
-from typing import TYPE_CHECKING, Any, cast
+from typing import TYPE_CHECKING, Any
 
 import click
 
 from omega.core.rfc3339 import seconds
-from rpiomega import reach
-from rpiomega.backup import master, opening
+from rpiomega.backup import master
 from rpiomega.backup.reading import Reader
 from rpiomega.commands.kit import KIT
 from rpiomega.commands.on_master import reported
 from rpiomega.commands.options import Moment, connection, ready, site_option
-from rpiomega.commands.restore_master import read_here, read_there
+from rpiomega.commands.restore_master import read_backup
 from rpiomega.errors import Stopped
 from rpiomega.recovery import Incomplete, Recovery
 
@@ -48,8 +47,9 @@ def restore_cluster(
 ) -> None:
     """Restore a whole cluster on blank boards, if no board of it is left.
 
-    You need the recovery kit, and either the site file or restic 0.17 or newer on this machine. The blank boards have
-    the addresses of the lost ones, or those that the site file gives as `host`. Run it again if it was interrupted.
+    You need only the recovery kit: the site file and the files that it names are written if they are missing, and
+    restic is downloaded. The blank boards have the addresses of the lost ones, or those that the site file gives as
+    `host`. Run it again if it was interrupted.
     Exit codes: 0 all is back, 1 something failed or is lost (it is named), 2 bad input, 130 interrupted.
     """
     try:
@@ -77,20 +77,12 @@ def _run(
     force: bool,
 ) -> int:
     began = time.monotonic()
-    found, site = read_here(kit, site_file, at, dry_run)
-    if site is None:
-        site = master.parsed(cast("master.Found", found).site, "the backup")
-    if dry_run and found:
-        _preview(Reader(kit, opening.local_restic()), site, at)
+    found, site, reader = read_backup(kit, site_file, at, dry_run)
+    if dry_run:
+        _preview(reader, site or master.parsed(found.site, "the backup"), at)
         return 0
     site, pool, bulk = ready(site_file, (), ssh_config, log_dir, jobs)
     with pool:
-        if not found:
-            remote = reach.connected(pool, site, site.master.name, wait)
-            found, reader = read_there(kit, remote, site, site_file, at, dry_run)
-            if dry_run:
-                _preview(reader, site, at)
-                return 0
         files = master.for_new_boards(found)
         run = Recovery(site, site_file, pool, bulk, wait, click.echo, files, at, new_swarm, force)
         whole = run.run()

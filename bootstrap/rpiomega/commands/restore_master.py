@@ -3,24 +3,23 @@
 from __future__ import annotations
 
 import sys
+from collections.abc import Callable
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, cast
+from typing import TYPE_CHECKING, Any
 
 import click
 
 from rpiomega import agent, reach
-from rpiomega.backup import master, opening
+from rpiomega.backup import master, restic_program, site_files
 from rpiomega.backup.reading import Reader
 from rpiomega.commands.kit import KIT
 from rpiomega.commands.on_master import reported, write_new
 from rpiomega.commands.options import Moment, over_master, read_site, ready, site_option
-from rpiomega.errors import NodeError
 from rpiomega.node import answers, job_steps
 from rpiomega.report import count
 
 if TYPE_CHECKING:
     from rpiomega.site import Site
-    from rpiomega.ssh import Remote
 
 _GROUPS = (master.SECRETS, "/etc/salt/pki/master", "/etc/salt/pki/minion", "/etc/salt", master.PILLAR)
 
@@ -65,9 +64,8 @@ def _run(
     dry_run: bool,
     force: bool,
 ) -> None:
-    found, site = read_here(kit, site_file, at, dry_run)
+    found, site, _ = read_backup(kit, site_file, at, dry_run)
     if site is None:
-        found = cast("master.Found", found)
         click.echo(f"{found.name}: {_counted([item.path for item in found.files])}")
         click.echo(f"nothing is written: without {site_file} no board is asked")
         return
@@ -75,65 +73,54 @@ def _run(
     bulk.close()
     with pool:
         remote = reach.connected(pool, site, site.master.name, wait)
-        found = found or read_there(kit, remote, site, site_file, at, dry_run)[0]
         step = job_steps.MasterRestore(master.for_site(site, found.files), force)
         done = job_steps.answer(answers.MasterRestore, agent.ask(remote, step, lambda event: None, dry_run))
     report_written(site, site_file, done, dry_run)
 
 
-def read_here(
+def read_backup(
     kit: dict[str, Any], site_file: Path, at: float, dry_run: bool
-) -> tuple[master.Found | None, Site | None]:
-    """Read the lost master's backup with this machine's restic; write the site file if it is missing.
+) -> tuple[master.Found, Site | None, Reader]:
+    """Read the lost master's backup; write the site file and the files that it names, where they are missing.
 
-    Return (Found, None if this machine has no restic; Site, None if the site file is still missing); never both None.
-    Raise NodeError.
+    :return: the backup; the site, None if a dry run leaves the site file missing; the reader of the kit's repositories
+    :raises NodeError: there is no such backup, or it is of another cluster than the site file
     """
-    program = opening.local_restic()
-    site = read_site(site_file) if site_file.exists() else None
+    site = None if site_files.is_missing(site_file) else read_site(site_file, files=False)
     if site:
         master.refuse_other(site, kit)
-    if program:
-        click.echo(f"reading the backup with this machine's restic ({program})")
-        found = _found(Reader(kit, program), site, site_file, at)
-        return found, write_site_file(found.site, site_file, dry_run)
-    if not site:
-        cause = f"there is no restic 0.17 or newer on this machine, and no {site_file} that says where the board is"
-        raise NodeError(cause, "install restic here, or give the site file with --site")
-    return None, site
-
-
-def read_there(
-    kit: dict[str, Any], remote: Remote, site: Site, site_file: Path, at: float, dry_run: bool
-) -> tuple[master.Found, Reader]:
-    """Read the lost master's backup with the restic of the board that takes its place. Raise NodeError."""
-    click.echo(f"reading the backup with the restic of {site.master.name}")
-    reader = Reader(kit, "restic", remote)
-    done = reader.ready()
-    if done:
-        click.echo(f"{site.master.name}: {done}")
-    found = _found(reader, site, site_file, at)
-    write_site_file(found.site, site_file, dry_run)
-    return found, reader
-
-
-def _found(reader: Reader, site: Site | None, site_file: Path, at: float) -> master.Found:
+    reader = Reader(kit, restic_program.path(click.echo))
+    click.echo(f"reading the backup with {reader.program}")
     found = master.find(reader, site.master.name if site else "", at)
     head = f"{found.name}: snapshot {found.row['id'][:8]} of {found.at}, cluster {found.cluster}"
     click.echo(f"{head}: {count(found.checked, 'file')} compared with its manifest, all as saved")
-    return found
+    return (
+        found,
+        write_site_file(found.site, site_file, dry_run, site_files.from_backup(reader, found), not site),
+        reader,
+    )
 
 
-def write_site_file(text: str, site_file: Path, dry_run: bool) -> Site | None:
-    """Write the site file if it is missing here; return the site, None if it stays missing."""
-    if site_file.exists():
-        same = site_file.read_text(encoding="utf-8") == text
-        click.echo(f"{site_file}: {'as saved' if same else 'differs from the saved one; the bootstrap brings yours'}")
-        return read_site(site_file)
+def write_site_file(
+    text: str, site_file: Path, dry_run: bool, content: Callable[[str, str], bytes | None], missing: bool
+) -> Site | None:
+    """Write the site file if it is `missing`, and the missing files that it names; return the site, None without one.
+
+    :param text: the saved site file
+    :param content: as `site_files.restore` takes it
+    """
+    if not missing:
+        own = site_file.read_text(encoding="utf-8")
+        click.echo(f"{site_file}: {'as saved' if own == text else 'differs from the saved one; yours is used'}")
+        if not dry_run:
+            site_files.restore(own, site_file.parent, content, True, click.echo)
+        return read_site(site_file, files=not dry_run)
     if dry_run:
-        click.echo(f"{site_file}: would be written from the backup")
+        click.echo(f"{site_file}: would be written from the backup, with the files that it names")
         return None
+    text = site_files.restore(text, site_file.parent, content, False, click.echo)
     site_file.parent.mkdir(parents=True, exist_ok=True)
+    site_file.unlink(missing_ok=True)  # the example, which git has
     write_new(site_file, text)
     click.echo(f"{site_file}: written from the backup")
     return read_site(site_file)

@@ -11,6 +11,7 @@ import click
 from omega.core.files import replacing
 from rpiomega import agent
 from rpiomega.backup.master import for_site
+from rpiomega.backup.site_files import saved_copies
 from rpiomega.commands.on_master import connected, reported
 from rpiomega.commands.options import over_master, read_site
 from rpiomega.commands.restore_master import report_written, write_site_file
@@ -18,6 +19,7 @@ from rpiomega.errors import NodeError
 from rpiomega.node import answers, job_steps
 from rpiomega.report import count
 from rpiomega.saved import master, passphrase, sealed
+from rpiomega.site import Site
 
 _FILE = click.Path(path_type=Path, dir_okay=False)
 _THERE = click.Path(path_type=Path, dir_okay=False, exists=True)
@@ -77,8 +79,13 @@ def open_saved(file: Path, site_file: Path, phrase: Path | None) -> master.Saved
     data = sealed.read(file)
     head = sealed.head(data, str(file))
     if site_file.exists():
-        master.refuse_other(read_site(site_file), head, str(file))
+        master.refuse_other(read_site(site_file, files=False), head, str(file))
     return master.opened(data, passphrase.given(phrase, new=False), str(file))
+
+
+def write_saved_site(saved: master.Saved, site_file: Path, dry_run: bool) -> Site | None:
+    """Write the missing site file and the files that it names from a saved master; return as `write_site_file`."""
+    return write_site_file(saved.site, site_file, dry_run, saved_copies(saved.files), not site_file.exists())
 
 
 def _check(file: Path, site_file: Path, phrase: Path | None) -> None:
@@ -111,7 +118,7 @@ def restore_saved(
     with reported():
         saved = open_saved(file, site_file, phrase)
         click.echo(f"{file}: {_described(saved)}")
-        if write_site_file(saved.site, site_file, dry_run) is None:
+        if write_saved_site(saved, site_file, dry_run) is None:
             click.echo(f"nothing is written: without {site_file} no board is asked")
             return
         with connected(site_file, ssh_config, log_dir, wait) as (site, remote):

@@ -11,6 +11,10 @@ from typing import Any, ClassVar, Optional, TypeVar, Union, get_args, get_origin
 Answer = TypeVar("Answer")
 KINDS: dict[str, type] = {}  # name in a job -> class
 
+# The master's copies of the files that the site file names: those for all nodes by name, the others by their key.
+SERVED, SITE_FILES = "/srv/rpiomega/served", "/srv/rpiomega/pillar/site-files"
+CA_BUNDLE, WIFI_SECRET = "sources.ca_bundle", "network.wifi.secret_file"
+
 
 @dataclass(frozen=True)
 class JobStep:
@@ -261,6 +265,7 @@ class Formula(JobStep, step="formula"):
     commit: str = ""
     bundle: str = ""
     files: list[ServedFile] = field(default_factory=list)
+    named: dict[str, str] = field(default_factory=dict, repr=False)  # CA_BUNDLE, WIFI_SECRET -> text, for SITE_FILES
 
 
 @dataclass(frozen=True)

@@ -28,6 +28,8 @@ class Formula(Step):
 
     def check(self) -> Diff:
         diff = self._site().diff(self.board)
+        for path in self._stale_copies():
+            diff.add(f"update {path}")
         for name in missing_files(self.board, self.args.files):
             diff.add(f"place {FILES}/{name}")
         if not self.args.remote and commit(self.board, self.args.branch) != self.args.commit:
@@ -51,9 +53,20 @@ class Formula(Step):
             served.forget(MASTER_CACHE)
         os.makedirs(os.path.dirname(SITE), exist_ok=True)
         self._site().apply(self.board)
+        for path, text in self._stale_copies().items():
+            if text is None:
+                core_files.remove(self.board.path(path))
+            else:
+                core_files.write(self.board.path(path), text, 0o600)
         for item in self.args.files:
             if item.incoming:
                 self._place(item)
+
+    def _stale_copies(self) -> dict[str, str | None]:
+        """Return {path: its new text, None to remove it} of the copies of files that the site file names."""
+        keys = (job_steps.CA_BUNDLE, job_steps.WIFI_SECRET)
+        copies = {f"{job_steps.SITE_FILES}/{key}": self.args.named.get(key) for key in keys}
+        return {path: text for path, text in copies.items() if core_files.read(self.board.path(path)) != text}
 
     def _origin(self) -> str:
         return self.args.remote or BARE

@@ -11,7 +11,7 @@ from rpiomega.node import answers, formula_tree, job_steps, salt_onedir, salt_pi
 from rpiomega.node.board import Board
 from rpiomega.node.step import Diff, Step, StepError
 
-FILES = "/srv/rpiomega/served"  # in no backup, unlike the owner's files in FORMER: the bootstrap sends these again
+FILES = job_steps.SERVED
 FORMER = "/srv/rpiomega/files"
 # Sums of the files above: reading a big archive through at each run would cost a board seconds.
 SUMS = "/var/lib/rpiomega/files.json"
