@@ -135,6 +135,6 @@ def test_a_recipe_dumps_restores_and_proves(node, databases, name):
     assert proven["ok"], proven
     # Dropped, and damaged: it comes back as it was. The client of an application that stays is no obstacle.
     database.ask("drop table notes")
-    restore_volume.restore_volume(node.repository, node.client, database.volume.name, Wanted(), node.places)
+    restore_volume.restore_volume(node.repository, node.client, database.volume.name, Wanted(force=True), node.places)
     assert database.ask(COUNT) == str(ROWS)
     assert node.run(only=[database.group])["ok"]

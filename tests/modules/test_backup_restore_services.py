@@ -56,6 +56,7 @@ class Service:
         self.node, self.volume = node, volume or node.volume().name
         mounts = [f"{self.volume}:{target}", *mounts]
         name = f"s{uuid.uuid4().hex[:8]}"
+        image = node.client.images.get(image).id  # for a tag each task would first ask a registry
         self.service = node.client.services.create(image, ["sh", "-ec", script], name=name, mounts=mounts, **options)
         until(self.tasks, 60, "its task")
 

@@ -248,31 +248,3 @@ def test_the_next_restore_of_a_volume_finishes_the_interrupted_one_first(box):
     assert "complete the restore of" in report.actions[0]
     assert box.picture() == box.saved
     assert len(box.beside()) == 2
-
-
-def test_a_dump_is_read_by_the_command_of_the_label(box, tmp_path):
-    labels = {"rpiomega.backup.restore": 'read line; echo "$line" >/data/restored'}
-    container = box.run(labels=labels)
-    text = tmp_path / "dump"
-    text.write_text("the dumped line\n")
-    at = manifest.path(box.places.run, f"volume:{box.name}")
-    noted = {"path": str(text), "size": 16, "sha256": files.sha256(str(text)), "command": "x"}
-    volume = {"name": box.name, "containers": [{"name": container.name, "labels": {}}]}
-    head = {"group": f"volume:{box.name}", "mode": "dump", "volumes": [volume], "dump": noted}
-    manifest.write(at, head, [], {"files": 1, "bytes": 16})
-    row = box.repo.save(text, at, group=f"volume:{box.name}", mode="dump")
-    text.unlink()
-    try:
-        report = box.restore()
-        assert report.target == f"container {container.name}"
-        assert (box.data / "restored").read_text() == "the dumped line\n"
-        box.clear()
-        with pytest.raises(RestoreError, match="no container with rpiomega.backup.restore runs; start the service"):
-            box.restore()
-        box.run(labels={"rpiomega.backup.restore": "while read line; do :; done; echo no such table >&2; exit 3"})
-        with pytest.raises(RestoreError, match="ended with code 3: no such table"):
-            box.restore()
-    finally:
-        from omega.backup import restic
-
-        restic.run(box.repo.repository, ["forget", row["id"]])

@@ -19,7 +19,7 @@ from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
-from omega.backup import compare, dump_restore, fetch, pick, placing, quiesce, restic, restored
+from omega.backup import compare, dump_restore, fetch, pick, placing, quiesce, restic, restored, standalone
 from omega.backup.facts import Container, Volume, data_of_bind, volume_path
 from omega.backup.pick import RestoreError
 from omega.backup.restic import Repository
@@ -355,7 +355,7 @@ def _sees(client: DockerClient, item: Container, name: str, inode: int) -> bool:
     if not shown["State"]["Pid"]:
         return True  # it waits for its next start, which mounts the folder
     place = next((one["Destination"] for one in shown["Mounts"] if one.get("Name") == name), "")
-    return _inode(f"/proc/{shown['State']['Pid']}/root{place}") == inode
+    return _inode(f"/proc/{standalone.pid_of(shown)}/root{place}") == inode
 
 
 def _create(client: DockerClient, name: str, volume: Volume | None) -> str:

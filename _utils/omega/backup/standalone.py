@@ -43,7 +43,7 @@ def describe(client: DockerClient, container_id: str) -> dict[str, Any]:
     """
     with asking(f"container {container_id[:12]} cannot be inspected", "see `docker ps`"):
         shown = client.api.inspect_container(container_id)
-        config, host, pid = shown["Config"], shown["HostConfig"], shown["State"]["Pid"]
+        config, host, pid = shown["Config"], shown["HostConfig"], pid_of(shown)
         requested = {one["Target"]: one for one in host.get("Mounts") or ()}
         return {
             "name": shown["Name"].lstrip("/"),
@@ -57,6 +57,20 @@ def describe(client: DockerClient, container_id: str) -> dict[str, Any]:
             "program": _program(pid),
             "ports": _ports(pid),
         }
+
+
+def pid_of(shown: Mapping[str, Any]) -> int:
+    """Return the ID in this /proc of an inspected container's first process, 0 if it does not run.
+
+    An engine in a PID namespace of its own reports another number (NSpid in proc_pid_status(5)).
+    """
+    reported = str(shown["State"]["Pid"])
+    for pid in (reported, *filter(str.isdigit, os.listdir("/proc"))) if reported != "0" else ():
+        with contextlib.suppress(OSError):
+            numbers = (files.read(f"/proc/{pid}/status") or "").partition("NSpid:")[2].partition("\n")[0].split()
+            if reported in numbers and shown["Id"] in (files.read(f"/proc/{pid}/cgroup") or ""):
+                return int(pid)
+    return int(reported)
 
 
 @contextlib.contextmanager
@@ -151,13 +165,14 @@ def _wait_until_ready(client: DockerClient, container: str, saved: Mapping[str, 
     scope = next((name for name in ("public", "loopback") if saved["ports"][name]), "")
 
     def problem() -> str:
-        state = client.api.inspect_container(container)["State"]
+        shown = client.api.inspect_container(container)
+        state, pid = shown["State"], pid_of(shown)
         if not state["Running"]:
             why = dump.because(client.api.logs(container, tail=5))
             raise NotStarted("not_restored", f"{saved['image']} ended with code {state['ExitCode']}{why}")
         if scope:
-            return "" if {*saved["ports"][scope]} & {*_ports(state["Pid"])[scope]} else "does not listen"
-        return "" if _program(state["Pid"]) == saved["program"] else f"has not started {saved['program']}"
+            return "" if {*saved["ports"][scope]} & {*_ports(pid)[scope]} else "does not listen"
+        return "" if _program(pid) == saved["program"] else f"has not started {saved['program']}"
 
     if left := until_clear(problem, START_TIMEOUT, ProcessLookupError):
         raise NotStarted("not_restored", f"{saved['image']} {left} after {START_TIMEOUT:g} s")
