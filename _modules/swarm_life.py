@@ -19,9 +19,11 @@ from omega.life.volume.settle import settle_due
 from omega.swarm import maintenance as swarm_maintenance
 from omega.swarm import minion
 from omega.swarm.stack.declared import declared
+from omega.swarm.stack.tasks import restart_stopped
 
 __virtualname__ = "swarm"
 CONSUL = "rpiomega-consul"
+SERVER_LIFETIME = 3600  # seconds; a task that is meant to end, and takes less, must not run again every five minutes
 _engine, _store = minion.of_module(globals())
 
 
@@ -110,7 +112,7 @@ def maintenance():
 def rebalance(all=False, timeout=600, test=False, base_url=None):
     """
     Spread the tasks of services over the nodes again, without a failed request. A task moves if its node
-    has at least two tasks more of a replicated service than another node that could run it. Tasks with a local volume
+    has at least two tasks more of a replicated service than another node that could run it. Tasks with local data
     do not move.
 
     :param all: also services whose `update_config.order` is not start-first: they have one task too many for a
@@ -136,8 +138,9 @@ def rebalance(all=False, timeout=600, test=False, base_url=None):
 def end_maintenance(base_url=None):
     """
     Give nodes back to service whose maintenance is over, or that were not ready at `swarm.undrain` and are now. Start
-    services that were stopped to move a volume, if that move has been interrupted. The managers' schedule calls this;
-    it may be called at any time.
+    services that were stopped to move a volume, if that move has been interrupted, and services of the site's stacks
+    with `restart_policy: on-failure` that a reboot has stopped after more than an hour. The managers' schedule calls
+    this; it may be called at any time.
 
     :param base_url: the engine's socket; default `swarm.docker_url` of the minion's configuration, then the local one
     :return: names of the nodes that are back
@@ -150,7 +153,10 @@ def end_maintenance(base_url=None):
         salt rpiomega-master swarm.end_maintenance
     """
     try:
-        settle_due(_engine(base_url), _store())
+        engine = _engine(base_url)
+        settle_due(engine, _store())
+        for stack in _stacks() if engine.local().control else ():
+            restart_stopped(engine, stack, SERVER_LIFETIME)
     finally:  # also if a service cannot be started: that must not keep a node in maintenance
         back = swarm_maintenance.end_due(_engine(base_url), _store())
     return back
@@ -175,17 +181,19 @@ def plain_containers(base_url=None):
     return _engine(base_url).plain_containers(but=CONSUL)
 
 
+def _stacks():
+    return (salt_pillar.site(__pillar__).get("swarm") or {}).get("stacks") or {}
+
+
 def _mover(volumes, source, target, base_url):
     engine = _engine(base_url)
-    stacks = (salt_pillar.site(__pillar__).get("swarm") or {}).get("stacks") or {}
-
     names = [str(one) for one in (volumes if isinstance(volumes, list) else [volumes])]
 
     def fetch(address, path):
         return __salt__["cp.get_file"](address, path, makedirs=True)
 
     def declare(services):
-        return declared(engine, services, stacks, fetch)
+        return declared(engine, services, _stacks(), fetch)
 
     return Mover(engine, _store(), names, source, target, declare)
 

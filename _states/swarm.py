@@ -10,6 +10,7 @@ import functools
 
 from omega.consul import client, engine_turn
 from omega.core import pillar as salt_pillar
+from omega.life import pinning
 from omega.removal import node as removal_node
 from omega.site import nodes as site_nodes
 from omega.swarm import absent as swarm_absent
@@ -169,7 +170,8 @@ def nodes_managed(name, node=None, base_url=None, gather_timeout=20, timeout=30)
     Availability and labels of the site's nodes come from pillar (`rpiomega:nodes:<node>:availability` and `labels`,
     `rpiomega:swarm:labels`). A node is identified by the NodeID it has published, not by its hostname. If a board
     was reinstalled, its availability and labels move from the stale entry to the new one, and the stale entry is
-    removed, as are entries of interrupted joins. A node that the site does not know is paused, one that was taken out
+    removed, as are entries of interrupted joins. The label of a service's data counts on the new entry only once that
+    node has the data. A node that the site does not know is paused, one that was taken out
     of the site file is drained, and both are reported; nothing that answers is removed. A node of the site whose NodeID
     is not in the node list is reported and marked in Consul, so that its `swarm.member` joins again; on that node the
     result is False. When nodes have joined or left, the join tokens are rotated. May run on all managers at once.
@@ -190,14 +192,13 @@ def nodes_managed(name, node=None, base_url=None, gather_timeout=20, timeout=30)
             - require:
               - swarm: swarm.member
     """
-    return returns.carried_out(
-        __opts__,
-        name,
-        lambda: nodes_run.Reconciler(
-            _engine(base_url), _store(node), salt_pillar.site(__pillar__), gather_timeout, timeout
-        ),
-        node=node,
-    )
+
+    def make():
+        engine, store = _engine(base_url), _store(node)
+        confirm = functools.partial(pinning.confirm, engine, store, pinning.Peers.of_minion(globals()))
+        return nodes_run.Reconciler(engine, store, salt_pillar.site(__pillar__), gather_timeout, timeout, confirm)
+
+    return returns.carried_out(__opts__, name, make, node=node)
 
 
 tended = nodes_managed  # the name until 0.2

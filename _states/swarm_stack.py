@@ -2,6 +2,7 @@
 Stacks of the cluster's Docker Swarm: a part of the module `swarm`, see swarm.py.
 """
 
+from omega.life import pinning
 from omega.swarm import minion, returns
 from omega.swarm.stack import run as stack_run
 
@@ -28,6 +29,9 @@ def stack(
     """
     Make sure that a stack runs as its compose files say. To be applied to managers: a lock in Consul lets one of them
     deploy, and only what would change something. Manual changes of what the files define are undone.
+
+    A service with a local volume or a writable bind mount is pinned to the node that has this data (docs/data.md). A
+    service with `restart_policy: on-failure` that was stopped is started again.
 
     :param name: the stack's name: small letters, digits, - and _
     :param compose: a compose file, or a list of them, each merged over the ones before: a path on the manager, a file
@@ -56,11 +60,13 @@ def stack(
     """
     options = {"prune": prune, "resolve_image": resolve_image, "with_registry_auth": with_registry_auth}
     options.update(env=env, wait=wait, timeout=timeout, docker=docker, home=home)
-    return returns.carried_out(
-        __opts__,
-        name,
-        lambda: stack_run.Present(_engine(base_url), _store(), name, compose, _fetch, **options),
-    )
+
+    def make():
+        engine, store = _engine(base_url), _store()
+        placement = pinning.Pinning(engine, store, pinning.Peers.of_minion(globals()))
+        return stack_run.Present(engine, store, name, compose, _fetch, placement, **options)
+
+    return returns.carried_out(__opts__, name, make)
 
 
 def stack_absent(name, timeout=300, base_url=None):

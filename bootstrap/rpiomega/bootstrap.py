@@ -112,7 +112,7 @@ class Bootstrap:
             if self.options.standby:
                 self._job(remote, row, steps)
                 return
-            steps.append(job_steps.Master(found.salt.kind))
+            steps.append(job_steps.Master(found.salt.kind, [one.name for one in self.site.managers]))
         elif not self.master_finger.done() and steps:
             self._job(remote, row, steps)  # nothing in it needs the master
             steps = []

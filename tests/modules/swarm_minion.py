@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import functools
 import importlib.util
 import shutil
 from pathlib import Path
@@ -23,7 +24,8 @@ class Minion:
         """A file of a module with the names that Salt's loader gives it."""
         spec = importlib.util.spec_from_file_location(f"{self.name}_{folder}_{file}", ROOT / folder / f"{file}.py")
         module = importlib.util.module_from_spec(spec)
-        files = {"cp.get_file": self._copied}
+        own = {name: functools.partial(self.call, name) for name in ("swarm.find_data", "swarm.create_data")}
+        files = {"cp.get_file": self._copied, "publish.publish": self._published, **own}
         module.__opts__ = {**self.options, "test": test}
         module.__pillar__ = self.site.pillar
         module.__grains__ = self.grains
@@ -37,6 +39,11 @@ class Minion:
             return ""
         shutil.copyfile(found, path)
         return path
+
+    def _published(self, names: list[str], function: str, arguments: list, *_how, **_options) -> dict:
+        """A stand-in for Salt's peer interface: the answers of the nodes whose engines run."""
+        running = [name for name in names if self.site.dockerds[name].dockerd.poll() is None]
+        return {name: Minion(self.site, name).call(function, *arguments) for name in running}
 
     def call(self, function: str, *args, **kwargs):
         """Return what an execution function returns, such as `swarm.NAME`."""

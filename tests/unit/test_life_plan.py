@@ -7,7 +7,7 @@ from types import SimpleNamespace
 import pytest
 
 from omega.consul.servers import Server
-from omega.docker.constraints import meets
+from omega.core.constraints import meets
 from omega.life import rebalance
 from omega.life.drain import Drain
 from omega.life.plan import consul_problem, plan, quorum_problem
@@ -73,6 +73,10 @@ def volume(**driver):
     return {"ContainerSpec": {"Mounts": [mount]}}
 
 
+def mount(kind, source, labels=None, **more):
+    return {"ContainerSpec": {"Labels": labels, "Mounts": [{"Type": kind, "Source": source, "Target": "/x", **more}]}}
+
+
 NFS = volume(Name="local", Options={"type": "nfs", "device": ":/x"})
 
 
@@ -86,8 +90,13 @@ NFS = volume(Name="local", Options={"type": "nfs", "device": ":/x"})
         (service("s", "a", order="stop-first"), "pauses", "start-first"),
         (service("s", "a", "b", "c", mode={"Global": {}}), "pauses", "on each node"),
         (service("s", "a", State="paused", Message="a task failed"), "pauses", "a task failed"),
-        (service("s", "a", template=volume()), "waits", "volume data is on this node"),
-        (service("s", "a", "b", template=volume()), "pauses", "another volume data"),
+        (service("s", "a", template=volume()), "waits", "volume data"),
+        (service("s", "a", "b", template=volume()), "pauses", "volume data"),
+        (service("s", "a", template=mount("bind", "/srv/photos")), "waits", "/srv/photos"),
+        (service("s", "a", template=mount("bind", "/srv/photos", ReadOnly=True)), "moves", ""),
+        (service("s", "a", template=mount("bind", "/var/run/docker.sock")), "moves", ""),
+        (service("s", "a", template=mount("volume", "")), "refused", "anonymous volume /x"),
+        (service("s", "a", template=mount("volume", "", {"rpiomega.data": "disposable:/x"})), "moves", ""),
         (service("s", "a", template=constrained("node.hostname==A")), "waits", "node.hostname==A"),
         (service("s", "a", template=constrained("node.id == id-a")), "waits", "allows this node only"),
         (service("s", "a", template=constrained("node.labels.disk==ssd")), "refused", "node.labels.disk==ssd"),

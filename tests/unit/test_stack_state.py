@@ -118,7 +118,7 @@ def test_a_service_that_waits_for_a_node_in_maintenance_is_reported_and_not_depl
     judge = Judge(engine, "web", False)
     assert judge.unfinished() == []
     assert judge.remarks == ["service web_db waits for pi3, which is in maintenance"]
-    stack = Present(engine, SimpleNamespace(node="pi1"), "web", [], None)
+    stack = Present(engine, SimpleNamespace(node="pi1"), "web", [], None, None)
     with pytest.raises(SwarmError, match="rpiomega maintenance pi3 --end"):
         stack._held()
     engine.now["Spec"] = HELD["backup"](spec())

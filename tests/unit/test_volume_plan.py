@@ -23,6 +23,7 @@ from rpiomega.life.volume.plan import Wanted, problems, source_of
 from rpiomega.node.answers import Volume
 
 MB = 1_000_000
+PIN = "node.labels.rpiomega.volume.data==here"
 NONE = {"exists": False, "data": False, "copy": "", "free": 900 * MB}
 HERE = {"exists": True, "data": True, "copy": "", "used": False, "bytes": 500 * MB, "plain": [], "staged": 0}
 HERE |= {"driver": "local", "options": {}, "labels": {}, "free": 100 * MB}
@@ -62,8 +63,9 @@ def planned(*services, names=("data",), declared=None):
     [
         (["node.hostname == a"], ("node.hostname==b",)),
         (["node.id==id-a", "node.role==worker"], ("node.id==id-b", "node.role==worker")),
-        (["node.hostname!=c"], ("node.hostname!=c", "node.hostname==b")),
-        ([], ("node.hostname==b",)),
+        (["node.hostname!=c"], ("node.hostname!=c", PIN)),
+        ([], (PIN,)),
+        ([PIN], (PIN,)),
     ],
 )
 def test_a_service_is_bound_to_the_new_node(before, after):
@@ -98,7 +100,7 @@ def test_a_service_of_the_sites_stacks_moves_as_its_file_says():
     def refused(*constraints, lines=()):
         return planned(service, declared={"db": Declared("web.yml", constraints, lines)}).refused.get("db", "")
 
-    assert "add `node.hostname == b`" in refused()
+    assert refused() == ""
     said = refused("node.hostname==a", lines=[("web.yml:7", "- node.hostname==a")])
     assert "for service db in web.yml:7, change `node.hostname==a` to `node.hostname == b`" in said
     said = refused("node.hostname==a", lines=[("web.yml:5", "- node.hostname==a"), ("web.yml:7", "- ${DB_NODE}")])

@@ -8,10 +8,14 @@ import socket
 from collections.abc import Mapping
 from typing import Any
 
+from omega.core import rfc3339
+
 SOCKET = "/run/docker.sock"
 SECONDS = 4.0
 # A manager asks the swarm for a volume that it lacks. If the leader is older than Docker 23, this is in the error.
 NO_VOLUME = "ListVolumes"
+SERVICE_NAME = "com.docker.swarm.service.name"  # the engine's label of a service's container
+ONE_SHOT = 5.0  # seconds: a task that ends with exit code 0 sooner was meant to
 
 
 class Connection(http.client.HTTPConnection):
@@ -45,6 +49,11 @@ def replicas(spec: Mapping[str, Any]) -> int:
     """Return how many tasks a service is to have by its decoded spec: 1 if that has no number."""
     given = ((spec.get("Mode") or {}).get("Replicated") or {}).get("Replicas")
     return 1 if given is None else int(given)
+
+
+def lifetime(task: Mapping[str, Any]) -> float:
+    """Return the seconds from when the managers created a decoded task until its last change of state."""
+    return rfc3339.seconds(task["Status"]["Timestamp"]) - rfc3339.seconds(task["CreatedAt"])
 
 
 def ask(method: str, path: str, bound: float = SECONDS, engine: str = SOCKET, body: Any = None) -> tuple[int, Any]:

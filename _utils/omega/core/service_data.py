@@ -9,6 +9,7 @@ only managers can set, and its services have a placement constraint on that labe
 from __future__ import annotations
 
 import hashlib
+import os
 import posixpath
 import re
 from collections.abc import Mapping
@@ -151,6 +152,11 @@ def is_system_path(path: str) -> bool:
     return path in _SYSTEM_FOLDERS or any(within(path, tree) for tree in _SYSTEM_TREES)
 
 
+def is_global(spec: Mapping[str, Any]) -> bool:
+    """Return whether a service has a task on each node, each with data of its own."""
+    return any(mode.startswith("Global") for mode in spec["Mode"])
+
+
 def is_anonymous(volume: str) -> bool:
     """Return whether a volume's name is one that the engine generates."""
     return bool(_GENERATED_NAME.fullmatch(volume))
@@ -171,6 +177,24 @@ def label_of(constraint: str) -> str:
     """Return the key of the node label in a constraint as `Data.constraint` has it, "" for any other constraint."""
     key, _, value = constraint.replace(" ", "").removeprefix("node.labels.").partition("==")
     return key if value == HERE and is_node_label(key) else ""
+
+
+def has_content(path: str) -> bool:
+    """Return whether a file, or a folder with entries, is at a path of this node. `lost+found` is a new disk's."""
+    try:
+        with os.scandir(path) as entries:
+            return any(entry.name != "lost+found" for entry in entries)
+    except OSError as error:
+        return isinstance(error, NotADirectoryError)
+
+
+def missing_hint(data: Data, node: str) -> str:
+    """Return the next steps for data that is not on its node."""
+    create = f"mkdir -p {data.path}" if data.path else f"docker volume create {data.source}"
+    return (
+        f"`rpiomega restore volume {data.source} --node {node}`, or to start empty, on {node}: `sudo {create}`; then "
+        "on the master: `sudo salt '*' swarm.reconcile_nodes`"
+    )
 
 
 def within(path: str, folder: str) -> bool:

@@ -96,7 +96,7 @@ class Drain:
         found = decisions.plan(view, node.id, self.stop)
         if found.refused:
             listed = "; ".join(f"service {name}: {why}" for name, why in found.refused.items())
-            cure = "make room for it, or stop it meanwhile: stop=True (rpiomega maintenance --stop)"
+            cure = "correct that, or stop it all the same: stop=True (rpiomega maintenance --stop)"
             raise SwarmError("refused", f"{self.name} is not drained, nothing has moved: {listed}; {cure}")
         return node, known.get(self.name), found
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from omega.docker.constraints import meets, names
+from omega.core.constraints import meets, names
 from omega.life.view import Load, Service, View
 from omega.swarm.api import Node
 

@@ -11,6 +11,7 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 from typing import Any
 
+from omega.core.service_data import ANONYMOUS, DISPOSABLE, LABEL
 from omega.life import places
 from omega.life.view import Load, Service, View
 from omega.swarm.api import MANAGER, Node
@@ -60,13 +61,16 @@ def _judge(
     if service.mode.startswith("global"):
         found.pauses[name] = "it has a task on each node: the one here stops until the node is back"
         return
+    data, alone = ", ".join(map(str, service.data)), len(here) == everywhere
+    if loss := _loss(service, alone):
+        (found.pauses if stop else found.refused)[name] = loss
+        return
     named = places.names_node(service, view.raw[node_id])
     if named:
         found.waits[name] = f"its constraint {named} allows this node only"
         return
-    volumes = service.local_volumes()
-    if volumes and len(here) == everywhere and service.placeable:
-        found.waits[name] = f"the data of its volume {', '.join(volumes)} is on this node"
+    if service.pinned or alone and any(one.kind != ANONYMOUS for one in service.data):
+        found.waits[name] = f"its data is on this node: {data or ', '.join(map(str, service.mounts))}"
         return
     reasons: list[str] = []
     homeless = 0
@@ -87,12 +91,23 @@ def _judge(
         found.pauses[name] = (
             f"the engine stopped its last update ({service.said}): it is stopped here, then started again"
         )
-    elif volumes:
-        found.pauses[name] = f"it starts elsewhere with another volume {', '.join(volumes)}"
+    elif data:
+        found.pauses[name] = f"its task starts elsewhere without the data that it has here: {data}"
     elif not service.start_first:
         found.pauses[name] = "it is stopped here, then started elsewhere (`update_config.order` is not start-first)"
     else:
         found.moves.append(name)
+
+
+def _loss(service: Service, alone: bool) -> str:
+    """Return which data a service loses if its tasks on a node stop, "" if none. `alone`: it has no other tasks."""
+    anonymous = [one for one in service.data if one.kind == ANONYMOUS and len(service.wanted) == 1]
+    if anonymous and not service.is_job:
+        hint = f"deploy it as a stack of the site file, which keeps that, or label it `{LABEL}={DISPOSABLE}`"
+        return f"its next task gets an empty {', '.join(map(str, anonymous))} ({hint})"
+    if service.data and alone and not service.placeable:
+        return f"it has no `Placement`, so it starts elsewhere without its {', '.join(map(str, service.data))}"
+    return ""
 
 
 def quorum_problem(nodes: Iterable[Node], node: Node, absent: Mapping[str, str]) -> str:

@@ -51,8 +51,8 @@ def kept(service: Service, every: bool) -> str:
     """Return why a service is left as it is, however it is spread; "" if it may be spread."""
     if service.mode != "replicated" or service.replicas < 2:
         return "it has one task, or one on each node"
-    if service.local_volumes():
-        return f"the data of its volume {', '.join(service.local_volumes())} does not move"
+    if service.data:
+        return f"its data ({', '.join(map(str, service.data))}) does not move"
     if (service.spec["TaskTemplate"].get("Placement") or {}).get("Preferences"):
         return "its placement preference says how it is spread"
     if service.update in (*UPDATING, *STOPPED):

@@ -6,13 +6,12 @@ import collections
 from dataclasses import dataclass, field
 from typing import Any
 
+from omega.core import service_data
 from omega.swarm import maintenance
 from omega.swarm.api import Engine, Node
 from omega.swarm.stack import tasks as stack_tasks
 
 START_FIRST = "start-first"
-# Volumes of the local driver with one of these types are on a server that all nodes reach.
-SHARED = ("nfs", "nfs4", "cifs", "smb3", "glusterfs", "ceph")
 
 
 class Service(stack_tasks.Service):
@@ -20,7 +19,6 @@ class Service(stack_tasks.Service):
 
     def __init__(self, attrs: dict[str, Any], tasks: list[dict[str, Any]], nodes: dict[str, Node]) -> None:
         super().__init__(attrs, tasks, nodes)
-        self.id, self.spec = attrs["ID"], attrs["Spec"]
         self.template = self.spec["TaskTemplate"]
         self.wanted = [task for task in tasks if task["DesiredState"] == "running"]
         self.started_update = (attrs.get("UpdateStatus") or {}).get("StartedAt") or ""
@@ -44,21 +42,20 @@ class Service(stack_tasks.Service):
         """Whether constraints can be added for a while (see omega.swarm.maintenance.constrained)."""
         return "Placement" in self.template
 
-    def local_volumes(self, read_only: bool = False) -> list[str]:
-        """Return the names of its volumes whose data is on the node alone; `read_only`: also those it only reads."""
-        found = []
-        for mount in self.template.get("ContainerSpec", {}).get("Mounts") or []:
-            driver = (mount.get("VolumeOptions") or {}).get("DriverConfig") or {}
-            shared = (driver.get("Options") or {}).get("type") in SHARED
-            local = (driver.get("Name") or "local") == "local" and not shared
-            if (
-                mount.get("Type") == "volume"
-                and mount.get("Source")
-                and local
-                and (read_only or not mount.get("ReadOnly"))
-            ):
-                found.append(mount["Source"])
-        return found
+    @property
+    def data(self) -> list[service_data.Data]:
+        """Its data, which is on the nodes of its tasks only."""
+        return service_data.of_service(self.spec)
+
+    @property
+    def mounts(self) -> list[service_data.Data]:
+        """Its data, and the bind mounts that it only reads."""
+        return service_data.local_mounts(self.spec)
+
+    @property
+    def pinned(self) -> bool:
+        """Whether it has the constraint of some data."""
+        return bool(service_data.pinned_labels(self.spec))
 
     def host_ports(self) -> set[tuple[str, int]]:
         """Return the (protocol, port) that a task takes on its node."""

@@ -47,7 +47,9 @@ def stops(seen: Seen, names: list[str], everything: bool) -> list[str]:
     if everything and services:
         lines.append(f"services: {', '.join(services)}")
     if not everything:
-        lines.append("the swarm starts their services elsewhere, where these are not bound to a node or its volumes")
+        lines.append(
+            "the swarm starts their services elsewhere, except those that are pinned to them, as by their data"
+        )
     return lines
 
 

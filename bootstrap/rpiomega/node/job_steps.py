@@ -270,9 +270,10 @@ class Formula(JobStep, step="formula"):
 
 @dataclass(frozen=True)
 class Master(JobStep, step="master"):
-    """`kind` of Salt: onedir or pip."""
+    """`kind` of Salt: onedir or pip; `managers`: names of the swarm's managers."""
 
     kind: str
+    managers: list[str] = field(default_factory=list)
 
 
 @dataclass(frozen=True)

@@ -8,8 +8,8 @@ from dataclasses import asdict, dataclass
 from typing import Any
 
 from omega.core import dockerd
+from omega.core.constraints import meets
 from omega.docker import marks
-from omega.docker.constraints import meets
 
 LABEL = "rpiomega.backup"
 # Label of a stopped service, written in the same update that scales it to 0: so its former number of replicas is known,

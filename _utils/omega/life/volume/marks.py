@@ -24,7 +24,9 @@ STOPPED, READY = "stopped", "ready"
 
 @dataclass(frozen=True)
 class Mark:
-    """Why a service is at 0 replicas. before, after: its constraints on the old node and on the new one."""
+    """Why a service is at 0 replicas. before, after: its constraints on the old node and on the new one;
+    source, target: NodeIDs of these nodes.
+    """
 
     volumes: tuple[str, ...]  # all that move together
     run: int  # the fence of the lock under which it was written
@@ -33,6 +35,8 @@ class Mark:
     before: tuple[str, ...] = ()
     after: tuple[str, ...] = ()
     state: str = STOPPED
+    source: str = ""
+    target: str = ""
 
 
 def mark_of(spec: Mapping[str, Any]) -> Mark | None:

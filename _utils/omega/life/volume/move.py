@@ -116,8 +116,10 @@ class Mover:
                 listed = "; ".join(f"service {name}: {why}" for name, why in found.refused.items())
                 raise SwarmError("refused", listed)
             until_ = time.time() + pause + ENDING
+            nodes = {"source": self.source.id, "target": self.target.id}
             marks = {
-                move.id: Mark(self.volumes, run, move.replicas, until_, move.before, move.after) for move in found.moves
+                move.id: Mark(self.volumes, run, move.replicas, until_, move.before, move.after, **nodes)
+                for move in found.moves
             }
             try:
                 self._stop(marks, orders)

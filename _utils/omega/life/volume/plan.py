@@ -7,7 +7,9 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from omega.backup.stopping.services import MARK as BACKUP
-from omega.docker import constraints as placement
+from omega.core import constraints as placement
+from omega.core import service_data
+from omega.core.service_data import VOLUME, Data
 from omega.life import places
 from omega.life.view import Service, View
 from omega.swarm import maintenance
@@ -59,17 +61,19 @@ def plan(view: View, names: Collection[str], source: Node, target: Node, declare
         before = tuple(one for one in maintenance.constraints(service.spec) if not maintenance.ours(one))
         there.append(_fits(before, view.raw[target.id]) and not _fits(before, view.raw[source.id]))
         given = declared.get(service.name)
-        after = given.constraints if given else rebound(before, view.raw[source.id], view.raw[target.id])
+        own = given.constraints if given else rebound(before, view.raw[source.id], view.raw[target.id])
+        after = own
+        if not any(placement.names(one, view.raw[target.id]) for one in own):
+            after += tuple(sorted(Data(VOLUME, name).constraint for name in {*names} & {*mounts(service.template)}))
         found.images += [(service.template.get("ContainerSpec") or {}).get("Image") or ""]
         found.folders += mounts(service.template, "bind")
         why = _hindrance(service, view, source, there[-1])
-        left = {*service.local_volumes(read_only=True)} - {*names}
-        if not why and left and not there[-1]:
-            why = f"its volume {', '.join(sorted(left))} would stay behind; name that, too"
+        if not why and not there[-1]:
+            why = _left_behind(service, names)
         if not why and given:
             why = _undeclared(service, given, view, source, target)
         if not why and not there[-1]:
-            service.constraints = list(after)
+            service.constraints = list(own)
             why = places.obstacle(service, target, view.raw[target.id], loads[target.id])
         if why:
             found.refused[service.name] = why
@@ -85,14 +89,24 @@ def mounts(template: Mapping[str, Any], kind: str = "volume") -> list[str]:
 
 
 def rebound(constraints: Iterable[str], source: dict[str, Any], target: dict[str, Any]) -> tuple[str, ...]:
-    """Return the constraints of a service that is bound to the node `target` instead of `source` (decoded nodes)."""
+    """Return the constraints of a service without those of its data; one that names `source` names `target`."""
     by_name = f"node.hostname=={target['Description']['Hostname']}"
     found = []
-    for constraint in constraints:
+    for constraint in (one for one in constraints if not service_data.label_of(one)):
         key = placement.names(constraint, source)
         found.append({"": constraint, "node.id": f"node.id=={target['ID']}"}.get(key, by_name))
-    bound = any(placement.names(constraint, target) for constraint in found)
-    return tuple(dict.fromkeys([*found, *([] if bound else [by_name])]))
+    return tuple(dict.fromkeys(found))
+
+
+def _left_behind(service: Service, names: Collection[str]) -> str:
+    """Return which data of a service does not move with these volumes, and the next step; "" if all does."""
+    pins = service_data.pinned_labels(service.spec)
+    data = [one for one in service.mounts if one in service.data or one.label in pins]
+    left = [one for one in data if not (one.kind == VOLUME and one.source in names)]
+    if not left:
+        return ""
+    hint = "name that, too" if all(one.kind == VOLUME for one in left) else "see docs/data.md, Move a bind mount"
+    return f"its {', '.join(map(str, left))} would stay behind; {hint}"
 
 
 def _fits(constraints: Iterable[str], raw: dict[str, Any]) -> bool:
@@ -121,17 +135,13 @@ def _hindrance(service: Service, view: View, source: Node, there: bool) -> str:
 
 
 def _undeclared(service: Service, given: Declared, view: View, source: Node, target: Node) -> str:
-    """Return why the next apply would take a service of the site's stacks off the new node again, "" if it would not.
-
-    The apply deploys the compose file as it is: the service would start on another node, with an empty volume.
-    """
-    able = {one for one, raw in view.raw.items() if _fits(given.constraints, raw) and view.nodes[one].state != "down"}
-    if able == {target.id}:
+    """Return why the next apply would take a service of the site's stacks off the new node, "" if it would not."""
+    if _fits(given.constraints, view.raw[target.id]):
         return ""
     wanted = f"`node.hostname == {target.hostname}`"
     bound = next((one for one in given.constraints if placement.names(one, view.raw[source.id])), "")
     # Its line is known only where no other could be meant: another service's would then lose its volume.
     where = given.lines[0][0] if bound and len(given.lines) == 1 else given.file
-    change = f"change `{bound}` to {wanted}" if bound else f"add {wanted} to its `deploy.placement.constraints`"
+    change = f"change `{bound}` to {wanted}" if bound else f"let its constraints allow {target.hostname}"
     change = f"on the master, for service {service.name} in {where}, {change}"
     return f"the next apply would take it off {target.hostname}; {change}, then run this again before you apply"

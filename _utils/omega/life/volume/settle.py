@@ -9,6 +9,8 @@ from typing import Any
 
 from omega.consul import lock as consul_lock
 from omega.consul.client import ConsulError
+from omega.core.service_data import HERE, VOLUME, Data
+from omega.life.pinning import set_labels
 from omega.life.volume import marks as volume_marks
 from omega.life.volume.marks import LABEL, READY, STOPPED, Mark
 from omega.swarm.api import Engine, SwarmError
@@ -32,7 +34,7 @@ def _marked(engine: Engine, volumes: Iterable[str] = ()) -> dict[str, Mark]:
 def settle(engine: Engine, volumes: Iterable[str]) -> bool:
     """
     Start the services that were stopped for volumes: on the new node if all were ready for it, else on the old one.
-    Return whether it was the new one.
+    That node gets the labels of the volumes. Return whether it was the new one.
 
     Another manager may do the same: the engine takes no change of a service whose mark is another by now.
     """
@@ -47,6 +49,9 @@ def settle(engine: Engine, volumes: Iterable[str]) -> bool:
                 if mark.state == READY:
                     _unless_first(engine, service, volume_marks.turned(mark, STOPPED))
             marks = _marked(engine, volumes)
+        for mark in [*marks.values()][:1]:
+            labels = {Data(VOLUME, name).label: HERE for name in mark.volumes}
+            set_labels(engine, mark.target if forward else mark.source, labels)
         for service, mark in marks.items():
             _unless_first(engine, service, volume_marks.started(mark, mark.after if forward else mark.before))
         return forward, not _marked(engine, volumes)

@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Sequence
 from typing import TYPE_CHECKING, Any
 
+from omega.core.service_data import MISSING, is_node_label
 from omega.site import nodes as site_nodes
 
 if TYPE_CHECKING:
@@ -63,7 +64,10 @@ def inheriting(former: Sequence[Node]) -> Change:
         own, availability, labels = spec["Labels"], spec["Availability"], {}
         given = set(own.get(GIVEN, "").split())
         for old in former:
-            labels.update({key: value for key, value in old.labels.items() if key not in OWN})
+            # A new entry may be a blank board: no service starts there before a manager has seen its data.
+            labels.update(
+                {key: MISSING if is_node_label(key) else value for key, value in old.labels.items() if key not in OWN}
+            )
             given |= set(old.labels.get(GIVEN, "").split())
             if availability == ACTIVE:
                 availability = _released(old.availability, old.labels)
@@ -83,7 +87,9 @@ def settings(site: dict[str, Any], name: str, former: Sequence[Node] = ()) -> Ch
     def change(spec: Spec) -> Spec:
         spec = inheriting(former)(spec)
         given = spec["Labels"].get(GIVEN, "").split()
-        kept = {} if replace else {key: value for key, value in spec["Labels"].items() if key not in given}
+        kept = {
+            key: value for key, value in spec["Labels"].items() if is_node_label(key) or not (replace or key in given)
+        }
         availability = spec["Availability"] if wanted_availability == KEEP else wanted_availability
         return {**spec, "Availability": availability, "Labels": _marked({**kept, **wanted}, wanted)}
 

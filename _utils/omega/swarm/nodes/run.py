@@ -10,6 +10,7 @@ from __future__ import annotations
 import datetime
 import logging
 import time
+from collections.abc import Callable
 from typing import Any
 
 from omega.consul.client import ConsulError, Entry
@@ -48,11 +49,19 @@ class Reconciler:
     :param gather: seconds to wait for nodes that Consul sees alive and that are joining, before the tokens are
         rotated; None: leave the tokens to another run while such nodes are missing
     :param patience: seconds to retry while the engine or Consul does not answer
+    :param confirm_data: called once the labels are reconciled; returns (changes, warnings) of the labels of data
     """
 
     def __init__(
-        self, engine: Engine, store: Store, site: dict[str, Any], gather: float | None = 20, patience: float = 30
+        self,
+        engine: Engine,
+        store: Store,
+        site: dict[str, Any],
+        gather: float | None = 20,
+        patience: float = 30,
+        confirm_data: Callable[[], tuple[dict[str, Any], list[str]]] = lambda: ({}, []),
     ) -> None:
+        self.confirm_data = confirm_data
         self.engine, self.store, self.site = engine, store, site
         self.gather, self.patience = gather, patience
         self.changes: dict[str, Any] = {}
@@ -182,6 +191,10 @@ class Reconciler:
                 else:
                     if self._early:
                         found.warn(self._early)
+                    confirmed, missing = self.confirm_data()
+                    self.changes.update(confirmed)
+                    for line in missing:
+                        found.warn(line)
                     self.warnings = found.warnings
                     return True, self._comment(facts, found, acted)
                 self._since.clear()

@@ -11,10 +11,10 @@ from typing import Any
 
 from omega.core import plain_yaml
 from omega.core.mask import HIDDEN
-from omega.swarm.api import Engine, SwarmError
+from omega.swarm.api import Change, Engine, SwarmError
 from omega.swarm.stack import check, hints
 from omega.swarm.stack.files import Compose, Files
-from omega.swarm.stack.proxy import Noted, rehearsal
+from omega.swarm.stack.proxy import Noted, rehearsal, rewriting
 
 BOUND = 300  # seconds; asking a registry for digests may take long
 RESOLVE = ("always", "changed", "never")
@@ -80,14 +80,16 @@ class Command:
             raise self._refused(self.hidden("; ".join(found)))
         return noted, self._warnings(noted, said)
 
-    def deploy(self, address: str) -> None:
+    def deploy(self, address: str, rewrite: Change) -> None:
         """
         Deploy.
 
         :param address: the engine's, for DOCKER_HOST
+        :param rewrite: takes the decoded spec of each service, returns the one that the engine gets
         :raises SwarmError: "refused" if the command fails, which may have done a part; "timeout"
         """
-        code, said = self._run(address)
+        with rewriting(address, rewrite, BOUND) as through:
+            code, said = self._run(through)
         if code:
             raise self._failed(said)
 

@@ -3,6 +3,9 @@ A socket for a dry run of the docker command: it passes on what the command read
 
 Only `docker stack deploy` turns compose files into specs, no API does. Through this socket it sends the same requests
 as in a deployment, so the changes are known before, exactly as the installed docker command would make them.
+
+A deployment goes through such a socket, too, which adds the constraints of the services' data to their specs. An
+override file cannot do that: how compose files are merged differs between releases of the docker command.
 """
 
 from __future__ import annotations
@@ -21,7 +24,7 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any
 
 from omega.core import dockerd
-from omega.swarm.api import SwarmError
+from omega.swarm.api import Change, SwarmError
 
 if TYPE_CHECKING:
     import socket
@@ -30,6 +33,7 @@ _VERSION = re.compile(r"^/v\d+\.\d+(?=/)")
 _CREATE = re.compile(r"^/(services|networks|secrets|configs)/create$")
 _UPDATE = re.compile(r"^/(services|secrets|configs)/([^/]+)/update$")
 _REMOVE = re.compile(r"^/(services)/([^/]+)$")
+_OF_CONNECTION = ("host", "connection", "content-length", "transfer-encoding")
 _KEPT_HEADERS = ("Api-Version", "Content-Type", "Docker-Experimental", "Ostype", "Server", "Builder-Version", "Swarm")
 
 
@@ -68,11 +72,11 @@ class _Handler(http.server.BaseHTTPRequestHandler):
     def do_PUT(self) -> None:
         self._note("PUT")
 
-    def _forward(self) -> None:
+    def _forward(self, sent: bytes | None = None) -> None:
         upstream = dockerd.Connection(self.server.engine_path, self.server.timeout_upstream)
         try:
-            headers = {key: value for key, value in self.headers.items() if key.lower() not in ("host", "connection")}
-            upstream.request(self.command, self.path, headers=headers)
+            headers = {key: value for key, value in self.headers.items() if key.lower() not in _OF_CONNECTION}
+            upstream.request(self.command, self.path, sent, headers)
             answer = upstream.getresponse()
             body = answer.read()
         except OSError as error:
@@ -94,6 +98,10 @@ class _Handler(http.server.BaseHTTPRequestHandler):
             body = json.loads(raw) if raw else {}
         except ValueError:
             body = {}
+        if self.server.rewrite:
+            is_service = body and path.startswith("/services/")
+            self._forward(json.dumps(self.server.rewrite(body)).encode() if is_service else raw)
+            return
         made = self.server.note(method, path, body)
         if made is None:
             self._answer(501, {"message": f"not rehearsed: {method} {path}"})
@@ -125,9 +133,9 @@ class _Handler(http.server.BaseHTTPRequestHandler):
 class _Server(socketserver.ThreadingMixIn, socketserver.UnixStreamServer):
     daemon_threads = True
 
-    def __init__(self, path: str, engine_path: str, timeout: float) -> None:
+    def __init__(self, path: str, engine_path: str, timeout: float, rewrite: Change | None) -> None:
         super().__init__(path, _Handler)
-        self.engine_path, self.timeout_upstream = engine_path, timeout
+        self.engine_path, self.timeout_upstream, self.rewrite = engine_path, timeout, rewrite
         self.noted: list[Noted] = []
         self.unknown: list[str] = []
         self._lock = threading.Lock()
@@ -174,17 +182,30 @@ def rehearsal(base_url: str, timeout: float = 60) -> Iterator[tuple[str, list[No
 
     :raises SwarmError: "refused" if the engine is not behind a UNIX socket
     """
+    with _serving(base_url, timeout) as server:
+        yield f"unix://{server.server_address!s}", server.noted, server.unknown
+
+
+@contextlib.contextmanager
+def rewriting(base_url: str, rewrite: Change, timeout: float) -> Iterator[str]:
+    """Context manager: an address for DOCKER_HOST that passes all requests on, the specs of services rewritten."""
+    with _serving(base_url, timeout, rewrite) as server:
+        yield f"unix://{server.server_address!s}"
+
+
+@contextlib.contextmanager
+def _serving(base_url: str, timeout: float, rewrite: Change | None = None) -> Iterator[_Server]:
     if not base_url.startswith("unix://"):
         raise SwarmError(
             "refused", f"{base_url}: stacks are deployed through a UNIX socket, unix:///var/run/docker.sock"
         )
     with tempfile.TemporaryDirectory(prefix="rpiomega-") as folder:  # mode 0700
         path = f"{folder}/docker.sock"
-        with _Server(path, base_url[len("unix://") :], timeout) as server:
+        with _Server(path, base_url[len("unix://") :], timeout, rewrite) as server:
             thread = threading.Thread(target=server.serve_forever, args=(0.05,), daemon=True)
             thread.start()
             try:
-                yield f"unix://{path}", server.noted, server.unknown
+                yield server
             finally:
                 server.shutdown()
                 thread.join()

@@ -8,16 +8,17 @@ from __future__ import annotations
 
 import tempfile
 import time
-from collections.abc import Callable
-from typing import TYPE_CHECKING, Any
+from collections.abc import Callable, Sequence
+from typing import TYPE_CHECKING, Any, Protocol
 
 from omega.consul import lock as consul_lock
+from omega.core import dockerd
 from omega.swarm import maintenance
 from omega.swarm.api import Change, Engine, SwarmError, describe
 from omega.swarm.record import PREFIX, Store
 from omega.swarm.stack import check, diff, files
 from omega.swarm.stack.command import Command
-from omega.swarm.stack.tasks import Judge
+from omega.swarm.stack.tasks import Judge, restart_stopped
 from omega.swarm.waits import retried, wait
 
 if TYPE_CHECKING:
@@ -37,6 +38,16 @@ def without(ports: list[dict[str, Any]]) -> Change:
         return spec
 
     return change
+
+
+class Placement(Protocol):
+    """Keeps a stack's services with their data: omega.life.pinning.Pinning, which documents these methods."""
+
+    warnings: list[str]
+
+    def plan(self, specs: Sequence[dict[str, Any]]) -> dict[str, dict[str, Any]]: ...
+    def pinned(self, spec: dict[str, Any]) -> dict[str, Any]: ...
+    def prepare(self) -> None: ...
 
 
 class Stack:
@@ -86,12 +97,14 @@ class Present(Stack):
         name: str,
         compose: files.Compose,
         fetch: Callable[[str, str], str],
+        placement: Placement,
         **options: Any,
     ) -> None:
         super().__init__(engine, store, name, options.pop("timeout", 300))
         self.compose, self.fetch, self.wait = compose, fetch, options.pop("wait", True)
-        self._command = Command(name, **options)
+        self._command, self._placement = Command(name, **options), placement
         self._noted: list[Noted] = []
+        self._idle: list[str] = []
 
     def run(self, test: bool = False) -> tuple[bool | None, str]:
         """(result, comment); what was changed, or with `test` would be, is in `changes`."""
@@ -108,8 +121,8 @@ class Present(Stack):
         self._command.lay_out(self.compose, folder, self.fetch)
         planned = self._planned()
         if test:
-            self.changes = planned
-            return (None, f"stack {self.name} would be deployed") if planned else (True, self._as_wanted(test))
+            self.changes = planned or self._restarts(test)
+            return (None, f"stack {self.name} would be deployed") if self.changes else (True, self._as_wanted(test))
         if planned:
             with self._lock() as lock:
                 self._until(self._held, "services cannot be deployed")
@@ -119,9 +132,20 @@ class Present(Stack):
                     lock.check()
                     self._deploy(planned)
                     self._look_again()
+        self.changes.update(self._restarts(test))
         if self.wait:
-            self._wait(bool(planned))
+            self._wait(bool(self.changes))
         return True, f"stack {self.name} was deployed{self._and_runs()}" if self.changes else self._as_wanted(test)
+
+    def _restarts(self, test: bool) -> dict[str, dict[str, Any]]:
+        """Start the services again that were stopped and that Swarm takes for finished; return the changes."""
+        names = retried(lambda: restart_stopped(self.engine, self.name, dockerd.ONE_SHOT, test), self.engine)
+        self.warnings += [
+            f"service {name} had ended with exit code 0, and `on-failure` does not start it then; if it is meant to "
+            "end, write `restart_policy: {condition: none}`"
+            for name in names
+        ]
+        return {f"task of {name}": {"old": "ended", "new": "started"} for name in names}
 
     def _held(self) -> list[str]:
         """
@@ -149,7 +173,8 @@ class Present(Stack):
         try:
             for identity, ports in check.moved_ports(self._noted, self.engine.services()).items():
                 self.engine.update_service(identity, without(ports))
-            self._command.deploy(self.engine.base_url)
+            self._placement.prepare()
+            self._command.deploy(self.engine.base_url, self._placement.pinned)
         except SwarmError as error:
             self.changes = self._done(planned)
             went_on = f" (done before: {', '.join(sorted(self.changes))}; it stays)" if self.changes else ""
@@ -169,9 +194,11 @@ class Present(Stack):
         judge = Judge(self.engine, self.name, deployed)
         self._until(judge.unfinished, "not all services run")
         self.warnings += judge.remarks
+        self._idle = judge.idle
 
     def _and_runs(self) -> str:
-        return ", all its services run" if self.wait else ""
+        but = f" except {', '.join(self._idle)}" if self._idle else ""
+        return f", all its services run{but}" if self.wait else ""
 
     def _as_wanted(self, test: bool) -> str:
         if not test:
@@ -183,8 +210,12 @@ class Present(Stack):
 
     def _planned(self) -> dict[str, dict[str, Any]]:
         self._noted, warnings = self._command.rehearse(self.engine)
-        self.warnings += [clause for clause in warnings if clause not in self.warnings]
-        return self._command.hidden(diff.planned(self._noted, self.engine))
+        services = [item for item in self._noted if item.kind == "services" and item.verb != "remove"]
+        data = self._placement.plan([item.body for item in services])
+        for item in services:
+            item.body = self._placement.pinned(item.body)
+        self.warnings += [clause for clause in (*warnings, *self._placement.warnings) if clause not in self.warnings]
+        return self._command.hidden({**data, **diff.planned(self._noted, self.engine)})
 
     def _look_again(self) -> None:
         left = self._planned()

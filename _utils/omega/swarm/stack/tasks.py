@@ -7,11 +7,12 @@ this moment, which are none while all of them wait to be started again, so it sa
 
 from __future__ import annotations
 
+import functools
 import time
 from collections.abc import Iterable, Iterator
 from typing import Any
 
-from omega.core import dockerd, rfc3339
+from omega.core import dockerd, rfc3339, service_data
 from omega.swarm import maintenance
 from omega.swarm.api import Engine, Node, SwarmError
 from omega.swarm.stack import hints
@@ -33,13 +34,15 @@ class Judge:
     :param deployed: True: this run has deployed the stack. Then a rollback is a failure of this deployment, and a task
         counts only after SETTLE seconds
 
-    `remarks`: what the last look found that is no failure, a clause each.
+    `remarks`: what the last look found that is no failure, a clause each. `idle`: names of the services that it
+    found not running for a good reason.
     """
 
     def __init__(self, engine: Engine, stack: str, deployed: bool) -> None:
         self._engine, self._stack, self._deployed = engine, stack, deployed
         self._since: dict[str, float] = {}  # task ID: when this object saw it run first
         self.remarks: list[str] = []
+        self.idle: list[str] = []
 
     def unfinished(self) -> list[str]:
         """
@@ -47,21 +50,15 @@ class Judge:
 
         :raises SwarmError: "refused" if the engine stopped an update or rolled it back
         """
-        label = {"label": f"{NAMESPACE}={self._stack}"}
-        nodes = {node.id: node for node in map(Node.of, self._engine.raw_nodes())}
-        tasks = self._engine.listed("tasks", label)
-        self.remarks = []
-        found: list[str] = []
-        for attrs in self._engine.listed("services", label, status=True):
-            own = [task for task in tasks if task["ServiceID"] == attrs["ID"]]
-            found += self._judge(Service(attrs, own, nodes))
-        return found
+        self.remarks, self.idle = [], []
+        return [clause for service in _services(self._engine, self._stack) for clause in self._judge(service)]
 
     def _judge(self, service: Service) -> Iterator[str]:
         state = service.update
         node = service.awaited()
         if node:
             self.remarks.append(f"service {service.name} waits for {node}, which is in maintenance")
+            self.idle.append(f"{service.name} (waits for {node})")
             return
         if state in STOPPED or (self._deployed and state == "rollback_completed"):
             raise SwarmError(
@@ -77,7 +74,9 @@ class Judge:
         }[service.mode]
         runs, wanted, starting = count(service)
         if runs < wanted or state in UPDATING or starting:
-            yield f"{service.name}: {runs} of {wanted} tasks run{service.why()}"
+            yield f"{service.name}: {runs} of {wanted} tasks run{service.stranded() or service.why()}"
+        elif service.ended():
+            self.idle.append(f"{service.name} (ended with exit code 0)")
 
     def _replicated(self, service: Service) -> tuple[int, int, bool]:
         return self._count(service.places().values(), service), service.replicas, False
@@ -125,10 +124,42 @@ class Judge:
         watched = time.monotonic() - self._since.setdefault(task["ID"], time.monotonic())
         if self._deployed and watched < SETTLE and not service.is_job:
             return False
-        lives = [_life(other) for other in tasks if service.current(other) and service.failed(other)]
+        lives = [dockerd.lifetime(other) for other in tasks if service.current(other) and service.failed(other)]
         longest = max([life for life in lives if life < HORIZON], default=None)
         need = 0 if longest is None else min(HORIZON, 2 * longest + SETTLE)
         return max(watched, _seconds_since(task["CreatedAt"])) >= need
+
+
+def restart_stopped(engine: Engine, stack: str, lifetime: float, test: bool = False) -> list[str]:
+    """
+    Start the services of a stack again that have `restart_policy: on-failure` and were stopped; return their names.
+
+    Most servers end with exit code 0 at SIGTERM. So after a reboot or a restart of the engine Swarm takes such a task
+    for finished, and never replaces it (swarmkit, orchestrator/restart: shouldRestart).
+
+    :param lifetime: seconds; a task that ended sooner is taken for one that is meant to end
+    :param test: only return the names
+    """
+    found = [one for one in _services(engine, stack) if one.restarts_on_failure and one.ended(lifetime)]
+    for service in () if test else found:
+        # From the count that was read: managers that do this at the same time start it once.
+        count = service.spec["TaskTemplate"].get("ForceUpdate", 0) + 1
+        with maintenance.unless_removed():
+            engine.update_service(service.id, functools.partial(_forced, count=count))
+    return sorted(one.name for one in found)
+
+
+def _forced(spec: dict[str, Any], count: int) -> dict[str, Any]:
+    return {**spec, "TaskTemplate": {**spec["TaskTemplate"], "ForceUpdate": count}}
+
+
+def _services(engine: Engine, stack: str) -> list[Service]:
+    label = {"label": f"{NAMESPACE}={stack}"}
+    nodes, tasks = {node.id: node for node in engine.nodes()}, engine.listed("tasks", label)
+    return [
+        Service(attrs, [task for task in tasks if task["ServiceID"] == attrs["ID"]], nodes)
+        for attrs in engine.listed("services", label, status=True)
+    ]
 
 
 class Service:
@@ -136,7 +167,8 @@ class Service:
 
     def __init__(self, attrs: dict[str, Any], tasks: list[dict[str, Any]], nodes: dict[str, Node]) -> None:
         spec, update = attrs["Spec"], attrs.get("UpdateStatus") or {}
-        self.name, self._attrs, self._tasks, self._nodes = spec["Name"], attrs, tasks, nodes
+        self.id, self.spec, self.name = attrs["ID"], spec, spec["Name"]
+        self._attrs, self.tasks, self._nodes = attrs, tasks, nodes
         self.update, self.said = update.get("State") or "", update.get("Message")
         mode = next(iter(spec.get("Mode") or {"Replicated": {}}))
         self.mode, self.detail = mode.lower(), (spec.get("Mode") or {}).get(mode) or {}
@@ -151,7 +183,7 @@ class Service:
         """Return {slot, or NodeID for a global service: its tasks}; for a job only the tasks of its last start."""
         found: dict[Any, list[dict[str, Any]]] = {}
         start = _index((self._attrs.get("JobStatus") or {}).get("JobIteration"))
-        for task in self._tasks:
+        for task in self.tasks:
             if self.is_job and _index(task.get("JobIteration")) != start:
                 continue
             key = task.get("NodeID") if self.mode.startswith("global") else task.get("Slot") or 0
@@ -194,6 +226,28 @@ class Service:
         """Whether a task of this service may end with exit code 0."""
         return self.is_job or self._restart.get("Condition") in ("none", "on-failure")
 
+    @property
+    def restarts_on_failure(self) -> bool:
+        """Whether its tasks are replaced only if they fail."""
+        return self._restart.get("Condition") == "on-failure"
+
+    def ended(self, lifetime: float = 0) -> bool:
+        """Whether a task has ended with exit code 0 after at least `lifetime` seconds, and none has its place."""
+        last = [max(tasks, key=_created) for tasks in self.places().values() if self.ends(tasks)]
+        done = [task for task in last if self.current(task) and task["Status"]["State"] == "complete"]
+        return not self.is_job and any(
+            task["DesiredState"] != "remove" and dockerd.lifetime(task) >= lifetime for task in done
+        )
+
+    def stranded(self) -> str:
+        """Return why the node of this service's data runs no task of it, as a clause to append; "" if it could."""
+        for label in service_data.pinned_labels(self.spec):
+            nodes = sorted((node for node in self._nodes.values() if label in node.labels), key=lambda one: one.ready)
+            if nodes and not (nodes[-1].ready and nodes[-1].labels[label] == service_data.HERE):
+                state = "missing there" if nodes[-1].ready else "offline"
+                return f": its data is on {nodes[-1].hostname}, and {state} (see `rpiomega status`)"
+        return ""
+
     def ends(self, tasks: list[dict[str, Any]]) -> bool:
         """Whether a task of this service may end, and no other was made in its place."""
         return self.may_end and not any(map(_is_live, tasks))
@@ -209,7 +263,7 @@ class Service:
 
     def why(self) -> str:
         """The last error of the service's tasks with the next step, as a clause to append."""
-        ended = [task for task in self._tasks if task["Status"].get("Err") or self.failed(task)]
+        ended = [task for task in self.tasks if task["Status"].get("Err") or self.failed(task)]
         now = [task for task in ended if self.current(task)] or ended
         if not now:
             return ""
@@ -221,7 +275,7 @@ class Service:
             step = "correct `command` so that it goes on, or set `restart_policy: {condition: none}`"
             return f", the last task{where} ended with exit code 0 ({step})"
         cure = hints.of_task(error, (node.hostname or node.id) if node else "", self.name)
-        gone = "" if any(map(_is_live, self._tasks)) else ", and none is started again"
+        gone = "" if any(map(_is_live, self.tasks)) else ", and none is started again"
         return f", last error{where}: {error}{gone} ({cure})"
 
 
@@ -241,11 +295,6 @@ def _index(version: dict[str, Any] | None) -> int:
 
 def _created(task: dict[str, Any]) -> float:
     return rfc3339.seconds(task["CreatedAt"])
-
-
-def _life(task: dict[str, Any]) -> float:
-    """Seconds from when the managers made a task until it ended."""
-    return rfc3339.seconds(task["Status"]["Timestamp"]) - _created(task)
 
 
 def _seconds_since(stamp: str) -> float:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import dataclasses
 import os
+import re
 
 from rpiomega.node import answers, dropin_salt, job_steps, salt_pip, saltkeys, service
 from rpiomega.node.files import File, apply_all
@@ -19,12 +20,14 @@ ESSENTIAL = [
     "pillar_dirs",
     "ext_pillar",
     "reactor",
+    "peer",
     "publish_port",
     "ret_port",
     "allow_minion_key_revoke",
     "minimum_auth_version",
 ]
 SECRETS = "/etc/rpiomega/secrets"
+PEER_FUNCTIONS = "[swarm.find_data$, swarm.create_data$]"  # omega.life.pinning
 KEY_BOUND = 90.0
 CONFIG = """# Written by rpiomega's bootstrap.
 file_roots:
@@ -101,6 +104,10 @@ class Master(Step):
         if self._knows("minimum_auth_version"):
             # Without it the master still takes the old, replayable handshake.
             text += "minimum_auth_version: 3\n"
+        if self.args.managers:
+            # Salt matches these patterns with re.match, which is not anchored at the end.
+            text += "# Managers ask the nodes where the data of a stack is.\npeer:\n"
+            text += "".join(f"  '{re.escape(name)}$': {PEER_FUNCTIONS}\n" for name in self.args.managers)
         wanted = [File(CONF, text)]
         return wanted + service.unit_files(self.board, self.args.kind, UNIT, "Salt master", "salt-master")
 

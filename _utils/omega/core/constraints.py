@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import ipaddress
 import re
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from typing import Any
 
 _CONSTRAINT = re.compile(r"^\s*([^!=\s]+)\s*(==|!=)\s*(.*?)\s*$")
@@ -56,3 +56,24 @@ def names(constraint: str, raw: Mapping[str, Any]) -> str:
     parsed = _CONSTRAINT.match(constraint)
     found = parsed and parsed[1].casefold() in _IDENTITY and parsed[2] == "==" and meets(constraint, raw)
     return parsed[1].casefold() if parsed and found else ""
+
+
+def of(spec: Mapping[str, Any]) -> list[str]:
+    """Return the placement constraints of a service's decoded spec."""
+    return list((spec["TaskTemplate"].get("Placement") or {}).get("Constraints") or [])
+
+
+def owners_pin(spec: Mapping[str, Any], nodes: Iterable[Mapping[str, Any]]) -> bool:
+    """
+    Return whether the owner has constrained a service to one node: by its name, ID or address, or by a label that
+    exactly one node has. A role does not count: more nodes may get it.
+
+    :param nodes: decoded, all of the swarm
+    """
+    parsed = [match for match in map(_CONSTRAINT.match, of(spec)) if match and match[2] == "=="]
+    if any(match[1].casefold() in _IDENTITY and "/" not in match[3] for match in parsed):
+        return True
+    labels = [match[0] for match in parsed if ".labels." in match[1] and ".labels.rpiomega." not in match[1]]
+    # By hostname: a node that has joined again has two entries for a while.
+    fitting = {_value("node.hostname", raw) for raw in nodes if all(meets(one, raw) for one in labels)}
+    return bool(labels) and len(fitting) == 1

@@ -1,0 +1,191 @@
+"""A service with node-local data runs only where its data is: real engines, compose files without constraints.
+
+The engines share this machine's files, so a bind mount is on all of them: tests/unit/test_placement.py has those cases.
+"""
+
+import shutil
+import signal
+import subprocess
+import tempfile
+from pathlib import Path
+
+import pytest
+import stack_site
+import swarm_site
+import tiny_image
+from dockerds import Dockerds, missing
+from swarm_minion import Minion
+from swarm_site import Site, until
+
+from omega.core.service_data import BIND, HERE, MISSING, VOLUME, Data
+from omega.life import view
+from omega.swarm.api import Engine
+from rpiomega.node.steps import services
+
+pytestmark = [pytest.mark.cluster, pytest.mark.skipif(bool(missing()), reason=missing() or "runs")]
+consul = swarm_site.consul
+ROLES = {"pi1": "manager", "pi2": "worker", "pi3": "worker"}
+# As most servers do, it ends with exit code 0 at SIGTERM.
+SERVER = ["/bin/sh", "-c", "trap 'exit 0' TERM; /bin/sleep 1000 & wait"]
+ON_WORKERS = {"placement": {"constraints": ["node.role == worker"]}, "restart_policy": {"delay": "1s"}}
+
+
+class Swarm:
+    """One manager and two workers, so that a node can die."""
+
+    def __init__(self, site):
+        self.site, self.daemons = site, site.dockerds
+        self.minion, self.engine = Minion(site, "pi1", file_client="remote"), Engine(site.dockerds["pi1"].base_url)
+
+    def deploy(self, stack, compose, **options):
+        done = stack_site.deploy(self.minion, stack, compose, **options)
+        assert done["result"] or options, done
+        return done
+
+    def service(self, name):
+        return next(one for one in view.look(self.engine).services.values() if one.name == name)
+
+    def nodes(self, name):
+        """Return the hostnames of the nodes on which a service runs."""
+        return sorted(self.engine.find(task["NodeID"]).hostname for task in self.service(name).running())
+
+    def labelled(self, data):
+        return {node.hostname: node.labels[data.label] for node in self.engine.nodes() if data.label in node.labels}
+
+    def volume(self, node, name):
+        """Return the folder of a volume, which is created if it is missing."""
+        return Path(self.daemons[node].client().api.create_volume(name)["Mountpoint"])
+
+    def mounted(self, node, service, target):
+        """Return the folder that a service's running container has at `target`."""
+        (container,) = self.daemons[node].client().api.containers(filters={"name": service})
+        name = next(mount["Name"] for mount in container["Mounts"] if mount["Destination"] == target)
+        return self.volume(node, name)
+
+    def load_image(self, node):
+        client = self.daemons[node].client(timeout=60)
+        client.api.tag(tiny_image.build(client), stack_site.REPOSITORY, "1")
+
+
+def compose(volumes=(), **specs):
+    """Return a compose file of these services, each given by its own keys."""
+    found = stack_site.small()
+    common = {**found["services"]["app"], "command": SERVER}
+    services = {name: {**common, **spec} for name, spec in specs.items()}
+    return {**found, "services": services, "volumes": {name: {} for name in volumes}}
+
+
+@pytest.fixture(scope="module")
+def formed(consul, tmp_path_factory):
+    with Dockerds(list(ROLES)) as daemons:
+        swarm = Swarm(Site(daemons, ROLES, consul, tmp_path_factory.mktemp("site")))
+        for name in ROLES:
+            check = {"CheckID": "serfHealth", "Name": "Serf Health Status", "Status": "passing"}
+            body = {"Node": name, "Address": daemons[name].address, "Check": check}
+            consul.client().request("put", "/v1/catalog/register", data=body)
+            swarm.load_image(name)
+        swarm.site.form()
+        swarm.engine.update_swarm(lambda spec: {**spec, "Dispatcher": {"HeartbeatPeriod": 2 * 10**9}})
+        yield swarm
+
+
+@pytest.fixture
+def swarm(formed):
+    yield formed
+    for service in formed.engine.services():
+        formed.engine.remove("services", service["ID"])
+
+
+def test_services_are_pinned_with_their_data_and_the_others_are_left_alone(swarm):
+    with tempfile.TemporaryDirectory(dir="/var/tmp") as folder:
+        photos = Data(BIND, f"{folder}/photos")
+        stack = compose(
+            ["db", "cache", "own"],
+            db={"volumes": ["db:/data"]},
+            report={"volumes": ["db:/data:ro"]},
+            photos={"volumes": [f"{photos.source}:/data"]},
+            cache={"volumes": ["cache:/data"], "labels": {"rpiomega.data": "disposable"}},
+            own={"volumes": ["own:/data"], "deploy": {"placement": {"constraints": ["node.hostname == pi2"]}}},
+        )
+        predicted = swarm.deploy("a", stack, test=True)
+        assert (predicted["result"], swarm.labelled(photos), Path(photos.source).exists()) == (None, {}, False)
+        swarm.deploy("a", stack)
+        assert swarm.nodes("a_db") == swarm.nodes("a_report") == list(swarm.labelled(Data(VOLUME, "a_db")))
+        assert swarm.nodes("a_photos") == list(swarm.labelled(photos)) != swarm.nodes("a_db")
+        pinned = [name for name in stack["services"] if swarm.service(f"a_{name}").pinned]
+        assert pinned == ["db", "report", "photos"]
+        assert swarm.deploy("a", stack)["changes"] == {}
+
+
+def test_data_that_a_node_has_already_decides_and_two_copies_are_refused(swarm):
+    stack = compose(["db"], db={"volumes": ["db:/data"]})
+    swarm.volume("pi1", "b_db")  # an empty one does not count
+    for node in ("pi2", "pi3"):
+        (swarm.volume(node, "b_db") / "rows").write_text(node)
+    refused = swarm.deploy("b", stack, wait=True)
+    assert (refused["result"], refused["changes"], swarm.engine.services()) == (False, {}, [])
+    swarm.daemons["pi2"].client().api.remove_volume("b_db")
+    swarm.deploy("b", stack)
+    assert swarm.nodes("b_db") == ["pi3"]
+
+
+def test_a_stack_that_was_deployed_by_hand_stays_on_its_node_and_keeps_its_anonymous_volume(swarm, tmp_path):
+    stack = compose(["db"], db={"volumes": ["db:/data"]}, app={"volumes": ["/state"]})
+    (tmp_path / "compose.yml").write_text(swarm_site.yaml.safe_dump(stack))
+    command = ["docker", "-H", swarm.engine.base_url, "stack", "deploy", "--resolve-image", "never", "-c"]
+    subprocess.run([*command, tmp_path / "compose.yml", "c"], check=True, capture_output=True)
+    until(lambda: swarm.nodes("c_db") and swarm.nodes("c_app"), 60, "the services to run")
+    (node,), task = swarm.nodes("c_app"), swarm.service("c_db").running()[0]["ID"]
+    (swarm.mounted(node, "c_app", "/state") / "note").write_text("kept")
+
+    swarm.deploy("c", stack)
+    assert (swarm.service("c_db").pinned, swarm.service("c_db").running()[0]["ID"]) == (True, task)
+    assert swarm.minion.call("swarm.drain", node)["waits"].keys() >= {"c_app"}
+    swarm.minion.call("swarm.undrain", node)
+    until(lambda: swarm.nodes("c_app") == [node], 60, "its next task")
+    assert (swarm.mounted(node, "c_app", "/state") / "note").read_text() == "kept"
+
+
+def test_an_apply_starts_a_service_that_swarm_takes_for_finished(swarm):
+    policy = {"restart_policy": {"condition": "on-failure"}, "placement": {"constraints": ["node.hostname == pi2"]}}
+    stack = compose(server={"deploy": policy}, once={"deploy": policy, "command": ["/bin/sleep", "0"]})
+    swarm.deploy("d", stack)
+    (container,) = swarm.daemons["pi2"].client().containers.list(filters={"name": "d_server"})
+    container.stop()
+    until(lambda: swarm.service("d_server").ended(), 60, "its task to be complete")
+    assert list(swarm.deploy("d", stack, test=True)["changes"]) == ["task of d_server"]
+    assert list(swarm.deploy("d", stack)["changes"]) == ["task of d_server"]
+    assert swarm.nodes("d_server") == ["pi2"]
+
+
+def test_a_database_waits_for_its_dead_node_and_for_its_data_on_the_next_board(swarm):
+    stack, data = compose(["db"], db={"volumes": ["db:/data"], "deploy": ON_WORKERS}), Data(VOLUME, "e_db")
+    swarm.deploy("e", stack)
+    (node,) = swarm.nodes("e_db")
+    daemon = swarm.daemons[node]
+
+    def waits():
+        tasks = swarm.service("e_db").wanted
+        return [
+            task for task in tasks if not task.get("NodeID") and "no suitable node" in task["Status"].get("Err", "")
+        ]
+
+    daemon.stop(signal.SIGKILL)
+    until(waits, 120, "the swarm to find no other node for it")
+    (entry,) = swarm.engine.listed("services", status=True)
+    seen = services.service(entry, swarm.engine.listed("tasks"), swarm.engine.raw_nodes())
+    assert (entry["ServiceStatus"]["RunningTasks"], seen.running, seen.desired) == (1, 0, 1)
+    assert swarm.minion.call("swarm.removal", node)["data"] == {"e_db": str(data)}
+
+    for folder in ("swarm", "volumes/e_db", "containers"):
+        shutil.rmtree(daemon.root / "data" / folder, ignore_errors=True)
+    daemon.start()
+    swarm.site.form()
+    assert swarm.minion.state("swarm.nodes_managed", "omega")["warnings"]
+    assert (swarm.labelled(data), bool(waits())) == ({node: MISSING}, True)
+    assert swarm.deploy("e", stack, wait=False)["changes"] == {}, "an apply does not start it empty"
+
+    (swarm.volume(node, "e_db") / "rows").write_text("restored")
+    swarm.minion.state("swarm.nodes_managed", "omega")
+    assert swarm.labelled(data) == {node: HERE}
+    until(lambda: swarm.nodes("e_db") == [node], 60, "it to run again")
