@@ -5,10 +5,14 @@ Part of the module `swarm`, with the rules of swarm.py: nothing is forced but by
 CommandExecutionError with the next step.
 """
 
+import functools
+
 from salt.exceptions import CommandExecutionError
 
+from omega.consul import client, engine_turn
 from omega.core import execution
 from omega.core import pillar as salt_pillar
+from omega.life import pinning
 from omega.site import nodes as site_nodes
 from omega.swarm import api, minion, recover
 from omega.swarm import removal as swarm_removal
@@ -72,7 +76,8 @@ def removal(node, base_url=None):
     :param node: the node's name
     :param base_url: the engine's socket; default `swarm.docker_url` of the minion's configuration, then the local one
     :return: dict: cluster_id, published (its NodeID, "" if it has left, None if Consul does not know it), entries (list
-        of dicts: id, state, role, availability, recorded, refused: why it must stay a manager, or "")
+        of dicts: id, state, role, availability, recorded, refused: why it must stay a manager, or ""), data ({service:
+        its data} that only this node has)
     :raises CommandExecutionError: no engine answers; this node is no manager; the swarm has no leader; Consul does not
         answer
 
@@ -130,7 +135,9 @@ def reconcile_nodes(base_url=None):
         return {"result": True, **done, "changes": {}}
     site = _newest_site()
     # Many nodes may join at once, and each join calls this: a new join token would refuse those still joining.
-    run = nodes_run.Reconciler(_engine(base_url), _store(), site, gather=None)
+    engine, store = _engine(base_url), _store()
+    confirm = functools.partial(pinning.confirm, engine, store, pinning.Peers.of_minion(globals()))
+    run = nodes_run.Reconciler(engine, store, site, gather=None, confirm_data=confirm)
     result, comment = run.run()
     return {"result": result, **done, "changes": run.changes, "comment": comment}
 
@@ -170,12 +177,13 @@ def force_new_cluster(confirm, base_url=None):
     Refused while any other manager of the site or of the swarm answers on its swarm port or is alive in Consul, while
     the swarm has a leader, and with autolock on. The managers given up are written to the swarm's record, with a
     raised fence, and removed from the node list; a board that comes back with its old state is refused by
-    `swarm.member`.
+    `swarm.member`. Services with data on a lost node are pinned to it, so that none starts on an empty volume. The
+    engine is restarted if it does not listen on the gossip port afterwards.
 
     :param confirm: ClusterID of the swarm, as `swarm.info` shows it: to make sure that this is meant
     :param base_url: the engine's socket; default `swarm.docker_url` of the minion's configuration, then the local one
     :return: dict: cluster_id, fence ({"old", "new"}), given_up (NodeIDs), removed (hostnames taken out of the node
-        list), left (hostnames still in it: remove them with `docker node rm`)
+        list), left (hostnames still in it, because services wait for their data: `rpiomega replace` or `remove`)
     :raises CommandExecutionError: one of the refusals above; no engine or no Consul answers; no leader after 120 s
 
     CLI Example:
@@ -185,4 +193,7 @@ def force_new_cluster(confirm, base_url=None):
         salt rpiomega-2 swarm.force_new_cluster 3r2dgmckb8y29xdxrmqveo21n
     """
     want = member_run.wanted(salt_pillar.site(__pillar__), __opts__["id"])
-    return recover.Survivor(_engine(base_url), _store(), want.others).run(confirm)
+    engine, consul = _engine(base_url), functools.partial(client.from_salt, __opts__, __pillar__)
+    restart = functools.partial(engine_turn.restart_unsound, __opts__["id"], consul, engine.base_url)
+    pin = functools.partial(pinning.pin_in_place, engine)
+    return recover.Survivor(engine, _store(), want.others, restart=restart, pin=pin).run(confirm)

@@ -6,6 +6,7 @@ ClusterID, services, networks, configs and `docker secret`s are in that state (t
 from __future__ import annotations
 
 import contextlib
+import functools
 import os
 import tempfile
 import time
@@ -20,12 +21,13 @@ from omega.backup.settings import Places
 from omega.core import files
 from omega.core.polling import NotYet, until
 from omega.docker.service import Service
+from omega.life import pinning
 from omega.recovery import source
 from omega.swarm import check
-from omega.swarm.api import Engine, Local, describe
+from omega.swarm.api import Engine, Local, SwarmError, describe
 from omega.swarm.certificate import autolocked
 from omega.swarm.record import PREFIX, READY, Store
-from omega.swarm.recover import Survivor
+from omega.swarm.recover import Survivor, ensure_gossip
 from omega.swarm.settings.key import KEY_FILE, Keyring
 from omega.swarm.unlocked import unlock
 
@@ -56,6 +58,7 @@ class Restore:
         self.repository, self.engine, self.store, self.managers = repository, engine, store, managers
         self.wanted, self.places, self.service = wanted, places, service or Service()
         self.keyring, self.autolock = keyring or Keyring(), False
+        self._keys = list(self.keyring.keys())
 
     def run(self) -> dict[str, Any]:
         """Restore the swarm; return a report as of `source.report`. An interrupted restore is completed.
@@ -67,8 +70,8 @@ class Restore:
         cluster_id, local = self._recorded(), self.engine.local()
         if local.cluster_id == cluster_id and local.state == "active" and not local.leaderless:
             done = source.report("swarm", self.wanted)
-            done["actions"].append(f"leave the swarm: this node is a {local.role} of {cluster_id}")
-            return done
+            done["actions"].append("swarm: already restored")
+            return done if self.wanted.dry_run or not local.control else self._checked(done)
         if local.state == "inactive":
             done = self._placed(local)
         elif local.cluster_id == cluster_id:
@@ -81,16 +84,42 @@ class Restore:
         if self.wanted.dry_run:
             return done
         self._loaded(cluster_id)
-        self.store.client.wait_ready(STARTED)  # its agent was restarted with the engine
         local = self.engine.local()
         if local.state == "active" and not local.leaderless:
             done["actions"].append("it was the only manager in the saved state, too, and leads the swarm again")
-            return done
+            self._pin(done)
+            return self._checked(done)
+        self.store.client.wait_ready(STARTED)  # its agent was restarted with the engine
         # After an interrupted restore, only the kept unlock key shows that the swarm is autolocked.
         locked = self.autolock or self.keyring.exists()
-        given_up = Survivor(self.engine, self.store, self.managers, autolock=locked).run(cluster_id)
-        done["actions"].append(f"give up {len(given_up['given_up'])} lost managers")
+        pin = functools.partial(self._pin, done)
+        survivor = Survivor(self.engine, self.store, self.managers, autolock=locked, restart=self._restart, pin=pin)
+        done["actions"].append(f"give up {len(survivor.run(cluster_id)['given_up'])} lost managers")
+        return self._checked(done)
+
+    def _pin(self, done: dict[str, Any]) -> None:
+        """Keep the restored services from starting without their data: the swarm schedules as soon as it is led."""
+        pinned = pinning.pin_in_place(self.engine)
+        done["actions"] += [f"pin service {name} to the node that had its data" for name in pinned]
+        pinning.withhold_missing(self.engine)
+
+    def _checked(self, done: dict[str, Any]) -> dict[str, Any]:
+        """Return the report once other nodes can join."""
+        if ensure_gossip(self.engine, self._restart, STARTED):
+            done["actions"].append("restart the engine, which did not listen on the gossip port")
+        self.store.client.wait_ready(STARTED)
         return done
+
+    def _restart(self) -> str | None:
+        """Restart the engine. An autolocked manager is locked after that, and gets its key."""
+        problem = self.service.restart()
+        self.engine.close()
+        if not problem and self.engine.local().state == "locked":
+            for key in self._keys:
+                with contextlib.suppress(SwarmError):
+                    self.engine.unlock(key)
+                    break
+        return problem
 
     def _recorded(self) -> str:
         record = self.store.record()
@@ -123,7 +152,8 @@ class Restore:
 
     def _unlocked(self, folder: str, at: float) -> None:
         self.autolock = bool(autolocked(folder))
-        if not unlock(folder, [*self.keyring.keys(), *self._saved_keys(at, folder)]):
+        self._keys += self._saved_keys(at, folder)
+        if not unlock(folder, self._keys):
             cure = f"write the swarm's unlock key into {self.keyring.path} on this node; without it: {IN_VAIN}"
             cause = "the saved swarm is autolocked, and no unlock key on this node opens it"
             raise RestoreError("not_restored", cause, cure, "swarm")

@@ -11,21 +11,53 @@ from __future__ import annotations
 
 import functools
 import logging
-from collections.abc import Mapping
-from typing import Any, NoReturn
+from collections.abc import Callable, Mapping
+from typing import Any, NoReturn, Optional
 
+from omega.core import service_data
 from omega.core.polling import until_clear
 from omega.swarm import check
-from omega.swarm.api import MANAGER, Engine, Local, SwarmError, describe
+from omega.swarm.api import MANAGER, WORKER, Engine, Local, SwarmError, describe
 from omega.swarm.certificate import autolocked
 from omega.swarm.record import INITIALIZING, READY, VACANT, Record, Store
 from omega.swarm.waits import until_led
 
 log = logging.getLogger(__name__)
 
+GOSSIP_TIMEOUT = 15.0  # seconds; an engine listens within a second of its election (measured on 26.1.5)
+Restart = Callable[[], Optional[str]]
+
 
 def _refuse(text: str) -> NoReturn:
     raise SwarmError("refused", text)
+
+
+def ensure_gossip(engine: Engine, restart: Restart, timeout: float) -> bool:
+    """
+    Check that this manager listens on the gossip port, and restart its engine if not; return whether it was restarted.
+
+    `force-new-cluster` stops the engine's swarm node and starts a new one at once. If libnetwork handles the stop after
+    the start, as it may on a busy CPU, its event loop ends for good (moby#36860; libnetwork/controller.go:
+    SetClusterProvider, clusterAgentInit; 2 of 25 calls on 26.1.5 with GOMAXPROCS=1). The swarm then has a leader, but
+    no overlay network works.
+
+    :param timeout: seconds until it listens after a restart
+    :raises SwarmError: "error" if it does not
+    """
+    address = engine.local().address
+
+    def deaf() -> str:
+        return check.unreachable(address, check.GOSSIP)
+
+    if not until_clear(deaf, GOSSIP_TIMEOUT):
+        return False
+    log.warning("%s: restarting the engine", deaf())
+    problem = restart() or until_clear(deaf, timeout)
+    engine.close()
+    if problem:
+        hint = "`sudo systemctl restart docker` on this node, then see `journalctl -u docker`"
+        raise SwarmError("error", f"this manager leads the swarm, but no node can join it: {problem}", hint)
+    return True
 
 
 def take_over(store: Store, node: str, address: str | None) -> tuple[Record, Record]:
@@ -55,13 +87,22 @@ class Survivor:
     :param managers: {name: address} of the other managers of the site
     :param bound: seconds until it leads the swarm
     :param autolock: the swarm has autolock on, and this manager's key was decrypted (omega.swarm.unlocked)
+    :param restart: restarts this node's engine; returns what went wrong, or None
+    :param pin: pins the services with data to their nodes, before the swarm starts them elsewhere
     """
 
     def __init__(
-        self, engine: Engine, store: Store, managers: Mapping[str, str], bound: float = 120, autolock: bool = False
+        self,
+        engine: Engine,
+        store: Store,
+        managers: Mapping[str, str],
+        bound: float = 120,
+        autolock: bool = False,
+        restart: Restart = lambda: "no way to restart it is known",
+        pin: Callable[[], object] = lambda: None,
     ) -> None:
         self.engine, self.store, self.managers, self.bound = engine, store, managers, bound
-        self.autolock = autolock
+        self.autolock, self.restart, self.pin = autolock, restart, pin
 
     def run(self, confirm: str) -> dict[str, Any]:
         """
@@ -84,9 +125,11 @@ class Survivor:
                     self.store.take_back(lock, after, before.lost)
                 raise
             self._settled(confirm)
-        removed, left = self._clear(local.node_id)
+        self.pin()
         self.store.write_token(self.engine.worker_token(), confirm)
         self.engine.rotate_token(MANAGER)
+        removed, left = self._clear(local.node_id)
+        ensure_gossip(self.engine, self.restart, self.bound)
         fences = {"old": before.fence, "new": after.fence}
         given_up = [node_id for node_id in after.lost if node_id not in before.lost]
         return {"cluster_id": confirm, "fence": fences, "given_up": given_up, "removed": removed, "left": left}
@@ -148,9 +191,14 @@ class Survivor:
     def _clear(self, own_id: str) -> tuple[list[str], list[str]]:
         """
         Take the given-up managers out of the node list, without force: the engine removes a node once it no longer sees
-        it as ready. Return (hostnames removed, hostnames left).
+        it as ready. An entry with labels of data is only demoted: the node's next board inherits them.
+        Return (hostnames removed, hostnames left).
         """
-        pending = {node.id: node.hostname for node in self.engine.nodes() if node.role == MANAGER and node.id != own_id}
+        lost = [node for node in self.engine.nodes() if node.role == MANAGER and node.id != own_id]
+        kept = [node for node in lost if any(map(service_data.is_node_label, node.labels))]
+        for node in kept:
+            self.engine.update_node(node.id, lambda spec: {**spec, "Role": WORKER})
+        pending = {node.id: node.hostname for node in lost if node not in kept}
         removed = []
 
         def left() -> dict[str, str]:
@@ -164,4 +212,4 @@ class Survivor:
             return pending
 
         until_clear(left, self.bound)
-        return sorted(removed), sorted(pending.values())
+        return sorted(removed), sorted([*pending.values(), *(node.hostname for node in kept)])

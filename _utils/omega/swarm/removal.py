@@ -6,6 +6,7 @@ from collections.abc import Mapping
 from typing import Any
 
 from omega.consul.policies import STOP, STOPPED
+from omega.core import service_data
 from omega.swarm import maintenance, owner
 from omega.swarm.api import MANAGER, WORKER, Change, Engine, Node, SwarmError, demotion_problem
 from omega.swarm.record import NODES, UNLISTED, Published, Store
@@ -18,7 +19,7 @@ def look(engine: Engine, store: Store, name: str) -> dict[str, Any]:
     """
     Return what the swarm and Consul know of node `name`: {"cluster_id", "published" (None or its NodeID, "" if it has
     left), "entries": [{id, state, role, availability, recorded, refused}]}. recorded: the node itself published that
-    NodeID; refused: why it cannot be demoted, "" if it can.
+    NodeID; refused: why it cannot be demoted, "" if it can. "data": {service: its data} that is on this node only.
 
     :param engine: Engine of a manager
     """
@@ -26,7 +27,9 @@ def look(engine: Engine, store: Store, name: str) -> dict[str, Any]:
     entry = published.get(name)
     own = entry or Published()
     nodes = engine.nodes()
+    entries = [node for node in nodes if (_whose(published, node) or node.hostname) == name]
     return {
+        "data": _data(engine, entries),
         "cluster_id": engine.local().cluster_id,
         "published": None if entry is None else own.node_id,
         "entries": [
@@ -38,10 +41,21 @@ def look(engine: Engine, store: Store, name: str) -> dict[str, Any]:
                 "recorded": _whose(published, node) == name,
                 "refused": demotion_problem(nodes, node.id) if node.role == MANAGER else "",
             }
-            for node in nodes
-            if (_whose(published, node) or node.hostname) == name
+            for node in entries
         ],
     }
+
+
+def _data(engine: Engine, entries: list[Node]) -> dict[str, str]:
+    """Return {name: its data} of the services that are pinned to these entries, or run only there."""
+    found, tasks = {}, engine.listed("tasks", {"desired-state": "running"})
+    for service in engine.services():
+        spec, data = service["Spec"], service_data.of_service(service["Spec"])
+        at = {task.get("NodeID") for task in tasks if task["ServiceID"] == service["ID"]}
+        pinned = any(label in node.labels for node in entries for label in service_data.pinned_labels(spec))
+        if data and not service_data.is_global(spec) and (pinned or at and at <= {node.id for node in entries}):
+            found[spec["Name"]] = ", ".join(map(str, data))
+    return found
 
 
 def drop(engine: Engine, store: Store, name: str, dead: bool = False, timeout: float = 60) -> list[str]:
