@@ -12,7 +12,7 @@ from rich.console import Console
 from rpiomega.commands import status
 from rpiomega.errors import NodeError
 from rpiomega.node import answers, job_steps
-from rpiomega.node.steps import cluster
+from rpiomega.node.steps import services
 from rpiomega.site.backup import Backup
 from rpiomega.site.schema import Site
 from rpiomega.status import judge, picture, render
@@ -159,7 +159,7 @@ def test_a_saved_master_that_is_stale_is_named_with_the_command(site, facts):
 @pytest.mark.parametrize(("running", "severity"), [(0, "error"), (2, "warning"), (3, "")])
 def test_a_service_of_which_tasks_are_missing_is_named_with_the_command(site, facts, running, severity):
     for name in ("m", "a", "b"):
-        facts[name]["deployed"] = {"web": {"running": running, "wanted": 3}, "off": {"running": 0, "wanted": 0}}
+        facts[name]["deployed"] = {"web": {"running": running, "desired": 3}, "off": {"running": 0, "desired": 0}}
     _, found = look(site, facts)
     assert [one.severity for one in found.values()] == ([severity] if severity else [])
     for one in found.values():
@@ -503,9 +503,9 @@ def test_a_node_in_maintenance_is_a_note_and_no_error_until_its_end(site, facts)
 def test_services_that_wait_for_a_node_in_maintenance_are_a_part_of_it(site, facts):
     label = "node.labels.rpiomega.maintenance==id-w"
     spec = {"Name": "db", "Mode": {}, "TaskTemplate": {"Placement": {"Constraints": ["node.role==worker", label]}}}
-    waits = vars(cluster._tasks({"Spec": spec, "ServiceStatus": {"RunningTasks": 0, "DesiredTasks": 1}}))
+    waits = vars(services.service({"ID": "1", "Spec": spec, "ServiceStatus": {"DesiredTasks": 1}}, [], []))
     for name in ("m", "a", "b"):
-        facts[name]["deployed"] = {"db": waits, "web": {"running": 1, "wanted": 2}}
+        facts[name]["deployed"] = {"db": waits, "web": {"running": 1, "desired": 2}}
         facts[name]["consul"]["maintenance"] = {"w": {"since": "2026-01-02T10:00:00Z", "node_id": "id-w"}}
     seen, found = look(site, facts)
     assert {key: one.what for key, one in found.items()} == {
@@ -516,3 +516,46 @@ def test_services_that_wait_for_a_node_in_maintenance_are_a_part_of_it(site, fac
     render.text(Console(file=out, width=200), seen, list(found.values()))
     local = time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(1767348000))
     assert f"maintenance since {local}; stopped" in out.getvalue()
+
+
+DB = {"kind": "volume", "source": "shop_db"}
+PIN = "rpiomega.volume.shop_db"
+
+
+def with_database(facts, state="ready", label="here", **service):
+    """The service shop_db, pinned to w and running there unless `service` says otherwise."""
+    entry = {"running": 1, "desired": 1, "nodes": ["id-w"], "data": [DB], "pins": [PIN], **service}
+    for name in ("m", "a", "b"):
+        facts[name]["deployed"] = {"shop_db": entry}
+        facts[name]["nodes"][-1].update(state=state, data={PIN: label} if label else {})
+    facts["w"]["volumes"] = ["shop_db"]
+
+
+def test_a_service_that_runs_where_its_data_is_has_no_finding(site, facts):
+    with_database(facts)
+    assert look(site, facts)[1] == {}
+
+
+@pytest.mark.parametrize(
+    ("state", "label", "command"),
+    [("down", "here", "rpiomega replace w"), ("ready", "missing", "rpiomega restore volume shop_db --node w")],
+)
+def test_a_service_that_waits_for_its_data_is_an_error_of_that_node(site, facts, state, label, command):
+    with_database(facts, state, label, running=0, nodes=[])
+    found = look(site, facts)[1]["w", "service"]
+    assert (found.severity, command in found.cure) == ("error", True)
+
+
+def test_a_hand_made_service_with_data_gets_the_commands_that_pin_it(site, facts):
+    with_database(facts, label="", pins=[], mobile=True)
+    (found,) = look(site, facts)[1].values()
+    assert found.check == "unpinned-data"
+    assert f"--label-add {PIN}=here w " in found.cure
+    assert f"--constraint-add node.labels.{PIN}==here shop_db" in found.cure
+
+
+def test_a_second_copy_of_a_volume_and_data_in_an_anonymous_one_are_reported(site, facts):
+    with_database(facts)
+    facts["b"].update(volumes=["shop_db", "of_no_service"], anonymous={"cache": ["/data"]})
+    found = {key: one.severity for key, one in look(site, facts)[1].items()}
+    assert found == {("b", "volume-copies"): "error", ("b", "anonymous-volume"): "warning"}

@@ -6,6 +6,8 @@ Annotations are evaluated at run time, so they use only what Python 3.9 has (`Op
 from dataclasses import dataclass, field
 from typing import Any, Optional
 
+from omega.core.service_data import Data
+
 
 @dataclass(frozen=True)
 class Membership:
@@ -166,7 +168,10 @@ class Swarm:
 
 @dataclass(frozen=True)
 class SwarmNode:
-    """An entry of the swarm's node list; `name`: its hostname, or its `id` before it has reported one."""
+    """An entry of the swarm's node list; `name`: its hostname, or its `id` before it has reported one.
+
+    `data`: its labels of services' data.
+    """
 
     id: str = ""
     name: str = ""
@@ -174,17 +179,29 @@ class SwarmNode:
     manager: bool = False
     reachable: bool = False
     leader: bool = False
+    data: dict[str, str] = field(default_factory=dict)
 
 
 @dataclass(frozen=True)
-class Tasks:
-    """How many tasks of a service run, and how many should. `awaits`: NodeID of the node in maintenance that it waits
-    for, "" for none.
+class Service:
+    """A service of the swarm.
+
+    `running`: its tasks that run on a node that answers; `desired`: how many should; `nodes`: NodeIDs of the running
+    ones; `error`: of its last task that had one; `awaits`: NodeID of the node in maintenance that it waits for;
+    `data`: its node-local data; `pins`: the labels of data that it is constrained to; `mobile`: Swarm may start it on
+    more than one node; `everywhere`: it is global; `of_stack`: the name of its stack.
     """
 
     running: int
-    wanted: int
+    desired: int
+    nodes: list[str] = field(default_factory=list)
+    error: str = ""
     awaits: str = ""
+    data: list[Data] = field(default_factory=list)
+    pins: list[str] = field(default_factory=list)
+    mobile: bool = False
+    everywhere: bool = False
+    of_stack: str = ""
 
 
 @dataclass(frozen=True)
@@ -219,14 +236,15 @@ class Consul:
 
 @dataclass(frozen=True)
 class ClusterStatus:
-    """`nodes`, `deployed` (service -> its tasks): as a manager sees them; `services`: of systemd; `b2`: its version;
+    """`nodes`, `deployed` (the services by name): as a manager sees them; `services`: of systemd; `b2`: its version;
     `saved`: see rpiomega.node.saved; `file_systems`: see rpiomega.node.doctor.storage; `blank`: it was never
-    bootstrapped; `site`: text of the site file that it serves as a master.
+    bootstrapped; `site`: text of the site file that it serves as a master; `volumes`: names of its volumes that are not
+    empty; `anonymous`: {service: paths in its container} of such volumes that the image declares.
     """
 
     swarm: Swarm = field(default_factory=Swarm)
     nodes: list[SwarmNode] = field(default_factory=list)
-    deployed: dict[str, Tasks] = field(default_factory=dict)
+    deployed: dict[str, Service] = field(default_factory=dict)
     consul: Consul = field(default_factory=Consul)
     services: dict[str, bool] = field(default_factory=dict)
     b2: str = ""
@@ -234,16 +252,8 @@ class ClusterStatus:
     file_systems: dict[str, Any] = field(default_factory=dict)
     blank: bool = False
     site: str = ""
-
-
-@dataclass(frozen=True)
-class Service:
-    """A service of the swarm: its tasks, its last `error`, its `image`."""
-
-    running: int
-    desired: int
-    error: str
-    image: str
+    volumes: list[str] = field(default_factory=list)
+    anonymous: dict[str, list[str]] = field(default_factory=dict)
 
 
 @dataclass(frozen=True)

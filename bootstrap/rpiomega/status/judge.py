@@ -8,7 +8,8 @@ from collections.abc import Iterator
 from rpiomega.doctor import backup, system
 from rpiomega.doctor.backup import APPLY
 from rpiomega.doctor.finding import Finding, ordered
-from rpiomega.node.answers import ClusterStatus, Member, Swarm, Tasks
+from rpiomega.node.answers import ClusterStatus, Member, Swarm
+from rpiomega.status import services
 from rpiomega.status.picture import Entry, Picture
 
 # Checks whose findings are normal for a node that is off or restarts.
@@ -26,7 +27,7 @@ def judge(picture: Picture) -> list[Finding]:
         *_quorums(picture),
         *_unknown_nodes(picture),
         *_unfinished(picture),
-        *_deployed(picture),
+        *services.check(picture),
     ]
     for name, facts in picture.facts.items():
         found += _card(picture, name)
@@ -49,13 +50,13 @@ def _expected(picture: Picture, found: Finding) -> bool:
 
 
 def _maintenance(picture: Picture) -> Iterator[Finding]:
-    deployed = _services_of_swarm(picture)[1]
+    deployed = picture.services
     for name, record in picture.maintenance.items():
         end, over = record.get("until", ""), picture.is_over(name)
         by = f" by {record['by']}" if record.get("by") else ""
         reason = f" ({record['reason']})" if record.get("reason") else ""
         doing = f"; {record['progress']}" if record.get("progress") else ""
-        waiting = ", ".join(service for service, tasks in deployed.items() if _awaits(tasks, record))
+        waiting = ", ".join(service for service, tasks in deployed.items() if services.awaits(tasks, record))
         if record.get("state") == "ending" and name in picture.unreached:
             what = f"its maintenance was ended while it was off; these services wait for it: {waiting or 'none'}"
             yield Finding(
@@ -178,35 +179,6 @@ def _quorums(picture: Picture) -> Iterator[Finding]:
                 f"{what}: {quorum.up} of {quorum.total} voters answer, no further one may fail",
                 "the next failure stops all changes",
                 "bring back the missing ones before any restart or upgrade",
-            )
-
-
-def _services_of_swarm(picture: Picture) -> tuple[str, dict[str, Tasks]]:
-    """Return a manager, the leader if it answers, and the services as it counts them; ("", {}) if none does."""
-    managers = (name for name in (picture.swarm_leader, *picture.facts) if name in picture.facts)
-    by = next((name for name in managers if picture.facts[name].deployed), "")
-    return by, picture.facts[by].deployed if by else {}
-
-
-def _awaits(tasks: Tasks, record: dict[str, str]) -> bool:
-    return bool(tasks.awaits) and tasks.awaits == record.get("node_id")
-
-
-def _deployed(picture: Picture) -> Iterator[Finding]:
-    """Yield a finding for each service that has fewer running tasks than it should, as one manager counts them."""
-    by, deployed = _services_of_swarm(picture)
-    for name, tasks in deployed.items():
-        if any(_awaits(tasks, record) for record in picture.maintenance.values()):
-            continue  # a part of that maintenance
-        if tasks.running < tasks.wanted:
-            yield Finding(
-                by,
-                "service",
-                # One that moves off a node in maintenance may have no task for a moment.
-                "warning" if tasks.running or picture.maintenance else "error",
-                f"service {name}: {tasks.running} of {tasks.wanted} tasks run",
-                "what it does is missing, or has less to fall back on",
-                f"on {by}: sudo docker service ps --no-trunc {name} says why",
             )
 
 

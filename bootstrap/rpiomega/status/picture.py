@@ -9,7 +9,7 @@ from typing import Any
 
 from omega.core import rfc3339
 from rpiomega.errors import NodeError
-from rpiomega.node.answers import BackupState, ClusterStatus, Member, Published, SwarmNode
+from rpiomega.node.answers import BackupState, ClusterStatus, Member, Published, Service, SwarmNode
 from rpiomega.site import Site
 
 
@@ -73,6 +73,18 @@ class Picture:
     def asked_manager(self) -> bool:
         """Return whether a manager is among the nodes that were asked, even if it did not answer."""
         return any(node.name in self.facts or node.name in self.unreached for node in self.site.managers)
+
+    @property
+    def reporter(self) -> str:
+        """Return the manager whose list of services counts: the leader if it answers; "" if none has any."""
+        return next(
+            (name for name in (self.swarm_leader, *self.facts) if self.facts.get(name, ClusterStatus()).deployed), ""
+        )
+
+    @property
+    def services(self) -> dict[str, Service]:
+        """Return the swarm's services by name."""
+        return self.facts[self.reporter].deployed if self.reporter else {}
 
     def is_over(self, name: str) -> bool:
         """Return whether the end of a node's maintenance has passed."""

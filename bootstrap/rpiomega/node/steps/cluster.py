@@ -9,10 +9,12 @@ import json
 import os
 from typing import Any
 
-from omega.core import dockerd
+from omega.core import dockerd, service_data
 from rpiomega.node import answers, api, job_steps, mark, saved
+from rpiomega.node.board import Board
 from rpiomega.node.doctor import storage
 from rpiomega.node.step import Diff, Step
+from rpiomega.node.steps import services
 from rpiomega.node.steps.standing import served_site
 
 RECORD = "/v1/kv/rpiomega/swarm/record?stale"
@@ -20,8 +22,6 @@ PUBLISHED = "/v1/kv/rpiomega/swarm/nodes/?recurse&stale"
 MAINTENANCE = "/v1/kv/rpiomega/swarm/maintenance/?recurse&stale"
 # Consul's serf states by number (hashicorp/serf, serf/serf.go: MemberStatus).
 MEMBER = {1: "alive", 2: "leaving", 3: "left", 4: "failed"}
-# The placement constraint of a service that waits for a node in maintenance (omega.swarm.maintenance: here).
-AWAITS = "node.labels.rpiomega.maintenance=="
 B2 = "/usr/local/bin/b2"
 
 
@@ -37,18 +37,19 @@ class ClusterStatus(Step):
         if swarm.manager:
             nodes, error = api.docker(self.board, "/nodes")
             swarm = dataclasses.replace(swarm, error=swarm.error or error)
-            deployed, _ = api.docker(self.board, "/services?status=true")
+            deployed = services.read(self.board, nodes) if nodes else None
         folders = [info["DockerRootDir"]] if (info or {}).get("DockerRootDir") else []
         found = answers.ClusterStatus(
             blank=not mark.of_board(self.board).node,
             swarm=swarm,
             nodes=[_node(node) for node in nodes or []],
-            deployed={service["Spec"]["Name"]: _tasks(service) for service in deployed or []},
+            deployed=deployed or {},
             consul=self._consul(),
             services={unit: self._active(unit) for unit in ("salt-minion", "salt-master")},
             b2=_b2(self.board.path(B2)),
             saved=saved.state(self.board),
             site=served_site(self.board),
+            **(_volumes(self.board) if info else {}),
             **storage.read(self.board, {"folders": folders}),
         )
         self.data.update(dataclasses.asdict(found))
@@ -97,12 +98,20 @@ def _swarm(info: dict[str, Any], error: str) -> answers.Swarm:
     )
 
 
-def _tasks(service: dict[str, Any]) -> answers.Tasks:
-    """Return how many tasks of a service run and should run; for a job both are 0, because its tasks end."""
-    said = {} if any("Job" in mode for mode in service["Spec"]["Mode"]) else service.get("ServiceStatus") or {}
-    placed = (service["Spec"].get("TaskTemplate") or {}).get("Placement") or {}
-    awaits = (one[len(AWAITS) :] for one in placed.get("Constraints") or () if one.startswith(AWAITS))
-    return answers.Tasks(said.get("RunningTasks", 0), said.get("DesiredTasks", 0), next(awaits, ""))
+def _volumes(board: Board) -> dict[str, Any]:
+    """Return `volumes` and `anonymous` of answers.ClusterStatus."""
+    listed = (api.docker(board, "/volumes")[0] or {}).get("Volumes") or []
+    # One with options is a network volume, or a folder that may be on one.
+    full = {one["Name"] for one in listed if not one.get("Options") and service_data.has_content(one["Mountpoint"])}
+    anonymous: dict[str, list[str]] = {}
+    for container in api.docker(board, "/containers/json")[0] or []:
+        labels = container.get("Labels") or {}
+        for mount in container.get("Mounts") or []:
+            name, target = mount.get("Name", ""), mount["Destination"]
+            exempt = service_data.exemption(labels, name, target)
+            if name in full and service_data.is_anonymous(name) and dockerd.SERVICE_NAME in labels and not exempt:
+                anonymous.setdefault(labels[dockerd.SERVICE_NAME], []).append(target)
+    return {"volumes": sorted(name for name in full if not service_data.is_anonymous(name)), "anonymous": anonymous}
 
 
 def _b2(command: str) -> str:
@@ -124,6 +133,9 @@ def _node(node: dict[str, Any]) -> answers.SwarmNode:
         # A reinstalled board answers at the address of its stale entry, so the engine still calls that one reachable.
         reachable=manager.get("Reachability") == "reachable" and node["Status"]["State"] != "down",
         leader=bool(manager.get("Leader")),
+        data={
+            key: value for key, value in (node["Spec"].get("Labels") or {}).items() if service_data.is_node_label(key)
+        },
     )
 
 

@@ -5,17 +5,22 @@ from __future__ import annotations
 import dataclasses
 from typing import Any
 
+from omega.core import constraints, dockerd, service_data
 from rpiomega.node import answers, api, job_steps
+from rpiomega.node.board import Board
 from rpiomega.node.step import Diff, Step, StepError
 
 FAILED = ("failed", "rejected")
 NO_IMAGE = "No such image"
+STACK = "com.docker.stack.namespace"
+# The placement constraint of a service that waits for a node in maintenance (omega.swarm.maintenance: here).
+AWAITS = "node.labels.rpiomega.maintenance=="
 
 
 class Services(Step):
     """Waits until all services run. Changes nothing, and one that does not run is no error.
 
-    `data`: ``services``: name -> answers.Service.
+    `data`: ``services``: name -> answers.Service; ``hostnames``: NodeID -> hostname.
     """
 
     name = job_steps.Services.step
@@ -23,10 +28,12 @@ class Services(Step):
 
     def check(self) -> Diff:
         def look() -> tuple[bool, str]:
-            found, problem = self._services()
+            nodes, problem = api.docker(self.board, "/nodes")
+            found = read(self.board, nodes) if nodes else None
             if found is None:
-                return False, problem
+                return False, problem or "the engine does not list its services"
             self.data["services"] = {name: dataclasses.asdict(one) for name, one in found.items()}
+            self.data["hostnames"] = {node["ID"]: (node.get("Description") or {}).get("Hostname", "") for node in nodes}
             late = {name: one for name, one in found.items() if one.running < one.desired}
             # Waiting does not help if no registry has the image.
             return all(NO_IMAGE in one.error for one in late.values()), ", ".join(late)
@@ -38,23 +45,52 @@ class Services(Step):
                 raise StepError(error.cause, "on this node: docker service ls") from None
         return Diff()
 
-    def _services(self) -> tuple[dict[str, answers.Service] | None, str]:
-        found, problem = api.docker(self.board, "/services?status=true")
-        tasks, other = api.docker(self.board, "/tasks")
-        if found is None or tasks is None:
-            return None, problem or other
-        return {one["Spec"]["Name"]: service(one, tasks) for one in found}, ""
+
+def read(board: Board, nodes: list[dict[str, Any]]) -> dict[str, answers.Service] | None:
+    """Return the swarm's services by name, None if this manager's engine does not list them. `nodes`: decoded."""
+    found, tasks = api.docker(board, "/services?status=true")[0], api.docker(board, "/tasks")[0]
+    if found is None or tasks is None:
+        return None
+    return {one["Spec"]["Name"]: service(one, tasks, nodes) for one in found}
 
 
-def service(one: dict[str, Any], tasks: list[dict[str, Any]]) -> answers.Service:
-    """Return what is known of a service from its entry and the tasks of all services."""
-    status = one.get("ServiceStatus") or {}
+def service(one: dict[str, Any], tasks: list[dict[str, Any]], nodes: list[dict[str, Any]]) -> answers.Service:
+    """Return what is known of a service from its entry, the tasks of all services and the nodes, all decoded.
+
+    The engine's own count of running tasks is not used: it includes the task of a dead node.
+    """
+    spec, down = one["Spec"], {node["ID"] for node in nodes if node["Status"]["State"] == "down"}
     own = sorted((task for task in tasks if task["ServiceID"] == one["ID"]), key=lambda task: task["CreatedAt"])
-    errors = [task["Status"].get("Err") for task in own if task["Status"].get("Err")]
-    image = one["Spec"]["TaskTemplate"].get("ContainerSpec", {}).get("Image", "").partition("@")[0]
-    running = status.get("RunningTasks", 0)
-    # The engine counts no task of a global service while all of them wait to be started again.
-    desired = max(
-        status.get("DesiredTasks", 0), int(bool(own) and not running and own[-1]["Status"]["State"] in FAILED)
+    running = [task["NodeID"] for task in own if task["Status"]["State"] == task["DesiredState"] == "running"]
+    errors = [task["Status"]["Err"] for task in own if task["Status"].get("Err")]
+    awaits = (constraint[len(AWAITS) :] for constraint in constraints.of(spec) if constraint.startswith(AWAITS))
+    pins, everywhere = service_data.pinned_labels(spec), service_data.is_global(spec)
+    return answers.Service(
+        running=len([node for node in running if node not in down]),
+        desired=_desired(one, own),
+        nodes=sorted({*running} - down),
+        error=errors[-1] if errors else "",
+        awaits=next(awaits, ""),
+        data=service_data.of_service(spec),
+        pins=pins,
+        mobile=not (pins or everywhere or constraints.owners_pin(spec, nodes)),
+        everywhere=everywhere,
+        of_stack=(spec.get("Labels") or {}).get(STACK, ""),
     )
-    return answers.Service(running, desired, errors[-1] if errors else "", image)
+
+
+def _desired(one: dict[str, Any], tasks: list[dict[str, Any]]) -> int:
+    """Return how many tasks of a service should run: none of a job, and none that was meant to end and has."""
+    spec = one["Spec"]
+    if any("Job" in mode for mode in spec["Mode"]):
+        return 0
+    condition = (spec["TaskTemplate"].get("RestartPolicy") or {}).get("Condition")
+    last = {task.get("Slot") or task.get("NodeID"): task for task in tasks}.values()
+    complete = [task for task in last if task["Status"]["State"] == "complete"]
+    ended = sum(
+        condition == "none" or condition == "on-failure" and dockerd.lifetime(task) < dockerd.ONE_SHOT
+        for task in complete
+    )
+    # The engine counts no task of a global service while all of them wait to be started again.
+    failing = service_data.is_global(spec) and any(task["Status"]["State"] in FAILED for task in tasks[-1:])
+    return max(int((one.get("ServiceStatus") or {}).get("DesiredTasks", 0)) - ended, int(failing))
