@@ -23,13 +23,12 @@ from rpiomega.node import answers, job_steps
 from rpiomega.node.job_steps import MasterFile
 from rpiomega.salt_builds import Cache, default_folder
 from rpiomega.site import Node, Site
-from rpiomega.ssh import Pool
+from rpiomega.ssh import Pool, Remote
 
 # States that a board needs before its folders and volumes can be restored; master and first manager also need `consul`.
 STATES = ["docker", "backup"]
 # The restore of a single node reports these as not restored; here later parts restore them.
 LATER = ("swarm", "consul", "salt", "volume rpiomega-consul")
-DUMP_BOUND = 300.0  # seconds until a service runs that restores its own dump
 SERVICES_BOUND = 240.0
 
 
@@ -45,6 +44,21 @@ def refusal(found: answers.Membership, restored: dict[str, Any]) -> NodeError | 
     return NodeError(cause, cure, "look")
 
 
+def services(manager: Remote, row: Row) -> tuple[list[str], list[str]]:
+    """Wait until the swarm's services run; return (a table with nodes and states, a line for each that is down)."""
+    data = agent.ask(manager, job_steps.Services(SERVICES_BOUND), row.event)
+    found = sorted(job_steps.answer(dict[str, answers.Service], data["services"]).items())
+    rows, down = [("SERVICE", "NODE", "STATE")], []
+    for name, one in found:
+        state = f"{one.running} of {one.desired} running"
+        if one.running < one.desired:
+            state = f"down ({state}): {one.error or 'no error is known'}"
+            down.append(f"service {name}: {state}; next: rpiomega status")
+        rows.append((name, ", ".join(sorted(data["hostnames"][node] for node in one.nodes)) or "-", state))
+    widths = [max(len(row[column]) for row in rows) for column in (0, 1)]
+    return [f"{name:{widths[0]}}  {nodes:{widths[1]}}  {state}" for name, nodes, state in rows] * bool(found), down
+
+
 class Incomplete(Exception):
     """A part failed on some nodes; the errors are already printed."""
 
@@ -57,6 +71,7 @@ class Recovery:
     :param at: restore the newest backups up to this time, seconds since 1970; 0: the newest
     :param new_swarm: do not restore the swarm's state; the states make a new swarm
     :param force: also over files of the master with other content
+    :param skip_failed: go on although a volume or folder could not be restored
     :param say: prints a line for the user
     """
 
@@ -70,6 +85,7 @@ class Recovery:
     at: float = 0.0
     new_swarm: bool = False
     force: bool = False
+    skip_failed: bool = False
     restored: dict[str, dict[str, Any]] = field(default_factory=dict)  # node -> what its state.json says of its restore
     lost: list[str] = field(default_factory=list)  # lines about what was not restored, printed at the end
     _lines: list[str] = field(default_factory=list)  # printed when a part has ended, because of its live table
@@ -85,7 +101,7 @@ class Recovery:
         self._part("bring the master's secrets and keys", [self.site.master.name], self._master)
         self._bootstrap()
         self._accept()
-        waiting = [name for name in nodes if not self.restored.get(name)]
+        waiting = [name for name in nodes if restore.remaining(self.restored.get(name) or {})]
         first = [name for name in nodes if name in (self.site.master.name, self._manager().name)]
         self._part("install Docker, backups and Consul", dict.fromkeys([*first, *waiting]), self._prepare)
         self._part("restore folders and volumes", waiting, self._node)
@@ -96,10 +112,6 @@ class Recovery:
         else:
             self._part("restore the swarm", swarm, self._restore("swarm"))
         self._part("apply all states", nodes, self._states)
-        for name in nodes:
-            self.lost += [f"{name}: {path}; next: rpiomega restore file {name}:{path}" for path in self._paths(name)]
-        late = [name for name in nodes if self._dumps(name)]
-        self._part("restore dumps into their services", late, self._late)
         self._part("wait for the services", swarm, self._services)
         self.bulk.close()
         return not self.lost
@@ -177,14 +189,24 @@ class Recovery:
         self._job(row, job_steps.States())
 
     def _node(self, row: Row) -> None:
+        request = restore.remaining(self.restored.get(row.name) or {}, self.at)
+        if request is None:
+            return
         try:
-            done = restore.run(self.pool, self.site, row, Wanted("node", "", at=self.at), self.wait)
+            done = restore.run(self.pool, self.site, row, request, self.wait)
         except restore.NotSaved as error:
-            self.restored[row.name] = {"failed": []}
+            if request.only:
+                raise
             self.lost.append(f"{row.name}: it comes back empty: {error.cause}")
             return
         self._report(row.name, done)
-        self.restored[row.name] = {"time": done["time"], "failed": restore.failures(done)}
+        failed = restore.failures(done)
+        if failed and not self.skip_failed:
+            hint = "correct that, or give --skip-failed: a service that you have pinned yourself then starts without it"
+            raise NodeError(f"not restored: {', '.join(failed)}", hint)
+        self.lost += [
+            f"{row.name}: {one['name']}: {one['why']}; next: {one['cure']}" for one in done["left"] if one["failed"]
+        ]
 
     def _restore(self, what: str) -> Callable[[Row], None]:
         def work(row: Row) -> None:
@@ -201,34 +223,7 @@ class Recovery:
         left = [one for one in done.get("left") or () if one["name"] not in LATER]  # that of one volume has none
         self._lines += restore.lines(name, {**done, "left": left})
 
-    def _dumps(self, name: str) -> list[str]:
-        """Return the volumes of a node that could not be restored before their services ran."""
-        failed = (self.restored.get(name) or {}).get("failed") or ()
-        return [one.removeprefix("volume ") for one in failed if one.startswith("volume ")]
-
-    def _paths(self, name: str) -> list[str]:
-        """Return the files and folders of a node that could not be restored."""
-        return [one for one in (self.restored.get(name) or {}).get("failed") or () if not one.startswith("volume ")]
-
-    def _late(self, row: Row) -> None:
-        end = time.monotonic() + DUMP_BOUND
-        for volume in self._dumps(row.name):
-            wanted = Wanted("volume", volume, at=self.restored[row.name]["time"])
-            while True:
-                try:
-                    self._report(row.name, restore.run(self.pool, self.site, row, wanted, self.wait))
-                    break
-                except NodeError as error:
-                    if time.monotonic() > end:
-                        next_step = f"next: rpiomega restore volume {volume} --node {row.name}"
-                        self.lost.append(f"{row.name}: volume {volume}: {error.cause}; {next_step}")
-                        break
-                if self.pool.stop.wait(5):
-                    raise Stopped
-
     def _services(self, row: Row) -> None:
-        data = self._job(row, job_steps.Services(SERVICES_BOUND))["services"]
-        for name, one in sorted(job_steps.answer(dict[str, answers.Service], data).items()):
-            if one.running < one.desired:
-                why = one.error or "no error is known"
-                self.lost.append(f"service {name} ({one.image}): {one.running} of {one.desired} tasks run: {why}")
+        lines, down = services(reach.connected(self.pool, self.site, row.name, self.wait, row.log), row)
+        self._lines += lines
+        self.lost += down

@@ -202,6 +202,12 @@ class Removal:
             raise NodeError(f"it has to stay: {needed[0]}", "rpiomega status shows both quorums")
         if known.consul["refused"]:
             raise NodeError(f"Consul needs it: {known.consul['refused']}", "rpiomega status shows both quorums")
+        data = [f"service {name} ({what})" for name, what in known.swarm.get("data", {}).items()]
+        if data and known.answers and not self.options.stays:
+            hint = "`rpiomega volume move VOLUME --to NODE`, or remove these services; then run this again"
+            raise NodeError(f"it has the only data of {', '.join(data)}", hint)
+        if data and not (self.options.replace and self.site.backup.bucket):
+            self.say(f"it has the only data of {', '.join(data)}; without it they do not run")
         if self.options.replace or known.answers:
             return
         if signs:

@@ -1,12 +1,16 @@
 """A cluster of which no board is left: what is decided from plain values."""
 
+import contextlib
+import types
+
 import pytest
 
-from omega.backup.restore import Report, Wanted
+from omega.backup.restore import Wanted
 from omega.core import secretbox
 from omega.recovery import consul
 from omega.swarm import unlocked
-from rpiomega.backup import master
+from rpiomega.backup import master, restore
+from rpiomega.errors import NodeError
 from rpiomega.node.answers import Membership, Service
 from rpiomega.node.job_steps import MasterFile
 from rpiomega.node.steps import services, states
@@ -71,24 +75,27 @@ def test_a_board_that_lives_is_refused(swarm, restored, refused):
     assert bool(refusal(Membership(start=[], swarm=swarm), restored)) is refused
 
 
-def test_a_volume_that_its_service_restores_at_the_end_is_reported():
-    run = Recovery(None, None, None, None, 0, print)
-    run._report("pi1", Report("volume books", "0123456789", 0.0, "", False, 1, 5, actions=["feed the dump"]).data())
-    assert run._lines[0].startswith("pi1: volume books: snapshot 01234567 of ")
-    assert run._lines[1] == "  feed the dump"
-
-
 def test_a_service_is_reported_with_its_last_error():
-    entry = {"ID": "1", "Spec": {"TaskTemplate": {"ContainerSpec": {"Image": "own:1@sha256:00"}}}}
+    entry = {"ID": "1", "Spec": {"Mode": {"Global": {}}, "TaskTemplate": {}}}
+    task = {"ServiceID": "1", "DesiredState": "shutdown"}
     tasks = [
-        {"ServiceID": "1", "CreatedAt": "2", "Status": {"State": "rejected", "Err": "No such image: own:1"}},
-        {"ServiceID": "1", "CreatedAt": "1", "Status": {"State": "failed", "Err": "older"}},
-        {"ServiceID": "2", "CreatedAt": "3", "Status": {"State": "failed", "Err": "of another"}},
+        {**task, "CreatedAt": "2", "Status": {"State": "rejected", "Err": "No such image: own:1"}},
+        {**task, "CreatedAt": "1", "Status": {"State": "failed", "Err": "older"}},
+        {**task, "ServiceID": "2", "CreatedAt": "3", "Status": {"State": "failed", "Err": "of another"}},
     ]
-    found = services.service({**entry, "ServiceStatus": {"RunningTasks": 0, "DesiredTasks": 1}}, tasks)
-    assert found == Service(running=0, desired=1, error="No such image: own:1", image="own:1")
     # Global: while its tasks wait to be started again the engine wants none.
-    assert services.service({**entry, "ServiceStatus": {}}, tasks).desired == 1
+    found = services.service({**entry, "ServiceStatus": {}}, tasks, [])
+    assert found == Service(running=0, desired=1, error="No such image: own:1", everywhere=True)
+
+
+@pytest.mark.parametrize("skip", [False, True])
+def test_a_node_whose_volume_is_not_restored_joins_only_if_the_owner_says_so(monkeypatch, skip):
+    left = [{"name": "volume db", "why": "no space", "cure": "make room", "failed": True}]
+    monkeypatch.setattr(restore, "run", lambda *_: {"snapshot": "", "actions": [], "left": left})
+    run = Recovery(None, None, None, None, 0, print, skip_failed=skip)
+    with contextlib.nullcontext() if skip else pytest.raises(NodeError):
+        run._node(types.SimpleNamespace(name="pi1"))
+    assert len(run.lost) == skip
 
 
 def test_what_states_returned_is_read_and_an_error_is_no_state():

@@ -45,18 +45,18 @@ def refused(**standing):
 
 
 def test_a_blank_board_goes_through_all_steps():
-    assert steps() == ["clear", "trust", "bootstrap", "accept", "apply"]
-    assert steps(wanted=site(backup={"bucket": "omega-backup"}))[-1] == "restore"
+    assert steps() == ["clear", "trust", "bootstrap", "accept", "apply", "services"]
+    assert steps(wanted=site(backup={"bucket": "omega-backup"}))[-3:] == ["restore", "apply", "services"]
 
 
 def test_a_new_master_gets_the_secrets_before_anything_makes_new_ones():
-    assert steps("m") == ["trust", "secrets", "bootstrap", "connect", "apply"]
+    assert steps("m") == ["trust", "secrets", "bootstrap", "connect", "apply", "services"]
 
 
 def test_what_only_the_lost_master_had_comes_from_its_backup_before_the_states_recreate_it():
     """With fewer than three managers no other Consul server has the data, and the new one waited for it for ever."""
     backup = {"bucket": "omega-backup"}
-    assert steps("m", site(backup=backup))[3:] == ["connect", "cluster", "apply", "restore"]
+    assert steps("m", site(backup=backup))[3:] == ["connect", "restore", "cluster", "apply", "services"]
     assert "cluster" not in steps("w", site(backup=backup))
     three = {
         name: {**node, "roles": [*node.get("roles", []), "manager"]} for name, node in NODES.items() if name != "m"
@@ -114,7 +114,7 @@ def test_every_step_is_described():
 def test_a_run_that_was_cut_short_goes_on_and_ends_no_key_of_the_new_board():
     record = plan.record(site(), "w", NOW)
     half = {"node": "w", "cluster": "omega", "cached_master": "ab:cd"}
-    assert steps(record=record, **half) == ["trust", "bootstrap", "accept", "apply"]
+    assert steps(record=record, **half) == ["trust", "bootstrap", "accept", "apply", "services"]
 
 
 @pytest.mark.parametrize(

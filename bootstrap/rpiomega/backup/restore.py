@@ -42,17 +42,18 @@ class Wanted:
     only: list[str] = field(default_factory=list)
 
 
-def remaining(restored: dict[str, Any]) -> Wanted | None:
+def remaining(restored: dict[str, Any], at: float = 0.0) -> Wanted | None:
     """Return what a new card still lacks: all, what failed in the restore before, or nothing.
 
     What that restore brought back is in use since, so it is newer than its backup.
 
     :param restored: what the card's state.json says of that restore, {} if there was none
+    :param at: for the first restore, the newest backup up to then, in seconds since 1970; 0: the newest
     """
     if not restored.get("run"):
-        return Wanted("node", "", force=True)
+        return Wanted("node", "", at=at)
     failed = list(restored.get("failed") or ())
-    return Wanted("node", "", at=restored["time"], force=True, only=failed) if failed else None
+    return Wanted("node", "", at=restored["time"], only=failed) if failed else None
 
 
 def split(text: str) -> tuple[str, str]:

@@ -26,6 +26,7 @@ TEXTS = {
     "cluster": "restore from its last backup what no other node has: Consul's data, the swarm's state",
     "apply": "apply the states on it and on the managers: it joins, its labels come back",
     "restore": "restore its folders and volumes from its last backup",
+    "services": "wait until the services run",
 }
 
 
@@ -53,11 +54,13 @@ def steps(site: Site, facts: Facts) -> list[str]:
         raise _refusal(site, facts, used)
     master = facts.name == site.master.name
     wanted = ["trust", "secrets", "bootstrap", "connect"] if master else ["clear", "trust", "bootstrap", "accept"]
+    # Before the board is in the swarm: no task may start before its data is back.
+    wanted += ["restore"] * bool(site.backup.bucket)
     if master and alone(site) and site.backup.bucket:
         wanted.append("cluster")
     # After `clear`, secrets and keys under this name are those of the new board.
     wanted = [step for step in wanted if not (begun and step == "clear")]
-    return [*wanted, "apply", *["restore"] * bool(site.backup.bucket)]
+    return [*wanted, "apply", *["services"] * site.swarm.enabled]
 
 
 def record(site: Site, name: str, now: float) -> str:

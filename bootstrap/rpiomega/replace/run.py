@@ -20,7 +20,7 @@ from rpiomega.keys import silent
 from rpiomega.life.managers import Managers
 from rpiomega.node import answers, job_steps
 from rpiomega.node.job_steps import MasterFile
-from rpiomega.recovery import STATES
+from rpiomega.recovery import STATES, services
 from rpiomega.remove import Answers, Master, NotDead, Removal
 from rpiomega.remove import Options as Removing
 from rpiomega.replace import board, plan
@@ -73,9 +73,8 @@ class Run:
                 "cluster": self._cluster,
                 "apply": self._apply,
                 "restore": self._restore,
+                "services": self._services,
             }[step]()
-        if self.site.swarm.enabled:
-            self._end_maintenance()
         board.end(self._remote(self.name))
 
     # -- steps ---------------------------------------------------------------------------------------------
@@ -181,7 +180,7 @@ class Run:
             )
 
     def _restore(self) -> None:
-        """Restore folders and volumes, also volumes in use: the swarm has started services here, with new volumes."""
+        """Restore folders and volumes, while the board is not in the swarm yet."""
         data = agent.ask(self._remote(self.name), job_steps.BackupState(), lambda event: None, dry_run=True)
         restored = job_steps.answer(answers.BackupState, data).state.get("restored") or {}
         wanted, result = restores.remaining(restored), {}
@@ -190,6 +189,7 @@ class Run:
             return
 
         def work(row: Row) -> None:
+            agent.ask(self._remote(row.name), job_steps.States(STATES), row.event)
             try:
                 result.update(restores.run(self.pool, self.site, row, wanted, self.wait))
             except restores.NotSaved as error:
@@ -204,14 +204,31 @@ class Run:
         for line in restores.lines(self.name, result):
             self.say(line)
         if failures := restores.failures(result):
-            cure = "do what the lines above say, or run the same command again: it restores these alone"
+            cure = (
+                "correct that, then run the same command again: it restores these alone. To let the node join without "
+                "them, on the master: sudo salt '*' state.apply"
+            )
             raise NodeError(f"not restored: {', '.join(failures)}", cure)
 
-    def _end_maintenance(self) -> None:
-        """End the node's maintenance, if it is in one: services that wait for its data can start again."""
+    def _services(self) -> None:
+        """End the node's maintenance, if it is in one, and list the services once they run."""
         managers = Managers(self.pool, self.site, self.wait, self.say)
         if self.name in managers.call("swarm.maintenance"):
             self.say(managers.call("swarm.undrain", self.name, node=self.name)["comment"])
+        manager, lines, down = managers.one(self.name), list[str](), list[str]()
+
+        def work(row: Row) -> None:
+            lines[:], down[:] = services(self._remote(manager), row)
+
+        with self._rows([manager]) as rows:
+            rows.ended(rows.bulk.run(work, self.pool.cancel))
+        for line in lines:
+            self.say(line)
+        if down:
+            board.end(self._remote(self.name))
+            raise NodeError(
+                f"{self.name} is replaced, but {report.count(len(down), 'service')} down", "rpiomega status"
+            )
 
     # -- parts ---------------------------------------------------------------------------------------------
 
