@@ -17,6 +17,8 @@ checkers = $(patsubst %,tests/faults/test_%.py,comments delay entries health his
 TESTS ?= tests/lab $(wildcard tests/modules/test_swarm_*.py) tests/modules tests/unit $(checkers)
 WORKERS ?= 3
 SALT ?= 3007
+# Tests start hundreds of Python processes: without cached bytecode each compiles this project again.
+unexport PYTHONDONTWRITEBYTECODE
 
 journey = tests/lab/test_journey.py
 pytest = .venv/bin/python -m pytest -p tests.phases -rfEs

@@ -50,10 +50,17 @@ def texts():
 
 
 @functools.cache
+def all_texts():
+    return list(texts())
+
+
+@functools.cache
 def commands(program):
     """Give (file, words) of every command of a program in the texts."""
     found = []
-    for path, text in texts():
+    for path, text in all_texts():
+        if program not in text:
+            continue
         for match in re.finditer(rf"(?<![\w/.$-]){program} ([a-zA-Z'\"*-][^`;\n]*?){END}", text):
             found.append((str(path), match[1].split()))
     return found

@@ -73,6 +73,15 @@ class Remote:
         )
 
 
+@pytest.fixture(scope="module", autouse=True)
+def cheap_keys():
+    """scrypt takes half a second for each key; test_saved_master_restore.py runs with the real cost."""
+    real = sealed.Scrypt
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(sealed, "Scrypt", lambda **options: real(**options | {"n": 2}))
+        yield
+
+
 @pytest.fixture
 def place(tmp_path, monkeypatch):
     """A folder with site file, passphrase, and a master that answers; `rpiomega(...)` runs the command there."""

@@ -280,7 +280,7 @@ def test_a_node_named_twice_is_not_silently_lost(tmp_path):
         ("rpiomega:\n  cluster: 'o\n  nodes:\n", ":2: not YAML: the quote that begins here does not end"),
         ("rpiomega:\n  nodes:\n    a: {b: 1\n    c: 1\n", ":3: not YAML: the `{` that opens here is not closed"),
         ("rpiomega:\n  cluster: o\0\n", ":2: not YAML: a control character"),
-        ("[" * 5000, ": not YAML: maximum recursion depth exceeded"),
+        pytest.param("[\n" * 5000, ": not YAML: maximum recursion depth exceeded", id="nested too deeply"),
         ("rpiomega: 3\n", "rpiomega: 3 has the wrong type"),
         ("rpiomega:\n  ? [a]\n  : 1\n", "a key must be a plain word"),
     ],
