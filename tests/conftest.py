@@ -35,8 +35,19 @@ def short_folder():
         yield pathlib.Path(folder)
 
 
+@pytest.fixture(scope="session")
+def machine_grains(tmp_path_factory):
+    """This machine's grains, collected once."""
+    import salt.config
+    import salt.loader
+
+    root = tmp_path_factory.mktemp("grains")
+    folders = {"root_dir": str(root), "cachedir": str(root / "cache"), "extension_modules": str(root / "extmods")}
+    return dict(salt.loader.grains({**salt.config.minion_config(None), **folders}))
+
+
 @pytest.fixture
-def states(tmp_path):
+def states(tmp_path, machine_grains):
     """Give the states as a minion loads them: `with states(test=True, pillar={…}) as loaded`."""
 
     @contextlib.contextmanager
@@ -57,7 +68,7 @@ def states(tmp_path):
             file_roots={"base": [str(ROOT / "salt")]},
             pillar=pillar or {},
         )
-        opts["grains"] = salt.loader.grains(opts)
+        opts["grains"] = {**machine_grains, "id": minion_id}
         utils = salt.loader.utils(opts)
         modules = salt.loader.minion_mods(opts, utils=utils)
         yield salt.loader.states(opts, modules, utils, None)

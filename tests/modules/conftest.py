@@ -17,10 +17,10 @@ def consul_server():
 
 
 @pytest.fixture(scope="session")
-def load_modules(tmp_path_factory):
+def load_modules(tmp_path_factory, machine_grains):
     """Execution modules as a minion loads them: load_modules(pillar=..., **configuration)["consul.get"]."""
     import salt.config
-    from saltfactories.utils.functional import Loaders
+    import salt.loader
 
     def load(pillar=None, **configuration):
         root = tmp_path_factory.mktemp("minion")
@@ -36,7 +36,8 @@ def load_modules(tmp_path_factory):
             pillar=pillar or {},
             **configuration,
         )
-        return Loaders(opts).modules
+        opts["grains"] = {**machine_grains, "id": opts["id"]}
+        return salt.loader.minion_mods(opts, utils=salt.loader.utils(opts))
 
     return load
 

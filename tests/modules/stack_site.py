@@ -9,6 +9,7 @@ import pytest
 import tiny_image
 from consul_server import ConsulServer
 from dockerds import Dockerds
+from swarm_catalog import Catalog
 from swarm_minion import Minion
 from swarm_site import Site
 
@@ -36,12 +37,10 @@ SLEEP = ["/bin/sleep", "1000"]
 @contextlib.contextmanager
 def running(folder):
     """Yield a swarm_site.Site of MANAGERS, whose engines have IMAGE."""
-    with ConsulServer(acl=True) as consul, Dockerds(MANAGERS) as dockerds:
+    with ConsulServer(acl=True) as consul, Dockerds(MANAGERS) as dockerds, Catalog(consul, dockerds) as catalog:
         site = Site(dockerds, ROLES, consul, folder)
         for name in MANAGERS:
-            check = {"CheckID": "serfHealth", "Name": "Serf Health Status", "Status": "passing"}
-            body = {"Node": name, "Address": dockerds[name].address, "Check": check}
-            consul.client().request("put", "/v1/catalog/register", data=body)
+            catalog.set(name)
             client = dockerds[name].client(timeout=60)
             client.api.tag(tiny_image.build(client), REPOSITORY, "1")
         site.form()

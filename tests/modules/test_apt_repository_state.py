@@ -14,6 +14,8 @@ import pytest
 
 from omega.core import apt_sources, openpgp
 
+pytestmark = pytest.mark.cluster
+
 KEY = pathlib.Path(__file__).parents[1] / "unit/data/signing-key.asc"
 FINGERPRINT = "8C0A2905CB4B81EFD65769070A5492EAC361C6AB"
 

@@ -17,6 +17,8 @@ from salt.exceptions import CommandExecutionError
 from omega.b2 import files
 from rpiomega.lab.b2 import server as b2_server
 
+pytestmark = pytest.mark.cluster
+
 ROOT = pathlib.Path(__file__).resolve().parents[2]
 RULES = [{"fileNamePrefix": "", "daysFromHidingToDeleting": 7}]
 WRITES = ("create", "update", "delete", "upload")
@@ -95,6 +97,7 @@ def test_a_bucket_is_created_and_then_left_alone(run, service):
     assert written(service) == []
 
 
+@pytest.mark.long
 def test_only_the_setting_that_differs_changes(run, service, bucket):
     answer = run("b2.bucket_present", bucket, lifecycle_rules=RULES)
     assert answer["changes"] == {"lifecycle_rules": {"old": [], "new": RULES}}
@@ -104,6 +107,7 @@ def test_only_the_setting_that_differs_changes(run, service, bucket):
     assert service.simulator.bucket_name_to_bucket[bucket].lifecycle_rules == []
 
 
+@pytest.mark.long
 def test_rules_are_equal_whatever_their_order(run, bucket):
     rules = [*RULES, {"fileNamePrefix": "logs/", "daysFromUploadingToHiding": 30, "daysFromHidingToDeleting": 1}]
     run("b2.bucket_present", bucket, lifecycle_rules=rules)
@@ -124,6 +128,7 @@ def test_test_mode_predicts_each_change_and_writes_nothing(run, service):
     assert written(service) == []
 
 
+@pytest.mark.long
 def test_a_bucket_that_changed_meanwhile_is_not_overwritten(run, service, bucket, monkeypatch):
     # Somebody else is faster by one revision, at each look.
     found = service.simulator.bucket_name_to_bucket[bucket]
@@ -135,6 +140,7 @@ def test_a_bucket_that_changed_meanwhile_is_not_overwritten(run, service, bucket
     assert found.bucket_type == "allPrivate"
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("arguments", "named"),
     [
@@ -152,6 +158,7 @@ def test_a_bad_setting_is_refused_before_b2_is_asked(run, service, arguments, na
     assert service.requests == []
 
 
+@pytest.mark.long
 def test_file_lock_cannot_be_taken_back(run, bucket):
     run("b2.bucket_present", bucket, file_lock=True)
     answer = run("b2.bucket_present", bucket, file_lock=False)
@@ -171,6 +178,7 @@ def test_a_bucket_with_files_is_kept_by_default(run, service, bucket, tmp_path):
     assert run("b2.bucket_absent", bucket) == {**kept, "result": True, "comment": f"there is no bucket {bucket}"}
 
 
+@pytest.mark.long
 def test_old_versions_count_as_something(run, service, bucket, tmp_path):
     upload(service, tmp_path, bucket)
     service.simulator.bucket_name_to_bucket[bucket].hide_file("auth_token_0", "a/file")
@@ -180,6 +188,7 @@ def test_old_versions_count_as_something(run, service, bucket, tmp_path):
 READER = {"capabilities": ["listFiles", "readFiles"], "bucket": "omega-backup", "name_prefix": "a/"}
 
 
+@pytest.mark.long
 def test_a_key_can_do_what_was_asked_and_no_more(run, service, bucket, tmp_path):
     secret = tmp_path / "secrets/reader"
     answer = run("b2.application_key_present", "reader", secret_file=str(secret), **READER)
@@ -194,6 +203,7 @@ def test_a_key_can_do_what_was_asked_and_no_more(run, service, bucket, tmp_path)
     assert run("b2.application_key_present", "reader", secret_file=str(secret), **READER)["changes"] == {}
 
 
+@pytest.mark.long
 def test_test_mode_makes_no_key_and_no_file(run, service, bucket, tmp_path):
     service.requests.clear()
     answer = run("b2.application_key_present", "reader", test=True, secret_file=str(tmp_path / "new/reader"), **READER)
@@ -202,6 +212,7 @@ def test_test_mode_makes_no_key_and_no_file(run, service, bucket, tmp_path):
     assert not (tmp_path / "new").exists()
 
 
+@pytest.mark.long
 def test_a_key_that_would_open_every_bucket_must_be_meant(run, service, tmp_path):
     arguments = {"capabilities": ["readFiles"], "secret_file": str(tmp_path / "k")}
     answer = run("b2.application_key_present", "reader", **arguments)
@@ -210,6 +221,7 @@ def test_a_key_that_would_open_every_bucket_must_be_meant(run, service, tmp_path
     assert run("b2.application_key_present", "reader", all_buckets=True, **arguments)["result"] is True
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("lost", [True, False])
 def test_a_key_is_replaced_only_on_request(run, service, bucket, tmp_path, lost):
     secret = tmp_path / "reader"
@@ -230,6 +242,7 @@ def test_a_key_is_replaced_only_on_request(run, service, bucket, tmp_path, lost)
     assert run("b2.application_key_present", "reader", secret_file=str(secret), **wanted)["changes"] == {}
 
 
+@pytest.mark.long
 def test_no_key_is_left_behind_when_its_secret_cannot_be_kept(run, service, bucket, tmp_path):
     (tmp_path / "taken").mkdir()
     answer = run("b2.application_key_present", "reader", secret_file=str(tmp_path / "taken"), **READER)
@@ -238,6 +251,7 @@ def test_no_key_is_left_behind_when_its_secret_cannot_be_kept(run, service, buck
     assert service.simulator.all_application_keys == []
 
 
+@pytest.mark.long
 def test_the_secret_of_another_key_is_not_overwritten(run, service, bucket, tmp_path):
     secret = tmp_path / "secret"
     run("b2.application_key_present", "reader", secret_file=str(secret), **READER)
@@ -252,6 +266,7 @@ def test_the_secret_of_another_key_is_not_overwritten(run, service, bucket, tmp_
     assert [key.application_key_id for key in service.simulator.all_application_keys] == ["appKeyId0"]
 
 
+@pytest.mark.long
 def test_the_function_does_not_overwrite_it_either(service, load_modules, tmp_path):
     files.write(tmp_path / "secret", "the-owner's", "secret")
     pillar = {"rpiomega": {"b2": {"endpoint": service.url}}}
@@ -262,12 +277,14 @@ def test_the_function_does_not_overwrite_it_either(service, load_modules, tmp_pa
     assert service.simulator.all_application_keys == []
 
 
+@pytest.mark.long
 def test_a_key_without_its_bucket_is_refused(run, tmp_path):
     answer = run("b2.application_key_present", "reader", secret_file=str(tmp_path / "k"), **READER)
     assert answer["result"] is False
     assert "omega-backup" in answer["comment"]
 
 
+@pytest.mark.long
 def test_test_mode_expects_the_bucket_that_the_same_run_creates(run, service, bucket, tmp_path):
     secret = str(tmp_path / "reader")
     run("b2.application_key_present", "reader", secret_file=secret, **READER)
@@ -280,6 +297,7 @@ def test_test_mode_expects_the_bucket_that_the_same_run_creates(run, service, bu
     assert done["changes"]["reader"]["old"] == predicted["changes"]["reader"]["old"] == ["appKeyId0"]
 
 
+@pytest.mark.long
 def test_an_unknown_capability_is_named(run, bucket, tmp_path):
     wanted = {**READER, "capabilities": ["fly"]}
     answer = run("b2.application_key_present", "reader", secret_file=str(tmp_path / "k"), **wanted)
@@ -287,6 +305,7 @@ def test_an_unknown_capability_is_named(run, bucket, tmp_path):
     assert "fly" in answer["comment"]
 
 
+@pytest.mark.long
 def test_a_key_and_its_file_are_removed(run, service, bucket, tmp_path):
     secret = tmp_path / "reader"
     run("b2.application_key_present", "reader", secret_file=str(secret), **READER)
@@ -298,6 +317,7 @@ def test_a_key_and_its_file_are_removed(run, service, bucket, tmp_path):
     assert run("b2.application_key_absent", "reader", secret_file=str(secret))["changes"] == {}
 
 
+@pytest.mark.long
 def test_a_key_that_was_revoked_is_reported_though_its_file_stays(run, service, bucket, tmp_path):
     run("b2.application_key_present", "reader", secret_file=str(tmp_path / "reader"), **READER)
     made = service.simulator.all_application_keys[0].application_key_id
@@ -306,6 +326,7 @@ def test_a_key_that_was_revoked_is_reported_though_its_file_stays(run, service, 
     assert "Is a directory" in answer["comment"]
 
 
+@pytest.mark.long
 def test_a_node_does_not_revoke_its_own_key(run, service, bucket, tmp_path):
     admin = {"capabilities": ["listKeys", "deleteKeys"], "secret_file": str(tmp_path / "admin"), "all_buckets": True}
     run("b2.application_key_present", "admin", **admin)
@@ -315,6 +336,7 @@ def test_a_node_does_not_revoke_its_own_key(run, service, bucket, tmp_path):
     assert service.simulator.all_application_keys == [made]
 
 
+@pytest.mark.long
 def test_a_wrong_key_and_a_dead_service_have_different_errors(run, service, states):
     # The stand-in says "secret key is wrong": a service that repeats the key it got.
     wrong = run("b2.bucket_present", "omega-backup", account={"key_id": service.key_id, "key": "wrong"})
@@ -329,6 +351,7 @@ def test_a_wrong_key_and_a_dead_service_have_different_errors(run, service, stat
     assert "way to the internet" in dead["comment"]
 
 
+@pytest.mark.long
 def test_without_credentials_the_next_step_is_named(states, service):
     with states(pillar={"rpiomega": {}}) as loaded:
         answer = loaded["b2.bucket_present"]("omega-backup")
@@ -336,6 +359,7 @@ def test_without_credentials_the_next_step_is_named(states, service):
     assert "b2.credentials" in answer["comment"]
 
 
+@pytest.mark.long
 @pytest.mark.skipif(os.path.exists("/usr/local/bin/b2"), reason="this machine has the command")
 def test_without_the_command_the_next_step_is_named(run, monkeypatch):
     monkeypatch.setenv("PATH", "/usr/sbin:/usr/bin:/sbin:/bin")
@@ -344,6 +368,7 @@ def test_without_the_command_the_next_step_is_named(run, monkeypatch):
     assert "state.apply b2" in answer["comment"]
 
 
+@pytest.mark.long
 @pytest.mark.skipif(os.path.exists("/usr/local/bin/b2"), reason="this machine has the command")
 def test_test_mode_expects_the_command_that_the_same_run_installs(run, states, monkeypatch, tmp_path):
     monkeypatch.setenv("PATH", "/usr/sbin:/usr/bin:/sbin:/bin")
@@ -372,6 +397,7 @@ def test_test_mode_expects_the_command_that_the_same_run_installs(run, states, m
     assert (wrong["result"], wrong["changes"]) == (False, {})
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("site", "given"), [({}, None), ({"lifecycle_rules": []}, []), ({"lifecycle_rules": RULES}, RULES)]
 )
@@ -410,6 +436,7 @@ def command(home, *arguments):
     return subprocess.run(["b2", *arguments], env=environment, capture_output=True, text=True, check=False)
 
 
+@pytest.mark.long
 def test_a_user_and_root_get_the_account(run, service, bucket, person, tmp_path):
     user, home = person
     env_file = tmp_path / "b2.env"
@@ -436,6 +463,7 @@ def test_a_new_key_reaches_the_user(run, service, bucket, person, tmp_path):
     assert "omega-backup" in command(home, "account", "get").stdout
 
 
+@pytest.mark.long
 def test_a_wrong_key_leaves_the_user_the_old_one(run, service, bucket, person, tmp_path):
     user, home = person
     run("b2.authorized", user, env_file=str(tmp_path / "b2.env"))
@@ -444,6 +472,7 @@ def test_a_wrong_key_leaves_the_user_the_old_one(run, service, bucket, person, t
     assert "omega-backup" in command(home, "bucket", "list").stdout
 
 
+@pytest.mark.long
 def test_the_account_is_taken_away_but_not_another_one(run, service, bucket, person, tmp_path):
     user, home = person
     env_file = tmp_path / "b2.env"
@@ -462,6 +491,7 @@ def test_the_account_is_taken_away_but_not_another_one(run, service, bucket, per
     assert "omega-backup" in command(home, "bucket", "list").stdout
 
 
+@pytest.mark.long
 def test_no_secret_is_in_an_argument_list_or_environment(run, service, bucket, tmp_path, monkeypatch):
     """A look at every process that the calls start."""
     from omega.b2 import client
@@ -482,6 +512,7 @@ def test_no_secret_is_in_an_argument_list_or_environment(run, service, bucket, t
     assert not any(service.key in each for each in seen)
 
 
+@pytest.mark.long
 def test_no_secret_is_in_the_return_or_the_log_of_a_real_run(service, tmp_path):
     """`salt-call` with everything logged, the account through the ext_pillar, the endpoint through the site file."""
     secrets = tmp_path / "secrets"

@@ -24,7 +24,7 @@ from rpiomega.commands import backup_keys
 from rpiomega.lab.b2 import server
 from rpiomega.node import backup_kit
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.cluster
 
 BUCKET = "omega-backup"
 

@@ -16,7 +16,7 @@ from omega.backup import check, compare, drill, manifest, restic, state
 from omega.backup.settings import Places
 from omega.core import recovery_kit
 
-pytestmark = [pytest.mark.long, pytest.mark.skipif(os.geteuid() != 0, reason="owners are set by root")]
+pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="owners are set by root")
 
 client, image = backup_repository.client, backup_repository.image
 

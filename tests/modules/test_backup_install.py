@@ -12,7 +12,7 @@ import restic_program
 
 from omega.backup import install, restic
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.cluster
 
 
 @pytest.fixture(scope="session")

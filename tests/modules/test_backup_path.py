@@ -15,6 +15,8 @@ import yaml
 from omega.backup import restic, retention
 from rpiomega.lab.b2 import server
 
+pytestmark = pytest.mark.cluster
+
 ROOT = pathlib.Path(__file__).resolve().parents[2]
 NODES = ("pi1", "pi2")
 

@@ -15,8 +15,6 @@ from omega.backup.pick import RestoreError
 from omega.backup.restore import Wanted
 from omega.core import mounts
 
-pytestmark = pytest.mark.long
-
 daemon, node, bare = backup_site.daemon, backup_site.node, backup_site.bare
 
 

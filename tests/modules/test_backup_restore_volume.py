@@ -18,7 +18,7 @@ from omega.backup.settings import Places
 from omega.core import files
 from omega.core.polling import until
 
-pytestmark = [pytest.mark.long, pytest.mark.skipif(os.geteuid() != 0, reason="volumes are of root")]
+pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="volumes are of root")
 HERE = pathlib.Path(__file__).parent
 
 client, image = backup_repository.client, backup_repository.image

@@ -20,7 +20,7 @@ from omega.backup import restic
 from omega.backup import run as backup_run
 from omega.backup.pick import RestoreError
 
-pytestmark = [pytest.mark.long, pytest.mark.skipif(bool(missing()), reason=missing())]
+pytestmark = pytest.mark.skipif(bool(missing()), reason=missing())
 
 daemon, node, bare = backup_site.daemon, backup_site.node, backup_site.bare
 
@@ -173,7 +173,8 @@ def wait_for(condition, bound=30.0):
 
 
 @pytest.mark.parametrize(
-    "moment", [*(pytest.param(name, marks=pytest.mark.long) for name in ("journal", "paused", "restic")), "everything"]
+    "moment",
+    [*(pytest.param(name, marks=pytest.mark.cluster) for name in ("journal", "paused", "restic")), "everything"],
 )
 def test_after_kill_9_release_unpauses_what_the_run_had_paused(node, moment):
     volume = node.volume()

@@ -19,7 +19,7 @@ from omega.backup import restic as restic_module
 from omega.backup import restic_errors
 from omega.core import polling
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.cluster
 
 
 @pytest.fixture(scope="session")

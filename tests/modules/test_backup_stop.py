@@ -15,7 +15,7 @@ from omega.consul import lock as consul_lock
 from omega.consul.client import ConsulError
 from omega.consul.policies import STOP, STOPPED
 
-pytestmark = [pytest.mark.long, pytest.mark.skipif(bool(missing()), reason=missing())]
+pytestmark = [pytest.mark.cluster, pytest.mark.skipif(bool(missing()), reason=missing())]
 
 ROLES = {"pi1": "manager", "pi2": "manager", "pi3": "manager", "pi4": "worker"}
 

@@ -17,7 +17,7 @@ from omega.swarm.certificate import autolocked
 from omega.swarm.record import Store
 from omega.swarm.settings.key import Keyring
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.cluster
 
 
 def interrupted(*_arguments):

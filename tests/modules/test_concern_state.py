@@ -5,6 +5,8 @@ import pytest
 from omega.core.undo import look
 from omega.core.undo.concerns import CONCERNS, Concern
 
+pytestmark = pytest.mark.cluster
+
 
 @pytest.fixture
 def trial(tmp_path, monkeypatch):

@@ -1,4 +1,4 @@
-"""Faults of servers, tokens and locks, by their ids. All slow. F10, F11 and F17: test_consul_site and _growth."""
+"""Faults of servers, tokens and locks, by their ids. F10, F11 and F17: test_consul_site and _growth."""
 
 import concurrent.futures
 import time
@@ -12,7 +12,7 @@ from omega.consul import lock as consul_lock
 from omega.consul.client import ConsulError
 from omega.core.polling import until
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.cluster
 
 TTL = 10
 CALL_BOUND = 5.0  # F14 asks for 3 s; the rest is this machine's scheduling, and no bound at all is 7 s or more
@@ -103,6 +103,7 @@ def test_frozen_agent_holds_nobody_and_the_holder_gives_up_in_time(own_server, l
     assert client.get("test/out") is None
 
 
+@pytest.mark.long
 def test_write_during_a_freeze_ends_at_the_fence_deadline(own_server):
     client = own_server.client()
     with consul_lock.hold(client, "test/lock", "pi1", ttl=TTL, renew=2, wait=10) as lock, own_server.frozen():
@@ -157,6 +158,7 @@ def test_holder_keeps_the_lock_when_the_raft_leader_dies(cluster):
     assert holder.client().get("test/out").json() == {"by": "pi1", "fence": fence}
 
 
+@pytest.mark.long
 def test_killed_node_of_the_holder_is_followed_within_the_bound(cluster):
     """F06: serfHealth ends the session long before its TTL; then comes the lock-delay."""
     cluster.leader()
@@ -189,6 +191,7 @@ def test_holder_that_leads_raft_is_followed_within_the_bound(cluster):
         lock.release()
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("stray", ["put", "delete"])
 def test_stray_write_of_the_lock_key_stops_the_holder(consul_server, stray):
     """F13, by somebody who may: the holder notices and aborts, and the fence only grows. The ACL: test_consul_acl."""
@@ -205,6 +208,7 @@ def test_stray_write_of_the_lock_key_stops_the_holder(consul_server, stray):
         assert lock.fence > fence
 
 
+@pytest.mark.long
 def test_token_revoked_while_the_lock_is_held_is_a_permission_problem(consul_server, load_modules):
     """F16: neither "no lock" nor "no swarm", and nothing is tried without a token."""
     management, accessor, secret = consul_server.client(), str(uuid.uuid4()), str(uuid.uuid4())

@@ -17,7 +17,7 @@ from omega.consul import recover, snapshot
 from omega.consul import servers as consul_servers
 from omega.docker import engine as docker_engine
 
-pytestmark = [pytest.mark.slow, pytest.mark.skipif(bool(missing()), reason=missing())]
+pytestmark = pytest.mark.skipif(bool(missing()), reason=missing())
 SERVERS = ("pi1", "pi2", "pi3")
 MASTER, MANAGER, WORKER = ["master", "manager"], ["manager"], ["worker"]
 RECORD, VALUE = "rpiomega/swarm/record", {"state": "ready", "cluster_id": "c1"}

@@ -238,7 +238,7 @@ def keep_forever(url, token, key, report):
         signal.pause()
 
 
-@pytest.mark.slow
+@pytest.mark.cluster
 def test_killed_holder_is_followed_after_its_ttl_and_a_living_one_stays(consul_server, client, key):
     """
     F02, F36: no orphan keeps renewing. Consul ends a session up to twice its TTL after the last renewal; the

@@ -12,7 +12,7 @@ from omega.consul import former, policies
 from omega.consul import servers as consul_servers
 from omega.site import nodes as site_nodes
 
-pytestmark = [pytest.mark.slow, pytest.mark.skipif(bool(missing()), reason=missing())]
+pytestmark = [pytest.mark.long, pytest.mark.skipif(bool(missing()), reason=missing())]
 MASTER, MANAGER, WORKER = ["master", "manager"], ["manager"], ["worker"]
 THREE = {"pi1": MASTER, "pi2": MANAGER, "pi3": MANAGER, "pi4": WORKER}
 FIVE = {"pi1": MASTER, "pi2": MANAGER, "pi3": MANAGER, "pi4": MANAGER, "pi5": MANAGER}
@@ -93,7 +93,6 @@ CHANGES = {
 }
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("change", CHANGES)
 def test_g02_the_commands_that_are_printed_bring_consuls_servers_to_the_site_file(owner, change):
     roles, changed, retiring, even = CHANGES[change]
@@ -126,7 +125,6 @@ def test_g02_the_commands_that_are_printed_bring_consuls_servers_to_the_site_fil
         forgets(owner.site[name], owner.site["pi1"].secrets()["consul"]["token"])
 
 
-@pytest.mark.long
 def test_a_retirement_that_a_power_cut_ended_leaves_no_vote(owner):
     """The agent came back as a client, and for Raft it was a dead voter: no other server could be upgraded."""
     site = (owner := owner(THREE)).site

@@ -23,7 +23,7 @@ from omega.consul import servers as consul_servers
 from omega.consul import tokens as consul_tokens
 
 FEEDER = str(Path(__file__).resolve().parents[2] / "salt/consul/files/consul_health.py")
-pytestmark = [pytest.mark.slow, pytest.mark.skipif(bool(missing()), reason=missing())]
+pytestmark = [pytest.mark.cluster, pytest.mark.skipif(bool(missing()), reason=missing())]
 SERVERS = ("pi1", "pi2", "pi3")
 MASTER, MANAGER, WORKER = ["master", "manager"], ["manager"], ["worker"]
 # One election with raft_multiplier 1: 2.6 to 4.1 s after a kill, less after an orderly end; more on a busy machine.
@@ -198,6 +198,7 @@ def output_of(agent, check):
     return agent.client().request("get", "/v1/agent/checks")[1][check]["Output"]
 
 
+@pytest.mark.long
 def test_checks_are_critical_until_fed_and_again_when_the_feeder_falls_silent(site):
     agent = site["pi3"]
     until(lambda: status_of(agent, "salt-minion").get("pi3") == "critical", "nobody has fed it yet")
@@ -212,6 +213,7 @@ def test_checks_are_critical_until_fed_and_again_when_the_feeder_falls_silent(si
     until(lambda: status_of(agent, "docker")["pi3"] == "critical", "silence is critical")
 
 
+@pytest.mark.long
 def test_the_feeder_sees_an_engine_that_is_stopped_frozen_or_well(feeder, monkeypatch, tmp_path):
     monkeypatch.setattr(feeder, "unit_state", lambda unit: "active" if unit == "docker" else "inactive")
     assert feeder.look("docker") == ("passing", "docker.service is active")
@@ -269,6 +271,7 @@ def _leader(agent):
         return None
 
 
+@pytest.mark.long
 def test_a_server_waits_for_a_right_that_the_master_grants_in_the_same_apply(site, monkeypatch):
     agent, management = site["pi2"], site["pi1"].management()
     consul_servers.wait_good(management, SERVERS, 120)
@@ -342,6 +345,7 @@ def test_a_server_that_cannot_be_spared_is_left_running(site):
     consul_servers.wait_good(site["pi1"].management(), SERVERS, 120)
 
 
+@pytest.mark.long
 def test_a_server_whose_agent_hangs_is_left_running(site):
     """All servers may see no answer at the same moment: without turns they would all be away."""
     consul_servers.wait_good(site["pi1"].management(), SERVERS, 120)

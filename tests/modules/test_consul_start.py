@@ -9,7 +9,7 @@ from dockerds import missing
 from omega.consul import servers as consul_servers
 from omega.secrets import store as secrets_store
 
-pytestmark = [pytest.mark.slow, pytest.mark.skipif(bool(missing()), reason=missing())]
+pytestmark = [pytest.mark.long, pytest.mark.skipif(bool(missing()), reason=missing())]
 ROLES = {"pi1": ["master", "manager"], "pi2": ["manager"], "pi3": ["manager"]}
 
 
@@ -53,7 +53,6 @@ def test_a_reinstalled_master_is_refused_without_its_secrets(site, states):
     assert site["pi2"].settings() == before
 
 
-@pytest.mark.long
 def test_a_reinstalled_master_joins_with_its_secrets(site, states):
     site.apply()
     consul_servers.wait_good(site["pi1"].management(), tuple(ROLES), 60)

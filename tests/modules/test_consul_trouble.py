@@ -93,7 +93,7 @@ def test_the_line_that_tells_most_is_shown(log, ended, found):
     assert trouble.worst(log.splitlines(), ended) == found
 
 
-@pytest.mark.slow
+@pytest.mark.long
 @pytest.mark.skipif(bool(missing()), reason=missing())
 def test_a_server_that_does_not_come_back_after_its_turn_is_named_with_its_error():
     with ConsulSite({"pi1": ["master", "manager"], "pi2": ["manager"], "pi3": ["manager"]}) as site:

@@ -10,6 +10,8 @@ from dockerds import missing
 
 from omega.docker import containers as docker_containers
 
+pytestmark = pytest.mark.cluster
+
 docker = pytest.importorskip("docker")
 SITE = {"cluster": "omega", "nodes": {"pi1": {"address": "192.0.2.1", "roles": ["master", "manager"]}}}
 
@@ -121,7 +123,7 @@ def test_a_node_without_an_agent_and_an_unchanged_image_pass(engine, place, judg
     assert judge(same, same)["result"] is True
 
 
-@pytest.mark.slow
+@pytest.mark.long
 @pytest.mark.skipif(bool(missing()), reason=missing())
 def test_a_client_that_was_off_during_the_steps_between_follows_its_servers(place, judge):
     """Its own agent knows by gossip what the servers run; a server's error says how to follow."""

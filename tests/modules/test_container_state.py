@@ -1,12 +1,12 @@
 """`container.image_present` and `container.running` against a real Docker Engine."""
 
-import time
 import uuid
 
 import ailing_engine
 import pytest
 import tiny_image
 
+from omega.core.polling import until
 from omega.docker import containers as docker_containers
 from omega.docker import engine as docker_engine
 
@@ -124,21 +124,21 @@ def test_a_new_image_is_predicted_as_what_it_does(name, run, states, image):
     assert predicted() == {name: {"old": image, "new": "rpiomega/absent:1"}}
 
 
+@pytest.mark.cluster
 def test_a_container_that_ends_again_and_again_is_started_at_once(engine, image, name, states):
-    def run():
-        with states() as loaded:
-            return loaded["container.running"](name, image, entrypoint=["sleep"], command=["0"], stop_timeout=1)
-
     def look():
         return engine.containers.get(name).attrs
 
-    run()
-    end = time.monotonic() + 30
-    while look()["RestartCount"] < 5 or not look()["State"]["Restarting"]:  # the next one comes seconds later
-        assert time.monotonic() < end, look()
-        time.sleep(0.05)
-    before = look()["State"]["StartedAt"]
-    assert run()["changes"] == {name: "start"}
+    def pausing():  # the engine doubles its pause each time: this one is over six seconds
+        seen = look()
+        return seen["RestartCount"] >= 7 and seen["State"]["Restarting"] and seen["State"]["StartedAt"]
+
+    # Loaded once: a busy machine needs longer for that than the engine pauses.
+    with states() as loaded:
+        settings = {"entrypoint": ["sleep"], "command": ["0"], "stop_timeout": 1}
+        loaded["container.running"](name, image, **settings)
+        before = until(pausing, 120, "a long pause between restarts", pause=0.05)
+        assert loaded["container.running"](name, image, **settings)["changes"] == {name: "start"}
     assert look()["State"]["StartedAt"] != before
 
 

@@ -17,6 +17,8 @@ from omega.docker import data, logs, service
 from omega.docker import settings as docker_settings
 from omega.docker import store as docker_store
 
+pytestmark = pytest.mark.cluster
+
 
 class Service(service.Service):
     """What systemd does, for an engine in namespaces of its own."""

@@ -17,7 +17,10 @@ from omega.docker import data
 
 OLD, NEW = "5:28.4.0-1", "5:28.5.2-1"
 
-pytestmark = pytest.mark.skipif(os.geteuid() != 0 or not shutil.which("dpkg-deb"), reason="needs root and dpkg")
+pytestmark = [
+    pytest.mark.cluster,
+    pytest.mark.skipif(os.geteuid() != 0 or not shutil.which("dpkg-deb"), reason="needs root and dpkg"),
+]
 
 
 @pytest.fixture

@@ -16,9 +16,13 @@ from omega.docker import settings as docker_settings
 from omega.swarm.api import local_of
 from omega.swarm.check import host_problems
 
-pytestmark = pytest.mark.skipif(
-    os.geteuid() != 0 or not shutil.which("containerd") or not shutil.which("dockerd"), reason="needs root, containerd"
-)
+pytestmark = [
+    pytest.mark.cluster,
+    pytest.mark.skipif(
+        os.geteuid() != 0 or not shutil.which("containerd") or not shutil.which("dockerd"),
+        reason="needs root, containerd",
+    ),
+]
 # What an engine with containerd's store says of it, and one with its own (moby daemon/containerd/service.go).
 IN_CONTAINERD = {"Driver": "overlayfs", "DriverStatus": [["driver-type", "io.containerd.snapshotter.v1"]]}
 OWN = {"Driver": "overlay2", "DriverStatus": [["Backing Filesystem", "extfs"]]}

@@ -15,6 +15,8 @@ from omega.consul import restart as consul_restart
 from omega.docker import service
 from omega.swarm.api import Engine
 
+pytestmark = pytest.mark.cluster
+
 NAMES = ("pi1", "pi2", "pi3")
 
 
@@ -77,6 +79,7 @@ def test_all_at_once_restart_one_after_the_other(site):
     assert seen == dict.fromkeys(NAMES, set(NAMES)), "somebody restarted while another was away"
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("consul", ["returns", "does not return"])
 def test_an_engine_that_does_not_come_back_is_named_with_its_last_error(site, monkeypatch, consul):
     monkeypatch.setattr(turn, "BACK_BOUND", 1)
@@ -93,6 +96,7 @@ def test_an_engine_that_does_not_come_back_is_named_with_its_last_error(site, mo
     wait_for(lambda: reachable(site.dockerds["pi1"]) == set(NAMES))
 
 
+@pytest.mark.long
 def test_a_manager_that_was_reinstalled_does_not_count_twice(site, monkeypatch):
     """Its former self stays in the swarm's list, under the same name and address."""
     monkeypatch.setattr(turn, "SPARE_BOUND", 1)
@@ -141,6 +145,7 @@ def test_a_manager_the_swarm_cannot_spare_is_left_alone(site, monkeypatch):
     assert called == []
 
 
+@pytest.mark.long
 def test_an_engine_that_is_off_needs_no_turn(site):
     site.dockerds["pi2"].stop()
     called = []
@@ -148,6 +153,7 @@ def test_an_engine_that_is_off_needs_no_turn(site):
     assert called == [1]
 
 
+@pytest.mark.long
 def test_an_engine_that_does_not_say_what_it_is_to_the_swarm_is_left_alone():
     called = []
     with ailing_engine.serve() as url:
@@ -157,6 +163,7 @@ def test_an_engine_that_does_not_say_what_it_is_to_the_swarm_is_left_alone():
     assert called == []
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("swarm", "alone"),
     [
@@ -182,6 +189,7 @@ def no_libraries(monkeypatch):
     return consul
 
 
+@pytest.mark.long
 def test_without_its_libraries_a_manager_leaves_its_engine_alone_and_names_the_bootstrap(site, no_libraries):
     called, url = [], site.dockerds["pi3"].base_url
     problem = turn.in_turn("pi3", lambda: called.append(1), no_libraries, url)
@@ -193,6 +201,7 @@ def test_without_its_libraries_a_manager_leaves_its_engine_alone_and_names_the_b
     assert called == []
 
 
+@pytest.mark.long
 def test_without_its_libraries_a_node_of_no_swarm_minds_only_a_consul_of_its_own(site, no_libraries, monkeypatch):
     called, known = [], [("/info", {"Swarm": {"LocalNodeState": "inactive"}})]
     with ailing_engine.serve(known=known) as url:

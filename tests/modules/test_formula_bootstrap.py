@@ -8,6 +8,8 @@ import sys
 import pytest
 from test_formula_followed import FILES, NODES, Remote, head
 
+pytestmark = pytest.mark.cluster
+
 sys.path.insert(0, str(pathlib.Path(__file__).resolve().parents[2] / "bootstrap"))
 
 

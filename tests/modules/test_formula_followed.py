@@ -12,6 +12,8 @@ import pytest
 import salt.config
 import salt.fileserver
 
+pytestmark = pytest.mark.cluster
+
 ROOT = pathlib.Path(__file__).resolve().parents[2]
 NODES = {
     "m": {"address": "10.0.0.1", "roles": ["master", "manager"]},

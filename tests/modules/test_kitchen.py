@@ -14,6 +14,8 @@ import yaml
 
 from rpiomega.site import load
 
+pytestmark = pytest.mark.cluster
+
 ROOT = pathlib.Path(__file__).resolve().parents[2]
 SALT_CALL = pathlib.Path(sys.executable).parent / "salt-call"
 KITCHEN = yaml.safe_load((ROOT / ".kitchen.yml").read_text())

@@ -41,7 +41,7 @@ def test_a_node_is_drained_and_comes_back_as_it_was(life):
     assert life.minion.call("swarm.maintenance") == {}
 
 
-@pytest.mark.long
+@pytest.mark.cluster
 def test_no_request_fails_in_drain_undrain_and_rebalance(life):
     life.create("web", 4, web=True)
     life.create("single", 1, web=True, on="pi3")
@@ -78,8 +78,8 @@ def test_the_engines_own_drain_fails_requests(life):
     assert single.failed
 
 
+@pytest.mark.cluster
 @pytest.mark.parametrize("availability", ["pause", "drain"])
-@pytest.mark.long
 def test_c11_the_owners_availability_is_there_afterwards(life, availability):
     life.create("web", 3)
     life.set("pi2", availability, disk="ssd")
@@ -91,7 +91,7 @@ def test_c11_the_owners_availability_is_there_afterwards(life, availability):
     assert life.specs() == before
 
 
-@pytest.mark.long
+@pytest.mark.cluster
 def test_what_an_owner_sets_during_the_maintenance_stays(life):
     life.minion.call("swarm.drain", "pi2")
     life.set("pi2", "pause", disk="new")
@@ -173,7 +173,7 @@ def test_a_killed_process_keeps_nobody_out(life):
     assert "pi3" not in life.tasks("web").values()
 
 
-@pytest.mark.long
+@pytest.mark.cluster
 def test_a_service_without_another_place_refuses_before_anything_moves(life):
     life.set("pi3", "active", disk="ssd")
     life.create("web", 3)
@@ -188,7 +188,7 @@ def test_a_service_without_another_place_refuses_before_anything_moves(life):
     assert life.specs() == before
 
 
-@pytest.mark.long
+@pytest.mark.cluster
 def test_a_service_that_does_not_start_elsewhere_leaves_the_node_in_service(life):
     life.create("web", 2)
     life.create("picky", 1, on="pi3")
@@ -202,7 +202,7 @@ def test_a_service_that_does_not_start_elsewhere_leaves_the_node_in_service(life
         assert life.tasks("picky") == tasks
 
 
-@pytest.mark.long
+@pytest.mark.cluster
 def test_a_service_that_does_not_start_elsewhere_is_not_spread(life):
     life.create("picky", 2, on="pi3")
     with life.image_only_on("pi3"):
@@ -213,7 +213,7 @@ def test_a_service_that_does_not_start_elsewhere_is_not_spread(life):
         until(lambda: life.spread("picky") == {"pi3": 2}, 30, "the old tasks to be left")
 
 
-@pytest.mark.long
+@pytest.mark.cluster
 def test_the_managers_respect_a_maintenance_and_end_it(life):
     site = life.site
     site.set_node("pi2", availability="active", labels={"disk": "hdd"})
@@ -235,7 +235,7 @@ def test_the_managers_respect_a_maintenance_and_end_it(life):
         site.set_node("pi2", availability=None, labels=None)
 
 
-@pytest.mark.long
+@pytest.mark.cluster
 def test_a_paused_node_gets_the_service_back_whose_data_it_has(life):
     life.create("db", 1, volume="data", on="pi3")
     life.create("each", global_=True)
@@ -248,7 +248,7 @@ def test_a_paused_node_gets_the_service_back_whose_data_it_has(life):
     assert life.specs() == before
 
 
-@pytest.mark.long
+@pytest.mark.cluster
 def test_the_managers_give_a_node_back_whose_record_is_lost(life):
     life.create("web", 2)
     life.minion.call("swarm.drain", "pi3")

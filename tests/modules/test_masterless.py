@@ -10,6 +10,8 @@ import sys
 import commands
 import pytest
 
+pytestmark = pytest.mark.cluster
+
 ROOT = pathlib.Path(__file__).resolve().parents[2]
 STATES = ["packages", "docker", "b2", "consul", "swarm"]
 SALT_CALL = pathlib.Path(sys.executable).parent / "salt-call"

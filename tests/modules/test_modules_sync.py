@@ -9,6 +9,8 @@ import sys
 import commands
 import pytest
 
+pytestmark = pytest.mark.cluster
+
 ROOT = pathlib.Path(__file__).resolve().parents[2]
 SALT_CALL = pathlib.Path(sys.executable).parent / "salt-call"
 OURS = [

@@ -9,6 +9,8 @@ import zipfile
 
 import pytest
 
+pytestmark = pytest.mark.cluster
+
 
 @pytest.fixture
 def wheels(tmp_path, monkeypatch):

@@ -11,6 +11,8 @@ from rpiomega.doctor import system
 from rpiomega.node.board import Board
 from rpiomega.node.doctor import storage
 
+pytestmark = pytest.mark.cluster
+
 SITE = {"cluster": "omega", "nodes": {"pi1": {"address": "10.0.0.1", "roles": ["master", "manager"]}}}
 
 

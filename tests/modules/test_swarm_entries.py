@@ -19,7 +19,7 @@ from omega.swarm.nodes import plan
 from omega.swarm.nodes import run as nodes_run
 from omega.swarm.record import NODES, UNLISTED
 
-pytestmark = pytest.mark.skipif(bool(missing()), reason=missing() or "runs")
+pytestmark = [pytest.mark.long, pytest.mark.skipif(bool(missing()), reason=missing() or "runs")]
 consul, kv, formed, site = swarm_site.consul, swarm_site.kv, nodes_site.formed, nodes_site.site
 
 
@@ -88,7 +88,6 @@ def test_g03_a_worker_removed_by_force_is_marked_and_leaves_and_joins_again(site
     assert not [line for log in writes(site).values() for line in log if "leave?force=true" in line]
 
 
-@pytest.mark.long
 def test_g03_a_removed_node_whose_engine_restarted_is_pending_and_comes_back_too(site, kv):
     lost = force_out(site, "pi4")
     site.dockerds["pi4"].restart()
@@ -100,7 +99,6 @@ def test_g03_a_removed_node_whose_engine_restarted_is_pending_and_comes_back_too
     reconcile(site, "pi1")
 
 
-@pytest.mark.long
 def test_g03_a_manager_demoted_and_removed_comes_back_as_a_manager(site, kv):
     lost = force_out(site, "pi3")
     reconcile(site, "pi1")
@@ -109,7 +107,6 @@ def test_g03_a_manager_demoted_and_removed_comes_back_as_a_manager(site, kv):
     assert published(kv, "pi3")["node_id"] not in (lost, None)
 
 
-@pytest.mark.long
 def test_g03_a_manager_removed_while_it_was_off_is_refused_with_the_command(site, kv):
     engine, node_id = Engine(pi_url(site)), site.dockerds["pi3"].info()["NodeID"]
     site.dockerds["pi3"].stop()

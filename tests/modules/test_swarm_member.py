@@ -118,6 +118,7 @@ def test_f01_all_nodes_at_once_form_one_swarm_and_a_second_run_changes_nothing(s
     assert json.loads(stored[TOKEN])["token"] == tokens["Worker"]
 
 
+@pytest.mark.long
 def test_g04_a_worker_token_rotated_by_hand_is_published_by_the_manager_that_waits_for_joiners(site, kv):
     first = site.apply("pi1", gather_timeout=0)["pi1"]
     assert first["result"] is True, first
@@ -133,6 +134,7 @@ def test_g04_a_worker_token_rotated_by_hand_is_published_by_the_manager_that_wai
     assert "SWMTKN" not in json.dumps(list(results.values())) + site.logs()
 
 
+@pytest.mark.cluster
 def test_a_manager_that_comes_later_is_promoted_when_a_manager_looks(site, kv):
     first = site.apply("pi1", gather_timeout=2)["pi1"]
     assert first["result"] is True
@@ -148,6 +150,7 @@ def test_a_manager_that_comes_later_is_promoted_when_a_manager_looks(site, kv):
     assert (after["result"], after["changes"]["role"]) == (True, {"old": "worker", "new": "manager"})
 
 
+@pytest.mark.cluster
 def test_test_mode_predicts_and_writes_nothing(site, kv):
     before = state_of(kv)
     results = site.apply(test=True)
@@ -165,6 +168,7 @@ def test_test_mode_predicts_and_writes_nothing(site, kv):
     assert site.apply("pi4", test=True)["pi4"]["result"] is True
 
 
+@pytest.mark.long
 def test_a_worker_waits_only_within_its_bound(site):
     result = site.apply("pi4", bootstrap_timeout=1)["pi4"]
     assert result["result"] is False
@@ -174,6 +178,7 @@ def test_a_worker_waits_only_within_its_bound(site):
 # -- interrupted --------------------------------------------------------------------------------------------
 
 
+@pytest.mark.long
 def test_f02_holder_killed_before_its_intent(site, kv):
     site.member("pi1", patch=KILL_BEFORE_INTENT).process.wait(60)
     fence = kv.get(LOCK).modify_index
@@ -189,6 +194,7 @@ def test_f02_holder_killed_before_its_intent(site, kv):
     assert len(site.clusters()) == 1
 
 
+@pytest.mark.cluster
 def test_f03_f04_holder_killed_between_init_and_ready(site, kv):
     site.member("pi1", patch=KILL_AFTER_INIT).process.wait(60)
     assert kv.get(RECORD).json()["state"] == "initializing"
@@ -208,6 +214,7 @@ def test_f03_f04_holder_killed_between_init_and_ready(site, kv):
     until(lambda: site.roles_now("pi1") == ROLES, 30, "every node in its role")
 
 
+@pytest.mark.long
 def test_a_node_lost_after_its_intent_is_given_up_only_by_name(site, kv):
     kv.put(RECORD, {"state": "initializing", "by": "pi1", "fence": 1, "cluster_id": None, "at": ""})
     site.catalog.set("pi1", "critical")
@@ -221,6 +228,7 @@ def test_a_node_lost_after_its_intent_is_given_up_only_by_name(site, kv):
     assert site.apply("pi2", gather_timeout=0)["pi2"]["result"] is True
 
 
+@pytest.mark.long
 def test_an_init_that_fails_leaves_the_way_free_for_others(site, kv):
     failed = site.apply("pi1", address="192.0.2.300")["pi1"]
     assert failed["result"] is False
@@ -228,6 +236,7 @@ def test_an_init_that_fails_leaves_the_way_free_for_others(site, kv):
     assert site.apply("pi2", gather_timeout=0)["pi2"]["result"] is True
 
 
+@pytest.mark.long
 def test_consul_that_lost_its_keys_gets_the_same_swarm_recorded_again(formed, kv):
     own = formed.clusters()
     kv.delete(PREFIX, recurse=True)
@@ -237,6 +246,7 @@ def test_consul_that_lost_its_keys_gets_the_same_swarm_recorded_again(formed, kv
     assert {kv.get(RECORD).json()["cluster_id"]} == own
 
 
+@pytest.mark.cluster
 def test_a_new_manager_does_not_initialise_beside_an_unrecorded_swarm(formed, kv):
     kv.delete(PREFIX, recurse=True)
     formed.dockerds["pi3"].wipe()
@@ -249,6 +259,7 @@ def test_a_new_manager_does_not_initialise_beside_an_unrecorded_swarm(formed, kv
 # -- joining ------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.long
 def test_f27_dead_first_manager(formed):
     formed.dockerds["pi1"].unplug()
     formed.dockerds["pi4"].wipe()
@@ -257,6 +268,7 @@ def test_f27_dead_first_manager(formed):
     assert f"passed over: {formed.dockerds.subnet}.11:2377/tcp" in result["comment"]
 
 
+@pytest.mark.long
 def test_f20_a_blocked_port_is_named(formed):
     for name in MANAGERS:
         formed.dockerds[name].block(7946)
@@ -267,6 +279,7 @@ def test_f20_a_blocked_port_is_named(formed):
     assert formed.dockerds["pi4"].info()["LocalNodeState"] == "inactive"
 
 
+@pytest.mark.cluster
 def test_f28_another_swarm_is_refused_with_both_ids(formed, kv):
     pi4 = formed.dockerds["pi4"]
     pi4.wipe()
@@ -278,6 +291,7 @@ def test_f28_another_swarm_is_refused_with_both_ids(formed, kv):
     assert pi4.info()["Cluster"]["ID"] == foreign
 
 
+@pytest.mark.long
 def test_f28_a_worker_of_another_swarm_is_reported_too(formed):
     pi3, pi4 = formed.dockerds["pi3"], formed.dockerds["pi4"]
     pi3.wipe()
@@ -289,6 +303,7 @@ def test_f28_a_worker_of_another_swarm_is_reported_too(formed):
     assert (result["result"], foreign in result["comment"]) == (False, True), result["comment"]
 
 
+@pytest.mark.long
 def test_f29_locked_error_and_pending_have_different_errors(formed):
     pi3, pi4 = formed.dockerds["pi3"], formed.dockerds["pi4"]
     token = pi3.client().swarm.attrs["JoinTokens"]["Worker"]  # a locked leader answers nobody until there is another
@@ -332,6 +347,7 @@ def paused(folder, module, function):
     return patch, reached, go_on
 
 
+@pytest.mark.long
 def test_a_decision_to_initialise_that_is_out_of_date_is_not_carried_out(site, tmp_path):
     patch, reached, go_on = paused(tmp_path, "omega.swarm.record.Store", "hold")
     run = site.member("pi2", patch=patch)
@@ -345,6 +361,7 @@ def test_a_decision_to_initialise_that_is_out_of_date_is_not_carried_out(site, t
     assert site.clusters() == own
 
 
+@pytest.mark.long
 def test_f17_a_holder_that_was_frozen_past_its_lock_does_not_initialise(site, kv, tmp_path):
     patch, reached, go_on = paused(tmp_path, "omega.swarm.record.Store", "write_record")
     run = site.member("pi1", patch=f"{SHORT_LOCK}; {patch}", promote_timeout=0)
@@ -360,6 +377,7 @@ def test_f17_a_holder_that_was_frozen_past_its_lock_does_not_initialise(site, kv
     assert len(site.clusters()) == 1
 
 
+@pytest.mark.long
 def test_f41_daemon_restarted_in_the_middle_of_a_join(formed, tmp_path):
     pi4 = formed.dockerds["pi4"]
     pi4.wipe()
@@ -376,6 +394,7 @@ def test_f41_daemon_restarted_in_the_middle_of_a_join(formed, tmp_path):
     assert len(seen.nodes()) == before + 1
 
 
+@pytest.mark.long
 def test_no_daemon_is_one_clear_line_within_the_bound(site):
     site.dockerds["pi4"].stop()
     result = site.apply("pi4", engine_timeout=2)["pi4"]
@@ -384,6 +403,7 @@ def test_no_daemon_is_one_clear_line_within_the_bound(site):
     assert "journalctl -u docker" in result["comment"]
 
 
+@pytest.mark.long
 def test_no_consul_is_one_clear_line_within_the_bound(site, consul):
     with consul.frozen():
         result = site.apply("pi4", consul_timeout=4)["pi4"]
@@ -415,6 +435,7 @@ def store(consul, kv):
     kv.delete(PREFIX, recurse=True)
 
 
+@pytest.mark.long
 def test_a_run_after_one_that_was_killed_is_seen_beyond_the_end_of_that_ones_session(kv, store):
     killed, again = store()._session, store()
     kv.session_destroy(killed)  # as its TTL does, at the latest
@@ -423,6 +444,7 @@ def test_a_run_after_one_that_was_killed_is_seen_beyond_the_end_of_that_ones_ses
     assert not present(kv)
 
 
+@pytest.mark.long
 def test_a_run_that_stood_still_for_longer_than_its_session_is_seen_again(kv, store):
     run = store()
     kv.session_destroy(run._session)
@@ -431,6 +453,7 @@ def test_a_run_that_stood_still_for_longer_than_its_session_is_seen_again(kv, st
     assert present(kv)
 
 
+@pytest.mark.long
 def test_a_run_that_consul_did_not_hear_at_first_is_seen_later(site, kv, consul):
     want = member_run.wanted(site.pillar["rpiomega"], "pi2")
     run = member_run.Run(Engine(site.dockerds["pi2"].base_url), Store(consul.client(), "pi2"), want)
@@ -445,6 +468,7 @@ def test_a_run_that_consul_did_not_hear_at_first_is_seen_later(site, kv, consul)
 # -- roles ------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.cluster
 def test_a_role_changed_in_the_site_is_carried_out_both_ways(formed):
     formed.set_role("pi3", "worker")
     ahead, done = formed.apply("pi3", test=True)["pi3"], formed.apply("pi3")["pi3"]
@@ -456,6 +480,7 @@ def test_a_role_changed_in_the_site_is_carried_out_both_ways(formed):
     until(lambda: formed.roles_now("pi1") == ROLES, 30, "every node in its role")
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("before", "changed"),
     [
@@ -485,6 +510,7 @@ def test_g02_roles_changed_in_one_edit_are_carried_out_by_one_apply_to_all(site,
     assert [(ret["result"], ret["changes"]) for ret in again.values()] == [(True, {})] * 4, comments(again)
 
 
+@pytest.mark.long
 def test_f30_a_demotion_that_costs_the_quorum_is_refused_before_the_call(formed):
     formed.dockerds["pi2"].stop(signal.SIGKILL)
     seen = Engine(formed.dockerds["pi1"].base_url)
@@ -501,6 +527,7 @@ def test_f30_a_demotion_that_costs_the_quorum_is_refused_before_the_call(formed)
 # -- the execution module -----------------------------------------------------------------------------------
 
 
+@pytest.mark.long
 def test_node_update_keeps_what_it_is_not_asked_to_change(formed):
     first = formed.call("pi1", "swarm.node_update", "pi4", labels={"disk": "ssd"}, availability="drain").result()
     assert first["availability"] == {"old": "active", "new": "drain"}
@@ -509,6 +536,7 @@ def test_node_update_keeps_what_it_is_not_asked_to_change(formed):
     assert spec == {"Role": "worker", "Availability": "drain", "Labels": {"disk": "ssd", "zone": "attic"}}
 
 
+@pytest.mark.long
 def test_errors_of_the_module_say_what_this_node_is(site):
     site.apply("pi1", "pi4", gather_timeout=0)
     engine = Engine(site.dockerds["pi4"].base_url)

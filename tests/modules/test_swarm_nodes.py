@@ -37,7 +37,7 @@ from omega.swarm.nodes import run as nodes_run
 from omega.swarm.nodes.run import ROTATION
 from omega.swarm.record import DEMOTED, NODES, PREFIX, TOKEN, Store
 
-pytestmark = pytest.mark.skipif(bool(missing()), reason=missing() or "runs")
+pytestmark = [pytest.mark.cluster, pytest.mark.skipif(bool(missing()), reason=missing() or "runs")]
 consul, kv, formed, site = swarm_site.consul, swarm_site.kv, nodes_site.formed, nodes_site.site
 
 
@@ -82,6 +82,7 @@ def test_site_gives_availability_and_labels_and_leaves_what_was_made_by_hand(sit
     assert spec_of(site, "pi4") == ("drain", {"color": "green", "slots": "3"})
 
 
+@pytest.mark.long
 def test_a_damaged_record_of_the_rotation_is_named(site, kv):
     kv.put(ROTATION, "[1]")
     try:
@@ -101,6 +102,7 @@ def test_replace_leaves_no_label_but_the_sites(site):
     assert reconcile(site, "pi2").changes == {}
 
 
+@pytest.mark.long
 def test_the_reactors_call_goes_by_the_newest_site_file_not_by_the_minions_old_pillar(site, monkeypatch):
     opts = salt.config.minion_config(str(site.root / "pi1" / "minion"))
     opts.update(grains={}, pillar=copy.deepcopy(site.first))
@@ -156,6 +158,7 @@ def test_f39_an_unknown_machine_with_a_leaked_token_is_paused_and_reported_and_t
     kv.delete(NODES + UNKNOWN)
 
 
+@pytest.mark.long
 def test_f39_another_machine_with_a_sites_hostname_is_an_unknown_machine_too(site, kv):
     pi9 = site.dockerds[UNKNOWN]
     pi9.stop()
@@ -182,6 +185,7 @@ def test_f39_another_machine_with_a_sites_hostname_is_an_unknown_machine_too(sit
         kv.put(NODES + "pi4", {**published(kv, "pi4"), "previous": []})
 
 
+@pytest.mark.long
 def test_a_node_between_join_and_publication_is_left_alone_because_consul_sees_it_at_its_address(site, kv):
     """pi9 becomes a node of the site: Consul's agent runs there with its token, `swarm.member` is under way."""
     site.set_node(UNKNOWN, address=site.dockerds[UNKNOWN].address, roles=["worker"])
@@ -228,6 +232,7 @@ def test_a_node_taken_out_of_the_site_file_is_drained_and_comes_back_as_it_was(s
 # -- tokens -------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.long
 def test_f39_a_node_that_cannot_join_keeps_no_leaked_token_alive(site, kv):
     site.set_node("pi5", address="10.9.9.9", roles=["worker"])
     site.catalog.set("pi5", address="10.9.9.9")
@@ -250,6 +255,7 @@ def test_f39_a_node_that_cannot_join_keeps_no_leaked_token_alive(site, kv):
         site.catalog.forget("pi5")
 
 
+@pytest.mark.long
 def test_a_rotation_that_was_cut_short_is_finished_by_the_next_run(site, kv):
     Engine(pi_url(site)).rotate_token("worker")
     stale = kv.get(TOKEN).json()["token"]
@@ -259,6 +265,7 @@ def test_a_rotation_that_was_cut_short_is_finished_by_the_next_run(site, kv):
     assert sum("join tokens" in run.changes for run in runs) == 1
 
 
+@pytest.mark.long
 def test_managers_at_once_rotate_the_tokens_once(site, kv):
     kv.delete(ROTATION)
     before = sum(line.startswith("POST /") and "rotate" in line for log in writes(site).values() for line in log)
@@ -272,6 +279,7 @@ def test_managers_at_once_rotate_the_tokens_once(site, kv):
 # -- who may tend -------------------------------------------------------------------------------------------
 
 
+@pytest.mark.long
 def test_nothing_is_reconciled_without_the_clusters_record_or_a_leader_in_consul(site, kv, consul):
     record = kv.get(PREFIX + "record")
     before = writes(site)
@@ -325,6 +333,7 @@ def test_an_election_is_waited_for_and_a_lost_quorum_reported(site, kv, monkeypa
         until(lambda: all(node.ready for node in Engine(pi_url(site)).nodes()), 90, "all nodes to be back")
 
 
+@pytest.mark.long
 def test_a_node_is_predicted_before_there_is_a_swarm_and_refused_by_a_run(site):
     outside = Minion(site, "pi4", **{"swarm.docker_url": site.dockerds[UNKNOWN].base_url})
     ahead = outside.state("swarm.node", "pi1", test=True, availability="drain")
@@ -334,6 +343,7 @@ def test_a_node_is_predicted_before_there_is_a_swarm_and_refused_by_a_run(site):
     assert (refused["result"], "this node is in no swarm" in refused["comment"]) == (False, True), refused
 
 
+@pytest.mark.long
 def test_f38_what_a_node_writes_into_its_own_key_stops_no_other_node(site, kv):
     key, own = NODES + "pi4", consul_client.connect(site.consul_url, site.tokens["pi4"])
     before = published(kv, "pi4")
@@ -352,7 +362,6 @@ def test_f38_what_a_node_writes_into_its_own_key_stops_no_other_node(site, kv):
 # -- reinstalled boards ---------------------------------------------------------------------------------------
 
 
-@pytest.mark.long
 def test_f25_reinstalled_boards_get_their_labels_back_and_their_old_entries_go(site, kv, tmp_path):
     """On the way pi4 gets to know a join token that is rotated before it has used it (F39)."""
     for name, drained in (("pi3", "active"), ("pi4", "pause")):
@@ -415,6 +424,7 @@ def test_f30_a_manager_that_is_needed_for_the_quorum_does_not_even_begin_to_leav
         until(lambda: Engine(pi_url(site)).find("pi2").reachable, 60, "pi2 to be back")
 
 
+@pytest.mark.long
 def test_a_manager_whose_tasks_stay_does_not_leave_and_tells_that_it_is_drained(site, monkeypatch):
     monkeypatch.setattr(Engine, "running_tasks", lambda self, node_id: ["stubborn"])
     result = Minion(site, "pi3").state("swarm.absent", "omega", drain_timeout=0.1)

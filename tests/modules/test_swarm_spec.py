@@ -11,6 +11,7 @@ import swarm_site
 from consul_server import ConsulServer
 from dockerds import Dockerds, missing
 from salt.exceptions import CommandExecutionError
+from swarm_catalog import Catalog
 from swarm_minion import Minion
 from swarm_site import Site, own_ca, until
 
@@ -19,7 +20,7 @@ from omega.swarm.api import Engine
 from omega.swarm.record import RECORD, TOKEN, Store
 from omega.swarm.settings.key import Keyring
 
-pytestmark = pytest.mark.skipif(bool(missing()), reason=missing() or "runs")
+pytestmark = [pytest.mark.cluster, pytest.mark.skipif(bool(missing()), reason=missing() or "runs")]
 
 ROLES = {"pi1": "manager", "pi2": "manager", "pi3": "worker"}
 MANAGERS = ["pi1", "pi2"]
@@ -32,13 +33,10 @@ consul = swarm_site.consul
 @pytest.fixture(scope="module")
 def site(consul, tmp_path_factory):
     """One swarm for all tests here; each gives its settings back by `swarm`."""
-    with Dockerds(list(ROLES)) as dockerds:
+    with Dockerds(list(ROLES)) as dockerds, Catalog(consul, dockerds) as catalog:
         site = Site(dockerds, ROLES, consul, tmp_path_factory.mktemp("site"))
-        kv = consul.client()
         for name in ROLES:
-            check = {"CheckID": "serfHealth", "Name": "Serf Health Status", "Status": "passing"}
-            body = {"Node": name, "Address": dockerds[name].address, "Check": check}
-            kv.request("put", "/v1/catalog/register", data=body)
+            catalog.set(name)
         site.form(**FIXED, listen_address="eth0", data_path_addr="eth0")
         yield site
 

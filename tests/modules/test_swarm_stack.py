@@ -165,6 +165,7 @@ def test_managers_at_once_deploy_a_stack_once_as_predicted_and_no_more_after(sit
     assert (again["result"], again["changes"], again["comment"]) == (True, {}, "there is no stack web")
 
 
+@pytest.mark.cluster
 def test_a_change_by_hand_is_seen_in_test_mode_and_undone(site, stack, engine):
     def by_hand(spec):
         task = spec["TaskTemplate"]
@@ -253,6 +254,7 @@ def test_an_update_that_the_engine_rolls_back_is_a_failure(stack, engine):
     assert set(again["changes"]["service small_app"]) == {"TaskTemplate.ContainerSpec.Args"}
 
 
+@pytest.mark.cluster
 @pytest.mark.parametrize(
     ("compose", "said"),
     [
@@ -283,6 +285,7 @@ def test_a_wrong_compose_file_is_named_and_nothing_is_sent(site, minions, compos
     assert said in refused["comment"]
 
 
+@pytest.mark.cluster
 def test_a_failure_is_reported_without_the_commands_remarks_on_itself():
     said = (  # docker 26.1.5
         "Since --detach=false was not specified, tasks will be created in the background.\n"
@@ -292,6 +295,7 @@ def test_a_failure_is_reported_without_the_commands_remarks_on_itself():
     assert hints.failure(said).startswith("failed to create service web_web: ContainerSpec:")
 
 
+@pytest.mark.cluster
 def test_wrong_names_and_options_are_named(minions, monkeypatch):
     for kwargs, said in (
         ({"name": "Web!"}, "stack 'Web!': its name must be small letters"),
@@ -306,6 +310,7 @@ def test_wrong_names_and_options_are_named(minions, monkeypatch):
     assert "no Docker Engine answers at unix:///no/docker.sock" in outside["comment"]
 
 
+@pytest.mark.cluster
 def test_a_minion_finds_the_file_of_the_master_and_the_site_names_it(site, engine):
     (site.root / "pi1" / "states" / "app").mkdir()
     (site.root / "pi1" / "states" / "app" / "small.yml").write_text(yaml.safe_dump(small()))
@@ -316,6 +321,7 @@ def test_a_minion_finds_the_file_of_the_master_and_the_site_names_it(site, engin
     assert result["changes"] == {"service small_app": {"old": None, "new": IMAGE}}
 
 
+@pytest.mark.cluster
 def test_options_reach_the_command_and_nothing_secret_its_arguments(minions, tmp_path):
     command, said = tmp_path / "docker", tmp_path / "said"
     command.write_text(f'#!/bin/sh\necho "$DOCKER_CONFIG $TAG $*" >> {said}\nexec docker "$@"\n')

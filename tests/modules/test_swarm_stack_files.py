@@ -8,7 +8,7 @@ import stack_site
 from dockerds import missing
 from stack_site import COMMANDS, IMAGE, JUDGE, MANAGERS, deploy, writes
 
-pytestmark = pytest.mark.skipif(bool(missing()), reason=missing() or "runs")
+pytestmark = [pytest.mark.cluster, pytest.mark.skipif(bool(missing()), reason=missing() or "runs")]
 
 HEAD = "version: '3.8'\nservices:\n  app:\n    image: 127.0.0.1:1/tiny:1\n"
 PASSWORD = "hunter2-not-shown"

@@ -14,7 +14,7 @@ from swarm_site import until
 from omega.swarm.api import SwarmError
 from omega.swarm.stack.tasks import Judge
 
-pytestmark = pytest.mark.skipif(bool(missing()), reason=missing() or "runs")
+pytestmark = [pytest.mark.cluster, pytest.mark.skipif(bool(missing()), reason=missing() or "runs")]
 
 AGAIN = {"condition": "any", "delay": "5s"}
 OUTSIDE = {"outside": {"external": True, "name": "host"}}

@@ -28,7 +28,7 @@ from omega.swarm.settings.key import Keyring
 from omega.swarm.stack import run as stack_run
 from omega.swarm.stack.diff import NAMESPACE
 
-pytestmark = pytest.mark.skipif(bool(missing()), reason=missing() or "runs")
+pytestmark = [pytest.mark.long, pytest.mark.skipif(bool(missing()), reason=missing() or "runs")]
 
 ROLES = {"pi1": "manager", "pi2": "worker"}
 
@@ -125,7 +125,6 @@ def test_an_init_without_an_answer_stays_the_nodes_own_attempt(site, kv, monkeyp
     assert site.clusters() == {kv.get(RECORD).json()["cluster_id"]}
 
 
-@pytest.mark.long  # the engine tries for 10 s
 def test_a_join_that_is_refused_is_tried_again_with_the_token_that_is_the_right_one_by_then(site, kv):
     made(member(site, "pi1"))
     pi2, right = site.dockerds["pi2"], kv.get(TOKEN).json()
@@ -156,7 +155,6 @@ class Restarting(Engine):
         return super()._call(what, *args, **kwargs)
 
 
-@pytest.mark.long  # the engine restarts three times
 def test_waits_go_on_while_the_engine_restarts(site, tmp_path):
     made(member(site, "pi1"))
     made(member(site, "pi2"))
@@ -180,7 +178,6 @@ def test_waits_go_on_while_the_engine_restarts(site, tmp_path):
     assert settled.cluster()["Spec"]["Orchestration"]["TaskHistoryRetentionLimit"] == 3
 
 
-@pytest.mark.long
 def test_a_node_that_is_removed_in_maintenance_leaves_no_record_of_it(site):
     made(member(site, "pi1"))
     made(member(site, "pi2"))
@@ -206,7 +203,6 @@ def failed_in_the_background(site, name):
     pi1.unblock(2377)
 
 
-@pytest.mark.long  # the engine gives up after half a minute
 def test_g01_a_join_that_failed_in_the_background_is_given_up_and_made_again(site):
     made(member(site, "pi1"))
     failed_in_the_background(site, "pi2")
@@ -239,7 +235,6 @@ class Silenced(Engine):
         self.manager.unblock(2377)
 
 
-@pytest.mark.long  # the engine gives up after half a minute
 def test_g01_a_join_that_fails_in_the_background_is_made_again_in_the_same_run(site):
     made(member(site, "pi1"))
     engine = Silenced(site, "pi2")

@@ -9,6 +9,8 @@ import commands
 import pytest
 import yaml
 
+pytestmark = pytest.mark.long
+
 ROOT = pathlib.Path(__file__).resolve().parents[2]
 OLD = {
     "_utils/omega_files.py": "SAYS = 'flat'\n",

@@ -9,7 +9,7 @@ from swarm_site import until
 from omega.life.upgrade import look, overlay
 from omega.swarm.api import Engine
 
-pytestmark = [pytest.mark.long, pytest.mark.skipif(bool(missing()), reason=missing() or "runs")]
+pytestmark = [pytest.mark.cluster, pytest.mark.skipif(bool(missing()), reason=missing() or "runs")]
 consul, formed, life = swarm_site.consul, life_site.formed, life_site.life
 
 

@@ -17,7 +17,7 @@ def nodes():
         yield started
 
 
-@pytest.mark.long
+@pytest.mark.cluster
 @pytest.mark.skipif(bool(missing()), reason=missing() or "runs")
 def test_a_copy_made_while_the_manager_works_is_a_whole_one(nodes, tmp_path):
     old, new = nodes["pi1"], nodes["pi2"]

@@ -24,7 +24,7 @@ NODES = {
 
 
 @pytest.fixture
-def minion(tmp_path):
+def minion(tmp_path, machine_grains):
     """Salt's execution modules on a node: `minion("pi2", time={…})`."""
 
     def minion(minion_id="pi1", grains=(), **site):
@@ -39,7 +39,7 @@ def minion(tmp_path):
             file_roots={"base": [str(ROOT / "salt")]},
             pillar={"rpiomega": {"cluster": "omega", "nodes": NODES, **site}},
         )
-        opts["grains"] = {**salt.loader.grains(opts), "id": minion_id, "virtual": "physical", **dict(grains)}
+        opts["grains"] = {**machine_grains, "id": minion_id, "virtual": "physical", **dict(grains)}
         return salt.loader.minion_mods(opts, utils=salt.loader.utils(opts))
 
     return minion

@@ -64,6 +64,7 @@ def interrupted(moving, monkeypatch, where, then=lambda: None):
         moving.move("data")
 
 
+@pytest.mark.cluster
 def test_the_same_command_goes_on_after_an_interruption(moving, monkeypatch):
     service = moving.service("db", "data")
 
@@ -89,7 +90,7 @@ def test_the_same_command_goes_on_after_an_interruption(moving, monkeypatch):
     assert len(moving.counted("pi2", "data.moved")) == had
 
 
-@pytest.mark.long
+@pytest.mark.cluster
 def test_the_managers_start_the_service_again_when_all_who_move_it_died(moving, monkeypatch):
     moving.service("db", "data")
 
@@ -111,7 +112,7 @@ def test_the_managers_start_the_service_again_when_all_who_move_it_died(moving, 
     until(lambda: whole(moving, "pi3"), 60, "it to go on")
 
 
-@pytest.mark.long
+@pytest.mark.cluster
 def test_a_service_goes_back_if_the_new_node_cannot_get_its_image(moving):
     moving.service("db", "data")
     with moving.life.image_only_on("pi2"), pytest.raises(NodeError, match="does not run on pi3"):
@@ -143,6 +144,7 @@ networks: {{host: {{external: true}}}}
 """
 
 
+@pytest.mark.cluster
 def test_a_stack_of_the_site_moves_once_its_file_says_so(moving, monkeypatch):
     life = moving.life
     file = life.site.root / "pi1" / "states" / "db.yml"

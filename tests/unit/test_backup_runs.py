@@ -11,7 +11,7 @@ from systemd_node import BOUND, SITE, SystemdNode
 
 from rpiomega.node import mark
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.cluster
 
 GROUP = {"name": "files", "mode": "hot", "snapshot": "1a2b3c4d", "bytes_added": 2_500_000, "bytes_total": 120_000_000}
 GOOD = {"ok": True, "groups": [{**GROUP, "files": 12, "paused_seconds": 0, "ok": True}], "skipped": []}

@@ -232,7 +232,7 @@ def at(boards, number, cut):
     return lambda: boards.count >= number and cut(boards)
 
 
-@pytest.mark.slow
+@pytest.mark.cluster
 @pytest.mark.parametrize(("cut", "wanted"), [*((cut, "b") for cut in CUTS), ("the workstation is gone", "a")])
 def test_a_run_that_was_cut_short_is_finished_or_given_up(tmp_path, boards, cut, wanted):
     move(boards)
@@ -249,7 +249,7 @@ def test_a_run_that_was_cut_short_is_finished_or_given_up(tmp_path, boards, cut,
         whole(boards, wanted, "a" if wanted == "b" else "b")
 
 
-@pytest.mark.slow
+@pytest.mark.cluster
 def test_the_old_master_dies_and_the_same_command_goes_on(tmp_path, boards):
     """From the moment the copy is whole; before, it is refused. When the dead one is back it is no master."""
     move(boards)

@@ -26,8 +26,6 @@ from rpiomega.node.shell import Result
 from rpiomega.node.step import StepError
 from rpiomega.node.steps.restore import RestoreStart
 
-pytestmark = pytest.mark.long
-
 NAME = "no\nte: {x} \udcff"  # a line break, what YAML reads as a mapping, and a byte that is no text
 ROOT = pathlib.Path(__file__).resolve().parents[2]
 MINION = """

@@ -16,8 +16,6 @@ ROOT = pathlib.Path(__file__).resolve().parents[2]
 PACKED = ("setup.py", "setup.cfg", "pyproject.toml", "README.md", "LICENSE", "bootstrap", "_utils", "salt")
 OWN = socket.gethostname()
 
-pytestmark = pytest.mark.slow
-
 
 def run(*command, **more):
     words = [str(word) for word in command]
