@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
 from omega.backup import dump, plan
-from omega.backup.facts import Volume, volume_path
+from omega.backup.facts import Volume, mount_name, volume_path
 from omega.backup.pick import RestoreError
 from omega.consul import snapshot as consul_snapshot
 from omega.consul.client import ConsulError
@@ -69,7 +69,7 @@ def run(client: DockerClient, service: Service, manifest: dict[str, Any], root: 
     """
     Run a service's check command in a container of its image, without a network, on the restored data.
 
-    Each volume is mounted at PLACE/NAME and, if a container of this node uses it now, also at that container's path. A
+    Each volume is mounted at PLACE/NAME (a bind mount at PLACE/PATH) and, if a container of this node uses it now, also at that container's path. A
     dump is the file PLACE/dump.
 
     :param root: the folder that is ``/`` for the paths of the manifest
@@ -156,14 +156,14 @@ def _mounts(client: DockerClient, manifest: dict[str, Any], root: str) -> list[M
             path=volume.get("path") or "",
             bound=volume.get("data") or "",
         )
-        for place in (f"{PLACE}/{found.name}", *_destinations(client, found.name)):
+        for place in (f"{PLACE}/{found.name.lstrip('/')}", *_destinations(client, found.name)):
             mounts.append(Mount(place, root + volume_path(found), type="bind"))
     return mounts
 
 
 def _destinations(client: DockerClient, name: str) -> list[str]:
-    rows = client.api.containers(all=True, filters={"volume": [name]})
-    places = {m["Destination"] for row in rows for m in row.get("Mounts") or () if m.get("Name") == name}
+    rows = client.api.containers(all=True)
+    places = {m["Destination"] for row in rows for m in row.get("Mounts") or () if mount_name(m) == name}
     return sorted(places)[:1]
 
 

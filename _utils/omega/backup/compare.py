@@ -8,6 +8,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from omega.core import files
+from omega.core.service_data import within
 
 # A run surveys the files before it saves them. Files that change in between differ from the survey.
 TOLERANCE = 0.1  # share of the number and of the size
@@ -42,7 +43,7 @@ def tree(
     """
     problems: list[str] = []
     same = changed = 0
-    inside = [entry for entry in manifest.get("sample") or () if _within(entry["path"], below)]
+    inside = [entry for entry in manifest.get("sample") or () if within(entry["path"], below or "/")]
     for entry in inside:
         place = _restored(root, entry["path"])
         problem = _entry(entry, place) if place else OUTSIDE
@@ -102,7 +103,3 @@ def _entry(entry: dict[str, Any], path: str) -> str:
     if "mtime" in entry and found.st_mtime_ns != entry["mtime"]:
         return "changed"
     return "" if files.sha256(path) == entry["sha256"] else "has another content than the manifest says"
-
-
-def _within(path: str, below: str) -> bool:
-    return not below or path == below or path.startswith(below + "/")

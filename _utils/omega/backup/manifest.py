@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import contextlib
+import glob
 import hashlib
 import json
 import os
@@ -9,14 +11,16 @@ import re
 import secrets
 import stat
 from collections.abc import Callable, Iterable, Iterator
-from typing import Any
+from typing import Any, BinaryIO
 
 from omega.core import files
 
 NAME = "rpiomega-manifest.json"
 MOST_FILES = 200
 MOST_BYTES = 64 * 1024 * 1024
-_CHANGED_BYTES = 8 * 1024 * 1024  # of changed files that are read again while containers are paused
+# Only the first write to a clean page of a mapped file sets mtime and ctime; later ones go unnoticed until the kernel
+# has written the page back (mmap(2); vm.dirty_expire_centisecs, 30 s by default). This is a generous limit for that.
+WRITEBACK_SECONDS = 600
 
 
 def path(folder: str, group: str) -> str:
@@ -58,21 +62,43 @@ def survey(paths: Iterable[str], since: float = 0.0, exclude: Iterable[str] = ()
 
 
 def settled(sample: list[dict[str, Any]]) -> list[dict[str, Any]]:
-    """Return the sample with changed files read again, up to a bound. Call it while nothing writes to them."""
-    result, left = [], _CHANGED_BYTES
+    """Return the sample with all files read again, up to MOST_BYTES. Call it while nothing writes to them."""
+    result, left = [], MOST_BYTES
     for entry in sample:
-        try:
-            found = os.lstat(entry["path"])
-        except OSError:
-            continue
-        if (found.st_size, found.st_mtime_ns) == (entry["size"], entry["mtime"]):
-            result.append(entry)
-        elif found.st_size <= left:
-            again = _entry(entry["path"])
-            left -= found.st_size
-            if again:
+        with contextlib.suppress(OSError):
+            if os.lstat(entry["path"]).st_size <= left and (again := _entry(entry["path"])):
                 result.append(again)
+                left -= again["size"]
     return result
+
+
+def unmapped(sample: list[dict[str, Any]]) -> list[dict[str, Any]]:
+    """Return the sample without the files that a process may write to through mmap: their mtime proves nothing."""
+    mapped = set()
+    for name in glob.glob("/proc/[0-9]*/maps"):  # proc_pid_maps(5): address, permissions, offset, device, inode
+        with contextlib.suppress(OSError), open(name, "rb") as file:
+            mapped |= {int(line.split()[4]) for line in file if b" rw-s " in line}
+    result = []
+    for entry in sample:
+        with contextlib.suppress(OSError):
+            if os.lstat(entry["path"]).st_ino not in mapped:
+                result.append(entry)
+    return result
+
+
+def touch_recent(paths: Iterable[str], parent_time: float, exclude: Iterable[str] = ()) -> None:
+    """Give a new ctime to the files that may have been written through mmap after a snapshot read them.
+
+    restic takes a file from the parent snapshot, unread, if its size, mtime and ctime are equal. `--force` would read
+    all files, which takes too long for a pause.
+
+    :param parent_time: when the parent snapshot began, seconds since 1970
+    :param exclude: patterns of restic
+    """
+    for name, found in _walk(paths, excluder(exclude)):
+        if found.st_mtime > parent_time - WRITEBACK_SECONDS:
+            with contextlib.suppress(OSError), _opened(name) as file:
+                os.fchmod(file.fileno(), stat.S_IMODE(os.fstat(file.fileno()).st_mode))
 
 
 def write(target: str, head: dict[str, Any], sample: list[dict[str, Any]], counts: dict[str, int]) -> str:
@@ -157,11 +183,15 @@ def _regular(name: str) -> Iterator[tuple[str, os.stat_result]]:
         yield name, found
 
 
+def _opened(name: str) -> BinaryIO:
+    """Open a file for reading: not through a link, and without waiting for the writer of a FIFO."""
+    return open(os.open(name, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK), "rb")
+
+
 def _entry(name: str) -> dict[str, Any] | None:
     digest = hashlib.sha256()
     try:
-        # Not through a link, and not a file that waits for a writer.
-        with open(os.open(name, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK), "rb") as file:
+        with _opened(name) as file:
             before = os.fstat(file.fileno())
             while block := file.read(1 << 20):
                 digest.update(block)

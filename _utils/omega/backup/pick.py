@@ -11,6 +11,7 @@ from typing import Any
 
 from omega.core import rfc3339
 from omega.core.errors import KindOfFailure
+from omega.core.service_data import within
 
 TAG = "rpiomega"  # of each snapshot that this project made, beside group=, run= and mode=
 
@@ -73,15 +74,38 @@ def tag(row: dict[str, Any], name: str) -> str:
     return next((each[len(name) + 1 :] for each in row.get("tags") or () if each.startswith(f"{name}=")), "")
 
 
+def tag_value(text: str) -> str:
+    """Return a text as the value of a tag: restic splits tags at commas, which a bind mount's path may contain."""
+    return text.replace(",", "%2C")
+
+
 def has_volume(row: dict[str, Any], name: str) -> bool:
     """Return whether a snapshot has a volume: by its tags, or by group and paths if it was made before 0.2."""
     members = [each.partition("=")[2] for each in row.get("tags") or () if each.startswith("volume=")]
-    return name in members if members else group_of(row) == f"volume:{name}" or volume_path(row, name) is not None
+    if members:
+        return tag_value(name) in members
+    return group_of(row) == f"volume:{name}" or volume_path(row, name) is not None
 
 
 def covers(row: dict[str, Any], path: str) -> bool:
-    """Return whether a path of the node is one of the snapshot's, or below one."""
-    return any(path == each or path.startswith(each.rstrip("/") + "/") for each in row.get("paths") or ())
+    """Return whether a path of the node is one of the snapshot's, or below one, and was not excluded."""
+    return any(within(path, each) for each in row.get("paths") or ()) and not any(
+        within(path, each) for each in excluded(row)
+    )
+
+
+def excluded(row: dict[str, Any]) -> list[str]:
+    """Return the paths that a snapshot leaves out by name, such as the bind mounts that have their own snapshots."""
+    patterns = row.get("excludes") or ()
+    if any(one.startswith("!") for one in patterns):  # a later pattern may take back a part of an earlier one
+        patterns = patterns[max(number for number, one in enumerate(patterns) if one.startswith("!")) :]
+    literal = [one for one in patterns if re.fullmatch(r"/(\\.|[^*?\[\\])+", one)]
+    return [os.path.normpath(re.sub(r"\\(.)", r"\1", one)) for one in literal]
+
+
+def excluded_below(row: dict[str, Any], path: str) -> list[str]:
+    """Return the `excluded` paths below a path of a snapshot, relative to it. A restore leaves them in their place."""
+    return [os.path.relpath(one, path) for one in excluded(row) if one != path and within(one, path)]
 
 
 def chosen(

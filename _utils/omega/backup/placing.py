@@ -5,10 +5,13 @@ A kill or a power cut at any moment leaves the old or the new one whole in its p
 
 from __future__ import annotations
 
+import contextlib
 import ctypes
 import errno
 import os
+import shutil
 import stat
+from collections.abc import Collection, Iterable, Sequence
 
 from omega.backup.pick import RestoreError
 from omega.core import files, mounts
@@ -75,6 +78,45 @@ def put(made: str, place: str, kept: str | None) -> bool:
         raise _mounted(place) from None
     files.sync_folder(os.path.dirname(place))
     return True
+
+
+def moves(made: str, place: str, kept: str, staying: Collection[str]) -> list[tuple[str, str]]:
+    """Return the renames that replace a folder entry by entry, for `move`: for a folder that cannot be renamed itself.
+
+    The folders that stay get the owner and mode of the restored ones here. Equal entries are left alone.
+
+    :param kept: the folder that gets the present entries; `move` creates it
+    :param staying: paths below `place` that must not be moved
+    """
+    saved = os.stat(made)
+    with contextlib.suppress(PermissionError):  # FAT has neither
+        os.chown(place, saved.st_uid, saved.st_gid)
+        shutil.copystat(made, place)
+    found = []
+    for name in sorted({*os.listdir(place), *os.listdir(made)}):
+        new, old, aside = (os.path.join(folder, name) for folder in (made, place, kept))
+        if old in staying or equal(new, old):
+            continue
+        if any(one.startswith(f"{old}/") for one in staying) and not os.path.islink(old):
+            found += moves(new, old, aside, staying) if os.path.isdir(new) and not os.path.islink(new) else []
+        else:
+            found += [(source, target) for source, target in ((old, aside), (new, old)) if os.path.lexists(source)]
+    return found
+
+
+def move(renames: Iterable[Sequence[str]]) -> None:
+    """Do the renames of `moves`. After an interruption, call it again with the same list."""
+    for source, target in renames:
+        if os.path.lexists(source) and not os.path.lexists(target):
+            os.makedirs(os.path.dirname(target), mode=0o700, exist_ok=True)
+            os.rename(source, target)
+            files.sync_folder(os.path.dirname(target))
+
+
+def present(place: str, names: Iterable[str]) -> list[str]:
+    """Return the paths of those relative `names` that exist below the folder `place`."""
+    paths = () if os.path.islink(place) else (os.path.join(place, name) for name in names)
+    return [path for path in paths if os.path.lexists(path)]
 
 
 def _replace(made: str, place: str, kept: str | None) -> None:

@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 import os
-import re
 from collections.abc import Iterable, Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 
-from omega.backup.facts import REMOTE, Container, Facts, Path, Volume, device_of, volume_path
+from omega.backup import manifest, pick
+from omega.backup.facts import Container, Facts, Path, Volume, is_bind, is_remote, mount_point, volume_path
 from omega.backup.restic import escaped
 from omega.backup.settings import Settings
+from omega.core import service_data
+from omega.core.service_data import MEMORY_FILE_SYSTEMS, bound_folder, is_anonymous, within
 from omega.docker.containers import LABEL as OWN
 
 LABEL = "rpiomega.backup"
@@ -21,8 +23,9 @@ DEFAULT = "pause"
 MASTER_PATHS = ("/etc/salt", "/var/lib/salt", "/etc/rpiomega/secrets", "/srv/rpiomega")
 # Never saved: the repository's own password and keys, and what is another group or can be made again.
 NEVER = ("/etc/rpiomega/backup", "/var/cache/rpiomega", "/var/lib/rpiomega/backup")
+# No service's data, even if a container mounts them: restored on another board, they would lock its owner out.
+_OF_NODE = (*NEVER, "/etc/ssh", "/etc/salt", "/etc/rpiomega", "/var/lib/salt", "/opt/rpiomega", "/opt/saltstack")
 
-_MEMORY = ("tmpfs", "ramfs")
 _NO_DATA = (
     "proc",
     "sysfs",
@@ -35,9 +38,10 @@ _NO_DATA = (
     "nsfs",
     "squashfs",
     "mqueue",
+    "fuse.gvfsd-fuse",
+    "fuse.portal",
+    "fuse.lxcfs",
 )
-_ANONYMOUS = re.compile(r"[0-9a-f]{64}")
-_OF_SYSTEM = ("/proc", "/sys", "/dev", "/run", "/var/run", "/etc/localtime", "/etc/timezone", "/tmp")
 
 _Database = tuple[tuple[str, ...], str, str]  # see `_database`
 
@@ -58,10 +62,11 @@ class Group:
 
 @dataclass(frozen=True)
 class Skipped:
-    """What is left out on purpose."""
+    """What is left out. With a `hint` it is a finding: data that the owner has not said to leave out."""
 
     name: str
     why: str
+    hint: str = ""
 
 
 @dataclass(frozen=True)
@@ -81,6 +86,7 @@ class Plan:
     groups: tuple[Group, ...] = ()
     skipped: tuple[Skipped, ...] = ()
     failed: tuple[Failed, ...] = ()
+    binds: dict[str, str] = field(default_factory=dict)  # {bind mount: mount point of its disk}, for the next run
 
 
 @dataclass
@@ -88,6 +94,9 @@ class _Draft:
     groups: list[Group] = field(default_factory=list)
     skipped: list[Skipped] = field(default_factory=list)
     failed: list[Failed] = field(default_factory=list)
+    binds: dict[str, str] = field(default_factory=dict)
+    separate: list[str] = field(default_factory=list)  # paths that the group `files` leaves to the volumes' groups
+    unwanted: list[str] = field(default_factory=list)  # paths of bind mounts that the owner does not want saved
 
 
 def own_paths(settings: Settings) -> tuple[str, ...]:
@@ -95,16 +104,17 @@ def own_paths(settings: Settings) -> tuple[str, ...]:
     return tuple(dict.fromkeys([*settings.paths, "/etc/rpiomega", *(MASTER_PATHS if settings.master else ())]))
 
 
-def plan(facts: Facts, settings: Settings, before: Mapping[str, int] | None = None) -> Plan:
+def plan(facts: Facts, settings: Settings, before: Mapping[str, int] | None = None, binds: Mapping[str, str] | None = None) -> Plan:
     """Return what to save.
 
     :param facts: of `omega.backup.facts.read` with the paths of `own_paths`
     :param before: {group: files in its last snapshot}: a group that had files and is empty now is not saved, because a
         disk that is not mounted looks like this; a volume in Docker's own folder is
+    :param binds: `Plan.binds` of the run before
     """
-    draft = _Draft()
-    _files(facts, settings, draft)
+    draft = _Draft(binds=dict(binds or {}))
     _volumes(facts, settings, draft)
+    _files(facts, settings, draft)
     if facts.engine_problem:
         draft.failed.append(Failed("volumes", DEFAULT, facts.engine_problem))
     if facts.manager:
@@ -113,7 +123,6 @@ def plan(facts: Facts, settings: Settings, before: Mapping[str, int] | None = No
         present = [path for path in MASTER_PATHS if facts.paths.get(path, Path("missing")).kind != "missing"]
         _one(draft, facts, "salt", present)
         draft.groups.append(Group("consul", "hot"))
-    _binds(facts, draft)
     emptied = [group for group in draft.groups if (before or {}).get(group.name) and _empty(group, facts)]
     lost = [group for group in emptied if not group.volumes or any(_on_a_disk(one, facts) for one in group.volumes)]
     for group in lost:
@@ -121,7 +130,7 @@ def plan(facts: Facts, settings: Settings, before: Mapping[str, int] | None = No
         count = (before or {})[group.name]
         cause = f"{', '.join(group.paths)} is empty, and its last snapshot has {count} files: is its disk mounted?"
         draft.failed.append(Failed(group.name, group.mode, cause, "mount it, or take it out of `backup`"))
-    return Plan(tuple(draft.groups), tuple(draft.skipped), tuple(draft.failed))
+    return Plan(tuple(draft.groups), tuple(draft.skipped), tuple(draft.failed), draft.binds)
 
 
 # -- folders ------------------------------------------------------------------------------------------------
@@ -130,9 +139,10 @@ def plan(facts: Facts, settings: Settings, before: Mapping[str, int] | None = No
 def _files(facts: Facts, settings: Settings, draft: _Draft) -> None:
     wanted = [path for path in settings.paths if path not in MASTER_PATHS or not settings.master]
     own = "/etc/rpiomega"  # what the states wrote; the owner need not name it
-    if not any(_within(own, path) for path in wanted) and facts.paths.get(own, Path("missing")).kind == "folder":
+    if not any(within(own, path) for path in wanted) and facts.paths.get(own, Path("missing")).kind == "folder":
         wanted.append(own)
-    saved, exclude = [], [*settings.exclude, *NEVER]
+    saved: list[str] = []
+    exclude = [*settings.exclude, *NEVER]
     for path in wanted:
         found = facts.paths.get(path, Path("missing"))
         real = found.real or path  # the disk that a link leads to counts
@@ -144,48 +154,65 @@ def _files(facts: Facts, settings: Settings, draft: _Draft) -> None:
             exclude.append(escaped(point))
         if above:
             continue
-        if away := _away(remote):
-            draft.skipped.append(Skipped(path, away))
+        hint = "take it out of `backup.paths`, or add it to `backup.exclude` if it is /home or /etc"
+        if why := _why_not(remote) if remote != "overlay" else "":  # an overlay may be the node's root file system
+            draft.failed.append(Failed(f"files:{path}", "hot", f"{path} is {why}", hint))
         elif found.kind == "missing":
-            draft.failed.append(
-                Failed(f"files:{path}", "hot", f"there is no {path}", "correct `backup.paths` in the site file")
-            )
+            hint = "correct `backup.paths` in the site file; a path of one node goes into `nodes.NAME.backup.paths`"
+            draft.failed.append(Failed(f"files:{path}", "hot", f"there is no {path}", hint))
         elif found.problem:
             draft.failed.append(Failed(f"files:{path}", "hot", f"{path} cannot be read: {found.problem}"))
-        elif remote in _MEMORY:
-            draft.skipped.append(Skipped(path, f"in memory ({remote}): gone after each restart"))
+        elif any(within(real, one) for one in draft.separate):
+            saved += [path] if found.real else []  # the link; a volume's group has the data
         elif found.empty:
             mounted = path in facts.mounts
             draft.skipped.append(Skipped(path, "empty" + " (a mounted file system without files)" * mounted))
             saved.append(path)
         else:
             saved += dict.fromkeys((path, real))  # of a link restic would save the link alone
-        for inner, kind in sorted(facts.mounts.items()):
-            if real in saved and inner not in wanted and _within(inner, real) and not _within(inner, facts.docker_root):
-                why = _why_not(kind)
-                if why:
-                    draft.skipped.append(Skipped(inner, why))
-                    exclude.append(escaped(inner))
+        if real in saved:
+            apart = _below(real, [*draft.separate, *draft.unwanted])
+            foreign = _foreign_mounts(real, facts, settings, draft, apart)
+            exclude += map(escaped, [*apart, *foreign])
     if facts.docker_root:
         exclude.append(escaped(facts.docker_root))
     if saved:
-        draft.groups.append(Group("files", "hot", tuple(saved), exclude=tuple(dict.fromkeys(exclude))))
+        draft.groups.insert(0, Group("files", "hot", tuple(saved), exclude=tuple(dict.fromkeys(exclude))))
+
+
+def _below(folder: str, paths: Iterable[str]) -> list[str]:
+    return sorted({path for path in paths if path != folder and within(path, folder)})
+
+
+def _foreign_mounts(folder: str, facts: Facts, settings: Settings, draft: _Draft, apart: list[str]) -> list[str]:
+    """Return the mount points below a saved folder that have no data of this node, and report them as skipped.
+
+    :param apart: paths below it that are left out anyway
+    """
+    found, excluded = [], manifest.excluder(settings.exclude)
+    for point in _below(folder, facts.mounts):
+        why = _why_not(facts.mounts[point])
+        if why and not any(within(point, one) for one in (facts.docker_root, *apart)):
+            unasked = is_remote(facts.mounts[point]) and not excluded(point)
+            draft.skipped.append(Skipped(point, why, f"add {point} to `backup.exclude`" if unasked else ""))
+            found.append(point)
+    return found
 
 
 def _why_not(kind: str) -> str:
-    return _away(kind) or (f"a file system without data of its own ({kind})" if kind in (*_NO_DATA, *_MEMORY) else "")
+    return _away(kind) or (f"on a file system without lasting data ({kind})" if kind in (*_NO_DATA, *MEMORY_FILE_SYSTEMS) else "")
 
 
 def _away(kind: str) -> str:
     """Return why a file system of this type is not saved here: its data is on another machine; "" if it is not."""
-    return f"on another machine ({kind}): save it there" if kind in REMOTE or kind.startswith("fuse.") else ""
+    return f"on another machine ({kind}): save it there" if is_remote(kind) else ""
 
 
 def _unmounted(path: str, facts: Facts) -> tuple[str, list[str]]:
     """Return the mount point of fstab that has `path` and is not mounted ("" if there is none), and those below it."""
     absent = [point for point in facts.expected if point != "/" and point not in facts.mounts]
-    above = next((point for point in absent if _within(path, point)), "")
-    return above, [point for point in absent if point != path and _within(point, path)]
+    above = next((point for point in absent if within(path, point)), "")
+    return above, [point for point in absent if point != path and within(point, path)]
 
 
 def _absent(path: str, facts: Facts) -> str:
@@ -199,12 +226,7 @@ def _mount(point: str) -> str:
 
 def _type_at(path: str, mounts: Mapping[str, str]) -> str:
     """Return the type of the file system that has `path`."""
-    holders = [point for point in mounts if _within(path, point)]
-    return mounts[max(holders, key=len)] if holders else ""
-
-
-def _within(path: str, folder: str) -> bool:
-    return bool(folder) and (path == folder or path.startswith(folder.rstrip("/") + "/"))
+    return mounts.get(mount_point(path, mounts), "")
 
 
 def _one(draft: _Draft, facts: Facts, name: str, paths: list[str]) -> None:
@@ -216,17 +238,6 @@ def _one(draft: _Draft, facts: Facts, name: str, paths: list[str]) -> None:
         draft.groups.append(Group(name, "hot", tuple(paths), exclude=NEVER))
 
 
-def _binds(facts: Facts, draft: _Draft) -> None:
-    """Report the folders of the host that containers write to and that nothing saves."""
-    saved = [*(path for group in draft.groups for path in group.paths), *_OF_SYSTEM, *NEVER]
-    for container in facts.containers:
-        for path in container.binds:
-            if path != "/" and not any(_within(path, one) for one in saved):
-                why = f"a folder of this node that container {container.name} writes to: add it to `backup.paths`"
-                draft.skipped.append(Skipped(path, why))
-                saved.append(path)
-
-
 def _empty(group: Group, facts: Facts) -> bool:
     found = [facts.paths.get(path) for path in group.paths]
     return bool(found) and all(path is not None and path.empty for path in found)
@@ -234,8 +245,10 @@ def _empty(group: Group, facts: Facts) -> bool:
 
 def _on_a_disk(volume: Volume, facts: Facts) -> bool:
     """Return whether a volume may have its data on another disk than Docker's own folder."""
+    if is_bind(volume.name):
+        return False  # `_problem` knows which disk it was on
     path = volume_path(volume)
-    linked = bool(facts.paths[path].real) or not _within(path, facts.docker_root)
+    linked = bool(facts.paths[path].real) or not within(path, facts.docker_root)
     return linked or bool(volume.options.get("device")) or path in facts.mounts
 
 
@@ -248,40 +261,119 @@ def _volumes(facts: Facts, settings: Settings, draft: _Draft) -> None:
     }
     ready: list[tuple[Volume, str, tuple[str, ...]]] = []
     for volume in sorted(facts.volumes, key=lambda item: item.name):
-        name = f"volume:{volume.name}"
-        mode, warnings = mode_of(volume, users[volume.name], settings)
-        why = "not to be saved (`no`)" if mode == "no" else _not_here(volume, users[volume.name], facts)
-        if not why and volume.name not in settings.volumes and _ours(users[volume.name]):
-            why = "of rpiomega's own Consul agent, whose servers must not be paused together: the group `consul` has it"
-        found = facts.paths.get(volume_path(volume), Path("missing"))
-        if why:
-            draft.skipped.append(Skipped(name, why))
-        elif found.kind == "missing" and mode != "dump":
-            draft.failed.append(
-                Failed(
-                    name,
-                    mode,
-                    f"its folder {volume_path(volume)} is missing",
-                    f"see `docker volume inspect {volume.name}`",
-                )
-            )
-        elif found.problem and mode != "dump":
-            draft.failed.append(Failed(name, mode, f"{volume_path(volume)} cannot be read: {found.problem}"))
-        elif mode != "dump" and (point := _absent(volume_path(volume), facts)):
-            cause = f"/etc/fstab mounts {point}, which is not mounted"
-            draft.failed.append(Failed(name, mode, cause, _mount(point)))
+        path, its = volume_path(volume), users[volume.name]
+        if is_bind(volume.name) and not _is_data(volume, its, facts, draft):
+            draft.binds.pop(volume.name, None)
+            continue
+        mode, warnings = mode_of(volume, its, settings)
+        if mode == "dump" and facts.paths.get(path, Path("missing")).kind == "file" and _has_folder(its, facts):
+            mode = "hot"  # a configuration file beside the database, which the dump does not contain
+        if why := _declined(volume, mode, its, settings):
+            draft.skipped.append(Skipped(_name(volume), why))
+            draft.binds.pop(volume.name, None)
+            # A home folder or an entry of `backup.paths` is more than the data of the service that mounts it.
+            asked = os.path.dirname(volume.name) == "/home" or any(within(one, volume.name) for one in settings.paths)
+            draft.unwanted += [path] if is_bind(volume.name) and not asked else []
+        elif skipped := _not_here(volume, its, facts):
+            draft.skipped.append(skipped)
+        elif problem := _problem(volume, mode, facts, draft):
+            draft.failed.append(Failed(_name(volume), mode, *problem))
         else:
             ready.append((volume, mode, warnings))
-    for mode in ("dump", "stop", "pause"):
-        for members in _joined([volume for volume, its, _ in ready if its == mode], users):
-            said = tuple(dict.fromkeys(text for volume, _, texts in ready if volume in members for text in texts))
-            if mode == "dump":
-                _dumps(members, users, said, draft)
-            else:
-                _group(members, mode, users, said, draft)
-    for volume, mode, warnings in ready:
-        if mode == "hot":
-            _group([volume], mode, users, warnings, draft)
+            if is_bind(volume.name):
+                draft.binds[volume.name] = volume.disk
+    for volume, mode, warnings in [*ready]:
+        for disk in _disks_below(volume, facts, draft) if is_bind(volume.name) and mode != "dump" else ():
+            if not any(volume_path(other) == disk.path for other, _, _ in ready):
+                ready.append((disk, mode, warnings))
+                users[disk.name] = users[volume.name]
+    draft.separate = [volume_path(one) for one, _, _ in ready if not within(volume_path(one), facts.docker_root)]
+    # Below a bind mount, the data with another mode or on another disk has a snapshot of its own.
+    kinds = {volume_path(one): (mode, mount_point(volume_path(one), facts.mounts)) for one, mode, _ in ready}
+    apart = {path: [one for one in _below(path, draft.separate) if kinds[one] != kinds[path]] for path in kinds}
+    depth = {path: sum(within(path, one) for one in {*sum(apart.values(), [])}) for path in kinds}
+    for mode in ("dump", "stop", "pause", "hot"):
+        for level in sorted({*depth.values()}):
+            chosen = [one for one, its, _ in ready if its == mode and depth[volume_path(one)] == level]
+            for members in _joined(chosen, {} if mode == "hot" else users):
+                said = tuple(dict.fromkeys(text for volume, _, texts in ready if volume in members for text in texts))
+                if mode == "dump":
+                    _dumps(members, users, said, draft)
+                else:
+                    _group(members, mode, users, said, draft)
+    draft.groups = [replace(group, exclude=_excludes(group, apart, facts, settings, draft)) for group in draft.groups]
+
+
+def _name(volume: Volume) -> str:
+    return f"volume:{pick.tag_value(volume.name)}"
+
+
+def _is_data(bind: Volume, users: tuple[Container, ...], facts: Facts, draft: _Draft) -> bool:
+    """Return whether a bind mount is data of a service, and is or should be on this node."""
+    kind = facts.paths.get(bind.path, Path("missing")).kind
+    if kind == "special" or _ours(users) or any(within(bind.path, one) for one in (*_OF_NODE, facts.docker_root)):
+        return False
+    in_use = any(item.status in ("running", "paused") for item in users)
+    disk_absent = bind.name in draft.binds and draft.binds[bind.name] not in facts.mounts
+    return kind != "missing" or in_use or disk_absent
+
+
+def _has_folder(users: tuple[Container, ...], facts: Facts) -> bool:
+    """Return whether these containers have data in a folder, and not only in single files."""
+    used = [volume for volume in facts.volumes if any(volume.name in item.volumes for item in users)]
+    return any(facts.paths.get(volume_path(volume), Path("missing")).kind == "folder" for volume in used)
+
+
+def _declined(volume: Volume, mode: str, users: tuple[Container, ...], settings: Settings) -> str:
+    """Return how the owner has said that a volume is not to be saved, "" if it is to be saved."""
+    if mode == "no":
+        return "not to be saved (`no`)"
+    if volume.name in settings.volumes:
+        return ""
+    if users and all(volume.name in item.exempt for item in users):
+        return f"{users[0].exempt[volume.name]} (label {service_data.LABEL})"
+    if _ours(users):
+        return "of rpiomega's own Consul agent, whose servers must not be paused together: the group `consul` has it"
+    whole_paths = [pattern for pattern in settings.exclude if pattern.lstrip("!").startswith("/")]
+    return "in `backup.exclude`" if is_bind(volume.name) and manifest.excluder(whole_paths)(volume.name) else ""
+
+
+def _problem(volume: Volume, mode: str, facts: Facts, draft: _Draft) -> tuple[str, str] | None:
+    """Return (cause, hint) if the files of a volume cannot be saved."""
+    path = volume_path(volume)
+    found, disk = facts.paths.get(path, Path("missing")), draft.binds.get(volume.name, "")
+    if disk and disk not in facts.mounts and (found.empty or found.kind == "missing"):
+        hint = f'{_mount(disk)}; if the data is gone for good, set `backup.volumes` to {{{volume.name}: "no"}}'
+        return f"its disk is not mounted at {disk}", hint
+    if mode == "dump":
+        return None
+    if found.kind == "missing":
+        hint = "restart its container" if is_bind(volume.name) else f"see `docker volume inspect {volume.name}`"
+        return f"its folder {path} is missing", hint
+    if found.problem:
+        return f"{path} cannot be read: {found.problem}", ""
+    point = _absent(path, facts)
+    return (f"/etc/fstab mounts {point}, which is not mounted", _mount(point)) if point else None
+
+
+def _disks_below(bind: Volume, facts: Facts, draft: _Draft) -> list[Volume]:
+    """Return the disks that are mounted below a bind mount, as bind mounts: each is restored on its own file system."""
+    left_out = (facts.docker_root, *_OF_NODE, *draft.unwanted)
+    points = [point for point in _below(bind.path, facts.mounts) if not _why_not(facts.mounts[point])]
+    return [Volume(at, path=at, disk=at) for at in points if not any(within(at, one) for one in left_out)]
+
+
+def _excludes(
+    group: Group, apart: Mapping[str, list[str]], facts: Facts, settings: Settings, draft: _Draft
+) -> tuple[str, ...]:
+    """Return the patterns of restic for what is below the folders of a volumes' group and does not belong to it."""
+    found: list[str] = []
+    for path in group.paths:
+        others = [*apart[path], *_below(path, [*_OF_NODE, *MASTER_PATHS, facts.docker_root, *draft.unwanted])]
+        found += map(escaped, [*others, *_foreign_mounts(path, facts, settings, draft, others)])
+        # Only patterns that name this folder: `*.log` is meant for homes, and would break a database.
+        found += _below(path, settings.exclude)
+    return tuple(dict.fromkeys(found))
 
 
 def mode_of(volume: Volume, users: Iterable[Container], settings: Settings) -> tuple[str, tuple[str, ...]]:
@@ -321,42 +413,39 @@ def _ours(users: tuple[Container, ...]) -> bool:
     return bool(users) and all(OWN in item.labels for item in users)
 
 
-def _not_here(volume: Volume, users: tuple[Container, ...], facts: Facts) -> str:
-    """Return why a volume has no data of its own on this node's disk, "" if it has."""
-    kind = volume.options.get("type", "")
+def _not_here(volume: Volume, users: tuple[Container, ...], facts: Facts) -> Skipped | None:
+    """Return why a volume has no data of its own on this node's disk, None if it has."""
+    name, kind = _name(volume), volume.options.get("type", "")
+    hint = f'if it is saved elsewhere or not needed, set `backup.volumes` to {{{volume.name}: "no"}} in the site file'
     if volume.driver != "local":
-        return f"of the driver {volume.driver}: its data is not a folder of this node"
-    if kind in REMOTE:
-        return _away(kind)
-    if kind in _MEMORY:
-        return f"in memory ({kind}): gone after each restart"
+        return Skipped(name, f"of the driver {volume.driver}: its data is not a folder of this node", hint)
+    if is_remote(kind):
+        return Skipped(name, _away(kind))  # the owner has declared it as a network volume
     held = _type_at(volume_path(volume), facts.mounts)
+    if kind in MEMORY_FILE_SYSTEMS or (is_bind(volume.name) and held in MEMORY_FILE_SYSTEMS):
+        return Skipped(name, f"in memory ({kind or held}): gone after each restart")
     if away := _away(held):
-        return away
+        return Skipped(name, away, hint)
     device = volume.options.get("device", "")
-    if device and not device_of(volume.options) and volume.path not in facts.mounts:
-        return f"on {device}, which Docker mounts only while a container uses it"
+    if device and not bound_folder(volume.options) and volume.path not in facts.mounts:
+        return Skipped(name, f"on {device}, which Docker mounts only while a container uses it", hint)
     if is_anonymous(volume.name) and not users:
-        return "without a name, and no container uses it"
-    return ""
+        return Skipped(name, "without a name, and no container uses it")
+    return None
 
 
 def _joined(volumes: list[Volume], users: Mapping[str, tuple[Container, ...]]) -> list[list[Volume]]:
-    """Return the volumes in lists, one for each group: volumes with a container in common are saved together."""
+    """Return the volumes in lists, one for each group: those with a container or files in common are saved together."""
     groups: list[tuple[set[str], list[Volume]]] = []
     for volume in volumes:
-        ids, members = {item.id for item in users[volume.name]}, [volume]
-        for other in [group for group in groups if group[0] & ids]:
+        outer = {path for path in map(volume_path, volumes) if within(volume_path(volume), path)}
+        keys, members = {item.id for item in users.get(volume.name, ())} | outer, [volume]
+        for other in [group for group in groups if group[0] & keys]:
             groups.remove(other)
-            ids, members = ids | other[0], [*other[1], *members]
-        groups.append((ids, members))
+            keys, members = keys | other[0], [*other[1], *members]
+        groups.append((keys, members))
     # The first one names the group: an anonymous volume has another name after each deployment.
-    return [sorted(one, key=lambda item: (is_anonymous(item.name), item.name)) for _, one in groups]
-
-
-def is_anonymous(name: str) -> bool:
-    """Return whether a volume has the name that the engine gives to one without."""
-    return bool(_ANONYMOUS.fullmatch(name))
+    return [sorted(one, key=lambda item: (is_anonymous(item.name), is_bind(item.name), item.name)) for _, one in groups]
 
 
 def _dumps(
@@ -398,8 +487,8 @@ def _dumps(
 def _database(container: Container) -> _Database:
     """Return what tasks of one database have in common: their named volumes, the command, and the service."""
     named = tuple(sorted(name for name in container.volumes if not is_anonymous(name)))
-    # Without a service, a container that may have its data in an anonymous volume or a bind is a database of its own.
-    own = container.name if len(named) < len(container.volumes) or container.binds else ""
+    # Without a service, a container that may have its data in an anonymous volume is a database of its own.
+    own = container.name if len(named) < len(container.volumes) else ""
     return named, container.labels.get(f"{LABEL}.dump", ""), container.labels.get(SERVICE) or own
 
 
@@ -415,10 +504,11 @@ def _group(
     warnings: tuple[str, ...],
     draft: _Draft,
 ) -> None:
-    name = f"volume:{members[0].name}"
+    name = _name(members[0])
     containers = tuple({item.id: item for volume in members for item in users[volume.name]}.values())
     if mode != "dump":
-        paths = tuple(volume_path(volume) for volume in members)
+        every = dict.fromkeys(map(volume_path, members))
+        paths = tuple(path for path in every if not any(_below(other, [path]) for other in every))
         draft.groups.append(Group(name, mode, paths, tuple(members), containers=containers, warnings=warnings))
         return
     able = [item for item in containers if item.labels.get(f"{LABEL}.dump")]

@@ -16,7 +16,7 @@ from collections.abc import Collection, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any
 
-from omega.backup.facts import Container
+from omega.backup.facts import Container, mount_name
 from omega.core import files
 from omega.core.polling import TimedOut, until
 from omega.docker.engine import EngineError, asking
@@ -217,7 +217,7 @@ def started(client: DockerClient, volumes: Iterable[str], since: float) -> str:
     wanted = set(volumes)
     with asking("the containers cannot be listed", _CURE):
         for row in client.api.containers(all=True):
-            used = {mount.get("Name") for mount in row.get("Mounts") or []}
+            used = {mount_name(mount) for mount in row.get("Mounts") or []}
             if row["Created"] > since and used & wanted:
                 name = (row.get("Names") or [row["Id"][:12]])[0].lstrip("/")
                 return f"container {name} was started with the same volume before its data was read"
@@ -232,8 +232,8 @@ def _disturbed(client: DockerClient, ours: Sequence[Container], volumes: Collect
             return f"container {item.name} was unpaused by somebody else before its data was read"
     with asking("the containers cannot be listed", _CURE):
         for row in client.api.containers():
-            mounts = [one for one in row.get("Mounts") or [] if one.get("Type") == "volume" and one.get("RW", True)]
-            if row["State"] == "running" and {one.get("Name") for one in mounts} & {*volumes}:
+            mounts = [one for one in row.get("Mounts") or [] if one.get("RW", True)]
+            if row["State"] == "running" and {*map(mount_name, mounts)} & {*volumes}:
                 name = (row.get("Names") or [row["Id"][:12]])[0].lstrip("/")
                 return f"container {name} wrote to the same volume, while the others were paused"
     return ""

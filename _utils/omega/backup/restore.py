@@ -89,7 +89,16 @@ def restore_file(
             if not to and (why := logins.locked_out(place, made)):
                 raise RestoreError("link", why, f"mount its disk, or restore what it leads to: {place} stays", path)
             kept = [] if to else logins.keep(place, made)
-            if report.kept and placing.equal(made, place):
+            staying = placing.present(place, pick.excluded_below(row, path))
+            if staying and os.path.isdir(made) and not os.path.islink(made):
+                # Such as a service's bind mount below a home: it is in use, and has a snapshot of its own.
+                aside = report.kept or placing.kept_name(place, "replaced")
+                placing.move(placing.moves(made, place, aside, staying))
+                if not report.kept:
+                    files.remove_tree(aside)
+                report.kept = aside if os.path.lexists(aside) else ""
+                report.actions += [*kept, *(f"leave {one}: this snapshot does not have it" for one in staying)]
+            elif report.kept and placing.equal(made, place):
                 report.kept, report.actions = "", [f"leave {place}: it is as it was saved"]
             else:
                 placing.put(made, place, report.kept or None)

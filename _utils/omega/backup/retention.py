@@ -19,7 +19,7 @@ from typing import Any
 from omega.backup import pick, repositories, restic, state, stored
 from omega.backup.meter import Meter
 from omega.backup.pick import TAG
-from omega.backup.plan import is_anonymous
+from omega.core.service_data import is_anonymous
 from omega.backup.restic import Repository
 from omega.backup.restic_errors import ResticError
 from omega.backup.save import WARM

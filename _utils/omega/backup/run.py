@@ -11,7 +11,7 @@ import urllib.error
 import urllib.parse
 import urllib.request
 from collections.abc import Callable, Collection
-from dataclasses import replace
+from dataclasses import asdict, replace
 from typing import TYPE_CHECKING, Any
 
 from omega.backup import facts as node_facts
@@ -137,9 +137,11 @@ def _released(places: Places, settings: Settings) -> dict[str, Any]:
 def look(places: Places, settings: Settings) -> tuple[plan.Plan, DockerClient | None]:
     """Return the plan of this node as it is now, and the Docker SDK client (None without an engine) to close."""
     client, problem = _engine(settings)
-    found = node_facts.read(client, plan.own_paths(settings), problem)
-    before = state.read(places.report).get("files", {})
-    return plan.plan(found, settings, before), client
+    known = state.read(places.report)
+    # A service that is scaled to 0 or between two tasks has no container that would name its bind mounts.
+    binds = known.get("binds", {})
+    found = node_facts.read(client, plan.own_paths(settings), problem, [*binds, *settings.volumes])
+    return plan.plan(found, settings, known.get("files", {}), binds), client
 
 
 def _all(
@@ -163,7 +165,8 @@ def _all(
     wanted, client = look(places, settings)
     try:
         context = replace(context, client=client, snapshots=snapshots, consul_snapshot=consul_snapshot)
-        report["skipped"] = [{"name": item.name, "why": item.why} for item in wanted.skipped]
+        report["skipped"] = [asdict(item) for item in wanted.skipped]
+        state.update(places.report, binds=wanted.binds)
         names = [item.name for item in wanted.groups] + [item.name for item in wanted.failed]
         unknown = set(only) - set(names)
         if unknown:

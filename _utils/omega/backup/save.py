@@ -6,6 +6,7 @@ import contextlib
 import datetime
 import os
 import shutil
+import time
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
@@ -70,13 +71,15 @@ def _files(context: Context, item: Group, paths: tuple[str, ...]) -> dict[str, A
     more = {"swarm": raft.prepared(context.client)} if item.name == "swarm" else None
     survey = manifest.survey(paths, pick.taken(parent) if parent else 0.0, item.exclude)
     if item.mode != "stop" and not (item.mode == "pause" and item.containers):
-        sha = _manifest(context, item, survey["sample"], survey["counts"], more)
+        _distrust(item, pick.taken(parent) if parent else None)
+        sha = _manifest(context, item, manifest.unmapped(survey["sample"]), survey["counts"], more)
         problem = _nothing(context, item, paths, survey["counts"])
         return _entry(item, _backup(context, item, paths, parent, survey["counts"]["bytes"]), sha, problem=problem)
-    warm = None
+    warm, began = None, time.time()
     if survey["changed"] > WARM_BYTES:
         context.progress.at("prepare", item.name, survey["counts"]["bytes"])
         warm = _warm(context, item, paths, parent)
+    _distrust(item, began if warm else pick.taken(parent) if parent else None)
     whose = (context.places.quiesced, context.run, context.settings.node)
     for left in reversed(range(LOCKED_TRIES)):
         try:
@@ -99,6 +102,12 @@ def _files(context: Context, item: Group, paths: tuple[str, ...]) -> dict[str, A
         entry["bytes_prepared"] = warm["added"]  # before the pause
         entry["bytes_added"] += warm["added"]
     return entry
+
+
+def _distrust(item: Group, parent_time: float | None) -> None:
+    """Make restic read the files of volumes again that may have changed unnoticed since the parent snapshot."""
+    if item.volumes and parent_time is not None:
+        manifest.touch_recent(item.paths, parent_time, item.exclude)
 
 
 def _nothing(context: Context, item: Group, paths: tuple[str, ...], counts: dict[str, int]) -> str:
@@ -170,6 +179,7 @@ def _manifest(
             "labels": volume.labels,
             "path": volume.path,
             "data": volume_path(volume),
+            **({"disk": volume.disk, **_ownership(volume.path)} if is_bind(volume.name) else {}),
             "containers": [
                 {"name": one.name, "image": one.image, "image_id": one.image_id, "labels": one.labels}
                 for one in item.containers
@@ -183,6 +193,12 @@ def _manifest(
     now = datetime.datetime.now(datetime.timezone.utc).isoformat(timespec="seconds")
     content = {**head, "run": context.run, "time": now, "paths": list(item.paths), "volumes": volumes, **(more or {})}
     return manifest.write(manifest.path(context.places.run, item.name), content, sample, counts)
+
+
+def _ownership(path: str) -> dict[str, int]:
+    """Return uid, gid and mode of a bind mount. A dump's snapshot has them nowhere else."""
+    found = os.stat(path)
+    return {"uid": found.st_uid, "gid": found.st_gid, "mode": found.st_mode}
 
 
 def _arguments(context: Context, item: Group, paths: tuple[str, ...], parent: dict[str, Any] | None) -> list[str]:
@@ -205,7 +221,7 @@ def _backup(
 ) -> dict[str, Any]:
     context.progress.at("save", item.name, total)
     tags = [pick.TAG, f"group={item.name}", f"run={context.run}", f"mode={item.mode}"]
-    tags += [f"volume={volume.name}" for volume in item.volumes]  # a dump has no path that names them
+    tags += [f"volume={pick.tag_value(volume.name)}" for volume in item.volumes]  # a dump has no path that names them
     marks = [part for tag in tags for part in ("--tag", tag)]
     everything = (*paths, manifest.path(context.places.run, item.name))
     marks += ["--retry-lock", "10s"] if bound else []

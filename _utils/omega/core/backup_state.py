@@ -27,6 +27,10 @@ def _counts(value: Any) -> bool:
     return isinstance(value, dict) and all(isinstance(one, int) for one in value.values())
 
 
+def _texts(value: Any) -> bool:
+    return isinstance(value, dict) and all(isinstance(one, str) for one in value.values())
+
+
 def _stored(value: Any) -> bool:
     if value is None:
         return True
@@ -40,5 +44,5 @@ def _numbers(sums: dict[str, Any]) -> bool:
 
 _SHAPES = {
     "last": _result, "drill": _result, "success": _time, "proven": _time, "current": _begun, "files": _counts,
-    "stored": _stored,
+    "stored": _stored, "binds": _texts,
 }  # fmt: skip

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import posixpath
 from collections.abc import Iterable, Mapping
 from dataclasses import asdict, dataclass
 from typing import Any
@@ -94,8 +95,8 @@ def of(
     spec = item["Spec"]
     template = spec.get("TaskTemplate") or {}
     container = template.get("ContainerSpec") or {}
-    mounts = [mount for mount in container.get("Mounts") or [] if mount.get("Type") == "volume" and mount.get("Source")]
-    volumes = tuple(mount["Source"] for mount in mounts)
+    mounts = [mount for mount in container.get("Mounts") or [] if mount.get("Source") and _is_data(mount)]
+    volumes = tuple(posixpath.normpath(mount["Source"]) for mount in mounts)
     labels = [spec.get("Labels") or {}, container.get("Labels") or {}]
     labels += [(mount.get("VolumeOptions") or {}).get("Labels") or {} for mount in mounts]
     mode = spec.get("Mode") or {}
@@ -122,6 +123,10 @@ def of(
         alive=alive,
         elsewhere=tuple(name for name in able if name not in alive) if len(able) > 1 else (),
     )
+
+
+def _is_data(mount: Mapping[str, Any]) -> bool:
+    return mount.get("Type") == "volume" or (mount.get("Type") == "bind" and not mount.get("ReadOnly"))
 
 
 def _names(identities: Iterable[str], nodes: Mapping[str, Mapping[str, Any]]) -> tuple[str, ...]:
