@@ -5,7 +5,7 @@ needed: ``salt-call --local`` works. No function takes or returns a secret. Erro
 one line that has the cause and the next step.
 """
 
-from dataclasses import replace
+from dataclasses import asdict, replace
 
 from salt.exceptions import CommandExecutionError
 
@@ -68,7 +68,8 @@ def run(groups=None):
     :return: dict: ``id``, ``started``, ``ended`` (seconds since 1970), ``ok``, ``cause``, ``cure``, ``groups`` (list of
         ``name``, ``mode``, ``snapshot``, ``bytes_added``, ``bytes_total``, ``files``, ``paused_seconds``, ``ok``,
         ``cause``, ``warnings`` (texts: a mistyped label), and where services were stopped ``stopped`` (their names) and
-        ``stopped_seconds``) and ``skipped`` (list of ``name``, ``why``); the exit code is 1 if ``ok`` is False
+        ``stopped_seconds``) and ``skipped`` (list of ``name``, ``why``, and ``hint`` unless the owner has chosen
+        that); the exit code is 1 if ``ok`` is False
     :raises CommandExecutionError: this node has no backups set up; another run is active
 
     CLI Example:
@@ -93,7 +94,7 @@ def plan():
     """Return what a run would save now, what it would leave out and why, and what would fail. Writes nothing.
 
     :return: dict: ``groups`` (list of ``name``, ``mode``, ``paths``, ``volumes``, ``containers``), ``skipped`` (list of
-        ``name``, ``why``) and ``failed`` (list of ``name``, ``cause``, ``cure``)
+        ``name``, ``why``, ``hint``) and ``failed`` (list of ``name``, ``cause``, ``cure``)
     :raises CommandExecutionError: this node has no backups set up; the engine's answer was incomplete
 
     CLI Example:
@@ -121,7 +122,7 @@ def plan():
     ]
     return {
         "groups": groups,
-        "skipped": [{"name": item.name, "why": item.why} for item in found.skipped],
+        "skipped": [asdict(item) for item in found.skipped],
         "failed": [{"name": item.name, "cause": item.cause, "cure": item.cure} for item in found.failed],
     }
 

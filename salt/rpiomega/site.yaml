@@ -62,9 +62,7 @@ site:
       daily: 7
       weekly: 4
       monthly: 6
-    paths:
-      - /home
-      - /etc
+    paths: []
     exclude: []
     volumes: {}
     immutable: 0
@@ -153,5 +151,7 @@ node:
   docker:
     source: site
     data_root: ''
+  backup:
+    paths: []
   availability: keep
   labels: {}

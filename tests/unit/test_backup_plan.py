@@ -7,7 +7,7 @@ from dataclasses import replace
 
 import pytest
 
-from omega.backup import compare, manifest, pick, retention
+from omega.backup import compare, configured, manifest, pick, retention
 from omega.backup import facts as node_facts
 from omega.backup.facts import Container, Facts, Path, Volume
 from omega.backup.plan import plan
@@ -26,7 +26,7 @@ def volume(name, **more):
 def container(name, *volumes, status="running", **labels):
     marks = {f"rpiomega.backup{key and '.' + key}": value for key, value in labels.get("labels", {}).items()}
     marks |= {"com.docker.swarm.service.name": labels["service"]} if "service" in labels else {}
-    return Container(name * 8, name, status, labels=marks, volumes=volumes, binds=labels.get("binds", ()))
+    return Container(name * 8, name, status, labels=marks, volumes=volumes, exempt=labels.get("exempt", {}))
 
 
 def facts(volumes=(), containers=(), paths=None, **more):
@@ -176,9 +176,72 @@ def test_a_volume_in_dockers_own_folder_may_be_empty_now():
     assert named(plan(here, Settings("pi1"), {"volume:inbox": 7}))["volume:inbox"].paths
 
 
-def test_a_folder_of_the_host_that_a_container_writes_to_is_named():
-    here = facts(containers=[container("a", binds=("/srv/data", "/home/pi/x", "/var/run/docker.sock"))])
-    assert [item.name for item in plan(here, Settings("pi1")).skipped] == ["/srv/data"]
+@pytest.mark.parametrize(
+    ("kind", "saved"),
+    [("fuse.mergerfs", True), ("fuseblk", True), ("fuse.rclone", False), ("nfs4", False), ("tmpfs", False)],
+)
+def test_a_path_that_the_owner_asked_for_is_saved_or_fails(kind, saved):
+    here = facts(paths={"/mnt/pool": FOLDER}, mounts={"/": "ext4", "/mnt/pool": kind})
+    result = plan(here, Settings("pi1", paths=("/home", "/mnt/pool")))
+    assert ("/mnt/pool" in named(result)["files"].paths, not result.failed, result.skipped) == (saved, saved, ())
+
+
+def test_paths_of_the_site_and_of_one_node_are_added_to_home_and_etc():
+    site = {"nodes": {"pi1": {"backup": {"paths": ["/mnt/usb"]}}, "pi2": {}}}
+    assert configured.saved_paths("pi1", site, {"paths": ["/srv"]}) == ["/home", "/etc", "/srv", "/mnt/usb"]
+    assert configured.saved_paths("pi2", site, {"paths": [], "exclude": ["/home"]}) == ["/etc"]
+
+
+# -- bind mounts --------------------------------------------------------------------------------------------
+
+
+def bind(path):
+    return Volume(path, path=path, disk="/")
+
+
+def test_only_data_that_the_owner_has_not_given_up_is_skipped_with_a_hint():
+    mounts = {"/": "ext4", "/mnt/nas": "nfs4", "/home/pi/nas": "cifs", "/home/pi/known": "cifs"}
+    paths = ("/mnt/nas/a", "/mnt/nas/b", "/home/pi/cache", "/srv/no", "/srv/app.sock")
+    user = container("a", *paths, exempt={"/mnt/nas/b": "shared", "/home/pi/cache": "disposable"})
+    here = facts(
+        [*map(bind, paths)], [user], {**dict.fromkeys(paths, FOLDER), "/srv/app.sock": Path("special")}, mounts=mounts
+    )
+    result = plan(here, Settings("pi1", exclude=("/home/pi/known",), volumes={"/srv/no": "no"}))
+    assert {one.name for one in result.skipped if one.hint} == {"volume:/mnt/nas/a", "/home/pi/nas"}
+    assert (len(result.skipped), [one.name for one in result.groups], result.failed) == (6, ["files"], ())
+    assert "/home/pi/cache" in named(result)["files"].exclude
+
+
+def test_a_disposable_mount_of_a_whole_home_does_not_take_it_out_of_the_backup():
+    user = container("a", "/home/pi", exempt={"/home/pi": "disposable"})
+    assert "/home/pi" not in named(plan(facts([bind("/home/pi")], [user]), Settings("pi1")))["files"].exclude
+
+
+def test_nested_bind_mounts_share_a_pause_and_a_disk_below_them_has_its_own_snapshot():
+    made = [bind("/srv"), bind("/srv/app")]
+    users = [container("a", "/srv"), container("b", "/srv/app")]
+    found = named(plan(facts(made, users, mounts={"/": "ext4", "/srv/usb": "ext4"}), Settings("pi1")))
+    outer, disk = found["volume:/srv"], found["volume:/srv/usb"]
+    assert (outer.paths, outer.containers, "/srv/usb" in outer.exclude) == (("/srv",), tuple(users), True)
+    assert (disk.mode, disk.paths, disk.containers) == ("pause", ("/srv/usb",), (users[0],))
+
+
+def test_a_dump_does_not_silently_stand_for_the_other_bind_mounts_of_its_container():
+    made = [volume("db"), bind("/srv/db.conf"), bind("/srv/uploads")]
+    user = container("a", *(one.name for one in made), labels={"": "dump", "dump": "x"})
+    here = facts(made, [user], {"/srv/db.conf": Path("file")})
+    found = named(plan(here, Settings("pi1")))
+    assert found["volume:/srv/db.conf"].paths and "/srv/uploads" in found["volume:db"].warnings[0]
+    found = named(plan(here, Settings("pi1", volumes={"/srv/uploads": "hot"})))
+    assert found["volume:/srv/uploads"].paths and not found["volume:db"].warnings
+
+
+def test_a_manager_knows_the_bind_mounts_of_a_service_without_tasks_and_a_deleted_one_is_forgotten():
+    mounts = [{"Type": "bind", "Source": "/srv/app", "Target": "/data"}]
+    spec = {"Labels": {"rpiomega.backup": "hot"}, "TaskTemplate": {"ContainerSpec": {"Mounts": mounts}}}
+    made = node_facts._binds([], [spec], ["/srv/old"], ["/"])
+    result = plan(facts(made, paths={"/srv/old": Path("missing")}), Settings("pi1"), binds={"/srv/old": "/"})
+    assert (named(result)["volume:/srv/app"].mode, result.failed, result.binds) == ("hot", (), {"/srv/app": "/"})
 
 
 def test_managers_save_the_swarm_and_the_master_its_secrets_and_consul():
@@ -430,8 +493,6 @@ def test_a_nas_that_is_off_is_no_failure(tmp_path):
     result = named(plan(facts(mounts=mounts, expected=("/home/pi/nas",)), Settings("pi1", paths=("/home",))))
     assert "on another machine" in result["/home/pi/nas"].why
     assert "files:/home/pi/nas" not in result
-    own = named(plan(facts(mounts=mounts), Settings("pi1", paths=("/home/pi/nas/photos",))))
-    assert "on another machine" in own["/home/pi/nas/photos"].why
 
 
 def test_a_disk_that_is_not_there_costs_only_what_is_on_it():

@@ -69,8 +69,8 @@ def run(client: DockerClient, service: Service, manifest: dict[str, Any], root: 
     """
     Run a service's check command in a container of its image, without a network, on the restored data.
 
-    Each volume is mounted at PLACE/NAME (a bind mount at PLACE/PATH) and, if a container of this node uses it now, also at that container's path. A
-    dump is the file PLACE/dump.
+    Each volume is mounted at PLACE/NAME (a bind mount at PLACE/PATH) and, if a container of this node uses it now,
+    also at that container's path. A dump is the file PLACE/dump.
 
     :param root: the folder that is ``/`` for the paths of the manifest
     :raises RestoreError: not_restored: the command failed or did not end

@@ -11,6 +11,7 @@ import os
 from collections.abc import Mapping
 from typing import Any
 
+from omega.backup.settings import Settings
 from omega.core import files
 from omega.core.errors import Failure
 from omega.site import nodes as site_nodes
@@ -41,6 +42,7 @@ def contents(
     master = "maintenance" in given
     known = {
         **settings,
+        "paths": saved_paths(name, site, settings),
         "node": name,
         "cluster": site.get("cluster", ""),
         "roles": site_nodes.roles(site, name),
@@ -60,6 +62,14 @@ def contents(
             found[f"{MAINTENANCE}/nodes/{node}/password"] = password + "\n"
             found[f"{MAINTENANCE}/nodes/{node}/repository"] = given["urls"][node] + "\n"
     return found
+
+
+def saved_paths(name: str, site: dict[str, Any], settings: Mapping[str, Any]) -> list[str]:
+    """Return the folders that a node saves: /home and /etc unless they are excluded, the site's, and its own."""
+    excluded = {pattern.rstrip("/") for pattern in settings.get("exclude") or ()}
+    own = (site_nodes.nodes(site).get(name) or {}).get("backup") or {}
+    always = [path for path in Settings.paths if path not in excluded]
+    return list(dict.fromkeys([*always, *(settings.get("paths") or ()), *(own.get("paths") or ())]))
 
 
 def differences(folder: str, wanted: Mapping[str, str]) -> dict[str, str]:

@@ -79,7 +79,9 @@ _RESOLVERS = re.compile(
 )
 
 
-def read(client: DockerClient | None, paths: Iterable[str], engine_problem: str = "", binds: Iterable[str] = ()) -> Facts:
+def read(
+    client: DockerClient | None, paths: Iterable[str], engine_problem: str = "", binds: Iterable[str] = ()
+) -> Facts:
     """Return the facts.
 
     :param client: None on a node without an engine

@@ -17,14 +17,23 @@ from omega.backup.pick import RestoreError
 from omega.core import files, mounts
 
 STAGING = ".rpiomega-restoring"
+KEPT = ".before-restore-"
 EXCHANGE = 2  # RENAME_EXCHANGE, renameat2(2)
 HERE = -100  # AT_FDCWD
 _ELSEWHERE = "restore its files to another folder: rpiomega restore file --to"
 
 
 def staging(place: str) -> str:
-    """Return the folder beside `place` that a restore writes to first: the same file system."""
-    return os.path.join(os.path.dirname(place), STAGING)
+    """Return the folder beside `place` that a restore writes to first: the same file system.
+
+    For the mount point of a disk it is inside.
+    """
+    return os.path.join(place if is_disk(place) else os.path.dirname(place), STAGING)
+
+
+def is_disk(place: str) -> bool:
+    """Return whether `place` is a folder and a mount point."""
+    return place in mounts.known() and os.path.isdir(place)
 
 
 def cleared(place: str) -> str:
@@ -38,8 +47,8 @@ def cleared(place: str) -> str:
 
 
 def kept_name(place: str, stamp: str) -> str:
-    """Return a name beside `place` that no file has."""
-    return files.free_name(f"{place}.before-restore-{stamp}")
+    """Return a name beside `place` that no file has; for the mount point of a disk, inside it."""
+    return files.free_name(f"{place}{'/' * is_disk(place)}{KEPT}{stamp}")
 
 
 def refuse_mount(place: str) -> None:
@@ -95,7 +104,7 @@ def moves(made: str, place: str, kept: str, staying: Collection[str]) -> list[tu
     found = []
     for name in sorted({*os.listdir(place), *os.listdir(made)}):
         new, old, aside = (os.path.join(folder, name) for folder in (made, place, kept))
-        if old in staying or equal(new, old):
+        if old in staying or name.startswith((STAGING, KEPT, "lost+found")) or equal(new, old):
             continue
         if any(one.startswith(f"{old}/") for one in staying) and not os.path.islink(old):
             found += moves(new, old, aside, staying) if os.path.isdir(new) and not os.path.islink(new) else []

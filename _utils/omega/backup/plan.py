@@ -6,7 +6,7 @@ import os
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field, replace
 
-from omega.backup import manifest, pick
+from omega.backup import manifest, pick, placing
 from omega.backup.facts import Container, Facts, Path, Volume, is_bind, is_remote, mount_point, volume_path
 from omega.backup.restic import escaped
 from omega.backup.settings import Settings
@@ -104,7 +104,9 @@ def own_paths(settings: Settings) -> tuple[str, ...]:
     return tuple(dict.fromkeys([*settings.paths, "/etc/rpiomega", *(MASTER_PATHS if settings.master else ())]))
 
 
-def plan(facts: Facts, settings: Settings, before: Mapping[str, int] | None = None, binds: Mapping[str, str] | None = None) -> Plan:
+def plan(
+    facts: Facts, settings: Settings, before: Mapping[str, int] | None = None, binds: Mapping[str, str] | None = None
+) -> Plan:
     """Return what to save.
 
     :param facts: of `omega.backup.facts.read` with the paths of `own_paths`
@@ -200,7 +202,9 @@ def _foreign_mounts(folder: str, facts: Facts, settings: Settings, draft: _Draft
 
 
 def _why_not(kind: str) -> str:
-    return _away(kind) or (f"on a file system without lasting data ({kind})" if kind in (*_NO_DATA, *MEMORY_FILE_SYSTEMS) else "")
+    return _away(kind) or (
+        f"on a file system without lasting data ({kind})" if kind in (*_NO_DATA, *MEMORY_FILE_SYSTEMS) else ""
+    )
 
 
 def _away(kind: str) -> str:
@@ -266,8 +270,9 @@ def _volumes(facts: Facts, settings: Settings, draft: _Draft) -> None:
             draft.binds.pop(volume.name, None)
             continue
         mode, warnings = mode_of(volume, its, settings)
-        if mode == "dump" and facts.paths.get(path, Path("missing")).kind == "file" and _has_folder(its, facts):
-            mode = "hot"  # a configuration file beside the database, which the dump does not contain
+        unnamed = is_bind(volume.name) and volume.name not in settings.volumes
+        if mode == "dump" and unnamed and _has_other_folder(volume, its, facts):
+            mode, warnings = _bind_beside_dump(volume, facts)
         if why := _declined(volume, mode, its, settings):
             draft.skipped.append(Skipped(_name(volume), why))
             draft.binds.pop(volume.name, None)
@@ -282,6 +287,17 @@ def _volumes(facts: Facts, settings: Settings, draft: _Draft) -> None:
             ready.append((volume, mode, warnings))
             if is_bind(volume.name):
                 draft.binds[volume.name] = volume.disk
+    _groups(ready, users, facts, settings, draft)
+
+
+def _groups(
+    ready: list[tuple[Volume, str, tuple[str, ...]]],
+    users: dict[str, tuple[Container, ...]],
+    facts: Facts,
+    settings: Settings,
+    draft: _Draft,
+) -> None:
+    """Add the groups of the volumes that are to be saved, given as (volume, mode, warnings)."""
     for volume, mode, warnings in [*ready]:
         for disk in _disks_below(volume, facts, draft) if is_bind(volume.name) and mode != "dump" else ():
             if not any(volume_path(other) == disk.path for other, _, _ in ready):
@@ -291,16 +307,17 @@ def _volumes(facts: Facts, settings: Settings, draft: _Draft) -> None:
     # Below a bind mount, the data with another mode or on another disk has a snapshot of its own.
     kinds = {volume_path(one): (mode, mount_point(volume_path(one), facts.mounts)) for one, mode, _ in ready}
     apart = {path: [one for one in _below(path, draft.separate) if kinds[one] != kinds[path]] for path in kinds}
-    depth = {path: sum(within(path, one) for one in {*sum(apart.values(), [])}) for path in kinds}
     for mode in ("dump", "stop", "pause", "hot"):
-        for level in sorted({*depth.values()}):
-            chosen = [one for one, its, _ in ready if its == mode and depth[volume_path(one)] == level]
-            for members in _joined(chosen, {} if mode == "hot" else users):
-                said = tuple(dict.fromkeys(text for volume, _, texts in ready if volume in members for text in texts))
-                if mode == "dump":
-                    _dumps(members, users, said, draft)
-                else:
-                    _group(members, mode, users, said, draft)
+        for joined in _joined([one for one, its, _ in ready if its == mode], {} if mode == "hot" else users):
+            said = tuple(dict.fromkeys(text for volume, _, texts in ready if volume in joined for text in texts))
+            if mode == "dump":
+                _dumps(joined, users, said, draft)
+                continue
+            # restic cannot exclude a folder from one path of a snapshot and save it as another.
+            excluded = {path for volume in joined for path in apart[volume_path(volume)]}
+            depth = {one.name: sum(within(volume_path(one), path) for path in excluded) for one in joined}
+            for level in sorted({*depth.values()}):
+                _group([one for one in joined if depth[one.name] == level], mode, users, said, draft)
     draft.groups = [replace(group, exclude=_excludes(group, apart, facts, settings, draft)) for group in draft.groups]
 
 
@@ -318,10 +335,19 @@ def _is_data(bind: Volume, users: tuple[Container, ...], facts: Facts, draft: _D
     return kind != "missing" or in_use or disk_absent
 
 
-def _has_folder(users: tuple[Container, ...], facts: Facts) -> bool:
-    """Return whether these containers have data in a folder, and not only in single files."""
-    used = [volume for volume in facts.volumes if any(volume.name in item.volumes for item in users)]
-    return any(facts.paths.get(volume_path(volume), Path("missing")).kind == "folder" for volume in used)
+def _has_other_folder(volume: Volume, users: tuple[Container, ...], facts: Facts) -> bool:
+    """Return whether the containers of a volume have data in another folder."""
+    names = {name for item in users for name in item.volumes if name not in item.exempt}
+    others = [volume_path(one) for one in facts.volumes if one.name in names - {volume.name}]
+    return any(facts.paths.get(path, Path("missing")).kind == "folder" for path in others)
+
+
+def _bind_beside_dump(bind: Volume, facts: Facts) -> tuple[str, tuple[str, ...]]:
+    """Return (mode, warnings) of a bind mount of a dumped container that has other data: which one is the database?"""
+    if facts.paths.get(bind.path, Path("missing")).kind == "file":
+        return "hot", ()  # a configuration file
+    hint = f"in `backup.volumes`, set {bind.name} to dump if it has the database, else to hot"
+    return "dump", (f"only a dump is saved, and not the files of {bind.name}: {hint}",)
 
 
 def _declined(volume: Volume, mode: str, users: tuple[Container, ...], settings: Settings) -> str:
@@ -373,6 +399,7 @@ def _excludes(
         found += map(escaped, [*others, *_foreign_mounts(path, facts, settings, draft, others)])
         # Only patterns that name this folder: `*.log` is meant for homes, and would break a database.
         found += _below(path, settings.exclude)
+        found += [f"{escaped(path)}/{name}*" for name in (placing.STAGING, placing.KEPT) if path in facts.mounts]
     return tuple(dict.fromkeys(found))
 
 

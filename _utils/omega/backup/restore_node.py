@@ -1,4 +1,5 @@
-"""Restore what a run of a node saved, on the board that took its place: folders outside /etc, then volumes.
+"""Restore what a run of a node saved, on the board that took its place: folders outside /etc, then volumes
+and bind mounts (wherever these are).
 
 What belongs to a board itself (/etc: host keys, network, the minion's key) or is kept by the rest of the cluster
 (swarm, Consul) is listed, and not restored.
@@ -15,7 +16,7 @@ from collections.abc import Iterable, Iterator
 from typing import TYPE_CHECKING, Any
 
 from omega.backup import fetch, logins, pick, restic, restore, restore_volume, restored, state
-from omega.backup.facts import volume_path
+from omega.backup.facts import is_bind, look, volume_path
 from omega.backup.manifest import NAME as MANIFEST
 from omega.backup.pick import RestoreError
 from omega.backup.restic import Repository
@@ -23,6 +24,7 @@ from omega.backup.restic_errors import ResticError
 from omega.backup.restore import Report, Wanted
 from omega.backup.settings import Places
 from omega.core.errors import Failure
+from omega.core.service_data import within
 from omega.docker.engine import asking
 
 if TYPE_CHECKING:
@@ -134,7 +136,7 @@ class Restore:
         if "files" in groups:
             self._files(groups["files"])
         # Dumps last: the container that loads one may need its service's other volumes.
-        for group in sorted(groups, key=lambda group: (pick.mode_of(groups[group]) == "dump", group)):
+        for group in sorted(groups, key=lambda group: (pick.mode_of(groups[group]) == "dump", _nesting(group, groups))):
             if group.startswith("volume:"):
                 self._volumes(group, groups[group])
         if not self.only:
@@ -245,8 +247,18 @@ class Restore:
         if self.client is None:
             raise RestoreError("not_restored", f"no Docker Engine answers ({self.problem})", "", f"volume {name}")
         there = restore_volume.inspect(self.client, name)
-        source = pick.volume_path(row, name)
-        if there and source and same(self.repository, row, source, volume_path(there)):
+        failed = [one["name"].removeprefix("volume ") for one in self.report["left"] if one["failed"]]
+        if outer := next((one for one in failed if within(name, one) and not os.path.exists(one)), ""):
+            # Its restore would create that folder, and a service would start on it.
+            raise RestoreError("not_restored", f"it is in {outer}, which was not restored", "", f"volume {name}")
+        source = name if is_bind(name) and pick.covers(row, name) else pick.volume_path(row, name)
+        # An empty folder may have another owner, which `same` does not compare.
+        if (
+            there
+            and source
+            and not (is_bind(name) and look(name).empty)
+            and same(self.repository, row, source, volume_path(there))
+        ):
             self.report["actions"].append(f"leave volume {name}: it is as it was saved")
             return
         wanted = Wanted(pick.taken(row), self.wanted.dry_run, self.wanted.force)
@@ -270,6 +282,8 @@ class Restore:
         for group, row in pick.newest_of_groups(row for row in rows if pick.taken(row) <= last).items():
             if group not in groups and group.startswith("volume:"):
                 name = group.partition(":")[2]
+                if any(pick.has_volume(one, name) for one in groups.values()):
+                    continue  # in a group with another name
                 cause = f"it is not in this run; it was last saved at {pick.shown(pick.taken(row))}"
                 self._left(f"volume {name}", cause, f"rpiomega restore volume {name} --node {self.node}")
 
@@ -300,15 +314,17 @@ class Restore:
 
 
 def same(repository: Repository, row: dict[str, Any], source: str, place: str, but: tuple[str, ...] = ()) -> bool:
-    """Return whether what is at `place` has the names, sizes and dates of `source` in a snapshot, and no other file.
+    """Return whether what is at `place` has the names and contents of `source` in a snapshot, and no other file.
 
-    A dry run of restic tells what a restore would write; it reports every folder as written.
+    A dry run of restic tells what a restore would write; it reports every folder as written. With `--overwrite
+    if-changed` it would take an equal mtime for equal content.
 
     :param but: entries below `place` that may differ
     """
     if os.path.islink(place):
         return False
-    top, options = place, ["--overwrite", "if-changed", "--dry-run", "--verbose=2", "--target"]
+    apart = [os.path.join(place, one) for one in pick.excluded_below(row, source)]
+    top, options = place, ["--overwrite", "always", "--dry-run", "--verbose=2", "--target"]
     command = ["restore", f"{row['id']}:{source}", *options, place, "--delete"]
     if not os.path.isdir(place):
         top = os.path.dirname(place)
@@ -324,9 +340,18 @@ def same(repository: Repository, row: dict[str, Any], source: str, place: str, b
         path = item if item.startswith(f"{top}/") else os.path.join(top, item.lstrip("/"))
         if event.get("message_type") != "verbose_status" or action == "unchanged" or path[len(top) + 1 :] in but:
             continue
+        if any(within(path, one) for one in apart):
+            continue
         if action != "restored" or not os.path.isdir(path) or os.path.islink(path):
             return False
     return True
+
+
+def _nesting(group: str, groups: dict[str, dict[str, Any]]) -> tuple[int, str]:
+    """Return a sort key that puts a group after those that leave its folders out."""
+    paths = groups[group].get("paths") or ()
+    outer = (row for row in groups.values() if any(within(path, one) for path in paths for one in pick.excluded(row)))
+    return sum(pick.group_of(row) != "files" for row in outer), group
 
 
 def _began(groups: dict[str, dict[str, Any]]) -> float:

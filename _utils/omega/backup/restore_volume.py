@@ -4,6 +4,9 @@ Restores a volume: writes the saved data beside the present data, compares it wi
 A journal in `state` has the inode number of the restored folder before anything is paused or renamed. With it `finish`
 completes or undoes an interrupted restore. At any moment the volume has all of the old data or all of the new. A
 missing volume is created only when its data is complete, because its services may start as soon as it exists.
+
+A bind mount is restored in the same way, with its path as its name. If it is a mount point, or contains data that its
+snapshot leaves out, its entries are exchanged one by one: the journal lists the renames, and `finish` completes them.
 """
 
 from __future__ import annotations
@@ -15,18 +18,20 @@ import shutil
 import tempfile
 import time
 from collections import Counter
-from collections.abc import Iterable, Iterator
+from collections.abc import Collection, Iterable, Iterator
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
+from urllib.parse import quote, unquote
 
-from omega.backup import compare, dump_restore, fetch, pick, placing, quiesce, restic, restored, standalone
-from omega.backup.facts import Container, Volume, data_of_bind, volume_path
+from omega.backup import compare, dump_restore, fetch, logins, pick, placing, quiesce, restic, restored, state
+from omega.backup.facts import Container, Volume, data_of_bind, is_bind, mount_name, mount_point, volume_path
 from omega.backup.pick import RestoreError
 from omega.backup.restic import Repository
 from omega.backup.restore import Report, Wanted, alone, disk, progress
 from omega.backup.settings import Places
-from omega.core import dockerd, files
+from omega.core import dockerd, files, mounts
 from omega.core.polling import until_clear
+from omega.core.service_data import within
 from omega.docker.engine import asking
 
 if TYPE_CHECKING:
@@ -55,14 +60,15 @@ def restore_volume(
     """
     Restore a volume of this node. Its present data is kept beside it as NAME.before-restore-DATE.
 
-    :param name: of the volume; one that is missing is created as the manifest says
+    :param name: of the volume, or the path of a bind mount; one that is missing is created as the manifest says
     :param wanted: `force`: containers that use the volume are paused for the exchange, then restarted; a
         running database is dumped (`kept` of the report), then replaced by the saved dump
-    :raises RestoreError: in_use, no_space, not_found, damaged (the restored data is not what the manifest says)
+    :raises RestoreError: in_use, no_space, not_found, mounted, damaged (of a dump)
     :raises ResticError: as `restic.run`
     :raises omega.docker.engine.EngineError: the engine refused or does not answer
     """
     began, at, places = time.monotonic(), pick.moment(wanted.at), places or Places()
+    name = pick.normal(name) if is_bind(name) else name
     with contextlib.ExitStack() as stack:
         ended = ""
         if not wanted.dry_run:
@@ -91,12 +97,21 @@ def restore_volume(
 def using(client: DockerClient, name: str) -> list[Container]:
     """Return the containers that run (or are paused) with a volume."""
     with asking(f"the containers of volume {name} cannot be listed"):
-        rows = client.api.containers(all=True, filters={"volume": [name]})
+        rows = client.api.containers(all=True)
     return [
         Container(row["Id"], row["Names"][0].lstrip("/"), row["State"], labels=row.get("Labels") or {})
         for row in rows
-        if row["State"] in BUSY and any(mount.get("Name") == name for mount in row.get("Mounts") or ())
+        if row["State"] in BUSY and any(_reaches(mount, name) for mount in row.get("Mounts") or ())
     ]
+
+
+def _reaches(mount: dict[str, Any], name: str) -> bool:
+    """Return whether a container's mount is a volume; of a bind mount also a part of it, or a writable folder above."""
+    source = mount_name(mount)
+    if not (is_bind(name) and is_bind(source)):
+        return source == name
+    source, path = os.path.realpath(source), os.path.realpath(name)
+    return within(source, path) or (within(path, source) and bool(mount.get("RW")) and source != "/")
 
 
 def finish(client: DockerClient, name: str, places: Places) -> str:
@@ -111,12 +126,13 @@ def finish(client: DockerClient, name: str, places: Places) -> str:
             files.remove_tree(folder)
         files.remove(path)
         return f"undo the restore of {noted['begun']} that was interrupted: volume {name} is as it was before"
+    placing.move(noted["moves"] or ())
     quiesce.release(client, places.quiesced)
     data, kept, made, inode = noted["data"], noted["kept"], noted["made"], noted["inode"]
     if not os.path.lexists(data) and _inode(made) == inode:
         os.rename(made, data)  # killed between the two steps of `placing.put`, or after the volume's creation
-    if _inode(data) == inode:
-        _restart(client, name, inode)
+    if _inode(data) == inode or noted["moves"] is not None:
+        _restart(client, name, _inode(data), noted["pids"])
         done = f"complete the restore of {noted['begun']} that was interrupted: volume {name} has its data now"
     else:
         if _inode(kept) == inode:
@@ -131,13 +147,13 @@ def pending(places: Places) -> list[str]:
     """Return the names of the volumes whose restore was interrupted."""
     with contextlib.suppress(FileNotFoundError):
         names = os.listdir(os.path.join(places.state, "restores"))
-        return sorted(name[:-5] for name in names if name.endswith(".json"))
+        return sorted(unquote(name[:-5]) for name in names if name.endswith(".json"))
     return []
 
 
 def journal(places: Places, name: str) -> str:
     """Return the path of the journal of a volume's restore."""
-    return os.path.join(places.state, "restores", f"{name}.json")
+    return os.path.join(places.state, "restores", quote(name, safe="") + ".json")
 
 
 def _find(repository: Repository, client: DockerClient, name: str, at: float | None) -> Found:
@@ -183,9 +199,10 @@ def _report(
         many = f"{report.files} entries, {report.bytes} bytes"
         action = f"restore its data ({many}) from the snapshot of {when}, and compare it with its manifest"
     if not found.data:
+        _refuse_absent_disk(found.volume or Volume(name))
         report.actions.append(f"create volume {name}")
     else:
-        placing.refuse_mount(found.data)
+        _refuse_mounts(name, found.data, _staying(found, found.data))
         fetch.room(found.data, report.bytes, f"volume {name}")
         report.kept = placing.kept_name(found.data, pick.stamp(time.time()))
     report.actions.append(action)
@@ -202,13 +219,27 @@ def _report(
 def _restore(
     repository: Repository, client: DockerClient, found: Found, name: str, report: Report, places: Places
 ) -> None:
-    placing.refuse_mount(place := found.data or _future_place(client, found.volume or Volume(name)))
+    place = found.data or _future_place(client, found.volume or Volume(name))
+    _refuse_mounts(name, place, staying := _staying(found, place))
     staging = placing.cleared(place)
     fetch.room(staging, report.bytes, f"volume {name}")
     with _staged(client, name, [staging], places):
         made = fetch.into(repository, found.row, found.source, staging, progress(places, report.what, report.bytes))
-        _verify(found, made, name)
-    report.target = _install(client, found.volume or Volume(name), made, report.kept, places)
+        report.actions += _mismatches(found, made)
+        report.actions += logins.keep(place, made) if is_bind(name) else []
+    report.target = _install(client, found.volume or Volume(name), made, report.kept, places, staying)
+
+
+def _staying(found: Found, place: str) -> list[str]:
+    """Return the present paths below `place` that the snapshot leaves out, such as another service's bind mount."""
+    return placing.present(place, pick.excluded_below(found.row, found.source))
+
+
+def _refuse_mounts(name: str, place: str, staying: Collection[str] = ()) -> None:
+    """Raise RestoreError (mounted) unless a restore leaves each file system that is mounted at or below `place`."""
+    others = [point for point in mounts.below(place) if not any(within(point, one) for one in staying)]
+    if others or not (is_bind(name) and os.path.isdir(place)):
+        placing.refuse_mount(place)
 
 
 def _restore_dump(
@@ -223,7 +254,7 @@ def _restore_dump(
         present = {one.name: volume_path(there) for one in volumes if (there := inspect(client, one.name))}
         folders = {}
         for number, one in enumerate(volumes):
-            placing.refuse_mount(place := present.get(one.name) or _future_place(client, one))
+            _refuse_mounts(one.name, place := present.get(one.name) or _future_place(client, one))
             staging = f"{placing.staging(place)}-{number}"
             files.remove_tree(staging)
             os.makedirs(staging, mode=0o700)
@@ -237,8 +268,18 @@ def _restore_dump(
         report.target = data if named else report.target
 
 
+def _refuse_absent_disk(volume: Volume) -> None:
+    """Raise RestoreError (mounted) if a missing bind mount was on a disk that is not mounted now."""
+    if volume.disk and volume.disk not in mounts.known():
+        hint = f"mount it; to restore to the disk that is there now, run `mkdir -p {volume.name}` first"
+        raise RestoreError("mounted", f"its disk is not mounted at {volume.disk}", hint, f"volume {volume.name}")
+
+
 def _future_place(client: DockerClient, volume: Volume) -> str:
     """Return a path on the file system that will have the data of a missing volume."""
+    if is_bind(volume.name):
+        _refuse_absent_disk(volume)
+        return os.path.realpath(volume.name)
     with asking("the Docker Engine does not say where its data is"):
         root = client.info()["DockerRootDir"]
     # Not inside `volumes` if it can be avoided: the engine takes each folder there for a volume when it starts.
@@ -257,8 +298,13 @@ def _staged(client: DockerClient, name: str, folders: list[str], places: Places)
         raise
 
 
-def _install(client: DockerClient, volume: Volume, made: str, kept: str, places: Places) -> str:
-    """Make the complete folder `made` the data of a volume, which is created if it is missing; return its path."""
+def _install(
+    client: DockerClient, volume: Volume, made: str, kept: str, places: Places, staying: Collection[str] = ()
+) -> str:
+    """Make the complete folder `made` the data of a volume, which is created if it is missing; return its path.
+
+    :param staying: paths below its data that are not replaced
+    """
     name, there = volume.name, inspect(client, volume.name)
     data = volume_path(there) if there else _create(client, name, volume)
     if not kept and os.path.lexists(data):
@@ -266,21 +312,32 @@ def _install(client: DockerClient, volume: Volume, made: str, kept: str, places:
             os.rmdir(data)  # the engine has just created it
         except OSError:
             kept = placing.kept_name(data, pick.stamp(time.time()))
-    noted = {"volume": name, "data": data, "kept": kept, "made": made, "inode": _inode(made)}
-    noted.update(staging=os.path.dirname(made), begun=pick.shown(time.time()))
+    noted: dict[str, Any] = {"volume": name, "data": data, "kept": kept, "made": made, "inode": _inode(made)}
+    noted.update(staging=os.path.dirname(made), begun=pick.shown(time.time()), moves=None, pids=[])
     files.write(journal(places, name), json.dumps(noted), 0o600)
     try:
-        with quiesce.paused(client, using(client, name), places.quiesced, "restore"):
-            placing.put(made, data, kept or None)
+        with quiesce.paused(client, users := using(client, name), places.quiesced, "restore"):
+            if staying or placing.is_disk(data):
+                # The folder keeps its inode, so only the journal tells which containers have old files open.
+                with asking(f"the containers of volume {name} cannot be inspected"):
+                    pids = [client.api.inspect_container(item.id)["State"]["Pid"] for item in users]
+                noted.update(moves=placing.moves(made, data, kept, staying), pids=pids)
+                files.write(journal(places, name), json.dumps(noted), 0o600)
+                placing.move(noted["moves"])
+            else:
+                placing.put(made, data, kept or None)
     finally:
         finish(client, name, places)
+    if is_bind(name):  # so that this card's backups have it even before a container uses it
+        known = state.read(places.report).get("binds", {})
+        state.update(places.report, binds={**known, name: mount_point(data, mounts.known())})
     return data
 
 
-def _verify(found: Found, made: str, name: str) -> None:
-    """Raise RestoreError if the restored data is not what the manifest says of it."""
+def _mismatches(found: Found, made: str) -> list[str]:
+    """Return a warning if the restored data differs from the manifest. No error: restic has verified the content."""
     if not found.manifest:
-        return
+        return []
     # The manifest has the paths of the node: below `view`, the restored folder gets its old path by a link.
     view = tempfile.mkdtemp(prefix="rpiomega-")
     try:
@@ -291,17 +348,15 @@ def _verify(found: Found, made: str, name: str) -> None:
         result = compare.tree(found.manifest, view, found.source, whole=alone_in_group)
     finally:
         shutil.rmtree(view)
-    if result.problems:
-        more = f" and {len(result.problems) - 1} more" if len(result.problems) > 1 else ""
-        cause = f"the restored data is not what its manifest says: {result.problems[0]}{more}"
-        raise RestoreError("damaged", cause, "nothing was changed; give another --at", f"volume {name}")
+    more = f" and {len(result.problems) - 1} more" if len(result.problems) > 1 else ""
+    return [f"warning: restored as restic saved it, but {one}{more}" for one in result.problems[:1]]
 
 
-def _restart(client: DockerClient, name: str, inode: int) -> None:
+def _restart(client: DockerClient, name: str, inode: int, pids: list[int]) -> None:
     """Restart the containers that have the old data mounted: a mount stays with its folder when that is renamed."""
 
     def stale() -> str:
-        left = [item for item in using(client, name) if not _sees(client, item, name, inode)]
+        left = [item for item in using(client, name) if not _sees(client, item, name, inode, pids)]
         for item in left:
             with asking(f"container {item.name} cannot be restarted"):
                 _again(client, item, name)
@@ -319,7 +374,7 @@ def _again(client: DockerClient, item: Container, name: str) -> None:
         # With `restart_policy: on-failure` the swarm does not replace a task that ends with 0, and a worker cannot
         # update a service. So a task is killed, unless it has other data to close, or its label asks for a clean stop.
         mounts = client.api.inspect_container(item.id)["Mounts"]
-        others = [one for one in mounts if one["RW"] and one["Type"] != "tmpfs" and one.get("Name") != name]
+        others = [one for one in mounts if one["RW"] and one["Type"] != "tmpfs" and mount_name(one) != name]
         if others or item.status != "running" or item.labels.get("rpiomega.backup") == "stop":
             client.api.stop(item.id)
         else:
@@ -344,8 +399,11 @@ def _stopped_services(client: DockerClient, names: list[str], before: list[Conta
     return list(until_clear(missing, REPLACE_TIMEOUT, ()))
 
 
-def _sees(client: DockerClient, item: Container, name: str, inode: int) -> bool:
-    """Return whether a container has the folder with this inode number mounted as the volume, if it runs."""
+def _sees(client: DockerClient, item: Container, name: str, inode: int, pids: list[int]) -> bool:
+    """Return whether a container has the folder with this inode number mounted as the volume, if it runs.
+
+    :param pids: of the containers that had the old data open although their mount stays the same
+    """
     import docker
 
     try:
@@ -354,11 +412,17 @@ def _sees(client: DockerClient, item: Container, name: str, inode: int) -> bool:
         return True
     if not shown["State"]["Pid"]:
         return True  # it waits for its next start, which mounts the folder
-    place = next((one["Destination"] for one in shown["Mounts"] if one.get("Name") == name), "")
-    return _inode(f"/proc/{standalone.pid_of(shown)}/root{place}") == inode
+    pid = shown["State"]["Pid"]
+    return pid not in pids and all(
+        _inode(f"/proc/{pid}/root{one['Destination']}") == (_inode(one["Source"]) if is_bind(name) else inode)
+        for one in shown["Mounts"]
+        if _reaches(one, name)
+    )
 
 
 def _create(client: DockerClient, name: str, volume: Volume | None) -> str:
+    if is_bind(name):
+        return os.path.realpath(name)  # the rename of the restored data creates it
     wanted = volume or Volume(name)
     with asking(f"volume {name} cannot be created"):
         client.api.create_volume(name, wanted.driver, wanted.options or None, wanted.labels or None)
@@ -372,6 +436,8 @@ def inspect(client: DockerClient, name: str) -> Volume | None:
     """Return a volume of this node, None if there is none of that name."""
     import docker
 
+    if is_bind(name):
+        return Volume(name, path=os.path.realpath(name)) if os.path.exists(name) else None
     with asking(f"volume {name} cannot be inspected"):
         try:
             found = client.api.inspect_volume(name)
@@ -394,6 +460,7 @@ def _volume(item: dict[str, Any]) -> Volume:
         low.get("labels") or {},
         low.get("path") or "",
         low.get("data") or "",  # where it is in a snapshot; manifests of before 0.2 have its device alone
+        low.get("disk") or "",
     )
 
 

@@ -19,12 +19,12 @@ from typing import Any
 from omega.backup import pick, repositories, restic, state, stored
 from omega.backup.meter import Meter
 from omega.backup.pick import TAG
-from omega.core.service_data import is_anonymous
 from omega.backup.restic import Repository
 from omega.backup.restic_errors import ResticError
 from omega.backup.save import WARM
 from omega.core import files, rfc3339
 from omega.core.errors import KindOfFailure
+from omega.core.service_data import is_anonymous
 
 AHEAD = 3600  # seconds that clocks may differ
 WARM_AGE = 86400  # seconds after which a snapshot that a run made before a pause is a leftover

@@ -70,13 +70,13 @@ def _files(context: Context, item: Group, paths: tuple[str, ...]) -> dict[str, A
     context.progress.at("survey", item.name)
     more = {"swarm": raft.prepared(context.client)} if item.name == "swarm" else None
     survey = manifest.survey(paths, pick.taken(parent) if parent else 0.0, item.exclude)
-    if item.mode != "stop" and not (item.mode == "pause" and item.containers):
+    if item.mode == "hot":  # the other modes notice a container that starts meanwhile, also if there is none now
         _distrust(item, pick.taken(parent) if parent else None)
         sha = _manifest(context, item, manifest.unmapped(survey["sample"]), survey["counts"], more)
         problem = _nothing(context, item, paths, survey["counts"])
         return _entry(item, _backup(context, item, paths, parent, survey["counts"]["bytes"]), sha, problem=problem)
     warm, began = None, time.time()
-    if survey["changed"] > WARM_BYTES:
+    if survey["changed"] > WARM_BYTES and (item.containers or item.mode == "stop"):
         context.progress.at("prepare", item.name, survey["counts"]["bytes"])
         warm = _warm(context, item, paths, parent)
     _distrust(item, began if warm else pick.taken(parent) if parent else None)
@@ -179,7 +179,7 @@ def _manifest(
             "labels": volume.labels,
             "path": volume.path,
             "data": volume_path(volume),
-            **({"disk": volume.disk, **_ownership(volume.path)} if is_bind(volume.name) else {}),
+            "disk": volume.disk,
             "containers": [
                 {"name": one.name, "image": one.image, "image_id": one.image_id, "labels": one.labels}
                 for one in item.containers
@@ -193,12 +193,6 @@ def _manifest(
     now = datetime.datetime.now(datetime.timezone.utc).isoformat(timespec="seconds")
     content = {**head, "run": context.run, "time": now, "paths": list(item.paths), "volumes": volumes, **(more or {})}
     return manifest.write(manifest.path(context.places.run, item.name), content, sample, counts)
-
-
-def _ownership(path: str) -> dict[str, int]:
-    """Return uid, gid and mode of a bind mount. A dump's snapshot has them nowhere else."""
-    found = os.stat(path)
-    return {"uid": found.st_uid, "gid": found.st_gid, "mode": found.st_mode}
 
 
 def _arguments(context: Context, item: Group, paths: tuple[str, ...], parent: dict[str, Any] | None) -> list[str]:

@@ -3,7 +3,7 @@
 # ruff: noqa: E501
 from typing import Any
 
-NODE_DEFAULTS: dict[str, Any] = {'host': '', 'interface': '', 'roles': ['worker'], 'packages': [], 'docker': {'source': 'site', 'data_root': ''}, 'availability': 'keep', 'labels': {}}
+NODE_DEFAULTS: dict[str, Any] = {'host': '', 'interface': '', 'roles': ['worker'], 'packages': [], 'docker': {'source': 'site', 'data_root': ''}, 'backup': {'paths': []}, 'availability': 'keep', 'labels': {}}
 
 SITE: dict[str, Any] = {'type': 'section',
  'keys': {'cluster': {'type': 'text',
@@ -51,6 +51,16 @@ SITE: dict[str, Any] = {'type': 'section',
                                                                         'allowed': 'write its whole path, '
                                                                                    'without a slash at its '
                                                                                    'end'}},
+                                                 'required': []},
+                                      'backup': {'type': 'section',
+                                                 'keys': {'paths': {'type': 'list',
+                                                                    'each': {'type': 'text',
+                                                                             'pattern': '(/(?!\\.{1,2}(/|$))[^/\\0\\r\\n*?\\[\\]]+)+',
+                                                                             'is': 'a whole path',
+                                                                             'allowed': 'begin with a slash, '
+                                                                                        'end without one; '
+                                                                                        'wildcards go into '
+                                                                                        'backup.exclude'}}},
                                                  'required': []},
                                       'availability': {'type': 'text',
                                                        'one_of': ['keep', 'active', 'pause', 'drain']},
@@ -329,9 +339,11 @@ SITE: dict[str, Any] = {'type': 'section',
                                                    'allowed': 'one line without a space at an end, as *.iso '
                                                               'or /home/*/.cache'}},
                               'volumes': {'type': 'mapping',
-                                          'names': {'pattern': '[A-Za-z0-9][A-Za-z0-9_.-]*',
+                                          'names': {'pattern': '[A-Za-z0-9][A-Za-z0-9_.-]*|(/[^/\\0\\r\\n]+)+',
                                                     'is': "a volume's name",
-                                                    'allowed': 'write it as `docker volume ls` does'},
+                                                    'allowed': 'write it as `docker volume ls` does, or a '
+                                                               "bind mount's path without a slash at its "
+                                                               'end'},
                                           'each': {'type': 'text',
                                                    'pattern': 'hot|pause|stop|dump|no',
                                                    'is': 'how a volume can be saved',

@@ -29,4 +29,4 @@ def _one(item: dict[str, Any]) -> dict[str, Any]:
 
 def _has(one: dict[str, Any], volume: str) -> bool:
     """A group of several volumes has the name of the first one; the others are among its paths."""
-    return one["group"] == f"volume:{volume}" or any(volume in path.split("/") for path in one["paths"])
+    return one["group"] == f"volume:{volume}" or any(volume in (path, *path.split("/")) for path in one["paths"])

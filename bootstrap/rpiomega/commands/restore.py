@@ -99,13 +99,14 @@ def volume(
     node: str,
     force: bool,
 ) -> None:
-    """Restore a Docker volume on the node that saved it.
+    """Restore a Docker volume, or a bind mount by its path, on the node that saved it.
 
     Its data is restored beside the present one, compared with the snapshot's manifest, then exchanged with it; the
     present one is kept as _data.before-restore-DATE beside it, and containers that use it are restarted. A dump
     replaces a running database only after that was dumped to a file on the node. Exit codes: 0 done, 1 it failed,
     2 bad input, 130 interrupted.
     """
+    name = name.rstrip("/") or name
     wanted = Wanted("volume", name, "", at, dry_run, force)
     nodes = (node,) if node else ()
     answerable(yes or dry_run, as_json)

@@ -57,6 +57,7 @@ def _all(name: str, facts: BackupState | None, site: Site) -> Iterator[Finding]:
     yield from _timers(name, facts, site)
     yield from _saved(name, facts, site)
     yield from _modes(name, facts)
+    yield from _skipped(name, facts)
     yield from _proven(name, facts, site)
     yield from _kit(name, facts)
     if name == site.master.name:  # a former master keeps the file of its last run
@@ -110,6 +111,14 @@ def _modes(name: str, facts: BackupState) -> Iterator[Finding]:
             why = "its data may not fit together, or lack what was written meanwhile"
             cure = f"correct the label, or start the service; then rpiomega backup now {name}"
             yield Finding(name, "backup-mode", "warning", f"{group['name']}: {text}", why, cure)
+
+
+def _skipped(name: str, facts: BackupState) -> Iterator[Finding]:
+    """Yield a finding for data that the last run left out although the owner has not said so: these have a hint."""
+    for one in (facts.state.get("last") or {}).get("skipped") or []:
+        if one.get("hint"):
+            what, why = f"{one['name']} is not saved: {one['why']}", "no restore can bring it back"
+            yield Finding(name, "backup-skipped", "warning", what, why, one["hint"])
 
 
 def _future(name: str, check: str, what: str, seconds: float, again: str) -> Finding:

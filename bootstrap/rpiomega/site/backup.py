@@ -69,6 +69,12 @@ class Prices(Section):
     calls_free: int = Field(2500, ge=0, le=1_000_000_000, description="Calls of each class that are free each day.")
 
 
+class NodeBackup(Section):
+    """What one node saves in addition."""
+
+    paths: list[SavedPath] = Field([], description="Folders of this node alone, saved besides `backup.paths`.")
+
+
 class Backup(Section):
     """Encrypted backups of every node, one repository of restic for each, in a bucket of Backblaze B2."""
 
@@ -76,14 +82,15 @@ class Backup(Section):
     schedule: TimeOfDay = Field("00:30", description="When a node begins each day, up to an hour later, in its zone.")
     keep: Keep = Keep()
     paths: list[SavedPath] = Field(
-        ["/home", "/etc"],
-        description="Folders of every node that are saved; Docker's volumes are saved without an entry.",
+        [],
+        description="Folders that every node saves besides `/home` and `/etc` (`exclude` can leave these out). "
+        "Volumes and writable bind mounts are saved without an entry.",
     )
-    exclude: list[Pattern] = Field([], description="What of `paths` is left out, as patterns of restic.")
+    exclude: list[Pattern] = Field([], description="What of the folders is left out, as patterns of restic.")
     volumes: dict[VolumeName, BackupMode] = Field(
         {},
-        description="How a volume is saved: `hot` (as it is), `pause` (its containers are paused; the default), "
-        "`stop` (its services have no replicas meanwhile), "
+        description="How a volume, or a bind mount (by its path), is saved: `hot` (as it is), "
+        "`pause` (its containers are paused; the default), `stop` (its services have no replicas meanwhile), "
         '`dump` (a command of its service\'s label writes it), `"no"`. It overrules the label `rpiomega.backup`.',
     )
     immutable: int = Field(

@@ -6,6 +6,7 @@ from typing import Literal
 
 from pydantic import Field
 
+from rpiomega.site.backup import NodeBackup
 from rpiomega.site.values import (
     Address,
     Country,
@@ -51,6 +52,7 @@ class Node(Section):
     )
     packages: list[Package] = Field([], description="Debian packages for this node alone.")
     docker: NodeDocker = NodeDocker()
+    backup: NodeBackup = NodeBackup()
 
     availability: Literal["keep", "active", "pause", "drain"] = Field(
         "keep",

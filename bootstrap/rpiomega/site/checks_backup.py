@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
+from omega.core.service_data import within
 from rpiomega.site.backup import Restic
 from rpiomega.site.errors import Problem
 from rpiomega.site.schema import Site
@@ -62,19 +63,22 @@ def _bucket(site: Site) -> Iterator[Problem]:
 def _paths(site: Site) -> Iterator[Problem]:
     roots = {site.docker.data_root or DOCKER} | {node.docker.data_root or DOCKER for node in site.nodes.values()}
     left_out = {pattern.rstrip("/") for pattern in site.backup.exclude}
-    for number, path in enumerate(site.backup.paths):
-        key = ("backup", "paths", number)
+    entries: list[tuple[tuple[str | int, ...], str]] = [
+        ((*above, "backup", "paths", number), path)
+        for above, paths in [
+            ((), site.backup.paths),
+            *((("nodes", name), one.backup.paths) for name, one in site.nodes.items()),
+        ]
+        for number, path in enumerate(paths)
+    ]
+    for key, path in entries:
         for root in sorted(roots):
-            if _within(path, root):
+            if within(path, root):
                 cause = f"{path} is Docker's data, which changes while it is copied"
                 yield Problem(key, cause, "delete it: volumes are saved one by one, as backup.volumes says")
-            elif _within(root, path) and root not in left_out:
+            elif within(root, path) and root not in left_out:
                 cause = f"{path} contains Docker's data, {root}, which changes while it is copied"
                 yield Problem(key, cause, f"add {root} to backup.exclude, or name the folders below {path}")
         for folder in NO_FILES:
-            if _within(path, folder):
+            if within(path, folder):
                 yield Problem(key, f"{path} is no folder of files that stay", "delete it")
-
-
-def _within(path: str, folder: str) -> bool:
-    return path == folder or path.startswith(f"{folder}/")

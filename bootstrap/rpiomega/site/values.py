@@ -199,7 +199,11 @@ BackupBucket = _text(
     "a bucket name",
     "6 to 63 letters, digits and hyphens, none at an end, not b2- at the beginning",
 )
-VolumeName = _text(r"[A-Za-z0-9][A-Za-z0-9_.-]*", "a volume's name", "write it as `docker volume ls` does")
+VolumeName = _text(
+    r"[A-Za-z0-9][A-Za-z0-9_.-]*|(/[^/\0\r\n]+)+",
+    "a volume's name",
+    "write it as `docker volume ls` does, or a bind mount's path without a slash at its end",
+)
 BackupMode = _text(
     r"hot|pause|stop|dump|no",
     "how a volume can be saved",
