@@ -155,8 +155,8 @@ def test_a_volume_that_is_gone_is_created_as_the_manifest_says(box):
     assert box.client.api.inspect_volume(box.name)["Labels"] == {"of": "test"}
 
 
-def test_data_that_is_not_what_the_manifest_says_is_not_put_in_place(box, monkeypatch):
-    changed = box.empty()
+def test_data_that_is_not_what_the_manifest_says_is_restored_with_a_warning(box, monkeypatch):
+    box.empty()
     real = fetch.into
 
     def other(*arguments, **keywords):
@@ -168,10 +168,8 @@ def test_data_that_is_not_what_the_manifest_says_is_not_put_in_place(box, monkey
         return at
 
     monkeypatch.setattr(fetch, "into", other)
-    with pytest.raises(RestoreError, match="acl has another content than the manifest says; nothing was changed"):
-        box.restore()
-    assert box.picture() == changed
-    assert box.beside() == []
+    assert [line for line in box.restore().actions if line.startswith("warning") and "acl" in line]
+    assert (box.data / "acl").read_text() == "z"
 
 
 def test_no_space(box, monkeypatch):

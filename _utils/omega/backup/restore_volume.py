@@ -29,7 +29,7 @@ from omega.backup.pick import RestoreError
 from omega.backup.restic import Repository
 from omega.backup.restore import Report, Wanted, alone, disk, progress
 from omega.backup.settings import Places
-from omega.core import dockerd, files, mounts
+from omega.core import dockerd, files, mounts, rfc3339
 from omega.core.polling import until_clear
 from omega.core.service_data import within
 from omega.docker.engine import asking
@@ -132,7 +132,7 @@ def finish(client: DockerClient, name: str, places: Places) -> str:
     if not os.path.lexists(data) and _inode(made) == inode:
         os.rename(made, data)  # killed between the two steps of `placing.put`, or after the volume's creation
     if _inode(data) == inode or noted["moves"] is not None:
-        _restart(client, name, _inode(data), noted["pids"])
+        _restart(client, name, _inode(data))
         done = f"complete the restore of {noted['begun']} that was interrupted: volume {name} has its data now"
     else:
         if _inode(kept) == inode:
@@ -313,15 +313,12 @@ def _install(
         except OSError:
             kept = placing.kept_name(data, pick.stamp(time.time()))
     noted: dict[str, Any] = {"volume": name, "data": data, "kept": kept, "made": made, "inode": _inode(made)}
-    noted.update(staging=os.path.dirname(made), begun=pick.shown(time.time()), moves=None, pids=[])
+    noted.update(staging=os.path.dirname(made), begun=pick.shown(time.time()), moves=None)
     files.write(journal(places, name), json.dumps(noted), 0o600)
     try:
-        with quiesce.paused(client, users := using(client, name), places.quiesced, "restore"):
+        with quiesce.paused(client, using(client, name), places.quiesced, "restore"):
             if staying or placing.is_disk(data):
-                # The folder keeps its inode, so only the journal tells which containers have old files open.
-                with asking(f"the containers of volume {name} cannot be inspected"):
-                    pids = [client.api.inspect_container(item.id)["State"]["Pid"] for item in users]
-                noted.update(moves=placing.moves(made, data, kept, staying), pids=pids)
+                noted["moves"] = placing.moves(made, data, kept, staying)
                 files.write(journal(places, name), json.dumps(noted), 0o600)
                 placing.move(noted["moves"])
             else:
@@ -352,11 +349,12 @@ def _mismatches(found: Found, made: str) -> list[str]:
     return [f"warning: restored as restic saved it, but {one}{more}" for one in result.problems[:1]]
 
 
-def _restart(client: DockerClient, name: str, inode: int, pids: list[int]) -> None:
+def _restart(client: DockerClient, name: str, inode: int) -> None:
     """Restart the containers that have the old data mounted: a mount stays with its folder when that is renamed."""
+    exchanged = time.time()
 
     def stale() -> str:
-        left = [item for item in using(client, name) if not _sees(client, item, name, inode, pids)]
+        left = [item for item in using(client, name) if not _sees(client, item, name, inode, exchanged)]
         for item in left:
             with asking(f"container {item.name} cannot be restarted"):
                 _again(client, item, name)
@@ -399,10 +397,11 @@ def _stopped_services(client: DockerClient, names: list[str], before: list[Conta
     return list(until_clear(missing, REPLACE_TIMEOUT, ()))
 
 
-def _sees(client: DockerClient, item: Container, name: str, inode: int, pids: list[int]) -> bool:
+def _sees(client: DockerClient, item: Container, name: str, inode: int, exchanged: float) -> bool:
     """Return whether a container has the folder with this inode number mounted as the volume, if it runs.
 
-    :param pids: of the containers that had the old data open although their mount stays the same
+    :param exchanged: seconds since 1970. A bind mount may keep its inode, or be reached through a folder above it: its
+        containers must have started since then
     """
     import docker
 
@@ -412,12 +411,10 @@ def _sees(client: DockerClient, item: Container, name: str, inode: int, pids: li
         return True
     if not shown["State"]["Pid"]:
         return True  # it waits for its next start, which mounts the folder
-    pid = shown["State"]["Pid"]
-    return pid not in pids and all(
-        _inode(f"/proc/{pid}/root{one['Destination']}") == (_inode(one["Source"]) if is_bind(name) else inode)
-        for one in shown["Mounts"]
-        if _reaches(one, name)
-    )
+    if is_bind(name):
+        return rfc3339.seconds(shown["State"]["StartedAt"]) > exchanged
+    place = next((one["Destination"] for one in shown["Mounts"] if one.get("Name") == name), "")
+    return _inode(f"/proc/{shown['State']['Pid']}/root{place}") == inode
 
 
 def _create(client: DockerClient, name: str, volume: Volume | None) -> str:
