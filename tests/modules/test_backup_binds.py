@@ -122,7 +122,7 @@ def test_a_live_bind_mount_is_replaced_only_by_force_and_nested_data_stays(node)
     assert node.client.api.inspect_container(browser.id)["State"]["StartedAt"] != started
     for name in (inner, conf):
         restored_volume(node, name, force=True)
-    assert app.exec_run(["cat", "/0/data", "/1"]).output == b"savedsaved"
+    assert app.exec_run(["sh", "-c", "read a </0/data; read b </1; echo $a $b"]).output == b"saved saved\n"
 
 
 def test_a_disk_is_restored_in_place_also_after_an_interruption_and_is_missed_without_its_container(

@@ -23,7 +23,19 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 from urllib.parse import quote, unquote
 
-from omega.backup import compare, dump_restore, fetch, logins, pick, placing, quiesce, restic, restored, state
+from omega.backup import (
+    compare,
+    dump_restore,
+    fetch,
+    logins,
+    pick,
+    placing,
+    quiesce,
+    restic,
+    restored,
+    standalone,
+    state,
+)
 from omega.backup.facts import Container, Volume, data_of_bind, is_bind, mount_name, mount_point, volume_path
 from omega.backup.pick import RestoreError
 from omega.backup.restic import Repository
@@ -414,7 +426,7 @@ def _sees(client: DockerClient, item: Container, name: str, inode: int, exchange
     if is_bind(name):
         return rfc3339.seconds(shown["State"]["StartedAt"]) > exchanged
     place = next((one["Destination"] for one in shown["Mounts"] if one.get("Name") == name), "")
-    return _inode(f"/proc/{shown['State']['Pid']}/root{place}") == inode
+    return _inode(f"/proc/{standalone.pid_of(shown)}/root{place}") == inode
 
 
 def _create(client: DockerClient, name: str, volume: Volume | None) -> str:
