@@ -28,7 +28,7 @@ def after(module, name):
 
 
 def during_the_restore():
-    restore_volume._verify = die
+    restore_volume._mismatches = die
 
 
 def after_the_journal():
