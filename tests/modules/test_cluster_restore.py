@@ -1,17 +1,23 @@
 """What a lost cluster had in common comes back from one node's backup: Consul's data, and an autolocked swarm."""
 
 import pytest
+import stack_site
+import tiny_image
 from backup_site import Node, entry
 from consul_server import ConsulServer
+from docker.types import ContainerSpec, TaskTemplate
 from dockerds import Dockerds, missing
+from swarm_minion import Minion
 from swarm_site import Site, until
 
 from omega.backup import run as backup_run
 from omega.backup.pick import RestoreError
 from omega.backup.restore import Wanted
 from omega.consul import snapshot
+from omega.core.service_data import VOLUME, Data
 from omega.recovery import consul as recovery_consul
 from omega.recovery import swarm as recovery_swarm
+from omega.swarm import check, maintenance, recover
 from omega.swarm.api import Engine
 from omega.swarm.certificate import autolocked
 from omega.swarm.record import Store
@@ -59,14 +65,36 @@ def test_a_new_consul_gets_the_data_of_the_lost_one_and_none_of_its_agents(tmp_p
 
 
 class Unit:
-    """Docker's unit, of a daemon of the tests."""
+    """Docker's unit, of a daemon of the tests.
 
-    def __init__(self, daemon):
-        self.stop, self.restart = daemon.stop, daemon.start
+    :param deaf: after its first start the gossip port is closed, as after moby#36860, until the engine is restarted
+    """
+
+    def __init__(self, daemon, deaf=False):
+        self.daemon, self.stop, self.deaf, self.starts = daemon, daemon.stop, deaf, 0
+
+    def restart(self):
+        self.starts += 1
+        if self.deaf and self.starts < 3:
+            (self.daemon.block if self.starts == 1 else self.daemon.unblock)(check.GOSSIP)
+        self.daemon.restart()
+
+
+def hand_made_database(engine, daemons, node):
+    """Start a service with a volume and no constraint on this node; return the volume."""
+    for daemon in daemons:
+        client = daemon.client(timeout=60)
+        client.api.tag(tiny_image.build(client), stack_site.REPOSITORY, "1")
+    container = ContainerSpec(stack_site.IMAGE, stack_site.SLEEP, mounts=["db:/data"], stop_grace_period=10**9)
+    engine.api.create_service(TaskTemplate(container, placement=[f"node.hostname=={node}"], networks=["host"]), "db")
+    until(lambda: [task for task in engine.listed("tasks") if task["Status"]["State"] == "running"], 60, "its task")
+    engine.update_service("db", maintenance.unconstrained(f"node.hostname=={node}"))
+    return Data(VOLUME, "db")
 
 
 @pytest.mark.skipif(bool(missing()), reason=missing())
-def test_an_autolocked_swarm_comes_back_from_the_state_of_one_lost_manager(tmp_path):
+def test_an_autolocked_swarm_comes_back_from_the_state_of_one_lost_manager(tmp_path, monkeypatch):
+    monkeypatch.setattr(recover, "GOSSIP_TIMEOUT", 1)
     names = ["pi1", "pi2", "pi3"]
     with Dockerds(names) as daemons, ConsulServer("pi1", acl=True, address=f"{daemons.subnet}.1") as consul:
         site = Site(daemons, dict.fromkeys(names, "manager"), consul, tmp_path / "site", inside=True)
@@ -77,6 +105,7 @@ def test_an_autolocked_swarm_comes_back_from_the_state_of_one_lost_manager(tmp_p
         until(lambda: autolocked(engine.local().data_root), 30, "the locked key")
         key = engine.unlock_key()
         engine.api.create_secret("word", b"x")
+        data = hand_made_database(engine, daemons, "pi2")
         node = Node(tmp_path / "node", daemons["pi1"]).init()
         assert entry(node.run(["swarm"]), "swarm")["ok"]
         for daemon in daemons:
@@ -85,10 +114,10 @@ def test_an_autolocked_swarm_comes_back_from_the_state_of_one_lost_manager(tmp_p
         others = {name: daemons[name].address for name in names[1:]}
         store, keyring = Store(consul.client(timeout=20), "pi1"), Keyring(str(tmp_path / "key"))
         engine = Engine(daemons["pi1"].base_url)
+        unit = Unit(daemons["pi1"], deaf=True)
 
         def restore(**how):
-            places, unit = node.places, Unit(daemons["pi1"])
-            work = (node.repository, engine, store, others, Wanted(**how), places, keyring, unit)
+            work = (node.repository, engine, store, others, Wanted(**how), node.places, keyring, unit)
             return recovery_swarm.Restore(*work).run()
 
         with pytest.raises(RestoreError, match="no unlock key on this node opens it"):
@@ -102,10 +131,19 @@ def test_an_autolocked_swarm_comes_back_from_the_state_of_one_lost_manager(tmp_p
         assert [one["Spec"]["Name"] for one in engine.api.secrets()] == ["word"]
         until(lambda: autolocked(engine.local().data_root), 30, "the key to be locked again")
         assert engine.unlock_key() == key
-        assert restore()["actions"] == [f"leave the swarm: this node is a manager of {cluster_id}"]
+        assert (check.manager_unreachable(daemons["pi1"].address), unit.starts) == ("", 2)
+        assert (restore()["snapshot"], unit.starts) == ("", 2)
+        assert [one.hostname for one in engine.nodes() if data.label in one.labels] == ["pi2"]
         # Here no event of the master's calls a manager whose run ended before the others had joined.
         until(lambda: all(one["result"] for one in site.apply().values()), 300, "all nodes in the swarm")
         assert site.clusters() == {cluster_id}
+        assert Minion(site, "pi1", file_client="remote").state("swarm.nodes_managed", "omega")["result"]
+        assert sorted((one.hostname, one.labels.get(data.label)) for one in engine.nodes()) == [
+            ("pi1", None),
+            ("pi2", "here"),
+            ("pi3", None),
+        ]
+        assert not daemons["pi1"].client().volumes.list(), "it has never started on the first manager"
         node.close()
 
 

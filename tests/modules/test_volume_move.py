@@ -145,6 +145,24 @@ networks: {{host: {{external: true}}}}
 
 
 @pytest.mark.cluster
+def test_the_label_of_a_stacks_volume_moves_with_it(moving, monkeypatch):
+    life, label = moving.life, "rpiomega.volume.shop_data"
+    monkeypatch.setitem(life.site.pillar["rpiomega"], "swarm", {"stacks": {"shop": {"compose": "shop.yml"}}})
+    text = COMPOSE.format(image=life_site.IMAGE, node="").replace("node.hostname == ", "node.role == manager")
+    (life.site.root / "pi1" / "states" / "shop.yml").write_text(text)
+
+    def deploy():
+        return life.minion.state("swarm.stack", "shop", compose="shop.yml", resolve_image="never")
+
+    assert deploy()["result"] is True
+    assert list(life.tasks("shop_db").values()) == ["pi1"]
+    mover = life.minion._loaded("_modules", False, "swarm_life")._mover(["shop_data"], "pi1", "pi3", None)
+    mover.serve(moving_site.given("stop", "start", "end"), lambda event, **_: None, 60)
+    assert [node.hostname for node in life.engine.nodes() if label in node.labels] == ["pi3"]
+    assert (deploy()["changes"], list(life.tasks("shop_db").values())) == ({}, ["pi3"])
+
+
+@pytest.mark.cluster
 def test_a_stack_of_the_site_moves_once_its_file_says_so(moving, monkeypatch):
     life = moving.life
     file = life.site.root / "pi1" / "states" / "db.yml"

@@ -93,10 +93,12 @@ class Node:
         """Node of one decoded item of the engine's answer."""
         spec, manager = attrs.get("Spec") or {}, attrs.get("ManagerStatus") or {}
         state = (attrs.get("Status") or {}).get("State", "")
+        # A manager that force-new-cluster has given up keeps its role, and cannot be demoted: it is not in Raft.
+        given_up = state == "down" and not manager
         return cls(
             id=attrs["ID"],
             hostname=(attrs.get("Description") or {}).get("Hostname", ""),
-            role=spec.get("Role", ""),
+            role=WORKER if given_up else spec.get("Role", ""),
             availability=spec.get("Availability", ""),
             state=state,
             address=(attrs.get("Status") or {}).get("Addr", ""),

@@ -11,13 +11,13 @@ from __future__ import annotations
 
 import functools
 import logging
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Collection, Mapping
 from typing import Any, NoReturn, Optional
 
 from omega.core import service_data
 from omega.core.polling import until_clear
 from omega.swarm import check
-from omega.swarm.api import MANAGER, WORKER, Engine, Local, SwarmError, describe
+from omega.swarm.api import MANAGER, Engine, Local, Node, SwarmError, describe
 from omega.swarm.certificate import autolocked
 from omega.swarm.record import INITIALIZING, READY, VACANT, Record, Store
 from omega.swarm.waits import until_led
@@ -128,7 +128,13 @@ class Survivor:
         self.pin()
         self.store.write_token(self.engine.worker_token(), confirm)
         self.engine.rotate_token(MANAGER)
-        removed, left = self._clear(local.node_id)
+        removed, left = self._clear(
+            [
+                one["ID"]
+                for one in self.engine.raw_nodes()
+                if one["Spec"]["Role"] == MANAGER and one["ID"] != local.node_id
+            ]
+        )
         ensure_gossip(self.engine, self.restart, self.bound)
         fences = {"old": before.fence, "new": after.fence}
         given_up = [node_id for node_id in after.lost if node_id not in before.lost]
@@ -188,28 +194,19 @@ class Survivor:
         if now != cluster_id:
             raise SwarmError("error", f"the engine now manages swarm {now}, not {cluster_id}")
 
-    def _clear(self, own_id: str) -> tuple[list[str], list[str]]:
+    def _clear(self, node_ids: Collection[str]) -> tuple[list[str], list[str]]:
         """
-        Take the given-up managers out of the node list, without force: the engine removes a node once it no longer sees
-        it as ready. An entry with labels of data is only demoted: the node's next board inherits them.
-        Return (hostnames removed, hostnames left).
+        Take the given-up managers out of the node list, once the engine sees them as down. An entry with labels of data
+        stays: the node's next board inherits them. Return (hostnames removed, hostnames left).
         """
-        lost = [node for node in self.engine.nodes() if node.role == MANAGER and node.id != own_id]
-        kept = [node for node in lost if any(map(service_data.is_node_label, node.labels))]
-        for node in kept:
-            self.engine.update_node(node.id, lambda spec: {**spec, "Role": WORKER})
-        pending = {node.id: node.hostname for node in lost if node not in kept}
-        removed = []
 
-        def left() -> dict[str, str]:
-            for node_id in list(pending):
-                try:
-                    self.engine.remove_node(node_id)
-                except SwarmError as error:
-                    log.info("not removed yet: %s", error)
-                else:
-                    removed.append(pending.pop(node_id))
-            return pending
+        def lost() -> list[Node]:
+            return [node for node in self.engine.nodes() if node.id in node_ids]
 
-        until_clear(left, self.bound)
-        return sorted(removed), sorted([*pending.values(), *(node.hostname for node in kept)])
+        until_clear(lambda: [node for node in lost() if node.state != "down"], self.bound)
+        removed = [
+            one for one in lost() if one.state == "down" and not any(map(service_data.is_node_label, one.labels))
+        ]
+        for node in removed:
+            self.engine.remove_node(node.id)
+        return sorted(node.hostname for node in removed), sorted(node.hostname for node in lost())

@@ -32,6 +32,7 @@ AGAIN = "run the same command again: it goes on from there"
 @click.option("--dry-run", is_flag=True, help="Read the backups, show what would come back; change no board.")
 @click.option("--new-swarm", is_flag=True, help="Make a new swarm, where the old one's state cannot be restored.")
 @click.option("--force", is_flag=True, help="Also replace files of the master that differ; a copy is kept.")
+@click.option("--skip-failed", is_flag=True, help="Go on although a volume or folder cannot be restored.")
 @connection
 def restore_cluster(
     site_file: Path,
@@ -44,6 +45,7 @@ def restore_cluster(
     dry_run: bool,
     new_swarm: bool,
     force: bool,
+    skip_failed: bool,
 ) -> None:
     """Restore a whole cluster on blank boards, if no board of it is left.
 
@@ -54,7 +56,7 @@ def restore_cluster(
     """
     try:
         with reported():
-            code = _run(site_file, ssh_config, log_dir, jobs, wait, kit, at, dry_run, new_swarm, force)
+            code = _run(site_file, ssh_config, log_dir, jobs, wait, kit, at, dry_run, new_swarm, force, skip_failed)
     except Incomplete as error:
         click.echo(f"not finished: {error}\n  next: correct that, then {AGAIN}", err=True)
         code = 1
@@ -75,6 +77,7 @@ def _run(
     dry_run: bool,
     new_swarm: bool,
     force: bool,
+    skip_failed: bool,
 ) -> int:
     began = time.monotonic()
     found, site, reader = read_backup(kit, site_file, at, dry_run)
@@ -84,7 +87,7 @@ def _run(
     site, pool, bulk = ready(site_file, (), ssh_config, log_dir, jobs)
     with pool:
         files = master.for_new_boards(found)
-        run = Recovery(site, site_file, pool, bulk, wait, click.echo, files, at, new_swarm, force)
+        run = Recovery(site, site_file, pool, bulk, wait, click.echo, files, at, new_swarm, force, skip_failed)
         whole = run.run()
     for line in run.lost:
         click.echo(f"lost: {line}")
