@@ -27,7 +27,7 @@ COUNT = "select count(*) from notes"
 STARTS = {
     "postgres": (
         "mkdir -p /run/postgresql && chown postgres /run/postgresql /var/lib/postgresql/data && "
-        "su postgres -c 'initdb --auth=trust -D /var/lib/postgresql/data' && "
+        "su postgres -c 'cd /var/lib/postgresql/data; [ -s PG_VERSION ] || initdb --auth=trust -D .' && "
         "exec su postgres -c 'exec postgres -D /var/lib/postgresql/data'"
     ),
     "mariadb": (
@@ -85,6 +85,7 @@ class Database:
             ["sh", "-c", STARTS[self.name]],
             detach=True,
             network_mode="none",
+            init=self.name == "sqlite",  # as the first process, `sleep` ignores SIGTERM
             volumes={self.volume.name: {"bind": self.place, "mode": "rw"}},
             labels={**self.recipe["labels"], **labels},
         )
@@ -138,3 +139,9 @@ def test_a_recipe_dumps_restores_and_proves(node, databases, name):
     restore_volume.restore_volume(node.repository, node.client, database.volume.name, Wanted(force=True), node.places)
     assert database.ask(COUNT) == str(ROWS)
     assert node.run(only=[database.group])["ok"]
+    # On a new board, where no container exists.
+    database.container.remove(force=True)
+    database.volume.remove()
+    restore_volume.restore_volume(node.repository, node.client, database.volume.name, Wanted(), node.places)
+    database.start()
+    assert database.do([*CLIENTS[name], COUNT], until_it_runs=True) == str(ROWS)

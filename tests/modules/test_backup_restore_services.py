@@ -1,7 +1,11 @@
 """Restores for services of a real swarm: a dump before its service exists, into a running database, and restarts."""
 
+import functools
 import json
+import os
 import pathlib
+import subprocess
+import types
 import uuid
 
 import backup_site
@@ -16,6 +20,7 @@ from omega.backup import dump_restore, restore_node, restore_volume
 from omega.backup.pick import RestoreError
 from omega.backup.restore import Wanted
 from omega.core.polling import until
+from rpiomega.backup import restore as workstation
 
 pytestmark = [pytest.mark.cluster, pytest.mark.skipif(bool(missing()), reason=missing())]
 
@@ -169,7 +174,7 @@ def test_a_running_database_is_replaced_only_with_force_and_is_kept(node):
     app.burn()
 
 
-def test_a_service_that_restarts_on_failure_runs_again_or_is_named(node, monkeypatch):
+def test_a_service_that_restarts_on_failure_runs_again(node, daemon, monkeypatch):
     policy = docker.types.RestartPolicy("on-failure", delay=10**8)
     app = Service(node, POLITE, restart_policy=policy)
     app.run("sh", "-c", "echo saved >/data/rows")
@@ -185,4 +190,12 @@ def test_a_service_that_restarts_on_failure_runs_again_or_is_named(node, monkeyp
     until(lambda: not app.tasks(), 30)
     monkeypatch.setattr(restore_volume, "REPLACE_TIMEOUT", 1)
     assert restore(node, app.volume, force=True).stopped == [second.service.name]
+    environment = {**os.environ, "DOCKER_HOST": daemon.base_url}
+    shell = functools.partial(subprocess.run, shell=True, env=environment, capture_output=True)
+    manager = types.SimpleNamespace(name="pi1", log=None, as_root=str, run=shell)
+    monkeypatch.setattr(workstation.reach, "connected", lambda *_: manager)
+    site = types.SimpleNamespace(managers=[manager])
+    assert workstation._start(None, site, manager, second.service.name) == ""
+    assert second.run("sh", "-c", COPY["rpiomega.backup.dump"]) == "saved"
     second.service.remove()
+    assert workstation._start(None, site, manager, second.service.name)

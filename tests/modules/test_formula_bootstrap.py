@@ -39,6 +39,7 @@ def bootstrap(srv, person, tmp_path, monkeypatch):
         monkeypatch.setattr(module, "BARE", str(srv / "formula.git"))
     monkeypatch.setattr(step, "TREE", str(srv / "formula"))
     monkeypatch.setattr(step, "SITE", str(srv / "pillar/site.sls"))
+    monkeypatch.setattr(step.job_steps, "SITE_FILES", str(srv / "pillar/site-files"))
     monkeypatch.setattr(step, "MASTER_CACHE", str(tmp_path / "cache"))
     monkeypatch.setattr(service, "PENDING", str(tmp_path / "pending-{}"))
     monkeypatch.setattr(step.apt, "install", lambda board, packages: None)
@@ -81,6 +82,14 @@ def test_the_state_has_nothing_to_do_after_a_bootstrap(bootstrap, follow, srv):
     answer = follow()
     assert (answer["result"], answer["changes"]) == (True, {}), answer
     assert (srv / "formula").is_symlink()
+
+
+def test_the_master_keeps_a_private_copy_of_the_files_that_the_site_file_names(bootstrap, srv):
+    bootstrap(named={"sources.ca_bundle": "certificates"})
+    copy = srv / "pillar/site-files/sources.ca_bundle"
+    assert (copy.read_text(), copy.stat().st_mode & 0o777) == ("certificates", 0o600)
+    bootstrap()
+    assert not copy.exists()
 
 
 def test_a_bootstrap_after_the_state_has_switched_keeps_the_link(bootstrap, follow, person, srv):

@@ -196,17 +196,16 @@ def test_the_node_of_a_volume_is_the_one_that_saved_it():
 
 
 def test_a_volume_in_use_is_refused_before_the_question():
-    preview = {"in_use": ["web"], "target": "/var/lib/docker/volumes/x/_data"}
+    preview = {"in_use": ["web"], "hint": "give --force"}
     refused = restore.refusal(restore.Wanted("volume", "x"), preview)
     assert "used by web" in str(refused)
     assert "--force" in refused.cure
     assert restore.refusal(restore.Wanted("volume", "x", force=True), preview) is None
-    assert restore.refusal(restore.Wanted("volume", "x"), {**preview, "target": "container web"}) is None
 
 
 def test_a_dry_run_says_what_the_real_run_refuses(line, monkeypatch):
     found = {"what": "volume x", "snapshot": "abcdef12", "time": 0, "files": 1, "bytes": 1, "actions": ["pause web"]}
-    found |= {"in_use": ["web"], "target": "/var/lib/docker/volumes/x/_data"}
+    found |= {"in_use": ["web"], "hint": "give --force"}
     monkeypatch.setattr(restore, "run", lambda *_: found)
     words = ("volume", "x", "--node", "pi-1", "--dry-run")
     said = CliRunner().invoke(cli.main, line(*words)).output

@@ -94,7 +94,7 @@ def test_a_container_that_crashes_again_and_again_hinders_neither_backup_nor_res
     assert (paused.names, paused.problem, quiesce.pending(places.quiesced)) == ([], "", [])
 
     monkeypatch.setattr(restore_volume, "RESTARTED", 0)
-    journal = {"data": str(data), "kept": "", "made": "", "inode": data.stat().st_ino, "begun": "now"}
+    journal = {"data": str(data), "kept": "", "made": "", "staging": "", "inode": data.stat().st_ino, "begun": "now"}
     (tmp_path / "state/restores").mkdir(parents=True)
     (tmp_path / "state/restores/db.json").write_text(json.dumps(journal))
     assert "volume db has its data now" in restore_volume.finish(client, "db", places)

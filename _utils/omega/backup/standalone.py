@@ -52,7 +52,7 @@ def describe(client: DockerClient, container_id: str) -> dict[str, Any]:
             "config": {key: config.get(key) for key in _CONFIG},
             "host_config": {key: host.get(key) for key in _HOST_CONFIG},
             "stop_timeout": config.get("StopTimeout") or 0,
-            "mounts": [_mount(one, requested.get(one["Destination"], {}), pid) for one in shown["Mounts"]],
+            "mounts": [_mount(one, requested.get(one["Destination"], {})) for one in shown["Mounts"]],
             "files": list(_secrets(pid)),
             "program": _program(pid),
             "ports": _ports(pid),
@@ -114,10 +114,13 @@ def clear(client: DockerClient, scratch: str) -> None:
             client.api.remove_container(row["Id"], v=True, force=True)
 
 
-def _mount(mount: Mapping[str, Any], requested: Mapping[str, Any], pid: int) -> dict[str, Any]:
+def _mount(mount: Mapping[str, Any], requested: Mapping[str, Any]) -> dict[str, Any]:
     found = {"type": mount["Type"], "source": mount.get("Name") or mount["Source"], "target": mount["Destination"]}
     found.update(read_only=not mount["RW"], subpath=(requested.get("VolumeOptions") or {}).get("Subpath") or "")
-    return {**found, **_owner(os.stat(f"/proc/{pid}/root{mount['Destination']}"))}
+    try:
+        return {**found, **_owner(os.stat(os.path.normpath(os.path.join(mount["Source"], found["subpath"]))))}
+    except OSError:  # a tmpfs, or a volume of a plugin
+        return {**found, "uid": 0, "gid": 0, "mode": stat.S_IFDIR | 0o755}
 
 
 def _owner(found: os.stat_result) -> dict[str, int]:
