@@ -53,10 +53,10 @@ class Cluster:
 
     def apply(self, states=""):
         """Apply states, by default all, on all nodes at once; return node -> state id -> result."""
-        start, command = time.monotonic(), f"sudo salt --out=json --static '*' state.apply {states}"
+        start, command = time.monotonic(), f"sudo salt --out=json --static --timeout=600 '*' state.apply {states}"
         text = remote.run(self.lab, self.master, command, demo.APPLY_BOUND, check=False)
         print(f"$ {command}   # {time.monotonic() - start:.0f} s")
-        return json.loads(text)
+        return dict.fromkeys(self.names, "no answer") | json.loads(text)
 
     def edit_site(self, **sections):
         """Change the site file, as its owner does: `edit_site(docker={"version": "28.5.2"})`."""

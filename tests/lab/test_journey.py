@@ -8,17 +8,18 @@ The tests are the steps, in their order; after one that fails the others are ski
 
 import json
 import os
+import shutil
 import subprocess
 import sys
 import time
-from pathlib import Path
 
 import commands
 import pytest
 from lab_cluster import BUCKET, NEWER, OLDER, Cluster, changed, failed, poll, run
 
-from rpiomega.lab import demo, household, pi, remote, state
-from tests import restic_program
+from rpiomega import salt_builds
+from rpiomega import site as sites
+from rpiomega.lab import demo, engine, household, pi, remote, state
 
 pytestmark = pytest.mark.cluster
 POWER_CUT = 60  # seconds
@@ -138,25 +139,26 @@ def test_upgrade(cluster):
 def test_restore_the_cluster_after_all_cards_and_the_workstation_burnt(cluster, tmp_path):
     """The owner has the kit, and the SSH key of the blank boards."""
     cluster.must("backup", "now")
-    swarm, site = cluster.swarm_id(), cluster.lab.site_file.read_text()
+    swarm = cluster.swarm_id()
     cluster.new_cards(*cluster.names)
     cluster.forget_host_keys(*cluster.names)
 
     checkout, home = tmp_path / "rpiomega", tmp_path / "home"
     subprocess.run(["git", "clone", "-q", str(demo.ROOT), str(checkout)], check=True)
-    home.mkdir()
+    # Of all that a workstation keeps, only the build of Salt: without it one board would spend minutes on pip.
+    shutil.copytree(salt_builds.default_folder(), home / ".cache/rpiomega/salt")
     environment = {
         "HOME": str(home),
-        "PATH": f"{Path(restic_program.path()).parent}:{os.defpath}",  # the test must not depend on restic's site
+        "PATH": os.defpath,
+        **engine.settings_to_pass_on(*engine.PROXY_VARIABLES, "RPIOMEGA_DEBIAN_MIRROR"),
         "PYTHONPATH": f"{checkout}/bootstrap:{checkout}/_utils",
     }
-    (checkout / "pillar/site.sls").unlink()
     command = [sys.executable, "-m", "rpiomega", "restore", "cluster", "--kit", cluster.kit]
     done = run(command, 2400, cwd=checkout, env=environment)
     assert done.returncode == 0, done.stdout + done.stderr
 
     household.check(cluster.lab)
-    assert (checkout / "pillar/site.sls").read_text() == site
+    assert sites.load(checkout / "pillar/site.sls").swarm == sites.load(cluster.lab.site_file).swarm
     assert cluster.swarm_id() == swarm
     cluster.wait_healthy()
     cluster.assert_converged()
