@@ -51,7 +51,9 @@ def test_the_timers_of_backups_run_at_the_sites_times(host, site, node):
     for name, active in (("backup", True), ("backup-drill", drill), ("backup-forget", master)):
         timer = host.service(f"rpiomega-{name}.timer")
         assert timer.is_running == active, f"rpiomega-{name}.timer is {'not ' if active else ''}active"
-        assert timer.is_enabled == active, f"rpiomega-{name}.timer is {'not ' if active else ''}enabled"
+        # testinfra's is_enabled raises for a unit that does not exist.
+        enabled = host.run("systemctl is-enabled %s", timer.name).stdout.strip() == "enabled"
+        assert enabled == active, f"rpiomega-{name}.timer is {'not ' if active else ''}enabled"
     manager = "manager" in node["roles"]
     running = host.service("rpiomega-stopping").is_running
     assert running == manager, f"rpiomega-stopping.service is {'not ' if manager else ''}active"
