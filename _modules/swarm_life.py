@@ -12,6 +12,7 @@ from omega.core import execution
 from omega.core import pillar as salt_pillar
 from omega.core.errors import KindOfFailure
 from omega.life import drain as life_drain
+from omega.life import pinning
 from omega.life import rebalance as life_rebalance
 from omega.life.volume.move import Mover
 from omega.life.volume.orders import Orders
@@ -138,9 +139,9 @@ def rebalance(all=False, timeout=600, test=False, base_url=None):
 def end_maintenance(base_url=None):
     """
     Give nodes back to service whose maintenance is over, or that were not ready at `swarm.undrain` and are now. Start
-    services that were stopped to move a volume, if that move has been interrupted, and services of the site's stacks
-    with `restart_policy: on-failure` that a reboot has stopped after more than an hour. The managers' schedule calls
-    this; it may be called at any time.
+    services again: those of an interrupted move of a volume, those whose missing data has been restored, and those of
+    the site's stacks with `restart_policy: on-failure` that a reboot has stopped after more than an hour. The managers'
+    schedule calls this; it may be called at any time.
 
     :param base_url: the engine's socket; default `swarm.docker_url` of the minion's configuration, then the local one
     :return: names of the nodes that are back
@@ -155,8 +156,10 @@ def end_maintenance(base_url=None):
     try:
         engine = _engine(base_url)
         settle_due(engine, _store())
-        for stack in _stacks() if engine.local().control else ():
-            restart_stopped(engine, stack, SERVER_LIFETIME)
+        if engine.local().control:
+            pinning.confirm(engine, _store(), pinning.Peers.of_minion(globals()))
+            for stack in _stacks():
+                restart_stopped(engine, stack, SERVER_LIFETIME)
     finally:  # also if a service cannot be started: that must not keep a node in maintenance
         back = swarm_maintenance.end_due(_engine(base_url), _store())
     return back

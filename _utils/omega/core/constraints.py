@@ -58,7 +58,7 @@ def names(constraint: str, raw: Mapping[str, Any]) -> str:
     return parsed[1].casefold() if parsed and found else ""
 
 
-def of(spec: Mapping[str, Any]) -> list[str]:
+def constraints_of(spec: Mapping[str, Any]) -> list[str]:
     """Return the placement constraints of a service's decoded spec."""
     return list((spec["TaskTemplate"].get("Placement") or {}).get("Constraints") or [])
 
@@ -70,7 +70,7 @@ def owners_pin(spec: Mapping[str, Any], nodes: Iterable[Mapping[str, Any]]) -> b
 
     :param nodes: decoded, all of the swarm
     """
-    parsed = [match for match in map(_CONSTRAINT.match, of(spec)) if match and match[2] == "=="]
+    parsed = [match for match in map(_CONSTRAINT.match, constraints_of(spec)) if match and match[2] == "=="]
     if any(match[1].casefold() in _IDENTITY and "/" not in match[3] for match in parsed):
         return True
     labels = [match[0] for match in parsed if ".labels." in match[1] and ".labels.rpiomega." not in match[1]]

@@ -16,6 +16,8 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any
 
+from omega.core.constraints import constraints_of
+
 VOLUME, ANONYMOUS, BIND = "volume", "anonymous", "bind"
 # The owner's label of a service: `disposable`, `shared`, or for single mounts `disposable:/cache, shared:/mnt/nas`.
 LABEL = "rpiomega.data"
@@ -169,8 +171,7 @@ def is_node_label(key: str) -> bool:
 
 def pinned_labels(spec: Mapping[str, Any]) -> list[str]:
     """Return the keys of the node labels of data to which a service is constrained."""
-    constraints = ((spec.get("TaskTemplate") or {}).get("Placement") or {}).get("Constraints") or []
-    return [key for key in map(label_of, constraints) if key]
+    return [key for key in map(label_of, constraints_of(spec)) if key]
 
 
 def label_of(constraint: str) -> str:
@@ -192,8 +193,8 @@ def missing_hint(data: Data, node: str) -> str:
     """Return the next steps for data that is not on its node."""
     create = f"mkdir -p {data.path}" if data.path else f"docker volume create {data.source}"
     return (
-        f"`rpiomega restore volume {data.source} --node {node}`, or to start empty, on {node}: `sudo {create}`; then "
-        "on the master: `sudo salt '*' swarm.reconcile_nodes`"
+        f"`rpiomega restore volume {data.source} --node {node}`, or to start empty, on {node}: `sudo {create}`; its "
+        "services start within 5 minutes, or at the next apply"
     )
 
 

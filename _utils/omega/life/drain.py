@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any
 
 from omega.consul import servers
 from omega.consul.client import ConsulError
+from omega.core.constraints import constraints_of
 from omega.core.polling import NotYet, TimedOut, until, until_clear
 from omega.life import plan as decisions
 from omega.life import view as views
@@ -163,7 +164,7 @@ class Drain:
             self.engine.update_service(service.id, maintenance.unconstrained(ours))
             return True
         # Update it again if its owner has deployed it meanwhile, which removes our constraint.
-        again = before is not None and service.placeable and ours not in maintenance.constraints(service.spec)
+        again = before is not None and service.placeable and ours not in constraints_of(service.spec)
         if again or before is None and len(self._updates) < AT_ONCE:
             self._updates[service.id] = service.started_update
             self.engine.update_service(service.id, maintenance.constrained(ours) if service.placeable else _renewed)

@@ -87,8 +87,9 @@ class Pinning:
         specs = [placement.with_named_volumes(spec) for spec in specs]
         view = views.look(self.engine)
         groups = placement.groups(specs, view)
+        servers = [spec for spec in specs if not any("Job" in mode for mode in spec["Mode"])]
         self.warnings = [
-            _unkept(spec, one) for spec in specs for one in service_data.of_service(spec) if not one.source
+            _unkept(spec, one) for spec in servers for one in service_data.of_service(spec) if not one.source
         ]
         self._pins = {name: data for group in groups for name, data in group.pins.items()}
         self._labels, self._create = {}, {}

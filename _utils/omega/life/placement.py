@@ -13,6 +13,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from omega.core import constraints, dockerd, service_data
+from omega.core.constraints import constraints_of
 from omega.core.service_data import ANONYMOUS, BIND, DISPOSABLE, HERE, LABEL, MISSING, SHARED, VOLUME, Data
 from omega.docker.local_data import DATA
 from omega.life import places
@@ -85,7 +86,7 @@ def with_named_volumes(spec: Spec) -> Spec:
 
 def pinned(spec: Spec, data: Iterable[Data]) -> Spec:
     """Return a spec with the constraints of this data after its own."""
-    wanted = list(dict.fromkeys([*constraints.of(spec), *sorted(one.constraint for one in data)]))
+    wanted = list(dict.fromkeys([*constraints_of(spec), *sorted(one.constraint for one in data)]))
     return maintenance.placed(spec, wanted) if wanted else spec
 
 
@@ -271,7 +272,7 @@ def _pinned_to(data: Data, view: View) -> list[str]:
 def _unmet(group: Group, node_id: str, view: View) -> str:
     """Return a constraint of the owner that the node does not meet, with its service; "" if it meets all."""
     for spec in group.specs:
-        for constraint in constraints.of(spec):
+        for constraint in constraints_of(spec):
             if not constraints.meets(constraint, view.raw[node_id]):
                 return f"`{constraint}` of service {spec['Name']}"
     return ""

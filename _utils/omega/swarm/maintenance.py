@@ -22,6 +22,7 @@ from typing import Any
 from omega.consul import lock as consul_lock
 from omega.consul.client import Client, ConsulError, Entry
 from omega.consul.lock import Lock
+from omega.core.constraints import constraints_of
 from omega.core.polling import until_clear
 from omega.swarm import owner
 from omega.swarm.api import Change, Engine, Node, SwarmError
@@ -201,11 +202,6 @@ def resting(nodes: Iterable[Node]) -> set[str]:
     return {node.id for node in nodes if node.labels.get(labels.MAINTENANCE) == node.id}
 
 
-def constraints(spec: dict[str, Any]) -> list[str]:
-    """Return the placement constraints of a service's decoded spec."""
-    return list((spec["TaskTemplate"].get("Placement") or {}).get("Constraints") or [])
-
-
 def constrained(constraint: str) -> Change:
     """
     Return the change that adds a placement constraint to a service's spec. A spec without `Placement` is not changed:
@@ -213,7 +209,7 @@ def constrained(constraint: str) -> Change:
     """
 
     def change(spec: dict[str, Any]) -> dict[str, Any]:
-        found = constraints(spec)
+        found = constraints_of(spec)
         unplaced = "Placement" not in spec["TaskTemplate"]
         return spec if unplaced or constraint in found else placed(spec, [*found, constraint])
 
@@ -224,7 +220,7 @@ def unconstrained(*unwanted: str) -> Change:
     """Return the change that takes these constraints out of a service's spec."""
 
     def change(spec: dict[str, Any]) -> dict[str, Any]:
-        found = constraints(spec)
+        found = constraints_of(spec)
         left = [constraint for constraint in found if constraint not in unwanted]
         return spec if left == found else placed(spec, left)
 
@@ -319,7 +315,7 @@ def _stay(engine: Engine, lock: Lock, node_id: str) -> None:
     constraint `here`: then the engine keeps the old task.
     """
     for service in engine.services():
-        if away(node_id) not in constraints(service["Spec"]):
+        if away(node_id) not in constraints_of(service["Spec"]):
             continue
         tasks = engine.listed("tasks", {"service": service["ID"], "desired-state": "running"})
         running = {task.get("NodeID") for task in tasks if task["Status"]["State"] == "running"}
@@ -348,7 +344,7 @@ def _release(engine: Engine, lock: Lock, node_id: str) -> None:
     """Take the constraints of a node's maintenance out of all services; no task is restarted by that."""
     unwanted = away(node_id), here(node_id)
     for service in engine.services():
-        if set(unwanted) & set(constraints(service["Spec"])):
+        if set(unwanted) & set(constraints_of(service["Spec"])):
             lock.check()
             with unless_removed():
                 engine.update_service(service["ID"], unconstrained(*unwanted))
@@ -367,7 +363,7 @@ def unless_removed() -> Iterator[None]:
 def _waiting(engine: Engine, node_id: str) -> dict[str, str]:
     """{ID: name} of the services that wait for a node."""
     services = engine.services()
-    return {one["ID"]: one["Spec"]["Name"] for one in services if here(node_id) in constraints(one["Spec"])}
+    return {one["ID"]: one["Spec"]["Name"] for one in services if here(node_id) in constraints_of(one["Spec"])}
 
 
 def _unassigned(engine: Engine, node: Node, services: dict[str, str]) -> str:

@@ -10,6 +10,7 @@ from collections.abc import Collection, Iterator
 from typing import TYPE_CHECKING, Any
 
 from omega.core import dockerd
+from omega.core.constraints import constraints_of
 from omega.core.mask import HIDDEN, masked
 from omega.docker import marks
 from omega.swarm import maintenance
@@ -34,8 +35,8 @@ def held(spec: dict[str, Any]) -> str:
 def _owners(spec: dict[str, Any], scaled: bool, resting: Collection[str]) -> dict[str, Any]:
     """Return a spec without what this project has changed for a while; `scaled`: its replicas are not the owner's."""
     spec = {"TaskTemplate": {}, **spec}  # of one that was removed meanwhile nothing is left
-    kept = [one for one in maintenance.constraints(spec) if not maintenance.of_any(one, resting)]
-    made = maintenance.placed(spec, kept) if kept != maintenance.constraints(spec) else dict(spec)
+    kept = [one for one in constraints_of(spec) if not maintenance.of_any(one, resting)]
+    made = maintenance.placed(spec, kept) if kept != constraints_of(spec) else dict(spec)
     made["Labels"] = {name: value for name, value in (spec.get("Labels") or {}).items() if name not in marks.WHY}
     if scaled:
         made.pop("Mode", None)

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any, Protocol
 
 from omega.consul import lock as consul_lock
 from omega.core import dockerd
+from omega.core.constraints import constraints_of
 from omega.swarm import maintenance
 from omega.swarm.api import Change, Engine, SwarmError, describe
 from omega.swarm.record import PREFIX, Store
@@ -157,7 +158,7 @@ class Present(Stack):
         resting = maintenance.resting(nodes.values())
         for service in self.engine.listed("services", {"label": f"{diff.NAMESPACE}={self.name}"}):
             name, why = service["Spec"]["Name"], diff.held(service["Spec"])
-            node_id = maintenance.awaited(maintenance.constraints(service["Spec"]), resting)
+            node_id = maintenance.awaited(constraints_of(service["Spec"]), resting)
             if node_id:
                 node = nodes[node_id].hostname or node_id
                 raise SwarmError(

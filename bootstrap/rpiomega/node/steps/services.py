@@ -6,6 +6,7 @@ import dataclasses
 from typing import Any
 
 from omega.core import constraints, dockerd, service_data
+from omega.core.constraints import constraints_of
 from rpiomega.node import answers, api, job_steps
 from rpiomega.node.board import Board
 from rpiomega.node.step import Diff, Step, StepError
@@ -63,7 +64,7 @@ def service(one: dict[str, Any], tasks: list[dict[str, Any]], nodes: list[dict[s
     own = sorted((task for task in tasks if task["ServiceID"] == one["ID"]), key=lambda task: task["CreatedAt"])
     running = [task["NodeID"] for task in own if task["Status"]["State"] == task["DesiredState"] == "running"]
     errors = [task["Status"]["Err"] for task in own if task["Status"].get("Err")]
-    awaits = (constraint[len(AWAITS) :] for constraint in constraints.of(spec) if constraint.startswith(AWAITS))
+    awaits = (constraint[len(AWAITS) :] for constraint in constraints_of(spec) if constraint.startswith(AWAITS))
     pins, everywhere = service_data.pinned_labels(spec), service_data.is_global(spec)
     return answers.Service(
         running=len([node for node in running if node not in down]),
