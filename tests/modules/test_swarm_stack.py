@@ -70,7 +70,7 @@ def site(tmp_path_factory):
 
 @pytest.fixture(scope="module")
 def minions(site):
-    return {name: Minion(site, name) for name in MANAGERS}
+    return {name: Minion(site, name, file_client="remote") for name in MANAGERS}
 
 
 engine = stack_site.engine
@@ -113,6 +113,7 @@ def test_managers_at_once_deploy_a_stack_once_as_predicted_and_no_more_after(sit
         "network web_default": {"old": None, "new": "present"},
         "config web_conf": {"old": None, "new": "present"},
         "secret web_sec": {"old": None, "new": "present"},
+        "volume web_data": {"old": None, "new": "pi1"},
     }
     with ThreadPoolExecutor(2) as pool:
         results = list(pool.map(lambda name: deploy(minions[name], "web", **wanted), MANAGERS))

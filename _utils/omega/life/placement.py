@@ -202,7 +202,8 @@ def choose(group: Group, view: View, survey: Survey, taken: Sequence[tuple[Group
         lacking = {one.label for one in folders} - {*survey.found.get(node_id, ())}
         labels = {*filter(service_data.is_node_label, view.nodes[node_id].labels)}
         labels |= {one.label for other, at in taken if at == node_id for one in other.data}
-        silent, free = node_id not in survey.found, survey.free.get(node_id, 0)
+        # In whole GiB, so that a dry run names the same node as the deployment after it.
+        silent, free = node_id not in survey.found, survey.free.get(node_id, 0) >> 30
         return silent, len(lacking - creatable), len(lacking), len(labels), -free, view.nodes[node_id].hostname
 
     return min(able, key=rank)
