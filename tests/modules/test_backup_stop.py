@@ -63,6 +63,7 @@ def test_a_worker_has_a_service_on_another_node_stopped_and_started(swarm):
     back_within(swarm, service, 2, 30)
 
 
+@pytest.mark.long
 def test_the_site_file_asks_for_a_service_without_a_label(swarm):
     service = swarm.service("db", labels={})
     with pytest.raises(AssertionError, match="no service of the swarm that uses it asks for the mode `stop`"):
@@ -98,6 +99,7 @@ def test_two_nodes_take_turns(swarm):
 # -- somebody dies ------------------------------------------------------------------------------------------
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("after", [0.3, 0.8, 1.2, 2.0, 4.0])
 def test_a_requester_killed_at_any_moment_leaves_no_service_stopped(swarm, after):
     service = swarm.service("db")
@@ -116,6 +118,7 @@ def test_a_requester_killed_while_it_reads_is_noticed_by_its_session(swarm):
     until(lambda: swarm.answer("pi4").state == "over", 10, "the end")
 
 
+@pytest.mark.long
 def test_another_manager_goes_on_for_one_that_lost_its_power(swarm):
     service = swarm.service("db")
     process = swarm.request("db", node="pi4")
@@ -130,6 +133,7 @@ def test_another_manager_goes_on_for_one_that_lost_its_power(swarm):
         swarm.site.dockerds[leader].start()
 
 
+@pytest.mark.long
 def test_all_at_once_the_programs_begin_again_and_find_the_service(swarm):
     service = swarm.service("db")
     process = swarm.request("db", node="pi4")
@@ -142,6 +146,7 @@ def test_all_at_once_the_programs_begin_again_and_find_the_service(swarm):
     back_within(swarm, service, 2, 30)
 
 
+@pytest.mark.long
 def test_consul_gone_before_the_request_means_that_nothing_is_stopped(swarm):
     service = swarm.service("db")
     asking = ask.stopped(swarm.consul("pi4"), "pi4", ["db"], [], 60)
@@ -150,6 +155,7 @@ def test_consul_gone_before_the_request_means_that_nothing_is_stopped(swarm):
     assert swarm.replicas(service) == 2
 
 
+@pytest.mark.long
 def test_a_service_is_started_when_its_time_is_over_although_consul_is_gone(swarm):
     service = swarm.service("db")
     client = swarm.consul("pi4")
@@ -172,6 +178,7 @@ def test_replicas_that_the_owner_sets_meanwhile_stay_and_the_backup_says_so(swar
     back_within(swarm, service, 3, 30)
 
 
+@pytest.mark.long
 def test_an_update_of_the_service_meanwhile_stays(swarm):
     service = swarm.service("db")
     process = swarm.request("db", node="pi4")
@@ -192,6 +199,7 @@ def test_a_worker_writes_its_own_request_and_nothing_else(swarm):
         assert caught.value.kind == "denied"
 
 
+@pytest.mark.long
 def test_what_a_worker_writes_there_stops_no_program_and_no_service(swarm):
     service = swarm.service("db")
     client = swarm.consul("pi4")
@@ -207,6 +215,7 @@ def test_what_a_worker_writes_there_stops_no_program_and_no_service(swarm):
 # -- worse luck ---------------------------------------------------------------------------------------------
 
 
+@pytest.mark.long
 def test_a_rollback_to_the_spec_of_the_backup_does_not_leave_it_stopped(swarm):
     service = swarm.service("db")
     finish(swarm.request("db", node="pi4"))
@@ -215,6 +224,7 @@ def test_a_rollback_to_the_spec_of_the_backup_does_not_leave_it_stopped(swarm):
     back_within(swarm, service, 2)
 
 
+@pytest.mark.long
 def test_a_manager_that_was_frozen_meanwhile_does_no_harm_when_it_goes_on(swarm):
     service = swarm.service("db")
     frozen = [swarm.programs["pi1"], swarm.programs["pi3"]]
@@ -231,6 +241,7 @@ def test_a_manager_that_was_frozen_meanwhile_does_no_harm_when_it_goes_on(swarm)
     back_within(swarm, service, 2)
 
 
+@pytest.mark.long
 def test_the_node_and_all_managers_killed_at_random_moments(swarm):
     service, moments = swarm.service("db"), random.Random(13)
     for turn in range(6):
@@ -247,6 +258,7 @@ def test_the_node_and_all_managers_killed_at_random_moments(swarm):
         swarm.start()
 
 
+@pytest.mark.long
 def test_consul_that_does_not_answer_for_a_while_costs_at_most_the_backup(swarm):
     service = swarm.service("db")
     process = swarm.request("db", node="pi4")

@@ -362,6 +362,7 @@ def test_f38_what_a_node_writes_into_its_own_key_stops_no_other_node(site, kv):
 # -- reinstalled boards ---------------------------------------------------------------------------------------
 
 
+@pytest.mark.long
 def test_f25_reinstalled_boards_get_their_labels_back_and_their_old_entries_go(site, kv, tmp_path):
     """On the way pi4 gets to know a join token that is rotated before it has used it (F39)."""
     for name, drained in (("pi3", "active"), ("pi4", "pause")):
