@@ -17,7 +17,7 @@ from omega.swarm.api import local_of
 from omega.swarm.check import host_problems
 
 pytestmark = [
-    pytest.mark.cluster,
+    pytest.mark.long,
     pytest.mark.skipif(
         os.geteuid() != 0 or not shutil.which("containerd") or not shutil.which("dockerd"),
         reason="needs root, containerd",

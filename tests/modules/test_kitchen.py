@@ -14,7 +14,7 @@ import yaml
 
 from rpiomega.site import load
 
-pytestmark = pytest.mark.cluster
+pytestmark = pytest.mark.long
 
 ROOT = pathlib.Path(__file__).resolve().parents[2]
 SALT_CALL = pathlib.Path(sys.executable).parent / "salt-call"

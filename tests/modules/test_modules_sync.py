@@ -9,7 +9,7 @@ import sys
 import commands
 import pytest
 
-pytestmark = pytest.mark.cluster
+pytestmark = pytest.mark.long
 
 ROOT = pathlib.Path(__file__).resolve().parents[2]
 SALT_CALL = pathlib.Path(sys.executable).parent / "salt-call"

@@ -9,7 +9,7 @@ import zipfile
 
 import pytest
 
-pytestmark = pytest.mark.cluster
+pytestmark = pytest.mark.long
 
 
 @pytest.fixture

@@ -16,7 +16,7 @@ from rpiomega.node.steps import cluster
 from rpiomega.site.schema import Site
 from rpiomega.status import judge, picture
 
-pytestmark = [pytest.mark.cluster, pytest.mark.skipif(bool(missing()), reason=missing() or "runs")]
+pytestmark = [pytest.mark.long, pytest.mark.skipif(bool(missing()), reason=missing() or "runs")]
 NAMES = ("pi1", "pi2", "pi3")
 
 

@@ -134,7 +134,7 @@ def test_g04_a_worker_token_rotated_by_hand_is_published_by_the_manager_that_wai
     assert "SWMTKN" not in json.dumps(list(results.values())) + site.logs()
 
 
-@pytest.mark.cluster
+@pytest.mark.long
 def test_a_manager_that_comes_later_is_promoted_when_a_manager_looks(site, kv):
     first = site.apply("pi1", gather_timeout=2)["pi1"]
     assert first["result"] is True
@@ -246,7 +246,7 @@ def test_consul_that_lost_its_keys_gets_the_same_swarm_recorded_again(formed, kv
     assert {kv.get(RECORD).json()["cluster_id"]} == own
 
 
-@pytest.mark.cluster
+@pytest.mark.long
 def test_a_new_manager_does_not_initialise_beside_an_unrecorded_swarm(formed, kv):
     kv.delete(PREFIX, recurse=True)
     formed.dockerds["pi3"].wipe()
@@ -279,7 +279,7 @@ def test_f20_a_blocked_port_is_named(formed):
     assert formed.dockerds["pi4"].info()["LocalNodeState"] == "inactive"
 
 
-@pytest.mark.cluster
+@pytest.mark.long
 def test_f28_another_swarm_is_refused_with_both_ids(formed, kv):
     pi4 = formed.dockerds["pi4"]
     pi4.wipe()
@@ -468,7 +468,7 @@ def test_a_run_that_consul_did_not_hear_at_first_is_seen_later(site, kv, consul)
 # -- roles ------------------------------------------------------------------------------------------------
 
 
-@pytest.mark.cluster
+@pytest.mark.long
 def test_a_role_changed_in_the_site_is_carried_out_both_ways(formed):
     formed.set_role("pi3", "worker")
     ahead, done = formed.apply("pi3", test=True)["pi3"], formed.apply("pi3")["pi3"]
