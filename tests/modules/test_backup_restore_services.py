@@ -146,7 +146,7 @@ def test_a_restore_that_fails_leaves_no_volume(node, monkeypatch, mode):
     def damaged(*_):
         raise RestoreError("damaged", "by the test")
 
-    monkeypatch.setattr(restore_volume, "_verify", damaged)
+    monkeypatch.setattr(restore_volume, "_mismatches", damaged)
     monkeypatch.setattr(dump_restore, "ACCEPT_TIMEOUT", 0)
     assert [one["name"] for one in restore_all(node)["left"] if one["failed"]] == [f"volume {app.volume}"]
     assert inventory(node) == before

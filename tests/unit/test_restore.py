@@ -215,12 +215,12 @@ def test_a_dry_run_says_what_the_real_run_refuses(line, monkeypatch):
 
 def test_a_second_replace_restores_only_what_failed():
     """What came back in the first has been used since: it is newer than the backup."""
-    assert restore.remaining({}) == restore.Wanted("node", "", force=True)
-    assert restore.remaining({"run": "", "time": 0.0, "failed": []}) == restore.Wanted("node", "", force=True)
+    assert restore.remaining({}) == restore.Wanted("node", "")
+    assert restore.remaining({"run": "", "time": 0.0, "failed": []}) == restore.Wanted("node", "")
     assert restore.remaining({"run": "r", "time": 5.5, "failed": []}) is None
     failed = ["/home/a b", "volume db", "volume:web"]
     assert restore.remaining({"run": "r", "time": 5.5, "failed": failed}) == restore.Wanted(
-        "node", "", at=5.5, force=True, only=failed
+        "node", "", at=5.5, only=failed
     )
 
 
