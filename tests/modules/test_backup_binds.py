@@ -157,6 +157,18 @@ def test_a_disk_is_restored_in_place_also_after_an_interruption_and_is_missed_wi
     assert refused.value.kind == "mounted" and not disk.exists()
 
 
+def test_the_dump_of_a_bind_mount_becomes_its_folder_again_on_a_blank_board(node):
+    app = filled(node.root / "srv/db", "saved\n")
+    os.chown(app, 1000, 1001)
+    commands = {"": "dump", ".dump": "read a </0/data; echo $a", ".restore": "read a; echo $a >/0/data"}
+    container = user(node, app, **{f"rpiomega.backup{key}": value for key, value in commands.items()})
+    assert entry(node.run(), f"volume:{app}")["mode"] == "dump"
+    container.remove(force=True)
+    shutil.rmtree(app.parent)
+    assert not [one for one in restored_node(node)["left"] if one["failed"]]
+    assert ((app / "data").read_text(), app.stat().st_uid, os.listdir(app.parent)) == ("saved\n", 1000, ["db"])
+
+
 def test_a_drill_checks_the_sqlite_database_in_a_bind_mount(node):
     app = filled(node.root / "srv/app")
     with contextlib.closing(sqlite3.connect(app / "app.db")) as database:

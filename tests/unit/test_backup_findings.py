@@ -221,6 +221,14 @@ def test_a_mistyped_label_is_a_warning_beside_the_size_of_what_was_saved(board):
     assert (seen.severity, seen.what) == ("warning", f"volume:wiki: {said}")
 
 
+def test_skipped_data_is_a_finding_unless_the_owner_chose_it(board):
+    chosen = {"name": "volume:cache", "why": "not to be saved (`no`)", "hint": ""}
+    state(board, {**GOOD, "skipped": [chosen]})
+    assert "backup-skipped" not in found(board)
+    state(board, {**GOOD, "skipped": [chosen, {"name": "volume:/mnt/nas", "why": "on another machine", "hint": "x"}]})
+    assert "/mnt/nas" in found(board)["backup-skipped"].what
+
+
 def test_the_time_for_which_a_service_was_stopped_is_shown():
     group = {"name": "volume:db", "mode": "stop", "ok": True, "files": 1, "stopped": ["db"], "stopped_seconds": 12.34}
     last = {**GOOD, "groups": [group]}

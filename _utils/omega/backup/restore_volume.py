@@ -138,12 +138,12 @@ def finish(client: DockerClient, name: str, places: Places) -> str:
             files.remove_tree(folder)
         files.remove(path)
         return f"undo the restore of {noted['begun']} that was interrupted: volume {name} is as it was before"
-    placing.move(noted["moves"] or ())
+    placing.move(noted.get("moves") or ())
     quiesce.release(client, places.quiesced)
     data, kept, made, inode = noted["data"], noted["kept"], noted["made"], noted["inode"]
     if not os.path.lexists(data) and _inode(made) == inode:
         os.rename(made, data)  # killed between the two steps of `placing.put`, or after the volume's creation
-    if _inode(data) == inode or noted["moves"] is not None:
+    if _inode(data) == inode or "moves" in noted:
         _restart(client, name, _inode(data))
         done = f"complete the restore of {noted['begun']} that was interrupted: volume {name} has its data now"
     else:
@@ -325,7 +325,7 @@ def _install(
         except OSError:
             kept = placing.kept_name(data, pick.stamp(time.time()))
     noted: dict[str, Any] = {"volume": name, "data": data, "kept": kept, "made": made, "inode": _inode(made)}
-    noted.update(staging=os.path.dirname(made), begun=pick.shown(time.time()), moves=None)
+    noted.update(staging=os.path.dirname(made), begun=pick.shown(time.time()))
     files.write(journal(places, name), json.dumps(noted), 0o600)
     try:
         with quiesce.paused(client, using(client, name), places.quiesced, "restore"):
