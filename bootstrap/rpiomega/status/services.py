@@ -38,7 +38,7 @@ def _down(picture: Picture, name: str, service: Service) -> Iterator[Finding]:
     if running >= service.desired:
         return
     what = f"service {name}: {running} of {service.desired} tasks run"
-    hint = f"on {by}: sudo docker service ps --no-trunc {name}"
+    why, hint = service.error or "the swarm reports no error", f"on {by}: sudo docker service ps --no-trunc {name}"
     node = by
     for data in (one for one in service.data if one.kind != ANONYMOUS and one.label in service.pins):
         holder = _holder(picture, data)
@@ -53,10 +53,11 @@ def _down(picture: Picture, name: str, service: Service) -> Iterator[Finding]:
             hint = service_data.missing_hint(data, node)
         else:
             continue
+        why = "it does not start without its data"
         break
     # One that moves off a node in maintenance may have no task for a moment.
     severity = "warning" if running or picture.maintenance and node == by else "error"
-    yield Finding(node, "service", severity, what, service.error or "it answers less, or not at all", hint)
+    yield Finding(node, "service", severity, what, why, hint)
 
 
 def _unpinned(picture: Picture, name: str, service: Service) -> Iterator[Finding]:

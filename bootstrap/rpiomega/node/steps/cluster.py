@@ -123,7 +123,7 @@ def _b2(command: str) -> str:
 
 
 def _node(node: dict[str, Any]) -> answers.SwarmNode:
-    manager = node.get("ManagerStatus") or {}
+    manager, labels = node.get("ManagerStatus") or {}, node.get("Spec", {}).get("Labels") or {}
     return answers.SwarmNode(
         id=node["ID"],
         # A node that has joined and not yet reported has no description.
@@ -133,9 +133,7 @@ def _node(node: dict[str, Any]) -> answers.SwarmNode:
         # A reinstalled board answers at the address of its stale entry, so the engine still calls that one reachable.
         reachable=manager.get("Reachability") == "reachable" and node["Status"]["State"] != "down",
         leader=bool(manager.get("Leader")),
-        data={
-            key: value for key, value in (node["Spec"].get("Labels") or {}).items() if service_data.is_node_label(key)
-        },
+        data={key: value for key, value in labels.items() if service_data.is_node_label(key)},
     )
 
 
