@@ -115,6 +115,8 @@ def test_services_are_pinned_with_their_data_and_the_others_are_left_alone(swarm
         pinned = [name for name in stack["services"] if swarm.service(f"a_{name}").pinned]
         assert pinned == ["db", "report", "photos"]
         assert swarm.deploy("a", stack)["changes"] == {}
+        stack["services"]["own"]["deploy"]["placement"]["constraints"] = ["node.hostname == pi3"]
+        assert (swarm.deploy("a", stack, wait=True)["result"], swarm.nodes("a_own")) == (False, ["pi2"])
 
 
 def test_data_that_a_node_has_already_decides_and_two_copies_are_refused(swarm):

@@ -82,10 +82,10 @@ class Pinning:
         :param specs: of the services, as the docker command sends them
         :raises SwarmError: "refused" with the next step, if it is not certain which node has some data
         """
+        view, specs = views.look(self.engine), [placement.with_named_volumes(spec) for spec in specs]
         for spec in specs:
             placement.check_label(spec)
-        specs = [placement.with_named_volumes(spec) for spec in specs]
-        view = views.look(self.engine)
+            placement.check_constraints(spec, view)
         groups = placement.groups(specs, view)
         servers = [spec for spec in specs if not any("Job" in mode for mode in spec["Mode"])]
         self.warnings = [

@@ -103,6 +103,18 @@ def check_label(spec: Spec) -> None:
             raise SwarmError("refused", cause, hint, f"service {spec['Name']}")
 
 
+def check_constraints(spec: Spec, view: View) -> None:
+    """:raises SwarmError: "refused" if the owner's new constraints take a running service away from its data"""
+    for service in (one for one in view.services.values() if one.name == spec["Name"]):
+        added = [one for one in constraints_of(spec) if one not in service.constraints]
+        for data in service_data.of_service(spec) if added and not service_data.is_global(spec) else ():
+            nodes = last_nodes(service, data) & view.nodes.keys()
+            if len(nodes) == 1 and not all(constraints.meets(one, view.raw[min(nodes)]) for one in added):
+                cause = f"its new constraint excludes {_names(nodes, view)}, which has its {data}"
+                hint = f"move the data first (docs/data.md), or start empty: `docker service rm {service.name}`"
+                raise SwarmError("refused", cause, hint, f"service {service.name}")
+
+
 def groups(specs: Sequence[Spec], view: View) -> list[Group]:
     """Return the groups of a stack's services that need constraints. `specs`: after `with_named_volumes`."""
     specs = [spec for spec in specs if not service_data.is_global(spec)]

@@ -90,7 +90,7 @@ def _copies(picture: Picture) -> Iterator[Finding]:
     for volume, services in sorted(users.items()):
         data = Data(VOLUME, volume)
         having = {name for name, facts in picture.facts.items() if volume in facts.volumes}
-        holder = _holder(picture, data)
+        holder = _holder(picture, data) if any(data.label in one.pins for one in services) else None
         used = {node.name for one in services for node in _entries(picture, one.nodes)} | (
             {holder.name} if holder else set()
         )
