@@ -1,6 +1,7 @@
 """A board's address: refused, taken back, lost with the power, and moved - on virtual Pis of every network stack.
 
-`make test` takes NetworkManager on trixie, `make lab-stacks` all. RPIOMEGA_STACKS: "stack-release ..." or "all".
+`make test-long` takes NetworkManager on trixie, `make lab-stacks` all.
+RPIOMEGA_STACKS: "stack-release ..." or "all".
 """
 
 import ipaddress

@@ -138,6 +138,7 @@ def test_a_new_revision_is_used_whole(follow, remote, tree):
     assert head(kept) == remote.first
 
 
+@pytest.mark.long
 def test_minions_learn_of_a_changed_file_whatever_its_time_stamp_says(follow, remote, tree, master):
     served = tree / "salt/one/init.sls"
 
@@ -153,6 +154,7 @@ def test_minions_learn_of_a_changed_file_whatever_its_time_stamp_says(follow, re
     assert served_hash() == hashlib.sha256(served.read_bytes()).hexdigest() != before
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("updated", [False, True])
 def test_nothing_changes_without_a_new_revision_and_it_is_quick(follow, remote, tree, master, updated):
     from omega.formula import update
@@ -170,6 +172,7 @@ def test_nothing_changes_without_a_new_revision_and_it_is_quick(follow, remote, 
     assert everything_below(tree.parent) == before
 
 
+@pytest.mark.long
 def test_two_revisions_are_kept_and_no_more(follow, remote, tree):
     commits = []
     for number in range(3):
@@ -193,6 +196,7 @@ def test_test_mode_predicts_the_change_and_writes_nothing(follow, remote, tree, 
     assert follow(test=True)["result"] is True
 
 
+@pytest.mark.long
 def test_test_mode_predicts_a_refusal(follow, remote, tree):
     remote.commit({"salt/one/init.sls": "{% if %}\n"})
     before = everything_below(tree)
@@ -227,11 +231,13 @@ def test_a_revision_that_does_not_render_for_every_node_is_not_used(follow, remo
     assert not tree.is_symlink()
 
 
+@pytest.mark.long
 def test_what_needs_an_event_or_the_master_is_not_rendered(follow, remote):
     remote.commit({"salt/reactor/joined.sls": "{{ data['node'] }}\n"})
     assert follow()["result"] is True
 
 
+@pytest.mark.long
 def test_the_next_good_revision_is_used_after_a_broken_one(follow, remote, tree):
     remote.commit({"salt/one/init.sls": "{% if %}\n"})
     follow()
@@ -248,6 +254,7 @@ def test_local_edits_stop_it(follow, remote, tree):
     assert (tree / "salt/top.sls").read_text() == "mine"
 
 
+@pytest.mark.long
 def test_a_rewritten_history_stops_it_by_default(follow, remote, tree):
     remote.commit({"salt/new.txt": "new"})
     follow()
@@ -260,6 +267,7 @@ def test_a_rewritten_history_stops_it_by_default(follow, remote, tree):
     assert head(tree) == other
 
 
+@pytest.mark.long
 def test_a_commit_made_on_the_master_stops_it(follow, remote, tree):
     git = ["git", "-C", str(tree), *remote.options]
     subprocess.run([*git, "commit", "-q", "--allow-empty", "-m", "mine"], check=True)
@@ -269,6 +277,7 @@ def test_a_commit_made_on_the_master_stops_it(follow, remote, tree):
     assert head(tree) == mine
 
 
+@pytest.mark.long
 def test_another_branch_or_tag_of_the_site_is_taken_even_if_older(follow, remote, tree):
     remote.git("tag", "-m", "v1", "v1")
     remote.git("push", "-q", remote.url, "v1")
@@ -282,6 +291,7 @@ def test_another_branch_or_tag_of_the_site_is_taken_even_if_older(follow, remote
     assert head(tree) == newer
 
 
+@pytest.mark.long
 def test_a_name_that_does_not_exist_or_is_ambiguous_is_named(follow, remote):
     refused(follow(rev="nonesuch"), "no branch or tag nonesuch")
     remote.git("tag", "main")
@@ -289,6 +299,7 @@ def test_a_name_that_does_not_exist_or_is_ambiguous_is_named(follow, remote):
     refused(follow(), "both a branch and a tag main")
 
 
+@pytest.mark.long
 def test_an_unreachable_remote_leaves_the_tree(follow, remote, tree):
     before = everything_below(tree.parent)
     shutil.move(remote.url, f"{remote.url}.away")
@@ -296,6 +307,7 @@ def test_an_unreachable_remote_leaves_the_tree(follow, remote, tree):
     assert everything_below(tree.parent) == before
 
 
+@pytest.mark.long
 @pytest.mark.timeout(300)
 def test_a_remote_that_never_answers_is_given_up(follow, remote, monkeypatch):
     import socket
@@ -310,6 +322,7 @@ def test_a_remote_that_never_answers_is_given_up(follow, remote, monkeypatch):
     assert time.monotonic() - start < 35
 
 
+@pytest.mark.long
 def test_a_half_made_release_is_recreated(follow, remote, tree):
     new = remote.commit({"salt/new.txt": "new"})
     half = pathlib.Path(f"{tree}.releases/{new[:12]}")
@@ -320,6 +333,7 @@ def test_a_half_made_release_is_recreated(follow, remote, tree):
     assert (tree / "salt/new.txt").read_text() == "new"
 
 
+@pytest.mark.long
 def test_a_run_that_dies_before_the_switch_leaves_the_old_revision(follow, remote, tree, monkeypatch):
     from omega.formula import release as formula_release
 
@@ -341,6 +355,7 @@ def test_a_run_that_dies_before_the_switch_leaves_the_old_revision(follow, remot
     assert head(tree) == new
 
 
+@pytest.mark.long
 def test_the_master_is_restarted_when_it_has_old_modules_loaded(follow, remote, states, tree, master):
     remote.commit({"_utils/omega_probe.py": "def answer(name):\n    return {'name': name}\n"})
     assert "nonesuch would restart" in follow(test=True, master_service="nonesuch")["comment"]
@@ -349,6 +364,7 @@ def test_the_master_is_restarted_when_it_has_old_modules_loaded(follow, remote, 
     assert "nonesuch" not in follow(master_service="nonesuch")["comment"]
 
 
+@pytest.mark.long
 def test_two_runs_at_once_do_not_meet(follow, remote, tree, monkeypatch):
     from omega.formula import release as formula_release
 
@@ -393,6 +409,7 @@ def test_only_commits_signed_by_an_allowed_ssh_key_are_used(follow, remote, tree
     refused(follow(signers=[line], allow_rewrite=True), rewritten[:12], "no signature")
 
 
+@pytest.mark.long
 def test_only_commits_signed_by_an_allowed_openpgp_key_are_used(follow, remote, tree, tmp_path, short_folder):
     if not shutil.which("gpg"):
         pytest.skip("gpg is not installed")
