@@ -70,7 +70,8 @@ def _files(context: Context, item: Group, paths: tuple[str, ...]) -> dict[str, A
     context.progress.at("survey", item.name)
     more = {"swarm": raft.prepared(context.client)} if item.name == "swarm" else None
     survey = manifest.survey(paths, pick.taken(parent) if parent else 0.0, item.exclude)
-    if item.mode == "hot":  # the other modes notice a container that starts meanwhile, also if there is none now
+    # The other modes notice a container that starts meanwhile, also if there is none now.
+    if item.mode == "hot" or context.client is None:
         _distrust(item, pick.taken(parent) if parent else None)
         sha = _manifest(context, item, manifest.unmapped(survey["sample"]), survey["counts"], more)
         problem = _nothing(context, item, paths, survey["counts"])
