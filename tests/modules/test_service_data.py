@@ -104,7 +104,7 @@ def test_services_are_pinned_with_their_data_and_the_others_are_left_alone(swarm
             db={"volumes": ["db:/data"]},
             report={"volumes": ["db:/data:ro"]},
             photos={"volumes": [f"{photos.source}:/data"]},
-            cache={"volumes": ["cache:/data"], "labels": {"rpiomega.data": "disposable"}},
+            cache={"volumes": ["cache:/data"], "deploy": {"labels": {"rpiomega.data": "disposable"}}},
             own={"volumes": ["own:/data"], "deploy": {"placement": {"constraints": ["node.hostname == pi2"]}}},
         )
         predicted = swarm.deploy("a", stack, test=True)
@@ -114,6 +114,7 @@ def test_services_are_pinned_with_their_data_and_the_others_are_left_alone(swarm
         assert swarm.nodes("a_photos") == list(swarm.labelled(photos)) != swarm.nodes("a_db")
         pinned = [name for name in stack["services"] if swarm.service(f"a_{name}").pinned]
         assert pinned == ["db", "report", "photos"]
+        assert swarm.service("a_cache").template["ContainerSpec"]["Labels"]["rpiomega.data"] == "disposable"
         assert swarm.deploy("a", stack)["changes"] == {}
         stack["services"]["own"]["deploy"]["placement"]["constraints"] = ["node.hostname == pi3"]
         assert (swarm.deploy("a", stack, wait=True)["result"], swarm.nodes("a_own")) == (False, ["pi2"])

@@ -76,6 +76,14 @@ def test_the_volume_of_the_consul_agent_is_left_to_the_group_consul_unless_the_s
     assert named(plan(shared, Settings("pi1")))["volume:kv"].mode == "pause"
 
 
+def test_a_dump_does_not_silently_stand_for_a_second_volume():
+    users = [container("app", "db", "uploads", labels={"": "dump", "dump": "sqlite3 .dump"})]
+    known = facts([volume("db"), volume("uploads")], users)
+    assert len(named(plan(known, Settings("pi1")))["volume:db"].warnings) == 2
+    groups = named(plan(known, Settings("pi1", volumes={"uploads": "hot"})))
+    assert (groups["volume:db"].warnings, groups["volume:uploads"].mode) == ((), "hot")
+
+
 def test_a_mistake_in_a_label_is_a_warning_once_for_each_service_and_the_volume_is_saved():
     users = [container(f"wiki.{number}.x", "db", service="wiki", labels={"": "Pauze"}) for number in (1, 2)]
     group = named(plan(facts([volume("db")], users), Settings("pi1")))["volume:db"]

@@ -270,9 +270,9 @@ def _volumes(facts: Facts, settings: Settings, draft: _Draft) -> None:
             draft.binds.pop(volume.name, None)
             continue
         mode, warnings = mode_of(volume, its, settings)
-        unnamed = is_bind(volume.name) and volume.name not in settings.volumes
-        if mode == "dump" and unnamed and _has_other_folder(volume, its, facts):
-            mode, warnings = _bind_beside_dump(volume, facts)
+        unnamed = not (is_anonymous(volume.name) or volume.name in settings.volumes or LABEL in volume.labels)
+        if mode == "dump" and unnamed and _has_other_folder(volume, its, facts, settings):
+            mode, warnings = _beside_dump(volume, facts)
         if why := _declined(volume, mode, its, settings):
             draft.skipped.append(Skipped(_name(volume), why))
             draft.binds.pop(volume.name, None)
@@ -335,19 +335,20 @@ def _is_data(bind: Volume, users: tuple[Container, ...], facts: Facts, draft: _D
     return kind != "missing" or in_use or disk_absent
 
 
-def _has_other_folder(volume: Volume, users: tuple[Container, ...], facts: Facts) -> bool:
-    """Return whether the containers of a volume have data in another folder."""
-    names = {name for item in users for name in item.volumes if name not in item.exempt}
+def _has_other_folder(volume: Volume, users: tuple[Container, ...], facts: Facts, settings: Settings) -> bool:
+    """Return whether the containers of a volume have data in another folder that the dump may stand for."""
+    names = {name for item in users for name in item.volumes if not (name in item.exempt or is_anonymous(name))}
+    names = {name for name in names if settings.volumes.get(name, "dump") == "dump"}
     others = [volume_path(one) for one in facts.volumes if one.name in names - {volume.name}]
     return any(facts.paths.get(path, Path("missing")).kind == "folder" for path in others)
 
 
-def _bind_beside_dump(bind: Volume, facts: Facts) -> tuple[str, tuple[str, ...]]:
-    """Return (mode, warnings) of a bind mount of a dumped container that has other data: which one is the database?"""
-    if facts.paths.get(bind.path, Path("missing")).kind == "file":
+def _beside_dump(volume: Volume, facts: Facts) -> tuple[str, tuple[str, ...]]:
+    """Return (mode, warnings) of a volume of a dumped container that has other data: which one is the database?"""
+    if facts.paths.get(volume_path(volume), Path("missing")).kind == "file":
         return "hot", ()  # a configuration file
-    hint = f"in `backup.volumes`, set {bind.name} to dump if it has the database, else to hot"
-    return "dump", (f"only a dump is saved, and not the files of {bind.name}: {hint}",)
+    hint = f"in `backup.volumes`, set {volume.name} to dump if it has the database, else to hot"
+    return "dump", (f"only a dump is saved, and not the files of {volume.name}: {hint}",)
 
 
 def _declined(volume: Volume, mode: str, users: tuple[Container, ...], settings: Settings) -> str:

@@ -105,7 +105,8 @@ class Pinning:
 
     def pinned(self, spec: Spec) -> Spec:
         """Return a service's spec as it is deployed: with names for anonymous volumes, and its data's constraints."""
-        return placement.pinned(placement.with_named_volumes(spec), self._pins.get(spec["Name"], ()))
+        spec = placement.with_container_labels(placement.with_named_volumes(spec))
+        return placement.pinned(spec, self._pins.get(spec["Name"], ()))
 
     def prepare(self) -> None:
         """Create folders and set labels as planned. Raise SwarmError if a node does not confirm its folders."""

@@ -84,6 +84,15 @@ def with_named_volumes(spec: Spec) -> Spec:
     return spec
 
 
+def with_container_labels(spec: Spec) -> Spec:
+    """Return a spec whose containers have our labels of `deploy.labels`, too: a worker's backup cannot read those."""
+    ours = {key: value for key, value in service_data.owner_labels(spec).items() if key.startswith("rpiomega.")}
+    spec = copy.deepcopy(spec)
+    container = spec["TaskTemplate"]["ContainerSpec"]
+    container["Labels"] = {**(container.get("Labels") or {}), **ours}
+    return spec
+
+
 def pinned(spec: Spec, data: Iterable[Data]) -> Spec:
     """Return a spec with the constraints of this data after its own."""
     wanted = list(dict.fromkeys([*constraints_of(spec), *sorted(one.constraint for one in data)]))
