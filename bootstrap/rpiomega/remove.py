@@ -174,8 +174,12 @@ class Removal:
         known = Known(bool(self.master.root("find", KEYS, "-path", f"{KEYS}/minions*/{self.name}").strip()))
         consul = self.master.do(self.master.name, "rpiomega.removal", self.name)
         known.consul = consul if isinstance(consul, dict) else {}
+        if known.key:
+            known.answers = self.master.ask([self.name], "test.ping", bound=10).get(self.name) is True
         if self.site.swarm.enabled:
-            views = self.master.ask([node.name for node in self.site.managers], "swarm.removal", self.name)
+            # Salt waits 50 s for a minion that is off.
+            managers = [node.name for node in self.site.managers if node.name != self.name or known.answers]
+            views = self.master.ask(managers, "swarm.removal", self.name) if managers else {}
             good = {name: view for name, view in views.items() if isinstance(view, dict)}
             if not good:
                 said = "; ".join(_last(str(view)) for view in views.values()) or "none answers"
@@ -183,8 +187,6 @@ class Removal:
             # Prefer another manager: once the node itself has left, it has no Consul, which the later steps need.
             known.manager = next((name for name in good if name != self.name), self.name)
             known.swarm = good[known.manager]
-        if known.key:
-            known.answers = self.master.ask([self.name], "test.ping", bound=10).get(self.name) is True
         return known
 
     def check(self, known: Known) -> None:
