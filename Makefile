@@ -37,6 +37,8 @@ demo-down:
 	@.venv/bin/rpiomega lab down
 	@sh bootstrap/workstation.sh stop
 
+# Most of its tests wait for restic or a daemon, and few depend on timing.
+test: WORKERS = 4
 test:
 	@sh bootstrap/workstation.sh test
 	$(call phase,workstation ready)

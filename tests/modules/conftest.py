@@ -6,6 +6,8 @@ import uuid
 import pytest
 from consul_server import ConsulServer
 
+from omega.consul.client import Client
+
 ROOT = pathlib.Path(__file__).resolve().parents[2]
 
 
@@ -78,6 +80,13 @@ def refused(salt):
         return answer
 
     return call
+
+
+@pytest.fixture
+def impatient(monkeypatch):
+    """For calls with a wrong token: a client takes it for one that is not replicated yet, and waits a minute."""
+    wait = Client.wait_ready
+    monkeypatch.setattr(Client, "wait_ready", lambda self, bound=2, **more: wait(self, min(bound, 2), **more))
 
 
 @pytest.fixture

@@ -1,14 +1,16 @@
 """Runs of a node that are ended, that save nothing, or that find damaged files: none of them is a success."""
 
 import json
-from dataclasses import replace
 
+import backup_site
 import pytest
 from backup_site import Node
 
-from omega.backup import drill, dump, facts, plan, progress, save, state
+from omega.backup import drill, dump, progress, save, state
 from omega.backup import run as backup_run
 from omega.backup.restic_errors import ResticError
+
+daemon, node = backup_site.daemon, backup_site.node
 
 
 @pytest.fixture
@@ -63,12 +65,10 @@ def two_groups():
 # -- a mistake of its owner ---------------------------------------------------------------------------------
 
 
-def test_a_mistyped_label_is_a_warning_of_a_backup_that_succeeds(bare, monkeypatch):
-    made = facts.Volume("wiki", labels={"rpiomega.backup": "Pauze"}, path=str(bare.home))
-    found = facts.read(None, plan.own_paths(bare.settings))
-    here = replace(found, volumes=(made,), paths={**found.paths, made.path: facts.look(made.path)})
-    monkeypatch.setattr(facts, "read", lambda *_: here)
-    report = bare.run()
+def test_a_mistyped_label_is_a_warning_of_a_backup_that_succeeds(node):
+    volume = node.volume("wiki", labels={"rpiomega.backup": "Pauze"})
+    (node.path(volume) / "page").write_text("text")
+    report = node.run()
     (group,) = (one for one in report["groups"] if one["name"] == "volume:wiki")
     assert (report["ok"], group["ok"], group["files"], group["mode"]) == (True, True, 1, "pause"), report
     (warning,) = group["warnings"]

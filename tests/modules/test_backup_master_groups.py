@@ -59,7 +59,7 @@ def test_a_run_saves_a_snapshot_of_consul_that_consul_takes_back(node, master, c
     assert prove(node) == {"snapshots": "", "consul": "", "repository": ""}
 
 
-def test_a_token_that_consul_refuses_fails_the_group_in_one_line(node, master):
+def test_a_token_that_consul_refuses_fails_the_group_in_one_line(node, master, impatient):
     (node.root / "management.token").write_text("00000000-0000-4000-8000-000000000000\n")
     saved = entry(master["backup.run"](groups="consul"), "consul")
     assert not saved["ok"]

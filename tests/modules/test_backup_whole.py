@@ -45,7 +45,7 @@ def test_a_run_is_proven_and_restored(node):
         restore_volume.restore_volume(node.repository, node.client, volume.name, Wanted(), node.places)
     assert backup_repository.picture(node.path(first)) == saved
     assert (node.path(second) / "one.db").stat().st_size > 0
-    restore_volume.restore_volume(node.repository, node.client, dumped.name, Wanted(), node.places)
+    restore_volume.restore_volume(node.repository, node.client, dumped.name, Wanted(force=True), node.places)
     assert (node.path(dumped) / "restored").read_text() == f"rows of {dumped.name}\n"
     (node.home / "letter.txt").unlink()
     restore.restore_file(node.repository, str(node.home / "letter.txt"), Wanted(), None, node.places)

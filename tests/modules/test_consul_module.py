@@ -307,6 +307,7 @@ def test_lock_waits_within_its_bound(consul, refused, name):
     consul("unlock", key=name, session=held["session"])
 
 
+@pytest.mark.cluster
 def test_a_lock_that_was_waited_for_has_its_whole_time(consul, name):
     """Its session began before the waiting, and ended seconds after: then two had the lock."""
     held = consul("lock", key=name, ttl=10, lock_delay=0)
@@ -485,7 +486,7 @@ def test_a_token_that_cannot_be_written_is_one_line_and_changes_nothing(load_mod
 # -- secrets -----------------------------------------------------------------------------------------------
 
 
-def test_no_token_in_any_return_log_or_error(salt, consul_server, name, tmp_path, caplog):
+def test_no_token_in_any_return_log_or_error(salt, consul_server, name, tmp_path, caplog, impatient):
     """Every function, called well and with a wrong token: neither answer nor log holds a secret."""
     caplog.set_level(logging.DEBUG)
     policy = {"name": name, "rules": 'key "x" { policy = "read" }'}
