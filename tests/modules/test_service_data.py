@@ -151,7 +151,7 @@ def test_a_stack_that_was_deployed_by_hand_stays_on_its_node_and_keeps_its_anony
 
 def test_an_apply_starts_a_service_that_swarm_takes_for_finished(swarm):
     policy = {"restart_policy": {"condition": "on-failure"}, "placement": {"constraints": ["node.hostname == pi2"]}}
-    stack = compose(server={"deploy": policy}, once={"deploy": policy, "command": ["/bin/sleep", "0"]})
+    stack = compose(server={"deploy": policy})
     swarm.deploy("d", stack)
     (container,) = swarm.daemons["pi2"].client().containers.list(filters={"name": "d_server"})
     container.stop()

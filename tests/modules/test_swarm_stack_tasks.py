@@ -12,7 +12,7 @@ from stack_site import IMAGE, JUDGE, SLEEP, deploy
 from swarm_site import until
 
 from omega.swarm.api import SwarmError
-from omega.swarm.stack.tasks import Judge
+from omega.swarm.stack.tasks import Judge, restart_stopped
 
 pytestmark = [pytest.mark.cluster, pytest.mark.skipif(bool(missing()), reason=missing() or "runs")]
 
@@ -174,8 +174,11 @@ def test_what_is_meant_to_end_or_to_run_nowhere_is_no_failure(site, minion, engi
     assert done["result"] is True, done["comment"]
     (warning,) = done["warnings"]
     assert "service web_elsewhere runs on no node: none is ready and active and meets its constraints" in warning
-    again = deploy(minion, "web", compose=compose(**services), test=True, docker=JUDGE or "docker")
-    assert (again["result"], again["changes"], again["comment"]) == (True, {}, "stack web is as wanted"), again
+    # On a slow node `gdone` looks like a server that was stopped: it runs once more, and then no more.
+    assert restart_stopped(engine, "web", 0) == ["web_gdone"]
+    until(lambda: "paused" in str(engine.inspect_service("web_gdone").get("UpdateStatus")), 60, "its end")
+    again = deploy(minion, "web", compose=compose(**services), docker=JUDGE or "docker")
+    assert (again["result"], again["changes"], restart_stopped(engine, "web", 0)) == (True, {}, []), again
 
 
 def test_a_node_that_is_drained_or_paused_is_not_waited_for(site, minion, engine, gone):

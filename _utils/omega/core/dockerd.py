@@ -5,7 +5,7 @@ from __future__ import annotations
 import http.client
 import json
 import socket
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from typing import Any
 
 from omega.core import rfc3339
@@ -54,6 +54,16 @@ def replicas(spec: Mapping[str, Any]) -> int:
 def lifetime(task: Mapping[str, Any]) -> float:
     """Return the seconds from when the managers created a decoded task until its last change of state."""
     return rfc3339.seconds(task["Status"]["Timestamp"]) - rfc3339.seconds(task["CreatedAt"])
+
+
+def ends_at_once(service: Mapping[str, Any], tasks: Iterable[Mapping[str, Any]]) -> bool:
+    """Return whether an update of a service has shown that its task ends with exit code 0 right after its start.
+
+    Swarm pauses an update then, and names the task (swarmkit, orchestrator/update/updater.go). Unlike `lifetime`, this
+    does not count the time that a slow node needs to pull the image and to start the container.
+    """
+    said = (service.get("UpdateStatus") or {}).get("Message") or ""
+    return "paused" in said and any(task["Status"]["State"] == "complete" and task["ID"] in said for task in tasks)
 
 
 def ask(method: str, path: str, bound: float = SECONDS, engine: str = SOCKET, body: Any = None) -> tuple[int, Any]:

@@ -106,6 +106,7 @@ class Present(Stack):
         self._command, self._placement = Command(name, **options), placement
         self._noted: list[Noted] = []
         self._idle: list[str] = []
+        self._began = time.time()
 
     def run(self, test: bool = False) -> tuple[bool | None, str]:
         """(result, comment); what was changed, or with `test` would be, is in `changes`."""
@@ -140,7 +141,9 @@ class Present(Stack):
 
     def _restarts(self, test: bool) -> dict[str, dict[str, Any]]:
         """Start the services again that were stopped and that Swarm takes for finished; return the changes."""
-        names = retried(lambda: restart_stopped(self.engine, self.name, dockerd.ONE_SHOT, test), self.engine)
+        names = retried(
+            lambda: restart_stopped(self.engine, self.name, dockerd.ONE_SHOT, self._began, test), self.engine
+        )
         self.warnings += [
             f"service {name} had ended with exit code 0, and `on-failure` does not start it then; if it is meant to "
             "end, write `restart_policy: {condition: none}`"

@@ -8,6 +8,7 @@ this moment, which are none while all of them wait to be started again, so it sa
 from __future__ import annotations
 
 import functools
+import math
 import time
 from collections.abc import Iterable, Iterator
 from typing import Any
@@ -59,6 +60,9 @@ class Judge:
         if node:
             self.remarks.append(f"service {service.name} waits for {node}, which is in maintenance")
             self.idle.append(f"{service.name} (waits for {node})")
+            return
+        if service.one_shot:
+            self.idle.append(f"{service.name} (ended with exit code 0)")
             return
         if state in STOPPED or (self._deployed and state == "rollback_completed"):
             raise SwarmError(
@@ -130,7 +134,9 @@ class Judge:
         return max(watched, _seconds_since(task["CreatedAt"])) >= need
 
 
-def restart_stopped(engine: Engine, stack: str, lifetime: float, test: bool = False) -> list[str]:
+def restart_stopped(
+    engine: Engine, stack: str, lifetime: float, before: float = math.inf, test: bool = False
+) -> list[str]:
     """
     Start the services of a stack again that have `restart_policy: on-failure` and were stopped; return their names.
 
@@ -138,9 +144,14 @@ def restart_stopped(engine: Engine, stack: str, lifetime: float, test: bool = Fa
     for finished, and never replaces it (swarmkit, orchestrator/restart: shouldRestart).
 
     :param lifetime: seconds; a task that ended sooner is taken for one that is meant to end
+    :param before: seconds since 1970; a task that ended later has ended by itself, while the caller was watching
     :param test: only return the names
     """
-    found = [one for one in _services(engine, stack) if one.restarts_on_failure and one.ended(lifetime)]
+    found = [
+        one
+        for one in _services(engine, stack)
+        if one.restarts_on_failure and one.ended(lifetime, before) and not one.one_shot
+    ]
     for service in () if test else found:
         # From the count that was read: managers that do this at the same time start it once.
         count = service.spec["TaskTemplate"].get("ForceUpdate", 0) + 1
@@ -231,10 +242,21 @@ class Service:
         """Whether its tasks are replaced only if they fail."""
         return self._restart.get("Condition") == "on-failure"
 
-    def ended(self, lifetime: float = 0) -> bool:
-        """Whether a task has ended with exit code 0 after at least `lifetime` seconds, and none has its place."""
+    @property
+    def one_shot(self) -> bool:
+        """Whether its task may end, and is known to do so by itself."""
+        return self.may_end and dockerd.ends_at_once(self._attrs, self.tasks)
+
+    def ended(self, lifetime: float = 0, before: float = math.inf) -> bool:
+        """
+        Whether a task has ended with exit code 0, and none has its place.
+
+        :param lifetime: after at least so many seconds
+        :param before: before this time, in seconds since 1970
+        """
         last = [max(tasks, key=_created) for tasks in self.places().values() if self.ends(tasks)]
         done = [task for task in last if self.current(task) and task["Status"]["State"] == "complete"]
+        done = [task for task in done if rfc3339.seconds(task["Status"]["Timestamp"]) < before]
         return not self.is_job and any(
             task["DesiredState"] != "remove" and dockerd.lifetime(task) >= lifetime for task in done
         )

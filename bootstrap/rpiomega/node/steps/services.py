@@ -83,9 +83,9 @@ def service(one: dict[str, Any], tasks: list[dict[str, Any]], nodes: list[dict[s
 def _desired(one: dict[str, Any], tasks: list[dict[str, Any]]) -> int:
     """Return how many tasks of a service should run: none of a job, and none that was meant to end and has."""
     spec = one["Spec"]
-    if any("Job" in mode for mode in spec["Mode"]):
-        return 0
     condition = (spec["TaskTemplate"].get("RestartPolicy") or {}).get("Condition")
+    if any("Job" in mode for mode in spec["Mode"]) or condition == "on-failure" and dockerd.ends_at_once(one, tasks):
+        return 0
     last = {task.get("Slot") or task.get("NodeID"): task for task in tasks}.values()
     complete = [task for task in last if task["Status"]["State"] == "complete"]
     ended = sum(
