@@ -34,7 +34,8 @@ def file(path, to=None, at=None, dry_run=False, force=False):
     :param force: do not keep the present file or folder
     :return: dict: what, snapshot (its ID), time (seconds since 1970), target, kept (path, or ""), files, bytes,
         actions (a line for each step), seconds
-    :raises CommandExecutionError: no snapshot has the path; no space; another run works; restic failed
+    :raises CommandExecutionError: no snapshot has the path; a running container uses it; no space; another run works;
+        restic failed
 
     CLI Example:
 
@@ -43,7 +44,11 @@ def file(path, to=None, at=None, dry_run=False, force=False):
         salt-call --local backup_restore.file /home/pi/notes.txt at='2026-11-28 14:00'
     """
     wanted = restore.Wanted(at, bool(dry_run), bool(force))
-    return restore.restore_file(restic.own(), str(path), wanted, to, settings.Places()).data()
+    with contextlib.ExitStack() as stack:
+        client = None
+        with contextlib.suppress(engine.EngineError):  # then no container runs
+            client = stack.enter_context(_engine())
+        return restore.restore_file(restic.own(), str(path), wanted, to, settings.Places(), client).data()
 
 
 @execution.errors_of_node

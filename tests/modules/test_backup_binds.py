@@ -113,7 +113,7 @@ def test_a_live_bind_mount_is_replaced_only_by_force_and_nested_data_stays(node)
     assert refused.value.kind == "in_use"
 
     filled(node.home / "pi")
-    restore.restore_file(node.repository, str(node.home / "pi"), Wanted(), None, node.places)
+    restore.restore_file(node.repository, str(node.home / "pi"), Wanted(), None, node.places, node.client)
     assert not (node.home / "pi/data").exists() and (outer / "data").read_text() == "newer"
 
     started = node.client.api.inspect_container(browser.id)["State"]["StartedAt"]
@@ -206,3 +206,22 @@ def test_writes_through_mmap_are_saved_and_restored_although_the_mtime_stays(nod
     container.remove(force=True)
     restored_node(node)
     assert shm.read_bytes() == saved
+
+
+def test_a_file_is_not_replaced_under_a_container_that_would_keep_the_old_one(node):
+    folder = filled(node.root / "app")
+    (folder / "photo").write_text("saved")
+    user(node, folder, script="exec 3>>/0/data; : >/0/opened; sleep 600")
+    until((folder / "opened").exists, 30, "its open file")
+    assert node.run()["ok"]
+    (folder / "photo").unlink()
+
+    def restored(path):
+        return restore.restore_file(node.repository, str(path), Wanted(), None, node.places, node.client)
+
+    for path in (folder, folder / "data"):
+        with pytest.raises(RestoreError) as refused:
+            restored(path)
+        assert refused.value.kind == "in_use"
+    restored(folder / "photo")
+    assert (folder / "photo").read_text() == "saved"

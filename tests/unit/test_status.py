@@ -559,3 +559,16 @@ def test_a_second_copy_of_a_volume_and_data_in_an_anonymous_one_are_reported(sit
     facts["b"].update(volumes=["shop_db", "of_no_service"], anonymous={"cache": ["/data"]})
     found = {key: one.severity for key, one in look(site, facts)[1].items()}
     assert found == {("b", "volume-copies"): "error", ("b", "anonymous-volume"): "warning"}
+
+
+def test_a_service_that_swarm_takes_for_finished_gets_the_command_that_starts_it(site, facts):
+    policy = {"RestartPolicy": {"Condition": "on-failure"}}
+    entry = {"ID": "1", "Spec": {"Mode": {}, "TaskTemplate": policy}, "ServiceStatus": {"DesiredTasks": 1}}
+    tasks = [
+        {"ID": state, "ServiceID": "1", "Slot": 1, "DesiredState": "shutdown", "CreatedAt": f"2026-01-0{day}T00:00:00Z"}
+        | {"Status": {"State": state, "Err": error, "Timestamp": f"2026-01-0{day + 1}T00:00:00Z"}}
+        for day, state, error in ((1, "failed", "non-zero exit (137)"), (2, "complete", ""))
+    ]
+    facts["a"]["deployed"] = {"web": vars(services.service(entry, tasks, []))}
+    (found,) = look(site, facts)[1].values()
+    assert ("137" in found.why, "--force web" in found.cure) == (False, True)

@@ -3,18 +3,25 @@
 from __future__ import annotations
 
 import contextlib
+import glob
 import os
 import time
 from collections.abc import Callable, Iterator
 from dataclasses import asdict, dataclass, field
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from omega.backup import fetch, logins, pick, placing, restic, restored
+from omega.backup.facts import mount_name
 from omega.backup.pick import RestoreError
 from omega.backup.progress import Progress
 from omega.backup.restic import Repository
 from omega.backup.settings import Places
 from omega.core import files
+from omega.core.service_data import is_system_path, within
+from omega.docker.engine import asking
+
+if TYPE_CHECKING:
+    from docker import DockerClient
 
 OLDER = 10  # snapshots that are searched for a path which the newest does not have
 LOCK_BOUND = 60.0
@@ -53,7 +60,12 @@ class Report:
 
 
 def restore_file(
-    repository: Repository, path: str, wanted: Wanted, to: str | None = None, places: Places | None = None
+    repository: Repository,
+    path: str,
+    wanted: Wanted,
+    to: str | None = None,
+    places: Places | None = None,
+    client: DockerClient | None = None,
 ) -> Report:
     """
     Restore a file or a folder. If its place has another content, that is kept as NAME.before-restore-DATE, or deleted
@@ -61,8 +73,10 @@ def restore_file(
 
     :param path: absolute, on the node that was saved
     :param to: a folder that gets it, created if it is missing; None: the place it was saved from
-    :raises RestoreError: there is no such snapshot, it does not have the path, no space, another run works; "link":
-        the saved one is a link whose target is missing, and would replace folders with SSH keys
+    :param client: of this node's engine, None if it has none
+    :raises RestoreError: "in_use": a running container would go on with the replaced files; there is no such
+        snapshot, it does not have the path, no space, another run works; "link": the saved one is a link whose target
+        is missing, and would replace folders with SSH keys
     :raises ResticError: as `restic.run`
     """
     began, at, places = time.monotonic(), pick.moment(wanted.at), places or Places()
@@ -74,6 +88,8 @@ def restore_file(
     if os.path.exists(folder) and not os.path.isdir(folder):
         raise RestoreError("bad_request", f"{folder} is no folder", "name a folder with --to", path)
     placing.refuse_mount(place)
+    if client:
+        _refuse_in_use(client, place, placing.present(place, pick.excluded_below(row, path)))
     fetch.room(folder, size["bytes"], path)
     if os.path.lexists(place) and not wanted.force:
         report.kept = placing.kept_name(place, pick.stamp(time.time()))
@@ -109,6 +125,37 @@ def restore_file(
             restored.caught_up(places.report, path)
     report.seconds = round(time.monotonic() - began, 1)
     return report
+
+
+def _refuse_in_use(client: DockerClient, place: str, staying: list[str]) -> None:
+    """Raise RestoreError if a running container has `place` mounted or open: it would keep the replaced files.
+
+    :param staying: paths below `place` that the restore leaves alone
+    """
+    real, untouched = os.path.realpath(place), [os.path.realpath(one) for one in staying]
+    with asking("the containers cannot be listed"):
+        containers = client.api.containers()
+    for container in containers:
+        for mount in (one for one in container.get("Mounts") or () if one.get("Source")):
+            source = os.path.realpath(mount["Source"])
+            mounted = within(source, real) and not any(within(source, one) for one in untouched)
+            if mounted or mount.get("RW") and within(real, source) and not is_system_path(source) and _is_open(real):
+                hint = "stop it, or give --to FOLDER"
+                hint += f", or `rpiomega restore volume {mount_name(mount)} --force`" * bool(mount.get("RW"))
+                raise RestoreError("in_use", f"container {container['Names'][0].lstrip('/')} uses it", hint, place)
+
+
+def _is_open(place: str) -> bool:
+    """Return whether a process has this file open, or a file below this folder, as a database has."""
+    opened = set()
+    for descriptor in glob.iglob("/proc/[0-9]*/fd/*"):
+        with contextlib.suppress(OSError):
+            opened.add(os.stat(descriptor)[1:3])  # inode and device: its path is that of its container
+    for path in [place, *(os.path.join(folder, name) for folder, _, names in os.walk(place) for name in names)]:
+        with contextlib.suppress(OSError):
+            if os.lstat(path)[1:3] in opened:
+                return True
+    return False
 
 
 def _found(repository: Repository, path: str, at: float | None) -> tuple[dict[str, Any], str, dict[str, int]]:

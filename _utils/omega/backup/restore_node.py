@@ -216,7 +216,7 @@ class Restore:
             return
         wanted = Wanted(pick.taken(row), self.wanted.dry_run)
         try:
-            self._add(restore.restore_file(self.repository, path, wanted, None, self.places))
+            self._add(restore.restore_file(self.repository, path, wanted, None, self.places, self.client))
         except RestoreError as error:
             if error.kind != "link" or last:
                 raise

@@ -8,6 +8,8 @@ from typing import Any, Optional
 
 from omega.core.service_data import Data
 
+ENDED = "its last task ended with exit code 0"  # `Service.error` of a service that Swarm takes for finished
+
 
 @dataclass(frozen=True)
 class Membership:

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from omega.core import service_data
 from omega.core.service_data import ANONYMOUS, DISPOSABLE, HERE, LABEL, MISSING, VOLUME, Data
 from rpiomega.doctor.finding import Finding
-from rpiomega.node.answers import Service
+from rpiomega.node.answers import ENDED, Service
 from rpiomega.status.picture import Entry, Picture
 
 APPLY = "on the master: sudo salt '*' state.apply"
@@ -40,6 +40,9 @@ def _down(picture: Picture, name: str, service: Service) -> Iterator[Finding]:
     what = f"service {name}: {running} of {service.desired} tasks run"
     why, hint = service.error or "the swarm reports no error", f"on {by}: sudo docker service ps --no-trunc {name}"
     node = by
+    if service.error == ENDED:
+        why += ", as at a restart of its node, and its `restart_policy` does not start it again"
+        hint = f"on {by}: sudo docker service update --detach --force {name}"
     for data in (one for one in service.data if one.kind != ANONYMOUS and one.label in service.pins):
         holder = _holder(picture, data)
         if holder is None:

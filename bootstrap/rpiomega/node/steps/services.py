@@ -64,6 +64,8 @@ def service(one: dict[str, Any], tasks: list[dict[str, Any]], nodes: list[dict[s
     own = sorted((task for task in tasks if task["ServiceID"] == one["ID"]), key=lambda task: task["CreatedAt"])
     running = [task["NodeID"] for task in own if task["Status"]["State"] == task["DesiredState"] == "running"]
     errors = [task["Status"]["Err"] for task in own if task["Status"].get("Err")]
+    if own and own[-1]["Status"]["State"] == "complete" and own[-1]["DesiredState"] != "running":
+        errors.append(answers.ENDED)
     awaits = (constraint[len(AWAITS) :] for constraint in constraints_of(spec) if constraint.startswith(AWAITS))
     pins, everywhere = service_data.pinned_labels(spec), service_data.is_global(spec)
     return answers.Service(
