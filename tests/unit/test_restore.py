@@ -187,7 +187,7 @@ def test_a_site_without_backups(line):
 def test_the_node_of_a_volume_is_the_one_that_saved_it():
     states = {name: {"last": {"groups": [{"name": f"volume:{volume}"}]}} for name, volume in (("a", "x"), ("b", "y"))}
     assert restore.node_of("y", states) == "b"
-    with pytest.raises(ValueError, match="no node has saved a volume z"):
+    with pytest.raises(ValueError, match="volume z"):
         restore.node_of("z", states)
     # Its last run broke off, or came after the volume was lost.
     assert restore.node_of("z", {**states, "c": {"last": {"groups": []}, "files": {"volume:z": 3}}}) == "c"

@@ -572,3 +572,17 @@ def test_a_service_that_swarm_takes_for_finished_gets_the_command_that_starts_it
     facts["a"]["deployed"] = {"web": vars(services.service(entry, tasks, []))}
     (found,) = look(site, facts)[1].values()
     assert ("137" in found.why, "--force web" in found.cure) == (False, True)
+
+
+def test_the_only_copy_of_a_missing_volume_is_offered_and_not_called_surplus(site, facts):
+    with_database(facts, label="missing", running=0, nodes=[])
+    facts["w"]["volumes"], facts["b"]["volumes"] = [], ["shop_db"]
+    found = look(site, facts)[1]
+    assert (list(found), "b has the volume shop_db" in found["w", "service"].cure) == ([("w", "service")], True)
+
+
+@pytest.mark.parametrize(("volumes", "lacks"), [(["other"], True), (["other", "shop_db"], False)])
+def test_data_that_came_to_a_node_after_its_last_backup_is_reported(site, facts, volumes, lacks):
+    with_database(facts)
+    saved = answers.BackupState(state={"last": {"groups": [{"name": "volume:other", "volumes": volumes}]}})
+    assert (("w", "backup-lacks") in look(site, facts, backups={"w": saved})[1]) == lacks

@@ -142,7 +142,8 @@ def _saved(group: dict[str, Any]) -> str:
     rest = f", paused {paused:.1f} s" if paused else ""
     added, total = size(group.get("bytes_added") or 0), size(group.get("bytes_total") or 0)
     files = count(group.get("files") or 0, "file")
-    return f"{group['name']} ({group.get('mode', '')}): {added} added, {total} in {files}{rest}{_stopped(group)}"
+    name = ", ".join([group["name"], *(group.get("volumes") or ())[1:]])  # a group is named by its first volume
+    return f"{name} ({group.get('mode', '')}): {added} added, {total} in {files}{rest}{_stopped(group)}"
 
 
 def ended(what: str, result: dict[str, Any]) -> str:

@@ -181,7 +181,10 @@ def node_of(volume: str, states: dict[str, dict[str, Any]]) -> str:
         return having[0]
     if having:
         raise ValueError(f"volume {volume} is saved on {', '.join(having)}: say which with --node")
-    raise ValueError(f"no node has saved a volume {volume}: `rpiomega backup list` shows all; --node says where it was")
+    raise ValueError(
+        f"no node's last backup has volume {volume}: `rpiomega backup list --volume {volume}` shows older "
+        "snapshots; give their --node"
+    )
 
 
 def preview_of(wanted: Wanted) -> Wanted:

@@ -109,7 +109,7 @@ def _modes(name: str, facts: BackupState) -> Iterator[Finding]:
     for group in (facts.state.get("last") or {}).get("groups") or []:
         for text in group.get("warnings") or []:
             why = "its data may not fit together, or lack what was written meanwhile"
-            cure = f"correct the label, or start the service; then rpiomega backup now {name}"
+            cure = f"correct its mode (docs/backup.md), or start the service; then rpiomega backup now {name}"
             yield Finding(name, "backup-mode", "warning", f"{group['name']}: {text}", why, cure)
 
 

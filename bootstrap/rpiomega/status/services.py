@@ -20,6 +20,7 @@ def check(picture: Picture) -> Iterator[Finding]:
             yield from _down(picture, name, service)
         yield from _unpinned(picture, name, service)
     yield from _copies(picture)
+    yield from _unsaved(picture)
     yield from _anonymous(picture)
 
 
@@ -53,7 +54,7 @@ def _down(picture: Picture, name: str, service: Service) -> Iterator[Finding]:
             hint = f"switch {node} on; if the board is lost: rpiomega replace {node}"
         elif holder.data[data.label] == MISSING:
             node, what = holder.name, f"{name} is down: its {data} is missing on {holder.name}"
-            hint = service_data.missing_hint(data, node)
+            hint = _from_other_node(picture, data, node) or service_data.missing_hint(data, node)
         else:
             continue
         why = "it does not start without its data"
@@ -61,6 +62,30 @@ def _down(picture: Picture, name: str, service: Service) -> Iterator[Finding]:
     # One that moves off a node in maintenance may have no task for a moment.
     severity = "warning" if running or picture.maintenance and node == by else "error"
     yield Finding(node, "service", severity, what, why, hint)
+
+
+def _from_other_node(picture: Picture, data: Data, holder: str) -> str:
+    """Return the hint for a missing volume of which another node has a copy, as after `volume move`; else ""."""
+    for node, facts in picture.facts.items():
+        if node != holder and (copies := {data.source, f"{data.source}.moved"} & {*facts.volumes}):
+            return (
+                f"`rpiomega restore volume {data.source} --node {holder}`; if {holder} has no backup of it, {node} has "
+                f"the volume {min(copies)}: docs/data.md, A node died after a move"
+            )
+    return ""
+
+
+def _unsaved(picture: Picture) -> Iterator[Finding]:
+    """Yield a finding for each node whose last backup was made before some data came there."""
+    pinned = {one.label: one for service in picture.services.values() for one in service.data if one.source}
+    for node in picture.swarm_nodes:
+        last = (picture.backups[node.name].state.get("last") or {}) if node.name in picture.backups else {}
+        listed = [*(last.get("groups") or ()), *(last.get("skipped") or ())]
+        known = {name for one in listed for name in (one["name"].removeprefix("volume:"), *(one.get("volumes") or ()))}
+        new = [str(one) for label, one in pinned.items() if node.data.get(label) == HERE and one.source not in known]
+        if new and last.get("groups"):
+            what, why = f"its last backup does not have {', '.join(new)}", "a new board would not get this data back"
+            yield Finding(node.name, "backup-lacks", "warning", what, why, f"rpiomega backup now {node.name}")
 
 
 def _unpinned(picture: Picture, name: str, service: Service) -> Iterator[Finding]:
@@ -94,6 +119,8 @@ def _copies(picture: Picture) -> Iterator[Finding]:
         data = Data(VOLUME, volume)
         having = {name for name, facts in picture.facts.items() if volume in facts.volumes}
         holder = _holder(picture, data) if any(data.label in one.pins for one in services) else None
+        if holder and holder.data[data.label] == MISSING:
+            continue  # the other copy is the only one: `_down` says how to use it
         used = {node.name for one in services for node in _entries(picture, one.nodes)} | (
             {holder.name} if holder else set()
         )

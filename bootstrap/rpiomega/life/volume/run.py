@@ -110,6 +110,10 @@ class Move:
                 self._copied(orders, plan["images"])
             for name in wanted.volumes:
                 self._retire(name)
+            if self.site.backup.bucket:
+                self.say(
+                    f"the backup of {wanted.target} lacks the moved data; next: rpiomega backup now {wanted.target}"
+                )
         finally:
             if not orders.close():
                 self.say("no manager confirms that its services run: see `rpiomega status`")
