@@ -173,7 +173,9 @@ def test_a_folder_with_the_engines_data_is_restored_around_that(bare, monkeypatc
     assert bare.run(paths=(str(srv),), exclude=(str(engines),))["ok"]
     (engines / "text").write_text("new")
     (share / "text").write_text("new")
-    client = types.SimpleNamespace(info=lambda: {"DockerRootDir": str(engines)})
+    client = types.SimpleNamespace(
+        info=lambda: {"DockerRootDir": str(engines)}, api=types.SimpleNamespace(containers=list)
+    )
     work = restore_node.Restore(bare.repository, client, "pi1", Wanted(None), bare.places)
     assert left(work.run()) == {}
     assert ((engines / "text").read_text(), (share / "text").read_text()) == ("new", "old")
