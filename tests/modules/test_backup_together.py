@@ -23,7 +23,7 @@ KEEP = {"daily": 1, "weekly": 0, "monthly": 0}
 
 
 def test_backups_and_upkeep_that_begin_together_all_end_well(tmp_path, monkeypatch):
-    """A12: ten times on three nodes; no lock is removed but by the key that made it."""
+    """A12: ten times on three nodes; each lock is removed by the key that made it."""
     locks, answer = collections.defaultdict(list), s3.Front.answer
 
     def noted(front, key, method, path, headers, body):
@@ -46,7 +46,8 @@ def test_backups_and_upkeep_that_begin_together_all_end_well(tmp_path, monkeypat
         for node in nodes:
             restic.run(node.repository, ["check"])
     assert len(locks) >= 3 * 10 * 4
-    assert {len({key for _, key in seen}) for seen in locks.values()} == {1}
+    # `restic unlock` may read a lock, find its process gone, and delete it after its owner has: that does no harm.
+    assert [seen for seen in locks.values() if seen[:2] != [("PUT", seen[0][1]), ("DELETE", seen[0][1])]] == []
 
 
 @pytest.mark.skipif(bool(missing()), reason=missing())
