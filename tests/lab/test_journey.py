@@ -51,10 +51,10 @@ def test_set_up(cluster):
     cluster.must("bootstrap")
     assert remote.run_everywhere(cluster.lab, "hostname") == {name: name for name in cluster.names}
 
-    cluster.on(cluster.master, "cp /etc/salt/pki/minion/minion.pub /etc/salt/pki/master/minions_pre/stranger")
+    cluster.on(cluster.master, "cp /etc/salt/pki/minion/minion.pub /etc/salt/pki/master/minions_pre/unknown")
     cluster.must("accept")
-    keys = "cd /etc/salt/pki/master && echo minions/* minions_pre/* && rm minions_pre/stranger"
-    expected = {*(f"minions/{name}" for name in cluster.names), "minions_pre/stranger"}
+    keys = "cd /etc/salt/pki/master && echo minions/* minions_pre/* && rm minions_pre/unknown"
+    expected = {*(f"minions/{name}" for name in cluster.names), "minions_pre/unknown"}
     assert set(cluster.on(cluster.master, keys).split()) == expected
 
     cluster.must("backup", "init", "--admin-key-file", str(cluster.lab.folder / "b2-admin"))

@@ -16,6 +16,7 @@ from swarm_minion import Minion
 from swarm_site import Site, until
 
 from omega.consul import client as consul_client
+from omega.core.dockerd import STACK_NAME
 from omega.life.drain import Drain
 from omega.swarm import absent, maintenance, removal, waits
 from omega.swarm.api import Engine, SwarmError
@@ -26,7 +27,6 @@ from omega.swarm.settings import run as settings_run
 from omega.swarm.settings import spec
 from omega.swarm.settings.key import Keyring
 from omega.swarm.stack import run as stack_run
-from omega.swarm.stack.diff import NAMESPACE
 
 pytestmark = [pytest.mark.long, pytest.mark.skipif(bool(missing()), reason=missing() or "runs")]
 
@@ -169,7 +169,7 @@ def test_waits_go_on_while_the_engine_restarts(site, tmp_path):
     assert store.snapshot().demoted == {}
 
     template = {"ContainerSpec": {"Image": "none:1"}, "RestartPolicy": {"Condition": "none"}}
-    settled.api.create_service(template, name="web_app", labels={NAMESPACE: "web"})
+    settled.api.create_service(template, name="web_app", labels={STACK_NAME: "web"})
     made(stack_run.Absent(Restarting(pi1, "listing the tasks"), store, "web", 30))
 
     wanted = {**dict.fromkeys(spec.NAMES), "labels_state": "merge", "task_history": 3}

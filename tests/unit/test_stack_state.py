@@ -5,6 +5,7 @@ from types import SimpleNamespace
 import pytest
 
 from omega.backup.stopping import services as stopping
+from omega.core.dockerd import STACK_NAME
 from omega.life.volume import marks as moves
 from omega.swarm import maintenance
 from omega.swarm.api import Node, SwarmError
@@ -26,7 +27,7 @@ def spec(placement=None, mode=None, **template):
     container = {"Image": "db:1@sha256:0", "Labels": {"a": "b"}}
     return {
         "Name": "web_db",
-        "Labels": {diff.NAMESPACE: "web"},
+        "Labels": {STACK_NAME: "web"},
         "TaskTemplate": {"ContainerSpec": container, "Placement": placement or {}, **template},
         "Mode": mode or {"Replicated": {"Replicas": 2}},
     }

@@ -21,7 +21,7 @@ from omega.backup.pick import RestoreError
 from omega.backup.restic import Repository
 from omega.backup.restic_errors import ResticError
 from omega.backup.settings import Places
-from omega.core import files, service_data
+from omega.core import dockerd, files, service_data
 from omega.core.polling import until, until_clear
 from omega.docker.engine import asking
 
@@ -89,7 +89,7 @@ def into_running(client: DockerClient, item: Container, manifest: dict[str, Any]
     try:
         dump.write(client, item, item.labels.get(DUMP_LABEL) or manifest["dump"]["command"], kept)
     except ResticError as error:
-        service = item.labels.get("com.docker.swarm.service.name")
+        service = item.labels.get(dockerd.SERVICE_NAME)
         stop = f"docker service scale {service}=0" if service else f"docker stop {item.name}"
         hint = f"nothing was changed. `{stop}`, then restore again: the volume's files are kept instead"
         raise RestoreError("not_restored", f"the present database cannot be kept: {error.cause}", hint) from error

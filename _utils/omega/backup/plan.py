@@ -10,12 +10,11 @@ from omega.backup import manifest, pick, placing
 from omega.backup.facts import Container, Facts, Path, Volume, is_bind, is_remote, mount_point, volume_path
 from omega.backup.restic import escaped
 from omega.backup.settings import Settings
-from omega.core import service_data
+from omega.core import dockerd, service_data
 from omega.core.service_data import MEMORY_FILE_SYSTEMS, bound_folder, is_anonymous, within
 from omega.docker.containers import LABEL as OWN
 
 LABEL = "rpiomega.backup"
-SERVICE = "com.docker.swarm.service.name"  # the engine's label of a service's container
 MODES = ("stop", "dump", "pause", "hot")  # if containers of one volume ask for several, the first of these counts
 DEFAULT = "pause"
 
@@ -432,7 +431,7 @@ def mode_of(volume: Volume, users: Iterable[Container], settings: Settings) -> t
 
 def _owner(container: Container) -> str:
     """Return what messages call the owner of a container's label: its service, else the container."""
-    service = container.labels.get(SERVICE)
+    service = container.labels.get(dockerd.SERVICE_NAME)
     return f"service {service}" if service else f"container {container.name}"
 
 
@@ -517,7 +516,7 @@ def _database(container: Container) -> _Database:
     named = tuple(sorted(name for name in container.volumes if not is_anonymous(name)))
     # Without a service, a container that may have its data in an anonymous volume is a database of its own.
     own = container.name if len(named) < len(container.volumes) else ""
-    return named, container.labels.get(f"{LABEL}.dump", ""), container.labels.get(SERVICE) or own
+    return named, container.labels.get(f"{LABEL}.dump", ""), container.labels.get(dockerd.SERVICE_NAME) or own
 
 
 def _of(container: Container, database: _Database) -> bool:

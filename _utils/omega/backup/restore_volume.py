@@ -52,7 +52,7 @@ if TYPE_CHECKING:
 BUSY = ("running", "paused", "restarting")
 RESTARTED = 60.0  # seconds until no container has the old data mounted
 REPLACE_TIMEOUT = 30.0  # seconds until the swarm has replaced a task; its default restart delay is 5
-_TASK, _SERVICE = "com.docker.swarm.task.id", "com.docker.swarm.service.name"
+_TASK, _SERVICE = "com.docker.swarm.task.id", dockerd.SERVICE_NAME
 
 
 @dataclass

@@ -15,6 +15,7 @@ SECONDS = 4.0
 # A manager asks the swarm for a volume that it lacks. If the leader is older than Docker 23, this is in the error.
 NO_VOLUME = "ListVolumes"
 SERVICE_NAME = "com.docker.swarm.service.name"  # the engine's label of a service's container
+STACK_NAME = "com.docker.stack.namespace"  # the label that `docker stack deploy` gives all that it creates
 ONE_SHOT = 5.0  # seconds: a task that ends with exit code 0 sooner was meant to
 
 

@@ -96,7 +96,7 @@ class Pinning:
         groups = [group for group in groups if not placement.settled(group, view)]
         if not groups:
             return {}
-        view, survey, names = self._survey(groups)
+        view, survey, names = self._survey(groups, view)
         located = [(group, placement.locate(group, view, survey)) for group in groups]
         taken = [(group, node_id) for group, node_id in located if node_id]
         for group in (group for group, node_id in located if not node_id):
@@ -118,11 +118,10 @@ class Pinning:
         for node_id, labels in self._labels.items():
             set_labels(self.engine, node_id, labels)
 
-    def _survey(self, groups: Sequence[Group]) -> tuple[View, Survey, dict[str, str]]:
+    def _survey(self, groups: Sequence[Group], before: View) -> tuple[View, Survey, dict[str, str]]:
         """Ask the nodes what they have; return the view after that, their answers, and {NodeID: name}."""
         mounts = [(spec, one) for group in groups for spec in group.specs for one in service_data.local_mounts(spec)]
         items = [placement.request(one, spec["Name"]) for spec, one in mounts if one.kind != ANONYMOUS]
-        before = views.look(self.engine)
         ids = _node_ids(before, self.store)
         off = [name for name in self.peers.names if name in ids and before.nodes[ids[name]].state == "down"]
         asked = [name for name in self.peers.names if name not in off]

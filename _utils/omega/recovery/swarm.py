@@ -95,7 +95,8 @@ class Restore:
         pin = functools.partial(self._pin, done)
         survivor = Survivor(self.engine, self.store, self.managers, autolock=locked, restart=self._restart, pin=pin)
         done["actions"].append(f"give up {len(survivor.run(cluster_id)['given_up'])} lost managers")
-        return self._checked(done)
+        self.store.client.wait_ready(STARTED)  # the survivor may have restarted the engine
+        return done
 
     def _pin(self, done: dict[str, Any]) -> None:
         """Keep the restored services from starting without their data: the swarm schedules as soon as it is led."""

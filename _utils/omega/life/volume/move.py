@@ -14,6 +14,7 @@ from collections.abc import Callable, Iterable, Mapping
 from typing import Any, cast
 
 from omega.consul import lock as consul_lock
+from omega.core.dockerd import STACK_NAME
 from omega.core.polling import NotYet, TimedOut, until
 from omega.life import view as views
 from omega.life.drain import GONE
@@ -27,7 +28,6 @@ from omega.swarm import maintenance
 from omega.swarm.api import Engine, Node, SwarmError
 from omega.swarm.record import PREFIX, Published, Store
 from omega.swarm.stack.declared import Declared
-from omega.swarm.stack.diff import NAMESPACE
 from omega.swarm.waits import closing, retried
 
 ENDING = 240.0  # seconds until the last task has ended
@@ -95,7 +95,7 @@ class Mover:
         with contextlib.ExitStack() as held:
             locks = [held.enter_context(self._held(LOCK + name)) for name in self.volumes]
             settle(self.engine, self.volumes)  # what an interrupted run has left
-            stacks = {str((one["Spec"].get("Labels") or {}).get(NAMESPACE, "")) for one in self._users()} - {""}
+            stacks = {str((one["Spec"].get("Labels") or {}).get(STACK_NAME, "")) for one in self._users()} - {""}
             # An apply would deploy them while the volume is copied.
             locks += [*(held.enter_context(self._held(f"{PREFIX}stacks/{name}")) for name in sorted(stacks))]
             tell("plan", **self.plan().value())

@@ -7,8 +7,8 @@ from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
+from omega.core.dockerd import STACK_NAME
 from omega.swarm.stack.command import Command
-from omega.swarm.stack.diff import NAMESPACE
 
 if TYPE_CHECKING:
     from omega.swarm.api import Engine
@@ -38,7 +38,7 @@ def declared(
     :raises SwarmError: a compose file is missing or refused
     """
     found: dict[str, Declared] = {}
-    for name in sorted({(one["Spec"].get("Labels") or {}).get(NAMESPACE, "") for one in services} & {*stacks}):
+    for name in sorted({(one["Spec"].get("Labels") or {}).get(STACK_NAME, "") for one in services} & {*stacks}):
         stack = stacks[name]
         command = Command(name, env=stack.get("env"), resolve_image="never")
         with tempfile.TemporaryDirectory(prefix="rpiomega-") as folder:  # mode 0700

@@ -19,7 +19,6 @@ from omega.swarm.api import Engine, SwarmError
 if TYPE_CHECKING:
     from omega.swarm.stack.proxy import Noted
 
-NAMESPACE = "com.docker.stack.namespace"
 _SORTED = ("Aliases", "CapabilityAdd", "CapabilityDrop", "Env", "Hosts")
 # Mappings with names that the owner chooses: an empty value counts there, such as the label `caddy.file_server: ""`.
 _OWNERS_NAMES = ("Labels", "Sysctls", "Options", "DriverOpts")

@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any, Protocol
 from omega.consul import lock as consul_lock
 from omega.core import dockerd
 from omega.core.constraints import constraints_of
+from omega.core.dockerd import STACK_NAME
 from omega.swarm import maintenance
 from omega.swarm.api import Change, Engine, SwarmError, describe
 from omega.swarm.record import PREFIX, Store
@@ -159,7 +160,7 @@ class Present(Stack):
         """
         found, nodes = [], {node.id: node for node in self.engine.nodes()}
         resting = maintenance.resting(nodes.values())
-        for service in self.engine.listed("services", {"label": f"{diff.NAMESPACE}={self.name}"}):
+        for service in self.engine.listed("services", {"label": f"{STACK_NAME}={self.name}"}):
             name, why = service["Spec"]["Name"], diff.held(service["Spec"])
             node_id = maintenance.awaited(constraints_of(service["Spec"]), resting)
             if node_id:
@@ -259,7 +260,7 @@ class Absent(Stack):
         """{"service web_app": (kind, ID)} of all that carries the stack's label."""
         found = {}
         for kind in ("services", "secrets", "configs", "networks"):
-            for item in self.engine.listed(kind, {"label": f"{diff.NAMESPACE}={self.name}"}):
+            for item in self.engine.listed(kind, {"label": f"{STACK_NAME}={self.name}"}):
                 name = item.get("Name") or item["Spec"]["Name"]
                 found[f"{kind[:-1]} {name}"] = (kind, item.get("ID") or item["Id"])
         return found
@@ -274,7 +275,7 @@ class Absent(Stack):
             except SwarmError as error:
                 if error.kind != "not_found":
                     left.append(f"{name} ({error})")
-        tasks = self.engine.listed("tasks", {"label": f"{diff.NAMESPACE}={self.name}"})
+        tasks = self.engine.listed("tasks", {"label": f"{STACK_NAME}={self.name}"})
         # The engine lets the task of a job go on to its end (measured on 20.10).
         running = [task for task in tasks if task["Status"]["State"] in RUNNING and task["DesiredState"] != "complete"]
         return left + ([f"{len(running)} of its tasks have not ended"] if running else [])

@@ -14,10 +14,10 @@ from collections.abc import Iterable, Iterator
 from typing import Any
 
 from omega.core import dockerd, rfc3339, service_data
+from omega.core.dockerd import STACK_NAME
 from omega.swarm import maintenance
 from omega.swarm.api import Engine, Node, SwarmError
 from omega.swarm.stack import hints
-from omega.swarm.stack.diff import NAMESPACE
 
 YOUNG = 10  # seconds in which a global service without any task may still get some
 SETTLE = 5  # seconds that a task of a new deployment has to run; `docker service create` watches as long
@@ -165,7 +165,7 @@ def _forced(spec: dict[str, Any], count: int) -> dict[str, Any]:
 
 
 def _services(engine: Engine, stack: str) -> list[Service]:
-    label = {"label": f"{NAMESPACE}={stack}"}
+    label = {"label": f"{STACK_NAME}={stack}"}
     nodes, tasks = {node.id: node for node in engine.nodes()}, engine.listed("tasks", label)
     return [
         Service(attrs, [task for task in tasks if task["ServiceID"] == attrs["ID"]], nodes)

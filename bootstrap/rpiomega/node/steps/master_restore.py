@@ -9,6 +9,7 @@ import pwd
 import stat
 import time
 
+from omega.core.service_data import within
 from rpiomega.node import files, job_steps
 from rpiomega.node.job_steps import MasterFile
 from rpiomega.node.step import Diff, Step, StepError
@@ -32,7 +33,7 @@ class MasterRestore(Step):
         self.data.update(same=[], new=[], other=[])
         self.data = {"written": [], "old": [], "kept": "", **self.data}
         for item in self.args.files:
-            if not any(_within(item.path, place) for place in PLACES) or os.path.normpath(item.path) != item.path:
+            if not any(within(item.path, place) for place in PLACES) or os.path.normpath(item.path) != item.path:
                 raise StepError(f"{item.path} is no file of a master's backup", "this is a defect of rpiomega")
             self.data[self._state(item)].append(item.path)
         if self.data["other"] and not self.args.force:
@@ -125,7 +126,3 @@ def _owner(item: MasterFile) -> tuple[int, int]:
 
 def _one_disk(path: str, other: str) -> bool:
     return os.lstat(path).st_dev == os.lstat(os.path.dirname(other)).st_dev
-
-
-def _within(path: str, folder: str) -> bool:
-    return path == folder or path.startswith(f"{folder}/")

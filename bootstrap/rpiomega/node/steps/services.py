@@ -13,7 +13,6 @@ from rpiomega.node.step import Diff, Step, StepError
 
 FAILED = ("failed", "rejected")
 NO_IMAGE = "No such image"
-STACK = "com.docker.stack.namespace"
 # The placement constraint of a service that waits for a node in maintenance (omega.swarm.maintenance: here).
 AWAITS = "node.labels.rpiomega.maintenance=="
 
@@ -78,7 +77,7 @@ def service(one: dict[str, Any], tasks: list[dict[str, Any]], nodes: list[dict[s
         pins=pins,
         mobile=not (pins or everywhere or constraints.owners_pin(spec, nodes)),
         everywhere=everywhere,
-        of_stack=(spec.get("Labels") or {}).get(STACK, ""),
+        of_stack=(spec.get("Labels") or {}).get(dockerd.STACK_NAME, ""),
     )
 
 
