@@ -84,6 +84,7 @@ def test_with_its_secrets_put_back_the_cluster_is_the_old_one(cluster):
     put_back(cluster)
     assert cluster.rpiomega("accept").returncode == 0
     assert failed(cluster.apply()) == {}
+    cluster.must("backup", "now", cluster.master)  # nothing was restored: `status` knows no backup of this card
     assert_same_cluster(cluster)
 
 
@@ -102,6 +103,7 @@ def test_without_its_secrets_no_second_cluster_begins(cluster):
     put_back(cluster)
     cluster.on_master("sudo salt '*' saltutil.refresh_pillar")
     assert failed(cluster.apply()) == {}
+    cluster.must("backup", "now", cluster.master)  # nothing was restored: `status` knows no backup of this card
     assert_same_cluster(cluster)
 
 
