@@ -157,7 +157,7 @@ def end_maintenance(base_url=None):
         engine = _engine(base_url)
         settle_due(engine, _store())
         if engine.local().control:
-            pinning.confirm(engine, _store(), pinning.Peers.of_minion(globals()))
+            pinning.confirm(engine, _store(), pinning.Peers.of_minion(globals(), _store()))
             for stack in _stacks():
                 restart_stopped(engine, stack, SERVER_LIFETIME)
     finally:  # also if a service cannot be started: that must not keep a node in maintenance

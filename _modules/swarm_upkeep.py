@@ -136,7 +136,7 @@ def reconcile_nodes(base_url=None):
     site = _newest_site()
     # Many nodes may join at once, and each join calls this: a new join token would refuse those still joining.
     engine, store = _engine(base_url), _store()
-    confirm = functools.partial(pinning.confirm, engine, store, pinning.Peers.of_minion(globals()))
+    confirm = functools.partial(pinning.confirm, engine, store, pinning.Peers.of_minion(globals(), store))
     run = nodes_run.Reconciler(engine, store, site, gather=None, confirm_data=confirm)
     result, comment = run.run()
     return {"result": result, **done, "changes": run.changes, "comment": comment}

@@ -195,7 +195,7 @@ def nodes_managed(name, node=None, base_url=None, gather_timeout=20, timeout=30)
 
     def make():
         engine, store = _engine(base_url), _store(node)
-        confirm = functools.partial(pinning.confirm, engine, store, pinning.Peers.of_minion(globals()))
+        confirm = functools.partial(pinning.confirm, engine, store, pinning.Peers.of_minion(globals(), store))
         return nodes_run.Reconciler(engine, store, salt_pillar.site(__pillar__), gather_timeout, timeout, confirm)
 
     return returns.carried_out(__opts__, name, make, node=node)

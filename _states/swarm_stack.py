@@ -63,7 +63,7 @@ def stack(
 
     def make():
         engine, store = _engine(base_url), _store()
-        placement = pinning.Pinning(engine, store, pinning.Peers.of_minion(globals()))
+        placement = pinning.Pinning(engine, store, pinning.Peers.of_minion(globals(), store))
         return stack_run.Present(engine, store, name, compose, _fetch, placement, **options)
 
     return returns.carried_out(__opts__, name, make)

@@ -71,7 +71,7 @@ class Cluster:
         self.must("accept")
         if self.lab.b2:
             self.must("backup", "init", "--admin-key-file", str(self.lab.folder / "b2-admin"))
-        assert failed(self.apply()) == {}
+        assert not (failures := failed(self.apply())), failures
         return self
 
     def deploy(self, states="swarm", manager=None):
@@ -79,7 +79,7 @@ class Cluster:
         household.add(self.lab, manager)
         self.must("bootstrap", self.master)
         results = self.apply(states)
-        assert failed(results) == {}
+        assert not (failures := failed(results)), failures
         household.check(self.lab)
         return results
 
@@ -144,7 +144,7 @@ class Cluster:
     def assert_converged(self):
         """Assert that an apply succeeds and changes nothing."""
         results = self.apply()
-        assert (failed(results), changed(results)) == ({}, {})
+        assert not (failed(results) or changed(results)), (failed(results), changed(results))
 
 
 def run(command, timeout, **options):

@@ -66,6 +66,11 @@ def test_deploy(cluster):
     changes = changed(cluster.deploy(states=""))
     assert [name for name in changes if household.STACK not in name] == [], changes
 
+    # Managers ask for a stack's data at the same moment; a master whose workers wait for each other answers none.
+    peer_call = f"publish.publish {cluster.names[1]} swarm.find_data '[[]]' timeout=30"
+    answers = json.loads(cluster.on_master(f"sudo salt --out=json --static '*' {peer_call}"))
+    assert [list(answer) for answer in answers.values()] == [[cluster.names[1]]] * 3, answers
+
     # A minion that kept our modules in memory would mix old and new code after the next update of the formula.
     remote.run_everywhere(cluster.lab, f"printf {remote.quote(PROBE)} | sudo tee {PROBE_PATH}")
     seen = json.loads(cluster.on_master("sudo salt --out=json --static '*' probe_memory.seen"))

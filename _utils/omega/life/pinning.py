@@ -13,6 +13,7 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
 
+from omega.consul import lock as consul_lock
 from omega.core import constraints, service_data
 from omega.core import pillar as salt_pillar
 from omega.core.polling import NotYet, until
@@ -27,10 +28,11 @@ from omega.life.view import View
 from omega.site import nodes as site_nodes
 from omega.swarm import maintenance, owner
 from omega.swarm.api import Engine, SwarmError
-from omega.swarm.record import Store
+from omega.swarm.record import PREFIX, Store
 
 FIND, CREATE = "swarm.find_data", "swarm.create_data"
 PEER_TIMEOUT = 90  # seconds: a slow board that applies states needs long to start another job
+PEER_LOCK = PREFIX + "peer-lock"
 JOIN_TIMEOUT = 120.0  # seconds until a node that has data is in the swarm: all nodes apply at once
 
 
@@ -46,15 +48,22 @@ class Peers:
     call: Callable[[list[str], str, list[dict[str, str]]], Mapping[str, Any]]
 
     @classmethod
-    def of_minion(cls, module: Mapping[str, Any]) -> Peers:
-        """Return the Peers of a minion. `module`: globals() of a module of Salt, with __opts__ and so on."""
+    def of_minion(cls, module: Mapping[str, Any], store: Store) -> Peers:
+        """Return the Peers of a minion. `module`: globals() of a module of Salt, with __opts__ and so on.
+
+        Concurrent peer calls deadlock a master without worker pools: each blocks a worker, and needs another one
+        (salt/daemons/masterapi.py, `minion_pub`). So before Salt 3008 the managers take turns, by a lock in `store`.
+        """
         opts, pillar, functions = module["__opts__"], module["__pillar__"], module["__salt__"]
+        has_pools = module["__grains__"].get("saltversioninfo", [3008])[0] >= 3008
 
         def call(names: list[str], function: str, items: list[dict[str, str]]) -> Mapping[str, Any]:
             others = [name for name in names if name != opts["id"]]
             answers = {opts["id"]: functions[function](items)} if opts["id"] in names else {}
             if others:
-                published = functions["publish.publish"](others, function, [items], "list", timeout=PEER_TIMEOUT)
+                lock = consul_lock.hold(store.client, PEER_LOCK, store.node, wait=3 * PEER_TIMEOUT)
+                with contextlib.nullcontext() if has_pools else lock:
+                    published = functions["publish.publish"](others, function, [items], "list", timeout=PEER_TIMEOUT)
                 answers.update(published if isinstance(published, dict) else {})
             return answers
 

@@ -56,11 +56,17 @@ publish_port: 4505
 ret_port: 4506
 # Keys end by `rpiomega remove` or salt-key; a minion may not take even its own away.
 allow_minion_key_revoke: False
-# A handful of minions: each worker costs about 50 MB.
-worker_threads: 3
 # Small boards answer late when all of them work.
 timeout: 30
 gather_job_timeout: 30
+# A handful of minions: each worker costs about 50 MB.
+"""
+WORKER_THREADS = "worker_threads: 3\n"
+WORKER_POOLS = """\
+# A worker that serves a peer call sends `publish` to this master and waits: in one pool, the workers deadlock.
+worker_pools:
+  default: {worker_count: 3, commands: ['*']}
+  publish: {worker_count: 1, commands: [publish]}
 """
 
 
@@ -100,7 +106,7 @@ class Master(Step):
         os.sync()  # Salt does not: after a power cut the master would not start with an empty key
 
     def _files(self) -> list[File]:
-        text = CONFIG.format(secrets=SECRETS)
+        text = CONFIG.format(secrets=SECRETS) + (WORKER_POOLS if self._knows("worker_pools") else WORKER_THREADS)
         if self._knows("minimum_auth_version"):
             # Without it the master still takes the old, replayable handshake.
             text += "minimum_auth_version: 3\n"
