@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import os
 import shlex
 import subprocess
 import sys
@@ -150,9 +151,10 @@ def through_salt(site: Site, remote: Remote, names: list[str], only: str = "", i
 def _pytest(arguments: list[str]) -> tuple[subprocess.CompletedProcess[str], list[Check]]:
     with tempfile.NamedTemporaryFile(prefix="rpiomega-verify-", suffix=".jsonl") as report:
         command = [sys.executable, "-m", "pytest", str(FOLDER), f"--rootdir={FOLDER}", f"--report={report.name}"]
+        env = {**os.environ, "PYTEST_ADDOPTS": ""}  # a `-k` there would leave checks out
         try:
             done = subprocess.run(
-                [*command, *OPTIONS, *arguments], capture_output=True, text=True, timeout=BOUND, check=False
+                [*command, *OPTIONS, *arguments], env=env, capture_output=True, text=True, timeout=BOUND, check=False
             )
         except subprocess.TimeoutExpired:
             raise NodeError(f"the checks took more than {BOUND:.0f} s", "rpiomega doctor", "verify") from None
