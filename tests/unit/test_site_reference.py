@@ -154,8 +154,3 @@ def test_master_and_workstation_are_of_one_mind(key, value):
     except ValidationError as error:
         refused = error
     assert bool(check.problems(site)) == bool(refused), (site, refused)
-
-
-def test_the_owners_options_for_pytest_do_not_deselect_checks(monkeypatch):
-    monkeypatch.setenv("PYTEST_ADDOPTS", "-k no_such_check")
-    assert checks.listed()

@@ -17,7 +17,7 @@ from rich.console import Console
 
 from rpiomega import cli
 from rpiomega.errors import NodeError
-from rpiomega.verify import report
+from rpiomega.verify import checks, report
 from rpiomega.verify.checks import Check, Found
 from rpiomega.verify.suite import test_docker as engine
 from rpiomega.verify.suite import wanted
@@ -192,3 +192,8 @@ def test_a_registry_may_be_named_by_any_address_of_its_network():
     registries = {"InsecureRegistryCIDRs": ["192.168.1.0/24", "127.0.0.0/8"], "IndexConfigs": {}}  # as Docker has it
     docker = {"insecure_registries": ["192.168.1.7/24"]}
     engine.test_only_the_sites_registries_need_no_certificate(docker, {"RegistryConfig": registries})
+
+
+def test_the_owners_options_for_pytest_do_not_deselect_checks(monkeypatch):
+    monkeypatch.setenv("PYTEST_ADDOPTS", "-k no_such_check")
+    assert checks.listed()
