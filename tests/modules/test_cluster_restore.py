@@ -17,7 +17,7 @@ from omega.consul import snapshot
 from omega.core.service_data import VOLUME, Data
 from omega.recovery import consul as recovery_consul
 from omega.recovery import swarm as recovery_swarm
-from omega.swarm import check, maintenance, recover
+from omega.swarm import check, maintenance
 from omega.swarm.api import Engine
 from omega.swarm.certificate import autolocked
 from omega.swarm.record import Store
@@ -67,7 +67,7 @@ def test_a_new_consul_gets_the_data_of_the_lost_one_and_none_of_its_agents(tmp_p
 class Unit:
     """Docker's unit, of a daemon of the tests.
 
-    :param deaf: after its first start the gossip port is closed, as after moby#36860, until the engine is restarted
+    :param deaf: the gossip port is closed after its first two starts, as after moby#36860
     """
 
     def __init__(self, daemon, deaf=False):
@@ -75,7 +75,7 @@ class Unit:
 
     def restart(self):
         self.starts += 1
-        if self.deaf and self.starts < 3:
+        if self.deaf and self.starts in (1, 3):
             (self.daemon.block if self.starts == 1 else self.daemon.unblock)(check.GOSSIP)
         self.daemon.restart()
 
@@ -94,7 +94,7 @@ def hand_made_database(engine, daemons, node):
 
 @pytest.mark.skipif(bool(missing()), reason=missing())
 def test_an_autolocked_swarm_comes_back_from_the_state_of_one_lost_manager(tmp_path, monkeypatch):
-    monkeypatch.setattr(recover, "GOSSIP_TIMEOUT", 1)
+    monkeypatch.setattr(check, "GOSSIP_TIMEOUT", 3)
     names = ["pi1", "pi2", "pi3"]
     with Dockerds(names) as daemons, ConsulServer("pi1", acl=True, address=f"{daemons.subnet}.1") as consul:
         site = Site(daemons, dict.fromkeys(names, "manager"), consul, tmp_path / "site", inside=True)
@@ -131,8 +131,9 @@ def test_an_autolocked_swarm_comes_back_from_the_state_of_one_lost_manager(tmp_p
         assert [one["Spec"]["Name"] for one in engine.api.secrets()] == ["word"]
         until(lambda: autolocked(engine.local().data_root), 30, "the key to be locked again")
         assert engine.unlock_key() == key
-        assert (check.manager_unreachable(daemons["pi1"].address), unit.starts) == ("", 2)
-        assert (restore()["snapshot"], unit.starts) == ("", 2)
+        assert check.manager_unreachable(daemons["pi1"].address) == ""
+        starts = unit.starts  # three, or more if an unlock met the real race
+        assert (restore()["snapshot"], unit.starts) == ("", starts)
         assert [one.hostname for one in engine.nodes() if data.label in one.labels] == ["pi2"]
         # Here no event of the master's calls a manager whose run ended before the others had joined.
         until(lambda: all(one["result"] for one in site.apply().values()), 300, "all nodes in the swarm")

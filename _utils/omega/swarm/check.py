@@ -15,6 +15,7 @@ from concurrent.futures import ThreadPoolExecutor
 from typing import TYPE_CHECKING, Any
 
 from omega.core import engine_fit, files
+from omega.core.polling import until_clear
 from omega.docker import config
 
 if TYPE_CHECKING:
@@ -22,6 +23,7 @@ if TYPE_CHECKING:
 
 SETTINGS = "/etc/docker/daemon.json"
 CONTROL, GOSSIP = 2377, 7946
+GOSSIP_TIMEOUT = 15.0  # seconds; an engine listens within a second of its election (measured on 26.1.5)
 CONNECT_TIMEOUT = 3.0  # seconds; a Wi-Fi link with loss needs more than one SYN
 
 
@@ -52,6 +54,11 @@ def unreachable(address: str, port: int, timeout: float = CONNECT_TIMEOUT) -> st
     except OSError as error:
         return f"{where} is not reachable ({error.strerror or error})"
     return ""
+
+
+def gossip_closed(address: str) -> str:
+    """Wait for the gossip port of an engine that has just started its swarm node; return "" or why it is closed."""
+    return until_clear(lambda: unreachable(address, GOSSIP), GOSSIP_TIMEOUT) or ""
 
 
 def manager_unreachable(address: str, timeout: float = CONNECT_TIMEOUT) -> str:

@@ -24,7 +24,7 @@ from omega.swarm.waits import until_led
 
 log = logging.getLogger(__name__)
 
-GOSSIP_TIMEOUT = 15.0  # seconds; an engine listens within a second of its election (measured on 26.1.5)
+MAX_RESTARTS = 5
 Restart = Callable[[], Optional[str]]
 
 
@@ -34,30 +34,28 @@ def _refuse(text: str) -> NoReturn:
 
 def ensure_gossip(engine: Engine, restart: Restart, timeout: float) -> bool:
     """
-    Check that this manager listens on the gossip port, and restart its engine if not; return whether it was restarted.
+    Restart this manager's engine until it listens on the gossip port; return whether it was restarted.
 
-    `force-new-cluster` stops the engine's swarm node and starts a new one at once. If libnetwork handles the stop after
-    the start, as it may on a busy CPU, its event loop ends for good (moby#36860; libnetwork/controller.go:
-    SetClusterProvider, clusterAgentInit; 2 of 25 calls on 26.1.5 with GOMAXPROCS=1). The swarm then has a leader, but
-    no overlay network works.
+    `force-new-cluster` and `unlock` stop the engine's swarm node and start a new one at once. If libnetwork handles the
+    stop after the start, as it may on a busy CPU, its event loop ends for good (moby#36860; libnetwork/controller.go:
+    SetClusterProvider, clusterAgentInit). The swarm then has a leader, but no overlay network works. Measured on 26.1.5
+    with GOMAXPROCS=1: 2 of 25 forced clusters, 19 of 73 unlocks. So one restart is not enough with autolock.
 
-    :param timeout: seconds until it listens after a restart
-    :raises SwarmError: "error" if it does not
+    :param restart: restarts the engine, and unlocks it if need be
+    :param timeout: seconds until the engine leads the swarm after a restart
+    :raises SwarmError: "error" if the port stays closed
     """
-    address = engine.local().address
-
-    def deaf() -> str:
-        return check.unreachable(address, check.GOSSIP)
-
-    if not until_clear(deaf, GOSSIP_TIMEOUT):
-        return False
-    log.warning("%s: restarting the engine", deaf())
-    problem = restart() or until_clear(deaf, timeout)
-    engine.close()
-    if problem:
-        hint = "`sudo systemctl restart docker` on this node, then see `journalctl -u docker`"
-        raise SwarmError("error", f"this manager leads the swarm, but no node can join it: {problem}", hint)
-    return True
+    address, restarts = engine.local().address, 0
+    while closed := check.gossip_closed(address):
+        log.warning("%s after %d restarts of the engine", closed, restarts)
+        problem = closed if restarts == MAX_RESTARTS else restart()
+        if problem:
+            hint = "`sudo systemctl restart docker` on this node, then see `journalctl -u docker`"
+            raise SwarmError("error", f"this manager leads the swarm, but no node can join it: {problem}", hint)
+        restarts += 1
+        engine.close()
+        until_led(engine, timeout, "a restart of the engine", functools.partial(SwarmError, "no_leader"))
+    return restarts > 0
 
 
 def take_over(store: Store, node: str, address: str | None) -> tuple[Record, Record]:

@@ -94,7 +94,7 @@ def _apply(run: Run) -> tuple[bool, str]:
             if facts.local.state == "active" and step.kind != "settle":
                 run.since.pop("settle", None)  # the next time that its engine has to settle is another one
             if step.kind not in STEPS:
-                run.warnings = run.host_problems(facts)[1]
+                run.warnings += run.host_problems(facts)[1]
                 run.notes += plan.missed(facts, run.expected)
                 return step.kind == "done", _comment(run, step, facts)
             _show_presence(run, facts)

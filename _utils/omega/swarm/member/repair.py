@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import TYPE_CHECKING, cast
 
+from omega.swarm import check
 from omega.swarm.api import SwarmError
 from omega.swarm.member import plan, waiting
 from omega.swarm.member.look import look
@@ -35,6 +36,10 @@ def unlock(run: Run, facts: Facts, _step: Step) -> None:
             refused = str(error)
             continue
         run.changes["swarm state"] = {"old": "locked", "new": f"unlocked with the key in {keyring.path}"}
+        problem = check.gossip_closed(run.want.address)  # an unlock may leave it closed: see recover.ensure_gossip
+        if problem:
+            hint = "run `sudo systemctl restart docker` there, then apply again"
+            run.warnings.append(f"no overlay network works on {facts.node} after the unlock ({problem}): {hint}")
         return
     raise Failed(
         f"{facts.node}: the key in {keyring.path} does not unlock the swarm state ({refused}); another "
