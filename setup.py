@@ -2,7 +2,7 @@
 
 from setuptools import find_packages, setup
 
-FOLDERS = {"rpiomega": "bootstrap", "omega": "_utils"}
+FOLDERS = {"rpiomega": "bootstrap", "rpiomega_lab": "bootstrap", "omega": "_utils"}
 
 setup(
     package_dir={name: f"{folder}/{name}" for name, folder in FOLDERS.items()},

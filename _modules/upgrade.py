@@ -15,14 +15,14 @@ from omega.consul import client as consul_client
 from omega.core import execution
 from omega.core import pillar as salt_pillar
 from omega.core.errors import Failure
-from omega.life.upgrade import journal as upgrade_journal
-from omega.life.upgrade import log as upgrade_log
-from omega.life.upgrade import look as upgrade_look
-from omega.life.upgrade import minions, overlay, plan, save, system
-from omega.life.upgrade import ports as upgrade_ports
-from omega.life.upgrade import run as upgrade_run
 from omega.site import nodes as site_nodes
 from omega.swarm import minion
+from omega.upgrade import facts as upgrade_look
+from omega.upgrade import journal as upgrade_journal
+from omega.upgrade import log as upgrade_log
+from omega.upgrade import minions, overlay, plan, save, system
+from omega.upgrade import ports as upgrade_ports
+from omega.upgrade import run as upgrade_run
 
 _engine, _ = minion.of_module(globals())
 
@@ -136,7 +136,7 @@ def look(packages=False, backups=None):
 
     :param packages: whether the system's packages are looked at; the package lists are fetched then
     :param backups: section ``backup`` of the site file, None without backups
-    :return: dict, see ``omega.life.upgrade.look.node``
+    :return: dict, see ``omega.upgrade.facts.node``
 
     CLI Example:
 

@@ -9,7 +9,7 @@ import json
 import os
 
 from omega.consul import client
-from omega.consul import engine_turn as turn
+from omega.consul import engine_lock as turn
 from omega.core import apt, apt_rules, files
 from omega.docker import config, data
 from omega.docker import engine as docker_engine

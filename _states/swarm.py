@@ -8,10 +8,10 @@ Consul decides who initialises. `swarm.absent` takes a node out, and only where 
 
 import functools
 
-from omega.consul import client, engine_turn
+from omega.consul import client, engine_lock
 from omega.core import pillar as salt_pillar
-from omega.life import pinning
 from omega.removal import node as removal_node
+from omega.services import pinning
 from omega.site import nodes as site_nodes
 from omega.swarm import absent as swarm_absent
 from omega.swarm import minion, returns
@@ -40,7 +40,7 @@ def _restart(base_url):
     """Return the function that restarts this node's engine, for a run of `swarm.member`."""
     url = minion.url(__opts__, __pillar__, base_url)
     consul = functools.partial(client.from_salt, __opts__, __pillar__)
-    return lambda node: engine_turn.restart_unsound(node, consul, url)
+    return lambda node: engine_lock.restart_unsound(node, consul, url)
 
 
 def member(

@@ -2,7 +2,7 @@
 Stacks of the cluster's Docker Swarm: a part of the module `swarm`, see swarm.py.
 """
 
-from omega.life import pinning
+from omega.services import pinning
 from omega.swarm import minion, returns
 from omega.swarm.stack import run as stack_run
 

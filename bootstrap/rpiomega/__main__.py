@@ -8,7 +8,7 @@ def main() -> None:
     """Run the command. Until it is loaded, which takes a second on a slow machine, Ctrl-C ends it without a word."""
     if signal.getsignal(signal.SIGINT) is signal.default_int_handler:  # else the caller ignores Ctrl-C
         signal.signal(signal.SIGINT, lambda *_: os._exit(130))
-    from rpiomega import cli
+    from rpiomega.commands import cli
 
     if signal.getsignal(signal.SIGINT) is not signal.SIG_IGN:
         signal.signal(signal.SIGINT, signal.default_int_handler)

@@ -12,7 +12,7 @@ import time
 
 import click
 
-from rpiomega.lab import remote, state
+from rpiomega_lab import remote, state
 
 RUNS = 3
 APPLY = "sudo salt '*' state.apply"

@@ -16,7 +16,7 @@ import yaml
 from nodes import FOLDER, SALT_PYTHON, Failed, Nodes
 
 from omega.core import dockerd
-from rpiomega.lab import archives, engine, lifecycle, pi, remote, state
+from rpiomega_lab import archives, engine, lifecycle, pi, remote, state
 
 NAME = os.environ.get("RPIOMEGA_FAULTS_LAB", "faults")
 COUNT = 4  # three managers, one worker

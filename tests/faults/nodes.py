@@ -13,7 +13,7 @@ from pathlib import Path
 
 import docker
 
-from rpiomega.lab import engine, pi
+from rpiomega_lab import engine, pi
 
 HERE = Path(__file__).parent
 FOLDER = "/var/lib/faults"  # on a node's disk: survives the loss of power

@@ -14,7 +14,7 @@ from pathlib import Path
 
 import yaml
 
-from rpiomega.lab import state
+from rpiomega_lab import state
 
 HERE = Path(__file__).parent
 ROOT = HERE.parents[1]

@@ -8,7 +8,7 @@ import pytest
 import report
 import results
 
-from rpiomega.lab import state
+from rpiomega_lab import state
 
 ROW = {"fault": "a fault", "test": "test_any.py", "bound_s": 10}
 ENTRY = {"outcome": results.PASSED, "seconds": 1.0, "bound": 10, "injected": "it", "lost": "nothing", "measured": {}}

@@ -8,7 +8,7 @@ import yaml
 from inject import Injector
 
 from rpiomega import site as sites
-from rpiomega.lab import sitefile, state
+from rpiomega_lab import sitefile, state
 
 NODE, NEW = "rpiomega-3", "192.168.140.150"
 

@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 from lab_cluster import Cluster, poll, reboot
 
-from rpiomega.lab import engine, lifecycle, remote, state
+from rpiomega_lab import engine, lifecycle, remote, state
 from tests import restic_program
 
 logging.getLogger("urllib3").setLevel(logging.WARNING)

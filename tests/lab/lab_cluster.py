@@ -9,7 +9,7 @@ from concurrent.futures import ThreadPoolExecutor
 import yaml
 from salt.utils.dictupdate import update
 
-from rpiomega.lab import demo, engine, household, lifecycle, pi, remote
+from rpiomega_lab import demo, engine, household, lifecycle, pi, remote
 
 BUCKET = "lab-backup"
 # Two releases of the engine in the lab's repository.

@@ -11,7 +11,7 @@ import pytest
 from b2sdk.v3 import B2Api, InMemoryAccountInfo
 from lab_cluster import BUCKET, Cluster
 
-from rpiomega.lab import b2_container, household, remote
+from rpiomega_lab import b2_container, household, remote
 
 pytestmark = pytest.mark.long
 

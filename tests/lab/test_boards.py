@@ -4,7 +4,7 @@ import os
 
 import pytest
 
-from rpiomega.lab import lifecycle, pi, remote
+from rpiomega_lab import lifecycle, pi, remote
 
 pytestmark = pytest.mark.long
 

@@ -7,7 +7,7 @@ import commands
 import pytest
 import yaml
 
-from rpiomega.lab import remote
+from rpiomega_lab import remote
 
 pytestmark = pytest.mark.long
 # Each breaks one thing for real on rpiomega-2; `finds` is what the doctor must say of it.
@@ -214,7 +214,7 @@ def test_clock_and_memory_cgroup_of_a_board_that_is_no_container(pair):
 
 
 def test_a_node_that_is_down_is_a_finding_and_holds_up_nobody(pair, docker):
-    from rpiomega.lab import pi
+    from rpiomega_lab import pi
 
     container = pi.find(docker, pair, "rpiomega-2")
     pi.kill(container)

@@ -14,9 +14,9 @@ from salt.utils.dictupdate import update
 from verify_breaks import BREAKS, FIRST, GIVEN, KEPT, LAST, OWNERS_ACCOUNT
 
 from rpiomega import site as sites
-from rpiomega.lab import demo, remote
-from rpiomega.ssh import Pool, Settings
-from rpiomega.verify import checks
+from rpiomega.health.verify import checks
+from rpiomega.remote.ssh import Pool, Settings
+from rpiomega_lab import demo, remote
 
 pytestmark = pytest.mark.long
 BOUND = 120

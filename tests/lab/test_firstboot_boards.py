@@ -8,8 +8,8 @@ import commands
 import pytest
 import yaml
 
-from rpiomega.firstboot import firstrun, plan, radio
-from rpiomega.lab import engine, lifecycle, pi, state
+from rpiomega.provision.firstboot import firstrun, plan, radio
+from rpiomega_lab import engine, lifecycle, pi, state
 
 pytestmark = pytest.mark.long
 NODE = "rpiomega-master"

@@ -17,9 +17,9 @@ import commands
 import pytest
 from lab_cluster import BUCKET, NEWER, OLDER, Cluster, changed, failed, poll, run
 
-from rpiomega import salt_builds
 from rpiomega import site as sites
-from rpiomega.lab import demo, engine, household, pi, remote, state
+from rpiomega.provision import salt_builds
+from rpiomega_lab import demo, engine, household, pi, remote, state
 
 pytestmark = pytest.mark.cluster
 POWER_CUT = 60  # seconds

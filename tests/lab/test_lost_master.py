@@ -13,7 +13,7 @@ import pytest
 import yaml
 from lab_cluster import Cluster, failed
 
-from rpiomega.lab import household, remote
+from rpiomega_lab import household, remote
 
 pytestmark = [pytest.mark.long, pytest.mark.usefixtures("restic")]
 DOCUMENT = Path(__file__).parents[2] / "docs" / "backup.md"

@@ -8,7 +8,7 @@ import subprocess
 import pytest
 from lab_cluster import Cluster, failed
 
-from rpiomega.lab import archives, household, remote, smoke
+from rpiomega_lab import archives, household, remote, smoke
 
 pytestmark = pytest.mark.long
 CREATE = "sudo docker service create --quiet --detach --no-resolve-image --network life --stop-grace-period 1s"

@@ -14,9 +14,11 @@ from pathlib import Path
 import pytest
 import yaml
 
-from rpiomega import agent, site, static_address
-from rpiomega.lab import engine, image, lifecycle, pi, state
-from rpiomega.ssh import Pool, Settings
+from rpiomega import site
+from rpiomega.provision import static_address
+from rpiomega.remote import agent
+from rpiomega.remote.ssh import Pool, Settings
+from rpiomega_lab import engine, image, lifecycle, pi, state
 
 pytestmark = pytest.mark.long
 NODE = "rpiomega-master"

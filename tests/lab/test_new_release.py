@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 from lab_cluster import Cluster, failed
 
-from rpiomega.lab import household
+from rpiomega_lab import household
 from tests import restic_program
 
 pytestmark = pytest.mark.long

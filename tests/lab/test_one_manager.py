@@ -5,7 +5,7 @@ import json
 import pytest
 from lab_cluster import Cluster, failed
 
-from rpiomega.lab import household
+from rpiomega_lab import household
 
 pytestmark = [pytest.mark.long, pytest.mark.usefixtures("restic")]
 CONSUL = (

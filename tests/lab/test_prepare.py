@@ -7,13 +7,14 @@ import commands
 import pytest
 import yaml
 
-from rpiomega import agent, prepare
 from rpiomega.errors import NodeError
-from rpiomega.lab import remote
 from rpiomega.node import job_steps
 from rpiomega.node.answers import Identity
+from rpiomega.provision import prepare
+from rpiomega.remote import agent
+from rpiomega.remote.ssh import Pool, Settings
 from rpiomega.site import load
-from rpiomega.ssh import Pool, Settings
+from rpiomega_lab import remote
 
 pytestmark = pytest.mark.long
 
@@ -36,7 +37,7 @@ def lab(make_lab):
 
 def root(lab, node, script):
     """Run a shell script on a node as root, through the container engine: SSH may not get in."""
-    from rpiomega.lab import engine, pi
+    from rpiomega_lab import engine, pi
 
     return engine.run(pi.find(engine.connect(), lab, node), ["sh", "-c", script])
 

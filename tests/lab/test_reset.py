@@ -6,7 +6,7 @@ import re
 import pytest
 from lab_cluster import Cluster
 
-from rpiomega.lab import engine, pi, smoke
+from rpiomega_lab import engine, pi, smoke
 
 pytestmark = pytest.mark.long
 # All that is on a board's card, without what the printed list calls logs, caches and package lists.

@@ -6,7 +6,7 @@ import sys
 import pytest
 import yaml
 
-from rpiomega.lab import engine, lifecycle, remote, state, vendor
+from rpiomega_lab import engine, lifecycle, remote, state, vendor
 
 pytestmark = pytest.mark.long
 LIBRARIES = "sudo /opt/saltstack/salt/bin/python3 -c 'import consul, docker; print(docker.__file__)'"

@@ -6,7 +6,7 @@ import sys
 import commands
 import pytest
 
-from rpiomega.lab import engine, pi
+from rpiomega_lab import engine, pi
 
 pytestmark = pytest.mark.long
 

@@ -15,7 +15,7 @@ import urllib.request
 import pytest
 from lab_cluster import NEWER, OLDER, Cluster, reboot
 
-from rpiomega.lab import archives, household, remote, sitefile, smoke
+from rpiomega_lab import archives, household, remote, sitefile, smoke
 
 pytestmark = pytest.mark.long
 NODES = 5

@@ -10,7 +10,7 @@ import tarfile
 import pytest
 import yaml
 
-from rpiomega.lab import demo, engine, lifecycle, pi, remote, state, vendor
+from rpiomega_lab import demo, engine, lifecycle, pi, remote, state, vendor
 
 pytestmark = pytest.mark.long
 PILLAR = "/srv/rpiomega/pillar/site.sls"

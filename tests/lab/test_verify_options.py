@@ -11,7 +11,7 @@ import yaml
 from lab_cluster import Cluster
 from salt.utils.dictupdate import update
 
-from rpiomega.lab import demo, engine, remote, vendor
+from rpiomega_lab import demo, engine, remote, vendor
 
 pytestmark = pytest.mark.long
 # A container has the clock and the swap of its host; Backblaze is not reached from here.

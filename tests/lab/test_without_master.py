@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from rpiomega.lab import demo, remote
+from rpiomega_lab import demo, remote
 
 pytestmark = pytest.mark.long
 SALT_SSH = Path(sys.executable).with_name("salt-ssh")

@@ -8,7 +8,7 @@ import backup_master
 import restic_program
 
 from omega.backup import drill, restic, run, settings
-from rpiomega.lab.b2 import server
+from rpiomega_lab.b2 import server
 
 PASSWORD = "a password of the tests"
 

@@ -14,8 +14,8 @@ from botocore.exceptions import ClientError
 from rpiomega.backup.account import Account
 from rpiomega.backup.init import Init, Options
 from rpiomega.node import backup_kit
+from rpiomega.remote.ssh import Remote
 from rpiomega.site import load
-from rpiomega.ssh import Remote
 
 SHIM = """
 import json, os, subprocess, sys
@@ -33,7 +33,9 @@ sys.exit(running.wait())
 
 
 class Board:
-    """What `rpiomega.ssh.Remote` is for a board, with `root` in the place of /. `fail`: raised by the next job."""
+    """
+    What `rpiomega.remote.ssh.Remote` is for a board, with `root` in the place of /. `fail`: raised by the next job.
+    """
 
     as_root = staticmethod(Remote.as_root)
 

@@ -36,7 +36,7 @@ MEMORY, ROOM = "/dev/shm", 1 << 30
 def binary():
     """Path of a Consul program: RPIOMEGA_CONSUL, or the one the lab keeps."""
     environment = {**os.environ, "PYTHONPATH": str(BOOTSTRAP)}
-    command = [sys.executable, "-m", "rpiomega.lab.consul", "binary"]
+    command = [sys.executable, "-m", "rpiomega_lab.consul", "binary"]
     done = subprocess.run(command, env=environment, check=False, capture_output=True, text=True)
     assert done.returncode == 0, done.stderr
     return done.stdout.strip()

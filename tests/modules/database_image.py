@@ -4,7 +4,7 @@ import os
 import pathlib
 import subprocess
 
-from rpiomega.lab import image
+from rpiomega_lab import image
 
 TAG = "rpiomega/databases:trixie"
 PACKAGES = ("postgresql", "mariadb-server", "sqlite3")

@@ -18,7 +18,7 @@ from swarm_minion import Minion
 from swarm_site import Site, until
 
 from omega.consul import client as consul_client
-from omega.life import view
+from omega.services import view
 from omega.swarm import maintenance
 from omega.swarm.api import Engine
 from omega.swarm.record import Store

@@ -16,11 +16,11 @@ import swarm_site
 from life_site import IMAGE, SECOND
 from swarm_site import ROOT
 
-from omega.life.volume.orders import Orders
-from rpiomega import reach
-from rpiomega.life.volume import run as volume_life
-from rpiomega.life.volume.plan import Wanted
+from omega.services.volume.orders import Orders
+from rpiomega.actions.volume import run as volume_life
+from rpiomega.actions.volume.plan import Wanted
 from rpiomega.node.answers import Volume
+from rpiomega.remote import reach
 from rpiomega.site import load
 
 # It goes on counting where the file ends, so a lost line or a second writer is seen.
@@ -29,7 +29,7 @@ COUNT += "while :; do i=$((i+1)); echo $i >>/data/log; sleep 0.05; done"
 
 
 class Node:
-    """Stands in for an rpiomega.reach.Board: a script runs in the namespaces of the node's engine."""
+    """Stands in for an rpiomega.remote.reach.Board: a script runs in the namespaces of the node's engine."""
 
     def __init__(self, moving, name):
         self.moving, self.name, self.at = moving, name, name
@@ -80,7 +80,7 @@ class Moving:
         path.write_text(f'#!/bin/sh\nexec {shlex.join(words)} "$@"\n')
         path.chmod(path.stat().st_mode | stat.S_IXUSR)
 
-    # -- in place of rpiomega.life.managers.Managers
+    # -- in place of rpiomega.actions.managers.Managers
 
     def one(self, rather_not=""):
         return next(name for name in ("pi1", "pi2") if name != rather_not)

@@ -12,8 +12,8 @@ import pytest
 from backup_master import client, init, refusal
 from botocore.exceptions import BotoCoreError, ClientError
 
-from rpiomega.lab import b2_container
-from rpiomega.lab.b2 import server
+from rpiomega_lab import b2_container
+from rpiomega_lab.b2 import server
 
 pytestmark = pytest.mark.long
 
@@ -186,7 +186,7 @@ def test_it_runs_as_a_program(tmp_path):
     for name, content in b2_container.sources().items():
         (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
         (tmp_path / name).write_bytes(content)
-    command = [sys.executable, "-m", "rpiomega.lab.b2", "--admin-key-file", str(file)]
+    command = [sys.executable, "-m", "rpiomega_lab.b2", "--admin-key-file", str(file)]
     process = subprocess.Popen(command, stdout=subprocess.PIPE, text=True, cwd=tmp_path / "srv/b2")
     try:
         line = process.stdout.readline()

@@ -15,7 +15,7 @@ import salt.template
 from salt.exceptions import CommandExecutionError
 
 from omega.b2 import files
-from rpiomega.lab.b2 import server as b2_server
+from rpiomega_lab.b2 import server as b2_server
 
 pytestmark = pytest.mark.cluster
 

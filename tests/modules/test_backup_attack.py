@@ -18,11 +18,10 @@ from click.testing import CliRunner
 
 from omega.backup import restic, restic_errors
 from omega.core.errors import Failure
-from rpiomega import cli
 from rpiomega.backup import kit, phrase
-from rpiomega.commands import backup_keys
-from rpiomega.lab.b2 import server
+from rpiomega.commands import backup_keys, cli
 from rpiomega.node import backup_kit
+from rpiomega_lab.b2 import server
 
 pytestmark = pytest.mark.cluster
 

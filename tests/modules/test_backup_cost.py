@@ -12,10 +12,10 @@ from rich.console import Console
 
 from omega.backup import retention, stored
 from rpiomega.backup import cost, render
-from rpiomega.lab.b2 import s3
 from rpiomega.node import backup
 from rpiomega.node.board import Board
 from rpiomega.site import Site
+from rpiomega_lab.b2 import s3
 
 pytestmark = pytest.mark.long
 

@@ -11,13 +11,13 @@ from backup_master import init, refusal
 from click.testing import CliRunner
 
 from omega.b2.client import B2Error
-from rpiomega import agent, cli
 from rpiomega.backup.init import Init
-from rpiomega.commands import backup_keys
+from rpiomega.commands import backup_keys, cli
 from rpiomega.errors import NodeError
-from rpiomega.lab.b2 import server
 from rpiomega.node import backup_kit, job_steps
-from rpiomega.ssh import SshError
+from rpiomega.remote import agent
+from rpiomega.remote.ssh import SshError
+from rpiomega_lab.b2 import server
 
 pytestmark = pytest.mark.cluster
 

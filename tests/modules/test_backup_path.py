@@ -13,7 +13,7 @@ import salt.loader
 import yaml
 
 from omega.backup import restic, retention
-from rpiomega.lab.b2 import server
+from rpiomega_lab.b2 import server
 
 pytestmark = pytest.mark.cluster
 

@@ -18,14 +18,15 @@ import restic_program
 from click.testing import CliRunner
 
 from omega.backup import fetch, restic
-from rpiomega import agent, cli
 from rpiomega.backup import kit as kits
 from rpiomega.backup import master
 from rpiomega.backup.reading import Reader
+from rpiomega.commands import cli
 from rpiomega.commands.restore_master import read_backup
 from rpiomega.errors import NodeError
-from rpiomega.lab.b2 import server
 from rpiomega.node import job_steps
+from rpiomega.remote import agent
+from rpiomega_lab.b2 import server
 
 pytestmark = pytest.mark.cluster
 

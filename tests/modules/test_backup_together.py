@@ -13,7 +13,7 @@ from backup_site import entry
 from dockerds import missing
 
 from omega.backup import restic, retention
-from rpiomega.lab.b2 import s3
+from rpiomega_lab.b2 import s3
 
 pytestmark = pytest.mark.long
 

@@ -10,7 +10,7 @@ from dockerds import Dockerds, missing
 from swarm_site import Site
 
 from omega.consul import client as consul_client
-from omega.consul import engine_turn as turn
+from omega.consul import engine_lock as turn
 from omega.consul import restart as consul_restart
 from omega.docker import service
 from omega.swarm.api import Engine

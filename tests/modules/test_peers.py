@@ -3,7 +3,7 @@
 from concurrent.futures import ThreadPoolExecutor
 
 from omega.consul import lock as consul_lock
-from omega.life import pinning
+from omega.services import pinning
 from omega.swarm.record import Store
 
 

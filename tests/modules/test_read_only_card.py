@@ -7,7 +7,7 @@ import subprocess
 import pytest
 
 from omega.core import apt_sources, pki
-from rpiomega.doctor import system
+from rpiomega.health.doctor import system
 from rpiomega.node.board import Board
 from rpiomega.node.doctor import storage
 

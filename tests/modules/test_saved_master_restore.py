@@ -7,8 +7,7 @@ import backup_master
 import pytest
 from click.testing import CliRunner
 
-from rpiomega import cli
-from rpiomega.commands import saved_master
+from rpiomega.commands import cli, saved_master
 from rpiomega.site import load
 
 PHRASE = "correct horse battery staple"

@@ -18,7 +18,7 @@ from swarm_minion import Minion
 from swarm_site import Site, until
 
 from omega.core.service_data import BIND, HERE, MISSING, VOLUME, Data
-from omega.life import view
+from omega.services import view
 from omega.swarm.api import Engine
 from rpiomega.node.steps import services
 

@@ -9,12 +9,12 @@ import pytest
 from dockerds import Dockerds, missing
 from swarm_site import until
 
+from rpiomega.health.status import evaluate, view
 from rpiomega.node import api
 from rpiomega.node.answers import ClusterStatus, Consul
 from rpiomega.node.board import Board
 from rpiomega.node.steps import cluster
 from rpiomega.site.schema import Site
-from rpiomega.status import judge, picture
 
 pytestmark = [pytest.mark.long, pytest.mark.skipif(bool(missing()), reason=missing() or "runs")]
 NAMES = ("pi1", "pi2", "pi3")
@@ -73,7 +73,7 @@ def looked(dockerds, names=NAMES, **changed):
     nodes = {name: {"name": name, "address": dockerds[name].address, "roles": roles[name]} for name in names}
     site = Site.model_validate({"cluster": "omega", "nodes": nodes})
     # No agent of Consul runs here.
-    return {found.check: found for found in judge.judge(picture.compose(site, facts, {})) if found.check != "consul"}
+    return {found.check: found for found in evaluate.judge(view.compose(site, facts, {})) if found.check != "consul"}
 
 
 def do(daemon, cure, pattern):

@@ -16,7 +16,7 @@ from omega.consul.client import ConsulError
 from omega.swarm.api import Engine, SwarmError
 from omega.swarm.member import loop
 from omega.swarm.member import run as member_run
-from omega.swarm.member.look import look
+from omega.swarm.member.gather import look
 from omega.swarm.record import LOCK, NODES, PREFIX, RECORD, TOKEN, Published, Store, snapshot_of
 
 pytestmark = pytest.mark.skipif(bool(missing()), reason=missing() or "runs")

@@ -17,7 +17,7 @@ from swarm_site import Site, until
 
 from omega.consul import client as consul_client
 from omega.core.dockerd import STACK_NAME
-from omega.life.drain import Drain
+from omega.services.drain import Drain
 from omega.swarm import absent, maintenance, removal, waits
 from omega.swarm.api import Engine, SwarmError
 from omega.swarm.member import loop

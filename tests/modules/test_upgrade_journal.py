@@ -8,14 +8,14 @@ import time
 
 import pytest
 
-from omega.life.upgrade import journal
-from omega.life.upgrade.journal import Busy
+from omega.upgrade import journal
+from omega.upgrade.journal import Busy
 
 # Another run: it takes the lock, says so, and waits to be killed.
 HOLDER = """
 import sys, time
 from omega.consul import client
-from omega.life.upgrade import journal
+from omega.upgrade import journal
 with journal.only(client.connect(sys.argv[1], sys.argv[2]), "server1", "eva@laptop", "docker", sys.argv[3]) as run:
     run.node("pi2", drained=True)
     run.write(at="drain pi2")

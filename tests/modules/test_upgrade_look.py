@@ -6,8 +6,8 @@ import swarm_site
 from dockerds import missing
 from swarm_site import until
 
-from omega.life.upgrade import look, overlay
 from omega.swarm.api import Engine
+from omega.upgrade import facts, overlay
 
 pytestmark = [pytest.mark.cluster, pytest.mark.skipif(bool(missing()), reason=missing() or "runs")]
 consul, formed, life = swarm_site.consul, life_site.formed, life_site.life
@@ -52,7 +52,7 @@ def test_each_node_knows_the_tasks_in_the_overlay_networks_of_its_containers(lif
 
 def test_a_manager_without_a_leader_is_not_sound(life, consul):
     def unsound():
-        return look.unsound(life.engine, consul.client(), consul.name, swarm=True)
+        return facts.unsound(life.engine, consul.client(), consul.name, swarm=True)
 
     assert unsound() == ""
     for name in ("pi2", "pi3"):

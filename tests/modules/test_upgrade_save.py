@@ -7,8 +7,8 @@ import docker
 import pytest
 from dockerds import Dockerds, missing
 
-from omega.life.upgrade import save
 from omega.swarm.api import Engine
+from omega.upgrade import save
 
 
 @pytest.fixture

@@ -7,8 +7,8 @@ import swarm_site
 from dockerds import missing
 from swarm_site import until
 
+from rpiomega.actions.volume.run import Move
 from rpiomega.errors import BadInput, NodeError
-from rpiomega.life.volume.run import Move
 
 pytestmark = pytest.mark.skipif(bool(missing()), reason=missing() or "runs")
 consul, formed, life = swarm_site.consul, life_site.formed, life_site.life
@@ -156,7 +156,7 @@ def test_the_label_of_a_stacks_volume_moves_with_it(moving, monkeypatch):
 
     assert deploy()["result"] is True
     assert list(life.tasks("shop_db").values()) == ["pi1"]
-    mover = life.minion._loaded("_modules", False, "swarm_life")._mover(["shop_data"], "pi1", "pi3", None)
+    mover = life.minion._loaded("_modules", False, "swarm_services")._mover(["shop_data"], "pi1", "pi3", None)
     mover.serve(moving_site.given("stop", "start", "end"), lambda event, **_: None, 60)
     assert [node.hostname for node in life.engine.nodes() if label in node.labels] == ["pi3"]
     assert (deploy()["changes"], list(life.tasks("shop_db").values())) == ({}, ["pi3"])
@@ -186,7 +186,7 @@ def test_a_stack_of_the_site_moves_once_its_file_says_so(moving, monkeypatch):
     assert (plan["moves"], plan["refused"], plan["arrived"]) == (["web_db"], {}, False)
     orders = moving_site.given("stop", "start", "end")
     said = []
-    mover = life.minion._loaded("_modules", False, "swarm_life")._mover(["web_data"], "pi2", "pi3", None)
+    mover = life.minion._loaded("_modules", False, "swarm_services")._mover(["web_data"], "pi2", "pi3", None)
     mover.serve(orders, lambda event, **_: said.append(event), 60)
     assert said == ["plan", "stopped", "started"]
     assert list(life.tasks("web_db").values()) == ["pi3"]

@@ -16,7 +16,7 @@ import psutil
 import pytest
 from hypothesis import HealthCheck, settings
 
-from rpiomega.ssh import Pool, Settings
+from rpiomega.remote.ssh import Pool, Settings
 
 SSHD = "/usr/sbin/sshd"
 # The machine may be busy: how long one example takes says nothing.

@@ -2,11 +2,12 @@
 
 import pytest
 
-from rpiomega import accept, agent, reach, report
-from rpiomega.bulk import Bulk
 from rpiomega.node import job_steps
+from rpiomega.provision import accept
+from rpiomega.remote import agent, reach, report
+from rpiomega.remote.bulk import Bulk
+from rpiomega.remote.ssh import Pool, Settings
 from rpiomega.site import load
-from rpiomega.ssh import Pool, Settings
 
 SITE = """rpiomega:
   cluster: home

@@ -14,11 +14,12 @@ from rich.console import Console
 
 from omega.core import rfc3339
 from rpiomega.backup import render, snapshots
-from rpiomega.doctor import backup as findings
+from rpiomega.health.doctor import backup as findings
+from rpiomega.health.status.render import backup_cells
 from rpiomega.node import backup, backup_kit
 from rpiomega.node.board import Board
 from rpiomega.node.doctor import collect
-from rpiomega.report import age, size
+from rpiomega.remote.report import age, size
 from rpiomega.site import Site
 
 HOUR, DAY = 3600, 86400
@@ -71,7 +72,7 @@ def state(board, last=GOOD, saved=HOUR, proven=DAY, drill=None):
 def test_a_node_in_order_has_no_findings_and_its_ages(board):
     state(board, saved=7 * HOUR, proven=3 * DAY)
     assert found(board) == {}
-    assert render.cells(backup.read(board)) == ("7 h", "3 d")
+    assert backup_cells(backup.read(board)) == ("7 h", "3 d")
 
 
 @pytest.mark.parametrize(
@@ -137,7 +138,7 @@ def test_old_snapshots_that_are_not_forgotten_are_the_masters_finding(board):
 
 def test_the_first_backup_that_runs_is_no_error_yet(board):
     assert found(board, running="backup")["backup-running"].severity == "note"
-    assert render.cells(replace(backup.read(board), running="backup"))[0] == "never, running"
+    assert backup_cells(replace(backup.read(board), running="backup"))[0] == "never, running"
 
 
 @pytest.mark.parametrize(
@@ -359,7 +360,7 @@ def test_a_backup_and_a_proof_of_the_future_are_errors(board):
     assert {one.severity for one in seen.values()} == {"error"}
     assert "dated in the future" in seen["backup-age"].what
     assert "dated in the future" in seen["drill-age"].what
-    assert render.cells(backup.read(board)) == ("in the future", "in the future")
+    assert backup_cells(backup.read(board)) == ("in the future", "in the future")
 
 
 def test_no_text_of_a_node_or_of_a_bucket_reaches_the_terminal_as_code(board):

@@ -3,8 +3,9 @@
 import pytest
 from click.testing import CliRunner
 
-from rpiomega import agent, cli, reach
-from rpiomega.ssh_errors import SshError
+from rpiomega.commands import cli
+from rpiomega.remote import agent, reach
+from rpiomega.remote.ssh_errors import SshError
 
 SITE = """\
 rpiomega:

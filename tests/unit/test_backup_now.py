@@ -5,10 +5,11 @@ import json
 import pytest
 from click.testing import CliRunner
 
-from rpiomega import agent, cli, reach
 from rpiomega.backup import runs
+from rpiomega.commands import cli
 from rpiomega.errors import NodeError
 from rpiomega.node import answers
+from rpiomega.remote import agent, reach
 
 SITE = """\
 rpiomega:

@@ -9,11 +9,11 @@ from pathlib import Path
 import commands
 import pytest
 
-from rpiomega import agent
 from rpiomega.node import answers, job_steps
 from rpiomega.node.board import Board
 from rpiomega.node.steps.sources import Sources
 from rpiomega.node.steps.table import STEPS as STEPS_OF_THE_BOARD
+from rpiomega.remote import agent
 
 PI_CMDLINE = "console=tty1 root=PARTUUID=deadbeef-02 rootwait\n"
 TREE = {
@@ -202,7 +202,7 @@ def test_the_same_sources_give_the_same_archive_and_no_cache_files():
 
 
 def test_an_old_python_gets_a_sentence():
-    text = (Path(agent.__file__).parent / "node/__main__.py").read_text()
+    text = (Path(agent.__file__).parents[1] / "node/__main__.py").read_text()
     program = f"import sys; sys.version_info = (3, 7, 3); exec({text!r})"
     process = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True)
     assert process.returncode == 1

@@ -8,15 +8,17 @@ from types import SimpleNamespace
 import pytest
 from click.testing import CliRunner
 
-from rpiomega import agent, cli, formula, prepare, reach, static_address
-from rpiomega.bootstrap import INCOMING, SALT_INCOMING, Bootstrap, Options
-from rpiomega.doctor.finding import Finding
-from rpiomega.doctor.fix import Fixer
+from rpiomega.commands import cli
 from rpiomega.errors import NodeError, Stopped
+from rpiomega.health.doctor.finding import Finding
+from rpiomega.health.doctor.fix import Fixer
 from rpiomega.node import job_steps
 from rpiomega.node.job_steps import ServedFile
+from rpiomega.provision import formula, prepare, static_address
+from rpiomega.provision.bootstrap import INCOMING, SALT_INCOMING, Bootstrap, Options
+from rpiomega.remote import agent, reach
+from rpiomega.remote.ssh import SshError
 from rpiomega.site import load
-from rpiomega.ssh import SshError
 
 ROOT = Path(__file__).resolve().parents[2]
 SITE = ROOT / "examples/site-seven-mixed.sls"

@@ -11,11 +11,11 @@ import pytest
 from rich.console import Console
 
 from omega.core.polling import until
-from rpiomega import bulk as bulks
-from rpiomega import report
-from rpiomega.bulk import Bulk
 from rpiomega.errors import NodeError, Stopped
-from rpiomega.keys import Key, blame
+from rpiomega.provision.keys import Key, blame
+from rpiomega.remote import bulk as bulks
+from rpiomega.remote import report
+from rpiomega.remote.bulk import Bulk
 from rpiomega.site import Node
 
 DONE = {"event": "done", "step": "hostname", "status": "changed", "seconds": 0, "diff": [], "notes": []}

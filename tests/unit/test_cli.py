@@ -9,7 +9,7 @@ import sys
 import pytest
 from click.testing import CliRunner
 
-from rpiomega import cli
+from rpiomega.commands import cli
 from rpiomega.errors import NodeError
 
 SITE = """
@@ -115,7 +115,7 @@ def test_ctrl_c_while_the_command_is_loaded_ends_it_without_a_traceback():
 import os, signal, sys
 class Press:
     def find_spec(self, name, *_):
-        if name == "rpiomega.cli":
+        if name == "rpiomega.commands.cli":
             os.kill(os.getpid(), signal.SIGINT)
 sys.meta_path.insert(0, Press())
 from rpiomega.__main__ import main

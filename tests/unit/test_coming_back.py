@@ -5,10 +5,10 @@ import time
 
 import pytest
 
-from rpiomega import static_address
 from rpiomega.errors import NodeError, Stopped
 from rpiomega.node import answers, job_steps
-from rpiomega.reboot import identity, wait_back
+from rpiomega.provision import static_address
+from rpiomega.provision.reboot import identity, wait_back
 
 HERE = "127.0.0.1"
 MOVE = job_steps.Network(address="192.0.2.7", prefix=24, gateway="192.0.2.1")

@@ -15,8 +15,8 @@ from pathlib import Path
 import click
 import pytest
 
-from rpiomega.cli import main
-from rpiomega.commands.lab import lab
+from rpiomega.commands.cli import main
+from rpiomega_lab.command import lab
 
 ROOT = Path(__file__).resolve().parents[2]
 FOLDERS = ("bootstrap/rpiomega", "_utils", "_states", "_modules", "_pillar")

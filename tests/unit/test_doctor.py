@@ -6,8 +6,8 @@ import io
 import pytest
 from rich.console import Console
 
-from rpiomega.doctor import judge, ports, power, report
-from rpiomega.doctor.finding import Finding
+from rpiomega.health.doctor import evaluate, ports, power, report
+from rpiomega.health.doctor.finding import Finding
 from rpiomega.node.answers import Hold, Listen
 from rpiomega.node.board import Board
 from rpiomega.node.doctor import ports as board_ports
@@ -75,7 +75,7 @@ def healthy(name="n1", address="192.168.1.1"):
 
 
 def test_a_board_in_order_has_no_findings():
-    assert judge.judge(site(), {"n1": healthy(), "n2": healthy("n2", "192.168.1.2")}) == []
+    assert evaluate.judge(site(), {"n1": healthy(), "n2": healthy("n2", "192.168.1.2")}) == []
 
 
 SICK = [
@@ -131,7 +131,7 @@ SICK = [
 def test_one_thing_wrong_gives_exactly_its_findings(path, value, expected):
     facts = {"n1": healthy(), "n2": healthy("n2", "192.168.1.2")}
     _set(facts["n1"], path, value)
-    found = judge.judge(site(), facts)
+    found = evaluate.judge(site(), facts)
     # What two nodes share is reported for both; here the first counts.
     names = {item.check: item.severity for item in found if item.node == "n1" or item.check == "clock-spread"}
     assert names == expected
@@ -142,7 +142,7 @@ def test_one_thing_wrong_gives_exactly_its_findings(path, value, expected):
 def test_a_small_master_that_is_a_worker_already_is_not_to_become_one():
     facts = {name: healthy(name, f"192.168.1.{name[1]}") for name in ("n1", "n2")}
     facts["n1"]["boot"]["memory_mb"] = 425
-    (found,) = judge.judge(site(managers=0), facts)
+    (found,) = evaluate.judge(site(managers=0), facts)
     assert "the master with 425 MB" in found.what
     assert "role worker" not in found.cure
 
@@ -169,7 +169,7 @@ def test_the_cure_for_several_nodes_is_a_command_that_works(cure, printed):
 def test_a_home_network_inside_the_swarms_pool_is_reported_until_there_is_another(pools, warned):
     node = {"name": "n1", "address": "10.0.0.7", "roles": ["master", "manager"]}
     given = {"cluster": "test", "nodes": {"n1": node}, "swarm": {"default_addr_pool": pools}}
-    found = judge.judge(Site.model_validate(given), {"n1": healthy("n1", "10.0.0.7")})
+    found = evaluate.judge(Site.model_validate(given), {"n1": healthy("n1", "10.0.0.7")})
     assert ("subnet" in [one.check for one in found]) == warned
 
 
@@ -183,7 +183,7 @@ def _set(facts, path, value):
 def test_the_blocked_time_server_of_a_board_without_battery_is_named():
     facts = healthy()
     facts["clock"].update(synchronised=False, refused={"0.debian.pool.ntp.org": "no answer within 2 s"})
-    found = judge.judge(site(1, 1), {"n1": facts})
+    found = evaluate.judge(site(1, 1), {"n1": facts})
     assert [item.check for item in found] == ["clock-sync"]
     assert "0.debian.pool.ntp.org: no answer" in found[0].what
 
@@ -266,5 +266,5 @@ def test_package_sources_of_both_formats_are_found(tmp_path):
 def test_judging_leaves_the_facts_alone():
     facts = {"n1": healthy()}
     before = copy.deepcopy(facts)
-    judge.judge(site(1, 1), facts)
+    evaluate.judge(site(1, 1), facts)
     assert facts == before

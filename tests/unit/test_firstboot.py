@@ -12,8 +12,8 @@ from click.testing import CliRunner
 from hypothesis import given
 from hypothesis import strategies as st
 
-from rpiomega.cli import main
-from rpiomega.firstboot import firstrun
+from rpiomega.commands.cli import main
+from rpiomega.provision.firstboot import firstrun
 
 KEY = "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIK6UB957vANukS7UswBoK9XmaRbgdFBJM owner@desk"
 # A test vector of IEEE 802.11i-2004, H.4.3.

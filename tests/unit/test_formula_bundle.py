@@ -5,8 +5,8 @@ import subprocess
 
 import pytest
 
-from rpiomega import formula
 from rpiomega.errors import NodeError
+from rpiomega.provision import formula
 
 
 def git(folder, *arguments):

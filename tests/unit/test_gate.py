@@ -7,16 +7,16 @@ import pytest
 import yaml
 from rich.console import Console
 
-from rpiomega.bootstrap import Bootstrap, Options
-from rpiomega.bulk import Bulk
+from rpiomega.actions.remove import Options as RemoveOptions
+from rpiomega.actions.remove import Removal
 from rpiomega.errors import NodeError
-from rpiomega.gate import refusals
 from rpiomega.node.answers import Membership
-from rpiomega.remove import Options as RemoveOptions
-from rpiomega.remove import Removal
-from rpiomega.salt_builds import Cache
+from rpiomega.provision.bootstrap import Bootstrap, Options
+from rpiomega.provision.preflight import refusals
+from rpiomega.provision.salt_builds import Cache
+from rpiomega.remote.bulk import Bulk
+from rpiomega.remote.ssh import Settings
 from rpiomega.site import Site, load
-from rpiomega.ssh import Settings
 
 PLACES = {"pi-1": "127.0.0.61", "pi-2": "127.0.0.62", "pi-3": "127.0.0.63"}
 
@@ -169,7 +169,9 @@ def test_no_board_is_touched_if_the_file_is_refused(cluster, pool, tmp_path, tex
 
 
 class Silent:
-    """A master in the place of `rpiomega.remove.Master`, whose answers are given; `asked`: what it was asked."""
+    """
+    A master in the place of `rpiomega.actions.remove.Master`, whose answers are given; `asked`: what it was asked.
+    """
 
     name = "pi-1"
 

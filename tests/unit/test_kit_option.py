@@ -3,7 +3,7 @@
 import pytest
 from click.testing import CliRunner
 
-from rpiomega import cli
+from rpiomega.commands import cli
 
 PAGE = """\
 cluster: omega

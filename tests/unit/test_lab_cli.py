@@ -12,8 +12,8 @@ import docker
 import pytest
 from click.testing import CliRunner
 
-from rpiomega.commands import lab as cli
-from rpiomega.lab import pi, state
+from rpiomega_lab import command as cli
+from rpiomega_lab import pi, state
 
 NODE = "rpiomega-master"
 SSH = f"#!{sys.executable}\nimport json, sys\nprint(json.dumps(sys.argv[1:]))\n"

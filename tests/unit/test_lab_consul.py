@@ -16,7 +16,7 @@ def test_who_needs_a_build_at_the_same_time_gets_the_same_one(tmp_path):
     (tmp_path / "go").chmod(0o755)
     own = {"PATH": f"{tmp_path}:{os.environ['PATH']}", "RPIOMEGA_CACHE": str(tmp_path / "cache")}
     environment = {**os.environ, **own, "RPIOMEGA_CONSUL_FROM_SOURCE": "1", "LOG": str(tmp_path / "log")}
-    command = [sys.executable, "-m", "rpiomega.lab.consul", "binary"]
+    command = [sys.executable, "-m", "rpiomega_lab.consul", "binary"]
     pipes = {"stdout": subprocess.PIPE, "stderr": subprocess.PIPE, "text": True}
     runs = [subprocess.Popen(command, env=environment, **pipes) for _ in range(3)]
     said = [run.communicate(timeout=120) for run in runs]
@@ -28,7 +28,7 @@ def test_who_needs_a_build_at_the_same_time_gets_the_same_one(tmp_path):
 def ask(tmp_path, program):
     """What the lab says of a program that is given."""
     environment = {**os.environ, "RPIOMEGA_CACHE": str(tmp_path / "cache"), "RPIOMEGA_CONSUL": str(program)}
-    code = "from rpiomega.lab.consul import binary; found = binary.ensure(); print(found.path, found.version)"
+    code = "from rpiomega_lab.consul import binary; found = binary.ensure(); print(found.path, found.version)"
     return subprocess.run([sys.executable, "-c", code], env=environment, capture_output=True, text=True, check=False)
 
 

@@ -8,7 +8,7 @@ from types import SimpleNamespace
 import docker
 import pytest
 
-from rpiomega.lab import engine
+from rpiomega_lab import engine
 
 OUTPUT = b"ssh-ed25519 AAAA\n"
 

@@ -10,8 +10,8 @@ import time
 import docker
 import pytest
 
-from rpiomega.lab import engine, pi
-from rpiomega.lab.state import Lab
+from rpiomega_lab import engine, pi
+from rpiomega_lab.state import Lab
 
 
 class Engine(socketserver.ThreadingTCPServer):

@@ -7,10 +7,10 @@ from types import SimpleNamespace
 import pytest
 import yaml
 
-from rpiomega.lab import archives, engine, image, lifecycle, network, sitefile
-from rpiomega.lab.engine import LabError
-from rpiomega.lab.state import Lab
 from rpiomega.site.schema import Consul
+from rpiomega_lab import archives, engine, image, lifecycle, network, sitefile
+from rpiomega_lab.engine import LabError
+from rpiomega_lab.state import Lab
 
 
 class Container:
@@ -42,7 +42,7 @@ def test_an_engine_whose_containers_cannot_be_reached_is_refused(info):
 
 
 def test_another_checkouts_lab_is_not_taken_over(tmp_path, monkeypatch):
-    monkeypatch.setattr("rpiomega.lab.state.ROOT", tmp_path)
+    monkeypatch.setattr("rpiomega_lab.state.ROOT", tmp_path)
     with pytest.raises(LabError, match="belongs to another checkout"):
         lifecycle._refuse_others(client(Container()), Lab("demo"))
     lifecycle._refuse_others(client(), Lab("demo"))
@@ -85,7 +85,7 @@ def test_an_image_that_was_there_before_the_lab_stays(tmp_path, monkeypatch, bef
 
 
 def test_up_keeps_the_owners_edits_of_the_site_file(tmp_path, monkeypatch):
-    monkeypatch.setattr("rpiomega.lab.state.ROOT", tmp_path)
+    monkeypatch.setattr("rpiomega_lab.state.ROOT", tmp_path)
     lab = Lab("demo", subnet="192.168.140.0/24")
     lab.save()
     sitefile.write(lab, {"image": "consul:1"})

@@ -11,11 +11,12 @@ import pytest
 import salt.utils.args
 from click.testing import CliRunner
 
-from rpiomega import agent, cli, reach
+from rpiomega.commands import cli
 from rpiomega.node import api, job_steps
 from rpiomega.node.board import Board
 from rpiomega.node.step import Cancelled
 from rpiomega.node.steps.maintenance import MaintenanceFollow
+from rpiomega.remote import agent, reach
 
 SITE = """\
 rpiomega:
@@ -97,7 +98,7 @@ def stopped(*_arguments, **_options):
 
 
 def test_who_interrupts_it_reads_that_a_manager_goes_on_and_how_to_undo_it(call, monkeypatch):
-    monkeypatch.setattr("rpiomega.life.managers.Managers.call", stopped)
+    monkeypatch.setattr("rpiomega.actions.managers.Managers.call", stopped)
     done, _ = call("maintenance", "w")
     assert done.exit_code == 130
     assert "a manager that has begun goes on" in done.output and "rpiomega maintenance w --end" in done.output
@@ -107,7 +108,7 @@ def test_who_interrupts_it_reads_that_a_manager_goes_on_and_how_to_undo_it(call,
 
 @pytest.mark.parametrize("arguments", [("maintenance", "w"), ("maintenance", "w", "--end"), ("rebalance",)])
 def test_an_interrupted_dry_run_says_that_nothing_was_changed(call, monkeypatch, arguments):
-    monkeypatch.setattr("rpiomega.life.managers.Managers.call", stopped)
+    monkeypatch.setattr("rpiomega.actions.managers.Managers.call", stopped)
     done, _ = call(*arguments, "--dry-run")
     assert (done.exit_code, done.stderr.splitlines()[-1].removeprefix("w: ")) == (
         130,

@@ -8,14 +8,14 @@ import pytest
 
 from omega.consul.servers import Server
 from omega.core.constraints import meets
-from omega.life import rebalance
-from omega.life.drain import Drain
-from omega.life.plan import consul_problem, plan, quorum_problem
-from omega.life.view import Service, View
+from omega.services import rebalance
+from omega.services.drain import Drain
+from omega.services.plan import consul_problem, plan, quorum_problem
+from omega.services.view import Service, View
 from omega.swarm import maintenance
 from omega.swarm.api import Node, SwarmError
 from omega.swarm.nodes import labels
-from rpiomega.life import render
+from rpiomega.actions import render
 
 GB = 2**30
 

@@ -9,16 +9,17 @@ import pytest
 from click.testing import CliRunner
 from rich.console import Console
 
-from rpiomega import cli, reach
-from rpiomega.bulk import Bulk
+from rpiomega.actions import reset, shutdown
+from rpiomega.actions.waves import Seen, order
+from rpiomega.commands import cli
 from rpiomega.errors import NodeError
-from rpiomega.life import reset, shutdown
-from rpiomega.life.waves import Seen, order
+from rpiomega.health.status.view import Entry, Picture, Quorum
 from rpiomega.node import job_steps
 from rpiomega.node.answers import ClusterStatus, Consul, Member, Reset, Swarm, SwarmNode
+from rpiomega.remote import reach
+from rpiomega.remote.bulk import Bulk
+from rpiomega.remote.ssh_errors import SshError
 from rpiomega.site import load
-from rpiomega.ssh_errors import SshError
-from rpiomega.status.picture import Entry, Picture, Quorum
 
 SITE = """\
 rpiomega:

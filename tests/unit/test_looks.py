@@ -33,7 +33,7 @@ exec sleep 100
 # The master has this site file already, so that the upgrade itself is asked.
 PROGRAM = """
 from rpiomega import cli
-from rpiomega.life.upgrade import Upgrade
+from rpiomega.actions.upgrade import Upgrade
 Upgrade.bring_site = lambda self, dry_run: False
 cli.main()
 """

@@ -8,10 +8,10 @@ from types import SimpleNamespace
 import pytest
 from click.testing import CliRunner
 
-from rpiomega import cli
+from rpiomega.actions.move_master import turn as turns
+from rpiomega.actions.move_master.plan import Plan, plan, refuse_more
+from rpiomega.commands import cli
 from rpiomega.errors import NodeError
-from rpiomega.move_master import turn as turns
-from rpiomega.move_master.plan import Plan, plan, refuse_more
 from rpiomega.node import job_steps
 from rpiomega.node.answers import Membership
 from rpiomega.node.board import Board

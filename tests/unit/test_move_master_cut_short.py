@@ -12,14 +12,14 @@ from types import SimpleNamespace
 import pytest
 from test_move_master import ADDRESS, site
 
+from rpiomega.actions.move_master import run
 from rpiomega.errors import NodeError
-from rpiomega.move_master import run
 from rpiomega.node import job_steps
 from rpiomega.node.answers import Membership
 from rpiomega.node.board import Board
 from rpiomega.node.steps.master import CONF
 from rpiomega.node.steps.master_retire import MasterRetire
-from rpiomega.node.steps.standing import HELD, Standing
+from rpiomega.node.steps.membership import HELD, Standing
 
 MINION = "etc/salt/minion.d/rpiomega.conf"
 SECRET = "etc/rpiomega/secrets/consul/ca-key.pem"

@@ -76,8 +76,8 @@ def lines(network):
 
 def test_what_first_boot_writes_with_wifi_is_accepted_and_left_alone(radio, tmp_path):
     """cloud-init writes network-config to 50-cloud-init.yaml; both generators want its access points to stay."""
-    from rpiomega.firstboot import cloudinit
-    from rpiomega.firstboot.plan import Plan
+    from rpiomega.provision.firstboot import cloudinit
+    from rpiomega.provision.firstboot.plan import Plan
 
     plan = Plan("pi", "pi", [], "wlan0", wifi=Wifi("home", PSK, "GB"))
     radio.write("50-cloud-init.yaml", cloudinit._yaml({"network": cloudinit._network(plan)}))
@@ -89,8 +89,8 @@ def test_what_first_boot_writes_with_wifi_is_accepted_and_left_alone(radio, tmp_
 
 
 def test_a_card_written_for_a_static_address_keeps_its_access_point(radio):
-    from rpiomega.firstboot import cloudinit
-    from rpiomega.firstboot.plan import Plan
+    from rpiomega.provision.firstboot import cloudinit
+    from rpiomega.provision.firstboot.plan import Plan
 
     wifi = Wifi("home", PSK, "GB")
     plan = Plan("pi", "pi", [], "wlan0", "192.168.1.10", 24, "192.168.1.1", ["192.168.1.1"], wifi)

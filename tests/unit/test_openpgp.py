@@ -12,7 +12,7 @@ import apt_box
 import pytest
 
 from omega.core import openpgp
-from rpiomega import agent
+from rpiomega.remote import agent
 
 KEY = (pathlib.Path(__file__).parent / "data/signing-key.asc").read_bytes()
 # What `gpg --show-keys` prints for that file.

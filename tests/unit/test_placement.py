@@ -5,8 +5,8 @@ from test_life_plan import node, view
 
 from omega.core import service_data
 from omega.core.service_data import BIND, VOLUME, Data
-from omega.life import placement
-from omega.life.placement import Survey
+from omega.services import placement
+from omega.services.placement import Survey
 from omega.swarm.api import Node, SwarmError
 from omega.swarm.nodes import labels
 

@@ -9,7 +9,7 @@ import pytest
 
 from omega.core.errors import Failure, KindOfFailure
 from omega.core.polling import NotYet, TimedOut, seeing, until, until_clear
-from rpiomega import agent
+from rpiomega.remote import agent
 
 
 class Clock:

@@ -8,9 +8,9 @@ from pathlib import Path
 
 import pytest
 
-from rpiomega import reach
+from rpiomega.remote import reach
+from rpiomega.remote.ssh import Settings, SshError
 from rpiomega.site import Site
-from rpiomega.ssh import Settings, SshError
 
 HOST, ADDRESS, OTHER = "127.0.0.57", "127.0.0.58", "127.0.0.59"
 
@@ -290,7 +290,7 @@ def test_the_node_is_found_under_its_new_mdns_name(machines, tmp_path):
     script.write_text(
         "import sys; from pathlib import Path; sys.path.insert(0, sys.argv[1])\n"
         "from test_reach import site, reach, Settings\n"
-        "from rpiomega.ssh import Pool\n"
+        "from rpiomega.remote.ssh import Pool\n"
         "made, folder = site(host='fresh.local'), Path(sys.argv[2])\n"
         f"settings = Settings({getpass.getuser()!r}, {server.port}, folder / 'key', folder / 'known_hosts')\n"
         "with Pool(settings) as pool:\n"

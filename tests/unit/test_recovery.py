@@ -9,12 +9,12 @@ from omega.backup.restore import Wanted
 from omega.core import secretbox
 from omega.recovery import consul
 from omega.swarm import unlocked
+from rpiomega.actions.restore_cluster import Recovery, refusal
 from rpiomega.backup import master, restore
 from rpiomega.errors import NodeError
 from rpiomega.node.answers import Membership, Service
 from rpiomega.node.job_steps import MasterFile
 from rpiomega.node.steps import services, states
-from rpiomega.recovery import Recovery, refusal
 
 # Of NaCl's own tests (tests/secretbox.c): firstkey, nonce, m, c.
 KEY = "1b27556473e985d462cd51197a9a46c76009549eac6474f206c4ee0844f68389"

@@ -3,9 +3,9 @@
 import pytest
 from click.testing import CliRunner
 
-from rpiomega import cli
+from rpiomega.actions.remove import Known, Master, Options, Removal
+from rpiomega.commands import cli
 from rpiomega.errors import NodeError
-from rpiomega.remove import Known, Master, Options, Removal
 from rpiomega.site.load import load
 
 SITE = """\

@@ -10,18 +10,19 @@ from dataclasses import replace
 import pytest
 from click.testing import CliRunner
 
-from rpiomega import agent, cli, reach
-from rpiomega.apply import apply, described, failures, returns
+from rpiomega.actions.apply import apply, described, failures, returns
+from rpiomega.actions.remove import Answers, NotDead
+from rpiomega.actions.replace import board, plan, run
+from rpiomega.actions.replace.run import Run
 from rpiomega.backup import master, phrase
 from rpiomega.backup import restore as restores
+from rpiomega.commands import cli
 from rpiomega.errors import NodeError
 from rpiomega.node.answers import Membership
 from rpiomega.node.job_steps import MasterFile
-from rpiomega.remove import Answers, NotDead
-from rpiomega.replace import board, plan, run
-from rpiomega.replace.run import Run
+from rpiomega.remote import agent, reach
+from rpiomega.remote.ssh import SshError
 from rpiomega.site import Node, Site
-from rpiomega.ssh import SshError
 
 NOW = 1_700_000_000
 NODES = {

@@ -17,8 +17,8 @@ from omega.backup import pick, requests
 from omega.backup.pick import RestoreError
 from omega.backup.settings import Places
 from omega.core import rfc3339
-from rpiomega import cli
 from rpiomega.backup import restore
+from rpiomega.commands import cli
 from rpiomega.node import backup, mark
 from rpiomega.node.answers import Followed
 from rpiomega.node.board import Board

@@ -11,9 +11,9 @@ import pytest
 import yaml
 from click.testing import CliRunner
 
-from rpiomega.cli import main
-from rpiomega.roster import roster
+from rpiomega.commands.cli import main
 from rpiomega.site import load
+from rpiomega.site.roster import roster
 
 ROOT = Path(__file__).resolve().parents[2]
 SALT_SSH = Path(sys.executable).parent / "salt-ssh"

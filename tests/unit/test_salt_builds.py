@@ -4,8 +4,8 @@ import hashlib
 import os
 import time
 
-from rpiomega import salt_builds
-from rpiomega.salt_builds import Cache
+from rpiomega.provision import salt_builds
+from rpiomega.provision.salt_builds import Cache
 
 
 def keep(found, name):

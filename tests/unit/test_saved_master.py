@@ -11,14 +11,14 @@ import types
 import pytest
 from click.testing import CliRunner
 
-from rpiomega import agent, cli
-from rpiomega.commands import saved_master
+from rpiomega.backup.saved import master, sealed
+from rpiomega.commands import cli, saved_master
 from rpiomega.errors import NodeError
 from rpiomega.node import job_steps
 from rpiomega.node import saved as node_saved
 from rpiomega.node.board import Board
 from rpiomega.node.steps.master_saved import MasterSaved
-from rpiomega.saved import master, sealed
+from rpiomega.remote import agent
 from rpiomega.site import load
 
 PHRASE = "correct horse battery staple"

@@ -9,12 +9,13 @@ from click.testing import CliRunner
 from hypothesis import given
 from hypothesis import strategies as st
 
-from rpiomega import cli, scan_hosts, scan_mdns
-from rpiomega.scan import Found, Login, _look
+from rpiomega.commands import cli
+from rpiomega.provision.scan import hosts, mdns
+from rpiomega.provision.scan.run import Found, Login, _look
 
 
 def test_a_query_has_the_names_as_labels():
-    packet = scan_mdns.query([("raspberrypi.local", scan_mdns.A)])
+    packet = mdns.query([("raspberrypi.local", mdns.A)])
     assert packet == b"\0\0\0\0\0\1\0\0\0\0\0\0\x0braspberrypi\x05local\0\0\1\0\1"
 
 
@@ -29,40 +30,40 @@ NAME = b"\x0braspberrypi\x05local\0"
 
 def test_addresses_services_and_reverse_names_are_read():
     packet = answer(
-        (NAME, scan_mdns.A, bytes([192, 168, 1, 7])),
+        (NAME, mdns.A, bytes([192, 168, 1, 7])),
         # A name may point at one that stands before it: here at byte 12.
-        (b"\xc0\x0c", scan_mdns.SRV, b"\0\0\0\0\0\x16\xc0\x0c"),
-        (b"\x017\x011\x03168\x03192\x07in-addr\x04arpa\0", scan_mdns.PTR, b"\xc0\x0c"),
+        (b"\xc0\x0c", mdns.SRV, b"\0\0\0\0\0\x16\xc0\x0c"),
+        (b"\x017\x011\x03168\x03192\x07in-addr\x04arpa\0", mdns.PTR, b"\xc0\x0c"),
         (b"\xc0\x0c", 28, bytes(16)),
     )
-    assert scan_mdns.records(packet) == [
-        (scan_mdns.A, "raspberrypi.local", "192.168.1.7"),
-        (scan_mdns.SRV, "raspberrypi.local", "raspberrypi.local"),
-        (scan_mdns.PTR, "7.1.168.192.in-addr.arpa", "raspberrypi.local"),
+    assert mdns.records(packet) == [
+        (mdns.A, "raspberrypi.local", "192.168.1.7"),
+        (mdns.SRV, "raspberrypi.local", "raspberrypi.local"),
+        (mdns.PTR, "7.1.168.192.in-addr.arpa", "raspberrypi.local"),
     ]
 
 
 def test_names_that_point_at_each_other_end():
-    assert scan_mdns.records(answer((b"\xc0\x0c", scan_mdns.A, bytes(4)))) == []
+    assert mdns.records(answer((b"\xc0\x0c", mdns.A, bytes(4)))) == []
 
 
 @given(st.binary(max_size=300))
 def test_no_packet_breaks_the_reader(packet):
-    scan_mdns.records(packet)
+    mdns.records(packet)
 
 
 @given(st.binary(max_size=40), st.integers(0, 60))
 def test_a_packet_cut_short_gives_what_came_before(tail, cut):
-    whole = answer((NAME, scan_mdns.A, bytes([192, 168, 1, 7])))
-    found = scan_mdns.records((whole + tail)[: len(whole) - cut] if cut else whole + tail)
-    assert found in ([], [(scan_mdns.A, "raspberrypi.local", "192.168.1.7")])
+    whole = answer((NAME, mdns.A, bytes([192, 168, 1, 7])))
+    found = mdns.records((whole + tail)[: len(whole) - cut] if cut else whole + tail)
+    assert found in ([], [(mdns.A, "raspberrypi.local", "192.168.1.7")])
 
 
 @pytest.mark.parametrize(
     ("host", "board"),
     [
-        ({"mac": "DC:A6:32:01:02:03", "maker": scan_hosts.maker("DC:A6:32:01:02:03")}, True),
-        ({"maker": scan_hosts.maker("00:11:22:33:44:55")}, False),
+        ({"mac": "DC:A6:32:01:02:03", "maker": hosts.maker("DC:A6:32:01:02:03")}, True),
+        ({"maker": hosts.maker("00:11:22:33:44:55")}, False),
         ({"names": ["raspberrypi-3"]}, True),
         ({"names": ["printer"]}, False),
         ({"banner": "OpenSSH_9.2p1 Raspbian-2+deb12u2"}, True),
@@ -75,7 +76,7 @@ def test_what_counts_as_a_board(host, board):
 
 
 def test_reverse_name():
-    assert scan_mdns.reverse("192.168.1.7") == "7.1.168.192.in-addr.arpa"
+    assert mdns.reverse("192.168.1.7") == "7.1.168.192.in-addr.arpa"
 
 
 def test_an_armbian_boards_facts_are_in_their_columns(tmp_path, monkeypatch):

@@ -10,7 +10,7 @@ from pydantic import ValidationError
 
 from omega.site import check
 from omega.site import nodes as site_nodes
-from rpiomega.doctor import ports
+from rpiomega.health.doctor import ports
 from rpiomega.site import checks, load, reference
 from rpiomega.site.describe import describe
 from rpiomega.site.schema import Site

@@ -15,10 +15,11 @@ import claims
 import pytest
 
 from omega.core import apt_rules
-from rpiomega import agent, prepare
 from rpiomega.errors import NodeError, Stopped
 from rpiomega.node import job_steps
-from rpiomega.ssh import Settings, SshError, classify, shell
+from rpiomega.provision import prepare
+from rpiomega.remote import agent
+from rpiomega.remote.ssh import Settings, SshError, classify, shell
 
 HERE = "127.0.0.1"
 
@@ -380,7 +381,7 @@ def test_what_is_cancelled_while_it_starts_ends_too(pool, monkeypatch):
         pool.cancel()
         return began[0]
 
-    monkeypatch.setattr("rpiomega.ssh.subprocess.Popen", cancelled)
+    monkeypatch.setattr("rpiomega.remote.ssh.subprocess.Popen", cancelled)
     with pytest.raises(Stopped):
         pool.remote([HERE]).start("true")
     assert began[0].returncode

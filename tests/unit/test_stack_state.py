@@ -6,7 +6,7 @@ import pytest
 
 from omega.backup.stopping import services as stopping
 from omega.core.dockerd import STACK_NAME
-from omega.life.volume import marks as moves
+from omega.services.volume import marks as moves
 from omega.swarm import maintenance
 from omega.swarm.api import Node, SwarmError
 from omega.swarm.stack import diff

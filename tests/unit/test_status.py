@@ -11,11 +11,11 @@ from rich.console import Console
 
 from rpiomega.commands import status
 from rpiomega.errors import NodeError
+from rpiomega.health.status import evaluate, render, view
 from rpiomega.node import answers, job_steps
 from rpiomega.node.steps import services
 from rpiomega.site.backup import Backup
 from rpiomega.site.schema import Site
-from rpiomega.status import judge, picture, render
 
 NAMES = ("m", "a", "b", "w")
 ADDRESS = {name: f"192.168.1.{at}" for at, name in enumerate(NAMES, 10)}
@@ -72,8 +72,8 @@ def facts():
 
 def look(site, facts, unreached=None, backups=None):
     said = {name: job_steps.answer(answers.ClusterStatus, fact) for name, fact in facts.items()}
-    seen = picture.compose(site, said, unreached or {}, backups)
-    return seen, {(found.node, found.check): found for found in judge.judge(seen)}
+    seen = view.compose(site, said, unreached or {}, backups)
+    return seen, {(found.node, found.check): found for found in evaluate.judge(seen)}
 
 
 FINE = {"free_mb": 20000, "total_mb": 30000, "inodes": 90, "read_only": False}

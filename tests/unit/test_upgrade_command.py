@@ -3,9 +3,9 @@
 import pytest
 from click.testing import CliRunner
 
-from rpiomega.bootstrap import Bootstrap
+from rpiomega.actions.upgrade import lines, salt_turns
 from rpiomega.commands.upgrade import upgrade
-from rpiomega.life.upgrade import lines, salt_turns
+from rpiomega.provision.bootstrap import Bootstrap
 from rpiomega.site import load
 
 SITE = """

@@ -5,8 +5,8 @@ import docker
 import pytest
 
 from omega.docker import containers
-from omega.life.upgrade import changes, gate, ports, system
-from omega.life.upgrade.plan import Node, order, steps
+from omega.upgrade import changes, ports, preflight, system
+from omega.upgrade.plan import Node, order, steps
 
 NEWER = {"docker-ce": "28.5.1 -> 28.5.2"}
 
@@ -68,15 +68,15 @@ WELL = {"free": 9000, "backup": {}}
 
 
 def test_a_node_without_room_or_fresh_backup_is_refused():
-    assert list(gate.fit("pi1", WELL, 0)) == []
-    assert "has 20 MB free" in next(gate.fit("pi1", {**WELL, "free": 20}, 0))[0]
+    assert list(preflight.fit("pi1", WELL, 0)) == []
+    assert "has 20 MB free" in next(preflight.fit("pi1", {**WELL, "free": 20}, 0))[0]
     old = {**WELL, "backup": {"success": 3600, "max_age": 48}}
-    assert list(gate.fit("pi1", old, 40 * 3600)) == []
-    cause, cure = next(gate.fit("pi1", old, 90 * 3600))
+    assert list(preflight.fit("pi1", old, 40 * 3600)) == []
+    cause, cure = next(preflight.fit("pi1", old, 90 * 3600))
     assert "was backed up 89 h ago" in cause
     assert "--no-backup" in cure
-    assert list(gate.fit("pi1", old, 90 * 3600, backup=False)) == []
-    assert "never" in next(gate.fit("pi1", {**WELL, "backup": {"success": None, "max_age": 48}}, 0))[0]
+    assert list(preflight.fit("pi1", old, 90 * 3600, backup=False)) == []
+    assert "never" in next(preflight.fit("pi1", {**WELL, "backup": {"success": None, "max_age": 48}}, 0))[0]
 
 
 @pytest.mark.parametrize(
@@ -90,26 +90,26 @@ def test_a_node_without_room_or_fresh_backup_is_refused():
     ],
 )
 def test_no_voter_is_taken_while_another_is_missing(name, ill, skipped, problem):
-    voters = [gate.Seen(one, "is down" * (one == ill)) for one in "abc"]
-    found = list(gate.spared(name, "the swarm", voters, tuple(skipped)))
+    voters = [preflight.Seen(one, "is down" * (one == ill)) for one in "abc"]
+    found = list(preflight.spared(name, "the swarm", voters, tuple(skipped)))
     assert bool(found) == bool(problem)
     assert not found or problem in found[0][0]
 
 
 def test_of_five_managers_one_may_be_skipped():
-    voters = [gate.Seen(one, "is down" * (one == "b")) for one in "abcde"]
-    assert list(gate.spared("a", "Consul", voters, ("b",))) == []
+    voters = [preflight.Seen(one, "is down" * (one == "b")) for one in "abcde"]
+    assert list(preflight.spared("a", "Consul", voters, ("b",))) == []
 
 
 def test_one_or_two_managers_have_a_short_outage():
     for names in ("a", "ab"):
-        assert list(gate.spared("a", "the swarm", [gate.Seen(one) for one in names])) == []
+        assert list(preflight.spared("a", "the swarm", [preflight.Seen(one) for one in names])) == []
 
 
 def test_a_worker_that_is_down_holds_the_others_back():
-    members = [gate.Seen("a"), gate.Seen("b", "is down")]
-    assert "b is down" in next(gate.present("a", members))[0]
-    assert list(gate.present("a", members, ("b",))) == list(gate.present("b", members)) == []
+    members = [preflight.Seen("a"), preflight.Seen("b", "is down")]
+    assert "b is down" in next(preflight.present("a", members))[0]
+    assert list(preflight.present("a", members, ("b",))) == list(preflight.present("b", members)) == []
 
 
 def service(name, *published):

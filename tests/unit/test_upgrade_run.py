@@ -9,10 +9,10 @@ from salt.exceptions import AuthenticationError, SaltClientError
 
 from omega.consul.client import Entry
 from omega.consul.servers import Server
-from omega.life.upgrade import minions, save
-from omega.life.upgrade import run as upgrade_run
-from omega.life.upgrade.journal import Journal, read
-from omega.life.upgrade.run import Handover, Options, Stopped, Upgrade, UpgradeError
+from omega.upgrade import minions, save
+from omega.upgrade import run as upgrade_run
+from omega.upgrade.journal import Journal, read
+from omega.upgrade.run import Handover, Options, Stopped, Upgrade, UpgradeError
 
 OLD, NEW = "28.5.1", "28.5.2"
 NAMES = ("pi1", "pi2", "pi3", "pi4")

@@ -15,12 +15,12 @@ import yaml
 from click.testing import CliRunner
 from rich.console import Console
 
-from rpiomega import cli
+from rpiomega.commands import cli
 from rpiomega.errors import NodeError
-from rpiomega.verify import checks, report
-from rpiomega.verify.checks import Check, Found
-from rpiomega.verify.suite import test_docker as engine
-from rpiomega.verify.suite import wanted
+from rpiomega.health.verify import checks, report
+from rpiomega.health.verify.checks import Check, Found
+from rpiomega.health.verify.suite import test_docker as engine
+from rpiomega.health.verify.suite import wanted
 
 ROOT = pathlib.Path(__file__).resolve().parents[2]
 DOCS = ROOT / "docs/verify.md"

@@ -7,7 +7,7 @@ import pytest
 from click.testing import CliRunner
 
 import rpiomega
-from rpiomega import cli, version
+from rpiomega.commands import cli, version
 
 
 def git(folder, *arguments):
@@ -20,7 +20,7 @@ def git(folder, *arguments):
 def checkout(tmp_path):
     """A repository with two commits, in the shape of the formula's."""
     root = tmp_path / "checkout"
-    for name in ("salt/top.sls", "bootstrap/rpiomega/version.py"):
+    for name in ("salt/top.sls", "bootstrap/rpiomega/commands/version.py"):
         (root / name).parent.mkdir(parents=True)
         (root / name).write_text("")
     git(tmp_path, "init", "--quiet", str(root))

@@ -9,18 +9,19 @@ import pytest
 from click.testing import CliRunner
 
 from omega.core.polling import until
-from omega.life.view import Service, View
-from omega.life.volume import marks as volume_marks
-from omega.life.volume import plan as volume_plan
-from omega.life.volume.marks import READY, STOPPED, Mark
+from omega.services.view import Service, View
+from omega.services.volume import marks as volume_marks
+from omega.services.volume import plan as volume_plan
+from omega.services.volume.marks import READY, STOPPED, Mark
 from omega.swarm.api import Node, SwarmError
 from omega.swarm.stack.declared import Declared
-from rpiomega import agent, cli, reach
+from rpiomega.actions.managers import Managers
+from rpiomega.actions.volume import run as volumes
+from rpiomega.actions.volume.plan import Wanted, problems, source_of
+from rpiomega.commands import cli
 from rpiomega.errors import BadInput, NodeError
-from rpiomega.life.managers import Managers
-from rpiomega.life.volume import run as volumes
-from rpiomega.life.volume.plan import Wanted, problems, source_of
 from rpiomega.node.answers import Volume
+from rpiomega.remote import agent, reach
 
 MB = 1_000_000
 PIN = "node.labels.rpiomega.volume.data==here"

@@ -55,7 +55,11 @@ def folder(tmp_path):
 
 def test_every_module_is_packed(python, folder):
     """Each of the checkout, and its data, in the same place below its package."""
-    for name, root in (("rpiomega", ROOT / "bootstrap"), ("omega", ROOT / "_utils")):
+    for name, root in (
+        ("rpiomega", ROOT / "bootstrap"),
+        ("rpiomega_lab", ROOT / "bootstrap"),
+        ("omega", ROOT / "_utils"),
+    ):
         packed = pathlib.Path(run(python, "-c", f"import {name}; print({name}.__path__[0])", cwd=folder).strip())
         assert ROOT not in packed.parents
         own = {path.relative_to(root / name) for path in (root / name).rglob("*") if path.is_file()}
@@ -72,7 +76,7 @@ def test_an_installed_rpiomega_lists_the_same_checks_as_a_checkout(python, folde
 def test_an_installed_rpiomega_reads_the_site_over_the_formulas_defaults(python, folder):
     """Each check of this machine, which is no node, has a result; none ends in a mistake of its own."""
     report = folder / "report"
-    suite = run(python, "-c", "from rpiomega.verify import checks; print(checks.FOLDER)", cwd=folder).strip()
+    suite = run(python, "-c", "from rpiomega.health.verify import checks; print(checks.FOLDER)", cwd=folder).strip()
     assert not suite.startswith(str(ROOT))
     command = [python, "-m", "pytest", "-q", "-p", "no:cacheprovider", suite, f"--rootdir={suite}"]
     only = "the_node_has_its_name or the_packages_of_formula or the_secrets_folder or the_journal"

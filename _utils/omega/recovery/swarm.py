@@ -21,8 +21,8 @@ from omega.backup.settings import Places
 from omega.core import files
 from omega.core.polling import NotYet, until
 from omega.docker.service import Service
-from omega.life import pinning
 from omega.recovery import source
+from omega.services import pinning
 from omega.swarm import check
 from omega.swarm.api import Engine, Local, SwarmError, describe
 from omega.swarm.certificate import autolocked

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from typing import Any
 
-from rpiomega import agent
-from rpiomega.bulk import Row
 from rpiomega.node import answers, job_steps
-from rpiomega.ssh import Remote, SshError
+from rpiomega.remote import agent
+from rpiomega.remote.bulk import Row
+from rpiomega.remote.ssh import Remote, SshError
 
 # Connections in a row that may be lost before one of them shows progress.
 LOSSES = 5

@@ -13,13 +13,13 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any
 
-from rpiomega import agent
 from rpiomega.backup import bucket, phrase
 from rpiomega.backup.account import Account, key_text
 from rpiomega.errors import NodeError
 from rpiomega.node import answers, job_steps
+from rpiomega.remote import agent
+from rpiomega.remote.ssh import Remote
 from rpiomega.site import Site
-from rpiomega.ssh import Remote
 
 READS = ("listBuckets", "listAllBucketNames", "listFiles", "readFiles")
 WRITES = (*READS, "writeFiles")

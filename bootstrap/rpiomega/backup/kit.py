@@ -19,7 +19,7 @@ from rpiomega import __version__
 from rpiomega.backup import phrase
 from rpiomega.errors import NodeError, last_line
 from rpiomega.node import backup_kit
-from rpiomega.ssh import Remote
+from rpiomega.remote.ssh import Remote
 
 NAMES = {  # line of the page -> field
     "cluster": "cluster",

@@ -16,14 +16,14 @@ from typing import Any
 
 from omega.core.rfc3339 import seconds
 from omega.core.undo.look import STACKS
-from rpiomega import agent
 from rpiomega.backup.reading import Reader
-from rpiomega.doctor.ports import consul_servers
 from rpiomega.errors import NodeError
+from rpiomega.health.doctor.ports import consul_servers
 from rpiomega.node import answers, job_steps
 from rpiomega.node.job_steps import MasterFile
+from rpiomega.remote import agent
+from rpiomega.remote.ssh import Remote, SshError, shell
 from rpiomega.site import Site, SiteError, load
-from rpiomega.ssh import Remote, SshError, shell
 
 SECRETS, SALT, PILLAR = "/etc/rpiomega/secrets", "/etc/salt", "/srv/rpiomega/pillar"
 SITE = f"{PILLAR}/site.sls"

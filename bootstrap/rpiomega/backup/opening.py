@@ -11,8 +11,8 @@ from dataclasses import dataclass
 from typing import Any
 
 from rpiomega.errors import NodeError, last_line
-from rpiomega.report import printable
-from rpiomega.ssh import shell
+from rpiomega.remote.report import printable
+from rpiomega.remote.ssh import shell
 
 BOUND = 900.0
 # restic's exit codes (its documentation, "Scripting"): cause and cure.

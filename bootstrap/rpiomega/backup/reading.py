@@ -10,7 +10,7 @@ from typing import Any
 from omega.core.service_data import within
 from rpiomega.backup import opening
 from rpiomega.errors import NodeError
-from rpiomega.ssh import shell
+from rpiomega.remote.ssh import shell
 
 BOUND = 1800.0
 

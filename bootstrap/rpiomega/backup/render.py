@@ -11,38 +11,14 @@ from rich.table import Table
 from rich.text import Text
 
 from rpiomega.backup import cost
-from rpiomega.doctor.finding import Finding
-from rpiomega.doctor.report import STYLES
+from rpiomega.health.doctor.finding import Finding
+from rpiomega.health.doctor.report import STYLES
+from rpiomega.health.status.render import backup_cells
 from rpiomega.node.answers import BackupState
-from rpiomega.report import age, count, printable, size
+from rpiomega.remote.report import count, printable, size
 
-AHEAD = 3600  # seconds that clocks may differ
 BACKUP = "rpiomega-backup.timer"
 Facts = dict[str, BackupState]  # by node
-
-
-def cells(facts: BackupState | None) -> tuple[str, str]:
-    """Return the columns BACKUP and PROVEN of a node: an age or `never`, and what runs or failed; "" if not asked."""
-    if not facts:
-        return "", ""
-    state, now = facts.state, facts.now
-    success, proven = state.get("success"), state.get("proven")
-    saved, proof = _age(success, now), _age(proven, now)
-    if facts.running == "backup":
-        saved += ", running"
-    elif state.get("last") and not state["last"].get("ok"):
-        saved += ", failed"
-    if facts.running == "drill":
-        proof += ", running"
-    elif state.get("drill") and not state["drill"].get("ok"):
-        proof += ", failed"
-    return saved, proof
-
-
-def _age(at: float | None, now: float) -> str:
-    if not at:
-        return "never"
-    return "in the future" if at - now > AHEAD else age(now - at)
 
 
 def node(facts: BackupState | None) -> dict[str, Any]:
@@ -80,7 +56,7 @@ def status(
         groups = (found.get("last") or {}).get("groups") or []
         good = sum(bool(group.get("ok")) for group in groups)
         row = [size(found["bytes_added"]), size(found["bytes_total"]), f"{good}/{len(groups)}"] if groups else [""] * 3
-        table.add_row(name, *cells(facts.get(name)), _when(found.get("next")), *row)
+        table.add_row(name, *backup_cells(facts.get(name)), _when(found.get("next")), *row)
     out.print(table)
     for name, found in known.items():
         for line in lines(found.get("last") or {}):

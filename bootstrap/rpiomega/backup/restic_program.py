@@ -14,8 +14,8 @@ from pathlib import Path
 from omega.core import restic_release
 from omega.core.errors import Failure
 from omega.core.restic_release import NEWEST_TESTED, OLDEST
+from rpiomega import paths
 from rpiomega.errors import NodeError, last_line
-from rpiomega.salt_builds import default_folder
 
 DEBIAN_RELEASE = "trixie"  # the first one with a restic that is new enough
 APT_TIMEOUT = 600  # seconds
@@ -35,7 +35,7 @@ def path(say: Callable[[str], object] = lambda line: None) -> str:
         if not _fits(given):
             raise NodeError(f"RPIOMEGA_RESTIC={given} is no {_NEEDED}", "correct or unset the variable")
         return given
-    cached = default_folder().parent / f"restic-{platform.machine()}" / "restic"
+    cached = paths.cache() / f"restic-{platform.machine()}" / "restic"
     for program in (shutil.which("restic"), str(cached)):
         if program and _fits(program):
             return program

@@ -11,14 +11,14 @@ from dataclasses import dataclass, field, replace
 from typing import Any
 
 from omega.core import rfc3339
-from rpiomega import agent, reach
 from rpiomega.backup.following import follow
-from rpiomega.bulk import Row
 from rpiomega.errors import BadInput, NodeError, last_line
 from rpiomega.node import answers, job_steps
-from rpiomega.report import count, local, printable, size
+from rpiomega.remote import agent, reach
+from rpiomega.remote.bulk import Row
+from rpiomega.remote.report import count, local, printable, size
+from rpiomega.remote.ssh import Pool, shell
 from rpiomega.site import Site
-from rpiomega.ssh import Pool, shell
 
 START_TIMEOUT = 300  # seconds until a service runs again
 

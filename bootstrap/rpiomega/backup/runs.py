@@ -8,16 +8,16 @@ from __future__ import annotations
 
 from typing import Any
 
-from rpiomega import agent, reach
 from rpiomega.backup.following import follow
-from rpiomega.bulk import Row
-from rpiomega.doctor.backup import failure, next_proof, next_step
 from rpiomega.errors import NodeError
+from rpiomega.health.doctor.backup import failure, next_proof, next_step
 from rpiomega.node import answers, job_steps
 from rpiomega.node.backup import UNITS
-from rpiomega.report import printable
+from rpiomega.remote import agent, reach
+from rpiomega.remote.bulk import Row
+from rpiomega.remote.report import printable
+from rpiomega.remote.ssh import Pool
 from rpiomega.site import Site
-from rpiomega.ssh import Pool
 
 
 def run(pool: Pool, site: Site, row: Row, what: str, wait: float, results: dict[str, dict[str, Any]]) -> None:

@@ -7,10 +7,10 @@ from typing import TYPE_CHECKING
 
 import click
 
-from rpiomega import report
-from rpiomega.accept import accept as accept_keys
 from rpiomega.commands.options import exit_code, over_ssh, ready
 from rpiomega.errors import NodeError
+from rpiomega.provision.accept import accept as accept_keys
+from rpiomega.remote import report
 
 if TYPE_CHECKING:
     from pathlib import Path

@@ -7,11 +7,12 @@ from typing import TYPE_CHECKING
 
 import click
 
-from rpiomega import agent, reach, report, static_address
-from rpiomega.bulk import Row
 from rpiomega.commands.options import over_ssh, ready
 from rpiomega.node import job_steps
-from rpiomega.reboot import reboot as reboot_board
+from rpiomega.provision import static_address
+from rpiomega.provision.reboot import reboot as reboot_board
+from rpiomega.remote import agent, reach, report
+from rpiomega.remote.bulk import Row
 
 if TYPE_CHECKING:
     from pathlib import Path

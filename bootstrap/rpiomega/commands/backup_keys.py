@@ -13,7 +13,6 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from omega.core.errors import Failure
-from rpiomega import agent
 from rpiomega.backup import kit as kits
 from rpiomega.backup import opening, restic_program
 from rpiomega.backup.account import Account, from_file
@@ -25,11 +24,12 @@ from rpiomega.commands.on_master import write_new
 from rpiomega.commands.options import Moment, over_master, read_site, site_option
 from rpiomega.errors import NodeError
 from rpiomega.node import backup_kit, job_steps
-from rpiomega.report import printable
+from rpiomega.remote import agent
+from rpiomega.remote.report import printable
 
 if TYPE_CHECKING:
+    from rpiomega.remote.ssh import Remote
     from rpiomega.site import Site
-    from rpiomega.ssh import Remote
 
 _FILE = click.Path(path_type=Path, dir_okay=False)
 _PAGE = click.Path(path_type=Path, dir_okay=False, allow_dash=True)

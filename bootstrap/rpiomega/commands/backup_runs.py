@@ -9,15 +9,15 @@ from typing import TYPE_CHECKING, Any
 import click
 from click.core import ParameterSource
 
-from rpiomega import agent, reach, report
 from rpiomega.backup import cost, render, runs, snapshots
-from rpiomega.bulk import Bulk, Row
 from rpiomega.commands.options import Moment, exit_code, over_ssh, with_backups
-from rpiomega.doctor import backup
-from rpiomega.doctor.finding import Finding, ordered
+from rpiomega.health.doctor import backup
+from rpiomega.health.doctor.finding import Finding, ordered
 from rpiomega.node import answers, job_steps
+from rpiomega.remote import agent, reach, report
+from rpiomega.remote.bulk import Bulk, Row
+from rpiomega.remote.ssh import Pool
 from rpiomega.site import Site
-from rpiomega.ssh import Pool
 
 if TYPE_CHECKING:
     from pathlib import Path

@@ -9,14 +9,14 @@ from pathlib import Path
 
 import click
 
-from rpiomega import report
-from rpiomega.bootstrap import Bootstrap, Options
-from rpiomega.bulk import Bulk
 from rpiomega.commands.options import exit_code, over_ssh, ready
 from rpiomega.errors import NodeError
-from rpiomega.salt_builds import Cache, default_folder
+from rpiomega.provision.bootstrap import Bootstrap, Options
+from rpiomega.provision.salt_builds import Cache, default_folder
+from rpiomega.remote import report
+from rpiomega.remote.bulk import Bulk
+from rpiomega.remote.ssh import Pool
 from rpiomega.site import Site
-from rpiomega.ssh import Pool
 
 
 @click.command()

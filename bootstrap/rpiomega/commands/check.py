@@ -6,8 +6,8 @@ from pathlib import Path
 
 import click
 
-from rpiomega import report
 from rpiomega.commands.options import SITE, read_site
+from rpiomega.remote import report
 from rpiomega.site import checks
 
 

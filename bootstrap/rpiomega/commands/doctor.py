@@ -8,18 +8,18 @@ from typing import TYPE_CHECKING
 
 import click
 
-from rpiomega.bulk import Bulk
 from rpiomega.commands.options import over_ssh, ready, waits
-from rpiomega.doctor import report
-from rpiomega.doctor.finding import Finding
-from rpiomega.doctor.fix import Fixer
-from rpiomega.doctor.run import Doctor
+from rpiomega.health.doctor import report
+from rpiomega.health.doctor.finding import Finding
+from rpiomega.health.doctor.fix import Fixer
+from rpiomega.health.doctor.run import Doctor
+from rpiomega.remote.bulk import Bulk
 
 if TYPE_CHECKING:
     from pathlib import Path
 
+    from rpiomega.remote.ssh import Pool
     from rpiomega.site import Site
-    from rpiomega.ssh import Pool
 
 
 @click.command()

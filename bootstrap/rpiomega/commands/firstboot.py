@@ -7,10 +7,10 @@ from pathlib import Path
 
 import click
 
-from rpiomega import report
 from rpiomega.commands.options import SITE, read_site
 from rpiomega.errors import NodeError
-from rpiomega.firstboot import plan, write
+from rpiomega.provision.firstboot import plan, write
+from rpiomega.remote import report
 from rpiomega.site.load import unknown_node
 
 

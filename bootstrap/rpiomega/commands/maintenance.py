@@ -11,11 +11,11 @@ from typing import TYPE_CHECKING
 import click
 from pydantic import TypeAdapter, ValidationError
 
-from rpiomega import report
+from rpiomega.actions import render
+from rpiomega.actions.managers import LONGEST, Managers
 from rpiomega.commands.options import asking, over_master, ready
 from rpiomega.errors import NodeError
-from rpiomega.life import render
-from rpiomega.life.managers import LONGEST, Managers
+from rpiomega.remote import report
 from rpiomega.site.values import Duration
 
 if TYPE_CHECKING:

@@ -9,12 +9,12 @@ from typing import TYPE_CHECKING
 import click
 
 from omega.core.errors import Failure
-from rpiomega import reach
+from rpiomega.actions.move_master.run import Run
+from rpiomega.actions.move_master.turn import turn
 from rpiomega.commands.on_master import reported
 from rpiomega.commands.options import answerable, over_master, read_site, ready
 from rpiomega.errors import Stopped
-from rpiomega.move_master.run import Run
-from rpiomega.move_master.turn import turn
+from rpiomega.remote import reach
 from rpiomega.site.load import unknown_node
 
 if TYPE_CHECKING:

@@ -12,8 +12,8 @@ from typing import TYPE_CHECKING
 import click
 
 from omega.core.errors import Failure
-from rpiomega import reach
 from rpiomega.commands.options import read_site, ready
+from rpiomega.remote import reach
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import fnmatch
-import os
 import signal
 import sys
 from collections.abc import Callable
@@ -12,13 +11,14 @@ from typing import Any, TypeVar
 
 import click
 
-from rpiomega import report
+from rpiomega import paths
 from rpiomega.backup import restore
-from rpiomega.bulk import Bulk
 from rpiomega.errors import NodeError
+from rpiomega.remote import report
+from rpiomega.remote.bulk import Bulk
+from rpiomega.remote.ssh import Pool, Settings
 from rpiomega.site import Site, SiteError, load
 from rpiomega.site.load import unknown_node
-from rpiomega.ssh import Pool, Settings
 
 Command = TypeVar("Command", bound=Callable[..., Any])
 
@@ -119,8 +119,7 @@ def ready(
         known_hosts=(base / Path(users.known_hosts).expanduser()).resolve() if users.known_hosts else None,
         config=ssh_config,
     )
-    state = Path(os.environ.get("XDG_STATE_HOME") or Path.home() / ".local" / "state")
-    folder = log_dir or state / "rpiomega" / "logs" / site.cluster
+    folder = log_dir or paths.logs(site.cluster)
     try:
         bulk = Bulk(dict.fromkeys(names), folder, jobs, report.console())
     except OSError as error:

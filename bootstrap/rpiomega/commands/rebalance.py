@@ -8,11 +8,11 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from rpiomega.bulk import joined
+from rpiomega.actions import render
+from rpiomega.actions.managers import LONGEST, Managers
 from rpiomega.commands.options import asking, over_master, ready
 from rpiomega.errors import NodeError
-from rpiomega.life import render
-from rpiomega.life.managers import LONGEST, Managers
+from rpiomega.remote.bulk import joined
 
 if TYPE_CHECKING:
     from pathlib import Path

@@ -9,10 +9,10 @@ from typing import TYPE_CHECKING
 
 import click
 
-from rpiomega import reach, report
+from rpiomega.actions.remove import Master, Options, Removal, in_site
 from rpiomega.commands.options import answerable, over_ssh, read_site, ready
 from rpiomega.errors import NodeError
-from rpiomega.remove import Master, Options, Removal, in_site
+from rpiomega.remote import reach, report
 from rpiomega.site.values import Name
 
 if TYPE_CHECKING:

@@ -11,6 +11,8 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from omega.core import files as core_files
+from rpiomega.actions.replace import board, plan
+from rpiomega.actions.replace.run import Files, Run
 from rpiomega.backup import site_files
 from rpiomega.commands.kit import KIT
 from rpiomega.commands.on_master import reported
@@ -18,8 +20,6 @@ from rpiomega.commands.options import answerable, over_master, read_site, ready
 from rpiomega.commands.restore_master import read_backup
 from rpiomega.commands.saved_master import open_saved, write_saved_site
 from rpiomega.errors import NodeError, Stopped
-from rpiomega.replace import board, plan
-from rpiomega.replace.run import Files, Run
 from rpiomega.site.load import unknown_node
 
 if TYPE_CHECKING:

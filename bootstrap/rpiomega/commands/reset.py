@@ -9,19 +9,19 @@ from typing import TYPE_CHECKING
 import click
 from pydantic import ValidationError
 
-from rpiomega import report
+from rpiomega.actions import reset as resetting
+from rpiomega.actions import waves
 from rpiomega.commands.options import answerable, asking, exit_code, over_ssh, ready
 from rpiomega.errors import NodeError
-from rpiomega.life import reset as resetting
-from rpiomega.life import waves
+from rpiomega.remote import report
 from rpiomega.site import Node, Site
 
 if TYPE_CHECKING:
     from pathlib import Path
 
-    from rpiomega.bulk import Bulk, Row
     from rpiomega.node import answers
-    from rpiomega.ssh import Pool
+    from rpiomega.remote.bulk import Bulk, Row
+    from rpiomega.remote.ssh import Pool
 
 QUESTION = "go on?"
 

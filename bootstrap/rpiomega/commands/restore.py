@@ -10,17 +10,17 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from rpiomega import agent, reach, report
 from rpiomega.backup import restore as restores
 from rpiomega.backup.restore import Wanted
-from rpiomega.bulk import Bulk, Row
 from rpiomega.commands.options import Command, Moment, answerable, connection, exit_code, with_backups
 from rpiomega.commands.restore_cluster import restore_cluster
 from rpiomega.commands.restore_master import restore_master
 from rpiomega.errors import BadInput, NodeError
 from rpiomega.node import answers, job_steps
+from rpiomega.remote import agent, reach, report
+from rpiomega.remote.bulk import Bulk, Row
+from rpiomega.remote.ssh import Pool
 from rpiomega.site import Site
-from rpiomega.ssh import Pool
 
 if TYPE_CHECKING:
     from pathlib import Path

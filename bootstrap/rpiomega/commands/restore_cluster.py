@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from omega.core.rfc3339 import seconds
+from rpiomega.actions.restore_cluster import Incomplete, Recovery
 from rpiomega.backup import master
 from rpiomega.backup.reading import Reader
 from rpiomega.commands.kit import KIT
@@ -16,7 +17,6 @@ from rpiomega.commands.on_master import reported
 from rpiomega.commands.options import Moment, connection, ready, site_option
 from rpiomega.commands.restore_master import read_backup
 from rpiomega.errors import Stopped
-from rpiomega.recovery import Incomplete, Recovery
 
 if TYPE_CHECKING:
     from pathlib import Path

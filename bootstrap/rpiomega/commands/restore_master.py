@@ -9,14 +9,14 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from rpiomega import agent, reach
 from rpiomega.backup import master, restic_program, site_files
 from rpiomega.backup.reading import Reader
 from rpiomega.commands.kit import KIT
 from rpiomega.commands.on_master import reported, write_new
 from rpiomega.commands.options import Moment, over_master, read_site, ready, site_option
 from rpiomega.node import answers, job_steps
-from rpiomega.report import count
+from rpiomega.remote import agent, reach
+from rpiomega.remote.report import count
 
 if TYPE_CHECKING:
     from rpiomega.site import Site

@@ -8,7 +8,7 @@ import click
 import yaml
 
 from rpiomega.commands.options import SITE, read_site
-from rpiomega.roster import roster as made_of
+from rpiomega.site.roster import roster as made_of
 
 
 @click.command()

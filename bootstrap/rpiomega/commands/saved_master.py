@@ -9,16 +9,16 @@ from typing import Any
 import click
 
 from omega.core.files import replacing
-from rpiomega import agent
 from rpiomega.backup.master import for_site
+from rpiomega.backup.saved import master, passphrase, sealed
 from rpiomega.backup.site_files import saved_copies
 from rpiomega.commands.on_master import connected, reported
 from rpiomega.commands.options import over_master, read_site
 from rpiomega.commands.restore_master import report_written, write_site_file
 from rpiomega.errors import NodeError
 from rpiomega.node import answers, job_steps
-from rpiomega.report import count
-from rpiomega.saved import master, passphrase, sealed
+from rpiomega.remote import agent
+from rpiomega.remote.report import count
 from rpiomega.site import Site
 
 _FILE = click.Path(path_type=Path, dir_okay=False)

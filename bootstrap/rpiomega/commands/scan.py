@@ -10,11 +10,11 @@ from pathlib import Path
 import click
 from rich.table import Table
 
-from rpiomega import report
 from rpiomega.commands.options import SITE
 from rpiomega.errors import NodeError
-from rpiomega.scan import Found, Login
-from rpiomega.scan import scan as found_on
+from rpiomega.provision.scan.run import Found, Login
+from rpiomega.provision.scan.run import scan as found_on
+from rpiomega.remote import report
 from rpiomega.site import SiteError, load
 
 

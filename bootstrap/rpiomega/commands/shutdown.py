@@ -7,11 +7,11 @@ from typing import TYPE_CHECKING
 
 import click
 
-from rpiomega import report
+from rpiomega.actions import shutdown as stopping
+from rpiomega.actions import waves
 from rpiomega.commands.options import answerable, asking, exit_code, over_ssh, ready
-from rpiomega.life import shutdown as stopping
-from rpiomega.life import waves
-from rpiomega.status import picture
+from rpiomega.health.status import view
+from rpiomega.remote import report
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -49,7 +49,7 @@ def shutdown(
         looking.close()
         if seen is None:
             sys.exit(130)
-        refused = "" if everything or force else stopping.refusal(picture.compose(site, seen.facts, seen.errors), names)
+        refused = "" if everything or force else stopping.refusal(view.compose(site, seen.facts, seen.errors), names)
         if refused:
             click.echo(f"{', '.join(names)}: not switched off: {refused}", err=True)
             cure = "or give --force; `rpiomega shutdown` without a name powers all nodes off"

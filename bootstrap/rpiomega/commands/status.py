@@ -9,16 +9,16 @@ from typing import TYPE_CHECKING
 import click
 from rich.console import Console
 
-from rpiomega import agent, reach
-from rpiomega.bulk import Bulk, Row
 from rpiomega.commands.options import asking, over_ssh, ready, waits
-from rpiomega.doctor.finding import Finding
+from rpiomega.health.doctor.finding import Finding
+from rpiomega.health.status import evaluate, render, view
 from rpiomega.node import job_steps
 from rpiomega.node.answers import BackupState, ClusterStatus
+from rpiomega.remote import agent, reach
+from rpiomega.remote.bulk import Bulk, Row
+from rpiomega.remote.ssh import Pool, SshError
 from rpiomega.site import Site
 from rpiomega.site.document import say_the_same
-from rpiomega.ssh import Pool, SshError
-from rpiomega.status import judge, picture, render
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -63,10 +63,10 @@ def status(
             if watch and not finished:
                 sys.exit(130)
             unreached = {row.name: row.error for row in bulk.failed() if row.error}
-            seen = picture.compose(site, facts, unreached, backups)
+            seen = view.compose(site, facts, unreached, backups)
             served = facts.get(site.master.name, ClusterStatus()).site
             seen.other_site = bool(served) and not say_the_same(served, site_file.read_text(encoding="utf-8"))
-            findings = judge.judge(seen)
+            findings = evaluate.judge(seen)
             _show(out, seen, findings, as_json, watch)
             if not watch:
                 break
@@ -74,7 +74,7 @@ def status(
     sys.exit(130 if not finished else int(any(found.severity == "error" for found in findings)))
 
 
-def _show(out: Console, seen: picture.Picture, findings: list[Finding], as_json: bool, watch: bool) -> None:
+def _show(out: Console, seen: view.Picture, findings: list[Finding], as_json: bool, watch: bool) -> None:
     if as_json:
         click.echo(render.as_json(seen, findings))
         return

@@ -10,13 +10,13 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from rpiomega import reach, report
-from rpiomega.bootstrap import Options as Bootstrap
-from rpiomega.bulk import Bulk
+from rpiomega.actions.upgrade import LOG, Options, Upgrade, lines, salt_line, salt_turns
 from rpiomega.commands.bootstrap import carry_out
 from rpiomega.commands.options import asking, exit_code, over_master, read_site, ready
 from rpiomega.errors import NodeError
-from rpiomega.life.upgrade import LOG, Options, Upgrade, lines, salt_line, salt_turns
+from rpiomega.provision.bootstrap import Options as Bootstrap
+from rpiomega.remote import reach, report
+from rpiomega.remote.bulk import Bulk
 from rpiomega.site.load import unknown_node
 
 if TYPE_CHECKING:

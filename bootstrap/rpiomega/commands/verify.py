@@ -8,16 +8,16 @@ from typing import TYPE_CHECKING
 
 import click
 
-from rpiomega import reach
 from rpiomega.commands.options import over_ssh, ready, waits
 from rpiomega.errors import NodeError
-from rpiomega.verify import checks, report
-from rpiomega.verify.checks import Found
+from rpiomega.health.verify import checks, report
+from rpiomega.health.verify.checks import Found
+from rpiomega.remote import reach
 
 if TYPE_CHECKING:
     from pathlib import Path
 
-    from rpiomega.bulk import Row
+    from rpiomega.remote.bulk import Row
 
 
 @click.command()

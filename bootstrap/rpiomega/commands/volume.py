@@ -9,14 +9,14 @@ from typing import TYPE_CHECKING
 
 import click
 
-from rpiomega import agent, reach
-from rpiomega.bulk import Row
+from rpiomega.actions.volume.plan import Wanted
+from rpiomega.actions.volume.run import carry_out
 from rpiomega.commands.options import answerable, over_master, ready
 from rpiomega.errors import BadInput, NodeError, Stopped
-from rpiomega.life.volume.plan import Wanted
-from rpiomega.life.volume.run import carry_out
 from rpiomega.node import job_steps
 from rpiomega.node.answers import Volume
+from rpiomega.remote import agent, reach
+from rpiomega.remote.bulk import Row
 from rpiomega.site.load import unknown_node
 
 if TYPE_CHECKING:

@@ -171,7 +171,7 @@ class Sshd(JobStep, step="sshd"):
 
 @dataclass(frozen=True)
 class Clock(JobStep, step="clock"):
-    """`now`: the workstation's time as it sends the job (seconds since 1970); `rpiomega.agent` writes it."""
+    """`now`: the workstation's time as it sends the job (seconds since 1970); `rpiomega.remote.agent` writes it."""
 
     now: float = 0.0
 

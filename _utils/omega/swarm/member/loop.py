@@ -15,7 +15,7 @@ from omega.consul.client import ConsulError
 from omega.swarm.api import MANAGER, SwarmError
 from omega.swarm.member import plan
 from omega.swarm.member import predict as prediction
-from omega.swarm.member.look import look
+from omega.swarm.member.gather import look
 from omega.swarm.member.steps import STEPS, Act
 from omega.swarm.waits import POLL, Failed, logged, not_there_yet
 

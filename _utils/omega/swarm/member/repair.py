@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, cast
 from omega.swarm import check
 from omega.swarm.api import SwarmError
 from omega.swarm.member import plan, waiting
-from omega.swarm.member.look import look
+from omega.swarm.member.gather import look
 from omega.swarm.member.repair_plan import unanswered
 from omega.swarm.member.roles import step_down
 from omega.swarm.waits import CONTEND, Failed

@@ -43,7 +43,7 @@ def without(ports: list[dict[str, Any]]) -> Change:
 
 
 class Placement(Protocol):
-    """Keeps a stack's services with their data: omega.life.pinning.Pinning, which documents these methods."""
+    """Keeps a stack's services with their data: omega.services.pinning.Pinning, which documents these methods."""
 
     warnings: list[str]
 

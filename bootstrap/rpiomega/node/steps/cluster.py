@@ -15,7 +15,7 @@ from rpiomega.node.board import Board
 from rpiomega.node.doctor import storage
 from rpiomega.node.step import Diff, Step
 from rpiomega.node.steps import services
-from rpiomega.node.steps.standing import served_site
+from rpiomega.node.steps.membership import served_site
 
 RECORD = "/v1/kv/rpiomega/swarm/record?stale"
 PUBLISHED = "/v1/kv/rpiomega/swarm/nodes/?recurse&stale"

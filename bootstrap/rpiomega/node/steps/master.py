@@ -27,7 +27,7 @@ ESSENTIAL = [
     "minimum_auth_version",
 ]
 SECRETS = "/etc/rpiomega/secrets"
-PEER_FUNCTIONS = "[swarm.find_data$, swarm.create_data$]"  # omega.life.pinning
+PEER_FUNCTIONS = "[swarm.find_data$, swarm.create_data$]"  # omega.services.pinning
 KEY_BOUND = 90.0
 CONFIG = """# Written by rpiomega's bootstrap.
 file_roots:

@@ -9,7 +9,7 @@ from rpiomega.node import job_steps
 from rpiomega.node.step import Diff, Step, StepError
 from rpiomega.node.steps.formula import SITE
 from rpiomega.node.steps.master import CONF, SECRETS
-from rpiomega.node.steps.standing import HELD, KEPT, TAKEOVER
+from rpiomega.node.steps.membership import HELD, KEPT, TAKEOVER
 
 # Unit -> our file that shows that it was set up for a master; an owner's own service stays.
 UNITS = {

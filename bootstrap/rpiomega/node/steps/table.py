@@ -19,6 +19,7 @@ from rpiomega.node.steps.master import Master
 from rpiomega.node.steps.master_restore import MasterRestore
 from rpiomega.node.steps.master_retire import MasterRetire
 from rpiomega.node.steps.master_saved import MasterSaved
+from rpiomega.node.steps.membership import Standing
 from rpiomega.node.steps.minion import Minion
 from rpiomega.node.steps.modules import Modules
 from rpiomega.node.steps.network import Confirm, Network, Status
@@ -29,7 +30,6 @@ from rpiomega.node.steps.salt import Salt
 from rpiomega.node.steps.services import Services
 from rpiomega.node.steps.sources import Sources
 from rpiomega.node.steps.sshd import Sshd
-from rpiomega.node.steps.standing import Standing
 from rpiomega.node.steps.states import States
 from rpiomega.node.steps.swap import Swap
 from rpiomega.node.steps.timezone import Timezone

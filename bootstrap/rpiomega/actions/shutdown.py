@@ -1,0 +1,104 @@
+"""`rpiomega shutdown`: powers off some nodes, if the others keep their quorum, or all nodes at nearly the same time.
+
+The swarm starts the tasks of a lost node elsewhere some 15 s after its last heartbeat. So each wave begins as soon as
+the boards of the one before have accepted the command: after the next start services are on the same nodes.
+"""
+
+from __future__ import annotations
+
+from omega.core.polling import NotYet, TimedOut, until
+from rpiomega.actions.waves import Seen, Turns, order
+from rpiomega.errors import NodeError
+from rpiomega.health.status.view import Picture, Quorum
+from rpiomega.remote.bulk import Bulk, Row
+from rpiomega.remote.report import count
+from rpiomega.remote.ssh import Pool, Remote, SshError
+from rpiomega.site import Site
+
+COMMAND = "systemd-run --quiet --collect --on-active=1 systemctl poweroff"
+HIDDEN = "the ProxyCommand of its SSH connection does not tell whether it is off"
+BOUND = 150.0  # seconds until a board is off: Docker gives its containers some, systemd its units 90
+
+
+def refusal(seen: Picture, names: list[str]) -> str:
+    """Return which quorum would be lost without the nodes `names`, "" if none."""
+    voters = [node.name for node in seen.swarm_nodes if node.manager and node.reachable]
+    servers = [name for name, member in seen.members.items() if member.server and member.state == "alive"]
+    for what, quorum, members in (("the swarm", seen.swarm, voters), ("Consul", seen.consul, servers)):
+        why = _lost(quorum, len(set(members) & set(names)))
+        if why:
+            return f"{what} {why}"
+    return ""
+
+
+def _lost(quorum: Quorum, leaving: int) -> str:
+    if not leaving or quorum.to_lose >= leaving:
+        return ""
+    if not quorum.holds:
+        return "has no quorum even now"
+    left = quorum.up - leaving
+    return f"would lose its quorum: {left} of {quorum.total} voters would be left, {quorum.needed} are needed"
+
+
+def stops(seen: Seen, names: list[str], everything: bool) -> list[str]:
+    """Return what stops, one line each."""
+    services = sorted({name for fact in seen.facts.values() for name in fact.deployed})
+    lines = [f"{name}: {count(seen.facts[name].swarm.running, 'container')}" for name in names if name in seen.facts]
+    if everything and services:
+        lines.append(f"services: {', '.join(services)}")
+    if not everything:
+        lines.append(
+            "the swarm starts their services elsewhere, except those that are pinned to them, as by their data"
+        )
+    return lines
+
+
+def run(pool: Pool, site: Site, bulk: Bulk, seen: Seen) -> bool:
+    """Power all nodes of `bulk` off and wait until they are off; return False if interrupted."""
+    turns = Turns(order(site, list(bulk.rows), seen.leader), pool)
+
+    def send(row: Row) -> None:
+        if row.name not in seen.remotes:
+            raise seen.errors[row.name]
+        _send(row, seen.remotes[row.name])
+
+    def one(row: Row) -> None:
+        turns.take(row, send)
+        row.start("waiting until it is off")
+        _off(seen.remotes[row.name])
+
+    return bulk.run(one, pool.cancel)
+
+
+def _send(row: Row, remote: Remote) -> None:
+    row.start("power off")
+    done = remote.run(remote.as_root(COMMAND), timeout=30)
+    if done.returncode:
+        last = done.stderr.decode(errors="replace").strip() or "no reason given"
+        raise NodeError(f"it does not shut down: {last}", "run `sudo systemctl poweroff` on the board")
+
+
+def _off(remote: Remote) -> None:
+    """Wait until a board does not answer any more. Raise NodeError if it still does after BOUND seconds.
+
+    sshd is one of the first services to end. While Docker still stops its containers the kernel refuses connections.
+    """
+
+    def silent() -> bool:
+        remote.end_master()
+        try:
+            remote.ask("true", remote.at, 3)
+        except SshError as error:
+            if error.kind in ("unreachable", "timeout"):
+                return True
+            if error.kind == "silent":  # Docker may still stop its containers
+                raise NotYet(HIDDEN) from None
+        raise NotYet("it answers")
+
+    def late(last: TimedOut) -> NodeError:
+        if last.seen == HIDDEN:
+            return NodeError(HIDDEN, "look at the board: the green LED of a Pi stays dark once it is off")
+        cure = "leave its power on; its screen shows what it waits for"
+        return NodeError(f"it is not off after {BOUND:.0f} s", cure)
+
+    until(silent, BOUND, pause=2.0, failure=late, sleep=remote.pool.rest)

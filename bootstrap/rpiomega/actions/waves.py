@@ -1,0 +1,86 @@
+"""The order in which nodes stop: workers, managers, the swarm's leader, the Salt master. Each wave at once."""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Callable
+
+from rpiomega.errors import NodeError, Stopped
+from rpiomega.node import answers, job_steps
+from rpiomega.remote import agent, reach
+from rpiomega.remote.bulk import Bulk, Row
+from rpiomega.remote.ssh import Pool, Remote
+from rpiomega.site import Site
+
+
+def order(site: Site, names: list[str], leader: str = "") -> list[list[str]]:
+    """Return `names` in waves, none of them empty.
+
+    :param leader: the node that leads the swarm, empty if nobody knows
+    """
+    managers = {node.name for node in site.managers}
+
+    def rank(name: str) -> int:
+        return 3 if name == site.master.name else 2 if name == leader else int(name in managers)
+
+    waves = [[name for name in names if rank(name) == number] for number in range(4)]
+    return [wave for wave in waves if wave]
+
+
+class Seen:
+    """The connections to the nodes, and what each reported before anything was changed."""
+
+    def __init__(self) -> None:
+        self.remotes: dict[str, Remote] = {}
+        self.facts: dict[str, answers.ClusterStatus] = {}
+        self.errors: dict[str, NodeError] = {}
+
+    @property
+    def leader(self) -> str:
+        """Return the node that leads the swarm, empty if none says so."""
+        own = {fact.swarm.node_id: name for name, fact in self.facts.items() if fact.swarm.node_id}
+        nodes = [node for fact in self.facts.values() for node in fact.nodes]
+        return next((own.get(node.id, "") for node in nodes if node.leader), "")
+
+
+def look(pool: Pool, site: Site, bulk: Bulk, wait: float) -> Seen | None:
+    """Ask all nodes of `bulk` at once what they know of the cluster. Return None if interrupted."""
+    seen = Seen()
+
+    def ask(row: Row) -> None:
+        row.start("ssh")
+        remote = reach.connected(pool, site, row.name, wait, row.log)
+        seen.remotes[row.name] = remote
+        data = agent.ask(remote, job_steps.ClusterStatus(), row.event, dry_run=True)
+        seen.facts[row.name] = job_steps.answer(answers.ClusterStatus, data)
+
+    finished = bulk.run(ask, pool.cancel)
+    seen.errors = {row.name: row.error for row in bulk.failed() if row.error}
+    return seen if finished else None
+
+
+class Turns:
+    """Lets the nodes of a wave begin once all earlier waves have ended, also if nodes of these have failed."""
+
+    def __init__(self, waves: list[list[str]], pool: Pool):
+        self._waves, self._pool = waves, pool
+        self._done = {name: threading.Event() for wave in waves for name in wave}
+
+    def take(self, row: Row, work: Callable[[Row], None]) -> None:
+        """Wait for this node's turn, then call `work(row)`. Raise Stopped if the user stops meanwhile."""
+        try:
+            for wave in self._waves[: self._number(row.name)]:
+                for name in wave:
+                    if not self._done[name].is_set():
+                        row.start(f"waiting for {name}")
+                    while not self._done[name].wait(0.2):
+                        if self._pool.stop.is_set():
+                            raise Stopped
+            if self._pool.stop.is_set():
+                raise Stopped
+            work(row)
+        finally:
+            self._done[row.name].set()
+
+    def _number(self, name: str) -> int:
+        return next(number for number, wave in enumerate(self._waves) if name in wave)

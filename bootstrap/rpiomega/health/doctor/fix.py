@@ -1,0 +1,41 @@
+"""`--fix`: what can be cured without asking anybody: reversible, without a restart, without a loss."""
+
+from __future__ import annotations
+
+import threading
+
+from rpiomega.health.doctor.finding import Finding
+from rpiomega.node import job_steps
+from rpiomega.remote import agent, reach
+from rpiomega.remote.bulk import Bulk, Row
+from rpiomega.remote.ssh import Pool
+from rpiomega.site import Site
+
+# In this order: first what the others need.
+STEPS = (job_steps.Clock(), job_steps.Cmdline(), job_steps.Modules())
+
+
+class Fixer:
+    """Runs the steps the findings name; `done` is node -> steps that changed something."""
+
+    def __init__(self, site: Site, pool: Pool, findings: list[Finding]):
+        self.site, self.pool = site, pool
+        self.wanted: dict[str, list[str]] = {}
+        for found in findings:
+            if found.fix and found.fix not in self.wanted.setdefault(found.node, []):
+                self.wanted[found.node].append(found.fix)
+        self.done: dict[str, list[str]] = {}
+        self._lock = threading.Lock()
+
+    def run(self, bulk: Bulk) -> bool:
+        """Fix the nodes of `bulk`; return False if interrupted."""
+        return bulk.run(self._node, self.pool.cancel)
+
+    def _node(self, row: Row) -> None:
+        remote = reach.board(self.pool, self.site, self.site.nodes[row.name], row.log, any_mark=True)
+        remote.connect(0)
+        steps = [step for step in STEPS if step.step in self.wanted.get(row.name, [])]
+        done = agent.run(remote, [job_steps.Before(), *steps], row.event)  # the first bootstrap may come later
+        changed = [step.step for step in steps if done[step.step]["status"] == "changed"]
+        with self._lock:
+            self.done[row.name] = changed

@@ -1,0 +1,1 @@
+../../../../../salt/rpiomega/defaults.yaml

@@ -1,1 +1,0 @@
-"""What an owner does with a running cluster: upgrade, maintenance, rebalance, shutdown, reset."""

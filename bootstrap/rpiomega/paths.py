@@ -1,0 +1,17 @@
+"""The workstation's own folders, as the XDG Base Directory Specification places them."""
+
+from __future__ import annotations
+
+import os
+from pathlib import Path
+
+
+def cache() -> Path:
+    """Return the folder for builds and downloads: $RPIOMEGA_CACHE, or rpiomega in the user's cache folder."""
+    given = os.environ.get("RPIOMEGA_CACHE")
+    return Path(given) if given else Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "rpiomega"
+
+
+def logs(cluster: str) -> Path:
+    """Return the default folder for the logs of a cluster's nodes."""
+    return Path(os.environ.get("XDG_STATE_HOME") or Path.home() / ".local" / "state") / "rpiomega" / "logs" / cluster

@@ -1,0 +1,1 @@
+"""Turns a blank board into a Salt minion."""

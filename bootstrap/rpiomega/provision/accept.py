@@ -1,0 +1,47 @@
+"""Accepts minions' keys whose fingerprint on the board, read over SSH, is the one that the master has."""
+
+from __future__ import annotations
+
+from rpiomega.errors import NodeError
+from rpiomega.node import answers, job_steps
+from rpiomega.provision.keys import SILENT, UNSYNCED, Key, blame, compare, fail, silent, unsynced
+from rpiomega.remote import agent, reach
+from rpiomega.remote.bulk import Bulk, Row
+from rpiomega.remote.ssh import Pool
+from rpiomega.site import Site
+
+KEYS_BOUND = 15.0
+
+
+def accept(site: Site, pool: Pool, bulk: Bulk, wait: float) -> list[Key]:
+    """Compare and accept the keys of the nodes of `bulk`; return them as they are afterwards.
+
+    A node that does not answer or has no key fails in its row; so does one whose key is not the master's, and one whose
+    minion does not answer the master within ANSWER_BOUND: `salt '*'` would leave it out.
+    """
+    fingers: dict[str, str] = {}
+
+    def ask(row: Row) -> None:
+        row.start("finger")
+        remote = reach.connected(pool, site, row.name, wait, row.log)
+        finger = job_steps.answer(answers.Minion, agent.ask(remote, job_steps.Finger(), row.event)).finger
+        if not finger:
+            raise NodeError("its Salt minion has no key yet", f"run `rpiomega bootstrap {row.name}` first")
+        fingers[row.name] = finger
+
+    if not bulk.run(ask, pool.cancel) or not fingers:
+        return []
+    keys = compare(pool, site, fingers, KEYS_BOUND)
+    good = {key.name: key.own for key in keys if key.state == "waiting"}
+    if good:
+        remote = reach.connected(pool, site, site.master.name, wait)
+        agent.run(remote, [job_steps.Accept(good)], lambda event: None)
+    for name in silent(pool, site, sorted(key.name for key in keys if key.state in ("waiting", "accepted"))):
+        fail(bulk.rows[name], NodeError(*SILENT, "keys"))
+    if good:
+        # A first `state.apply NAME` would not sync our modules.
+        for name in unsynced(pool, site, sorted(good)):
+            bulk.rows[name].notes.append(UNSYNCED.format(name))
+        keys = compare(pool, site, fingers, 0)
+    blame(bulk, keys, site.master, KEYS_BOUND)
+    return keys

@@ -1,0 +1,1 @@
+"""Finds boards on the local network."""

@@ -1,0 +1,1 @@
+"""Reaches the nodes: SSH, steps, Salt calls, and their progress."""

@@ -1,0 +1,120 @@
+"""The household stack (examples/household) in a lab: its deployment, and the check that it has kept its data."""
+
+from __future__ import annotations
+
+import json
+import secrets
+import urllib.error
+import urllib.request
+from pathlib import Path
+from typing import Any
+
+import yaml
+
+from omega.core.polling import NotYet, until
+from rpiomega_lab import remote, sitefile
+from rpiomega_lab.engine import LabError
+from rpiomega_lab.state import Lab
+
+STACK = "household"
+EXAMPLE = Path(__file__).resolve().parents[2] / "examples" / STACK
+PORT = 8080
+# The services that keep entries: in PostgreSQL, and in SQLite on a volume, in a bind mount, on an anonymous volume.
+STORES = ("orders", "notes", "sensors", "inbox")
+_SECRET = "household_db_password"
+
+
+class _NoAnswer(LabError):
+    """A request has failed."""
+
+
+def add(lab: Lab, manager: str | None = None) -> None:
+    """Put the stack's files on the master, its secret into the swarm, and the stack into the site file.
+
+    The swarm has to exist. `rpiomega bootstrap` and the state `swarm` then deploy the stack.
+
+    :param manager: the node that creates the secret, if the master is no manager
+    """
+    master, folder = lab.node_names()[0], f"/srv/rpiomega/files/{STACK}"
+    files = {name: (EXAMPLE / name).read_text() for name in ("compose.yml", "app.py")}
+    stack: dict[str, Any] = {"compose": f"{STACK}/compose.yml"}
+    if "ipvs" in lab.limits:
+        files["without-ipvs.yml"] = yaml.safe_dump(_without_ipvs(lab))
+        stack["overrides"] = [f"{STACK}/without-ipvs.yml"]
+    for name, text in files.items():
+        install = f"sudo install -D -m 644 /dev/stdin {folder}/{name}"
+        remote.run(lab, master, f"{remote.quote('printf', '%s', text)} | {install}")
+    create = f"head -c 18 /dev/urandom | base64 | sudo docker secret create {_SECRET} -"
+    remote.run(lab, manager or master, f"sudo docker secret inspect {_SECRET} || {create}")
+    sitefile.update(lab, {"swarm": {"stacks": {STACK: stack}}})
+
+
+def check(lab: Lab, timeout: float = 120) -> str:
+    """Check that each service answers, that each writer makes progress, and that every acknowledged write is there.
+
+    The acknowledged writes are in a ledger in the lab's folder. Their values are random, so a database that has started
+    empty never catches up. Each check adds an entry to each store: do not call it between a backup and its restore.
+
+    :param timeout: seconds to wait for the services; missing data is an error at once
+    :return: the URL of a web replica
+    :raises LabError: naming the service that does not answer, or the entries that a store has lost
+    """
+    path = lab.folder / f"{STACK}-ledger.json"
+    ledger = json.loads(path.read_text()) if path.exists() else {store: {} for store in STORES}
+    replicas: dict[str, str] = {}
+    first: dict[str, int] = {}
+
+    def healthy() -> str:
+        errors = []
+        for node in lab.node_names():
+            url = f"http://{lab.node_address(node)}:{PORT}"
+            try:
+                replicas[request("GET", url)["web"]] = url
+            except _NoAnswer as error:
+                errors.append(str(error))
+        if len(replicas) < _replicas(lab):
+            raise NotYet(f"{len(replicas)} of {_replicas(lab)} web replicas answer: {'; '.join(errors)}")
+        url = list(replicas.values())[-1]
+        found = {store: request("GET", f"{url}/{store}") for store in STORES}
+        lost = {store: sorted(dict(ledger[store].items() - found[store]["entries"].items())) for store in STORES}
+        if any(lost.values()):
+            names = "; ".join(f"{store} lacks {', '.join(keys)}" for store, keys in lost.items() if keys)
+            raise LabError(f"{STACK}: acknowledged writes are lost: {names}")
+        idle = [store for store in STORES if first.setdefault(store, found[store]["ticks"]) == found[store]["ticks"]]
+        if idle:
+            raise NotYet(f"no new writes in {', '.join(idle)}")
+        return url
+
+    url = until(healthy, timeout, f"the {STACK} stack", _NoAnswer, failure=lambda late: LabError(late.cause))
+    for store in STORES:
+        key, value = f"entry{len(ledger[store]) + 1}_{secrets.token_hex(2)}", secrets.token_hex(8)
+        request("POST", f"{url}/{store}/{key}/{value}")
+        ledger[store][key] = value
+        path.write_text(json.dumps(ledger, indent=1))
+    return f"{url}/"
+
+
+def _replicas(lab: Lab) -> int:
+    """Return the number of web replicas: a port of the node is free for only one of them."""
+    return 1 if lab.nodes == 1 and "ipvs" in lab.limits else 2
+
+
+def _without_ipvs(lab: Lab) -> dict[str, Any]:
+    """Return the compose override for a kernel without IPVS, where virtual IPs and the ingress mesh do not work."""
+    compose = yaml.safe_load((EXAMPLE / "compose.yml").read_text())
+    services: dict[str, Any] = {name: {"deploy": {"endpoint_mode": "dnsrr"}} for name in compose["services"]}
+    services["web"]["ports"] = [{"mode": "host", "published": PORT, "target": 8000}]
+    services["web"]["deploy"]["replicas"] = _replicas(lab)
+    return {"version": compose["version"], "services": services}
+
+
+def request(method: str, url: str) -> Any:
+    """Return the JSON of an answer; raise _NoAnswer with the error if there is none."""
+    opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))  # the lab's addresses are local
+    try:
+        with opener.open(urllib.request.Request(url, method=method), timeout=10) as answer:
+            return json.load(answer)
+    except urllib.error.HTTPError as error:
+        raise _NoAnswer(f"{url}: {error.read().decode(errors='replace').strip()}") from None
+    except (OSError, ValueError) as error:
+        raise _NoAnswer(f"{url}: {getattr(error, 'reason', error)}") from None

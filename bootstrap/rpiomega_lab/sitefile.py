@@ -1,0 +1,97 @@
+"""The lab's own site file: the same file a site edits, filled in with the lab's nodes."""
+
+from __future__ import annotations
+
+import json
+from typing import Any
+
+import yaml
+
+from rpiomega_lab import b2_container, cache, registry
+from rpiomega_lab.engine import LabError
+from rpiomega_lab.state import Lab
+
+MANAGERS = 3
+_ABSENT = object()
+
+
+def roles(position: int, total: int) -> list[str]:
+    """Return the roles of a node: three managers from three nodes on, else the master alone."""
+    if position == 0:
+        return ["master", "manager"]
+    return ["manager"] if total >= MANAGERS and position < MANAGERS else ["worker"]
+
+
+def write(
+    lab: Lab, consul: dict[str, str] | None = None, repositories: dict[str, dict[str, str]] | None = None
+) -> None:
+    """Write the lab's site.sls, and keep what the owner has added, changed or deleted in it.
+
+    `consul`: its section of the site file (image, archive). `repositories`: section (docker, salt) -> `repository`.
+    """
+    repositories = repositories or {}
+    names = lab.node_names()
+    content: dict[str, Any] = {
+        "cluster": lab.name,
+        "nodes": {
+            name: {
+                "host": lab.leased_address(name),
+                "address": lab.node_address(name),
+                "roles": roles(position, len(names)),
+            }
+            for position, name in enumerate(names)
+        },
+        "network": {
+            "prefix": int(lab.subnet.partition("/")[2]),
+            "gateway": lab.address(1),
+            "dns": [lab.address(2)],
+        },
+        "users": {"admin": "pi", "identity": str(lab.key), "known_hosts": str(lab.known_hosts)},
+        "salt": {"version": "3008", "source": "auto"},
+        "docker": {"source": "vendor" if "docker" in repositories else "distribution"},
+        "sources": cache.sources(lab),
+    }
+    for part, repository in repositories.items():
+        content[part]["repository"] = repository
+    if lab.b2:
+        content["b2"] = {"endpoint": b2_container.endpoint(lab)}
+    if consul:
+        content["consul"] = consul
+    if lab.registry:
+        content["docker"]["mirrors"] = [registry.url(lab)]
+    record = lab.folder / "site-generated.json"
+    before = json.loads(record.read_text()) if record.exists() and lab.site_file.exists() else {}
+    if content != before:
+        update(lab, content, before)
+    record.write_text(json.dumps(content, indent=1) + "\n")
+
+
+def update(lab: Lab, settings: dict[str, Any], before: dict[str, Any] | None = None) -> None:
+    """Merge settings into the lab's site file, where the owner has no other values.
+
+    The file is only written if a value changes; it then loses its comments.
+
+    :param settings: what belongs below `rpiomega:`
+    :param before: the settings of the last call; values that still equal these are not the owner's
+    :raises LabError: if the file is no site file any more
+    """
+    try:
+        present = dict(yaml.safe_load(lab.site_file.read_text())["rpiomega"]) if lab.site_file.exists() else {}
+    except (yaml.YAMLError, KeyError, TypeError, ValueError):
+        hint = f"see `rpiomega check --site {lab.site_file}`, or delete the file to get a new one"
+        raise LabError(f"{lab.site_file} cannot be read", hint) from None
+    merged = _merge(before or {}, settings, present)
+    if merged != present:
+        head = f"# Site file of lab `{lab.name}`. `rpiomega lab up` keeps your changes.\n"
+        lab.site_file.write_text(head + yaml.safe_dump({"rpiomega": merged}, sort_keys=False))
+
+
+def _merge(base: Any, ours: Any, theirs: Any) -> Any:
+    """Return the three-way merge of two values, _ABSENT for none; in a conflict `theirs` wins."""
+    if theirs == base:
+        return ours
+    if not (isinstance(ours, dict) and isinstance(theirs, dict)):
+        return theirs
+    sides = (base if isinstance(base, dict) else {}, ours, theirs)
+    merged = {key: _merge(*(side.get(key, _ABSENT) for side in sides)) for key in theirs | ours}
+    return {key: value for key, value in merged.items() if value is not _ABSENT}
