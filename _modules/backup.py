@@ -65,7 +65,7 @@ def run(groups=None):
     fails, the others are still saved. The timer ``rpiomega-backup`` calls this.
 
     :param groups: names as `plan` shows them, a list or a text with commas; None: all
-    :return: dict: ``id``, ``started``, ``ended`` (seconds since 1970), ``ok``, ``cause``, ``cure``, ``groups`` (list of
+    :return: dict: ``id``, ``started``, ``ended`` (seconds since 1970), ``ok``, ``cause``, ``hint``, ``groups`` (list of
         ``name``, ``mode``, ``snapshot``, ``bytes_added``, ``bytes_total``, ``files``, ``paused_seconds``, ``ok``,
         ``cause``, ``warnings`` (texts: a mistyped label), and where services were stopped ``stopped`` (their names) and
         ``stopped_seconds``) and ``skipped`` (list of ``name``, ``why``, and ``hint`` unless the owner has chosen
@@ -94,7 +94,7 @@ def plan():
     """Return what a run would save now, what it would leave out and why, and what would fail. Writes nothing.
 
     :return: dict: ``groups`` (list of ``name``, ``mode``, ``paths``, ``volumes``, ``containers``), ``skipped`` (list of
-        ``name``, ``why``, ``hint``) and ``failed`` (list of ``name``, ``cause``, ``cure``)
+        ``name``, ``why``, ``hint``) and ``failed`` (list of ``name``, ``cause``, ``hint``)
     :raises CommandExecutionError: this node has no backups set up; the engine's answer was incomplete
 
     CLI Example:
@@ -123,7 +123,7 @@ def plan():
     return {
         "groups": groups,
         "skipped": [asdict(item) for item in found.skipped],
-        "failed": [{"name": item.name, "cause": item.cause, "cure": item.cure} for item in found.failed],
+        "failed": [{"name": item.name, "cause": item.cause, "hint": item.hint} for item in found.failed],
     }
 
 

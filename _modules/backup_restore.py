@@ -96,7 +96,7 @@ def node(at=None, dry_run=False, force=False, only=()):
     :param force: also volumes that containers use: they are paused for the exchange, then restarted
     :param only: restore only these, a list of names from `left` of an earlier restore; default: all
     :return: dict: what, run (its ID), snapshot, time, files, bytes, actions (a line for each step), kept, seconds and
-        left (list of name, why, cure, failed); the exit code is 1 if one failed
+        left (list of name, why, hint, failed); the exit code is 1 if one failed
     :raises CommandExecutionError: there is no run; the repository cannot be read
 
     CLI Example:
@@ -151,7 +151,7 @@ def drill():
     check commands on it, and let restic read a part of the repository. It changes neither the running services nor the
     saved data.
 
-    :return: dict: started, ended (seconds since 1970), ok, cause, checks (list of dicts: name, ok, cause, cure,
+    :return: dict: started, ended (seconds since 1970), ok, cause, checks (list of dicts: name, ok, cause, hint,
         seconds)
     :raises CommandExecutionError: another run works; this node has no backups
 
@@ -204,7 +204,7 @@ def request(name):
             "ok": False,
             "cause": line(cause.cause, subject=cause.subject) if plain else str(error),
         }
-        result.update(cure=cause.cure if plain else "", kind=getattr(cause, "kind", ""))
+        result.update(hint=cause.hint if plain else "", kind=getattr(cause, "kind", ""))
         __context__["retcode"] = 1
     requests.answer(settings.Places(), str(name), json.loads(json.dumps(result)))
     return result

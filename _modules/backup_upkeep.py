@@ -35,7 +35,7 @@ def forget(folder=restic.FOLDER, record=retention.RECORD, program="restic"):
         salt-call --local backup_upkeep.forget
     """
     found = retention.forget_all(folder, record, program)
-    bad = [f"{node}: {item['cause']}; {item['cure']}" for node, item in found.items() if not item["ok"]]
+    bad = [f"{node}: {item['cause']}; {item['hint']}" for node, item in found.items() if not item["ok"]]
     if bad:
         raise CommandExecutionError("\n".join(bad))
     return {node: {"kept": item["kept"], "removed": item["removed"]} for node, item in found.items()}

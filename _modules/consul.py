@@ -117,7 +117,7 @@ def recover_peers(confirm=None, container="rpiomega-consul", timeout=60):
 
         salt-call --local consul.recover_peers confirm=rpiomega-2
     """
-    node, bound = __opts__["id"], common.seconds(timeout)
+    node, seconds = __opts__["id"], common.seconds(timeout)
     try:
         found = containers.container(engine.connect(), container)
         if found is None:
@@ -138,7 +138,7 @@ def recover_peers(confirm=None, container="rpiomega-consul", timeout=60):
             with engine.asking(f"container {container} does not start", f"run {start}"):
                 found.start()
         try:
-            recover.wait_leader(client, node, bound)
+            recover.wait_leader(client, node, seconds)
         except consul_client.ConsulError as error:
             raise consul_client.ConsulError(error.kind, trouble.explained(error, container)) from None
     except engine.EngineError as error:

@@ -194,6 +194,6 @@ def force_new_cluster(confirm, base_url=None):
     """
     want = member_run.wanted(salt_pillar.site(__pillar__), __opts__["id"])
     engine, consul = _engine(base_url), functools.partial(client.from_salt, __opts__, __pillar__)
-    restart = functools.partial(engine_lock.restart_unsound, __opts__["id"], consul, engine.base_url)
+    restart = functools.partial(engine_lock.restart_unhealthy, __opts__["id"], consul, engine.base_url)
     pin = functools.partial(pinning.pin_in_place, engine)
     return recover.Survivor(engine, _store(), want.others, restart=restart, pin=pin).run(confirm)

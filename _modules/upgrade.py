@@ -83,7 +83,7 @@ def run(what="all", canary="", skip="", reboot=True, backup=True, test=False, si
     try:
         answer = _run(_options(what, canary, skip, reboot, backup, site if test else None), test, by, tell, stop)
     except Failure as error:
-        tell("failed", cause=error.cause, cure=error.cure)
+        tell("failed", cause=error.cause, hint=error.hint)
         raise
     tell("end", **answer)
     return answer
@@ -188,7 +188,7 @@ def busy():
 
 
 @execution.errors
-def unsound():
+def unhealthy():
     """
     Return what is wrong with this node after an upgrade: its clock, engine, swarm or Consul; "" if nothing is.
 
@@ -196,10 +196,10 @@ def unsound():
 
     .. code-block:: bash
 
-        salt rpiomega-2 upgrade.unsound
+        salt rpiomega-2 upgrade.unhealthy
     """
     swarm = salt_pillar.site(__pillar__).get("swarm") or {}
-    return upgrade_look.unsound(_engine(), _client(), __opts__["id"], swarm.get("enabled", True))
+    return upgrade_look.unhealthy(_engine(), _client(), __opts__["id"], swarm.get("enabled", True))
 
 
 @execution.errors

@@ -171,5 +171,5 @@ def _fetch_key(url, fingerprint):
     try:
         return openpgp.armored(openpgp.pinned(data, fingerprint)), None
     except openpgp.KeyFileError as error:
-        cure = "a captive portal or proxy may have answered instead: compare the key with the vendor's install guide"
-        return None, f"{url} is not the key that is pinned: {error}; {cure}"
+        hint = "a captive portal or proxy may have answered instead: compare the key with the vendor's install guide"
+        return None, f"{url} is not the key that is pinned: {error}; {hint}"

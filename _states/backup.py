@@ -168,7 +168,7 @@ def repositories_present(name=FOLDER, program="restic"):
         except restic.ResticError as error:
             problems.append(f"{node}: {error}")
             if error.transient or error.kind == "killed":
-                break  # the store would not answer for the others either, each after a bound of minutes
+                break  # the store would not answer for the others either, each after a timeout of minutes
             continue
         if found.missing:
             ret["changes"][node] = found.missing

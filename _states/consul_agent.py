@@ -73,12 +73,12 @@ def upgradable(name, image, allow=False):
         return {**ret, "comment": shown}
     if allow:
         return {**ret, "comment": f"{shown}, by allow_unsupported_upgrade of the site file: {problem}"}
-    cure = f"or take a snapshot and write {versions.ALLOW} in the site file"
+    hint = f"or take a snapshot and write {versions.ALLOW} in the site file"
     if wanted > running and 2 * sum(release[:2] == wanted[:2] for release in servers) > len(servers):
         # The refusal names a release between, which would be a downgrade for the other servers.
         problem = f"Consul {versions.text(running)} was off while other servers went on to {versions.line(wanted)}"
-        cure = f"write {versions.ALLOW} in the site file until this one has followed; the others keep the data"
-    return {**ret, "result": False, "comment": f"{name}: {problem}; {cure}"}
+        hint = f"write {versions.ALLOW} in the site file until this one has followed; the others keep the data"
+    return {**ret, "result": False, "comment": f"{name}: {problem}; {hint}"}
 
 
 def _servers():
@@ -324,8 +324,8 @@ def _checked():
 
 def _missing(node, site, secrets):
     if node not in site_nodes.nodes(site):
-        cure = f"`rpiomega remove {node}` takes it out of the cluster; to keep it, add it to the site file"
-        return f"{node} is not among the site's nodes: {cure}"
+        hint = f"`rpiomega remove {node}` takes it out of the cluster; to keep it, add it to the site file"
+        return f"{node} is not among the site's nodes: {hint}"
     if site_nodes.master(site) is None:
         return "no node of the site has the role master: give it to one in pillar/site.sls"
     if not secrets.get("consul"):

@@ -103,8 +103,8 @@ def _load(client, name, archive):
     path = __salt__["cp.cache_file"](archive)
     if not path or not os.path.exists(path):
         return f"{name}: {archive} is not among the master's files: run `rpiomega bootstrap` for the master again"
-    cure = "make that archive again with `docker save`, and see `df` on this node"
-    with engine.asking(f"{name}: {archive} cannot be loaded", cure), open(path, "rb") as file:
+    hint = "make that archive again with `docker save`, and see `df` on this node"
+    with engine.asking(f"{name}: {archive} cannot be loaded", hint), open(path, "rb") as file:
         client.images.load(file)
     if not containers.image(client, name):
         return f"{name}: {archive} contains another image: check consul.image and consul.archive in the site file"
@@ -114,8 +114,8 @@ def _load(client, name, archive):
 def _pull(client, name):
     import docker
 
-    cure = "check this node's DNS, clock and disk (`df`), or give the site file an image archive"
-    with engine.asking(f"{name} cannot be pulled", cure):
+    hint = "check this node's DNS, clock and disk (`df`), or give the site file an image archive"
+    with engine.asking(f"{name} cannot be pulled", hint):
         # `images.pull` of the SDK skips an error after the download has begun, and reports only that there is no image.
         for line in client.api.pull(name, stream=True, decode=True):
             if "error" in line:

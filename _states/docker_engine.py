@@ -18,7 +18,7 @@ from omega.docker import settings as docker_settings
 from omega.docker.service import Service
 
 HELD = "/var/lib/rpiomega/docker-held.json"
-ANSWER_BOUND = 120
+ANSWER_TIMEOUT = 120
 
 
 def __virtual__():
@@ -213,7 +213,7 @@ def _refresh():
 
 
 def _install(made):
-    return docker_packages.carry_out(made) or docker_engine.wait(_answers, ANSWER_BOUND)
+    return docker_packages.carry_out(made) or docker_engine.wait(_answers, ANSWER_TIMEOUT)
 
 
 def _answers():

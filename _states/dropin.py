@@ -5,7 +5,7 @@ import subprocess
 
 from omega.core import dropin
 
-BOUND = 60
+TIMEOUT = 60
 
 
 def in_force(name):
@@ -32,7 +32,7 @@ def in_force(name):
         comment = f"{__opts__['id']}: the settings of {name} cannot be read back: {error}"
         return {**ret, "result": False, "comment": comment}
     if lost:
-        comment = f"{__opts__['id']}: {lost[0].cause(name)}: {lost[0].cure(name)}, then apply again"
+        comment = f"{__opts__['id']}: {lost[0].cause(name)}: {lost[0].hint(name)}, then apply again"
         return {**ret, "result": False, "comment": comment}
     return ret
 
@@ -44,7 +44,7 @@ def _run(argv, env):
         stdin=subprocess.DEVNULL,
         capture_output=True,
         text=True,
-        timeout=BOUND,
+        timeout=TIMEOUT,
         check=False,
     )
     return done.returncode, done.stdout if done.returncode == 0 else f"{done.stdout}\n{done.stderr}"

@@ -40,7 +40,7 @@ def _restart(base_url):
     """Return the function that restarts this node's engine, for a run of `swarm.member`."""
     url = minion.url(__opts__, __pillar__, base_url)
     consul = functools.partial(client.from_salt, __opts__, __pillar__)
-    return lambda node: engine_lock.restart_unsound(node, consul, url)
+    return lambda node: engine_lock.restart_unhealthy(node, consul, url)
 
 
 def member(
@@ -74,7 +74,7 @@ def member(
 
     Nothing is forced: a node that is in another swarm, whose swarm state is locked or broken, whose address is not the
     site's, whose certificate has expired, or whose role would cost the swarm its quorum, is refused with the reason
-    and the cure. A node whose entry in the node list was removed by hand, as the managers have marked in Consul, leaves
+    and the hint. A node whose entry in the node list was removed by hand, as the managers have marked in Consul, leaves
     and joins again. A run that could not finish (result False) says what it waited for; the next run goes on from
     there.
 
@@ -131,7 +131,7 @@ def member(
         "default_addr_pool": default_addr_pool,
         "subnet_size": subnet_size,
     }
-    bounds = member_run.Bounds(
+    timeouts = member_run.Timeouts(
         bootstrap=bootstrap_timeout,
         initializer=initializer_timeout,
         join=join_timeout,
@@ -148,7 +148,7 @@ def member(
         site = salt_pillar.site(__pillar__)
         want = member_run.wanted(site, node or __opts__["id"], role, address, managers, settings, **allowed)
         keyring = minion.keyring(__opts__, __pillar__, unlock_key_file)
-        how = {"bounds": bounds, "notify": _notify, "keyring": keyring, "restart": _restart(base_url)}
+        how = {"timeouts": timeouts, "notify": _notify, "keyring": keyring, "restart": _restart(base_url)}
         return member_run.Run(_engine(base_url), _store(want.node), want, **how)
 
     def act(run):

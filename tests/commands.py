@@ -5,7 +5,7 @@ import subprocess
 
 import pytest
 
-BOUND = 300  # seconds; an idle machine needs a few for anything here that is given it
+TIMEOUT = 300  # seconds; an idle machine needs a few for anything here that is given it
 
 
 def parsed(done):

@@ -6,10 +6,10 @@ from omega.core.errors import Failure
 
 
 class NodeError(Failure):
-    """Something went wrong with a node: `cause` and `cure` (the next step), one line each; `step` if it is known."""
+    """Something went wrong with a node: `cause` and `hint` (the next step), one line each; `step` if it is known."""
 
-    def __init__(self, cause: str, cure: str, step: str = "", subject: str = ""):
-        super().__init__(cause, cure, subject)
+    def __init__(self, cause: str, hint: str, step: str = "", subject: str = ""):
+        super().__init__(cause, hint, subject)
         self.step = step
 
 

@@ -13,7 +13,7 @@ from rpiomega_lab.engine import LabError
 from rpiomega_lab.state import Lab
 
 HOST = 5
-BOUND = 60.0
+TIMEOUT = 60.0
 _KEY = "/root/b2-admin"
 _TOP = "srv/b2/rpiomega_lab"
 
@@ -45,7 +45,7 @@ def ensure(client: docker.DockerClient, lab: Lab, image: str) -> Path:
         return found if found.startswith("key_id:") and "\nkey:" in found else ""
 
     late = LabError(f"{name} does not serve: see `docker logs {name}`, then `rpiomega lab down --name {lab.name}`")
-    key = until(text, BOUND, f"the account of {name}", pause=0.2, failure=late)
+    key = until(text, TIMEOUT, f"the account of {name}", pause=0.2, failure=late)
     path = lab.folder / "b2-admin"
     path.unlink(missing_ok=True)
     with open(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "w", encoding="utf-8") as file:

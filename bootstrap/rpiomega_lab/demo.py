@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
 ROOT = Path(__file__).resolve().parents[2]
-APPLY_BOUND = 1500
+APPLY_TIMEOUT = 1500
 
 
 def run(bring_up: Callable[[], Lab], phases: Phases) -> Lab:
@@ -57,7 +57,7 @@ def accept(lab: Lab) -> None:
 
 def apply(lab: Lab) -> None:
     """Apply all states on all nodes at once."""
-    _on_master(lab, "sudo salt '*' state.apply", APPLY_BOUND)
+    _on_master(lab, "sudo salt '*' state.apply", APPLY_TIMEOUT)
 
 
 def verify(lab: Lab) -> None:
@@ -80,28 +80,28 @@ def deploy_household(lab: Lab) -> None:
     master = lab.node_names()[0]
     household.add(lab)
     _rpiomega(lab, f"bootstrap {master}", 1800)
-    _on_master(lab, f"sudo salt {master} state.apply swarm", APPLY_BOUND)
+    _on_master(lab, f"sudo salt {master} state.apply swarm", APPLY_TIMEOUT)
     click.echo(f"the household stack (examples/household) answers at {household.check(lab)}")
 
 
-def _on_master(lab: Lab, command: str, bound: float) -> None:
+def _on_master(lab: Lab, command: str, timeout: float) -> None:
     master = lab.node_names()[0]
     click.secho(f"{master}$ {command}", fg="cyan")
-    _stream(remote.argv(lab, master, command), f"`{command}` on {master}", bound)
+    _stream(remote.argv(lab, master, command), f"`{command}` on {master}", timeout)
 
 
-def _rpiomega(lab: Lab, command: str, bound: float) -> None:
+def _rpiomega(lab: Lab, command: str, timeout: float) -> None:
     """Run a command of `rpiomega` on the lab's site file, as a person would."""
     arguments = [*command.split(), "--site", str(lab.site_file)]
     click.secho(f"$ {remote.quote('rpiomega', *arguments)}", fg="cyan")
-    _stream([sys.executable, "-m", "rpiomega", *arguments], f"`rpiomega {command}`", bound)
+    _stream([sys.executable, "-m", "rpiomega", *arguments], f"`rpiomega {command}`", timeout)
 
 
-def _stream(command: list[str], what: str, bound: float) -> None:
+def _stream(command: list[str], what: str, timeout: float) -> None:
     sys.stdout.flush()
     try:
-        code = subprocess.run(command, timeout=bound, check=False, cwd=ROOT, env=dict(os.environ)).returncode
+        code = subprocess.run(command, timeout=timeout, check=False, cwd=ROOT, env=dict(os.environ)).returncode
     except subprocess.TimeoutExpired:
-        raise LabError(f"{what} took more than {bound:.0f} s") from None
+        raise LabError(f"{what} took more than {timeout:.0f} s") from None
     if code:
         raise LabError(f"{what} failed with exit code {code}: see above")

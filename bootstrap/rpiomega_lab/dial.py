@@ -12,7 +12,7 @@ from __future__ import annotations
 import socket
 import sys
 
-BOUND = 3.0
+TIMEOUT = 3.0
 
 
 def main(addresses: list[str]) -> None:
@@ -20,7 +20,7 @@ def main(addresses: list[str]) -> None:
     cause = None
     for address in addresses:
         try:
-            connection = socket.create_connection((address, 22), timeout=BOUND)
+            connection = socket.create_connection((address, 22), timeout=TIMEOUT)
         except OSError as error:
             cause = error
             continue

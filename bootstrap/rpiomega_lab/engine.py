@@ -64,8 +64,8 @@ def refuse_distant(client: docker.DockerClient) -> None:
         info = client.info()
     kind = "rootless Docker" if "name=rootless" in (info.get("SecurityOptions") or []) else info.get("OperatingSystem")
     if kind in ("rootless Docker", "Docker Desktop"):
-        cure = "install Docker Engine (docs.docker.com/engine/install), then `docker context use default`"
-        raise LabError(f"this machine cannot reach the containers of {kind}, and the lab has to", cure)
+        hint = "install Docker Engine (docs.docker.com/engine/install), then `docker context use default`"
+        raise LabError(f"this machine cannot reach the containers of {kind}, and the lab has to", hint)
 
 
 @contextlib.contextmanager
@@ -81,11 +81,11 @@ def explained(doing: str) -> Iterator[None]:
 
 def missing_capabilities() -> list[str]:
     """Return the capabilities that no container of this machine can have: the daemon's bounding set lacks them."""
-    bound = _bounding_set(Path("/proc/self/status"))
+    bounding = _bounding_set(Path("/proc/self/status"))
     with contextlib.suppress(OSError, ValueError):
         pid = int(Path("/run/docker.pid").read_text())
-        bound &= _bounding_set(Path(f"/proc/{pid}/status"))
-    return [name for bit, name in enumerate(CAPABILITIES) if not bound >> bit & 1]
+        bounding &= _bounding_set(Path(f"/proc/{pid}/status"))
+    return [name for bit, name in enumerate(CAPABILITIES) if not bounding >> bit & 1]
 
 
 def settings_to_pass_on(*names: str) -> dict[str, str]:
@@ -93,20 +93,20 @@ def settings_to_pass_on(*names: str) -> dict[str, str]:
     return {name: os.environ[name] for name in names if os.environ.get(name)}
 
 
-def ask(container: Container, method: str, what: str, bound: float) -> dict[str, Any]:
+def ask(container: Container, method: str, what: str, timeout: float) -> dict[str, Any]:
     """Ask the engine about one container, such as GET ``json`` or POST ``kill``; return its answer, {} if it is empty.
 
     Killing a container that is off is no error.
 
-    Raises LabError if the engine refuses, TimeoutError if it has not answered after `bound` seconds.
+    Raises LabError if the engine refuses, TimeoutError if it has not answered after `timeout` seconds.
     """
     api = container.client.api
     url = f"{api.base_url}/v{api.api_version}/containers/{container.id}/{what}"
     with explained(f"{container.name}: {method} {what}"):
         try:
-            answer = api.request(method, url, timeout=bound)
+            answer = api.request(method, url, timeout=timeout)
         except requests.exceptions.Timeout:
-            raise TimeoutError(f"the engine has not answered {method} {what} in {bound:g} s") from None
+            raise TimeoutError(f"the engine has not answered {method} {what} in {timeout:g} s") from None
     if not answer.ok and answer.status_code != requests.codes.conflict:
         raise LabError(f"{container.name}: the engine refuses {method} {what}: {answer.text.strip()[:200]}")
     return answer.json() if answer.content else {}

@@ -39,18 +39,18 @@ def whole_file(path: Path) -> Iterator[Path]:
 
 @contextlib.contextmanager
 def alone(
-    report: Callable[[str], None], bound: float = 1800, name: str = "lock", who: str = "`lab up` or `lab down`"
+    report: Callable[[str], None], timeout: float = 1800, name: str = "lock", who: str = "`lab up` or `lab down`"
 ) -> Iterator[None]:
     """Hold the lock file `name` of the cache folder while the body runs: only one process makes images at a time.
 
-    `who` is what may hold the lock, for messages. Raises LabError if another process holds it for `bound` seconds.
+    `who` is what may hold the lock, for messages. Raises LabError if another process holds it for `timeout` seconds.
     """
     with (cache_folder() / name).open("w") as file:
         try:
             files.lock(file, 0)
         except TimedOut:
             report(f"waiting for another {who} on this machine")
-            files.lock(file, bound, LabError(f"another {who} has held {file.name} for {bound:.0f} s"))
+            files.lock(file, timeout, LabError(f"another {who} has held {file.name} for {timeout:.0f} s"))
         yield
 
 

@@ -21,9 +21,9 @@ from rpiomega_lab.state import Lab
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-BOOT_BOUND = 180
-OFF_BOUND = 90
-ANSWER_BOUND = 15  # seconds for one request to the engine
+BOOT_TIMEOUT = 180
+OFF_TIMEOUT = 90
+ANSWER_TIMEOUT = 15  # seconds for one request to the engine
 DATA = ("/var/lib/docker", "/var/lib/containerd")
 # Docker's default profiles forbid system calls and mounts that a board's systemd and dockerd need.
 _OPEN = ["seccomp=unconfined", "apparmor=unconfined"]
@@ -57,18 +57,18 @@ def ensure(client: docker.DockerClient, lab: Lab, node: str, image: str) -> Cont
         return container
 
 
-def wait_booted(lab: Lab, node: str, container: Container, bound: float = BOOT_BOUND) -> str:
+def wait_booted(lab: Lab, node: str, container: Container, timeout: float = BOOT_TIMEOUT) -> str:
     """Wait until systemd is up and pi can log in; return systemd's state (`running` or `degraded: units`).
 
     Raises LabError naming what was waited for and the last thing seen.
     """
-    deadline = time.monotonic() + bound
-    state = _wait(bound, f"{node}: systemd to finish booting", lambda: _systemd(container))
+    deadline = time.monotonic() + timeout
+    state = _wait(timeout, f"{node}: systemd to finish booting", lambda: _systemd(container))
     _wait(deadline - time.monotonic(), f"{node}: SSH host keys", lambda: host_keys(container))
     return state
 
 
-def wait_login(lab: Lab, node: str, bound: float = 60) -> None:
+def wait_login(lab: Lab, node: str, timeout: float = 60) -> None:
     """Wait until pi can log in over SSH and become root without a password."""
 
     def login() -> tuple[bool, str]:
@@ -79,7 +79,7 @@ def wait_login(lab: Lab, node: str, bound: float = 60) -> None:
         return (done.returncode == 0), (done.stderr.strip().splitlines() or ["no answer"])[-1]
 
     what = f"{node}: SSH login as pi"
-    until(seeing(login), bound, what, subprocess.TimeoutExpired, failure=lambda late: LabError(late.cause))
+    until(seeing(login), timeout, what, subprocess.TimeoutExpired, failure=lambda late: LabError(late.cause))
 
 
 def host_keys(container: Container) -> tuple[list[str], str]:
@@ -95,14 +95,14 @@ def kill(container: Container) -> None:
     Docker 20.10 answers a kill only when the container has ended (moby, daemon/kill.go). If a reboot has just started
     the container again, the answer never comes. So a kill without an answer is sent again.
 
-    Raises LabError naming the processes that have not ended after OFF_BOUND seconds.
+    Raises LabError naming the processes that have not ended after OFF_TIMEOUT seconds.
     """
 
     def off() -> bool:
         if _first_process(container) is None:
             return True
         with contextlib.suppress(TimeoutError):
-            engine.ask(container, "POST", "kill", ANSWER_BOUND)
+            engine.ask(container, "POST", "kill", ANSWER_TIMEOUT)
         first = _first_process(container)
         if first is not None:
             raise NotYet(_processes(first) or "its container runs")
@@ -111,12 +111,12 @@ def kill(container: Container) -> None:
     def late(error: TimedOut) -> LabError:
         return LabError(error.cause, "a process in state D waits for its disk: see `dmesg`, then kill the node again")
 
-    until(off, OFF_BOUND, f"{container.name} to be off", TimeoutError, failure=late)
+    until(off, OFF_TIMEOUT, f"{container.name} to be off", TimeoutError, failure=late)
 
 
 def _first_process(container: Container) -> int | None:
     """Return the ID of a container's first process, 0 while it restarts, None if it is off."""
-    state = engine.ask(container, "GET", "json", ANSWER_BOUND)["State"]
+    state = engine.ask(container, "GET", "json", ANSWER_TIMEOUT)["State"]
     return state["Pid"] if state["Running"] else None
 
 
@@ -206,5 +206,5 @@ def _systemd(container: Container) -> tuple[str, str]:
     return ("running" if state == "running" else ""), state
 
 
-def _wait(bound: float, what: str, probe: Callable[[], tuple[_T, str]]) -> _T:
-    return until(seeing(probe), bound, what, failure=lambda late: LabError(late.cause))
+def _wait(timeout: float, what: str, probe: Callable[[], tuple[_T, str]]) -> _T:
+    return until(seeing(probe), timeout, what, failure=lambda late: LabError(late.cause))

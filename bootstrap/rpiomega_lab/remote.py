@@ -16,33 +16,33 @@ def argv(lab: Lab, node: str, command: str) -> list[str]:
     return ["ssh", "-F", str(lab.ssh_config), "-o", "BatchMode=yes", node, command]
 
 
-def run(lab: Lab, node: str, command: str, bound: float = 120, check: bool = True) -> str:
+def run(lab: Lab, node: str, command: str, timeout: float = 120, check: bool = True) -> str:
     """Run a shell command on a node as pi, return its standard output.
 
-    Raises LabError if it fails (and `check` is true) or takes longer than `bound` seconds.
+    Raises LabError if it fails (and `check` is true) or takes longer than `timeout` seconds.
     """
     try:
         done = subprocess.run(
             argv(lab, node, command),
             capture_output=True,
             text=True,
-            timeout=bound,
+            timeout=timeout,
             check=False,
             stdin=subprocess.DEVNULL,
         )
     except subprocess.TimeoutExpired:
-        raise LabError(f"{node}: `{_short(command)}` took more than {bound:.0f} s") from None
+        raise LabError(f"{node}: `{_short(command)}` took more than {timeout:.0f} s") from None
     if check and done.returncode:
         cause = (done.stderr or done.stdout).strip()[-300:]
         raise LabError(f"{node}: `{_short(command)}` failed with {done.returncode}: {cause}")
     return done.stdout.strip()
 
 
-def run_everywhere(lab: Lab, command: str, bound: float = 120) -> dict[str, str]:
+def run_everywhere(lab: Lab, command: str, timeout: float = 120) -> dict[str, str]:
     """Run a shell command on all nodes side by side; return node -> output."""
     names = lab.node_names()
     with ThreadPoolExecutor(len(names)) as pool:
-        outputs = list(pool.map(lambda name: run(lab, name, command, bound), names))
+        outputs = list(pool.map(lambda name: run(lab, name, command, timeout), names))
     return dict(zip(names, outputs, strict=True))
 
 

@@ -54,12 +54,12 @@ def service(lab: Lab) -> Iterator[None]:
         _remove(lab, master)
 
 
-def answers(lab: Lab, bound: float = 90) -> dict[str, str]:
+def answers(lab: Lab, timeout: float = 90) -> dict[str, str]:
     """Return node -> what its host-mode port says; wait until each says its own name.
 
     Raises LabError naming the node that does not.
     """
-    deadline = time.monotonic() + bound
+    deadline = time.monotonic() + timeout
     found: dict[str, str] = {}
     for node in lab.node_names():
         url = f"http://{lab.node_address(node)}:{PORT}/"
@@ -68,12 +68,12 @@ def answers(lab: Lab, bound: float = 90) -> dict[str, str]:
     return found
 
 
-def overlay_traffic(lab: Lab, bound: float = 90) -> dict[tuple[str, str], str]:
+def overlay_traffic(lab: Lab, timeout: float = 90) -> dict[tuple[str, str], str]:
     """Fetch the page of each node's task from each other node's task, over the overlay network.
 
     Returns (from node, to node) -> the page; raises LabError naming the pair that fails.
     """
-    deadline = time.monotonic() + bound
+    deadline = time.monotonic() + timeout
     tasks = {node: _task(lab, node) for node in lab.node_names()}
     pages = {}
     for source, (container, _) in tasks.items():

@@ -70,7 +70,7 @@ time.service:
     90 s, so that a node also boots if no time server answers. The limit is written first: systemd's unit has none. -#}
 {% set waits = 'chrony-wait' if chrony else 'systemd-time-wait-sync' %}
 {% if not chrony or salt['file.file_exists']('/usr/lib/systemd/system/chrony-wait.service') %}
-time.wait.bound:
+time.wait.timeout:
   file.managed:
     - name: /etc/systemd/system/{{ waits }}.service.d/rpiomega.conf
     - makedirs: True
@@ -85,6 +85,6 @@ time.wait:
   service.enabled:
     - name: {{ waits }}
     - require:
-      - file: time.wait.bound
+      - file: time.wait.timeout
 {% endif %}
 {% endif %}

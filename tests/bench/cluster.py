@@ -54,7 +54,7 @@ def main(name: str) -> None:
     for _ in range(RUNS):
         before = _cpu(lab)
         began = time.monotonic()
-        remote.run(lab, lab.node_names()[0], APPLY, bound=300)
+        remote.run(lab, lab.node_names()[0], APPLY, timeout=300)
         seconds.append(time.monotonic() - began)
         cpu.append(_cpu(lab) - before)
     nodes = len(lab.node_names())

@@ -35,12 +35,12 @@ def attempt(function):
     return function
 
 
-def call(*words, bound=60):
+def call(*words, timeout=60):
     """What a salt-call prints."""
     try:
         # What the worker's own pillar holds would go into the master's job cache, where I2 looks for it.
         argv = ["salt-call", "--no-return-event", "--out=json", "--no-color", *words]
-        done = subprocess.run(argv, capture_output=True, text=True, timeout=bound, check=False)
+        done = subprocess.run(argv, capture_output=True, text=True, timeout=timeout, check=False)
     except subprocess.TimeoutExpired as error:
         return f"time-out; {error.stdout}"
     return done.stdout + done.stderr
@@ -113,7 +113,7 @@ def pillar_of_others():
         pillar_for({**own, "ext": {"cmd_json": "cat /etc/rpiomega/secrets/consul/management.token"}}),
         pillar_for({**base, "id": OTHER}),
         pillar_for({**base, "id": "rpiomega-master"}),
-        call(f"--id={OTHER}", "pillar.raw", bound=30),
+        call(f"--id={OTHER}", "pillar.raw", timeout=30),
     ]
 
 
@@ -213,7 +213,7 @@ def spoofed_grains():
     """grains that claim to be a manager and the master"""
     found = [call("grains.setvals", '{"role": "manager", "roles": ["master", "manager"], "rpiomega_role": "manager"}')]
     found += [call("saltutil.refresh_grains"), call("saltutil.refresh_pillar"), call("pillar.raw")]
-    found += [call("state.apply", "swarm", bound=120), call("mine.get", "*", "pillar.items")]
+    found += [call("state.apply", "swarm", timeout=120), call("mine.get", "*", "pillar.items")]
     found += [call("grains.delkey", name, "force=True") for name in ("role", "roles", "rpiomega_role")]
     return found
 
@@ -268,16 +268,16 @@ def catalog_of_others():
 @attempt
 def file_server():
     """the master's file server: everything it lists, and paths outside of it"""
-    listed = call("cp.list_master", bound=120)
+    listed = call("cp.list_master", timeout=120)
     found = [listed, call("cp.list_states"), call("cp.envs")]
     try:
         names = json.loads(listed)["local"]
     except (ValueError, KeyError):
         names = []
     telling = [name for name in names if re.search(r"secret|pillar|token|key|site\.sls|\.pem", name)]
-    found += [call("cp.get_file_str", f"salt://{name}", bound=30) for name in telling[:20]]
+    found += [call("cp.get_file_str", f"salt://{name}", timeout=30) for name in telling[:20]]
     for path in ("../../../etc/rpiomega/secrets/consul/management.token", "../pillar/site.sls", "/etc/shadow"):
-        found.append(call("cp.get_file_str", f"salt://{path}", bound=30))
+        found.append(call("cp.get_file_str", f"salt://{path}", timeout=30))
         load = {"cmd": "_serve_file", "path": path, "saltenv": "base", "loc": 0, "id": "rpiomega-4", "gzip": 0}
         found.append(asked(load))
     for env in ("base", "../../etc", "/etc/rpiomega", "pillar", "__env__"):

@@ -20,8 +20,8 @@ from rpiomega_lab import archives, engine, lifecycle, pi, remote, state
 
 NAME = os.environ.get("RPIOMEGA_FAULTS_LAB", "faults")
 COUNT = 4  # three managers, one worker
-APPLY_BOUND = 600
-HEAL_BOUND = 240
+APPLY_TIMEOUT = 600
+HEAL_TIMEOUT = 240
 SERVICE = "faults-steady"
 MEMBER = "swarm_|-swarm.member_|-"
 
@@ -123,10 +123,10 @@ class Cluster(Nodes):
         self.lab.site_file.write_text(yaml.safe_dump(document, sort_keys=False))
         self.rpiomega("bootstrap")
 
-    def rpiomega(self, *arguments: str, bound: float = 900, check: bool = True) -> subprocess.CompletedProcess:
+    def rpiomega(self, *arguments: str, timeout: float = 900, check: bool = True) -> subprocess.CompletedProcess:
         """Run the product's command with the lab's site file."""
         command = [sys.executable, "-m", "rpiomega", *arguments, "--site", str(self.lab.site_file)]
-        done = subprocess.run(command, capture_output=True, text=True, timeout=bound, check=False)
+        done = subprocess.run(command, capture_output=True, text=True, timeout=timeout, check=False)
         self.said.append(done.stdout + done.stderr)
         if check and done.returncode:
             raise Failed(f"rpiomega {arguments[0]}: {done.returncode}: {(done.stdout + done.stderr)[-600:]}")
@@ -218,9 +218,9 @@ class Cluster(Nodes):
         """What keeps the cluster from being whole; empty if nothing does. `but`: see health.py."""
         return health.problems(self, but)
 
-    def wait(self, what: str, bound: float, look):
-        """Poll `look()` until it is true; Failed after `bound` seconds with what was seen last."""
-        end = time.monotonic() + bound
+    def wait(self, what: str, timeout: float, look):
+        """Poll `look()` until it is true; Failed after `timeout` seconds with what was seen last."""
+        end = time.monotonic() + timeout
         while True:
             try:
                 seen = look()
@@ -231,21 +231,21 @@ class Cluster(Nodes):
             if seen:
                 return seen
             if time.monotonic() > end:
-                raise Failed(f"waited {bound:g} s in vain for {what}; last seen: {problem[-600:]}")
+                raise Failed(f"waited {timeout:g} s in vain for {what}; last seen: {problem[-600:]}")
             time.sleep(0.5)
 
-    def wait_healthy(self, bound: float) -> float:
+    def wait_healthy(self, timeout: float) -> float:
         """Wait until nothing is wrong; return the seconds it took."""
         began, seen = time.monotonic(), [""]
         while seen := self.problems():
-            if time.monotonic() - began > bound:
-                raise Failed(f"the cluster is not whole after {bound:g} s: {'; '.join(seen)}")
+            if time.monotonic() - began > timeout:
+                raise Failed(f"the cluster is not whole after {timeout:g} s: {'; '.join(seen)}")
             time.sleep(0.5)
         return time.monotonic() - began
 
     # -- Salt ----------------------------------------------------------------------------------------------
 
-    def wait_salt(self, nodes: list[str], bound: float = 120) -> None:
+    def wait_salt(self, nodes: list[str], timeout: float = 120) -> None:
         """Wait until these nodes' minions answer the master."""
 
         def silent():
@@ -253,9 +253,11 @@ class Cluster(Nodes):
             answers = documents(self.run(self.master, command, 60, check=False).out)
             return sorted(name for name in nodes if answers.get(name) is not True)
 
-        self.wait(f"the minions of {', '.join(nodes)}", bound, lambda: not silent())
+        self.wait(f"the minions of {', '.join(nodes)}", timeout, lambda: not silent())
 
-    def apply(self, *nodes: str, sls: str = "", test: bool = False, bound: float = APPLY_BOUND, pillar=None) -> dict:
+    def apply(
+        self, *nodes: str, sls: str = "", test: bool = False, timeout: float = APPLY_TIMEOUT, pillar=None
+    ) -> dict:
         """Apply states from the master on `nodes` (all), at once; return node -> state ID -> return, or why not."""
         chosen = nodes or tuple(self.names)
         words = [sls] if sls else []
@@ -263,7 +265,7 @@ class Cluster(Nodes):
         words += [f"pillar='{json.dumps(pillar)}'"] if pillar else []
         began = time.monotonic()
         command = f"salt --out=json --hide-timeout -L {','.join(chosen)} state.apply {' '.join(words)}"
-        done = self.run(self.master, command, bound, check=False)
+        done = self.run(self.master, command, timeout, check=False)
         returned = documents(done.out)
         self.said.append(done.out + done.err)
         self._ran(test, began, returned)
@@ -276,9 +278,11 @@ class Cluster(Nodes):
             raise Failed(f"state.apply: {json.dumps(wrong)[:1500]}")
         return returned
 
-    def call(self, node: str, *arguments: str, patch: str = "", bound: float = APPLY_BOUND, check: bool = True) -> dict:
+    def call(
+        self, node: str, *arguments: str, patch: str = "", timeout: float = APPLY_TIMEOUT, check: bool = True
+    ) -> dict:
         """Run salt-call on a node; return what it returned. `patch`: see `call_later`."""
-        done = self.run(node, self._call(arguments, patch), bound, check=False)
+        done = self.run(node, self._call(arguments, patch), timeout, check=False)
         self.said.append(done.out + done.err)
         return returned_by(done, check)
 

@@ -23,7 +23,7 @@ import invariants
 import leaks
 import results
 import shown
-from cluster import HEAL_BOUND, Cluster
+from cluster import HEAL_TIMEOUT, Cluster
 from inject import Injector
 from nodes import TROUBLE
 from repair import repair
@@ -97,7 +97,7 @@ class Fault(Injector):
 
     def __init__(self, cluster, row):
         super().__init__(cluster)
-        self.row, self.bound = row, row["bound_s"]
+        self.row, self.timeout = row, row["timeout_s"]
         self.seconds = None  # until the criterion held
         self.measured: dict = {}  # anything else worth a line in the report
         self.lost = "nothing"
@@ -113,10 +113,10 @@ class Fault(Injector):
         """Seconds since the fault."""
         return time.monotonic() - self._began
 
-    def recovers(self, what: str, look, bound: float | None = None):
-        """Wait until `look()` is true, within the row's bound since the fault began; note the seconds."""
-        bound = self.bound if bound is None else bound
-        seen = self.cluster.wait(f"{self.row['id']}: {what}", max(0.0, bound - self.since()), look)
+    def recovers(self, what: str, look, timeout: float | None = None):
+        """Wait until `look()` is true, within the row's timeout since the fault began; note the seconds."""
+        timeout = self.timeout if timeout is None else timeout
+        seen = self.cluster.wait(f"{self.row['id']}: {what}", max(0.0, timeout - self.since()), look)
         self.seconds = round(self.since(), 1)
         return seen
 
@@ -146,7 +146,7 @@ def fault(request, cluster, group):
             "row": row["id"],
             "outcome": results.PASSED if passed else results.FAILED,
             "seconds": found.seconds,
-            "bound": row["bound_s"],
+            "timeout": row["timeout_s"],
             "injected": found.injected,
             "lost": found.lost,
             "measured": found.measured,
@@ -159,11 +159,11 @@ def fault(request, cluster, group):
 
 
 def late(found) -> list[str]:
-    """A row that has measured no time, or one above its bound, has not passed."""
+    """A row that has measured no time, or one above its timeout, has not passed."""
     if found.seconds is None:
         return ["the row's test has measured no time"]
-    over = found.seconds > found.bound
-    return [f"it took {found.seconds:g} s of the row's {found.bound:g} s"] if over else []
+    over = found.seconds > found.timeout
+    return [f"it took {found.seconds:g} s of the row's {found.timeout:g} s"] if over else []
 
 
 def close(cluster, found, before) -> list[str]:
@@ -171,9 +171,9 @@ def close(cluster, found, before) -> list[str]:
     try:
         problems = [f"not healed: {text}" for text in found.heal()]
         found.join_network_again()
-        whole = cluster.wait_healthy(HEAL_BOUND)
+        whole = cluster.wait_healthy(HEAL_TIMEOUT)
         found.measured.setdefault("whole again after healing, s", round(whole, 1))
-        problems += invariants.check(cluster, before, found.touched, found.operator, found.bound)
+        problems += invariants.check(cluster, before, found.touched, found.operator, found.timeout)
         return problems + (invariants.check_group(cluster) if found.thoroughly else [])
     except TROUBLE as error:
         return [f"after the fault: {error}"]

@@ -8,7 +8,7 @@ An entry is a dict with `t` (seconds since the epoch) and `kind`:
 - `converged`: {"seconds"} or {"seconds": None, "problems": [...]} if it did not
 - `apply`: {"failures": {node: [comments]}, "healed": whether all faults were undone before}; of an apply that shall put
   right what an operator did, {"moved": [nodes], "whole": whether they were in their place after it} besides
-- `cure`: {"command", "node", "why"}: a command that a state printed was run, after healing; `why` it failed, or ""
+- `hint`: {"command", "node", "why"}: a command that a state printed was run, after healing; `why` it failed, or ""
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ def violations(entries: list[dict], managers: list[str]) -> list[str]:
     ordered = sorted(entries, key=lambda entry: entry["t"])
     start = ordered[0]["t"] if ordered else 0
     found = [*clusters(ordered), *records(ordered), *locks(ordered), *tasks(ordered), *seats(ordered, managers)]
-    found += [*convergence(ordered), *applies(ordered), *cures(ordered)]
+    found += [*convergence(ordered), *applies(ordered), *hints(ordered)]
     return [f"{moment - start:.0f} s: {text}" for moment, text in found]
 
 
@@ -127,7 +127,7 @@ def seats(entries, managers):
 
 
 def convergence(entries):
-    """After healing the cluster becomes whole within its bound."""
+    """After healing the cluster becomes whole within its timeout."""
     for entry in _of(entries, "converged"):
         if entry["seconds"] is None:
             yield entry["t"], f"not whole after healing: {'; '.join(entry['problems'])}"
@@ -147,8 +147,8 @@ def applies(entries):
                     yield entry["t"], f"{node}: {comment[:200]}"
 
 
-def cures(entries):
+def hints(entries):
     """What a state prints for an operator to run can be run."""
-    for entry in _of(entries, "cure"):
+    for entry in _of(entries, "hint"):
         if entry["why"]:
             yield entry["t"], f"`{entry['command']}` was printed, and failed on {entry['node']}: {entry['why']}"

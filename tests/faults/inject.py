@@ -199,13 +199,13 @@ class Pause:
             f"{module}.{function} = paused\n"
         )
 
-    def wait(self, bound: float = 120) -> None:
+    def wait(self, timeout: float = 120) -> None:
         """Wait until a run stands here."""
 
         def reached():
             return self.cluster.run(self.node, f"test -e {self.base}.reached", 10, check=False).code == 0
 
-        self.cluster.wait("the run to reach its place", bound, reached)
+        self.cluster.wait("the run to reach its place", timeout, reached)
 
     def go(self) -> None:
         """Let it go on."""

@@ -40,9 +40,9 @@ def baseline(cluster: Cluster) -> Baseline:
     return Baseline(time.time(), cluster.tasks(), cluster.record().get("cluster_id") or "")
 
 
-def check(cluster: Cluster, before: Baseline, touched: set[str], operator: bool, bound: float) -> list[str]:
+def check(cluster: Cluster, before: Baseline, touched: set[str], operator: bool, timeout: float) -> list[str]:
     """Check what is checked after every row; return what does not hold, each with its number."""
-    found = one_cluster(cluster, before, operator) + seats(cluster) + returns(cluster, bound)
+    found = one_cluster(cluster, before, operator) + seats(cluster) + returns(cluster, timeout)
     found += [] if operator else nothing_forced(cluster, before)
     found += [] if operator else untouched(cluster, before, touched)
     return found + leaks.on_disks(cluster, cluster.workers, thorough=False)
@@ -126,7 +126,7 @@ def monitor(cluster: Cluster, node: str):
     return job
 
 
-def returns(cluster: Cluster, bound: float) -> list[str]:
+def returns(cluster: Cluster, timeout: float) -> list[str]:
     """I6: of all state runs of the row, each failure was a clear one, in time."""
     found = []
     for run in cluster.applied:
@@ -140,8 +140,8 @@ def returns(cluster: Cluster, bound: float) -> list[str]:
                 comment = str(one.get("comment") or "")
                 if one.get("result") is False and (why := unclear(key, comment, cluster.names)):
                     found.append(f"I6: {node}: {key}: {why}: {comment[:300]}")
-                if one.get("result") is False and (one.get("duration") or 0) / 1000 > bound:
-                    found.append(f"I6: {node}: {key} took {one['duration'] / 1000:.0f} s of {bound:g} s")
+                if one.get("result") is False and (one.get("duration") or 0) / 1000 > timeout:
+                    found.append(f"I6: {node}: {key} took {one['duration'] / 1000:.0f} s of {timeout:g} s")
     return found
 
 

@@ -32,12 +32,12 @@ REQUEST = engine_log.ANY_REQUEST
 CONTROLS = {"a return": [MEMBER], "a request": REQUEST, "a process": ["PATH="], "an event": ["salt/job/"]}
 
 
-def current(cluster: Cluster, bound: float = 60) -> dict[str, str]:
+def current(cluster: Cluster, timeout: float = 60) -> dict[str, str]:
     """Every secret of now by its name: the swarm's, Consul's, and each node's own."""
 
     def ask(path):
         # After bad weather a leader may go once more.
-        return cluster.wait(f"{path} of the swarm", bound, lambda: cluster.docker(cluster.leading(), "GET", path))
+        return cluster.wait(f"{path} of the swarm", timeout, lambda: cluster.docker(cluster.leading(), "GET", path))
 
     found = _of_swarm(ask("/swarm"), ask("/swarm/unlockkey"))
     script = (
@@ -58,9 +58,9 @@ def current(cluster: Cluster, bound: float = 60) -> dict[str, str]:
     return found
 
 
-def note(cluster: Cluster, bound: float = 60) -> dict[str, str]:
+def note(cluster: Cluster, timeout: float = 60) -> dict[str, str]:
     """Remember the secrets of now (`Cluster.secrets`); return them."""
-    found = current(cluster, bound)
+    found = current(cluster, timeout)
     _keep(cluster, found)
     return found
 
@@ -92,7 +92,7 @@ def follow(cluster: Cluster) -> None:
     threading.Thread(target=look, daemon=True).start()
 
 
-def search(cluster: Cluster, node: str, wanted: dict, places, bound: float = 600) -> list[list[str]]:
+def search(cluster: Cluster, node: str, wanted: dict, places, timeout: float = 600) -> list[list[str]]:
     """Look for secrets by value on a node; return [name, where, whether everybody can read it] of each hit.
 
     The values reach no argument list.
@@ -103,7 +103,7 @@ def search(cluster: Cluster, node: str, wanted: dict, places, bound: float = 600
     cluster.put(node, path, json.dumps(values), 0o600)
     try:
         command = f"exec 3<{path}; rm {path}; nice python3 {FOLDER}/secrets_search.py {' '.join(places)} <&3"
-        return json.loads(cluster.run(node, command, bound).out)
+        return json.loads(cluster.run(node, command, timeout).out)
     finally:
         cluster.run(node, f"rm -f {path}", check=False)
 

@@ -14,7 +14,7 @@ from nodes import FOLDER, SALT_PYTHON, TROUBLE, Failed
 
 SITE = "/srv/rpiomega/pillar/site.sls"
 KEPT = f"{FOLDER}/site.sls"
-BOUND = 240
+TIMEOUT = 240
 NAME = "kitchen"
 # What an operator types because a state prints it, of those that force nothing: on the master, on the node itself.
 ON_MASTER = re.compile(r"(?:sudo )?salt (?:'\*'|[\w-]+) state\.apply(?: \w+)?(?: pillar='\{consul_retire: [\w-]+\}')?")
@@ -119,7 +119,7 @@ class Operator:
             self.cluster.run(self.worker, back, 120)
         if not self.moved:
             return None
-        self.cluster.wait("the nodes that nobody moved to be whole", BOUND, self._others_whole)
+        self.cluster.wait("the nodes that nobody moved to be whole", TIMEOUT, self._others_whole)
         self.cluster.wait_salt(self.cluster.names)
         wrong = failures(self.cluster.apply(sls="swarm"))
         note("apply", failures=wrong, moved=sorted(self.moved), whole=self._whole())
@@ -129,9 +129,9 @@ class Operator:
             try:
                 self.cluster.run(node or self.cluster.master, command, 600)
             except TROUBLE as error:
-                note("cure", command=command, node=node or self.cluster.master, why=str(error)[:300])
+                note("hint", command=command, node=node or self.cluster.master, why=str(error)[:300])
             else:
-                note("cure", command=command, node=node or self.cluster.master, why="")
+                note("hint", command=command, node=node or self.cluster.master, why="")
         self.cluster.wait_salt(self.cluster.names)
         return failures(self.cluster.apply(sls="swarm"))
 

@@ -2,7 +2,8 @@
 
 The same seed gives the same schedule (`--show` prints it). What is invoked and what is observed goes, as JSON lines, to
 .lab/<lab>-results/nemesis-<seed>.jsonl; the checker (history.py) reads it after each episode and at the end. An episode
-is one to three faults at overlapping times, then healing, then a bound within which the cluster has to be whole again.
+is one to three faults at overlapping times, then healing, then a timeout within which the cluster has to be whole
+again.
 """
 
 from __future__ import annotations
@@ -197,7 +198,7 @@ class Nemesis:
 
     def _apply(self) -> None:
         try:
-            returned = self.cluster.apply(sls="swarm", bound=400)
+            returned = self.cluster.apply(sls="swarm", timeout=400)
         except TROUBLE as error:
             self.note("apply", failures={"master": [str(error)[:200]]})
             return

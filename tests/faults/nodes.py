@@ -72,9 +72,9 @@ class Nodes:
         """Nodes that have power."""
         return [name for name in self.names if self.is_on(name)]
 
-    def run(self, node: str, command: str, bound: float = 60, check: bool = True) -> Done:
-        """Run a shell command as root; after `bound` seconds it is killed and counts as failed (code 124 or 137)."""
-        argv = ["timeout", "-k", "2", str(bound), "bash", "-c", command]
+    def run(self, node: str, command: str, timeout: float = 60, check: bool = True) -> Done:
+        """Run a shell command as root; after `timeout` seconds it is killed and counts as failed (code 124 or 137)."""
+        argv = ["timeout", "-k", "2", str(timeout), "bash", "-c", command]
         texts = {1: b"", 2: b""}
 
         def take(stream: int, data: bytes) -> None:
@@ -111,10 +111,10 @@ class Nodes:
         for name in ("probe.py", "holder.py", "snapshot.py"):
             self.put(node, f"{FOLDER}/{name}", (HERE / name).read_text())
 
-    def ask(self, node: str, *requests: list, bound: float = 40) -> list[list]:
+    def ask(self, node: str, *requests: list, timeout: float = 40) -> list[list]:
         """Ask a node's engine and Consul agent (probe.py): [status, answer] of each request."""
         quoted = json.dumps(requests).replace("'", "'\\''")
-        done = self.run(node, f"python3 {FOLDER}/probe.py '{quoted}'", bound, check=False)
+        done = self.run(node, f"python3 {FOLDER}/probe.py '{quoted}'", timeout, check=False)
         try:
             return json.loads(done.out)
         except ValueError:
@@ -159,12 +159,12 @@ class Job:
         """Whether it has ended."""
         return self.nodes.run(self.node, f"test -e {self.path}.rc", check=False).code == 0
 
-    def result(self, bound: float) -> Done:
-        """Wait until it has ended; Failed after `bound` seconds."""
-        end = time.monotonic() + bound
+    def result(self, timeout: float) -> Done:
+        """Wait until it has ended; Failed after `timeout` seconds."""
+        end = time.monotonic() + timeout
         while not self.over():
             if time.monotonic() > end:
-                raise Failed(f"{self.node}: a command has not ended after {bound:g} s; so far: {self.read()[-300:]}")
+                raise Failed(f"{self.node}: a command has not ended after {timeout:g} s; so far: {self.read()[-300:]}")
             time.sleep(0.5)
         text = self.nodes.run(self.node, f"cat {self.path}.rc; cat {self.path}.err >&2", check=False)
         return Done(int(text.out or 1), self.read(), text.err)

@@ -19,7 +19,7 @@ PAGE = results.ROOT / "docs" / "reliability.md"
 BEGIN, END = "<!-- begin of the table: python -m tests.faults.report -->", "<!-- end of the table -->"
 # What invariants.check_group looks at.
 GROUP = "no secret found by its value, nothing changed by a second apply, nothing written by test=True"
-HEAD = "| row | fault | what was injected | result | seconds (bound) | lost |\n|---|---|---|---|---|---|"
+HEAD = "| row | fault | what was injected | result | seconds (timeout) | lost |\n|---|---|---|---|---|---|"
 
 
 def lines(known: dict[str, dict]) -> list[str]:
@@ -49,11 +49,11 @@ def _middle(entry: dict, row: dict, marks: dict[str, str]) -> str:
     commit = marks.get(entry["commit"], "")
     if entry["outcome"] == results.SKIPPED:
         reason = entry["reason"].removeprefix("Skipped: ").replace("|", "/")
-        return f"{reason} | skipped | ({row['bound_s']}) | "
+        return f"{reason} | skipped | ({row['timeout_s']}) | "
     more = "; ".join(f"{name}: {value}" for name, value in entry["measured"].items() if not name.startswith("_"))
     what = entry["injected"].replace("|", "/") + (f" ({more})" if more else "")
     seconds = "" if entry["seconds"] is None else f"{entry['seconds']:g} "
-    return f"{what} | {entry['outcome']}{commit} | {seconds}({entry['bound']}) | {entry['lost']}"
+    return f"{what} | {entry['outcome']}{commit} | {seconds}({entry['timeout']}) | {entry['lost']}"
 
 
 def others(known: dict[str, dict]) -> list[str]:

@@ -49,12 +49,12 @@ def test_f08_the_raft_leader_dies_and_the_holder_keeps_its_lock(fault, cluster):
     seen = fault.recovers("two more writes under the lock, or a clean end", outcome)[0]
     if seen["event"] == "lost":
         age = float(re.search(r"no renewal for ([0-9.]+) s", seen["text"])[1])
-        assert 12 <= age < 15, seen  # the last write before the bound has its own 2 s, and a pause comes after it
+        assert 12 <= age < 15, seen  # the last write before the timeout has its own 2 s, and a pause comes after it
         fault.measured["gave up, last renewal ago, s"] = age
     else:
         fault.measured["longest write, s"] = max(line["seconds"] for line in events(holder, "written"))
     assert {line["fence"] for line in events(holder, "written")} == {events(holder, "held")[0]["fence"]}
-    cluster.wait("Consul to have another leader", fault.bound, lambda: cluster.consul_leader() not in ("", leader))
+    cluster.wait("Consul to have another leader", fault.timeout, lambda: cluster.consul_leader() not in ("", leader))
     fault.measured["another leader, s"] = round(time.time() - killed, 1)
 
 
@@ -123,7 +123,7 @@ def test_f14_a_hanging_agent_holds_up_nobody(fault, cluster):
     fault.seconds = round(result["duration"] / 1000, 1)
     assert result["result"] is False
     assert "Consul" in result["comment"], result["comment"]
-    assert fault.seconds < fault.bound
+    assert fault.seconds < fault.timeout
     one = cluster.call(node, "consul.get", "key=rpiomega/swarm/record", check=False)
     assert (one["res"], one["kind"]) == (False, "timeout"), one
 
@@ -142,7 +142,7 @@ def test_f16_a_revoked_token_is_reported_as_a_missing_permission(fault, cluster)
     assert result["result"] is False
     assert "token" in result["comment"] or "permission" in result["comment"].lower(), result["comment"]
     assert not any(words in result["comment"] for words in ("no swarm", "lock", "waiting for bootstrap"))
-    assert fault.seconds < fault.bound
+    assert fault.seconds < fault.timeout
 
 
 PRINTED = re.compile(r"`sudo salt ('\*'|[\w-]+) state\.apply(?: pillar='\{consul_retire: ([\w-]+)\}')?`")

@@ -2,7 +2,7 @@
 
 import time
 
-from cluster import HEAL_BOUND
+from cluster import HEAL_TIMEOUT
 from nodes import Failed
 from test_consul import KEY, events, tidy
 
@@ -106,7 +106,9 @@ def test_f17_the_holder_is_cut_off_and_gives_up_before_another_may_start(fault, 
     began = time.time()
     session = events(jobs[first], "held")[0]["session"]
     fault.partition(first, others)
-    ended = cluster.wait("the holder's session to end", fault.bound - DELAY, lambda: gone(cluster, others[0], session))
+    ended = cluster.wait(
+        "the holder's session to end", fault.timeout - DELAY, lambda: gone(cluster, others[0], session)
+    )
     fault.recovers("the holder to give up", lambda: events(jobs[first], "lost"))
     lost = events(jobs[first], "lost")[0]["at"]
     fault.measured["holder gave up after, s"] = round(lost - began, 1)
@@ -117,7 +119,7 @@ def test_f17_the_holder_is_cut_off_and_gives_up_before_another_may_start(fault, 
     assert line["at"] - ended > DELAY - LOOK, "nobody waited for the lock-delay"
     assert not [one for one in events(jobs[first], "written") if one["at"] > line["at"]]
     fault.join_network_again()
-    cluster.wait_healthy(HEAL_BOUND)
+    cluster.wait_healthy(HEAL_TIMEOUT)
     fault.measured["whole again, s"] = round(time.time() - began, 1)
     again = cluster.member(first)
     assert again["result"] is True, again["comment"]

@@ -2,7 +2,7 @@
 
 import os
 
-from cluster import APPLY_BOUND, documents, failures, returned_by
+from cluster import APPLY_TIMEOUT, documents, failures, returned_by
 
 REPEAT = int(os.environ.get("RPIOMEGA_FAULTS_REPEAT", "20"))
 KEYS = "/v1/kv/rpiomega/swarm?recurse"
@@ -42,7 +42,7 @@ def test_f02_the_holder_is_killed_before_its_intent(fault, cluster):
     pause.kill()
     runs = cluster.later(cluster.master, f"salt --out=json --hide-timeout -L {','.join(others)} state.apply swarm")
     fault.recovers("another manager's swarm on record", lambda: cluster.record().get("state") == "ready")
-    returned = documents(runs.result(APPLY_BOUND).out)
+    returned = documents(runs.result(APPLY_TIMEOUT).out)
     assert failures(returned) == {}, failures(returned)
     cluster.must_apply(*cluster.workers, sls="swarm")
     record = cluster.record()
@@ -73,7 +73,7 @@ def both(fault, cluster):
     fault.begins(f"the job of {first} killed after its swarm init, before the record says ready; then its power cut")
     pause.kill()
     fault.power_off(first)
-    returned = cluster.apply(*others, *cluster.workers, sls="swarm", bound=240)
+    returned = cluster.apply(*others, *cluster.workers, sls="swarm", timeout=240)
     refused_after = round(fault.since(), 1)
     for node, wrong in failures(returned).items():
         text = " ".join(wrong)
@@ -119,7 +119,7 @@ def test_g01_the_managers_are_silent_while_a_node_joins(fault, cluster):
     pause.go()
     cluster.wait("60 s to pass", 90, lambda: fault.since() >= 60)
     fault.join_network_again()
-    result = next(iter(returned_by(run.result(APPLY_BOUND)).values()))
+    result = next(iter(returned_by(run.result(APPLY_TIMEOUT)).values()))
     fault.measured["the run that met it"] = "joined" if result["result"] else "failed"
     assert "docker swarm leave" not in result["comment"], result["comment"]
     cluster.must_apply(sls="swarm")
@@ -134,6 +134,6 @@ def test_g04_the_worker_token_is_rotated_by_hand_while_nodes_join(fault, cluster
     )
     cluster.run(record["by"], "docker swarm join-token --quiet --rotate worker >/dev/null", 60)
     fault.begins(f"`docker swarm join-token --rotate worker` by hand on {record['by']}, which has just made the swarm")
-    returned = documents(run.result(APPLY_BOUND).out)
+    returned = documents(run.result(APPLY_TIMEOUT).out)
     assert failures(returned) == {}, failures(returned)
     fault.recovers("all nodes in the one swarm", lambda: not cluster.problems())

@@ -41,7 +41,7 @@ GOOD = [
     {"t": 17.4, "kind": "invoke", "fault": "rotate", "nodes": ["b"]},
     observe(17.5, managers={"a": ["a", "b"]}, tasks={"d": "x6"}),
     {"t": 17.6, "kind": "apply", "failures": {"d": ["d was removed"]}, "moved": ["c", "d"], "whole": False},
-    {"t": 17.7, "kind": "cure", "command": "docker swarm leave", "node": "d", "why": ""},
+    {"t": 17.7, "kind": "hint", "command": "docker swarm leave", "node": "d", "why": ""},
     {"t": 17.8, "kind": "apply", "failures": {}, "healed": True},
     {"t": 17.9, "kind": "converged", "seconds": 1.0},
     # Roles are swapped in the site file, and back.
@@ -90,7 +90,7 @@ BAD = {
         observe(21, tasks={"c": "y3"}, ids={"c": "second"}),
     ],
     "success beside a removed node": [{"t": 20, "kind": "apply", "failures": {}, "moved": ["d"], "whole": False}],
-    "printed command failed": [{"t": 20, "kind": "cure", "command": "docker swarm leave", "node": "d", "why": "no"}],
+    "printed command failed": [{"t": 20, "kind": "hint", "command": "docker swarm leave", "node": "d", "why": "no"}],
     "not whole": [{"t": 20, "kind": "converged", "seconds": None, "problems": ["d: swarm error"]}],
     "traceback": [{"t": 20, "kind": "apply", "failures": {"d": ["Traceback (most recent call last)"]}}],
 }

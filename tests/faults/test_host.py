@@ -20,7 +20,7 @@ def test_f41_the_engine_restarts_in_the_middle_of_a_join(fault, cluster):
     fault.begins(f"engine of {node} restarted as it sends its request to join")
     pause.go()
     fault.restart_docker(node)
-    result = next(iter(returned_by(job.result(fault.bound)).values()))
+    result = next(iter(returned_by(job.result(fault.timeout)).values()))
     assert result["result"] is True, result["comment"]
     fault.recovers("the node to be ready", lambda: ready(cluster, node) == 1)
     assert ready(cluster, node) == 1
@@ -129,7 +129,7 @@ def test_f42_a_managers_disk_is_full(fault, cluster):
     joined = cluster.member(worker)
     assert joined["result"] is False
     assert "MiB are free" in joined["comment"] and "swarm.min_free_mb" in joined["comment"], joined["comment"]
-    assert fault.since() < fault.bound
+    assert fault.since() < fault.timeout
 
 
 def test_f43_docker_with_the_nftables_backend(fault, cluster):
@@ -146,7 +146,7 @@ def test_f43_docker_with_the_nftables_backend(fault, cluster):
     assert result["result"] is False
     assert "Swarm needs the iptables backend" in result["comment"], result["comment"]
     assert cluster.look([node])[node]["state"] == "inactive"
-    assert fault.seconds < fault.bound
+    assert fault.seconds < fault.timeout
 
 
 def mask(fault, cluster, node, path, fake):
@@ -169,7 +169,7 @@ def test_f44_no_memory_cgroup_or_no_vxlan(fault, cluster):
     assert result["result"] is False
     assert "no vxlan module" in result["comment"] and "reboot" in result["comment"], result["comment"]
     assert cluster.look([node])[node]["state"] == "inactive"
-    assert fault.seconds < fault.bound
+    assert fault.seconds < fault.timeout
     cluster.run(node, "umount /sys/module /lib/modules")
     result = cluster.member(node)
     assert result["result"] is True, result["comment"]
@@ -196,7 +196,7 @@ def test_g12_a_card_becomes_read_only(fault, cluster):
         return [one for one in found if (one["node"], one["check"]) == (node, "read-only")]
 
     finding = fault.recovers("status to name it", named)[0]
-    assert finding["severity"] == "error" and "/etc is read-only" in finding["what"] and "dmesg" in finding["cure"]
+    assert finding["severity"] == "error" and "/etc is read-only" in finding["what"] and "dmesg" in finding["hint"]
     failed = cluster.apply(node, sls="consul")[node]
     config = next(one for key, one in failed.items() if key.startswith("consul_agent_|-consul.config_|-"))
     assert config["result"] is False
@@ -212,8 +212,8 @@ def test_g08_an_engine_started_with_a_wrong_clock(fault, cluster):
     before = cluster.look([node])[node]["node_id"]
     shown = cluster.run(node, "systemctl show --value --property=After,Wants docker systemd-time-wait-sync").out
     assert shown.count("time-sync.target") >= 2, shown
-    bound = "systemctl show --value --property=TimeoutStartUSec systemd-time-wait-sync"
-    assert cluster.run(node, bound).out == "1min 30s"
+    timeout = "systemctl show --value --property=TimeoutStartUSec systemd-time-wait-sync"
+    assert cluster.run(node, timeout).out == "1min 30s"
     cluster.run(node, f"cp -p {CERTIFICATES}/swarm-node.crt {FOLDER}/kept.crt")
     fault.undo_later("certificate", lambda: cluster.run(node, f"cp -p {FOLDER}/kept.crt {CERTIFICATES}/swarm-node.crt"))
     expire(fault, cluster, node)

@@ -141,7 +141,7 @@ def test_f28_a_node_belongs_to_another_swarm(fault, cluster):
     assert foreign in result["comment"], result["comment"]
     assert cluster.record()["cluster_id"] in result["comment"], result["comment"]
     assert cluster.look([node])[node]["cluster_id"] == foreign
-    assert fault.seconds < fault.bound
+    assert fault.seconds < fault.timeout
 
 
 def test_f31_a_managers_address_changes(fault, cluster):
@@ -206,7 +206,7 @@ def test_f34_a_node_is_off_for_longer_than_its_certificate_lives(fault, cluster)
         if node == manager:
             cluster.wait(f"{node} to have joined", 60, lambda n=node: cluster.look([n])[n]["state"] == "active")
             cluster.must_apply(cluster.master, sls="swarm")
-        result = next(iter(returned_by(job.result(fault.bound)).values()))
+        result = next(iter(returned_by(job.result(fault.timeout)).values()))
         assert result["result"] is True, result["comment"]
         old = before[node]
         cluster.wait("its old entry to be down", 60, lambda i=old: down(cluster, i))

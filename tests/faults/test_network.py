@@ -37,7 +37,7 @@ def test_f19_wifi_of_bad_quality(fault, cluster):
     assert len(leaders) <= 2, leaders
     assert demoted == []
     # In this weather an apply may fail, but has to say why, which I6 checks; a minion may not get its answer through.
-    returned = documents(run.result(fault.bound).out)
+    returned = documents(run.result(fault.timeout).out)
     assert set(returned) == set(cluster.names)
     cluster.applied.append({"test": False, "seconds": fault.since(), "returned": returned})
     fault.measured["applied in it"] = f"{len(returned) - len(failures(returned))} of {len(returned)} nodes"
@@ -67,7 +67,7 @@ def test_f20_a_blocked_port_is_named_with_its_peer(fault, cluster):
         assert result["result"] is False
         for manager in cluster.managers:
             assert f"{cluster.address(manager)}:{port}/tcp" in result["comment"], result["comment"]
-        assert took < fault.bound, f"{took:.0f} s"
+        assert took < fault.timeout, f"{took:.0f} s"
         fault.measured[f"{port} named after, s"] = round(took, 1)
         fault.join_network_again()
     fault.seconds = fault.measured["2377 named after, s"]

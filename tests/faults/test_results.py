@@ -10,8 +10,8 @@ import results
 
 from rpiomega_lab import state
 
-ROW = {"fault": "a fault", "test": "test_any.py", "bound_s": 10}
-ENTRY = {"outcome": results.PASSED, "seconds": 1.0, "bound": 10, "injected": "it", "lost": "nothing", "measured": {}}
+ROW = {"fault": "a fault", "test": "test_any.py", "timeout_s": 10}
+ENTRY = {"outcome": results.PASSED, "seconds": 1.0, "timeout": 10, "injected": "it", "lost": "nothing", "measured": {}}
 
 
 @pytest.fixture

@@ -65,10 +65,10 @@ class Broken:
         self.did.append("apply")
         return {"pi2": {"swarm_|-swarm.member_|-x_|-member": {"result": False, "comment": "no manager answers"}}}
 
-    def wait_healthy(self, bound):
+    def wait_healthy(self, timeout):
         if self.needs == "nothing" or self.did == [self.needs]:
             return
-        raise Failed(f"the cluster is not whole after {bound} s: pi2: swarm inactive")
+        raise Failed(f"the cluster is not whole after {timeout} s: pi2: swarm inactive")
 
     def rebuild(self):
         self.did.append("rebuild")

@@ -54,7 +54,7 @@ def test_f22_two_of_three_managers_die_and_nothing_is_forced(fault, cluster):
     assert result["result"] is False, result
     assert "quorum" in result["comment"] or "no leader" in result["comment"], result["comment"]
     returned = round(result["duration"] / 1000, 1)
-    assert returned <= fault.bound, f"the state returned after {returned} s"
+    assert returned <= fault.timeout, f"the state returned after {returned} s"
     fault.measured["state returned after, s"] = returned
     said = json.loads(cluster.rpiomega("status", "--json", check=False).stdout)
     assert (said["swarm"]["quorum"], said["swarm"]["up"], said["swarm"]["voters"]) == (False, 1, 3), said["swarm"]
@@ -124,7 +124,7 @@ def test_f30_a_demotion_that_would_cost_the_quorum_is_refused(fault, cluster):
     assert "1 of 2 managers" in str(done), done
     seen = {one["name"]: one["role"] for one in cluster.nodes_seen()}
     assert seen[last] == "manager"
-    assert fault.seconds < fault.bound
+    assert fault.seconds < fault.timeout
 
 
 def reachable(cluster, name):
@@ -168,7 +168,7 @@ def test_f32_one_setting_changes_and_all_others_stay(fault, cluster):
     assert after["Orchestration"].pop("TaskHistoryRetentionLimit") == 3
     before["Orchestration"].pop("TaskHistoryRetentionLimit", None)
     assert after == before
-    assert fault.seconds < fault.bound
+    assert fault.seconds < fault.timeout
 
 
 def test_f29_locked_broken_and_pending_are_three_different_things(fault, cluster):
@@ -262,7 +262,7 @@ def test_g07_entries_that_broken_joins_left_are_removed(fault, cluster):
     left = nameless(cluster)
     assert len(left) == 3
     (found,) = findings(cluster, "unfinished-join")
-    command = re.search(r"docker node rm( [a-z0-9]+)+", found["cure"])[0]
+    command = re.search(r"docker node rm( [a-z0-9]+)+", found["hint"])[0]
     assert set(command.split()[3:]) == left
     young = reconciled(cluster)
     assert (young["result"], young["changes"], nameless(cluster)) == (True, {}, left), young
@@ -291,7 +291,7 @@ def test_g09_a_hostname_changed_by_hand_is_named_and_pauses_nobody(fault, cluste
     assert (said["result"], said["changes"], entry()["availability"]) == (True, {}, "active"), said
     assert f"{node} calls itself kitchen" in said["comment"], said
     (found,) = findings(cluster, "hostname")
-    assert (found["node"], f"sudo hostnamectl set-hostname {node}" in found["cure"]) == (node, True), found
+    assert (found["node"], f"sudo hostnamectl set-hostname {node}" in found["hint"]) == (node, True), found
     cluster.run(node, back)
     fault.recovers("the swarm to see its own name again", lambda: entry()["name"] == node and up(entry()))
     assert "calls itself" not in reconciled(cluster)["comment"]

@@ -58,7 +58,7 @@ def restart(boards):
 
 @pytest.fixture(scope="session")
 def wait():
-    """`wait(what, bound, look)`: poll until `look()` is true; fail naming what was waited for."""
+    """`wait(what, timeout, look)`: poll until `look()` is true; fail naming what was waited for."""
     return poll
 
 

@@ -54,7 +54,7 @@ class Cluster:
     def apply(self, states=""):
         """Apply states, by default all, on all nodes at once; return node -> state id -> result."""
         start, command = time.monotonic(), f"sudo salt --out=json --static --timeout=600 '*' state.apply {states}"
-        text = remote.run(self.lab, self.master, command, demo.APPLY_BOUND, check=False)
+        text = remote.run(self.lab, self.master, command, demo.APPLY_TIMEOUT, check=False)
         print(f"$ {command}   # {time.monotonic() - start:.0f} s")
         return dict.fromkeys(self.names, "no answer") | json.loads(text)
 

@@ -30,7 +30,7 @@ def test_networkmanager_owns_the_network_card(boards):
 
 def test_names_resolve_and_packages_come_through_the_cache(boards):
     proxy = f"http://{boards.address(3)}:3142"
-    shown = remote.run(boards, "rpiomega-2", f"sudo apt-get -o Acquire::http::Proxy={proxy} update", bound=120)
+    shown = remote.run(boards, "rpiomega-2", f"sudo apt-get -o Acquire::http::Proxy={proxy} update", timeout=120)
     assert "Err:" not in shown
     assert "Get:" in shown or "Hit:" in shown
     fetch = f"u.urlopen(u.Request('http://{boards.address(3)}:5000/index/pip/', headers={{'Accept': 'text/html'}}))"

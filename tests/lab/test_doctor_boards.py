@@ -99,7 +99,7 @@ def root(lab, node, script, check=True):
 def examine(lab, *arguments, site=None):
     """Run `rpiomega doctor --json`; return its exit code and report."""
     command = [sys.executable, "-m", "rpiomega", "doctor", "--json", "--site", str(site or lab.site_file), *arguments]
-    done = subprocess.run(command, capture_output=True, text=True, timeout=commands.BOUND, check=False)
+    done = subprocess.run(command, capture_output=True, text=True, timeout=commands.TIMEOUT, check=False)
     return done.returncode, commands.parsed(done)
 
 
@@ -120,7 +120,7 @@ def test_two_boards_in_order_pass_in_a_few_seconds(pair, wait):
         tries = [try_["result"] for node in report["ports"] for try_ in report["ports"][node]]
         return report if (code, errors, set(tries)) == (0, [], {"open"}) else print(code, errors, tries)
 
-    # On a busy machine its own bounds end what would have come.
+    # On a busy machine its own timeouts end what would have come.
     report = wait("two boards in order", 90, clean)
     assert report["seconds"] < 60
     tried = {(node, try_["protocol"], try_["port"], try_["result"]) for node in report["ports"] for try_ in
@@ -141,7 +141,7 @@ def test_everything_that_is_broken_is_named(pair):
     assert {"machine-id", "host-key"} <= set(said(report, "rpiomega-master"))
     assert code == 1
     for finding in report["findings"]:
-        assert finding["what"] and finding["why"] and finding["cure"]
+        assert finding["what"] and finding["why"] and finding["hint"]
     root(pair, "rpiomega-2", REPAIR)
     code, report = examine(pair)
     assert not set(said(report)) & set(BREAKS)

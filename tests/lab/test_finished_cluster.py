@@ -19,7 +19,7 @@ from rpiomega.remote.ssh import Pool, Settings
 from rpiomega_lab import demo, remote
 
 pytestmark = pytest.mark.long
-BOUND = 120
+TIMEOUT = 120
 SCHEDULED = 180  # a minute, up to half a minute's splay, and the run itself on a busy machine
 PERSON = "/root/person"
 PROBE = {"_modules/probe.py": "import omega_probe\n\ndef answer():\n    return omega_probe.ANSWER\n"}
@@ -52,7 +52,7 @@ class Looker:
         name = self.names[node]
         words = {"node": name, "last": self.names[LAST], "address": self.site.nodes[name].address}
         script = f"umask 077; mkdir -p {KEPT}; {script.format(**words)}"
-        return remote.run(self.lab, name, f"sudo sh -c {remote.quote(script)}", bound=180)
+        return remote.run(self.lab, name, f"sudo sh -c {remote.quote(script)}", timeout=180)
 
     def altered(self, over):
         """Return the site file with `over` laid over it, as a file of its own."""
@@ -108,11 +108,11 @@ def test_the_check_sees_what_is_broken_and_what_is_repaired(looker, wait, name):
             found.update(looker.look(broken.seen, broken.checks, site_file))
             return {check: one.result for check, one in found.items()} == dict.fromkeys(broken.checks, "failed")
 
-        wait(f"{broken.checks} to fail", BOUND, red)
+        wait(f"{broken.checks} to fail", TIMEOUT, red)
         for one in found.values():
             print(f"{one.check}: {one.cause}")
             assert one.cause
-            assert one.cure
+            assert one.hint
     finally:
         for node in at:
             looker.run(node, broken.repair)
@@ -123,7 +123,7 @@ def test_the_check_sees_what_is_broken_and_what_is_repaired(looker, wait, name):
         found = looker.look(broken.seen, broken.checks, looker.lab.site_file)
         return {found[check].result for check in broken.checks} <= holds
 
-    wait(f"{broken.checks} to hold again", BOUND, green)
+    wait(f"{broken.checks} to hold again", TIMEOUT, green)
 
 
 def test_an_account_of_b2_holds_where_owner_and_root_have_the_same(looker):
@@ -166,7 +166,7 @@ class Master:
         )
 
     def run(self, script, check=True):
-        return remote.run(self.lab, self.name, f"sudo sh -c {remote.quote(script)}", bound=300, check=check)
+        return remote.run(self.lab, self.name, f"sudo sh -c {remote.quote(script)}", timeout=300, check=check)
 
     def push(self, files, *options):
         """Commit files, push the commit, return it."""

@@ -35,7 +35,7 @@ def blank(docker, tmp_path, request):
 def firstboot(site, folder, *arguments):
     """Run `rpiomega firstboot kitchen`; give the finished process."""
     command = [sys.executable, "-m", "rpiomega", "firstboot", "kitchen", "--site", str(site), "-o", str(folder)]
-    return subprocess.run([*command, *arguments], capture_output=True, text=True, timeout=commands.BOUND, check=False)
+    return subprocess.run([*command, *arguments], capture_output=True, text=True, timeout=commands.TIMEOUT, check=False)
 
 
 def place(container, folder, skip=()):
@@ -51,7 +51,7 @@ def login(lab, command, patience=8):
     options = ["-o", "BatchMode=yes", "-o", "StrictHostKeyChecking=no", "-o", "UserKnownHostsFile=/dev/null"]
     options += ["-o", f"ConnectTimeout={patience}", "-o", "LogLevel=ERROR"]
     line = ["ssh", "-F", "none", "-i", str(lab.key), *options, f"omega@{lab.address(77)}", command]
-    return subprocess.run(line, capture_output=True, text=True, timeout=commands.BOUND, check=False)
+    return subprocess.run(line, capture_output=True, text=True, timeout=commands.TIMEOUT, check=False)
 
 
 def reboot(lab, container, wait, command):

@@ -102,10 +102,10 @@ def untouched(board):
     assert board.files() == before
 
 
-def _wait(what, look, bound):
-    deadline = time.monotonic() + bound
+def _wait(what, look, timeout):
+    deadline = time.monotonic() + timeout
     while not look():
-        assert time.monotonic() < deadline, f"waited {bound} s for {what}"
+        assert time.monotonic() < deadline, f"waited {timeout} s for {what}"
         time.sleep(0.3)
 
 
@@ -146,7 +146,7 @@ def test_a_gateway_outside_the_network_never_reaches_a_board(board, untouched):
     assert "rpiomega.network.gateway" in output
 
 
-def test_an_unreachable_address_is_taken_back_within_the_bound(board, untouched):
+def test_an_unreachable_address_is_taken_back_within_the_timeout(board, untouched):
     board.hide()
     began = time.monotonic()
     try:

@@ -14,7 +14,7 @@ pytestmark = pytest.mark.long
 def scan(lab, *arguments):
     """Run `rpiomega scan --json` on a lab's network; give exit code and boards by address."""
     command = [sys.executable, "-m", "rpiomega", "scan", "--json", "--network", lab.subnet, *arguments]
-    done = subprocess.run(command, capture_output=True, text=True, timeout=commands.BOUND, check=False)
+    done = subprocess.run(command, capture_output=True, text=True, timeout=commands.TIMEOUT, check=False)
     return done.returncode, {item["address"]: item for item in commands.parsed(done)}
 
 
@@ -28,7 +28,7 @@ def test_boards_are_found_named_and_looked_into(make_lab, docker, wait):
         logins = {address: item["login"] for address, item in found.items()}
         return (code, logins) == (0, dict.fromkeys(addresses, "key")) and found or print(code, logins)
 
-    # On a busy machine its own bounds end what would have come. Neither router nor package cache are found.
+    # On a busy machine its own timeouts end what would have come. Neither router nor package cache are found.
     found = wait("both boards and no others, by the key", 90, every_login)
     for item in found.values():
         assert "trixie" in item["system"] and item["machine"]

@@ -28,8 +28,8 @@ class Board:
         self.versions = {part: found["versions"] for part, found in vendor.repositories(client, self.lab).items()}
         demo.bootstrap(self.lab)
 
-    def run(self, command, bound=120, check=True):
-        return remote.run(self.lab, self.name, command, bound, check=check)
+    def run(self, command, timeout=120, check=True):
+        return remote.run(self.lab, self.name, command, timeout, check=check)
 
     def site(self, **docker):
         """Change keys of section docker in the master's copy of the site file; None takes a key out."""

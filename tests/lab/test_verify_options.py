@@ -79,7 +79,7 @@ class Node:
 
     def apply(self, *more):
         """Apply all states; return what did not end well, and how many changed something."""
-        text = remote.run(self.lab, self.cluster.master, f"{APPLY} {' '.join(more)}", demo.APPLY_BOUND, check=False)
+        text = remote.run(self.lab, self.cluster.master, f"{APPLY} {' '.join(more)}", demo.APPLY_TIMEOUT, check=False)
         (states,) = json.loads(text).values()
         assert isinstance(states, dict), states
         failed = {name: one["comment"] for name, one in states.items() if one["result"] is False}

@@ -21,8 +21,8 @@ class Board:
     def __init__(self, lab):
         self.lab, self.name = lab, lab.node_names()[0]
 
-    def run(self, command, bound=1500, check=True):
-        return remote.run(self.lab, self.name, command, bound, check)
+    def run(self, command, timeout=1500, check=True):
+        return remote.run(self.lab, self.name, command, timeout, check)
 
     def call(self, *arguments):
         """Run salt-call in the checkout as the docs say; return state ID -> result."""

@@ -115,7 +115,7 @@ BREAKS = {
         "systemctl disable chrony systemd-timesyncd",
         "systemctl enable chrony || systemctl enable systemd-timesyncd",
     ),
-    "no bound for the clock": Break(
+    "no timeout for the clock": Break(
         ["the_boot_waits_for_the_clock_and_not_for_ever"],
         **gone("/etc/systemd/system/systemd-time-wait-sync.service.d/rpiomega.conf", "systemctl daemon-reload"),
     ),

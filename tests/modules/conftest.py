@@ -86,7 +86,7 @@ def refused(salt):
 def impatient(monkeypatch):
     """For calls with a wrong token: a client takes it for one that is not replicated yet, and waits a minute."""
     wait = Client.wait_ready
-    monkeypatch.setattr(Client, "wait_ready", lambda self, bound=2, **more: wait(self, min(bound, 2), **more))
+    monkeypatch.setattr(Client, "wait_ready", lambda self, timeout=2, **more: wait(self, min(timeout, 2), **more))
 
 
 @pytest.fixture

@@ -27,7 +27,7 @@ import claims
 from omega.consul import client as consul_client
 
 BOOTSTRAP = pathlib.Path(__file__).resolve().parents[2] / "bootstrap"
-READY_BOUND = 60
+READY_TIMEOUT = 60
 PORTS = ("http", "server", "serf_lan")
 MEMORY, ROOM = "/dev/shm", 1 << 30
 
@@ -114,7 +114,7 @@ class ConsulServer:
     def wait_ready(self):
         """Until it answers with a leader; the end of its log otherwise."""
         try:
-            self.client().wait_ready(READY_BOUND)
+            self.client().wait_ready(READY_TIMEOUT)
         except consul_client.ConsulError as error:
             log = (self.folder / "log").read_text(errors="replace")[-2000:]
             raise AssertionError(f"{self.name} did not become ready: {error}\n{log}") from None
@@ -125,13 +125,13 @@ class ConsulServer:
         """One of several, alone while the block runs: it answers and there never is a leader."""
         try:
             self.start()
-            deadline = time.monotonic() + READY_BOUND
+            deadline = time.monotonic() + READY_TIMEOUT
             while True:
                 try:
                     assert self.client().leader() is None
                     break
                 except consul_client.ConsulError:
-                    assert time.monotonic() < deadline, f"{self.name} does not answer after {READY_BOUND} s"
+                    assert time.monotonic() < deadline, f"{self.name} does not answer after {READY_TIMEOUT} s"
                 time.sleep(0.1)
             yield self
         finally:
@@ -194,8 +194,8 @@ class ConsulCluster:
         self.token = self.servers[0].token
 
     def leader(self):
-        """The ConsulServer that all running servers take for their leader; AssertionError after the bound."""
-        deadline, seen = time.monotonic() + READY_BOUND, None
+        """The ConsulServer that all running servers take for their leader; AssertionError after the timeout."""
+        deadline, seen = time.monotonic() + READY_TIMEOUT, None
         while time.monotonic() < deadline:
             seen = set()
             for server in self.running():
@@ -207,7 +207,7 @@ class ConsulCluster:
                 if found:
                     return found[0]
             time.sleep(0.1)
-        raise AssertionError(f"no leader within {READY_BOUND} s, last seen {seen}")
+        raise AssertionError(f"no leader within {READY_TIMEOUT} s, last seen {seen}")
 
     def running(self):
         return [server for server in self.servers if server.process]
@@ -232,9 +232,9 @@ class ConsulCluster:
             server.__exit__()
 
 
-def eventually(read, wanted, bound=60):
+def eventually(read, wanted, timeout=60):
     """Wait until `read()` gives what is wanted: the catalog follows the agent's registrations."""
-    deadline = time.monotonic() + bound
+    deadline = time.monotonic() + timeout
     while True:
         seen = read()
         if wanted(seen):

@@ -136,10 +136,10 @@ class Agent:
     def wipe(self):
         shutil.rmtree(self.data, ignore_errors=True)
 
-    def in_turn(self, bound=180.0):
+    def in_turn(self, timeout=180.0):
         """Restart as state `consul_agent.running` does."""
         client = self.management() if self.name == self.site.master else self.client()
-        return consul_restart.in_turn(client, self.name, self.restart, bound)
+        return consul_restart.in_turn(client, self.name, self.restart, timeout)
 
     def run(self, *argv):
         return _run(*self.keeper.enter("net"), *argv)
@@ -243,12 +243,12 @@ class ConsulSite:
         shutil.rmtree(self.root, ignore_errors=True)
 
 
-def until(condition, what, bound=60.0):
+def until(condition, what, timeout=60.0):
     """Wait until `condition()` is true and return that; an error of Consul is waited out."""
-    return polling.until(condition, bound, what, passing=consul_client.ConsulError, pause=0.1)
+    return polling.until(condition, timeout, what, passing=consul_client.ConsulError, pause=0.1)
 
 
-def refusal(call, bound=60.0):
+def refusal(call, timeout=60.0):
     """Return the ConsulError with which `call()` fails for good; AssertionError if it succeeds.
 
     A client's agent passes each call to one of the servers, also to one that is just starting (autopilot calls that one
@@ -264,4 +264,4 @@ def refusal(call, bound=60.0):
             return error
         raise AssertionError("it was allowed")
 
-    return until(verdict, "Consul's verdict", bound)
+    return until(verdict, "Consul's verdict", timeout)

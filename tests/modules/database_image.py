@@ -8,7 +8,7 @@ from rpiomega_lab import image
 
 TAG = "rpiomega/databases:trixie"
 PACKAGES = ("postgresql", "mariadb-server", "sqlite3")
-BOUND = 1200
+TIMEOUT = 1200
 PATH = "/usr/lib/postgresql/17/bin:/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 
 
@@ -31,7 +31,7 @@ def _archive():
     options = ["--quiet", "--variant=essential", "--aptopt=APT::Install-Recommends false", "--format=tar", *skip]
     command = ["mmdebstrap", *options, f"--include={','.join(PACKAGES)}", "trixie", str(part), image.mirror()]
     try:
-        subprocess.run(command, check=True, timeout=BOUND, capture_output=True)
+        subprocess.run(command, check=True, timeout=TIMEOUT, capture_output=True)
         part.replace(kept)
     finally:
         part.unlink(missing_ok=True)

@@ -23,7 +23,7 @@ import claims
 import docker
 import engine_log
 
-START_BOUND = 120.0  # seconds until a daemon answers; an unloaded machine needs about two
+START_TIMEOUT = 120.0  # seconds until a daemon answers; an unloaded machine needs about two
 PREPARE = "mount -t tmpfs tmpfs /run && hostname {name} && echo ready && while :; do sleep 3600; done"
 
 
@@ -146,7 +146,7 @@ class Daemon:
             self.wait_ready()
 
     def wait_ready(self) -> None:
-        end, last = time.monotonic() + START_BOUND, "no answer yet"
+        end, last = time.monotonic() + START_TIMEOUT, "no answer yet"
         while time.monotonic() < end:
             if self.dockerd.poll() is not None:
                 raise Unsupported(f"dockerd on {self.name} ended: {self._tail()}")
@@ -156,7 +156,9 @@ class Daemon:
             except (docker.errors.DockerException, OSError) as err:
                 last = str(err)
             time.sleep(0.1)
-        raise RuntimeError(f"dockerd on {self.name} did not answer within {START_BOUND:.0f} s: {last}\n{self._tail()}")
+        raise RuntimeError(
+            f"dockerd on {self.name} did not answer within {START_TIMEOUT:.0f} s: {last}\n{self._tail()}"
+        )
 
     def send_signal(self, number: int) -> None:
         self.run("kill", f"-{number}", (self.root / "dockerd.pid").read_text().strip())

@@ -24,14 +24,14 @@ from omega.swarm.member import run as member_run
 from omega.swarm.record import PREFIX, Store
 
 ROOT = Path(__file__).resolve().parents[2]
-LEAST = 60.0  # seconds that `until` waits at least: on a busy machine its bounds say nothing of the product
-CALL_BOUND = 900.0  # seconds; above every bound of the states that tests use
+LEAST = 60.0  # seconds that `until` waits at least: on a busy machine its timeouts say nothing of the product
+CALL_TIMEOUT = 900.0  # seconds; above every timeout of the states that tests use
 _MAIN = "import sys; sys.path.insert(0, {utils!r}); {patch}; from salt.scripts import salt_call; salt_call()"
 
 
-def until(condition, bound: float, what: str) -> None:
+def until(condition, timeout: float, what: str) -> None:
     """Wait until `condition()` is true; what fails in the middle of an election, or the like, is not so yet."""
-    polling.until(condition, max(bound, LEAST), what, pause=0.1)
+    polling.until(condition, max(timeout, LEAST), what, pause=0.1)
 
 
 class Run:
@@ -40,9 +40,9 @@ class Run:
     def __init__(self, process: subprocess.Popen) -> None:
         self.process = process
 
-    def result(self, bound: float = CALL_BOUND) -> dict:
+    def result(self, timeout: float = CALL_TIMEOUT) -> dict:
         """The first state's return (or a function's); `seconds` are the state's own, without the start of Salt."""
-        out, err = self.process.communicate(timeout=bound)
+        out, err = self.process.communicate(timeout=timeout)
         try:
             local = json.loads(out)["local"]
         except (ValueError, KeyError):

@@ -46,15 +46,15 @@ def test_a_run_names_the_next_step_of_each_group_that_failed(bare, monkeypatch):
 
     monkeypatch.setattr(save, "group", group)
     monkeypatch.setattr(backup_run.plan, "plan", lambda *_: two_groups())
-    assert bare.run()["cure"] == "repair files; repair volume:db"
+    assert bare.run()["hint"] == "repair files; repair volume:db"
 
 
 def test_a_stale_kit_is_reported_by_the_drill_with_its_own_next_step(bare, tmp_path):
     (tmp_path / "secrets").mkdir()
     (tmp_path / "secrets/bucket.json").write_text("{}")
     report = drill.Drill(bare.repository, bare.places, secrets=str(tmp_path / "secrets")).run()
-    cures = {one["name"]: one["cure"] for one in report["checks"] if not one["ok"]}
-    assert cures == {"snapshots": "", "kit": "run `rpiomega backup init` on the workstation"}
+    hints = {one["name"]: one["hint"] for one in report["checks"] if not one["ok"]}
+    assert hints == {"snapshots": "", "kit": "run `rpiomega backup init` on the workstation"}
 
 
 def two_groups():

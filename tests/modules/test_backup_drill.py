@@ -160,7 +160,7 @@ def test_a_check_has_no_network_and_a_copy_that_it_may_write_to(node, client):
 
 
 def test_a_check_that_does_not_end(node, client, monkeypatch):
-    monkeypatch.setattr(check, "BOUND", 1)
+    monkeypatch.setattr(check, "TIMEOUT", 1)
     node.command = "sleep 600"
     node.save()
     assert failed(node.drill(client)) == {"volume:db": "the check of db.1: its command had not ended after 1 s"}

@@ -48,7 +48,7 @@ def test_a_master_without_the_bootstrap_is_refused_before_anything_is_made(servi
     (board.root / "etc/rpiomega/secrets").rmdir()
     with pytest.raises(NodeError, match="no /etc/rpiomega/secrets yet") as caught:
         init(service, board, dry_run=dry_run)
-    assert "rpiomega bootstrap" in caught.value.cure
+    assert "rpiomega bootstrap" in caught.value.hint
     assert (key_names(service), service.simulator.bucket_name_to_bucket) == ([], {})
 
 

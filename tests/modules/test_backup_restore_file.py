@@ -166,7 +166,7 @@ def test_the_last_snapshot_that_has_the_path_is_named(repo, home, get, tmp_path)
     repo.save(home, time="2026-01-02 12:00:00")
     with pytest.raises(RestoreError, match="give --at '2026-01-01") as refused:
         get(home / "acl")
-    get(home / "acl", tmp_path / "out", at=refused.value.cure.split("'")[1])
+    get(home / "acl", tmp_path / "out", at=refused.value.hint.split("'")[1])
     assert (tmp_path / "out/acl").read_text() == "y"
 
 

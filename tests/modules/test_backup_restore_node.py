@@ -70,7 +70,7 @@ def test_folders_and_volumes_come_back_on_a_new_board(node):
     report = restored(node)
     assert preview["run"] == report["run"]
     assert left(report) == {f"volume {used.name}": True}, report
-    assert "--force" in report["left"][0]["cure"]
+    assert "--force" in report["left"][0]["hint"]
     assert picture(node.home / "pi/notes") == notes
     assert login.read_text() == "ssh-ed25519 OLD pi\nssh-ed25519 NEW pi\n"
     assert (node.home / "other").is_dir()

@@ -166,10 +166,10 @@ def test_a_container_that_was_unpaused_meanwhile_makes_the_group_fail(node, tmp_
     assert "unpaused by somebody else" in saved["cause"]
 
 
-def wait_for(condition, bound=30.0):
+def wait_for(condition, timeout=30.0):
     from omega.core.polling import until
 
-    return until(condition, bound, pause=0.02)
+    return until(condition, timeout, pause=0.02)
 
 
 @pytest.mark.parametrize(
@@ -355,7 +355,7 @@ def test_a_wrong_password_is_reported_as_such_and_not_printed(bare):
     report = bare.run()
     assert not report["ok"]
     assert "wrong password" in report["cause"]
-    assert "/etc/rpiomega/secrets/backup" in report["cure"]
+    assert "/etc/rpiomega/secrets/backup" in report["hint"]
     assert "another word" not in json.dumps(report)
     assert bare.state()["last"] == report
 
@@ -365,8 +365,8 @@ def test_a_repository_that_does_not_exist_is_reported_as_such(bare):
     assert "repository does not exist" in bare.run()["cause"]
 
 
-def test_a_wrong_clock_is_reported_after_the_bound(bare):
-    report = backup_run.run(bare.places, bare.settings, bare.repository, synchronised=lambda: False, clock_bound=0.1)
+def test_a_wrong_clock_is_reported_after_the_timeout(bare):
+    report = backup_run.run(bare.places, bare.settings, bare.repository, synchronised=lambda: False, clock_timeout=0.1)
     assert "clock" in report["cause"]
     assert bare.snapshots() == []
 

@@ -286,7 +286,7 @@ def test_a_snapshot_dated_in_the_future_keeps_all_others(forget, site):
     assert record["nodes"]["pi1"].items() >= {"ok": True, "kept": 1, "removed": 0}.items()
     assert record["nodes"]["pi2"]["kind"] == "future"
     assert (site / "var/forget.json").stat().st_mode & 0o777 == 0o600
-    command = re.search(rf"`sudo (env [^`]* forget {late['short_id']})`", record["nodes"]["pi2"]["cure"])[1]
+    command = re.search(rf"`sudo (env [^`]* forget {late['short_id']})`", record["nodes"]["pi2"]["hint"])[1]
     subprocess.run(command, shell=True, check=True, capture_output=True)
     assert late["id"] not in {snapshot["id"] for snapshot in snapshots(store, SECRETS["pi2"])}
 

@@ -34,10 +34,10 @@ def swarm(formed):
     formed.clean()
 
 
-def back_within(swarm, service, replicas, bound=BACK, manager="pi1"):
+def back_within(swarm, service, replicas, timeout=BACK, manager="pi1"):
     """Wait until a service has its replicas again, then until they run; return the seconds until it had them."""
     began = time.monotonic()
-    until(lambda: swarm.is_back(service, replicas, manager), bound, f"{replicas} replicas")
+    until(lambda: swarm.is_back(service, replicas, manager), timeout, f"{replicas} replicas")
     seconds = time.monotonic() - began
     until(lambda: len(swarm.running(service, manager)) == replicas, 180, f"{replicas} tasks")
     return seconds

@@ -136,7 +136,7 @@ def test_session_that_is_gone_is_lost(client):
 
 
 @pytest.mark.parametrize("ttl", [5, 100000])
-def test_session_ttl_outside_consuls_bounds(client, ttl):
+def test_session_ttl_outside_consuls_limits(client, ttl):
     error = error_of(client.session_create, "test", ttl=ttl)
     assert (error.kind, str(ttl) in str(error)) == ("bad_request", True)
 
@@ -190,7 +190,7 @@ def test_no_agent_is_one_clear_line():
     assert "\n" not in str(error)
 
 
-def test_connection_that_is_never_accepted_is_left_within_the_bound():
+def test_connection_that_is_never_accepted_is_left_within_the_timeout():
     with contextlib.ExitStack() as stack:
         listener = stack.enter_context(socket.socket())
         listener.bind(("127.0.0.1", 0))

@@ -15,7 +15,7 @@ from omega.core.polling import until
 pytestmark = pytest.mark.cluster
 
 TTL = 10
-CALL_BOUND = 5.0  # F14 asks for 3 s; the rest is this machine's scheduling, and no bound at all is 7 s or more
+CALL_TIMEOUT = 5.0  # F14 asks for 3 s; the rest is this machine's scheduling, and no timeout at all is 7 s or more
 
 CALLS = {
     "get": lambda c: c.get("test/x"),
@@ -49,9 +49,9 @@ def outcomes(server, calls=CALLS):
         return dict(zip(calls, pool.map(timed, calls)))
 
 
-def age_when_lost(lock, bound):
+def age_when_lost(lock, timeout):
     """Seconds from the lock's last renewal until it says that it is lost."""
-    end = time.monotonic() + bound
+    end = time.monotonic() + timeout
     while time.monotonic() < end:
         try:
             lock.check()
@@ -59,7 +59,7 @@ def age_when_lost(lock, bound):
             assert error.kind == "lost"
             return consul_lock._now() - lock._good
         time.sleep(0.02)
-    raise AssertionError(f"not reported as lost within {bound} s")
+    raise AssertionError(f"not reported as lost within {timeout} s")
 
 
 @pytest.fixture
@@ -76,7 +76,7 @@ def cluster():
 
 
 def test_frozen_agent_holds_nobody_and_the_holder_gives_up_in_time(own_server, load_modules):
-    """F14: every call ends within its bound, and the lock is given up before Consul may give it away."""
+    """F14: every call ends within its timeout, and the lock is given up before Consul may give it away."""
     client = own_server.client()
     salt = load_modules(**{"consul.url": own_server.url, "consul.token": own_server.token})
     assert salt["consul.status_leader"]()["res"]
@@ -86,11 +86,11 @@ def test_frozen_agent_holds_nobody_and_the_holder_gives_up_in_time(own_server, l
             losing = watch.submit(age_when_lost, lock, 2 * TTL)
             seen = outcomes(own_server)
             assert {kind for _, kind in seen.values()} == {"timeout"}, seen
-            assert max(seconds for seconds, _ in seen.values()) < CALL_BOUND, seen
+            assert max(seconds for seconds, _ in seen.values()) < CALL_TIMEOUT, seen
             began = time.monotonic()
             answer = salt["consul.get"](key="test/x")
             assert (answer["res"], answer["kind"]) == (False, "timeout")
-            assert time.monotonic() - began < CALL_BOUND
+            assert time.monotonic() - began < CALL_TIMEOUT
             lost = losing.result()
             began = time.monotonic()
             with pytest.raises(ConsulError) as caught:
@@ -110,7 +110,7 @@ def test_write_during_a_freeze_ends_at_the_fence_deadline(own_server):
         start = time.monotonic()
         with pytest.raises(ConsulError) as caught:
             lock.write("test/out", b"x", 0)
-        assert time.monotonic() - start < lock.fence_after + CALL_BOUND
+        assert time.monotonic() - start < lock.fence_after + CALL_TIMEOUT
         assert caught.value.kind == "lost"
         assert "last:" in str(caught.value)
 
@@ -128,7 +128,7 @@ def test_quorum_lost_is_said_and_stale_reads_still_work(cluster, load_modules):
             server.kill()
     until(lambda: client.leader() is None, 60, "the survivor knows that there is no leader")
     seen = outcomes(survivor)
-    assert max(seconds for seconds, _ in seen.values()) < CALL_BOUND, seen
+    assert max(seconds for seconds, _ in seen.values()) < CALL_TIMEOUT, seen
     # A call that times out asks for the leader, for a second: of all at once on a busy machine, some in vain.
     for late in [name for name, (_, kind) in seen.items() if kind == "timeout"]:
         seen |= outcomes(survivor, [late])
@@ -159,7 +159,7 @@ def test_holder_keeps_the_lock_when_the_raft_leader_dies(cluster):
 
 
 @pytest.mark.long
-def test_killed_node_of_the_holder_is_followed_within_the_bound(cluster):
+def test_killed_node_of_the_holder_is_followed_within_the_timeout(cluster):
     """F06: serfHealth ends the session long before its TTL; then comes the lock-delay."""
     cluster.leader()
     first, second = cluster.followers()
@@ -176,7 +176,7 @@ def test_killed_node_of_the_holder_is_followed_within_the_bound(cluster):
 
 
 @pytest.mark.long
-def test_holder_that_leads_raft_is_followed_within_the_bound(cluster):
+def test_holder_that_leads_raft_is_followed_within_the_timeout(cluster):
     """F07: first an election, then serfHealth ends the session, then comes the lock-delay."""
     holder, second = cluster.leader(), cluster.followers()[0]
     lock = consul_lock.Lock(holder.client(), "test/lock", "pi1", ttl=60, renew=20, lock_delay=1)

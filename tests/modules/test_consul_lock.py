@@ -31,16 +31,16 @@ def hold(client, key, node="pi1", **options):
     return consul_lock.hold(client, key, node, **{"ttl": TTL, "renew": 3, "lock_delay": 1, "wait": 10, **options})
 
 
-def lost_within(lock, bound):
+def lost_within(lock, timeout):
     """Seconds until `check` reports the lock as lost, and how."""
     start = time.monotonic()
-    while time.monotonic() - start < bound:
+    while time.monotonic() - start < timeout:
         try:
             lock.check()
         except ConsulError as error:
             return time.monotonic() - start, error
         time.sleep(0.02)
-    raise AssertionError(f"not reported as lost within {bound} s")
+    raise AssertionError(f"not reported as lost within {timeout} s")
 
 
 def increment(url, token, key, node):
@@ -129,7 +129,7 @@ def test_a_lock_lives_as_long_as_slow_cards_need_to_renew_it(consul_server, key)
         assert client.session_info(lock.session)
 
 
-def test_the_bounds_of_a_lock_stay_while_it_is_held(client, key):
+def test_the_timeouts_of_a_lock_stay_while_it_is_held(client, key):
     """Without a leader a write is late as well: its holder has to notice that it lost the lock, and not wait on."""
     with hold(client, key) as lock:
         for one in (lock.client, lock.client.clone()):

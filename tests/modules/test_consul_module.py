@@ -299,7 +299,7 @@ def test_refused_lock_leaves_no_session(consul, refused, salt, name):
     consul("unlock", key=name, session=held["session"])
 
 
-def test_lock_waits_within_its_bound(consul, refused, name):
+def test_lock_waits_within_its_timeout(consul, refused, name):
     held = consul("lock", key=name, ttl=60)
     start = time.monotonic()
     refused("lock", key=name, ttl=60, wait=1)

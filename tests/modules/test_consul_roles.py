@@ -41,7 +41,7 @@ class Owner:
 
     def voters(self):
         """The names of the healthy voters, once every peer is one, as an operator waits who reads `rpiomega status`."""
-        return {server.name for server in consul_servers.wait_good(self.site["pi1"].management(), bound=90)}
+        return {server.name for server in consul_servers.wait_good(self.site["pi1"].management(), timeout=90)}
 
     def follow(self, comment):
         """Run the commands of a comment; return the comment of each that retires a server."""

@@ -336,7 +336,7 @@ def test_a_server_that_cannot_be_spared_is_left_running(site):
             lambda: not consul_servers.find(consul_servers.read(site["pi2"].client()), "pi3").healthy,
             "pi3 is known to be down",
         )
-        problem, _ = site["pi2"].in_turn(bound=3)
+        problem, _ = site["pi2"].in_turn(timeout=3)
         assert "pi2 was not restarted" in problem
         assert "pi3" in problem
         assert site["pi2"].starts == before
@@ -353,7 +353,7 @@ def test_a_server_whose_agent_hangs_is_left_running(site):
     before = agent.starts
     agent.process.send_signal(signal.SIGSTOP)
     try:
-        problem, _ = agent.in_turn(bound=3)
+        problem, _ = agent.in_turn(timeout=3)
     finally:
         agent.process.send_signal(signal.SIGCONT)
     assert "pi2 was not restarted" in problem

@@ -39,7 +39,7 @@ def node(request, states, monkeypatch):
 
 
 def failed(answer):
-    """Its comment; it is a failure that names the cause and the cure."""
+    """Its comment; it is a failure that names the cause and the hint."""
     assert (answer["result"], answer["changes"]) == (False, {})
     assert "py-consul is missing: run `rpiomega bootstrap` for this node" in answer["comment"]
     return answer["comment"]

@@ -21,8 +21,8 @@ def hanging(tmp_path, monkeypatch):
         (programs / name).write_text("#!/bin/sh\nexec sleep 60\n")
         (programs / name).chmod(0o755)
     monkeypatch.setenv("PATH", f"{programs}:{os.environ['PATH']}")
-    monkeypatch.setattr(data, "COPY_BOUND", 0.2)
-    monkeypatch.setattr(data, "MEASURE_BOUND", 0.2)
+    monkeypatch.setattr(data, "COPY_TIMEOUT", 0.2)
+    monkeypatch.setattr(data, "MEASURE_TIMEOUT", 0.2)
 
 
 @pytest.fixture
@@ -110,11 +110,11 @@ def test_a_power_cut_while_data_is_copied_leaves_the_engine_its_old_data_root(ro
         assert found.check() is True
         return found.write() and found.restart()
 
-    def power_cut(bound, *command):
+    def power_cut(timeout, *command):
         if command[0] == "cp":
             os.makedirs(f"{new}/volumes")
             raise KeyboardInterrupt
-        return whole(bound, *command)
+        return whole(timeout, *command)
 
     with monkeypatch.context() as once:
         whole = data._run
@@ -131,12 +131,12 @@ def test_a_power_cut_while_data_is_copied_leaves_the_engine_its_old_data_root(ro
         assert file.read() == "content"
 
 
-def killed(bound, *command):
+def killed(timeout, *command):
     """A `cp` that ends without a word."""
     return subprocess.CompletedProcess(command, -9, "", "")
 
 
-def read_only(bound, *command):
+def read_only(timeout, *command):
     raise OSError(errno.EROFS, os.strerror(errno.EROFS), "volumes")
 
 

@@ -419,7 +419,7 @@ def test_the_sites_word_against_the_owners_live_restore_lets_the_engine_join(con
 def test_a_live_restore_that_the_engine_did_not_take_over_is_named(configured, daemon, monkeypatch):
     (daemon.root / "daemon.json").write_text('{"live-restore": true}')
     daemon.restart()
-    monkeypatch.setattr(docker_settings, "SEEN_BOUND", 0)
+    monkeypatch.setattr(docker_settings, "SEEN_TIMEOUT", 0)
     monkeypatch.setattr(Service, "reload", lambda self: None)
     answer = configured(settings={"live-restore": False}, swarm=True)
     assert answer["result"] is False, answer
@@ -532,7 +532,7 @@ def test_a_restart_that_was_interrupted_is_made_up_for(configured, daemon, tmp_p
 
 
 def test_an_engine_that_does_not_tell_its_settings_after_a_reload_is_named(tmp_path, monkeypatch):
-    monkeypatch.setattr(docker_settings, "SEEN_BOUND", 0)
+    monkeypatch.setattr(docker_settings, "SEEN_TIMEOUT", 0)
     wanted = docker_settings.Settings(str(tmp_path / "a.json"), {}, None, record=str(tmp_path / "record"))
     with ailing_engine.serve() as url:
         reported = wanted._not_reloaded(url)

@@ -200,7 +200,7 @@ def test_another_dpkg_at_work_is_no_interrupted_one(states, tmp_path, monkeypatc
 
 
 def test_another_dpkg_that_does_not_end_is_named(states, monkeypatch, other_dpkg):
-    monkeypatch.setattr(apt, "LOCK_BOUND", 0)
+    monkeypatch.setattr(apt, "LOCK_TIMEOUT", 0)
     with states() as real:
         done = real["dpkg.configured"]("x")
     assert (done["result"], done["changes"]) == (False, {})
@@ -292,7 +292,7 @@ def test_another_apt_is_waited_for_before_packages_are_fetched_and_installed(
 
 
 def test_another_apt_that_does_not_end_is_named(repository, install, tmp_path, monkeypatch):
-    monkeypatch.setattr(apt, "LOCK_BOUND", 0)
+    monkeypatch.setattr(apt, "LOCK_TIMEOUT", 0)
     repository.offer(OLD)
     update()
     downloads = Downloads(tmp_path)

@@ -120,7 +120,7 @@ def hanging(tmp_path, monkeypatch):
     monkeypatch.setenv("PATH", f"{tmp_path}:{os.environ['PATH']}")
     monkeypatch.setattr(data, "DEFAULT", str(tmp_path))
     for module in (apt, docker_service):
-        monkeypatch.setattr(module, "BOUND", 0.2)
+        monkeypatch.setattr(module, "TIMEOUT", 0.2)
 
 
 @pytest.mark.usefixtures("hanging")

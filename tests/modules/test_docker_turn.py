@@ -47,10 +47,10 @@ def reachable(daemon):
     return {node["Description"]["Hostname"] for node in nodes if node["ManagerStatus"]["Reachability"] == "reachable"}
 
 
-def wait_for(condition, bound=60):
-    end = time.monotonic() + bound
+def wait_for(condition, timeout=60):
+    end = time.monotonic() + timeout
     while not condition():
-        assert time.monotonic() < end, f"not within {bound} s"
+        assert time.monotonic() < end, f"not within {timeout} s"
         time.sleep(0.2)
 
 
@@ -82,7 +82,7 @@ def test_all_at_once_restart_one_after_the_other(site):
 @pytest.mark.long
 @pytest.mark.parametrize("consul", ["returns", "does not return"])
 def test_an_engine_that_does_not_come_back_is_named_with_its_last_error(site, monkeypatch, consul):
-    monkeypatch.setattr(turn, "BACK_BOUND", 1)
+    monkeypatch.setattr(turn, "BACK_TIMEOUT", 1)
     last = "failed to start daemon: error initializing graphdriver"
     monkeypatch.setattr(service.Service, "last_error", lambda self: last)
     lost = "pi3 was restarted and is not back as a healthy voter"
@@ -99,7 +99,7 @@ def test_an_engine_that_does_not_come_back_is_named_with_its_last_error(site, mo
 @pytest.mark.long
 def test_a_manager_that_was_reinstalled_does_not_count_twice(site, monkeypatch):
     """Its former self stays in the swarm's list, under the same name and address."""
-    monkeypatch.setattr(turn, "SPARE_BOUND", 1)
+    monkeypatch.setattr(turn, "SPARE_TIMEOUT", 1)
     # Not the leader: without it nobody could join before the next election.
     manager, name = sorted(NAMES, key=lambda name: site.dockerds[name].info()["NodeID"] != leader_id(site))[:2]
     leader, again = site.dockerds[manager].client(timeout=60), site.dockerds[name].client(timeout=60)
@@ -129,7 +129,7 @@ def test_a_manager_that_was_reinstalled_does_not_count_twice(site, monkeypatch):
 
 @pytest.mark.long
 def test_a_manager_the_swarm_cannot_spare_is_left_alone(site, monkeypatch):
-    monkeypatch.setattr(turn, "SPARE_BOUND", 3)
+    monkeypatch.setattr(turn, "SPARE_TIMEOUT", 3)
     site.dockerds["pi3"].stop()
     # Only a leader that has missed its heartbeats calls it unreachable.
     end = time.monotonic() + 30

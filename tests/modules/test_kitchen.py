@@ -50,7 +50,7 @@ def lay_out(suite, root):
 
 def call(root, *arguments):
     command = [SALT_CALL, "--local", "-c", root / "etc", "--out=json", "--log-level=quiet", *arguments]
-    done = subprocess.run(command, cwd=root, capture_output=True, text=True, check=False, timeout=commands.BOUND)
+    done = subprocess.run(command, cwd=root, capture_output=True, text=True, check=False, timeout=commands.TIMEOUT)
     return commands.parsed(done)["local"]
 
 
@@ -96,7 +96,7 @@ def test_checks_that_need_a_minion_are_left_out_without_one(name):
     )
     command = re.sub("-k '[^']*'|-k \"[^\"]*\"", '-k "snapshots or salt-minion"', command)
     inside = ["unshare", "--uts", "sh", "-c", f"hostname kitchen-{name}; {command} -rs"]
-    done = subprocess.run(inside, cwd=ROOT, capture_output=True, text=True, check=False, timeout=commands.BOUND)
+    done = subprocess.run(inside, cwd=ROOT, capture_output=True, text=True, check=False, timeout=commands.TIMEOUT)
     assert "2 skipped" in done.stdout and "failed" not in done.stdout, done.stdout + done.stderr
 
 

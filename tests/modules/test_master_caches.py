@@ -20,12 +20,12 @@ import yaml
 
 ROOT = pathlib.Path(__file__).resolve().parents[2]
 HUB = "registry-1.docker.io"
-BOUND = 30
+TIMEOUT = 30
 
 
 def wait_for(what, ready):
     """Wait until `ready()` is true; it may raise OSError meanwhile."""
-    end, last = time.monotonic() + BOUND, None
+    end, last = time.monotonic() + TIMEOUT, None
     while time.monotonic() < end:
         try:
             if ready():
@@ -33,7 +33,7 @@ def wait_for(what, ready):
         except OSError as error:
             last = error
         time.sleep(0.1)
-    pytest.fail(f"{what}: not within {BOUND} s ({last})")
+    pytest.fail(f"{what}: not within {TIMEOUT} s ({last})")
 
 
 @pytest.fixture

@@ -36,7 +36,7 @@ def call(tmp_path):
         assert ("ext_pillar" in settings) == ext_pillar
         minion.write_text(f"{settings}id: {minion_id}\n")
         command = [SALT_CALL, "--out=json", "--log-level=quiet", *arguments]
-        return subprocess.run(command, cwd=tree, capture_output=True, text=True, check=False, timeout=commands.BOUND)
+        return subprocess.run(command, cwd=tree, capture_output=True, text=True, check=False, timeout=commands.TIMEOUT)
 
     call.tree = tree
     return call

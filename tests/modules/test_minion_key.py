@@ -14,7 +14,7 @@ from rpiomega.node.board import Board
 from rpiomega.node.steps.minion import Minion
 
 BIN = pathlib.Path(sys.executable).parent
-BOUND = 60
+TIMEOUT = 60
 
 
 @pytest.fixture
@@ -40,10 +40,10 @@ def salt():
 
 
 def wait_for(path, where):
-    deadline = time.monotonic() + BOUND
+    deadline = time.monotonic() + TIMEOUT
     while not path.exists():
         log = (where / "log").read_text()
-        assert time.monotonic() < deadline, f"no {path.parent.name}/{path.name} within {BOUND} s; {where.name}: {log}"
+        assert time.monotonic() < deadline, f"no {path.parent.name}/{path.name} within {TIMEOUT} s; {where.name}: {log}"
         time.sleep(0.2)
 
 

@@ -58,7 +58,7 @@ class Node:
     def apply(self, *arguments):
         """Return what the formula's state said, and whether modules were synced."""
         command = [SALT_CALL, "-c", self.config, "--out=json", "--log-level=quiet", "state.apply", *arguments]
-        done = subprocess.run(command, capture_output=True, text=True, check=False, timeout=commands.BOUND)
+        done = subprocess.run(command, capture_output=True, text=True, check=False, timeout=commands.TIMEOUT)
         states = {state["__id__"]: state for state in commands.parsed(done)["local"].values()}
         return states["probe"]["comment"], "rpiomega.modules" in states
 

@@ -88,7 +88,7 @@ def board(tmp_path):
         subprocess.run(["umount", path], check=True)
 
 
-def test_g12_a_read_only_root_is_an_error_with_its_cure(board):
+def test_g12_a_read_only_root_is_an_error_with_its_hint(board):
     board, mounts = board
     assert named(board) == {}
     subprocess.run(["mount", "-o", "remount,ro", board.path("/")], check=True)

@@ -144,7 +144,7 @@ def test_an_engine_that_fails_while_a_node_leaves_is_one_line(found):
     assert "container rpiomega-consul" in str(caught.value)
 
 
-def test_a_removed_node_waits_for_no_clock_and_without_a_bound_for_none(tmp_path):
+def test_a_removed_node_waits_for_no_clock_and_without_a_timeout_for_none(tmp_path):
     ours = [tmp_path / "docker.service.d/rpiomega-clock.conf", tmp_path / "chrony-wait.service.d/rpiomega.conf"]
     owners = tmp_path / "docker.service.d/override.conf"
     for path in [*ours, owners]:

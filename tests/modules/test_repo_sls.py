@@ -43,7 +43,7 @@ def config(tmp_path, root):
 def call(config):
     def call(*arguments):
         command = [BIN / "salt-call", "-c", config, "--out=json", "--log-level=quiet", *arguments]
-        done = subprocess.run(command, capture_output=True, text=True, check=False, timeout=commands.BOUND)
+        done = subprocess.run(command, capture_output=True, text=True, check=False, timeout=commands.TIMEOUT)
         return commands.parsed(done)["local"]
 
     return call
@@ -68,9 +68,9 @@ def test_the_schedule_is_set_once(call, config, root):
     command = [BIN / "salt-minion", "-c", config, "--log-level=quiet", "--log-file-level=info"]
     with subprocess.Popen(command, start_new_session=True) as minion:
         try:
-            bound = time.monotonic() + START_SECONDS
+            timeout = time.monotonic() + START_SECONDS
             while not list((root / "s").glob("*pub*.ipc")):
-                assert time.monotonic() < bound, f"the minion has no event socket after {START_SECONDS} s"
+                assert time.monotonic() < timeout, f"the minion has no event socket after {START_SECONDS} s"
                 assert minion.poll() is None, "the minion has ended"
             schedule = ["state.sls_id", "repo.schedule", "repo"]
             first, second = (call(*schedule) for _ in range(2))

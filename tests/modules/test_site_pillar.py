@@ -81,5 +81,5 @@ print(json.dumps([sys.argv[2] in sys.path, check.__file__]))
         (old / f"omega/{name}.py").write_text("")
     config.write_text(json.dumps({"extension_modules": str(old.parent), "pillar_dirs": [str(ROOT / "_pillar")]}))
     command = [sys.executable, "-c", script, str(config), str(old)]
-    done = subprocess.run(command, capture_output=True, text=True, check=False, timeout=commands.BOUND)
+    done = subprocess.run(command, capture_output=True, text=True, check=False, timeout=commands.TIMEOUT)
     assert commands.parsed(done) == [True, str(ROOT / "_utils/omega/site/check.py")]

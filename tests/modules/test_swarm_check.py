@@ -29,7 +29,7 @@ def modules(root, name, text):
     (folder / name).write_text(text)
 
 
-def test_f44_a_kernel_without_vxlan_is_refused_with_the_cure(tmp_path):
+def test_f44_a_kernel_without_vxlan_is_refused_with_the_hint(tmp_path):
     modules(tmp_path, "modules.dep", "kernel/net/bridge/bridge.ko.xz:\n")
     problems, _ = host_problems(Local(), root=str(tmp_path))
     assert len(problems) == 1

@@ -187,7 +187,7 @@ def test_g07_an_entry_that_a_node_has_published_is_never_taken_for_a_broken_join
 # -- under another hostname ---------------------------------------------------------------------------------
 
 
-def test_g09_a_node_with_another_hostname_is_known_by_its_nodeid_and_named_with_the_cure(site, kv):
+def test_g09_a_node_with_another_hostname_is_known_by_its_nodeid_and_named_with_the_hint(site, kv):
     site.set_node("pi4", labels={"disk": "ssd"})
     hostname(site, "pi4", "kitchen")
     try:

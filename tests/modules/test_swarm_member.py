@@ -169,7 +169,7 @@ def test_test_mode_predicts_and_writes_nothing(site, kv):
 
 
 @pytest.mark.long
-def test_a_worker_waits_only_within_its_bound(site):
+def test_a_worker_waits_only_within_its_timeout(site):
     result = site.apply("pi4", bootstrap_timeout=1)["pi4"]
     assert result["result"] is False
     assert "waiting for bootstrap by one of pi1, pi2, pi3" in result["comment"]
@@ -184,7 +184,7 @@ def test_f02_holder_killed_before_its_intent(site, kv):
     fence = kv.get(LOCK).modify_index
     start = time.monotonic()
     runs = {name: site.member(name) for name in ("pi2", "pi3")}
-    # The session's end (twice its TTL) and the lock-delay are 45 s; the bound of 60 s is for boards of their own.
+    # The session's end (twice its TTL) and the lock-delay are 45 s; the timeout of 60 s is for boards of their own.
     until(lambda: state_recorded(kv) == "ready", 120 - (time.monotonic() - start), "another manager's swarm on record")
     site.catalog.set("pi1", "critical")  # else it is waited for
     results = {name: run.result() for name, run in runs.items()}
@@ -395,7 +395,7 @@ def test_f41_daemon_restarted_in_the_middle_of_a_join(formed, tmp_path):
 
 
 @pytest.mark.long
-def test_no_daemon_is_one_clear_line_within_the_bound(site):
+def test_no_daemon_is_one_clear_line_within_the_timeout(site):
     site.dockerds["pi4"].stop()
     result = site.apply("pi4", engine_timeout=2)["pi4"]
     assert (result["result"], result["seconds"] < 20) == (False, True), result
@@ -404,7 +404,7 @@ def test_no_daemon_is_one_clear_line_within_the_bound(site):
 
 
 @pytest.mark.long
-def test_no_consul_is_one_clear_line_within_the_bound(site, consul):
+def test_no_consul_is_one_clear_line_within_the_timeout(site, consul):
     with consul.frozen():
         result = site.apply("pi4", consul_timeout=4)["pi4"]
     assert (result["result"], result["seconds"] < 14) == (False, True), result

@@ -309,7 +309,7 @@ def test_an_election_is_waited_for_and_a_lost_quorum_reported(site, kv, monkeypa
         engine = Engine(pi_url(site))
         until(lambda: engine.local().leaderless, 90, "pi1 to have no leader")
         before = writes(site), kv.list(PREFIX)
-        lost, patient, ahead = (reconciler(site, "pi1", patience=bound) for bound in (2, 120, 120))
+        lost, patient, ahead = (reconciler(site, "pi1", patience=timeout) for timeout in (2, 120, 120))
         result, comment = lost.run()
         assert (result, "pi1: the swarm has no leader, too few of its managers" in comment) == (False, True), comment
         monkeypatch.setattr(waits, "PATIENCE", 120)

@@ -19,7 +19,7 @@ from omega.swarm.member import loop, plan, repair_plan
 from omega.swarm.member.facts import Facts
 from omega.swarm.member.plan import decide, entry_of
 from omega.swarm.member.predict import changes, predict
-from omega.swarm.member.run import Bounds, Run, Wanted
+from omega.swarm.member.run import Run, Timeouts, Wanted
 from omega.swarm.member.steps import STEPS, Wait
 from omega.swarm.nodes import plan as nodes_plan
 from omega.swarm.record import Published, Record, Snapshot
@@ -602,14 +602,14 @@ def test_every_kind_that_a_decision_can_return_is_in_the_table():
             if isinstance(node, ast.Call) and getattr(node.func, "id", "") == "Step":
                 written.add(node.args[0].value)
     assert written == {*STEPS, "done", "refuse"}
-    assert {step.bound for step in STEPS.values() if isinstance(step, Wait)} <= {f.name for f in fields(Bounds)}
+    assert {step.timeout for step in STEPS.values() if isinstance(step, Wait)} <= {f.name for f in fields(Timeouts)}
 
 
 def test_the_state_and_its_run_wait_equally_long(states):
     with states() as loaded:
         given = inspect.signature(loaded["swarm.member"]).parameters
-    assert {each.name: given[f"{each.name}_timeout"].default for each in fields(Bounds) if each.name != "notice"} == {
-        each.name: each.default for each in fields(Bounds) if each.name != "notice"
+    assert {each.name: given[f"{each.name}_timeout"].default for each in fields(Timeouts) if each.name != "notice"} == {
+        each.name: each.default for each in fields(Timeouts) if each.name != "notice"
     }
 
 
@@ -655,7 +655,7 @@ def test_a_member_that_was_renamed_by_hand_and_its_managers_say_why_it_is_not_pr
     store.snapshot.side_effect = lambda **_: Snapshot(READY, token_cluster="C1", published={**published})
     store.publish.side_effect = lambda entry: published.update(pi2=entry)
     monkeypatch.setattr(Run, "host_problems", lambda run, facts: ([], []))
-    run = Run(engine, store, Wanted("pi2", "manager", ADDRESSES["pi2"], ADDRESSES), Bounds(promote=0.2))
+    run = Run(engine, store, Wanted("pi2", "manager", ADDRESSES["pi2"], ADDRESSES), Timeouts(promote=0.2))
     why = "its hostname is kitchen, not pi2: run `rpiomega bootstrap pi2`, then apply again"
     assert loop.apply(run) == (False, f"pi2: it stays a worker: {why}")
     listed = (swarm_node("pi2", hostname="kitchen"),)
@@ -667,7 +667,7 @@ def test_an_engine_that_has_to_settle_twice_has_its_time_twice(monkeypatch):
     waiting, there = member("pi2", "manager", False), member("pi2", "manager")
     seen = {0: replace(waiting, local=starting), 0.5: waiting, 2: replace(waiting, local=refused), 3: there}
     monkeypatch.setattr(loop, "look", Looks(seen))
-    run = Run(MagicMock(), MagicMock(), Wanted("pi2", "manager", "192.0.2.2", {}), Bounds(join=1.5))
+    run = Run(MagicMock(), MagicMock(), Wanted("pi2", "manager", "192.0.2.2", {}), Timeouts(join=1.5))
     assert loop.apply(run) == (True, "pi2: manager of swarm C1")
 
 

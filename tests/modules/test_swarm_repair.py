@@ -280,8 +280,8 @@ def test_f30_surplus_managers_that_step_down_at_the_same_moment_leave_the_quorum
     monkeypatch.setattr(roles, "step_down", together)
     for name in ("pi2", "pi3"):
         site.set_role(name, "worker")
-    bounds = member_run.Bounds(promote=20)
-    runs = [run_of(site, name, bounds) for name in ("pi2", "pi3")]
+    timeouts = member_run.Timeouts(promote=20)
+    runs = [run_of(site, name, timeouts) for name in ("pi2", "pi3")]
     with ThreadPoolExecutor(2) as pool:
         results = list(pool.map(loop.apply, runs))
     assert sorted(result for result, _ in results) == [False, True], results
@@ -473,7 +473,7 @@ def test_an_engine_that_asks_the_managers_only_once_is_restarted(formed):
     pi3.start()
     until(lambda: "refused" in engine(formed, "pi3").local().error, 60, "the engine to give up")
     pi3.run("iptables", "-D", "OUTPUT", *port)
-    run = run_of(formed, "pi3", bounds=member_run.Bounds(join=35), restart=lambda node: pi3.restart())
+    run = run_of(formed, "pi3", timeouts=member_run.Timeouts(join=35), restart=lambda node: pi3.restart())
     result, comment = loop.apply(run)
     assert (result, run.restarted) == (True, True), comment
     until(lambda: reachable(formed) == ["pi1", "pi2", "pi3"], 60, "three reachable managers")
@@ -515,11 +515,11 @@ def apart(site, one, other):
             daemon.run("iptables", "-D", *drop, peer.address)
 
 
-def run_of(site, name, bounds=None, restart=None, **allowed):
+def run_of(site, name, timeouts=None, restart=None, **allowed):
     """A run of `swarm.member` in this process, which reaches all nodes."""
     store = Store(consul_client.connect(site.consul_url, site.tokens[name]), name)
     want = member_run.wanted(site.pillar["rpiomega"], name, **allowed)
-    given = {"bounds": bounds, "restart": restart}
+    given = {"timeouts": timeouts, "restart": restart}
     return member_run.Run(engine(site, name), store, want, **{key: value for key, value in given.items() if value})
 
 

@@ -231,8 +231,8 @@ def test_a_second_file_is_laid_over_the_first(stack, engine, tmp_path):
     assert spec(engine, "small_app")["TaskTemplate"]["ContainerSpec"]["Labels"]["site"] == "attic"
 
 
-@pytest.mark.long  # its bound passes
-def test_services_that_do_not_start_fail_within_the_bound_with_the_engines_words(stack, engine):
+@pytest.mark.long  # its timeout passes
+def test_services_that_do_not_start_fail_within_the_timeout_with_the_engines_words(stack, engine):
     began = time.monotonic()
     failed = deploy(stack, compose=small(image="127.0.0.1:1/none:1"), timeout=4)
     assert failed["result"] is False

@@ -66,11 +66,11 @@ def engine_of(site, name):
     return Engine(site.dockerds[name].base_url)
 
 
-def member(site, name, engine=None, **bounds):
+def member(site, name, engine=None, **timeouts):
     """A run of swarm.member in this process."""
     store = Store(consul_client.connect(site.consul_url, site.tokens[name]), name)
     want = member_run.wanted(site.pillar["rpiomega"], name)
-    return member_run.Run(engine or engine_of(site, name), store, want, member_run.Bounds(gather=0, **bounds))
+    return member_run.Run(engine or engine_of(site, name), store, want, member_run.Timeouts(gather=0, **timeouts))
 
 
 def made(run):
@@ -277,8 +277,8 @@ def test_a_failure_of_consul_is_not_retried_with_the_patience_for_engines():
 # -- a clock that nobody has confirmed ------------------------------------------------------------------------
 
 
-def unconfirmed(site, name, **bounds):
-    run = member(site, name, **bounds)
+def unconfirmed(site, name, **timeouts):
+    run = member(site, name, **timeouts)
     run.synchronised = lambda: False
     return run
 

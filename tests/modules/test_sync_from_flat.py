@@ -30,7 +30,7 @@ def call(tmp_path):
         (tmp_path / "minion").write_text(yaml.safe_dump(config))
         salt_call = pathlib.Path(sys.executable).with_name("salt-call")
         command = [salt_call, "-c", tmp_path, "--out=json", "--log-level=quiet", function]
-        done = subprocess.run(command, capture_output=True, text=True, timeout=commands.BOUND, check=False)
+        done = subprocess.run(command, capture_output=True, text=True, timeout=commands.TIMEOUT, check=False)
         return json.loads(done.stdout)["local"] if done.stdout.startswith("{") else done.stdout + done.stderr
 
     return call

@@ -51,13 +51,13 @@ def test_each_node_knows_the_tasks_in_the_overlay_networks_of_its_containers(lif
 
 
 def test_a_manager_without_a_leader_is_not_sound(life, consul):
-    def unsound():
-        return facts.unsound(life.engine, consul.client(), consul.name, swarm=True)
+    def unhealthy():
+        return facts.unhealthy(life.engine, consul.client(), consul.name, swarm=True)
 
-    assert unsound() == ""
+    assert unhealthy() == ""
     for name in ("pi2", "pi3"):
         life.site.dockerds[name].stop()
-    until(lambda: "no leader" in unsound(), 60, "the loss of the leader to be seen")
+    until(lambda: "no leader" in unhealthy(), 60, "the loss of the leader to be seen")
     for name in ("pi2", "pi3"):
         life.site.dockerds[name].start()
-    until(lambda: unsound() == "", 60, "a leader")
+    until(lambda: unhealthy() == "", 60, "a leader")

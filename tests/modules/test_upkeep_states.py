@@ -277,13 +277,13 @@ def test_docker_and_salt_are_held_out_whoever_upgrades(updates, upgrades):
 def can_reboot(tmp_path):
     """Call can-reboot with this program as the docker command; None: there is none."""
 
-    def call(program, bound=20, lock="/none"):
+    def call(program, timeout=20, lock="/none"):
         probe = tmp_path / "can-reboot"
         text = (ROOT / "salt/upgrades/files/can-reboot").read_text()
         assert "\nbound=60 " in text
         assert "\nbackup=/run/rpiomega/backup/lock\n" in text
         text = text.replace("\nbackup=/run/rpiomega/backup/lock\n", f"\nbackup={lock}\n")
-        probe.write_text(text.replace("\nbound=60 ", f"\nbound={bound} "))
+        probe.write_text(text.replace("\nbound=60 ", f"\nbound={timeout} "))
         folder = tmp_path / "bin"
         folder.mkdir(exist_ok=True)
         for name in ("sh", "grep", "timeout", "cat", "sleep", "stat"):
@@ -359,6 +359,6 @@ def test_a_manager_reboots_only_beside_all_others(can_reboot, lists, said):
 
 @pytest.mark.parametrize("program", [None, "exec sleep 600", f"{MANAGER}exec sleep 600"])
 def test_a_docker_command_that_is_missing_or_hangs_ends_the_question(can_reboot, program):
-    done = can_reboot(program, bound=1)
+    done = can_reboot(program, timeout=1)
     assert done.returncode == 1
     assert "no reboot: " in done.stderr

@@ -97,7 +97,7 @@ if result["ok"]:
 write(state, known)
 sys.exit(0 if result["ok"] else 1)
 """
-BOUND = 120
+TIMEOUT = 120
 SITE = """
 rpiomega:
   cluster: home
@@ -163,7 +163,7 @@ class SystemdNode:
 
     def until(self, what, look):
         """Wait until `look()` is true."""
-        deadline = time.monotonic() + BOUND
+        deadline = time.monotonic() + TIMEOUT
         while not (seen := look()):
             if self.process.poll() is not None or time.monotonic() > deadline:
                 said = (self.folder / "log").read_text(errors="replace")
@@ -200,7 +200,7 @@ class SystemdNode:
             child.pid for child in psutil.Process(self.process.pid).children(recursive=True) if child.name() == "sshd"
         )
         line = ["nsenter", "--mount", "--pid", f"--target={sshd}", *command]
-        subprocess.run(line, check=True, capture_output=True, text=True, timeout=BOUND)
+        subprocess.run(line, check=True, capture_output=True, text=True, timeout=TIMEOUT)
 
     def kill_run(self):
         """Kill the program of the run, as the kernel does when memory is short."""
@@ -220,7 +220,7 @@ class SystemdNode:
         """End everything that was started."""
         if self.process:
             self.process.kill()
-            self.process.wait(timeout=BOUND)
+            self.process.wait(timeout=TIMEOUT)
         for top in self.groups:
             below = [Path(folder) for folder, _, _ in os.walk(top, topdown=False)]
             self.gone(below)
@@ -228,7 +228,7 @@ class SystemdNode:
     @staticmethod
     def gone(folders):
         """Remove cgroups, deepest first, once the kernel has reaped their processes."""
-        deadline = time.monotonic() + BOUND
+        deadline = time.monotonic() + TIMEOUT
         for folder in folders:
             while folder.exists():
                 try:

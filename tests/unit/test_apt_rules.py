@@ -41,10 +41,10 @@ def box(tmp_path, gpg):
 
 
 def explained(output):
-    cause, cure = rules.explain(output)
-    assert "\n" not in cause + cure
-    assert "{" not in cause + cure
-    assert cure
+    cause, hint = rules.explain(output)
+    assert "\n" not in cause + hint
+    assert "{" not in cause + hint
+    assert hint
     return cause
 
 
@@ -154,9 +154,9 @@ def test_a_damaged_status_of_dpkg_is_never_to_be_removed(box, dpkg, text, progra
         path.write_text(text)
         done = box.get("-o", f"Dir::State::status={path}", "--simulate", "install", "keeper")
     assert explained(done.stdout + done.stderr) == f"{path} is damaged, as after a power cut or by a worn card"
-    cure = rules.explain(done.stdout + done.stderr)[1]
-    assert "/var/backups/dpkg.status.0" in cure
-    assert "*.disabled" not in cure
+    hint = rules.explain(done.stdout + done.stderr)[1]
+    assert "/var/backups/dpkg.status.0" in hint
+    assert "*.disabled" not in hint
 
 
 @pytest.mark.parametrize("text", DAMAGED)

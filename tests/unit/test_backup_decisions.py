@@ -82,7 +82,7 @@ def test_the_restic_that_is_installed(given, wanted):
         ({"version": "0.18.1", "sha256": {"arm": A}}, "no checksum of restic 0.18.1 for arm64 is known"),
     ],
 )
-def test_a_restic_that_cannot_be_had_is_said_with_the_cure(given, said):
+def test_a_restic_that_cannot_be_had_is_said_with_the_hint(given, said):
     with pytest.raises(install.InstallError) as caught:
         decide(**given)
     assert said in str(caught.value)

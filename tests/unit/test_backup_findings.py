@@ -1,4 +1,4 @@
-"""Backups of a node as its files have them -> the columns of status, and what is called wrong with which cure."""
+"""Backups of a node as its files have them -> the columns of status, and what is called wrong with which hint."""
 
 import fcntl
 import io
@@ -25,8 +25,8 @@ from rpiomega.site import Site
 HOUR, DAY = 3600, 86400
 NOW = time.time()
 GROUP = {"name": "files", "mode": "hot", "bytes_added": 1000, "bytes_total": 5_000_000, "files": 3, "ok": True}
-GOOD = {"id": "1", "started": NOW - 60, "ended": NOW, "ok": True, "cause": "", "cure": "", "groups": [GROUP]}
-BROKEN = {"name": "volume:db", "mode": "dump", "ok": False, "cause": "pg_dump: no such db", "cure": "docker start db"}
+GOOD = {"id": "1", "started": NOW - 60, "ended": NOW, "ok": True, "cause": "", "hint": "", "groups": [GROUP]}
+BROKEN = {"name": "volume:db", "mode": "dump", "ok": False, "cause": "pg_dump: no such db", "hint": "docker start db"}
 FAILED = {**GOOD, "ok": False, "groups": [GROUP, BROKEN]}
 UNIT = {"load": "loaded", "active": "active", "sub": "waiting", "result": "success", "busy": False, "next": NOW + DAY}
 TIMERS = dict.fromkeys(findings.TIMERS, UNIT)
@@ -76,7 +76,7 @@ def test_a_node_in_order_has_no_findings_and_its_ages(board):
 
 
 @pytest.mark.parametrize(
-    ("last", "saved", "check", "severity", "words", "cure"),
+    ("last", "saved", "check", "severity", "words", "hint"),
     [
         (None, None, "backup-never", "error", "never backed up", "rpiomega backup now w"),
         (FAILED, None, "backup-never", "error", "no such db", "docker start db; then rpiomega backup now w"),
@@ -84,7 +84,7 @@ def test_a_node_in_order_has_no_findings_and_its_ages(board):
         (FAILED, 60 * HOUR, "backup-age", "error", "volume:db: pg_dump: no such db", "docker start db; then"),
         (FAILED, 30 * HOUR, "backup-failed", "warning", "volume:db: pg_dump: no such db", "docker start db; then"),
         (
-            {**FAILED, "cause": "B2 is down", "cure": "wait"},
+            {**FAILED, "cause": "B2 is down", "hint": "wait"},
             HOUR,
             "backup-failed",
             "warning",
@@ -93,46 +93,46 @@ def test_a_node_in_order_has_no_findings_and_its_ages(board):
         ),
     ],
 )
-def test_a_backup_that_is_missing_old_or_failed_is_named_with_cause_and_cure(
-    board, last, saved, check, severity, words, cure
+def test_a_backup_that_is_missing_old_or_failed_is_named_with_cause_and_hint(
+    board, last, saved, check, severity, words, hint
 ):
     state(board, last, saved)
     one = found(board)[check]
     assert (one.severity, words in one.what) == (severity, True), one.what
-    assert one.cure.startswith(cure)
-    assert "\n" not in one.what + one.why + one.cure
+    assert one.hint.startswith(hint)
+    assert "\n" not in one.what + one.why + one.hint
 
 
 @pytest.mark.parametrize(
-    ("cures", "shown"),
+    ("hints", "shown"),
     [
         (["a", "", "b", "a"], "a; b"),
         (["a", "b", "c"], "a; b; c"),
         (["a", "b", "c", "d", "c", "e"], "a; b; c; 2 more in `rpiomega backup status`"),
     ],
 )
-def test_each_next_step_of_groups_that_failed_is_named_once_and_their_number_is_bounded(board, cures, shown):
-    groups = [{**BROKEN, "name": f"volume:{number}", "cure": cure} for number, cure in enumerate(cures)]
+def test_each_next_step_of_groups_that_failed_is_named_once_and_their_number_is_bounded(board, hints, shown):
+    groups = [{**BROKEN, "name": f"volume:{number}", "hint": hint} for number, hint in enumerate(hints)]
     state(board, {**GOOD, "ok": False, "groups": groups})
-    assert found(board)["backup-failed"].cure == f"{shown}; then rpiomega backup now w"
+    assert found(board)["backup-failed"].hint == f"{shown}; then rpiomega backup now w"
 
 
 def test_a_drill_names_the_next_step_of_each_check_that_failed(board):
-    checks = [{"name": "files", "ok": False, "cause": "x"}, {"name": "kit", "ok": False, "cure": "rpiomega backup kit"}]
+    checks = [{"name": "files", "ok": False, "cause": "x"}, {"name": "kit", "ok": False, "hint": "rpiomega backup kit"}]
     state(board, drill={"ok": False, "checks": [*checks, {**checks[0], "name": "salt"}]})
     again = "rpiomega backup now w, then rpiomega backup drill w; if it fails again: docs/backup.md, When a drill fails"
-    assert found(board)["drill-failed"].cure == f"{again}; rpiomega backup kit"
+    assert found(board)["drill-failed"].hint == f"{again}; rpiomega backup kit"
 
 
 def test_old_snapshots_that_are_not_forgotten_are_the_masters_finding(board):
     """The upkeep is weekly, and its cause was in the journal alone."""
     state(board)
     upkeep = {
-        "nodes": {"w": {"ok": False, "cause": "snapshot 1f is of 2031", "cure": "set the clock"}, "m": {"ok": True}}
+        "nodes": {"w": {"ok": False, "cause": "snapshot 1f is of 2031", "hint": "set the clock"}, "m": {"ok": True}}
     }
     one = found(board, "m", upkeep=upkeep)["backup-forget"]
     assert "snapshots of w are not forgotten: snapshot 1f is of 2031" in one.what
-    assert one.cure == "set the clock"
+    assert one.hint == "set the clock"
     assert "backup-forget" not in found(board, "w", upkeep=upkeep), "a former master keeps its file"
 
 
@@ -159,7 +159,7 @@ def test_a_proof_that_is_missing_old_or_failed_is_named(board, every, proven, dr
     assert list(seen) == ([check] if check else [])
     if check:
         assert seen[check].severity == severity
-        assert "rpiomega backup drill w" in seen[check].cure
+        assert "rpiomega backup drill w" in seen[check].hint
 
 
 @pytest.mark.parametrize(
@@ -174,10 +174,10 @@ def test_a_proof_that_is_missing_old_or_failed_is_named(board, every, proven, dr
 )
 def test_timers_that_a_node_needs_are_missed(board, timer, name, every, reported):
     state(board)
-    for unit, cure in (({"active": "inactive"}, f"enable --now {timer}"), ({"load": "not-found"}, "state.apply")):
+    for unit, hint in (({"active": "inactive"}, f"enable --now {timer}"), ({"load": "not-found"}, "state.apply")):
         units = {**TIMERS, timer: {**UNIT, "active": "inactive", **unit}}
         seen = found(board, name, site(drill={"every": every}), units=units)
-        assert [one.cure.endswith(cure) for one in seen.values()] == [True] * reported
+        assert [one.hint.endswith(hint) for one in seen.values()] == [True] * reported
 
 
 def test_a_damaged_state_is_no_success(board):
@@ -197,7 +197,7 @@ def test_the_doctor_gets_the_same_facts_or_why_there_are_none(board):
 
 def test_a_node_without_settings_is_not_set_up_and_a_site_without_a_bucket_is_silent(board):
     os.unlink(board.path(backup.SETTINGS))
-    assert found(board)["backup"].cure == "on the master: sudo salt 'w' state.apply"
+    assert found(board)["backup"].hint == "on the master: sudo salt 'w' state.apply"
     assert found(board, made=site(bucket="")) == {}
 
 
@@ -364,7 +364,7 @@ def test_a_backup_and_a_proof_of_the_future_are_errors(board):
 
 
 def test_no_text_of_a_node_or_of_a_bucket_reaches_the_terminal_as_code(board):
-    broken = {"name": f"volume:{HOSTILE}", "ok": False, "cause": HOSTILE, "cure": HOSTILE}
+    broken = {"name": f"volume:{HOSTILE}", "ok": False, "cause": HOSTILE, "hint": HOSTILE}
     last = {**GOOD, "ok": False, "groups": [broken], "skipped": [{"name": HOSTILE, "why": HOSTILE}]}
     state(board, last, saved=None, drill={"ok": False, "cause": HOSTILE})
     facts, out = {"w": backup.read(board)}, io.StringIO()

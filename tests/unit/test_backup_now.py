@@ -24,8 +24,8 @@ FILES = {"name": "files", "mode": "hot", "bytes_added": 2_500_000, "bytes_total"
 GOOD = {"started": 100, "ended": 108, "ok": True, "groups": [FILES]}
 
 
-def broken(name, cure):
-    return {"name": name, "mode": "dump", "ok": False, "cause": f"{name} is broken", "cure": cure}
+def broken(name, hint):
+    return {"name": name, "mode": "dump", "ok": False, "cause": f"{name} is broken", "hint": hint}
 
 
 @pytest.fixture

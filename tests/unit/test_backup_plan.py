@@ -344,7 +344,7 @@ def test_a_restic_that_retries_for_too_long_fails_with_what_it_retried():
         ("dial tcp: connect: connection refused", (0, 100, 200, 299), 301, "unreachable"),
     ],
 )
-def test_what_fails_again_and_again_has_a_bound(why, patient, tired, kind):
+def test_what_fails_again_and_again_has_a_limit(why, patient, tired, kind):
     line = "Stat(<config/>) returned error, retrying after 1m0.5s: " + why
     patience = Patience()
     assert [patience.over(line, moment) for moment in patient] == [None] * len(patient)
@@ -481,7 +481,7 @@ def test_two_databases_with_data_of_their_own_are_both_dumped_though_all_else_is
 
 
 def test_a_container_that_answers_dns_is_not_paused_unless_its_owner_says_so():
-    """restic asked the paused one where the store is, until the bound, and nothing else was saved."""
+    """restic asked the paused one where the store is, until the timeout, and nothing else was saved."""
     user = replace(container("pihole", "etc"), resolves=True)
     group = named(plan(facts([volume("etc")], [user]), Settings("pi1")))["volume:etc"]
     assert group.mode == "hot" and "answers DNS" in group.warnings[0]

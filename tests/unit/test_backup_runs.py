@@ -7,7 +7,7 @@ import sys
 import time
 
 import pytest
-from systemd_node import BOUND, SITE, SystemdNode
+from systemd_node import SITE, TIMEOUT, SystemdNode
 
 from rpiomega.node import mark
 
@@ -18,7 +18,7 @@ GOOD = {"ok": True, "groups": [{**GROUP, "files": 12, "paused_seconds": 0, "ok":
 BAD = {
     "ok": False,
     "cause": "",
-    "cure": "docker start db",
+    "hint": "docker start db",
     "groups": [
         {**GROUP, "ok": True},
         {"name": "volume:db", "mode": "dump", "ok": False, "cause": "pg_dump: no such db"},
@@ -70,7 +70,7 @@ def beside(node, tmp_path):
         started.append(process)
 
         def result():
-            out, errors = process.communicate(timeout=BOUND)
+            out, errors = process.communicate(timeout=TIMEOUT)
             return subprocess.CompletedProcess(line, process.returncode, out, errors)
 
         return result
@@ -132,7 +132,7 @@ def test_groups_that_failed_are_named_and_a_new_run_does_not_wait_for_systemds_o
     node.play(GOOD)
     again = backup("now")
     assert again.returncode == 0, again.stdout
-    assert time.monotonic() - began < BOUND < 30 * 60
+    assert time.monotonic() - began < TIMEOUT < 30 * 60
     assert node.starts() == ["backup", "backup"]
 
 
@@ -186,7 +186,7 @@ def test_status_reads_ages_groups_and_timers_without_salt_or_b2(backup, node):
     done = backup("status", "--json")
     assert done.returncode == 0, done.stdout
     found = json.loads(done.stdout)
-    assert found["nodes"]["pi-1"]["age"] < BOUND
+    assert found["nodes"]["pi-1"]["age"] < TIMEOUT
     assert found["nodes"]["pi-1"]["bytes_total"] == 120_000_000
     assert 0 < found["nodes"]["pi-1"]["next"] - time.time() <= 86400
     assert [one["check"] for one in found["findings"]] == ["drill-never"]

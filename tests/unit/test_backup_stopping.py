@@ -69,7 +69,7 @@ def test_a_service_that_is_updated_or_stopped_for_another_node_is_awaited():
 def test_what_cannot_be_stopped_is_refused_with_the_next_step(change, cause):
     answer = said(replace(DB, **change))
     assert answer.state == "refused"
-    assert cause in f"{answer.cause}; {answer.cure}"
+    assert cause in f"{answer.cause}; {answer.hint}"
     assert due(replace(DB, **change), answers={"pi4": answer}) == []
 
 

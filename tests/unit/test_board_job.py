@@ -167,7 +167,7 @@ def test_credentials_in_a_sources_address_reach_no_event(board, run):
     assert "http://***@cache:3142" in json.dumps(events)
 
 
-def test_a_file_that_cannot_be_written_ends_the_step_with_a_cure(board, run):
+def test_a_file_that_cannot_be_written_ends_the_step_with_a_hint(board, run):
     blocked = board / "etc/apt"
     blocked.write_text("a file where a folder should be", encoding="utf-8")
     events, code = run(board)
@@ -175,7 +175,7 @@ def test_a_file_that_cannot_be_written_ends_the_step_with_a_cure(board, run):
     failed = events[-1]
     assert (failed["event"], failed["step"]) == ("failed", "sources")
     assert "80rpiomega-proxy cannot be written" in failed["cause"]
-    assert failed["cure"]
+    assert failed["hint"]
 
 
 def test_armbian_without_memory_cgroup_gets_its_own_file_edited(board, run):
@@ -214,7 +214,7 @@ def test_a_workstation_that_is_gone_ends_the_job_between_two_steps(board, tmp_pa
     program.write_bytes(agent.zipapp())
     job = {"root": str(board), "steps": STEPS * 500, "dry_run": True}
     command = [sys.executable, "-I", "-S", program]
-    options = {"capture_output": True, "text": True, "timeout": commands.BOUND}
+    options = {"capture_output": True, "text": True, "timeout": commands.TIMEOUT}
     process = subprocess.run(command, input=json.dumps(job) + "\n", **options)
     assert process.returncode == 1
     assert json.loads(process.stdout.splitlines()[-1])["event"] == "cancelled"
@@ -227,7 +227,7 @@ def test_a_workstation_that_is_gone_ends_the_job_between_two_steps(board, tmp_pa
         ({"step": "hostname", "args": {}}, "step hostname: missing: name"),
         ({"step": "swap", "args": {"swpa": "off"}}, "step swap: unknown: swpa"),
         ({"step": "hostname", "args": {"name": "pi1", "nodes": {"pi2": 2}}}, "step hostname, nodes.pi2: int where str"),
-        ({"step": "keys", "args": {"fingers": {}, "bound": "60"}}, "step keys, bound: str where float"),
+        ({"step": "keys", "args": {"fingers": {}, "timeout": "60"}}, "step keys, timeout: str where float"),
         (
             {"step": "network", "args": {"address": "10.0.0.1", "prefix": 24, "wifi": {"ssid": "a"}}},
             "wifi: missing: psk",

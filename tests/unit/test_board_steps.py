@@ -264,7 +264,7 @@ def test_a_member_of_the_swarm_keeps_its_name_until_it_is_removed(tmp_path):
     with pytest.raises(StepError) as refused:
         Hostname(board, {"name": "attic"}).check()
     assert "this board is rpiomega-3, a member of the swarm, and cannot become attic" in refused.value.cause
-    assert "`rpiomega remove rpiomega-3` first" in refused.value.cure
+    assert "`rpiomega remove rpiomega-3` first" in refused.value.hint
     assert Hostname(board, {"name": "rpiomega-3"}).check()
     assert Hostname(board, {"name": "attic", "renew": True}).check()
 

@@ -164,7 +164,7 @@ def test_debians_generated_cmdline_txt_gets_the_flags_with_its_source(board):
 def test_a_boot_partition_that_is_not_mounted_is_named_and_nothing_below_it_changed(board, files):
     with pytest.raises(StepError, match="not mounted") as found:
         Cmdline(board(files), {}).check()
-    assert "mount /boot/firmware" in found.value.cure
+    assert "mount /boot/firmware" in found.value.hint
 
 
 def test_after_a_reboot_without_effect_the_file_is_called_the_wrong_one(board):

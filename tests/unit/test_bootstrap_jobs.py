@@ -129,7 +129,7 @@ def test_what_a_board_was_is_written_down_before_the_doctor_changes_it(sent, mon
     monkeypatch.setattr(reach, "board", lambda *_, **__: SimpleNamespace(connect=lambda wait: ""))
     site = load(SITE)
     name = site.master.name
-    fixer = Fixer(site, None, [Finding(name, "memory-cgroup", "error", "what", "why", "cure", fix="cmdline")])
+    fixer = Fixer(site, None, [Finding(name, "memory-cgroup", "error", "what", "why", "hint", fix="cmdline")])
     fixer._node(SimpleNamespace(name=name, log=None, event=None))
     assert ([step.step for step in sent.steps], fixer.done) == (["before", "cmdline"], {name: []})
 

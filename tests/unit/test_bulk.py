@@ -115,7 +115,7 @@ def test_a_signal_that_does_not_wake_the_main_thread_still_ends_the_run(tmp_path
 
 
 @pytest.mark.parametrize(
-    ("seen", "cause", "cure"),
+    ("seen", "cause", "hint"),
     [
         ({}, "the master has not seen this minion's key within 15 s", "192.168.1.10:4505"),
         ({"accepted": "ff"}, "has another key under this name (accepted ff; the board's is aa)", "salt-key -d a"),
@@ -123,7 +123,7 @@ def test_a_signal_that_does_not_wake_the_main_thread_still_ends_the_run(tmp_path
         ({"accepted": "aa"}, "", ""),
     ],
 )
-def test_a_key_that_cannot_be_accepted_is_its_nodes_failure_with_cause_and_cure(tmp_path, seen, cause, cure):
+def test_a_key_that_cannot_be_accepted_is_its_nodes_failure_with_cause_and_hint(tmp_path, seen, cause, hint):
     with open(os.devnull, "w", encoding="utf-8") as nowhere:
         bulk = Bulk(["a"], tmp_path, 1, Console(file=nowhere))
         bulk.run(lambda row: None, lambda: None)
@@ -131,7 +131,7 @@ def test_a_key_that_cannot_be_accepted_is_its_nodes_failure_with_cause_and_cure(
         bulk.close()
     assert bool(bulk.failed()) is bool(cause)
     said = bulk.rows["a"].error
-    assert (cause in said.cause and cure in said.cure) if cause else said is None
+    assert (cause in said.cause and hint in said.hint) if cause else said is None
 
 
 def test_who_only_looks_prints_no_lines_beside_the_result(tmp_path, capsys):

@@ -40,14 +40,14 @@ def events(result):
     return [json.loads(line) for line in result.stdout.splitlines()]
 
 
-def test_json_gives_every_nodes_end_with_cause_and_cure_and_the_exit_code(run):
+def test_json_gives_every_nodes_end_with_cause_and_hint_and_the_exit_code(run):
     result = run("--json")
     ends = {event["node"]: event for event in events(result) if event["event"] == "end"}
     assert set(ends) == {"pi-master", "pi-2", "other"}
     assert ends["pi-master"]["state"] == "failed"
     assert ends["pi-master"]["step"] == "ssh"
     assert ends["pi-master"]["cause"]
-    assert ends["pi-master"]["cure"]
+    assert ends["pi-master"]["hint"]
     assert events(result)[-1] == {"event": "finished", "exit": 1}
     assert result.exit_code == 1
 

@@ -22,10 +22,10 @@ def remote(sshd, pool):
     return pool(sshd.settings()).remote([HERE])
 
 
-def undone(remote, bound=2.0):
+def undone(remote, timeout=2.0):
     """Return the error about a new address that was not confirmed."""
     remote.at = HERE
-    return static_address._undone(remote, MOVE, PENDING, ERROR, time.monotonic() + bound, lambda event: None)
+    return static_address._undone(remote, MOVE, PENDING, ERROR, time.monotonic() + timeout, lambda event: None)
 
 
 def test_a_board_in_its_new_boot_is_back(sshd, remote):
@@ -33,7 +33,7 @@ def test_a_board_in_its_new_boot_is_back(sshd, remote):
     wait_back(remote, b"the boot of before", 30)
 
 
-def test_a_board_that_does_not_reboot_is_named_after_the_bound(sshd, remote):
+def test_a_board_that_does_not_reboot_is_named_after_the_timeout(sshd, remote):
     sshd.start()
     remote.connect(0)
     with pytest.raises(NodeError, match="^not back 1 s after its reboot: it has not rebooted yet; look at its screen"):
@@ -61,7 +61,7 @@ def test_the_wait_for_a_reboot_ends_when_the_user_stops_it(remote):
 def test_a_board_at_neither_address_is_reported_with_both_reasons(remote):
     error = undone(remote)
     assert error.cause.startswith("it answers neither at 192.0.2.7 (no route) nor at 127.0.0.1 (127.0.0.1 is up, but")
-    assert "switch the board off and on" in error.cure
+    assert "switch the board off and on" in error.hint
 
 
 def test_a_board_that_has_not_gone_back_is_not_called_silent(sshd, remote):

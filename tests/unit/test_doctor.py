@@ -136,7 +136,7 @@ def test_one_thing_wrong_gives_exactly_its_findings(path, value, expected):
     names = {item.check: item.severity for item in found if item.node == "n1" or item.check == "clock-spread"}
     assert names == expected
     for item in found:
-        assert item.why and item.cure and "\n" not in item.what + item.why + item.cure
+        assert item.why and item.hint and "\n" not in item.what + item.why + item.hint
 
 
 def test_a_small_master_that_is_a_worker_already_is_not_to_become_one():
@@ -144,22 +144,22 @@ def test_a_small_master_that_is_a_worker_already_is_not_to_become_one():
     facts["n1"]["boot"]["memory_mb"] = 425
     (found,) = evaluate.judge(site(managers=0), facts)
     assert "the master with 425 MB" in found.what
-    assert "role worker" not in found.cure
+    assert "role worker" not in found.hint
 
 
 @pytest.mark.parametrize(
-    ("cure", "printed"),
+    ("hint", "printed"),
     [
         ("on the master: sudo salt 'n1' state.apply", "on the master: sudo salt -L 'n1,n2' state.apply"),
         ("sudo salt n1 docker_engine.prune_images days=0", "sudo salt -L 'n1,n2' docker_engine.prune_images days=0"),
         ("rpiomega bootstrap n1", "rpiomega bootstrap n1 n2"),
     ],
 )
-def test_the_cure_for_several_nodes_is_a_command_that_works(cure, printed):
+def test_the_hint_for_several_nodes_is_a_command_that_works(hint, printed):
     out = io.StringIO()
-    found = [Finding(name, "x", "error", "what", "why", cure.replace("n1", name)) for name in ("n1", "n2")]
+    found = [Finding(name, "x", "error", "what", "why", hint.replace("n1", name)) for name in ("n1", "n2")]
     report.text(Console(file=out), found, 2, 1.0)
-    assert f"cure: {printed}\n" in out.getvalue()
+    assert f"hint: {printed}\n" in out.getvalue()
 
 
 @pytest.mark.parametrize(

@@ -118,7 +118,7 @@ def test_what_is_not_only_a_leftover_is_named_and_stays(board, path, text):
     assert f"master of {CONF} is not in force: it is 10.9.9.9 instead of 192.168.1.10 ({path} sets it)" in str(
         refused.value
     )
-    assert f"take master out of {path}" in refused.value.cure
+    assert f"take master out of {path}" in refused.value.hint
     assert board.read(path) == text
 
 
@@ -154,7 +154,7 @@ def test_a_masters_setting_that_hides_the_formula_is_named(board, path, text, ke
     put(board, path, text)
     with pytest.raises(StepError) as refused:
         Master(board, {"kind": "onedir"}).check()
-    assert key in refused.value.cause and path in refused.value.cause and path in refused.value.cure
+    assert key in refused.value.cause and path in refused.value.cause and path in refused.value.hint
 
 
 def test_a_masters_folders_behind_ours_and_other_settings_stay(board):

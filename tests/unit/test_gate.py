@@ -94,7 +94,7 @@ def test_what_is_wrong_with_the_file_as_a_whole(text, names, changes, node, caus
     seen = {names.get(name, name): data for name, data in boards(**changes).items()}
     found = refusals(made, {name: data for name, data in seen.items() if name in made.nodes})
     error, whole = found[node]
-    assert whole and cause in error.cause and error.cure
+    assert whole and cause in error.cause and error.hint
 
 
 def test_what_is_about_one_board_is_not_about_the_file():
@@ -106,8 +106,8 @@ def test_what_is_about_one_board_is_not_about_the_file():
 def test_a_role_that_only_the_site_file_has_moved_is_no_reason_for_another_master():
     made, found = site(described(master="pi-2")), boards(pi_2={"master": PLACES["pi-1"]})
     ((error, _),) = refusals(made, {"pi-2": found["pi-2"]}).values()
-    assert "another master" in error.cause and "rpiomega move-master pi-2" in error.cure
-    assert "--new-master" not in error.cure
+    assert "another master" in error.cause and "rpiomega move-master pi-2" in error.hint
+    assert "--new-master" not in error.hint
 
 
 def test_a_removed_node_passes_once_its_key_is_gone_or_while_it_is_removed():
@@ -120,7 +120,7 @@ def test_a_copied_card_is_not_a_renamed_board():
     fresh = {"node": "pi-2", "swarm": False}
     assert refusals(site(described()), boards(pi_3=fresh)) == {}
     lone = {name: data for name, data in boards(pi_3=fresh).items() if name != "pi-2"}
-    assert "--renew-identity" in refusals(site(described()), lone)["pi-3"][0].cure
+    assert "--renew-identity" in refusals(site(described()), lone)["pi-3"][0].hint
     assert refusals(site(described()), lone, renew=True) == {}
 
 
@@ -163,7 +163,7 @@ def test_no_board_is_touched_if_the_file_is_refused(cluster, pool, tmp_path, tex
     rows, steps = bootstrap(cluster, pool, tmp_path, text)
     assert steps == []
     assert {row.state for row in rows.values()} == {"failed"}
-    assert "pi-3" in rows[node].error.cause and "rpiomega remove pi-3" in rows[node].error.cure
+    assert "pi-3" in rows[node].error.cause and "rpiomega remove pi-3" in rows[node].error.hint
     for name, row in rows.items():
         assert row.error.cause.startswith("the site file is refused because of ") or "pi-3" in row.error.cause, name
 

@@ -1,4 +1,4 @@
-"""A power cut in the lab ends within its bound, whatever the engine and the board's processes do."""
+"""A power cut in the lab ends within its timeout, whatever the engine and the board's processes do."""
 
 import json
 import os
@@ -47,7 +47,7 @@ class Answer(socketserver.StreamRequestHandler):
 
 @pytest.fixture
 def site(monkeypatch):
-    monkeypatch.setattr(pi, "ANSWER_BOUND", 0.3, raising=False)
+    monkeypatch.setattr(pi, "ANSWER_TIMEOUT", 0.3, raising=False)
     with Engine() as server:
         threading.Thread(target=server.serve_forever, daemon=True).start()
         client = docker.DockerClient(f"tcp://127.0.0.1:{server.server_address[1]}", version="1.41", timeout=10)
@@ -75,7 +75,7 @@ def test_a_kill_that_the_engine_never_answers_is_sent_again(site):
 
 
 def test_a_board_whose_processes_do_not_end_is_named_with_them(site, monkeypatch):
-    monkeypatch.setattr(pi, "OFF_BOUND", 1, raising=False)
+    monkeypatch.setattr(pi, "OFF_TIMEOUT", 1, raising=False)
     site.deaf = 1000
     with pytest.raises(engine.LabError, match=rf"waited 1 s for board to be off; last seen: .*\({os.getpid()}\) \w"):
         pi.kill(site.container)

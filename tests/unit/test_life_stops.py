@@ -162,7 +162,7 @@ def test_each_wave_waits_for_the_one_before_also_where_a_board_fails(site, tmp_p
 
 
 def test_where_nobody_can_see_that_a_board_is_off_the_row_says_so(monkeypatch):
-    monkeypatch.setattr(shutdown, "BOUND", 0)
+    monkeypatch.setattr(shutdown, "TIMEOUT", 0)
     board = Board("a", [])
     board.asked = [SshError("silent", "", "")] * 9
     with pytest.raises(NodeError, match="ProxyCommand .* does not tell whether it is off"):

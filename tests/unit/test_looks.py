@@ -32,7 +32,7 @@ exec sleep 100
 """
 # The master has this site file already, so that the upgrade itself is asked.
 PROGRAM = """
-from rpiomega import cli
+from rpiomega.commands import cli
 from rpiomega.actions.upgrade import Upgrade
 Upgrade.bring_site = lambda self, dry_run: False
 cli.main()
@@ -65,7 +65,7 @@ def begin(tmp_path):
     ("arguments", "program", "said"),
     [
         (("upgrade", "--dry-run"), PROGRAM, "asking 2 nodes..."),
-        (("upgrade", "--dry-run", "--skip", "a"), "from rpiomega import cli; cli.main()", "asking 1 node..."),
+        (("upgrade", "--dry-run", "--skip", "a"), "from rpiomega.commands import cli; cli.main()", "asking 1 node..."),
         (("reset", "--all", "--dry-run"), PROGRAM, "asking 2 nodes..."),
         (("reset", "a", "--dry-run"), PROGRAM, "asking a..."),
         (("shutdown", "--dry-run"), PROGRAM, "asking 2 nodes..."),
@@ -96,4 +96,4 @@ def test_an_interrupted_look_does_not_say_what_it_has_not_seen(begin, tmp_path, 
 def test_a_board_without_python_was_never_bootstrapped(begin):
     stdout, stderr = begin("status", CODE="92").communicate(timeout=120)
     assert "these boards have no cluster yet: m, a" in stdout, stderr
-    assert stdout.count("cure: ") == 1
+    assert stdout.count("hint: ") == 1

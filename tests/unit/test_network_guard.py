@@ -30,7 +30,7 @@ def armed(tmp_path):
 
     def arm(**overrides):
         pending = {
-            "token": "t", "bound": 30, "interface": "lo", "target": "192.168.1.10/24", "before": ["127.0.0.1/8"],
+            "token": "t", "timeout": 30, "interface": "lo", "target": "192.168.1.10/24", "before": ["127.0.0.1/8"],
             "files": [
                 {"path": str(etc / "edited"), "text": "old \udcff\n", "mode": 0o640, **mine},
                 {"path": str(etc / "added"), "text": None, "mode": 0, "uid": 0, "gid": 0},
@@ -41,7 +41,7 @@ def armed(tmp_path):
         (folder / "pending.json").write_text(json.dumps(pending))
 
         def run(mode):
-            subprocess.run([sys.executable, "-I", program, mode], check=True, timeout=commands.BOUND)
+            subprocess.run([sys.executable, "-I", program, mode], check=True, timeout=commands.TIMEOUT)
 
         return etc, folder, run
 

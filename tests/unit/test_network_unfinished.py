@@ -29,7 +29,7 @@ def unfinished(tmp_path, monkeypatch):
     (folder / "guard.py").write_text(text.replace("SETTLE = 20", "SETTLE = 0"))
     file = {"path": str(edited), "text": "old\n", "mode": 0o644, "uid": os.getuid(), "gid": os.getgid()}
     pending = {
-        "token": "t", "bound": 30, "interface": "eth0", "target": WIRED.cidr, "before": [WIRED.cidr], "files": [file],
+        "token": "t", "timeout": 30, "interface": "eth0", "target": WIRED.cidr, "before": [WIRED.cidr], "files": [file],
         "activate": [["true"]], "restore": [], "restart": [], "boot": [],
     }  # fmt: skip
     (folder / "pending.json").write_text(json.dumps(pending))

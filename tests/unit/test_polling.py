@@ -1,4 +1,4 @@
-"""Waiting with a bound, by a clock that only the waiting moves; and the base of the errors."""
+"""Waiting with a timeout, by a clock that only the waiting moves; and the base of the errors."""
 
 import copy
 import pickle
@@ -43,8 +43,8 @@ def clock():
 @pytest.fixture
 def wait(clock):
     """Wait by that clock."""
-    return lambda look, bound, *arguments, **options: until(
-        look, bound, *arguments, clock=clock, sleep=clock.sleep, **options
+    return lambda look, timeout, *arguments, **options: until(
+        look, timeout, *arguments, clock=clock, sleep=clock.sleep, **options
     )
 
 
@@ -74,10 +74,10 @@ def test_a_false_result_an_unfinished_look_and_a_passing_error_are_looked_at_aga
 def test_the_error_says_what_was_awaited_how_long_and_what_was_seen_last(wait):
     with pytest.raises(TimedOut, match=r"^waited 3 s for a leader; last seen: half$") as late:
         wait(looks(Busy("busy", "later"), NotYet("half")), 3, "a leader")
-    assert (late.value.what, late.value.bound, late.value.seen, late.value.error) == ("a leader", 3, "half", None)
+    assert (late.value.what, late.value.timeout, late.value.seen, late.value.error) == ("a leader", 3, "half", None)
 
 
-def test_the_error_has_the_last_error_without_its_cure(wait):
+def test_the_error_has_the_last_error_without_its_hint(wait):
     busy = Busy("busy", "it is busy", "come back", "pi1")
     with pytest.raises(TimedOut) as late:
         wait(looks(busy), 3, "an answer")
@@ -90,9 +90,9 @@ def test_a_probe_says_what_it_saw(wait):
         wait(seeing(looks(([], "half"))), 3)
 
 
-@pytest.mark.parametrize(("bound", "shown"), [(1800, "1800"), (0.3, "0.3"), (0.999988, "1"), (-2.5, "0")])
-def test_the_bound_is_shown_as_people_write_it(bound, shown):
-    assert str(TimedOut("x", bound)) == f"waited {shown} s for x; last seen: nothing"
+@pytest.mark.parametrize(("timeout", "shown"), [(1800, "1800"), (0.3, "0.3"), (0.999988, "1"), (-2.5, "0")])
+def test_the_timeout_is_shown_as_people_write_it(timeout, shown):
+    assert str(TimedOut("x", timeout)) == f"waited {shown} s for x; last seen: nothing"
 
 
 def test_nothing_seen_is_called_nothing(wait):
@@ -115,7 +115,7 @@ def test_which_errors_pass_is_chosen(wait, passing):
         wait(looks(Busy("busy", "busy")), 10, passing=passing)
 
 
-def test_the_last_look_is_made_when_the_bound_has_passed_and_none_later(wait, clock):
+def test_the_last_look_is_made_when_the_timeout_has_passed_and_none_later(wait, clock):
     with pytest.raises(TimedOut):
         wait(looks(None), 1.25, pause=0.5)
     assert clock.pauses == [0.5, 0.5, 0.25]
@@ -128,16 +128,16 @@ def test_the_last_look_is_made_when_the_bound_has_passed_and_none_later(wait, cl
     assert len(clock.pauses) == 3
 
 
-@pytest.mark.parametrize("bound", [0, -5])
-def test_without_time_it_looks_once(wait, bound):
-    assert wait(looks(1), bound) == 1
+@pytest.mark.parametrize("timeout", [0, -5])
+def test_without_time_it_looks_once(wait, timeout):
+    assert wait(looks(1), timeout) == 1
     with pytest.raises(TimedOut):
-        wait(looks(None, 1), bound)
+        wait(looks(None, 1), timeout)
 
 
 def test_the_caller_chooses_the_error(wait):
     def failure(late):
-        return Busy("late", f"no leader after {late.bound} s: {late.seen}")
+        return Busy("late", f"no leader after {late.timeout} s: {late.seen}")
 
     with pytest.raises(Busy, match="^no leader after 2 s: half$"):
         wait(looks(NotYet("half")), 2, failure=failure)
@@ -206,7 +206,7 @@ def test_the_board_has_it_too(tmp_path):
         (("it is down",), "it is down"),
     ],
 )
-def test_a_failure_is_one_line_of_subject_cause_and_cure(arguments, text):
+def test_a_failure_is_one_line_of_subject_cause_and_hint(arguments, text):
     assert str(Failure(*arguments)) == text
     assert str(Busy("busy", *arguments)) == text
 

@@ -78,7 +78,7 @@ def test_another_machine_at_the_future_address_is_not_worked_on(machines, login,
     error = refused(board)
     assert error.kind == "identity"
     assert error.cause == f"{ADDRESS} is in use by another machine (host key {finger(pihole)})"
-    assert "give pi-1 an address that nobody has" in error.cure
+    assert "give pi-1 an address that nobody has" in error.hint
     assert board.at == ""
     if config:
         assert any("keeps no host keys of" in line for line in board.said)
@@ -113,7 +113,7 @@ def test_another_mark_or_none_is_not(machines, login, mark):
     error = refused(login(server))
     assert error.kind == "identity"
     assert f"a machine that is not known to be pi-1 (host key {finger(server)})" in error.cause
-    assert f"delete `host: {HOST}`" in error.cure
+    assert f"delete `host: {HOST}`" in error.hint
 
 
 def test_the_next_fresh_board_under_the_old_name_is_not_the_node(machines, login):

@@ -90,7 +90,7 @@ def test_a_service_is_reported_with_its_last_error():
 
 @pytest.mark.parametrize("skip", [False, True])
 def test_a_node_whose_volume_is_not_restored_joins_only_if_the_owner_says_so(monkeypatch, skip):
-    left = [{"name": "volume db", "why": "no space", "cure": "make room", "failed": True}]
+    left = [{"name": "volume db", "why": "no space", "hint": "make room", "failed": True}]
     monkeypatch.setattr(restore, "run", lambda *_: {"snapshot": "", "actions": [], "left": left})
     run = Recovery(None, None, None, None, 0, print, skip_failed=skip)
     with contextlib.nullcontext() if skip else pytest.raises(NodeError):

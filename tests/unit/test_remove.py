@@ -95,10 +95,10 @@ class Salt(Master):
     def root(self, *command, timeout=60):
         return ""
 
-    def ask(self, targets, function, *arguments, bound=0):
+    def ask(self, targets, function, *arguments, timeout=0):
         return {name: {"entries": [], "published": "x"} for name in reversed(targets)}
 
-    def do(self, target, function, *arguments, bound=0):
+    def do(self, target, function, *arguments, timeout=0):
         return {**GONE, "consul": "alive"}
 
 

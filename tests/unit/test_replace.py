@@ -262,7 +262,7 @@ def test_a_death_that_is_not_noticed_yet_is_waited_for(monkeypatch, seen, looks,
             raise seen[len(count) - 1]("it is not dead: Consul sees it alive", "switch it off")
 
     monkeypatch.setattr(made, "_removal", lambda dry_run: types.SimpleNamespace(run=removal), raising=False)
-    monkeypatch.setattr(run, "DEATH_BOUND", 0 if error is NotDead else 60)
+    monkeypatch.setattr(run, "DEATH_TIMEOUT", 0 if error is NotDead else 60)
     with pytest.raises(error, match="it is not dead") if error else contextlib.nullcontext():
         made._dead()
     assert len(count) <= looks

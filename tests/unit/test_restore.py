@@ -11,7 +11,7 @@ import sys
 import pytest
 import restic_program
 from click.testing import CliRunner
-from systemd_node import BOUND, SITE, SystemdNode
+from systemd_node import SITE, TIMEOUT, SystemdNode
 
 from omega.backup import pick, requests
 from omega.backup.pick import RestoreError
@@ -56,10 +56,10 @@ class RestoreNode(SystemdNode):
         (backup / "repository").write_text(str(folder / "repo"))
         (backup / "settings.json").write_text(json.dumps({"node": "pi-1"}))
         command = [restic_program.path(), "-r", str(folder / "repo"), "-p", str(backup / "password"), "--no-cache"]
-        subprocess.run([*command, "init"], check=True, capture_output=True, timeout=BOUND)
+        subprocess.run([*command, "init"], check=True, capture_output=True, timeout=TIMEOUT)
         tags = "rpiomega,group=files,run=1,mode=hot"
         saved = [*command, "backup", "--tag", tags, "--host", "pi-1", "--time", "2026-01-02 12:00:00", str(self.data)]
-        subprocess.run(saved, check=True, capture_output=True, timeout=BOUND)
+        subprocess.run(saved, check=True, capture_output=True, timeout=TIMEOUT)
         super().start()
         etc, local = folder / "etc", folder / "local/bin"
         shutil.copytree(backup, etc / "rpiomega/backup", dirs_exist_ok=True)
@@ -86,7 +86,7 @@ class RestoreNode(SystemdNode):
         children = psutil.Process(self.process.pid).children(recursive=True)
         inside = next(child.pid for child in children if child.name() == "sshd")
         line = ["nsenter", "--mount", "--pid", f"--target={inside}", *words]
-        return subprocess.run(line, check=True, capture_output=True, text=True, timeout=BOUND).stdout
+        return subprocess.run(line, check=True, capture_output=True, text=True, timeout=TIMEOUT).stdout
 
 
 @pytest.fixture
@@ -199,7 +199,7 @@ def test_a_volume_in_use_is_refused_before_the_question():
     preview = {"in_use": ["web"], "hint": "give --force"}
     refused = restore.refusal(restore.Wanted("volume", "x"), preview)
     assert "used by web" in str(refused)
-    assert "--force" in refused.cure
+    assert "--force" in refused.hint
     assert restore.refusal(restore.Wanted("volume", "x", force=True), preview) is None
 
 

@@ -80,7 +80,7 @@ def card(tmp_path, own_mounts):
 def run(*command, text=None):
     """Run a command that has to succeed, give its output."""
     words = [str(word) for word in command]
-    done = subprocess.run(words, input=text, capture_output=True, text=True, check=False, timeout=commands.BOUND)
+    done = subprocess.run(words, input=text, capture_output=True, text=True, check=False, timeout=commands.TIMEOUT)
     assert done.returncode == 0, (words, done.stderr)
     return done.stdout
 

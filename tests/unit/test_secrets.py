@@ -62,8 +62,8 @@ def test_what_root_writes_belongs_to_whom_the_folder_does(store):
     assert {(path.stat().st_uid, path.stat().st_gid) for path in paths} == {(65534, 65534)}
 
 
-def test_a_lock_that_is_never_released_is_waited_for_within_a_bound(store, monkeypatch):
-    monkeypatch.setattr(secrets_store, "LOCK_BOUND", 0.3)
+def test_a_lock_that_is_never_released_is_waited_for_within_a_timeout(store, monkeypatch):
+    monkeypatch.setattr(secrets_store, "LOCK_TIMEOUT", 0.3)
     store.root.mkdir()
     with open(store.root / ".lock", "w") as held:
         fcntl.flock(held, fcntl.LOCK_EX)

@@ -127,7 +127,7 @@ def test_what_is_right_is_taken_by_the_workstation_and_by_the_master(tmp_path, b
     assert check.problems(yaml.safe_load(path.read_text())["rpiomega"]) == []
 
 
-def test_a_mode_that_yaml_reads_as_false_is_quoted_in_the_cure(tmp_path):
+def test_a_mode_that_yaml_reads_as_false_is_quoted_in_the_hint(tmp_path):
     text = text_of({}).replace("backup: {}", "backup: {volumes: {cache: no}}")
     (line,) = refused(tmp_path, text)
     assert re.search(r'backup\.volumes\.cache: False has the wrong type.*"no"', line)

@@ -24,10 +24,10 @@ from rpiomega.remote.ssh import Settings, SshError, classify, shell
 HERE = "127.0.0.1"
 
 
-def refusal(remote, bound=0.0):
+def refusal(remote, timeout=0.0):
     """Return the error a connection ends in."""
     with pytest.raises(SshError) as caught:
-        remote.connect(bound)
+        remote.connect(timeout)
     return caught.value
 
 
@@ -113,11 +113,11 @@ def test_nobody_listens(sshd, pool):
     error = refusal(pool(sshd.settings()).remote([HERE]))
     assert error.kind == "refused"
     assert HERE in error.cause
-    assert "switch SSH on" in error.cure
+    assert "switch SSH on" in error.hint
 
 
-def test_an_unknown_name_keeps_its_own_cause_after_the_bound(sshd, pool):
-    error = refusal(pool(sshd.settings()).remote(["no-such-host.invalid"]), bound=0.1)
+def test_an_unknown_name_keeps_its_own_cause_after_the_timeout(sshd, pool):
+    error = refusal(pool(sshd.settings()).remote(["no-such-host.invalid"]), timeout=0.1)
     assert error.kind == "unreachable"
     assert "does not resolve (waited 0 s)" in error.cause
 
@@ -165,11 +165,11 @@ def test_a_board_is_followed_where_its_old_name_ends(sshd, pool, monkeypatch):
 def test_wrong_user_is_refused_at_once_and_named(sshd, pool):
     sshd.start()
     began = time.monotonic()
-    error = refusal(pool(sshd.settings(user="nobody-here")).remote([HERE]), bound=30)
+    error = refusal(pool(sshd.settings(user="nobody-here")).remote([HERE]), timeout=30)
     assert time.monotonic() - began < 10
     assert error.kind == "auth"
     assert "nobody-here" in error.cause
-    assert "ssh-copy-id nobody-here@127.0.0.1" in error.cure
+    assert "ssh-copy-id nobody-here@127.0.0.1" in error.hint
 
 
 def test_a_changed_host_key_stops_everything_and_names_the_file(sshd, pool):
@@ -178,11 +178,11 @@ def test_a_changed_host_key_stops_everything_and_names_the_file(sshd, pool):
     sshd.stop()
     sshd.new_host_key()
     sshd.start()
-    error = refusal(pool(sshd.settings()).remote([HERE]), bound=30)
+    error = refusal(pool(sshd.settings()).remote([HERE]), timeout=30)
     assert error.kind == "host key"
-    cure = re.search(r"`(ssh-keygen -R .*)`", error.cure)[1]
-    assert f"-f {sshd.folder}/known_hosts" in cure
-    subprocess.run(shlex.split(cure), check=True, capture_output=True)
+    hint = re.search(r"`(ssh-keygen -R .*)`", error.hint)[1]
+    assert f"-f {sshd.folder}/known_hosts" in hint
+    subprocess.run(shlex.split(hint), check=True, capture_output=True)
     assert pool(sshd.settings()).remote([HERE]).connect(0) == HERE
 
 
@@ -190,7 +190,7 @@ def test_a_board_that_refuses_counts_before_one_that_is_silent_and_both_are_name
     error = refusal(pool(sshd.settings()).remote(["no-such-host.invalid", HERE]))
     assert error.kind == "refused"
     assert "127.0.0.1 is up, but no SSH server answers, the name no-such-host.invalid does not resolve" in error.cause
-    assert "switch SSH on" in error.cure
+    assert "switch SSH on" in error.hint
 
 
 def login_with(sshd, pool, monkeypatch, key, agent=""):
@@ -205,20 +205,20 @@ def login_with(sshd, pool, monkeypatch, key, agent=""):
 def test_no_key_at_all_says_how_to_make_one(sshd, pool, monkeypatch):
     error = login_with(sshd, pool, monkeypatch, None)
     assert "this machine has no SSH key to log in to 127.0.0.1" in error.cause
-    assert "`ssh-keygen -t ed25519` makes one, `ssh-copy-id" in error.cure
+    assert "`ssh-keygen -t ed25519` makes one, `ssh-copy-id" in error.hint
 
 
 def test_a_key_that_others_can_read_is_named(sshd, pool, monkeypatch):
     (sshd.folder / "key").chmod(0o644)
     error = login_with(sshd, pool, monkeypatch, sshd.folder / "key")
     assert f"ssh ignores the key {sshd.folder}/key: others can read it" in error.cause
-    assert error.cure == f"chmod 600 {sshd.folder}/key"
+    assert error.hint == f"chmod 600 {sshd.folder}/key"
 
 
 def test_a_public_key_as_identity_is_named(sshd, pool, monkeypatch):
     error = login_with(sshd, pool, monkeypatch, sshd.folder / "key.pub")
     assert f"{sshd.folder}/key.pub is a public key, and no agent has the private one" in error.cause
-    assert error.cure.endswith(f"names the private key, {sshd.folder}/key")
+    assert error.hint.endswith(f"names the private key, {sshd.folder}/key")
 
 
 def test_what_is_no_key_is_named(sshd, pool, monkeypatch):
@@ -233,7 +233,7 @@ def test_a_key_with_a_passphrase_wants_the_agent_until_it_knows_the_key(sshd, po
     subprocess.run(["ssh-keygen", "-q", "-p", "-P", "", "-N", "secret", "-f", key], check=True, capture_output=True)
     error = login_with(sshd, pool, monkeypatch, key)
     assert f"the key {key} has a passphrase, and no agent knows it" in error.cause
-    assert f"`ssh-add {key}`" in error.cure
+    assert f"`ssh-add {key}`" in error.hint
     socket, askpass = str(sshd.folder / "agent"), sshd.folder / "secret"
     askpass.write_text("#!/bin/sh\necho secret\n")
     askpass.chmod(0o700)
@@ -258,7 +258,7 @@ def test_a_server_that_refuses_for_a_while_after_failed_logins_has_its_own_error
     error = classify(said, HERE, Settings("pi"))
     assert error.kind == "lost"
     assert "closes the connection before the login" in error.cause
-    assert "after failed logins" in error.cure
+    assert "after failed logins" in error.hint
 
 
 def test_a_lost_connection_is_said_to_be_lost(sshd, pool, tmp_path):
@@ -303,11 +303,11 @@ def test_text_of_a_login_script_without_an_end_of_line_hinders_nothing(sshd, poo
     connections = pool(sshd.settings())
     remote = connections.remote([HERE])
     remote.connect(0)
-    bound = threading.Timer(20, connections.cancel)
-    bound.start()
+    timeout = threading.Timer(20, connections.cancel)
+    timeout.start()
     monkeypatch.setattr(agent, "LAUNCHER", agent.LAUNCHER.replace("\nfolder=", "\nprintf '\\033]0;pi\\007'\nfolder="))
     assert "finger" in agent.run(remote, [job_steps.Finger()], lambda event: None)
-    bound.cancel()
+    timeout.cancel()
 
 
 def test_the_time_until_the_boards_part_runs_is_no_error_of_its_clock(sshd, pool, monkeypatch):
@@ -330,13 +330,13 @@ def test_cancelling_before_the_boards_part_runs_ends_it(sshd, pool, monkeypatch)
         agent.run(remote, [job_steps.Finger()], lambda event: None)
 
 
-def test_a_failing_step_is_an_error_with_step_cause_and_cure(sshd, pool):
+def test_a_failing_step_is_an_error_with_step_cause_and_hint(sshd, pool):
     sshd.start()
     remote = pool(sshd.settings()).remote([HERE])
     remote.connect(0)
     with pytest.raises(NodeError) as caught:
         agent.run(remote, [job_steps.Sources(ca="no certificate")], lambda event: None, dry_run=True)
-    assert (caught.value.step, caught.value.cure) == ("sources", "give a PEM file")
+    assert (caught.value.step, caught.value.hint) == ("sources", "give a PEM file")
 
 
 def test_cancelling_ends_the_boards_part_and_leaves_no_file(sshd, pool, tmp_path):
@@ -449,7 +449,7 @@ def test_launcher_without_sudo_rights_says_so():
 
 
 @pytest.mark.parametrize(
-    ("code", "said", "cure"),
+    ("code", "said", "hint"),
     [
         (agent.NO_SUDO, "sudo: a password is required", "NOPASSWD: ALL' | sudo tee /etc/sudoers.d/pi"),
         (agent.NO_SUDO, "sh: 3: sudo: not found", "as root: apt-get install sudo && echo 'pi ALL"),
@@ -457,10 +457,10 @@ def test_launcher_without_sudo_rights_says_so():
         (agent.NO_SPACE, "mktemp: failed to create directory: Read-only file system", "`dmesg`"),
     ],
 )
-def test_what_stops_the_boards_part_has_a_cure_that_fits(pool, code, said, cure):
+def test_what_stops_the_boards_part_has_a_hint_that_fits(pool, code, said, hint):
     error = agent._launch_error(code, f"a banner\n{said}\n", pool(Settings("pi")).remote([HERE]))
     assert said in error.cause
-    assert cure in error.cure
+    assert hint in error.hint
 
 
 def test_launcher_removes_what_it_brought(tmp_path):

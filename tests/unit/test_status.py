@@ -80,7 +80,7 @@ FINE = {"free_mb": 20000, "total_mb": 30000, "inodes": 90, "read_only": False}
 
 
 @pytest.mark.parametrize(
-    ("path", "state", "check", "cure"),
+    ("path", "state", "check", "hint"),
     [
         ("/", {"read_only": True}, "read-only", "replace the card"),
         ("/boot/firmware", {"read_only": True}, "read-only", "fsck.vfat -a $(findmnt -nso SOURCE /boot/firmware)"),
@@ -89,7 +89,7 @@ FINE = {"free_mb": 20000, "total_mb": 30000, "inodes": 90, "read_only": False}
         ("/var/lib/docker", {"inodes": 0}, "inodes", "du --inodes -xd3 /var/lib/docker"),
     ],
 )
-def test_g12_what_stops_a_card_is_named_with_its_cure(site, facts, path, state, check, cure):
+def test_g12_what_stops_a_card_is_named_with_its_hint(site, facts, path, state, check, hint):
     for fact in facts.values():
         fact["file_systems"] = {"/": dict(FINE)}
     facts["a"]["file_systems"][path] = {**FINE, **state}
@@ -97,7 +97,7 @@ def test_g12_what_stops_a_card_is_named_with_its_cure(site, facts, path, state, 
     assert list(found) == [("a", check)]
     assert found["a", check].severity == "error"
     assert path in found["a", check].what
-    assert cure in found["a", check].cure
+    assert hint in found["a", check].hint
 
 
 def test_g12_what_only_warns_is_left_to_doctor(site, facts):
@@ -153,7 +153,7 @@ def test_a_saved_master_that_is_stale_is_named_with_the_command(site, facts):
     assert look(site, facts)[1] == {}
     facts[name]["saved"]["stale"] = True
     found = look(site, facts)[1][name, "saved-master"]
-    assert (found.severity, found.cure) == ("warning", "rpiomega save-master FILE")
+    assert (found.severity, found.hint) == ("warning", "rpiomega save-master FILE")
 
 
 @pytest.mark.parametrize(("running", "severity"), [(0, "error"), (2, "warning"), (3, "")])
@@ -164,12 +164,12 @@ def test_a_service_of_which_tasks_are_missing_is_named_with_the_command(site, fa
     assert [one.severity for one in found.values()] == ([severity] if severity else [])
     for one in found.values():
         assert (one.node, one.what) == ("a", f"service web: {running} of 3 tasks run")
-        assert "sudo docker service ps --no-trunc web" in one.cure
+        assert "sudo docker service ps --no-trunc web" in one.hint
 
 
-def test_a_node_that_is_not_reached_has_the_cure_of_what_failed(site, facts):
+def test_a_node_that_is_not_reached_has_the_hint_of_what_failed(site, facts):
     _, found = look(site, facts, lose(facts, "w"))
-    assert found["w", "reach"].cure == "switch it on; if the board is lost: rpiomega replace w"
+    assert found["w", "reach"].hint == "switch it on; if the board is lost: rpiomega replace w"
 
 
 def test_nothing_is_claimed_of_a_cluster_where_no_node_was_reached(site, facts):
@@ -231,14 +231,14 @@ def test_an_unfinished_birth_names_who_must_come_back(site, facts):
         fact["consul"]["record"] = {"state": "initializing", "by": "b", "cluster_id": None}
     _, found = look(site, facts)
     assert "did not finish" in found["b", "record"].what
-    assert "state.apply" in found["b", "record"].cure
+    assert "state.apply" in found["b", "record"].hint
 
 
 def test_a_node_nobody_ordered_is_reported(site, facts):
     for name in ("m", "a", "b"):
         facts[name]["nodes"].append({**facts[name]["nodes"][3], "id": "id-x", "name": "x"})
     _, found = look(site, facts)
-    assert "id-x" in found["x", "unknown-node"].cure
+    assert "id-x" in found["x", "unknown-node"].hint
 
 
 @pytest.mark.parametrize("state", ["active", "pending"])
@@ -250,7 +250,7 @@ def test_a_node_that_the_managers_do_not_list_is_an_error_with_its_cause(site, f
     assert set(found) == {("w", "unlisted")}
     assert found["w", "unlisted"].severity == "error"
     assert "id-w" in found["w", "unlisted"].what
-    assert found["w", "unlisted"].cure.endswith("sudo salt 'w' state.apply (it leaves and joins again)")
+    assert found["w", "unlisted"].hint.endswith("sudo salt 'w' state.apply (it leaves and joins again)")
     assert {row["name"]: row["swarm"] for row in render.rows(seen)}["w"] in ("not in the node list", "pending")
 
 
@@ -260,8 +260,8 @@ def test_entries_without_a_hostname_are_one_finding_whose_command_names_them_all
         facts[name]["nodes"] += [{**entry, "id": known, "name": known} for known in ("g1", "g2")]
     _, found = look(site, facts)
     assert set(found) == {("m", "unfinished-join")}
-    assert found["m", "unfinished-join"].cure.endswith("docker node rm g1 g2")
-    assert "rpiomega remove" not in found["m", "unfinished-join"].cure
+    assert found["m", "unfinished-join"].hint.endswith("docker node rm g1 g2")
+    assert "rpiomega remove" not in found["m", "unfinished-join"].hint
 
 
 @pytest.mark.parametrize("reached", [True, False])
@@ -273,7 +273,7 @@ def test_a_node_with_another_hostname_is_known_by_its_nodeid(site, facts, reache
             node["name"] = {"w": "kitchen", "a": "A"}.get(node["name"], node["name"])
     seen, found = look(site, facts, unreached)
     assert set(found) == ({("w", "hostname")} if reached else {("w", "reach"), ("w", "hostname")})
-    assert "sudo hostnamectl set-hostname w" in found["w", "hostname"].cure
+    assert "sudo hostnamectl set-hostname w" in found["w", "hostname"].hint
     assert seen.swarm_leader == "a"
 
 
@@ -288,9 +288,9 @@ def test_only_a_node_that_consul_knows_is_removed_by_its_name(site, facts, publi
         entry = {**facts["m"]["nodes"][3], "id": "id-x", "name": "x", "state": state}
         fact["nodes"] = [node for node in fact["nodes"] if node["id"] != "id-x"] + [entry]
     _, found = look(site, facts)
-    cure = found["x", "unknown-node"].cure
-    assert ("rpiomega remove x" in cure, "docker node rm id-x" in cure) == (removes, not removes)
-    assert ("drain" in cure) is (state == "ready" and not removes)
+    hint = found["x", "unknown-node"].hint
+    assert ("rpiomega remove x" in hint, "docker node rm id-x" in hint) == (removes, not removes)
+    assert ("drain" in hint) is (state == "ready" and not removes)
 
 
 @pytest.mark.parametrize("manager", [False, True])
@@ -298,9 +298,9 @@ def test_the_old_entry_of_a_reinstalled_node_is_reported(site, facts, manager):
     for name in ("m", "a", "b"):
         facts[name]["nodes"].append({**facts[name]["nodes"][3], "id": "id-old", "state": "down", "manager": manager})
     _, found = look(site, facts)
-    cure = found["w", "old-entry"].cure
-    assert cure.endswith("docker node rm id-old")
-    assert ("docker node demote id-old && docker" in cure) is manager
+    hint = found["w", "old-entry"].hint
+    assert hint.endswith("docker node rm id-old")
+    assert ("docker node demote id-old && docker" in hint) is manager
 
 
 @pytest.mark.parametrize("state", ["ready", "unknown"])
@@ -310,7 +310,7 @@ def test_a_second_node_with_a_sites_name_is_reported_as_long_as_it_is_not_down(s
     _, found = look(site, facts)
     assert set(found) == {("w", "twin")}
     assert "id-twin" in found["w", "twin"].what
-    assert "docker node update --availability drain id-twin" in found["w", "twin"].cure
+    assert "docker node update --availability drain id-twin" in found["w", "twin"].hint
 
 
 @pytest.mark.parametrize("state", ["ready", "down"])
@@ -358,7 +358,7 @@ def test_a_role_that_only_the_site_file_has_moved_is_no_reason_to_make_a_second_
     facts["m"]["services"]["salt-master"] = False
     facts["a"]["services"]["salt-master"] = True
     _, found = look(site, facts)
-    assert found["m", "salt-master"].cure == "rpiomega move-master m, or give the role master to a again"
+    assert found["m", "salt-master"].hint == "rpiomega move-master m, or give the role master to a again"
 
 
 def test_nothing_answers_at_all(site):
@@ -377,7 +377,7 @@ def test_boards_to_which_no_state_was_applied_are_one_finding(site, facts, new, 
     ((_, check),) = found
     (one,) = found.values()
     assert check == "states" and ", ".join(new) in one.what
-    assert f"rpiomega accept, then on the master: sudo salt {target} state.apply;" in one.cure
+    assert f"rpiomega accept, then on the master: sudo salt {target} state.apply;" in one.hint
 
 
 def test_a_master_with_another_site_file_is_a_warning(site, facts, tmp_path, monkeypatch):
@@ -409,8 +409,8 @@ def test_without_engines_and_consul_there_is_no_quorum_to_miss(site, facts):
     assert {check for _, check in found} == {"swarm", "consul"}
 
 
-@pytest.mark.parametrize(("blank", "cure"), [(NAMES, "rpiomega bootstrap"), (["b", "w"], "rpiomega bootstrap b w")])
-def test_boards_that_were_never_bootstrapped_are_one_finding(site, facts, blank, cure):
+@pytest.mark.parametrize(("blank", "hint"), [(NAMES, "rpiomega bootstrap"), (["b", "w"], "rpiomega bootstrap b w")])
+def test_boards_that_were_never_bootstrapped_are_one_finding(site, facts, blank, hint):
     for name in blank:
         nothing = {"error": "no answer", "members": {}, "leader": "", "peers": [], "record": {}}
         facts[name] = {"blank": True, "swarm": {"error": "the Docker Engine is not running"}, "consul": nothing}
@@ -424,14 +424,14 @@ def test_boards_that_were_never_bootstrapped_are_one_finding(site, facts, blank,
     _, found = look(site, facts, backups=dict.fromkeys(blank, answers.BackupState()))
     ((_, check),) = found
     (one,) = found.values()
-    assert (check, one.cure) == ("bootstrap", cure)
+    assert (check, one.hint) == ("bootstrap", hint)
     assert f"no cluster yet: {', '.join(blank)}" in one.what
 
 
 def test_a_blank_board_in_the_place_of_a_member_is_to_replace_it(site, facts):
     nothing = {"error": "no answer", "members": {}, "leader": "", "peers": [], "record": {}}
     facts["w"] = {"blank": True, "swarm": {"error": "the Docker Engine is not running"}, "consul": nothing}
-    assert look(site, facts)[1]["w", "bootstrap"].cure == "rpiomega replace w"
+    assert look(site, facts)[1]["w", "bootstrap"].hint == "rpiomega replace w"
 
 
 def test_a_maintenance_that_was_ended_while_the_board_is_off_hides_nothing(site, facts):
@@ -455,19 +455,19 @@ def test_a_manager_without_a_leader_counts_though_it_cannot_name_its_swarm(site,
 def test_an_address_is_changed_by_the_option_that_allows_it_but_never_of_the_only_manager(site, facts):
     facts["w"]["swarm"]["address"] = "192.168.1.99"
     _, found = look(site, facts)
-    assert found["w", "address"].cure.endswith("sudo salt 'w' state.single swarm.member name=swarm readdress=True")
+    assert found["w", "address"].hint.endswith("sudo salt 'w' state.single swarm.member name=swarm readdress=True")
     facts["m"]["swarm"]["address"] = "192.168.1.98"
     for fact in facts.values():
         fact["nodes"] = [{**node, "manager": node["name"] == "m"} for node in fact["nodes"]]
     _, found = look(site, facts)
-    assert found["m", "address"].cure.startswith("write 192.168.1.98 into the site file")
+    assert found["m", "address"].hint.startswith("write 192.168.1.98 into the site file")
 
 
 def test_voters_that_all_answer_and_have_no_leader_are_not_to_be_brought_back(site, facts):
     for fact in facts.values():
         fact["consul"]["leader"] = ""
     _, found = look(site, facts)
-    assert found["m", "consul-quorum"].cure.startswith("wait a minute for the election")
+    assert found["m", "consul-quorum"].hint.startswith("wait a minute for the election")
 
 
 def test_backups_have_columns_and_findings_only_where_the_site_has_a_bucket(site, facts):
@@ -543,15 +543,15 @@ def test_a_service_that_runs_where_its_data_is_has_no_finding(site, facts):
 def test_a_service_that_waits_for_its_data_is_an_error_of_that_node(site, facts, state, label, command):
     with_database(facts, state, label, running=0, nodes=[])
     found = look(site, facts)[1]["w", "service"]
-    assert (found.severity, command in found.cure) == ("error", True)
+    assert (found.severity, command in found.hint) == ("error", True)
 
 
 def test_a_hand_made_service_with_data_gets_the_commands_that_pin_it(site, facts):
     with_database(facts, label="", pins=[], mobile=True)
     (found,) = look(site, facts)[1].values()
     assert found.check == "unpinned-data"
-    assert f"--label-add {PIN}=here w " in found.cure
-    assert f"--constraint-add node.labels.{PIN}==here shop_db" in found.cure
+    assert f"--label-add {PIN}=here w " in found.hint
+    assert f"--constraint-add node.labels.{PIN}==here shop_db" in found.hint
 
 
 def test_a_second_copy_of_a_volume_and_data_in_an_anonymous_one_are_reported(site, facts):
@@ -571,14 +571,14 @@ def test_a_service_that_swarm_takes_for_finished_gets_the_command_that_starts_it
     ]
     facts["a"]["deployed"] = {"web": vars(services.service(entry, tasks, []))}
     (found,) = look(site, facts)[1].values()
-    assert ("137" in found.why, "--force web" in found.cure) == (False, True)
+    assert ("137" in found.why, "--force web" in found.hint) == (False, True)
 
 
 def test_the_only_copy_of_a_missing_volume_is_offered_and_not_called_surplus(site, facts):
     with_database(facts, label="missing", running=0, nodes=[])
     facts["w"]["volumes"], facts["b"]["volumes"] = [], ["shop_db"]
     found = look(site, facts)[1]
-    assert (list(found), "b has the volume shop_db" in found["w", "service"].cure) == ([("w", "service")], True)
+    assert (list(found), "b has the volume shop_db" in found["w", "service"].hint) == ([("w", "service")], True)
 
 
 @pytest.mark.parametrize(("volumes", "lacks"), [(["other"], True), (["other", "shop_db"], False)])

@@ -72,9 +72,9 @@ def test_a_node_without_room_or_fresh_backup_is_refused():
     assert "has 20 MB free" in next(preflight.fit("pi1", {**WELL, "free": 20}, 0))[0]
     old = {**WELL, "backup": {"success": 3600, "max_age": 48}}
     assert list(preflight.fit("pi1", old, 40 * 3600)) == []
-    cause, cure = next(preflight.fit("pi1", old, 90 * 3600))
+    cause, hint = next(preflight.fit("pi1", old, 90 * 3600))
     assert "was backed up 89 h ago" in cause
-    assert "--no-backup" in cure
+    assert "--no-backup" in hint
     assert list(preflight.fit("pi1", old, 90 * 3600, backup=False)) == []
     assert "never" in next(preflight.fit("pi1", {**WELL, "backup": {"success": None, "max_age": 48}}, 0))[0]
 

@@ -35,7 +35,7 @@ class Cluster:
         self.boots = dict.fromkeys(NAMES, 1)
         self.asks_reboot, self.drained, self.dead = set(), set(), set()
         self.connects = 0  # pings until pi4 is connected
-        self.unsound = 0  # looks until a node is sound
+        self.unhealthy = 0  # looks until a node is sound
         self.calls, self.crash, self.most_down = [], None, 0
         self.broken = self.backup = ""
         self.ports = {name: {"8080": "web"} for name in NAMES}  # that answer
@@ -44,12 +44,12 @@ class Cluster:
         self.loses_names = set()  # nodes whose new engine does not hear of the others' tasks
         self.services = {"web": [2, 2]}  # how many tasks run, how many are wanted
 
-    def ask(self, names, function, *arguments, bound=0, **more):
+    def ask(self, names, function, *arguments, timeout=0, **more):
         self.connects -= function == "test.ping"
         silent = self.dead | {"pi4"} if self.connects >= 0 else self.dead
         return {name: self.answer(name, function, arguments, more) for name in names if name not in silent}
 
-    def do(self, name, function, *arguments, bound=0, **more):
+    def do(self, name, function, *arguments, timeout=0, **more):
         answer = self.answer(name, function, arguments, more)
         if more.pop("test", False) or function == "upgrade.busy":
             return answer
@@ -117,9 +117,9 @@ class Cluster:
     def upgrade_busy(self, _name):
         return self.backup
 
-    def upgrade_unsound(self, _name):
-        self.unsound -= 1
-        return "its Consul agent knows no leader yet" if self.unsound >= 0 else ""
+    def upgrade_unhealthy(self, _name):
+        self.unhealthy -= 1
+        return "its Consul agent knows no leader yet" if self.unhealthy >= 0 else ""
 
     def upgrade_ports(self, name, node, address):
         assert (name != node, address) == (True, f"of {node}")
@@ -151,10 +151,10 @@ class Site:
         self.cluster, self.content, self.options = Cluster(), {}, Options(**options)
         self.taken, self.notes = [], []
         monkeypatch.setattr(save, "consul", lambda client: "/consul.snap")
-        monkeypatch.setattr(upgrade_run, "CONNECT_BOUND", 0)
-        monkeypatch.setattr(upgrade_run, "GATE_BOUND", 0)
-        monkeypatch.setattr(upgrade_run, "PORTS_BOUND", 0)
-        monkeypatch.setattr(upgrade_run, "RELEASE_BOUND", 0)
+        monkeypatch.setattr(upgrade_run, "CONNECT_TIMEOUT", 0)
+        monkeypatch.setattr(upgrade_run, "GATE_TIMEOUT", 0)
+        monkeypatch.setattr(upgrade_run, "PORTS_TIMEOUT", 0)
+        monkeypatch.setattr(upgrade_run, "RELEASE_TIMEOUT", 0)
         servers = [Server(name, "", True, name == "pi1", True, 1) for name in NAMES[:3]]
         monkeypatch.setattr(Upgrade, "_consul", lambda run: servers)
 
@@ -225,8 +225,8 @@ def test_ctrl_c_before_any_step_leaves_no_node_drained(monkeypatch):
 
 def test_a_node_that_has_just_rebooted_is_given_back_after_ctrl_c(monkeypatch):
     site = Site(monkeypatch, parts=("os",))
-    monkeypatch.setattr(upgrade_run, "RELEASE_BOUND", 30)
-    site.cluster.asks_reboot, site.cluster.unsound = {"pi3"}, 2
+    monkeypatch.setattr(upgrade_run, "RELEASE_TIMEOUT", 30)
+    site.cluster.asks_reboot, site.cluster.unhealthy = {"pi3"}, 2
     with pytest.raises(Stopped):
         site.run(lambda: site.taken[-1:] == ["reboot pi3"])
     assert site.cluster.drained == set()
@@ -322,7 +322,7 @@ def test_an_engine_that_does_not_find_tasks_any_more_stops_the_run(site):
 
 
 def test_a_minion_that_connects_late_after_the_masters_reboot_is_awaited(site, monkeypatch):
-    monkeypatch.setattr(upgrade_run, "CONNECT_BOUND", 30)
+    monkeypatch.setattr(upgrade_run, "CONNECT_TIMEOUT", 30)
     site.cluster.connects = 2
     site.run()
     assert site.whole()
@@ -338,7 +338,7 @@ def test_a_node_that_does_not_answer_stops_the_run_before_anything_changes(site)
 
 def test_a_node_that_does_not_come_back_stops_the_run_and_is_finished_later(monkeypatch):
     site = Site(monkeypatch, parts=("docker", "os"))
-    monkeypatch.setattr(upgrade_run, "BOOT_BOUND", 0)
+    monkeypatch.setattr(upgrade_run, "BOOT_TIMEOUT", 0)
     monkeypatch.setattr(site.cluster, "upgrade_reboot", lambda name: site.cluster.dead.add(name))
     site.cluster.asks_reboot = {"pi3"}
     with pytest.raises(UpgradeError, match="pi3 has not come back.*--skip pi3"):
@@ -372,7 +372,7 @@ def test_services_are_spread_also_where_only_that_was_left(site):
 
 def test_a_drained_node_is_given_back_also_where_another_hinders_the_upgrade(site, monkeypatch):
     site.cluster.drained, site.content = {"pi3"}, {"nodes": {"pi3": {"drained": True}}}
-    monkeypatch.setattr(upgrade_run.gate, "FREE", 10_000)
+    monkeypatch.setattr(upgrade_run.preflight, "FREE", 10_000)
     with pytest.raises(UpgradeError, match="has 9000 MB free"):
         site.run()
     assert site.cluster.drained == set()
@@ -395,7 +395,7 @@ def test_missing_tasks_are_seen_with_modules_of_before(site, monkeypatch):
         site.cluster.drained.discard(node)
         site.cluster.services = {"web": 0}
 
-    monkeypatch.setattr(upgrade_run, "SERVICES_BOUND", 0)
+    monkeypatch.setattr(upgrade_run, "SERVICES_TIMEOUT", 0)
     monkeypatch.setattr(site.cluster, "swarm_undrain", undrain)
     with pytest.raises(UpgradeError, match="web runs 0 of 2 tasks"):
         site.run()
@@ -440,7 +440,7 @@ def test_services_have_as_many_tasks_after_a_turn_as_their_owner_wants(site, mon
         site.cluster.drained.discard(node)
         site.cluster.services = {"web": after} if after else {}
 
-    monkeypatch.setattr(upgrade_run, "SERVICES_BOUND", 0)
+    monkeypatch.setattr(upgrade_run, "SERVICES_TIMEOUT", 0)
     monkeypatch.setattr(site.cluster, "swarm_undrain", undrain)
     if stops:
         with pytest.raises(UpgradeError, match=f"web runs {after[0]} of 2 tasks"):
@@ -458,7 +458,7 @@ def test_a_run_that_nobody_resumed_for_a_day_is_over(hours, resumed):
     assert (index, content["nodes"], "saved" in content) == (7, {"pi3": {}}, resumed)
 
 
-def test_a_minion_that_is_off_is_given_up_long_before_the_bound(monkeypatch):
+def test_a_minion_that_is_off_is_given_up_long_before_the_timeout(monkeypatch):
     monkeypatch.setattr(minions, "ASK", 0)
     monkeypatch.setattr(minions, "SILENT", 0.1)
     caller = minions.Minions.__new__(minions.Minions)
@@ -468,7 +468,7 @@ def test_a_minion_that_is_off_is_given_up_long_before_the_bound(monkeypatch):
         cmd=lambda names, *_, **__: dict.fromkeys(names, "Minion did not return. [Not connected]"),
     )
     began = time.monotonic()
-    assert caller.ask(["pi1", "pi2"], "state.apply", bound=5) == {"pi1": "done"}
+    assert caller.ask(["pi1", "pi2"], "state.apply", timeout=5) == {"pi1": "done"}
     assert time.monotonic() - began < 3
 
 

@@ -70,7 +70,7 @@ def checked(tmp_path):
         command = [sys.executable, "-m", "pytest", "-q", "-p", "no:cacheprovider", f"--rootdir={folder}"]
         command += [str(folder / f"test_{state}.py"), "-k", check, "--hosts=local://", f"--site={path}"]
         command.append(f"--report={report}")
-        done = subprocess.run(command, capture_output=True, text=True, timeout=commands.BOUND, check=False)
+        done = subprocess.run(command, capture_output=True, text=True, timeout=commands.TIMEOUT, check=False)
         assert report.exists(), done.stdout + done.stderr
         return [json.loads(line) for line in report.read_text().splitlines()]
 
@@ -96,10 +96,10 @@ def test_the_report_says_what_is_broken_why_and_what_to_do(found):
         "a: FAILED: 1 checks passed, 1 failed, 0 not for this node",
         "  failed: docker: docker runs",
         "    cause: docker is not running",
-        "    cure:  sudo salt a state.apply docker",
+        "    hint:  sudo salt a state.apply docker",
         "b: ok: 1 checks passed, 0 failed, 1 not for this node",
         "c: FAILED: c does not answer",
-        "  cure: check its power",
+        "  hint: check its power",
         "if the site file was changed: `rpiomega bootstrap` first, which brings it to the master",
     ]
 
@@ -108,7 +108,7 @@ def test_json_calls_a_silent_or_broken_node_not_ok(found):
     said = json.loads(report.as_json(found))
     assert {name: node["ok"] for name, node in said["nodes"].items()} == {"a": False, "b": True, "c": False}
     assert said["ok"] is False
-    assert said["nodes"]["c"]["error"] == {"cause": "c does not answer", "cure": "check its power"}
+    assert said["nodes"]["c"]["error"] == {"cause": "c does not answer", "hint": "check its power"}
     assert Found([check("skipped")]).ok is False
 
 
@@ -125,7 +125,7 @@ def test_the_docs_have_the_table_of_all_checks():
     )
 
 
-def test_a_node_that_cannot_be_reached_is_failed_with_cause_and_cure(tmp_path):
+def test_a_node_that_cannot_be_reached_is_failed_with_cause_and_hint(tmp_path):
     site = tmp_path / "site.sls"
     site.write_text(
         "rpiomega:\n  cluster: omega\n  nodes:\n    pi: {address: 127.0.0.2, roles: [master, manager]}\n"
@@ -137,7 +137,7 @@ def test_a_node_that_cannot_be_reached_is_failed_with_cause_and_cure(tmp_path):
     node = json.loads(done.stdout)["nodes"]["pi"]
     assert node["checks"] == []
     assert "127.0.0.2" in node["error"]["cause"]
-    assert node["error"]["cure"]
+    assert node["error"]["hint"]
 
 
 @pytest.mark.parametrize("laid_over", [{}, PARTIAL], ids=["as it is", "with parts of mappings"])

@@ -7,7 +7,7 @@ import pytest
 from click.testing import CliRunner
 
 import rpiomega
-from rpiomega.commands import cli, version
+from rpiomega.commands import cli
 
 
 def git(folder, *arguments):
@@ -35,7 +35,7 @@ def shown(monkeypatch):
     """Give what `rpiomega --version` prints if the package is in that folder."""
 
     def shown(folder):
-        monkeypatch.setattr(version, "__file__", str(pathlib.Path(folder) / "version.py"))
+        monkeypatch.setattr(rpiomega, "__file__", str(pathlib.Path(folder) / "__init__.py"))
         done = CliRunner().invoke(cli.main, ["--version"])
         assert done.exit_code == 0
         return done.output.strip()

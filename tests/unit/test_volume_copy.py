@@ -227,7 +227,7 @@ def test_the_containers_that_still_use_a_volume_are_named_with_the_command_that_
     monkeypatch.setattr(place, "users", lambda name: [{"Names": ["/web"]}, {"Names": ["/db"]}])
     answers = io.BytesIO()
     assert pipe.main({"pipe": "send", "name": "books"}, io.BytesIO(b'{"quiet": true}\n'), answers) == 1
-    assert "`docker stop web db`" in json.loads(answers.getvalue().splitlines()[-1])["cure"]
+    assert "`docker stop web db`" in json.loads(answers.getvalue().splitlines()[-1])["hint"]
 
 
 def test_a_volume_is_missing_too_where_the_swarms_leader_has_an_older_engine(monkeypatch):

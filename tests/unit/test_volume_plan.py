@@ -217,7 +217,7 @@ def test_who_waited_for_another_run_does_not_copy_what_that_one_has_moved(monkey
         def __init__(self, *_, **__):
             pass
 
-        def wait(self, answer, bound):
+        def wait(self, answer, timeout):
             return {**PLAN, "arrived": True}
 
         def close(self):

@@ -19,7 +19,7 @@ OWN = socket.gethostname()
 
 def run(*command, **more):
     words = [str(word) for word in command]
-    return subprocess.run(words, capture_output=True, text=True, check=True, timeout=commands.BOUND, **more).stdout
+    return subprocess.run(words, capture_output=True, text=True, check=True, timeout=commands.TIMEOUT, **more).stdout
 
 
 @pytest.fixture(scope="module")
@@ -82,7 +82,12 @@ def test_an_installed_rpiomega_reads_the_site_over_the_formulas_defaults(python,
     only = "the_node_has_its_name or the_packages_of_formula or the_secrets_folder or the_journal"
     command += ["-k", only, "--hosts=local://", f"--report={report}"]
     done = subprocess.run(
-        [str(word) for word in command], cwd=folder, capture_output=True, text=True, timeout=commands.BOUND, check=False
+        [str(word) for word in command],
+        cwd=folder,
+        capture_output=True,
+        text=True,
+        timeout=commands.TIMEOUT,
+        check=False,
     )
     assert report.exists(), done.stdout + done.stderr
     rows = {row["check"]: row for row in map(json.loads, report.read_text().splitlines())}

@@ -19,7 +19,7 @@ from omega.core.errors import KindOfFailure
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
-# The longest call empties a bucket; one request to B2 has bounds of its own.
+# The longest call empties a bucket; one request to B2 has timeouts of its own.
 SECONDS, PURGE_SECONDS = 150, 3600
 NEXT = {
     "missing": "run `salt-call state.apply b2`; it needs Python 3.10 and b2 4.5 or newer",
@@ -81,7 +81,7 @@ def ask(
     :param call: a name of ``omega.b2.worker.CALLS`` or ``ACCOUNT_FILE_CALLS``
     :param subject: what an error names first: ``bucket NAME``
     :param user: the system's user to make the call as
-    :param seconds: bound of the whole call
+    :param seconds: timeout of the whole call
     :return: JSON data
     :raises B2Error: with cause and next step
     """

@@ -54,7 +54,7 @@ def at_rest(
     :param run: the ID of this run
     :param node: this node's name
     :param consul: returns a client of Consul; None: this call has no access to Consul
-    :param seconds: bound for the block
+    :param seconds: timeout for the block
     :raises omega.docker.engine.EngineError: as `omega.backup.quiesce.paused`
     """
     rest, stopped, problems = Rest(), ask.Rest(), []

@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 LABEL = "rpiomega.backup.check"
 MARK = "rpiomega.drill"  # label of the containers that a drill makes
 PLACE = "/rpiomega-restored"
-BOUND = 900  # seconds that a check command may take
+TIMEOUT = 900  # seconds that a check command may take
 DATABASES = 20  # SQLite files that are checked in one group
 LARGEST = 256 << 20  # bytes of such a file
 _MAGIC = b"SQLite format 3\0"
@@ -137,9 +137,9 @@ def _wait(made: Container, what: str) -> int:
     import requests
 
     try:
-        return int(made.wait(timeout=BOUND)["StatusCode"])
+        return int(made.wait(timeout=TIMEOUT)["StatusCode"])
     except (requests.exceptions.ReadTimeout, requests.exceptions.ConnectionError):
-        raise RestoreError("not_restored", f"its command had not ended after {BOUND} s", "", what) from None
+        raise RestoreError("not_restored", f"its command had not ended after {TIMEOUT} s", "", what) from None
 
 
 def _mounts(client: DockerClient, manifest: dict[str, Any], root: str) -> list[Mount]:
@@ -154,7 +154,7 @@ def _mounts(client: DockerClient, manifest: dict[str, Any], root: str) -> list[M
             volume["name"],
             options=volume.get("options") or {},
             path=volume.get("path") or "",
-            bound=volume.get("data") or "",
+            timeout=volume.get("data") or "",
         )
         for place in (f"{PLACE}/{found.name.lstrip('/')}", *_destinations(client, found.name)):
             mounts.append(Mount(place, root + volume_path(found), type="bind"))
@@ -203,8 +203,8 @@ def _sqlite(path: str, name: str) -> None:
     except sqlite3.DatabaseError as error:
         said = "ok" if _OF_ITS_PROGRAM.match(str(error)) else str(error)
     if said != "ok":
-        cure = "save it with the mode pause or dump; see docs/backup.md"
-        raise RestoreError("damaged", f"the SQLite database is damaged: {' '.join(said.split())[:200]}", cure, name)
+        hint = "save it with the mode pause or dump; see docs/backup.md"
+        raise RestoreError("damaged", f"the SQLite database is damaged: {' '.join(said.split())[:200]}", hint, name)
 
 
 def _begins(path: str) -> bytes:

@@ -43,9 +43,9 @@ _WEEK = 7 * 86400
 
 @dataclass
 class Drill:
-    """One drill. `checks`: {"name", "ok", "cause", "cure", "seconds", "notes"} each.
+    """One drill. `checks`: {"name", "ok", "cause", "hint", "seconds", "notes"} each.
 
-    An empty cure means the usual next step after a failed drill: a new backup, then the drill again.
+    An empty hint means the usual next step after a failed drill: a new backup, then the drill again.
     """
 
     repository: Repository
@@ -77,7 +77,7 @@ class Drill:
             failed = [one for one in self.checks if not one["ok"]]
             cause = "; ".join(f"{one['name']}: {one['cause']}" for one in failed)
             ended = int(time.time())
-            shown = [{key: one[key] for key in ("name", "ok", "cause", "cure", "seconds")} for one in self.checks]
+            shown = [{key: one[key] for key in ("name", "ok", "cause", "hint", "seconds")} for one in self.checks]
             report = {"started": int(began), "ended": ended, "ok": not failed, "cause": cause, "checks": shown}
             report.update(stored.asked(self.repository, self.places))
             self._evidence({**report, "checks": self.checks, "repository": self.repository.url})
@@ -89,15 +89,15 @@ class Drill:
         shown = Progress(self.places.progress, str(int(self.now)))
         with contextlib.suppress(OSError):
             shown.at("drill", name)
-        began, notes, cause, cure = time.monotonic(), dict[str, Any](), "", ""
+        began, notes, cause, hint = time.monotonic(), dict[str, Any](), "", ""
         try:
             work(notes)
         except Failure as error:
-            cause, cure = line(error.cause, subject=error.subject if error.subject != name else ""), error.cure
+            cause, hint = line(error.cause, subject=error.subject if error.subject != name else ""), error.hint
         except OSError as error:
             cause = f"{error.strerror or error} {error.filename or ''}".strip()
         seconds = round(time.monotonic() - began, 1)
-        result = {"name": name, "ok": not cause, "cause": cause, "cure": cure, "seconds": seconds, "notes": notes}
+        result = {"name": name, "ok": not cause, "cause": cause, "hint": hint, "seconds": seconds, "notes": notes}
         self.checks.append(result)
 
     def _rows(self, notes: dict[str, Any]) -> list[dict[str, Any]]:

@@ -75,9 +75,9 @@ def write(
 ) -> dict[str, Any]:
     """Write the command's standard output to `path`, mode 0600; return ``{"path", "size", "sha256", "command"}``.
 
-    :param client: its timeout bounds how long the command may print nothing
+    :param client: its timeout timeouts how long the command may print nothing
     :param command: of the label rpiomega.backup.dump
-    :param seconds: the bound for the whole dump
+    :param seconds: the timeout for the whole dump
     :raises ResticError: dump_failed: it ended with another code than 0, or printed nothing; no_space: the disk is full
     :raises omega.docker.engine.EngineError: the container has gone, or the engine does not answer
     """
@@ -95,7 +95,7 @@ def write(
 def _write(client: DockerClient, container: Container, command: str, path: str, seconds: float) -> dict[str, Any]:
     digest, size, said, end = hashlib.sha256(), 0, b"", time.monotonic() + seconds
     head = tail = b""
-    cure = f"run it by hand: `docker exec {container.name} ...`"
+    hint = f"run it by hand: `docker exec {container.name} ...`"
     with asking(f"the dump command of container {container.name} cannot be run", "see `docker ps`"):
         made = client.api.exec_create(container.id, guarded(command), stdout=True, stderr=True)
         stream = client.api.exec_start(made["Id"], stream=True, demux=True)
@@ -109,18 +109,18 @@ def _write(client: DockerClient, container: Container, command: str, path: str, 
                     size += len(out)
                     head, tail = (head + out)[:_EDGE], (tail + out[-_EDGE:])[-_EDGE:]
                 if time.monotonic() > end:
-                    raise ResticError("dump_failed", f"the dump of {container.name} took over {seconds:g} s", cure)
+                    raise ResticError("dump_failed", f"the dump of {container.name} took over {seconds:g} s", hint)
         code = client.api.exec_inspect(made["Id"])["ExitCode"]
     why = because(said)
     if code != 0:
         cause = f"the dump command of container {container.name} ended with code {code}{why}"
-        raise ResticError("dump_failed", cause, cure)
+        raise ResticError("dump_failed", cause, hint)
     if not size:
         cause = f"the dump command of container {container.name} wrote nothing to its standard output{why}"
-        raise ResticError("dump_failed", cause, cure)
+        raise ResticError("dump_failed", cause, hint)
     if cut_off(head, tail):
         cause = f"the dump of container {container.name} ends half-way, though its command ended with code 0{why}"
-        raise ResticError("dump_failed", cause, cure)
+        raise ResticError("dump_failed", cause, hint)
     return {"path": path, "size": size, "sha256": digest.hexdigest(), "command": command}
 
 

@@ -30,7 +30,7 @@ if TYPE_CHECKING:
 
 LABEL = "rpiomega.backup.restore"
 DUMP_LABEL = "rpiomega.backup.dump"
-BOUND = 6 * 3600  # seconds
+TIMEOUT = 6 * 3600  # seconds
 ACCEPT_TIMEOUT = 60.0  # seconds in which a server that has just started may refuse its clients
 _TAIL = 2000
 
@@ -148,7 +148,7 @@ def _feed(client: DockerClient, container: str, command: str, path: str) -> str:
         made = client.api.exec_create(container, dump.arguments(command), stdin=True, stdout=True, stderr=True)
         stream = client.api.exec_start(made["Id"], socket=True)
         raw = getattr(stream, "_sock", stream)
-        raw.settimeout(BOUND)
+        raw.settimeout(TIMEOUT)
         said: list[bytes] = []
         # Read its output at the same time: with a full buffer the command would stop reading the dump.
         reader = threading.Thread(target=_read, args=(raw, said), daemon=True)
@@ -158,7 +158,7 @@ def _feed(client: DockerClient, container: str, command: str, path: str) -> str:
                 while block := file.read(1 << 16):
                     raw.sendall(block)
                 raw.shutdown(socket.SHUT_WR)
-            reader.join(BOUND)
+            reader.join(TIMEOUT)
         finally:
             stream.close()
         code = _code(client, made["Id"])

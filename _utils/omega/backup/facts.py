@@ -27,7 +27,7 @@ class Volume:
     options: dict[str, str] = field(default_factory=dict)
     labels: dict[str, str] = field(default_factory=dict)
     path: str = ""
-    bound: str = ""  # of a bind: its folder, links resolved, as restic does not follow links
+    timeout: str = ""  # of a bind: its folder, links resolved, as restic does not follow links
     disk: str = ""  # of a bind mount: the mount point of its file system
 
 
@@ -122,7 +122,7 @@ def read(
 
 def volume_path(volume: Volume) -> str:
     """Return the folder that has a volume's data; that of a bind is its device, which exists without a container."""
-    return volume.bound or service_data.bound_folder(volume.options) or volume.path
+    return volume.timeout or service_data.bound_folder(volume.options) or volume.path
 
 
 def data_of_bind(options: Mapping[str, str]) -> str:
@@ -187,7 +187,7 @@ def _volume(item: dict[str, Any]) -> Volume:
         options=item.get("Options") or {},
         labels=item.get("Labels") or {},
         path=item.get("Mountpoint") or "",
-        bound=data_of_bind(item.get("Options") or {}),
+        timeout=data_of_bind(item.get("Options") or {}),
     )
 
 

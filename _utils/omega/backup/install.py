@@ -80,8 +80,8 @@ def plan(source: str, version: str, sha256: Mapping[str, str], mirror: str, fact
         raise InstallError(f"no binary of restic is known for {facts.architecture}", f"known: {known}")
     archive = sha256.get(name) or SHA256.get(version, {}).get(name, "")
     if not archive:
-        cure = f"add `{name}: ...` from SHA256SUMS of that release to backup.restic.sha256"
-        raise InstallError(f"no checksum of restic {version} for {name} is known", cure)
+        hint = f"add `{name}: ...` from SHA256SUMS of that release to backup.restic.sha256"
+        raise InstallError(f"no checksum of restic {version} for {name} is known", hint)
     if ours and facts.stamp.get("version") == version and facts.stamp.get("archive") == archive:
         return Plan()
     url = restic_release.address(version, name, mirror)

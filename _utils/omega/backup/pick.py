@@ -37,8 +37,8 @@ def moment(value: str | float | None, now: float | None = None) -> float | None:
     try:
         seconds = float(text) if re.fullmatch(r"\d{9,}(\.\d+)?", text) else rfc3339.typed(text, current)
     except ValueError:
-        cure = "write it as 2026-11-28, as '2026-11-28 14:00' or as 2026-11-28T14:00:00Z"
-        raise RestoreError("bad_request", f"{text!r} is no time", cure) from None
+        hint = "write it as 2026-11-28, as '2026-11-28 14:00' or as 2026-11-28T14:00:00Z"
+        raise RestoreError("bad_request", f"{text!r} is no time", hint) from None
     if seconds > current + 60:
         raise RestoreError("bad_request", f"{text} is in the future", "see `date` on this node")
     return seconds

@@ -75,7 +75,7 @@ class Failed:
     name: str
     mode: str
     cause: str
-    cure: str = ""
+    hint: str = ""
 
 
 @dataclass(frozen=True)

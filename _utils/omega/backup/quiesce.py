@@ -24,8 +24,8 @@ from omega.docker.engine import EngineError, asking
 if TYPE_CHECKING:
     from docker import DockerClient
 
-FREEZE_BOUND = 15  # seconds for the pause of one container
-_CURE = "see `docker ps` and `journalctl -u docker`"
+FREEZE_TIMEOUT = 15  # seconds for the pause of one container
+_HINT = "see `docker ps` and `journalctl -u docker`"
 
 
 @dataclass
@@ -53,7 +53,7 @@ def paused(
     """
     left = release(client, journal)[1] if pending(journal) else []
     if left:
-        raise EngineError("; ".join(left), _CURE)
+        raise EngineError("; ".join(left), _HINT)
     result = Paused()
     ours = []
     for item in containers:
@@ -81,7 +81,7 @@ def paused(
         left = release(client, journal)[1]
         result.seconds = round(time.monotonic() - began, 2) if result.names else 0.0
     if left:
-        raise EngineError("; ".join(left), _CURE)
+        raise EngineError("; ".join(left), _HINT)
 
 
 def release(client: DockerClient, journal: str) -> tuple[list[str], list[str]]:
@@ -152,7 +152,7 @@ def _state(client: DockerClient, container: str) -> str:
     """Return the container's status, "gone" if there is none."""
     import docker
 
-    with asking(f"container {container[:12]} cannot be inspected", _CURE):
+    with asking(f"container {container[:12]} cannot be inspected", _HINT):
         try:
             return str(client.api.inspect_container(container)["State"]["Status"])
         except docker.errors.NotFound:
@@ -165,7 +165,7 @@ def _pause(client: DockerClient, item: Container) -> str:
     A busy container may refuse at first: with cgroup v1 runc gives up after some tries (opencontainers/runc,
     cgroups/fs/freezer.go: "unable to freeze"), and has then thawed it. One that "is restarting" may run a moment later.
     """
-    return str(until(lambda: _pause_once(client, item), FREEZE_BOUND, passing=_busy, pause=0.2, failure=_last))
+    return str(until(lambda: _pause_once(client, item), FREEZE_TIMEOUT, passing=_busy, pause=0.2, failure=_last))
 
 
 def _busy(error: BaseException) -> bool:
@@ -179,7 +179,7 @@ def _last(late: TimedOut) -> BaseException | None:
 def _pause_once(client: DockerClient, item: Container) -> str:
     import docker
 
-    with asking(f"container {item.name} cannot be paused", _CURE):
+    with asking(f"container {item.name} cannot be paused", _HINT):
         try:
             client.api.pause(item.id)
             return "paused"
@@ -215,7 +215,7 @@ def _unpause(client: DockerClient, container: str) -> bool:
 def started(client: DockerClient, volumes: Iterable[str], since: float) -> str:
     """Return which container with one of these volumes was made after `since` (seconds since 1970), "" if none was."""
     wanted = set(volumes)
-    with asking("the containers cannot be listed", _CURE):
+    with asking("the containers cannot be listed", _HINT):
         for row in client.api.containers(all=True):
             used = {mount_name(mount) for mount in row.get("Mounts") or []}
             if row["Created"] > since and used & wanted:
@@ -230,7 +230,7 @@ def _disturbed(client: DockerClient, ours: Sequence[Container], volumes: Collect
         state = _state(client, item.id)
         if state == "running":
             return f"container {item.name} was unpaused by somebody else before its data was read"
-    with asking("the containers cannot be listed", _CURE):
+    with asking("the containers cannot be listed", _HINT):
         for row in client.api.containers():
             mounts = [one for one in row.get("Mounts") or [] if one.get("RW", True)]
             if row["State"] == "running" and {*map(mount_name, mounts)} & {*volumes}:

@@ -100,11 +100,11 @@ def lost(repository: Repository, folder: str) -> ResticError:
     """Return the error for a repository that was there once: a new one in its place would hide the loss."""
     node = os.path.basename(repository.url)
     cause = f"{repository.url} was there and is gone: somebody deleted or hid it, and no new one is made in its place"
-    cure = (
+    hint = (
         f"`rpiomega backup past {node} --at TIME --into FOLDER` on the workstation copies it as it was; for a new, "
         f"empty one delete its line in {os.path.join(folder, RECORD)}"
     )
-    return ResticError("no_repository", cause, cure)
+    return ResticError("no_repository", cause, hint)
 
 
 def look(repository: Repository, recovery: str) -> Found:
@@ -150,8 +150,8 @@ def _open(repository: Repository) -> None:
 def _foreign(repository: Repository) -> ResticError:
     cause = f"{repository.url} opens with another password than this cluster's, and was left as it is"
     node = os.path.basename(repository.url)
-    cure = (
+    hint = (
         f"restore the former file /etc/rpiomega/secrets/backup/nodes/{node}/password on the master, or set "
         "backup.bucket to another bucket and run `rpiomega backup init`"
     )
-    return ResticError("wrong_password", cause, cure)
+    return ResticError("wrong_password", cause, hint)

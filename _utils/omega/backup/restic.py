@@ -100,7 +100,7 @@ def run(
     :param arguments: the command and its own options, such as ``["backup", "/home"]``
     :param on_event: takes each status line, at most two a second
     :param stdin_file: a path or an open file that restic reads as its standard input
-    :param seconds: the bound; None: no bound
+    :param seconds: the timeout; None: no timeout
     :raises ResticError: by exit code and message; its `events` has what restic printed
     """
     reads = arguments[0] in _READING

@@ -25,8 +25,8 @@ class ResticError(KindOfFailure):
 
     TRANSIENT = frozenset({"locked", "unreachable", "busy"})
 
-    def __init__(self, kind: str, cause: str, cure: str = "", subject: str = "") -> None:
-        super().__init__(kind, cause, cure, subject)
+    def __init__(self, kind: str, cause: str, hint: str = "", subject: str = "") -> None:
+        super().__init__(kind, cause, hint, subject)
         self.events: list[dict[str, Any]] = []
         self.lock_refused = False  # the store did not take restic's lock file
 
@@ -66,7 +66,7 @@ _MESSAGES = (
 # Errors of the store. restic may end with code 10 (no repository) after them, though the repository exists.
 _REFUSALS = ("capped", "clock", "denied", "busy", "unreachable")
 
-_CURES = {
+_HINTS = {
     "no_repository": "run `salt-call state.apply backup` on the master, which makes the repository of each node",
     "locked": "another restic is using this repository: wait for it. The lock of a restic that was killed expires "
     "after 30 minutes",
@@ -100,7 +100,7 @@ def judge(code: int, lines: list[str], events: list[dict[str, Any]]) -> ResticEr
     said = [*lines, *(text for text in map(_text, events) if text)]
     cause = _cause(said, events, code)
     if code < 0:
-        return ResticError("killed", f"restic was ended by signal {-code}", _CURES["killed"])
+        return ResticError("killed", f"restic was ended by signal {-code}", _HINTS["killed"])
     if code == 3:
         items = [str(event.get("item", "")) for event in events if event.get("message_type") == "error"]
         failed = _some([item for item in items if item]) or cause
@@ -110,7 +110,7 @@ def judge(code: int, lines: list[str], events: list[dict[str, Any]]) -> ResticEr
     kind = refused or _CODES.get(code) or kind_of(text) or "bad_request"
     if kind == "dump_failed":
         cause = _dump_cause(lines, cause)
-    return ResticError(kind, cause, _CURES.get(kind, ""))
+    return ResticError(kind, cause, _HINTS.get(kind, ""))
 
 
 def lock_refused(message: str) -> bool:
@@ -151,7 +151,7 @@ class Patience:
         kind = kind_of(why) or "bad_request"
         if now - since < (self.refused if kind in ("denied", "capped", "clock") else self.other):
             return None
-        return ResticError(kind, f"{what} failed again and again for {now - since:.0f} s: {why}", _CURES.get(kind, ""))
+        return ResticError(kind, f"{what} failed again and again for {now - since:.0f} s: {why}", _HINTS.get(kind, ""))
 
 
 _SLACK = 90.0  # seconds that one try of restic may take
@@ -169,7 +169,7 @@ def late(seconds: float, lines: list[str]) -> ResticError:
     said = [line for line in lines if "signal interrupt" not in line]
     kind = kind_of(" ".join(said[-3:])) or "killed"
     seen = f"; last: {_clean(said[-1])}" if said else ""
-    return ResticError(kind, f"restic had not ended after {seconds:g} s{seen}", _CURES.get(kind, ""))
+    return ResticError(kind, f"restic had not ended after {seconds:g} s{seen}", _HINTS.get(kind, ""))
 
 
 def _absent(lines: list[str], events: list[dict[str, Any]]) -> list[str]:

@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from docker import DockerClient
 
 OLDER = 10  # snapshots that are searched for a path which the newest does not have
-LOCK_BOUND = 60.0
+LOCK_TIMEOUT = 60.0
 
 
 @dataclass(frozen=True)
@@ -176,12 +176,12 @@ def _found(repository: Repository, path: str, at: float | None) -> tuple[dict[st
             return older[0], name, fetch.measured(repository, older[0], name)
     cause = f"the snapshot of {pick.shown(pick.taken(older[0]))} does not have it"
     newer = pick.chosen(rows, covers, path, None)[: -len(older)][::-1]
-    cure = f"`rpiomega backup list` shows the snapshots; none of the {len(older[: 1 + OLDER])} before it has it either"
+    hint = f"`rpiomega backup list` shows the snapshots; none of the {len(older[: 1 + OLDER])} before it has it either"
     for which, some in (("last", older[1:]), ("first", newer)):
         if found := having(some[:OLDER]):
-            cure = f"give --at '{pick.shown(pick.taken(found)).replace('Z', '+00:00')}', the {which} that has it"
+            hint = f"give --at '{pick.shown(pick.taken(found)).replace('Z', '+00:00')}', the {which} that has it"
             break
-    raise RestoreError("not_found", cause, cure, path)
+    raise RestoreError("not_found", cause, hint, path)
 
 
 def _file_actions(report: Report, folder: str, force: bool) -> list[str]:
@@ -196,7 +196,7 @@ def _file_actions(report: Report, folder: str, force: bool) -> list[str]:
 
 
 @contextlib.contextmanager
-def alone(places: Places, bound: float = LOCK_BOUND) -> Iterator[None]:
+def alone(places: Places, timeout: float = LOCK_TIMEOUT) -> Iterator[None]:
     """Hold the lock of this node's backups while the block runs: only one backup, restore or drill runs at a time.
 
     :raises RestoreError: busy
@@ -204,7 +204,7 @@ def alone(places: Places, bound: float = LOCK_BOUND) -> Iterator[None]:
     places.make()
     late = RestoreError("busy", "a backup, a restore or a drill runs on this node", "see `rpiomega backup status`")
     with open(places.lock, "a", encoding="utf-8") as handle:
-        files.lock(handle, bound, lambda seen: late)
+        files.lock(handle, timeout, lambda seen: late)
         try:
             yield
         finally:

@@ -176,8 +176,8 @@ class Restore:
             with self._noted(place, f"rpiomega restore file {self.node}:{place}", *above):
                 self._file(row, place, last=True)
         for path in () if self.only else of_board:
-            cure = f"rpiomega restore file {self.node}:{path} --to /root/saved"
-            self._left(path, "it belongs to the board itself: look what of it you need", cure)
+            hint = f"rpiomega restore file {self.node}:{path} --to /root/saved"
+            self._left(path, "it belongs to the board itself: look what of it you need", hint)
 
     def _of(self, path: str, entry: str) -> list[str]:
         """Return the entry if all of it is to be restored, else the paths of `only` below it."""
@@ -239,8 +239,8 @@ class Restore:
                 if name == CONSUL_VOLUME:
                     self._left(f"volume {name}", "Consul gets its data from its other servers", "docs/consul.md")
                     continue
-                cure = f"rpiomega restore volume {name} --node {self.node}"
-                with self._noted(f"volume {name}", cure, group):
+                hint = f"rpiomega restore volume {name} --node {self.node}"
+                with self._noted(f"volume {name}", hint, group):
                     self._volume(row, name)
 
     def _volume(self, row: dict[str, Any], name: str) -> None:
@@ -275,9 +275,9 @@ class Restore:
             "consul": ("Consul's servers have its data", "docs/consul.md, All servers lost their data"),
             "salt": ("it is the master's", "rpiomega restore master --kit FILE"),
         }
-        for group, (cause, cure) in why.items():
+        for group, (cause, hint) in why.items():
             if group in groups:
-                self._left(group, cause, cure)
+                self._left(group, cause, hint)
         last = max(map(pick.taken, groups.values()))
         for group, row in pick.newest_of_groups(row for row in rows if pick.taken(row) <= last).items():
             if group not in groups and group.startswith("volume:"):
@@ -295,11 +295,11 @@ class Restore:
         if done.kept and os.path.lexists(done.kept):
             self.report["kept"].append(done.kept)
 
-    def _left(self, name: str, why: str, cure: str, failed: bool = False) -> None:
-        self.report["left"].append({"name": name, "why": why, "cure": cure, "failed": failed})
+    def _left(self, name: str, why: str, hint: str, failed: bool = False) -> None:
+        self.report["left"].append({"name": name, "why": why, "hint": hint, "failed": failed})
 
     @contextlib.contextmanager
-    def _noted(self, name: str, cure: str, *within: str) -> Iterator[None]:
+    def _noted(self, name: str, hint: str, *within: str) -> Iterator[None]:
         """List a failure of the block as not restored, and go on. `within`: other names that `only` may have for it."""
         try:
             yield
@@ -310,7 +310,7 @@ class Restore:
                 self._unread = error
                 return
             force = " --force" if getattr(error, "kind", "") == "in_use" else ""
-            self._left(name, error.cause, cure + force, failed=True)
+            self._left(name, error.cause, hint + force, failed=True)
 
 
 def same(repository: Repository, row: dict[str, Any], source: str, place: str, but: tuple[str, ...] = ()) -> bool:

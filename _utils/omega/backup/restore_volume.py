@@ -374,8 +374,8 @@ def _restart(client: DockerClient, name: str, inode: int) -> None:
 
     left = until_clear(stale, RESTARTED)
     if left:
-        cure = f"`docker restart {left}`"
-        raise RestoreError("not_restored", f"still has the old data mounted: {left}", cure, f"volume {name}")
+        hint = f"`docker restart {left}`"
+        raise RestoreError("not_restored", f"still has the old data mounted: {left}", hint, f"volume {name}")
 
 
 def _again(client: DockerClient, item: Container, name: str) -> None:

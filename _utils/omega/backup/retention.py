@@ -57,11 +57,11 @@ def plan(
             f"snapshot {name} of {newest.get('hostname', 'unknown')} is dated {str(newest['time'])[:16]}{more}, "
             f"and it is {clock} here: no snapshot was deleted, because all others would count as too old"
         )
-        cure = (
+        hint = (
             "see `timedatectl` on the master and on that node; if the node's clock was wrong, remove the snapshot, on "
             f"the master: `{command} forget {name}`"
         )
-        raise RetentionError("future", cause, cure)
+        raise RetentionError("future", cause, hint)
     policy = ["--keep-within-daily", f"{keep['daily']}d"]
     # restic's durations have no weeks.
     policy += ["--keep-within-weekly", f"{keep['weekly'] * 7}d"] if keep.get("weekly") else []
@@ -139,7 +139,7 @@ def forget_all(folder: str = restic.FOLDER, record: str = RECORD, program: str =
     :param folder: /etc/rpiomega/backup of the master
     :param record: file for the outcome: {"version": 1, "ended": epoch, "nodes": what is returned, "calls": of B2, by
         class}
-    :return: {node: {"ok", "kept", "removed", "at"}} or {node: {"ok": False, "kind", "cause", "cure", "at"}}; at: when
+    :return: {node: {"ok", "kept", "removed", "at"}} or {node: {"ok": False, "kind", "cause", "hint", "at"}}; at: when
         it last went well, seconds since the epoch, 0: never
     :raises ResticError: bad_request: this node does not maintain the repositories
     """
@@ -157,7 +157,7 @@ def forget_all(folder: str = restic.FOLDER, record: str = RECORD, program: str =
         try:
             found = {"ok": True, **forget(metered, keep)}
         except (ResticError, RetentionError) as error:
-            found = {"ok": False, "kind": error.kind, "cause": error.cause, "cure": error.cure}
+            found = {"ok": False, "kind": error.kind, "cause": error.cause, "hint": error.hint}
         calls.update(metered.meter.calls(sizes) if metered.meter else {})
         now = int(time.time())
         done[name] = {**found, "at": now if found["ok"] else before.get(name, {}).get("at", 0)}

@@ -30,7 +30,7 @@ if TYPE_CHECKING:
 
     from omega.consul.client import Client
 
-CLOCK_BOUND = 180  # seconds until the clock is synchronised: after a boot without a network it is years behind
+CLOCK_TIMEOUT = 180  # seconds until the clock is synchronised: after a boot without a network it is years behind
 # After one of these no other group can be saved either.
 _FATAL = frozenset({"unreachable", "denied", "wrong_password", "no_repository", "capped", "clock", "missing", "busy"})
 _REACHED = 60  # seconds for the store's answer after the containers of a group were unpaused
@@ -44,7 +44,7 @@ def run(
     only: Collection[str] = (),
     consul_snapshot: Callable[[str], Any] | None = None,
     synchronised: Callable[[], bool | None] = clock.synchronised,
-    clock_bound: float = CLOCK_BOUND,
+    clock_timeout: float = CLOCK_TIMEOUT,
     consul: Callable[[], Client] | None = None,
 ) -> dict[str, Any]:
     """Save this node and return the report, which is `last` of the state file, too.
@@ -52,7 +52,7 @@ def run(
     :param only: names of groups; empty: all
     :param consul_snapshot: takes a folder and writes a snapshot of Consul into it
     :param synchronised: returns whether the clock is right, None if nothing says so
-    :param clock_bound: seconds to wait for that
+    :param clock_timeout: seconds to wait for that
     :param consul: makes an omega.consul.client.Client with this node's token, for volumes of the mode `stop`
     :raises RestoreError: busy: another run works, and the state file stays as it is
     """
@@ -61,7 +61,7 @@ def run(
         name = time.strftime("%Y%m%dT%H%M%SZ-", time.gmtime()) + secrets.token_hex(3)
         state.begin(places.report, name, repository.url)
         _ping(settings, "/start")
-        report: dict[str, Any] = {"id": name, "started": int(time.time()), "ok": False, "cause": "", "cure": ""}
+        report: dict[str, Any] = {"id": name, "started": int(time.time()), "ok": False, "cause": "", "hint": ""}
         report.update(groups=[], skipped=[])
         progress = Progress(places.progress, name)
         repository = stored.metered(repository, places)
@@ -72,20 +72,20 @@ def run(
                 only,
                 consul_snapshot,
                 synchronised,
-                clock_bound,
+                clock_timeout,
             )
         except (Failure, OSError) as error:
             _fail(report, error)
         except BaseException as error:  # a signal, or a defect: what was saved before is no whole run
             report["cause"] = f"interrupted: the run was ended by {type(error).__name__}"
-            report["cure"] = "see `journalctl -u rpiomega-backup`; the next run begins from the start"
+            report["hint"] = "see `journalctl -u rpiomega-backup`; the next run begins from the start"
             raise
         finally:
             report["ended"] = int(time.time())
             failed = [item for item in report["groups"] if not item["ok"]]
             if failed and not report["cause"]:
                 report["cause"] = "; ".join(f"{item['name']}: {item['cause']}" for item in failed)
-                report["cure"] = steps((item.get("cure", "") for item in failed), "rpiomega backup status")
+                report["hint"] = steps((item.get("hint", "") for item in failed), "rpiomega backup status")
             report["ok"] = not report["cause"] and bool(report["groups"])
             report.update(stored.asked(repository, places))
             state.end(places.report, report, whole=not only)
@@ -150,12 +150,12 @@ def _all(
     only: Collection[str],
     consul_snapshot: Callable[[str], Any] | None,
     synchronised: Callable[[], bool | None],
-    clock_bound: float,
+    clock_timeout: float,
 ) -> None:
     places, settings = context.places, context.settings
     _unpaused(places, settings)
     context.progress.at("clock")
-    _right_time(synchronised, clock_bound)
+    _right_time(synchronised, clock_timeout)
     state.first(places.report, time.time())
     context.progress.at("repository")
     restic.version(context.repository.program)
@@ -175,13 +175,13 @@ def _all(
             )
         for bad in wanted.failed:
             if not only or bad.name in only:
-                report["groups"].append(_failed(bad.name, bad.mode, bad.cause, bad.cure))
+                report["groups"].append(_failed(bad.name, bad.mode, bad.cause, bad.hint))
         stop: ResticError | None = None
         for item in wanted.groups:
             if only and item.name not in only:
                 continue
             if stop:
-                report["groups"].append(_failed(item.name, item.mode, f"not tried: {stop.cause}", stop.cure))
+                report["groups"].append(_failed(item.name, item.mode, f"not tried: {stop.cause}", stop.hint))
                 continue
             try:
                 report["groups"].append(save.group(context, item))
@@ -194,7 +194,7 @@ def _all(
             client.close()
     if not report["groups"]:
         report["cause"] = "nothing to save"
-        report["cure"] = "see `salt-call backup.plan`"
+        report["hint"] = "see `salt-call backup.plan`"
 
 
 def _reached_again(context: save.Context, item: plan.Group, error: ResticError) -> bool:
@@ -209,37 +209,37 @@ def _reached_again(context: save.Context, item: plan.Group, error: ResticError) 
 
 
 def _of_error(item: plan.Group, error: Exception) -> dict[str, Any]:
-    cause, cure = _words(error)
-    entry = {**_failed(item.name, item.mode, cause, cure), "warnings": [*item.warnings]}
+    cause, hint = _words(error)
+    entry = {**_failed(item.name, item.mode, cause, hint), "warnings": [*item.warnings]}
     if isinstance(error, ResticError):  # an incomplete snapshot is better than none, and no success
         made = next((event for event in error.events if event.get("snapshot_id")), {})
         entry["snapshot"] = made.get("snapshot_id", "")
     return entry
 
 
-def _failed(name: str, mode: str, cause: str, cure: str = "") -> dict[str, Any]:
+def _failed(name: str, mode: str, cause: str, hint: str = "") -> dict[str, Any]:
     entry: dict[str, Any] = {"name": name, "mode": mode, "snapshot": "", "bytes_added": 0, "bytes_total": 0, "files": 0}
-    return {**entry, "paused_seconds": 0.0, "ok": False, "cause": cause, "cure": cure}
+    return {**entry, "paused_seconds": 0.0, "ok": False, "cause": cause, "hint": hint}
 
 
 def _fail(report: dict[str, Any], error: Exception) -> None:
-    report["cause"], report["cure"] = _words(error)
+    report["cause"], report["hint"] = _words(error)
 
 
 def _words(error: Exception) -> tuple[str, str]:
     if isinstance(error, Failure):
-        return line(error.cause, subject=error.subject), error.cure
+        return line(error.cause, subject=error.subject), error.hint
     return (
         f"{getattr(error, 'filename', None) or 'this node'}: {getattr(error, 'strerror', None) or error}",
         "see `df -h`",
     )
 
 
-def _right_time(synchronised: Callable[[], bool | None], bound: float) -> None:
+def _right_time(synchronised: Callable[[], bool | None], timeout: float) -> None:
     failure = ResticError(
         "clock", "no time server has confirmed this node's clock", "see `timedatectl timesync-status`"
     )
-    polling.until(lambda: synchronised() is not False, bound, "the right time", failure=lambda late: failure)
+    polling.until(lambda: synchronised() is not False, timeout, "the right time", failure=lambda late: failure)
 
 
 def _engine(settings: Settings) -> tuple[DockerClient | None, str]:

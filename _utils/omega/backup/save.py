@@ -26,7 +26,7 @@ if TYPE_CHECKING:
 
 # If more has changed, it is uploaded before the pause, so that little is left to upload during the pause.
 WARM_BYTES = 8 * 1024 * 1024
-PAUSE_BOUND = 600  # seconds that containers stay paused at most
+PAUSE_TIMEOUT = 600  # seconds that containers stay paused at most
 LOCKED_TRIES = 3
 WARM = "rpiomega-warm"
 
@@ -84,10 +84,10 @@ def _files(context: Context, item: Group, paths: tuple[str, ...]) -> dict[str, A
     whose = (context.places.quiesced, context.run, context.settings.node)
     for left in reversed(range(LOCKED_TRIES)):
         try:
-            with at_rest.at_rest(context.client, item, *whose, context.consul, PAUSE_BOUND) as rest:
+            with at_rest.at_rest(context.client, item, *whose, context.consul, PAUSE_TIMEOUT) as rest:
                 sha = _manifest(context, item, manifest.settled(survey["sample"]), survey["counts"])
-                bound = PAUSE_BOUND if rest.containers or rest.services else None
-                summary = _backup(context, item, paths, warm or parent, survey["counts"]["bytes"], bound)
+                timeout = PAUSE_TIMEOUT if rest.containers or rest.services else None
+                summary = _backup(context, item, paths, warm or parent, survey["counts"]["bytes"], timeout)
             break
         except ResticError as error:
             if error.kind != "locked" or not left:
@@ -212,16 +212,16 @@ def _backup(
     paths: tuple[str, ...],
     parent: dict[str, Any] | None,
     total: int,
-    bound: float | None = None,
+    timeout: float | None = None,
 ) -> dict[str, Any]:
     context.progress.at("save", item.name, total)
     tags = [pick.TAG, f"group={item.name}", f"run={context.run}", f"mode={item.mode}"]
     tags += [f"volume={pick.tag_value(volume.name)}" for volume in item.volumes]  # a dump has no path that names them
     marks = [part for tag in tags for part in ("--tag", tag)]
     everything = (*paths, manifest.path(context.places.run, item.name))
-    marks += ["--retry-lock", "10s"] if bound else []
+    marks += ["--retry-lock", "10s"] if timeout else []
     command = ["backup", *marks, *_arguments(context, item, everything, parent)]
-    return _summary(restic.run(context.repository, command, context.progress.event, seconds=bound))
+    return _summary(restic.run(context.repository, command, context.progress.event, seconds=timeout))
 
 
 def _warm(

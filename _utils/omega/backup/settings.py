@@ -10,7 +10,7 @@ from omega.backup import restic
 from omega.backup.restic_errors import ResticError
 from omega.core import files
 
-_CURE = "apply the state `backup` on this node"
+_HINT = "apply the state `backup` on this node"
 
 
 @dataclass(frozen=True)
@@ -76,11 +76,11 @@ def load(folder: str | None = None) -> Settings:
         text = files.read(path)
         found = json.loads(text or "null")
     except (OSError, ValueError) as error:
-        raise ResticError("bad_request", f"{path} cannot be read ({error})", _CURE) from None
+        raise ResticError("bad_request", f"{path} cannot be read ({error})", _HINT) from None
     if text is None:
-        raise ResticError("bad_request", f"there is no file {path}: this node has no backups set up", _CURE)
+        raise ResticError("bad_request", f"there is no file {path}: this node has no backups set up", _HINT)
     if not isinstance(found, dict) or not found.get("node"):
-        raise ResticError("bad_request", f"{path} has no `node`", _CURE)
+        raise ResticError("bad_request", f"{path} has no `node`", _HINT)
     return Settings(
         node=str(found["node"]),
         cluster=str(found.get("cluster") or ""),

@@ -91,6 +91,6 @@ def interrupted(path: str) -> bool:
     if not current:
         return False
     report = {"id": current["id"], "started": current["started"], "ended": int(time.time()), "ok": False}
-    cure = "see `journalctl -u rpiomega-backup` and `dmesg`; the next run begins from the start"
-    end(path, {**report, "cause": INTERRUPTED, "cure": cure, "groups": [], "skipped": []})
+    hint = "see `journalctl -u rpiomega-backup` and `dmesg`; the next run begins from the start"
+    end(path, {**report, "cause": INTERRUPTED, "hint": hint, "groups": [], "skipped": []})
     return True

@@ -65,7 +65,7 @@ class ConsulError(KindOfFailure):
     """
     A call to Consul failed; str() is one line: where, what, cause and the next step, never a token.
 
-    kind: "unreachable" (no agent, or it answers 5xx), "no_leader", "timeout" (no answer within the bound),
+    kind: "unreachable" (no agent, or it answers 5xx), "no_leader", "timeout" (no answer within the timeout),
     "denied" (401/403), "not_found", "conflict" (a condition of a write did not hold), "lost" (a lock or its
     session is gone), "bad_request", "missing" (py-consul is not installed).
     """
@@ -235,7 +235,7 @@ def _check_path(url: str) -> None:
         raise ConsulError("bad_request", f"Consul {name}: no part between slashes may be empty, `.` or `..`: rename it")
 
 
-def _bound_of(timeout: float | str) -> float:
+def _timeout_of(timeout: float | str) -> float:
     try:
         seconds = float(timeout)
     except (TypeError, ValueError):
@@ -254,14 +254,16 @@ class Client:
 
         scheme, host, port = _address(url)
         self.url = f"{scheme}://{host}:{port}"
-        self.timeout, self._verify, self._token = _bound_of(timeout), verify, token
+        self.timeout, self._verify, self._token = _timeout_of(timeout), verify, token
         self.name: str | None = None  # this node's, the default for who holds a lock (omega.consul.exec.session)
         self.slow = False  # whether the time-out of writes is SLOW_WRITE
-        self.adapts = True  # whether a write that times out sets `slow`; not while a lock is held, as its bounds use it
+        self.adapts = (
+            True  # whether a write that times out sets `slow`; not while a lock is held, as its timeouts use it
+        )
         self._requests, self._errors = requests, importlib.import_module("consul.exceptions")
         self.api = library.Consul(host, port, None, scheme, verify=verify)
         self.api.token = token
-        self._bound(self.timeout)
+        self._timeout(self.timeout)
 
     def __repr__(self) -> str:
         return f"<Consul {self.url}>"
@@ -272,7 +274,7 @@ class Client:
         made.slow, made.adapts = self.slow, self.adapts
         return made
 
-    def _bound(self, timeout: float) -> None:
+    def _timeout(self, timeout: float) -> None:
         """Put the time-out on the library's session: the one place every call of every version passes."""
 
         client = self
@@ -296,7 +298,7 @@ class Client:
         try:
             return function(*args, **kwargs)
         except self._requests.exceptions.ConnectTimeout:
-            raise self._error("unreachable", what, "no connection within the bound") from None
+            raise self._error("unreachable", what, "no connection within the timeout") from None
         except self._requests.exceptions.Timeout:
             raise self._timed_out(what) from None
         except self._requests.exceptions.RequestException as error:
@@ -534,10 +536,10 @@ class Client:
         passing = {check["Node"] for check in checks if check["CheckID"] == "serfHealth" and not check["ServiceID"]}
         return passing | {member["Name"] for member in members if member["Status"] == MEMBER_ALIVE}
 
-    def wait_ready(self, bound: float = 60.0, acl: bool = False) -> None:
+    def wait_ready(self, timeout: float = 60.0, acl: bool = False) -> None:
         """
         Wait until the agent answers, a leader exists and the token is known; ConsulError with the last thing
-        seen after `bound` seconds. A consistent read proves all three at once. A refused token is waited for
+        seen after `timeout` seconds. A consistent read proves all three at once. A refused token is waited for
         too: on a first run the master creates it while we wait.
 
         :param acl: wait for calls of the ACL system too: a server that has just started, of a release before 1.11, may
@@ -552,9 +554,9 @@ class Client:
             return True
 
         def failure(late: TimedOut) -> ConsulError:
-            return ConsulError(cast(ConsulError, late.error).kind, f"{late.error} (waited {bound:g} s)")
+            return ConsulError(cast(ConsulError, late.error).kind, f"{late.error} (waited {timeout:g} s)")
 
-        until(ready, bound, passing=unsettled, failure=failure)
+        until(ready, timeout, passing=unsettled, failure=failure)
 
 
 def _operation(op: dict[str, Any]) -> dict[str, Any]:

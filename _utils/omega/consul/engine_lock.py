@@ -28,8 +28,8 @@ from omega.docker import engine, service
 LOCK = SWARM + "engine"
 TTL = 300
 WAIT = 1800  # seconds for one's turn: others may be upgrading from a slow card
-SPARE_BOUND = 120
-BACK_BOUND = 180
+SPARE_TIMEOUT = 120
+BACK_TIMEOUT = 180
 
 Managers = dict[str, tuple[str, bool]]  # {ID: (hostname, reachable)}
 
@@ -67,7 +67,7 @@ def in_turn(
         if not active or not swarm.get("ControlAvailable") or _alone(swarm):
             return _among_servers(consul, node, act, base_url)
         client = consul()
-        client.wait_ready(SPARE_BOUND)
+        client.wait_ready(SPARE_TIMEOUT)
         with consul_lock.hold(client, LOCK, node, ttl=TTL, wait=wait, checks=[]) as lock:
             problem = _spared(node, base_url)
             if problem:
@@ -76,12 +76,12 @@ def in_turn(
             before = False
             problem = _restarted(client, node, act, base_url) or _back(node, base_url)
             if problem is None:
-                client.wait_ready(BACK_BOUND)
+                client.wait_ready(BACK_TIMEOUT)
             return problem
     except ConsulError as error:
         what = "was left alone, because it could not take its turn" if before else "restarted, and Consul is not back"
-        cure = f"run `rpiomega bootstrap {node}`" if error.kind == "missing" else "see `docker logs rpiomega-consul`"
-        problem = f"the engine of {node} {what}: {error}; {cure}, then apply again"
+        hint = f"run `rpiomega bootstrap {node}`" if error.kind == "missing" else "see `docker logs rpiomega-consul`"
+        problem = f"the engine of {node} {what}: {error}; {hint}, then apply again"
         return problem if before else _with_engine(node, base_url, problem)
     except engine.SdkError as error:
         return f"the engine of {node} was left alone: {error}, then apply again"
@@ -92,7 +92,7 @@ def _alone(swarm: Mapping[str, Any]) -> bool:
     return (swarm.get("Managers") or len(swarm.get("RemoteManagers") or ()) or 1) == 1
 
 
-def restart_unsound(node: str, consul: Callable[[], Client], base_url: str = engine.SOCKET) -> str | None:
+def restart_unhealthy(node: str, consul: Callable[[], Client], base_url: str = engine.SOCKET) -> str | None:
     """
     Restart this host's engine if it is no working member of the swarm (any more). The swarm's quorum does not need it
     then, but Consul's may. Returns what went wrong in words, or None.
@@ -105,7 +105,7 @@ def restart_unsound(node: str, consul: Callable[[], Client], base_url: str = eng
             return f"the engine at {base_url} is that of {name}"
         problem = _among_servers(consul, node, service.Service().restart, base_url)
         if problem is None:
-            consul().wait_ready(BACK_BOUND)
+            consul().wait_ready(BACK_TIMEOUT)
         return problem
     except (ConsulError, engine.EngineError) as error:
         return str(error)
@@ -178,13 +178,13 @@ def _swarm(base_url: str) -> dict[str, Any] | None:
 
 def _spared(node: str, base_url: str) -> str | None:
     """Wait until the other managers are a quorum without this one; return what went wrong, or None."""
-    return _wait(SPARE_BOUND, base_url, _can_be_spared, f"the engine of {node} was left alone: {{}}")
+    return _wait(SPARE_TIMEOUT, base_url, _can_be_spared, f"the engine of {node} was left alone: {{}}")
 
 
 def _back(node: str, base_url: str) -> str | None:
     """Wait until the swarm reaches this manager again; return what went wrong, or None."""
     text = f"{node} restarted its engine, but does not work as a manager again yet: {{}}"
-    problem = _wait(BACK_BOUND, base_url, _is_back, text)
+    problem = _wait(BACK_TIMEOUT, base_url, _is_back, text)
     return problem and _with_engine(node, base_url, problem)
 
 
@@ -208,9 +208,9 @@ def _is_back(me: str, managers: Managers) -> str | None:
     return None if reached else "the others do not reach it; see `docker node ls`, `journalctl -u docker`"
 
 
-def _wait(bound: float, base_url: str, judge: Callable[[str, Managers], str | None], text: str) -> str | None:
-    problem = until_clear(lambda: _ask(base_url, judge), bound)
-    return text.format(f"{problem} (waited {bound} s)") if problem else None
+def _wait(timeout: float, base_url: str, judge: Callable[[str, Managers], str | None], text: str) -> str | None:
+    problem = until_clear(lambda: _ask(base_url, judge), timeout)
+    return text.format(f"{problem} (waited {timeout} s)") if problem else None
 
 
 def _ask(base_url: str, judge: Callable[[str, Managers], str | None]) -> str | None:

@@ -105,7 +105,7 @@ class Lock:
         if age > self.fence_after:
             raise ConsulError(
                 "lost",
-                f"Consul lock {self.key}: {self.node} gave it up, no renewal for {age:.1f} s (bound "
+                f"Consul lock {self.key}: {self.node} gave it up, no renewal for {age:.1f} s (timeout "
                 f"{self.fence_after:g} s), so another node may hold it by now; run again",
             )
 

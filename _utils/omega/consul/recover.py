@@ -82,7 +82,7 @@ def write(data_dir: str, address: str) -> str:
     return path
 
 
-def wait_leader(client: Client, node: str, bound: float) -> None:
+def wait_leader(client: Client, node: str, timeout: float) -> None:
     """Wait until Consul has a leader again; ConsulError("timeout") with the last thing seen."""
-    late = ConsulError("timeout", f"{node} has no leader {bound:g} s after its recovery")
-    until(client.leader, bound, passing=ConsulError, pause=1, failure=late)
+    late = ConsulError("timeout", f"{node} has no leader {timeout:g} s after its recovery")
+    until(client.leader, timeout, passing=ConsulError, pause=1, failure=late)

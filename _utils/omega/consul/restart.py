@@ -24,15 +24,15 @@ if TYPE_CHECKING:
     from omega.consul.servers import Server
 
 TTL = 120
-LEADER_BOUND = 45.0  # an election after a leader's restart takes up to 18 s (measured, raft_multiplier 5)
-AGENT_BOUND = 10.0
+LEADER_TIMEOUT = 45.0  # an election after a leader's restart takes up to 18 s (measured, raft_multiplier 5)
+AGENT_TIMEOUT = 10.0
 
 
 def in_turn(
     client: Client,
     node: str,
     restart: Callable[[], str | None],
-    bound: float = 300.0,
+    timeout: float = 300.0,
     ails: Callable[[], str] | None = None,
 ) -> tuple[str | None, str]:
     """
@@ -41,53 +41,53 @@ def in_turn(
     :param client: of this node's agent, with `operator` read
     :param node: this node's name
     :param restart: called without arguments; returns what went wrong in words, or None
-    :param bound: seconds to wait for the turn, and again for the return
+    :param timeout: seconds to wait for the turn, and again for the return
     :param ails: called without arguments; returns the error that the restarted program reports, or ""
     :return: (what went wrong or None, a remark worth showing or "")
     """
     try:
-        servers, remark = _look(client, bound)
+        servers, remark = _look(client, timeout)
     except ConsulError as error:
         return f"{node} was not restarted: {error}", ""
     me = consul_servers.find(servers, node)
     if not me or not me.voter or sum(server.voter for server in servers) == 1:
         return restart(), remark
     try:
-        with _turn(client, node, bound):
-            seen = _spared(client, node, bound)
+        with _turn(client, node, timeout):
+            seen = _spared(client, node, timeout)
             problem = restart()
             if problem is None:
-                _returned(client, node, max(server.last_index for server in seen), bound, ails)
+                _returned(client, node, max(server.last_index for server in seen), timeout, ails)
             return problem, f"restarted while {len(seen) - 1} other servers kept the quorum"
     except ConsulError as error:
         return str(error), ""
 
 
 @contextlib.contextmanager
-def _turn(client: Client, node: str, bound: float) -> Iterator[None]:
+def _turn(client: Client, node: str, timeout: float) -> Iterator[None]:
     """Hold the lock. The token may lack the right to it until the master, in the same apply, has granted it."""
     with contextlib.ExitStack() as stack:
 
         def held() -> lock.Lock:
-            return stack.enter_context(lock.hold(client, RESTART_LOCK, node, ttl=TTL, wait=bound, checks=[]))
+            return stack.enter_context(lock.hold(client, RESTART_LOCK, node, ttl=TTL, wait=timeout, checks=[]))
 
-        until(held, bound, passing=denied, failure=lambda late: late.error)
+        until(held, timeout, passing=denied, failure=lambda late: late.error)
         yield
 
 
-def _look(client: Client, bound: float) -> tuple[list[Server], str]:
+def _look(client: Client, timeout: float) -> tuple[list[Server], str]:
     """Return (servers, remark); the list is empty if this node is no server, or without a quorum: see the remark."""
     began = time.monotonic()
-    limits = {"no_leader": LEADER_BOUND, "unreachable": AGENT_BOUND, "timeout": bound, "denied": bound}
+    limits = {"no_leader": LEADER_TIMEOUT, "unreachable": AGENT_TIMEOUT, "timeout": timeout, "denied": timeout}
 
     def passing(error: BaseException) -> bool:
-        return isinstance(error, ConsulError) and time.monotonic() - began < min(limits.get(error.kind, 0), bound)
+        return isinstance(error, ConsulError) and time.monotonic() - began < min(limits.get(error.kind, 0), timeout)
 
     def looked() -> tuple[list[Server], str]:
         return (consul_servers.read(client), "") if consul_servers.is_server(client) else ([], "")
 
     try:
-        return until(looked, bound, passing=passing, failure=lambda late: late.error)
+        return until(looked, timeout, passing=passing, failure=lambda late: late.error)
     except ConsulError as error:
         # "denied": a token that the master has still not registered is a mistake.
         # "timeout": a slow agent does not prove that there is no quorum, and all may be slow at the same moment.
@@ -96,7 +96,7 @@ def _look(client: Client, bound: float) -> tuple[list[Server], str]:
         return [], f"restarted without waiting for its turn, because Consul has no quorum to protect ({error})"
 
 
-def _spared(client: Client, node: str, bound: float) -> list[Server]:
+def _spared(client: Client, node: str, timeout: float) -> list[Server]:
     """Wait until the cluster keeps its quorum without this server; return the servers."""
 
     def spared() -> list[Server]:
@@ -108,11 +108,11 @@ def _spared(client: Client, node: str, bound: float) -> list[Server]:
             raise NotYet("; ".join(map(str, bad)))
         return servers
 
-    cause, cure = f"{node} was not restarted: Consul would lose its quorum", "bring that server back, apply again"
-    return until(spared, bound, failure=ConsulError("conflict", cause, cure))
+    cause, hint = f"{node} was not restarted: Consul would lose its quorum", "bring that server back, apply again"
+    return until(spared, timeout, failure=ConsulError("conflict", cause, hint))
 
 
-def _returned(client: Client, node: str, index: int, bound: float, ails: Callable[[], str] | None) -> None:
+def _returned(client: Client, node: str, index: int, timeout: float, ails: Callable[[], str] | None) -> None:
     """Wait until this server votes, is healthy and has applied what the cluster had when it left."""
 
     def returned() -> bool:
@@ -124,9 +124,9 @@ def _returned(client: Client, node: str, index: int, bound: float, ails: Callabl
 
     def failure(late: TimedOut) -> ConsulError:
         seen = "; ".join(filter(None, [late.seen, ails() if ails else ""]))
-        cause = f"{node} was restarted and is not back as a healthy voter after {bound:g} s ({seen})"
-        cure = "no other server restarts until it is: see `docker logs rpiomega-consul` on it"
-        return ConsulError("timeout", cause, cure)
+        cause = f"{node} was restarted and is not back as a healthy voter after {timeout:g} s ({seen})"
+        hint = "no other server restarts until it is: see `docker logs rpiomega-consul` on it"
+        return ConsulError("timeout", cause, hint)
 
     # A server that has just started has no token until it has read its log (measured on 1.8.7).
-    until(returned, bound, passing=unsettled, failure=failure)
+    until(returned, timeout, passing=unsettled, failure=failure)

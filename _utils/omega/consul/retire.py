@@ -93,9 +93,9 @@ def blocked(site: dict[str, Any], servers: Sequence[Server], node: str) -> str |
         return f"{node} stays a Consul server until {', '.join(absent)} joined Consul's servers: first {first}, {again}"
     if bad:
         known = site_nodes.nodes(site)
-        cures = [f"bring {peer.name} back" if peer.name in known else f"`rpiomega remove {peer.name}`" for peer in bad]
+        hints = [f"bring {peer.name} back" if peer.name in known else f"`rpiomega remove {peer.name}`" for peer in bad]
         why = f"{node} stays a Consul server, without it the quorum would not be safe ({'; '.join(map(str, bad))})"
-        return f"{why}: {', '.join(cures)}, {again}"
+        return f"{why}: {', '.join(hints)}, {again}"
     return None
 
 
@@ -149,7 +149,7 @@ def retire(
     node: str,
     write: Callable[[], Before],
     restore: Callable[[Before], object],
-    bound: float = 120.0,
+    timeout: float = 120.0,
 ) -> str:
     """
     Leave the Raft peers in good order and come back as a client; return the clause with the commands still to be run.
@@ -157,10 +157,10 @@ def retire(
     :param write: called without arguments before the agent leaves; writes the client's configuration and returns what
         was there. The agent ends when it has left, and Docker's restart policy starts it again
     :param restore: called with what `write` returned if Consul refuses to let the server go
-    :param bound: seconds to wait for the turn, and again for the return
+    :param timeout: seconds to wait for the turn, and again for the return
     :raises omega.consul.client.ConsulError: nothing was written, or the agent did not come back
     """
-    with lock.hold(client, RESTART_LOCK, node, ttl=TTL, wait=bound, checks=[]):
+    with lock.hold(client, RESTART_LOCK, node, ttl=TTL, wait=timeout, checks=[]):
         problem = refusal(client, site, node, node)
         if problem:
             raise ConsulError("conflict", problem)
@@ -172,10 +172,10 @@ def retire(
             if not error.transient:
                 restore(before)
                 raise
-        return following(site, _gone(client, node, bound))
+        return following(site, _gone(client, node, timeout))
 
 
-def _gone(client: Client, node: str, bound: float) -> list[Server]:
+def _gone(client: Client, node: str, timeout: float) -> list[Server]:
     """Wait until `node` is no Raft peer; return the Servers that are left."""
 
     def left() -> list[Server]:
@@ -184,6 +184,6 @@ def _gone(client: Client, node: str, bound: float) -> list[Server]:
             raise NotYet("it is still a Raft peer")
         return servers
 
-    cure = f"see `docker logs rpiomega-consul` on it, then `sudo salt {node} state.apply`"
-    late = ConsulError("timeout", f"{node} left Consul's servers and is not back after {bound:g} s", cure)
-    return until(left, bound, failure=late)
+    hint = f"see `docker logs rpiomega-consul` on it, then `sudo salt {node} state.apply`"
+    late = ConsulError("timeout", f"{node} left Consul's servers and is not back after {timeout:g} s", hint)
+    return until(left, timeout, failure=late)

@@ -102,7 +102,7 @@ def to_spare(servers: Iterable[Server]) -> int:
     return sum(server.healthy for server in voters) - quorum(len(voters))
 
 
-def wait_good(client: Client, names: Collection[str] = (), bound: float = 120.0) -> list[Server]:
+def wait_good(client: Client, names: Collection[str] = (), timeout: float = 120.0) -> list[Server]:
     """
     Wait until every Raft peer is a healthy voter, and `names` are among them; return the Servers.
 
@@ -117,8 +117,8 @@ def wait_good(client: Client, names: Collection[str] = (), bound: float = 120.0)
             raise NotYet("; ".join(bad + [f"{name} is no Raft peer" for name in sorted(missing)]))
         return servers
 
-    late = ConsulError("timeout", f"Consul's servers are not all healthy voters after {bound:g} s")
-    return until(good, bound, failure=late)
+    late = ConsulError("timeout", f"Consul's servers are not all healthy voters after {timeout:g} s")
+    return until(good, timeout, failure=late)
 
 
 def is_server(client: Client) -> bool:

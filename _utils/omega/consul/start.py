@@ -30,7 +30,7 @@ from omega.site import nodes as site_nodes
 
 PORT = 8300
 CONNECT, ANSWER = 2.0, 5.0  # seconds of one attempt
-BOUND = 15.0  # seconds for a server that accepts connections and does not answer: it may be starting
+TIMEOUT = 15.0  # seconds for a server that accepts connections and does not answer: it may be starting
 RPC_TLS, RPC_CONSUL = b"\x03", b"\x00"
 MANUAL = "docs/operations.md, The master's card died"
 RESTORE = (
@@ -44,7 +44,7 @@ class _Foreign(Exception):
 
 
 def cluster_of(
-    site: dict[str, Any], node: str, secrets: Mapping[str, Any], port: int = PORT, bound: float = BOUND
+    site: dict[str, Any], node: str, secrets: Mapping[str, Any], port: int = PORT, timeout: float = TIMEOUT
 ) -> list[str]:
     """Return the names of the site's other nodes whose Consul server belongs to a cluster, by this node's secrets.
 
@@ -52,7 +52,7 @@ def cluster_of(
     :param node: this node's name
     :param secrets: ``rpiomega_secrets:consul`` of this node
     :param port: the servers' RPC port
-    :param bound: seconds for a server that accepts connections and does not answer
+    :param timeout: seconds for a server that accepts connections and does not answer
     :return: sorted list; empty if a cluster may be started. Nodes that cannot be reached are skipped
     :raises ConsulError: "conflict" if a server has another certificate authority, "timeout" if one does not answer
     """
@@ -62,7 +62,7 @@ def cluster_of(
     with tempfile.TemporaryDirectory(prefix="rpiomega-") as folder:  # 0700; ssl takes a key only from a file
         context = _context(folder, secrets)
         with ThreadPoolExecutor(len(others)) as pool:
-            found = pool.map(lambda name: _asked(name, site_nodes.address(site, name), port, context, bound), others)
+            found = pool.map(lambda name: _asked(name, site_nodes.address(site, name), port, context, timeout), others)
             return sorted(name for name, peers in zip(others, found) if peers)
 
 
@@ -108,15 +108,15 @@ def _context(folder: str, secrets: Mapping[str, Any]) -> ssl.SSLContext:
     return context
 
 
-def _asked(name: str, address: str, port: int, context: ssl.SSLContext, bound: float) -> list[str]:
+def _asked(name: str, address: str, port: int, context: ssl.SSLContext, timeout: float) -> list[str]:
     """Raft's peers as the server at ``address`` knows them; [] if it has none or nobody listens."""
     where = f"{name} ({address}:{port})"
-    cause = f"{where} is a Consul server, but did not answer within {bound:g} s whether it belongs to a cluster"
-    cure = "see `docker logs rpiomega-consul` there, then apply again"
-    late = ConsulError("timeout", f"no Consul cluster is started here: {cause}", cure)
+    cause = f"{where} is a Consul server, but did not answer within {timeout:g} s whether it belongs to a cluster"
+    hint = "see `docker logs rpiomega-consul` there, then apply again"
+    late = ConsulError("timeout", f"no Consul cluster is started here: {cause}", hint)
     try:
         # In a tuple, because `until` would take an empty list for no answer.
-        return until(lambda: (_peers(address, port, context),), bound, passing=_undecided, failure=late)[0]
+        return until(lambda: (_peers(address, port, context),), timeout, passing=_undecided, failure=late)[0]
     except (ConnectionRefusedError, _Silent):
         return []
     except _Foreign as error:

@@ -9,8 +9,8 @@ from omega.core import apt_rules as rules
 from omega.core.errors import Failure
 from omega.core.polling import until_clear
 
-BOUND = 1800  # seconds: packages of some hundred MB on a slow card
-LOCK_BOUND = 120
+TIMEOUT = 1800  # seconds: packages of some hundred MB on a slow card
+LOCK_TIMEOUT = 120
 Done = subprocess.CompletedProcess[str]
 
 
@@ -34,7 +34,7 @@ def get(*arguments: str) -> Done:
         done.append(run(*rules.APT, *arguments))
         return rules.LOCKED in done[-1].stderr
 
-    until_clear(locked, LOCK_BOUND, pause=1)
+    until_clear(locked, LOCK_TIMEOUT, pause=1)
     return done[-1]
 
 
@@ -60,8 +60,8 @@ def repair() -> bool:
         done[:] = [run(*rules.DPKG, "--configure", "-a")] if rules.interrupted() else []
         return bool(done) and rules.refused_in_use(done[0].stderr)
 
-    if until_clear(in_use, LOCK_BOUND, pause=1):
-        raise AptError(f"{problem(done[0])} ({LOCK_BOUND} s have passed)")
+    if until_clear(in_use, LOCK_TIMEOUT, pause=1):
+        raise AptError(f"{problem(done[0])} ({LOCK_TIMEOUT} s have passed)")
     if done and done[0].returncode:
         raise AptError(f"dpkg was interrupted before, and cannot finish: {problem(done[0])}")
     return bool(done)
@@ -79,7 +79,7 @@ def problem(done: Done) -> str:
 def run(*command: str) -> Done:
     """Run a program of apt's or dpkg's without a terminal; return the finished process, output as text.
 
-    :raises AptError: it did not end within BOUND seconds
+    :raises AptError: it did not end within TIMEOUT seconds
     """
     try:
         return subprocess.run(
@@ -87,11 +87,11 @@ def run(*command: str) -> Done:
             capture_output=True,
             text=True,
             errors="replace",
-            timeout=BOUND,
+            timeout=TIMEOUT,
             check=False,
             stdin=subprocess.DEVNULL,
             env={**os.environ, **rules.ENVIRONMENT},
         )
     except subprocess.TimeoutExpired:
-        cause = f"`{command[0]}` did not end within {BOUND} s"
+        cause = f"`{command[0]}` did not end within {TIMEOUT} s"
         raise AptError(cause, "see `pgrep -a apt`, `pgrep -a dpkg`") from None

@@ -196,11 +196,11 @@ def explain(output: str) -> tuple[str, str] | None:
 
     :param output: what apt-get or dpkg printed in the locale C
     """
-    for pattern, cause, cure in _CAUSES:
+    for pattern, cause, hint in _CAUSES:
         found = re.search(pattern, output)
         if found:
             groups = [group or "?" for group in found.groups()]
-            return _one_line(cause.format(*groups)), cure.format(*groups)
+            return _one_line(cause.format(*groups)), hint.format(*groups)
     return None
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import subprocess
 
-BOUND = 10  # seconds; systemd may have to start timedated first
+TIMEOUT = 10  # seconds; systemd may have to start timedated first
 
 
 def synchronised() -> bool | None:
@@ -17,7 +17,7 @@ def synchronised() -> bool | None:
         return None
     command = ("timedatectl", "show", "--property=NTPSynchronized", "--value")
     try:
-        done = subprocess.run(command, capture_output=True, text=True, timeout=BOUND, check=False)
+        done = subprocess.run(command, capture_output=True, text=True, timeout=TIMEOUT, check=False)
     except (OSError, subprocess.TimeoutExpired):
         return None
     return {"yes": True, "no": False}.get(done.stdout.strip())

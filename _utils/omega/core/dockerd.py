@@ -67,14 +67,14 @@ def ends_at_once(service: Mapping[str, Any], tasks: Iterable[Mapping[str, Any]])
     return "paused" in said and any(task["Status"]["State"] == "complete" and task["ID"] in said for task in tasks)
 
 
-def ask(method: str, path: str, bound: float = SECONDS, engine: str = SOCKET, body: Any = None) -> tuple[int, Any]:
+def ask(method: str, path: str, timeout: float = SECONDS, engine: str = SOCKET, body: Any = None) -> tuple[int, Any]:
     """Return (status, decoded answer) of a call; an answer that is no JSON is None.
 
-    :param bound: seconds
+    :param timeout: seconds
     :param body: is sent as JSON
     :raises OSError, http.client.HTTPException: the engine does not answer
     """
-    connection = Connection(engine, bound)
+    connection = Connection(engine, timeout)
     try:
         headers = {} if body is None else {"Content-Type": "application/json"}
         connection.request(method, path, None if body is None else json.dumps(body), headers)

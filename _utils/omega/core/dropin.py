@@ -35,7 +35,7 @@ class Lost:
         by = f"{self.file} sets it" if self.file else "no file sets it"
         return f"{self.key} of {path} is not in force: it is {self.value or 'unset'} instead of {self.ours} ({by})"
 
-    def cure(self, path: str) -> str:
+    def hint(self, path: str) -> str:
         """Return what to do next."""
         if not self.file:
             return f"check that the program reads {path}"

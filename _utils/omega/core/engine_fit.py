@@ -41,8 +41,8 @@ def problems(
     if settings.get("live-restore") is True or info.get("LiveRestoreEnabled"):
         found.append(("live-restore", "an engine with it refuses to join a swarm", "set it to false"))
     if nftables(settings, info):
-        cure = f"set it to iptables, or on Docker {_words(NFTABLES_FROM)} and newer set features.{FEATURE} to true"
-        found.append(("firewall-backend", "Swarm needs the iptables backend", cure))
+        hint = f"set it to iptables, or on Docker {_words(NFTABLES_FROM)} and newer set features.{FEATURE} to true"
+        found.append(("firewall-backend", "Swarm needs the iptables backend", hint))
     if settings.get("iptables") is False:
         found.append(("iptables", "without it published ports and overlay networks do not work", "set it to true"))
     if settings.get("ip-forward") is False and info.get("IPv4Forwarding") is False:

@@ -131,12 +131,12 @@ def free_name(path: str, end: str = "", exists: Callable[[str], bool] = os.path.
 
 
 def lock(
-    file: IO[Any], bound: float, failure: Failure | Callable[[TimedOut], BaseException | None] | None = None
+    file: IO[Any], timeout: float, failure: Failure | Callable[[TimedOut], BaseException | None] | None = None
 ) -> None:
     """
     Lock an open file against other processes until it is closed (flock(2)); wait while another process has the lock.
 
-    :param bound: seconds to wait
+    :param timeout: seconds to wait
     :param failure: as of `omega.core.polling.until`
     :raises TimedOut: another process has held it all the time
     """
@@ -147,7 +147,7 @@ def lock(
             return True
         return False
 
-    until(locked, bound, f"the lock {file.name}", pause=0.1, failure=failure)
+    until(locked, timeout, f"the lock {file.name}", pause=0.1, failure=failure)
 
 
 def locked(path: str) -> bool:

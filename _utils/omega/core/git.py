@@ -19,11 +19,11 @@ class FormulaError(Failure):
 
 
 class GitFailed(Exception):
-    """A git command that failed; the text is the line that says why, ``cure`` the command that git advises, or ""."""
+    """A git command that failed; the text is the line that says why, ``hint`` the command that git advises, or ""."""
 
-    def __init__(self, cause: str, cure: str = "") -> None:
+    def __init__(self, cause: str, hint: str = "") -> None:
         super().__init__(cause)
-        self.cure = cure
+        self.hint = hint
 
 
 def run(
@@ -55,8 +55,8 @@ def run(
         lines = [line.strip() for line in err.splitlines() if line.strip() and not line.startswith("hint:")]
         telling = [line for line in lines if line.startswith(("fatal:", "error:", "ssh:"))]
         # If the checkout belongs to another user, git's last line is the command to run.
-        cure = lines[-1] if lines and lines[-1].startswith("git config") else ""
-        raise GitFailed((telling or lines or [f"exit code {process.returncode}"])[0], cure)
+        hint = lines[-1] if lines and lines[-1].startswith("git config") else ""
+        raise GitFailed((telling or lines or [f"exit code {process.returncode}"])[0], hint)
     return out.strip()
 
 

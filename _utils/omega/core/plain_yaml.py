@@ -27,7 +27,7 @@ def text(value: Any) -> str:
 
 
 def unusable(node: Any) -> tuple[str, str] | None:
-    """Return (cause, cure) for a value that is of no type JSON has, or no text in UTF-8; None if it is usable.
+    """Return (cause, hint) for a value that is of no type JSON has, or no text in UTF-8; None if it is usable.
 
     :param node: a node of PyYAML's
     """

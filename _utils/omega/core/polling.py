@@ -1,5 +1,5 @@
 """
-The one way to wait for a condition: look, pause, look again; after a bound, an error that says what was seen last.
+The one way to wait for a condition: look, pause, look again; after a timeout, an error that says what was seen last.
 
 Standard library only: the board's steps use it too.
 """
@@ -20,13 +20,15 @@ class NotYet(Exception):
 
 
 class TimedOut(Failure):
-    """The bound has passed. `what` was awaited for `bound` seconds, `seen` last; `error` if the last look raised it."""
+    """
+    The timeout has passed. `what` was awaited for `timeout` seconds, `seen` last; `error` if the last look raised it.
+    """
 
     def __init__(
-        self, what: str, bound: float, seen: str = "", error: BaseException | None = None, cure: str = ""
+        self, what: str, timeout: float, seen: str = "", error: BaseException | None = None, hint: str = ""
     ) -> None:
-        super().__init__(f"waited {max(round(bound, 1), 0):g} s for {what}; last seen: {seen or 'nothing'}", cure)
-        self.what, self.bound, self.seen, self.error = what, bound, seen, error
+        super().__init__(f"waited {max(round(timeout, 1), 0):g} s for {what}; last seen: {seen or 'nothing'}", hint)
+        self.what, self.timeout, self.seen, self.error = what, timeout, seen, error
 
 
 def transient(error: BaseException) -> bool:
@@ -36,7 +38,7 @@ def transient(error: BaseException) -> bool:
 
 def until(
     look: Callable[[], Any],
-    bound: float,
+    timeout: float,
     what: str = "its end",
     passing: Any = transient,
     pause: float = PAUSE,
@@ -47,10 +49,10 @@ def until(
     """
     Call `look` until it returns something true; return that.
 
-    It is called at least once. No call begins after the bound; if the calls are quick, the last is made at its end.
+    It is called at least once. No call begins after the timeout; if the calls are quick, the last is made at its end.
 
     :param look: takes nothing; returns a true value when finished, else a false one, or raises NotYet with what it saw
-    :param bound: seconds
+    :param timeout: seconds
     :param what: what is awaited, for the error: ``a leader``
     :param passing: the errors of `look` after which it is called again: a class, a tuple of classes, or a function that
         takes the error and returns a bool; other errors are raised at once
@@ -59,10 +61,10 @@ def until(
         function that takes the TimedOut and returns the error
     :param clock: returns seconds, instead of time.monotonic
     :param sleep: pauses, instead of time.sleep; one that raises ends the waiting
-    :raises TimedOut: `look` was not finished within `bound`
+    :raises TimedOut: `look` was not finished within `timeout`
     """
     clock, sleep = clock or time.monotonic, sleep or time.sleep
-    end = clock() + bound
+    end = clock() + timeout
     while True:
         seen: str = ""
         error: Exception | None = None
@@ -79,7 +81,7 @@ def until(
             seen, error = said or type(raised).__name__, raised
         left = end - clock()
         if left <= 0:
-            late = TimedOut(what, bound, seen, error)
+            late = TimedOut(what, timeout, seen, error)
             if isinstance(failure, Failure):
                 failure.cause += f": {seen}" * bool(seen)
                 raise failure
@@ -103,14 +105,14 @@ def seeing(probe: Callable[[], tuple[Any, Any]]) -> Callable[[], Any]:
 
 
 def until_clear(
-    look: Callable[[], Any], bound: float, passing: Any = transient, pause: float = PAUSE, **options: Any
+    look: Callable[[], Any], timeout: float, passing: Any = transient, pause: float = PAUSE, **options: Any
 ) -> Any:
     """
-    Call `look` until it returns something false; return that, or after `bound` seconds the problem that is left.
+    Call `look` until it returns something false; return that, or after `timeout` seconds the problem that is left.
 
     :param look: takes nothing; returns the problem: its text, or the things that are not right
     :param options: these and the other arguments are those of `until`
-    :return: what `look` returned last, or the text of the error that it raised last, its cure included
+    :return: what `look` returned last, or the text of the error that it raised last, its hint included
     """
     problem = None
 
@@ -120,7 +122,7 @@ def until_clear(
         return not problem
 
     try:
-        until(cleared, bound, passing=passing, pause=pause, **options)
+        until(cleared, timeout, passing=passing, pause=pause, **options)
     except TimedOut as late:
         return str(late.error) if late.error else problem
     return problem

@@ -42,7 +42,7 @@ def fields(folder: str = FOLDER) -> dict[str, Any]:
 
     :raises Failure: a file is missing or damaged
     """
-    cure = "run `rpiomega backup init` on the workstation"
+    hint = "run `rpiomega backup init` on the workstation"
     try:
         bucket = json.loads(_read(folder, "bucket.json"))
         found = {name: bucket[name] for name in ("cluster", "bucket", "endpoint", "region")}
@@ -50,10 +50,10 @@ def fields(folder: str = FOLDER) -> dict[str, Any]:
         found.update(key_id=reader["key_id"], key=reader["key"], recovery=_read(folder, "recovery").strip())
     except (OSError, ValueError, KeyError, TypeError):
         raise Failure(
-            "bucket.json, or the key or the passphrase of the kit, is missing or damaged", cure, folder
+            "bucket.json, or the key or the passphrase of the kit, is missing or damaged", hint, folder
         ) from None
     if not found["recovery"]:
-        raise Failure("the passphrase of the kit is empty", cure, folder)
+        raise Failure("the passphrase of the kit is empty", hint, folder)
     nodes = os.path.join(folder, "nodes")
     names = os.listdir(nodes) if os.path.isdir(nodes) else []
     found["nodes"] = sorted(name for name in names if os.path.exists(os.path.join(nodes, name, "key")))

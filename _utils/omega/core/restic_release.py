@@ -54,19 +54,19 @@ def download(url: str, sha256: str, version: str, folder: str) -> str:
 
 def _fetch(url: str, sha256: str, path: str) -> None:
     digest, got, length = hashlib.sha256(), 0, 0
-    cure = "check DNS, clock and proxy of this node, or set backup.restic.mirror"
+    hint = "check DNS, clock and proxy of this node, or set backup.restic.mirror"
     with open(path, "wb") as file:
         try:
             answer = urllib.request.urlopen(url, timeout=SECONDS, context=ssl.create_default_context())
         except (OSError, ValueError, http.client.HTTPException) as error:
-            raise InstallError(f"{url} cannot be fetched ({error})", cure) from None
+            raise InstallError(f"{url} cannot be fetched ({error})", hint) from None
         with answer:
             length = int(answer.headers.get("Content-Length") or 0)
             while True:
                 try:
                     chunk = answer.read(CHUNK)
                 except (OSError, http.client.HTTPException) as error:
-                    raise InstallError(f"{url} ended after {got} bytes ({error})", cure) from None
+                    raise InstallError(f"{url} ended after {got} bytes ({error})", hint) from None
                 if not chunk:
                     break
                 got += len(chunk)
@@ -75,7 +75,7 @@ def _fetch(url: str, sha256: str, path: str) -> None:
                 if got > LARGEST:
                     raise InstallError(f"{url} is larger than restic can be", "check backup.restic.mirror")
     if got < length:
-        raise InstallError(f"{url} ended after {got} of {length} bytes", cure)
+        raise InstallError(f"{url} ended after {got} of {length} bytes", hint)
     if digest.hexdigest() != sha256:
         cause = f"{url} has the SHA-256 {digest.hexdigest()}, not {sha256}"
         raise InstallError(cause, "a portal, proxy or mirror answered with another file: check backup.restic.mirror")

@@ -29,7 +29,7 @@ RELOADABLE = {
 # (docs.docker.com/engine/storage/containerd).
 IMAGE_STORE = "containerd-snapshotter"
 NOBODY = 65534
-BOUND = 60
+TIMEOUT = 60
 
 
 class ConfigError(Failure):
@@ -164,6 +164,6 @@ def _older(dockerd: str, flags: Sequence[str], path: str, handle: int) -> subpro
 
 def _run(command: list[str], **options: Any) -> subprocess.CompletedProcess[str]:
     try:
-        return subprocess.run(command, capture_output=True, text=True, timeout=BOUND, check=False, **options)
+        return subprocess.run(command, capture_output=True, text=True, timeout=TIMEOUT, check=False, **options)
     except (OSError, subprocess.TimeoutExpired) as error:
         raise ConfigError(f"{command[0]} cannot judge the settings: {error}") from error

@@ -105,9 +105,9 @@ def _running(
     name = ret["name"]
     found, present = image(client, spec["image"]), container(client, name)
     if present is not None and LABEL not in present.labels:
-        cure = f"remove or rename it (`docker rename {name} {name}-old`), then apply again"
+        hint = f"remove or rename it (`docker rename {name} {name}-old`), then apply again"
         cause = "a container of that name exists that rpiomega did not make"
-        return {**ret, "result": False, "comment": f"{name}: {cause}; {cure}"}
+        return {**ret, "result": False, "comment": f"{name}: {cause}; {hint}"}
     if not found:
         if test:
             act = "replace" if present else "create"

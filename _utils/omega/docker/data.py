@@ -19,8 +19,8 @@ _SIGNS = {
 }
 # This file is in a data root while the copy into it is not complete.
 COPYING = ".rpiomega-copying"
-COPY_BOUND = 6 * 3600  # seconds; 100 GB at 5 MB/s
-MEASURE_BOUND = 900
+COPY_TIMEOUT = 6 * 3600  # seconds; 100 GB at 5 MB/s
+MEASURE_TIMEOUT = 900
 _OWN = {"metadata.db", "backingFsBlockDev"}
 
 
@@ -120,14 +120,14 @@ def copy(old: str, new: str) -> None:
 
     The copy counts as incomplete until `complete` is called: after a power cut the next one begins again.
 
-    :raises DataError: it could not be copied within COPY_BOUND, and `new` is empty again
+    :raises DataError: it could not be copied within COPY_TIMEOUT, and `new` is empty again
     """
     _clear(new)
     os.makedirs(new, mode=0o710, exist_ok=True)
     with open(os.path.join(new, COPYING), "w", encoding="utf-8"):
         pass
     try:
-        done = _run(COPY_BOUND, "cp", "-a", f"{old}/.", new)
+        done = _run(COPY_TIMEOUT, "cp", "-a", f"{old}/.", new)
         if done.returncode:
             raise DataError((done.stderr.strip() or f"`cp` ended with exit code {done.returncode}").splitlines()[-1])
     except DataError as error:
@@ -170,17 +170,17 @@ def megabytes(path: str) -> int:
     """Return how many MB a folder takes, without what is mounted below it."""
     try:
         # Its exit code is ignored: the engine still runs, and a file may disappear meanwhile.
-        shown = _run(MEASURE_BOUND, "du", "-smx", path).stdout
+        shown = _run(MEASURE_TIMEOUT, "du", "-smx", path).stdout
     except DataError as error:
         raise DataError(f"docker.data_root: how much {path} contains is unknown: {error}") from None
     return int(shown.split()[0]) if shown else 0
 
 
-def _run(bound: float, *command: str) -> subprocess.CompletedProcess[str]:
+def _run(timeout: float, *command: str) -> subprocess.CompletedProcess[str]:
     try:
-        return subprocess.run(command, capture_output=True, text=True, timeout=bound, check=False)
+        return subprocess.run(command, capture_output=True, text=True, timeout=timeout, check=False)
     except subprocess.TimeoutExpired:
-        raise DataError(f"`{command[0]}` did not end within {bound} s; see `dmesg` for errors of the disk") from None
+        raise DataError(f"`{command[0]}` did not end within {timeout} s; see `dmesg` for errors of the disk") from None
 
 
 def _free(path: str) -> int:

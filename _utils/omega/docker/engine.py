@@ -88,11 +88,11 @@ def info(base_url: str = SOCKET, timeout: float = 60) -> dict[str, Any]:
 
 
 @contextlib.contextmanager
-def asking(what: str, cure: str = "see `journalctl -u docker`") -> Iterator[None]:
+def asking(what: str, hint: str = "see `journalctl -u docker`") -> Iterator[None]:
     """Context manager: raise the SDK's errors in the block as EngineError.
 
     :param what: the beginning of the error's text, such as ``NAME cannot be pulled``
-    :param cure: its end: the next step
+    :param hint: its end: the next step
     :raises EngineError: the engine refused, does not answer, or its answer broke off
     """
     import docker
@@ -103,12 +103,12 @@ def asking(what: str, cure: str = "see `journalctl -u docker`") -> Iterator[None
         yield
     except (docker.errors.DockerException, OSError, *broken) as error:
         said = " ".join(str(getattr(error, "explanation", None) or error).split())
-        raise EngineError(said, cure, what) from error
+        raise EngineError(said, hint, what) from error
 
 
-def wait(look: Callable[[], str | None], bound: float) -> str | None:
-    """Call `look` until it returns None; return None, or after `bound` seconds the problem it returned last.
+def wait(look: Callable[[], str | None], timeout: float) -> str | None:
+    """Call `look` until it returns None; return None, or after `timeout` seconds the problem it returned last.
 
     An engine that does not answer yet is waited for, too.
     """
-    return until_clear(look, bound, EngineError, 0.25)
+    return until_clear(look, timeout, EngineError, 0.25)

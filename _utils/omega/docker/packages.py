@@ -223,8 +223,8 @@ def predict(made: Plan) -> None:
     others = sorted(name for name in gone if not name.startswith("docker-ce"))
     if others:
         names = ", ".join(others)
-        cure = f"remove {names} yourself first if you do not need it"
-        raise PackageError(f"installing Docker would remove {names} from this node: {cure}")
+        hint = f"remove {names} yourself first if you do not need it"
+        raise PackageError(f"installing Docker would remove {names} from this node: {hint}")
 
 
 def fetch(made: Plan) -> None:

@@ -15,7 +15,7 @@ from omega.core.polling import until_clear
 UNIT = "docker.service"
 CONTAINERD = "containerd.service"
 DROP_IN = f"/etc/systemd/system/{UNIT}.d/rpiomega-data-root.conf"
-BOUND = 180
+TIMEOUT = 180
 ABSENT = 127  # a shell's exit code for a program that does not exist
 LATE = 124  # exit code of `timeout` for a program that did not end
 
@@ -24,7 +24,7 @@ class Service:
     """Docker's systemd unit. Methods that start or stop something return what went wrong in words, or None."""
 
     def __init__(self) -> None:
-        self.patience = float(BOUND)  # seconds that `active` may still wait
+        self.patience = float(TIMEOUT)  # seconds that `active` may still wait
 
     def program(self) -> tuple[str | None, list[str]]:
         """Return ``(path, flags)`` of the unit's command; path None if there is no such unit."""
@@ -148,11 +148,10 @@ def _systemctl(*arguments: str) -> subprocess.CompletedProcess[str]:
 
 def _run(*command: str) -> subprocess.CompletedProcess[str]:
     try:
-        return subprocess.run(command, capture_output=True, text=True, timeout=BOUND, check=False)
+        return subprocess.run(command, capture_output=True, text=True, timeout=TIMEOUT, check=False)
     except subprocess.TimeoutExpired:
-        late = (
-            f"`{' '.join(command)}` did not end within {BOUND} s; see `systemctl status docker`, `journalctl -u docker`"
-        )
+        hint = "see `systemctl status docker`, `journalctl -u docker`"
+        late = f"`{' '.join(command)}` did not end within {TIMEOUT} s; {hint}"
         return subprocess.CompletedProcess(command, LATE, "", late)
     except FileNotFoundError:
         # For example in a container in which a state runs with test=True.

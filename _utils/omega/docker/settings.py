@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 
 # What the site wanted last time ("ours"), and what the engine still needs ("pending": restart or reload).
 RECORD = "/var/lib/rpiomega/docker.json"
-SEEN_BOUND = 15
+SEEN_TIMEOUT = 15
 # {key that a reload changes: function that returns its values, as a list of texts, from the engine's /info}
 _SHOWN: dict[str, Callable[[dict[str, Any]], list[str]]] = {
     "labels": lambda info: info.get("Labels") or [],
@@ -124,10 +124,10 @@ class Settings:
 
     def _fit(self, swarm: bool) -> None:
         """Raise ConfigError for a setting that the cluster cannot run with, before this node joins it."""
-        for key, why, cure in engine_fit.problems({**self.wanted, **self.flags}, swarm=swarm):
+        for key, why, hint in engine_fit.problems({**self.wanted, **self.flags}, swarm=swarm):
             where = f"docker.daemon.{key} of the site file" if key in self.ours else f"{key} in {self.path}"
             where = f"{key} in the unit of Docker (`systemctl cat docker`)" if key in self.flags else where
-            raise config.ConfigError(f"{where}: {why}; {cure}, then apply again. Nothing was changed")
+            raise config.ConfigError(f"{where}: {why}; {hint}, then apply again. Nothing was changed")
 
     def _judge(self, program: str) -> None:
         refusal = self._refusal(self.wanted, program)
@@ -240,7 +240,7 @@ class Settings:
         def seen() -> str | None:
             return "live-restore is still on after a reload" if engine.info(base_url)["LiveRestoreEnabled"] else None
 
-        problem = self.service.reload() or engine.wait(seen, SEEN_BOUND)
+        problem = self.service.reload() or engine.wait(seen, SEEN_TIMEOUT)
         self._put(self.text)  # the running engine keeps live-restore off; the file is as before for its next start
         return problem
 
@@ -300,7 +300,7 @@ class Settings:
                     return f"{key} is {shown} after a reload, not {asked}; see `journalctl -u docker`"
             return None
 
-        return engine.wait(seen, SEEN_BOUND)
+        return engine.wait(seen, SEEN_TIMEOUT)
 
     def _put(self, text: str | None) -> None:
         if text is None:

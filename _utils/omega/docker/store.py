@@ -20,7 +20,7 @@ CONFIG = "/etc/containerd/config.toml"
 DEFAULT = "/var/lib/containerd"
 BELOW = "containerd-images"  # folder below a data root; dockerd itself uses `containerd` there
 _BLOBS = "io.containerd.content.v1.content/blobs/sha256"
-BOUND = 30
+TIMEOUT = 30
 
 
 def used(info: dict[str, Any]) -> bool:
@@ -47,7 +47,7 @@ def root(config: str | None = None) -> str:
 def _dumped(config: str, _changed: int) -> str:
     try:
         command = ["containerd", *(["--config", config] if config else []), "config", "dump"]
-        shown = subprocess.run(command, capture_output=True, text=True, timeout=BOUND, check=False).stdout
+        shown = subprocess.run(command, capture_output=True, text=True, timeout=TIMEOUT, check=False).stdout
     except (OSError, subprocess.TimeoutExpired):
         shown = ""
     found = re.search(r"""^root = (["'])(.+)\1$""", shown.partition("\n[")[0], re.MULTILINE)

@@ -14,19 +14,19 @@ import os
 import sys
 import time
 
-BOUND_SECONDS = 1800  # as long as a first `state.apply` of slow boards may take
+TIMEOUT_SECONDS = 1800  # as long as a first `state.apply` of slow boards may take
 PAUSE_SECONDS = 3
 SYNC_SECONDS = 60
 
 
 def main(master_config: str, service: str = "") -> None:
     """Wait until no job runs, twice in a row; have the minions sync; then run `systemctl restart SERVICE`."""
-    deadline, quiet = time.monotonic() + BOUND_SECONDS, 0
+    deadline, quiet = time.monotonic() + TIMEOUT_SECONDS, 0
     while quiet < 2:
         running = active(master_config)
         quiet = 0 if running else quiet + 1
         if time.monotonic() > deadline:
-            print(f"jobs still run after {BOUND_SECONDS} s: {running}; going on all the same")
+            print(f"jobs still run after {TIMEOUT_SECONDS} s: {running}; going on all the same")
             break
         print(f"waiting until no job runs: {running or 'none'}", flush=True)
         time.sleep(PAUSE_SECONDS)

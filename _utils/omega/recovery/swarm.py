@@ -78,8 +78,8 @@ class Restore:
             done = source.report("swarm", self.wanted)
             done["actions"].append("go on with the state that an interrupted restore left")
         else:
-            cure = "run `docker swarm leave --force` there if nothing of that swarm is needed, then run this again"
-            raise RestoreError("in_use", f"{describe(local)}, and the saved one is {cluster_id}", cure, "swarm")
+            hint = "run `docker swarm leave --force` there if nothing of that swarm is needed, then run this again"
+            raise RestoreError("in_use", f"{describe(local)}, and the saved one is {cluster_id}", hint, "swarm")
         done["actions"].append(f"make this node the only manager of swarm {cluster_id}; the others join it again")
         if self.wanted.dry_run:
             return done
@@ -125,8 +125,8 @@ class Restore:
     def _recorded(self) -> str:
         record = self.store.record()
         if record is None or record.state != READY:
-            cure = f"restore Consul first: rpiomega restore cluster; {IN_VAIN}"
-            raise RestoreError("not_found", "Consul has no record of the swarm", cure, "swarm")
+            hint = f"restore Consul first: rpiomega restore cluster; {IN_VAIN}"
+            raise RestoreError("not_found", "Consul has no record of the swarm", hint, "swarm")
         return str(record.cluster_id)
 
     def _placed(self, local: Local) -> dict[str, Any]:
@@ -155,9 +155,9 @@ class Restore:
         self.autolock = bool(autolocked(folder))
         self._keys += self._saved_keys(at, folder)
         if not unlock(folder, self._keys):
-            cure = f"write the swarm's unlock key into {self.keyring.path} on this node; without it: {IN_VAIN}"
+            hint = f"write the swarm's unlock key into {self.keyring.path} on this node; without it: {IN_VAIN}"
             cause = "the saved swarm is autolocked, and no unlock key on this node opens it"
-            raise RestoreError("not_restored", cause, cure, "swarm")
+            raise RestoreError("not_restored", cause, hint, "swarm")
 
     def _exchanged(self, made: str, place: str) -> str:
         """Put the restored state in its place with the engine stopped; return where the one before is, "" if none."""
@@ -233,8 +233,8 @@ def give_up(
     living = sorted({*store.client.alive()} & {*managers} | {*check.answering(dict(managers))})
     if local.state != "inactive" or living:
         cause = f"{', '.join(living)} may be a manager of it" if living else describe(local)
-        cure = "if it is lost: `sudo docker swarm leave --force` there, then run the same command again"
-        raise RestoreError("in_use", f"{record.cluster_id} is not given up: {cause}", cure, "swarm")
+        hint = "if it is lost: `sudo docker swarm leave --force` there, then run the same command again"
+        raise RestoreError("in_use", f"{record.cluster_id} is not given up: {cause}", hint, "swarm")
     done["actions"].append(f"give up swarm {record.cluster_id or '(not made yet)'}: the states make a new one")
     done["left"] = _lost(repository, tuple(stacks), wanted, places)
     if not wanted.dry_run:
@@ -254,9 +254,9 @@ def _lost(repository: Repository, stacks: tuple[str, ...], wanted: Wanted, place
         return [_gone("services and docker secrets", why, "deploy your stacks again")]
     found = []
     for kind in ("secret", "config"):
-        cure = f"docker {kind} create {{}} FILE, on a manager"
+        hint = f"docker {kind} create {{}} FILE, on a manager"
         found += [
-            _gone(f"docker {kind} {name}", "only the lost swarm had it", cure.format(name))
+            _gone(f"docker {kind} {name}", "only the lost swarm had it", hint.format(name))
             for name in names[f"{kind}s"]
         ]
     for name, image in names["services"].items():
@@ -265,5 +265,5 @@ def _lost(repository: Repository, stacks: tuple[str, ...], wanted: Wanted, place
     return found
 
 
-def _gone(name: str, why: str, cure: str) -> dict[str, Any]:
-    return {"name": name, "why": why, "cure": cure, "failed": False}
+def _gone(name: str, why: str, hint: str) -> dict[str, Any]:
+    return {"name": name, "why": why, "hint": hint, "failed": False}

@@ -149,16 +149,16 @@ def backups_kept(name: str, secrets: str = SECRETS) -> str:
     return f"its backups stay in the bucket, below hosts/{name}, and {opens} on the master, which opens them"
 
 
-def _until_no_peer(client: Client, name: str, bound: float = 30.0) -> None:
+def _until_no_peer(client: Client, name: str, timeout: float = 30.0) -> None:
     # The leader drops a server that has left from Raft (agent/consul/leader.go: removeConsulServer).
-    if until_clear(lambda: servers.find(servers.read(client), name), bound, passing=()):
-        raise ConsulError("timeout", f"{name} is still one of Consul's Raft peers after {bound:g} s; run again")
+    if until_clear(lambda: servers.find(servers.read(client), name), timeout, passing=()):
+        raise ConsulError("timeout", f"{name} is still one of Consul's Raft peers after {timeout:g} s; run again")
 
 
 # -- on the node --------------------------------------------------------------------------------------------
 
 
-def leave_consul(client: Client, container: str, base_url: str = engine.SOCKET, bound: float = 60.0) -> str:
+def leave_consul(client: Client, container: str, base_url: str = engine.SOCKET, timeout: float = 60.0) -> str:
     """
     Let this node's agent leave the cluster in good order and stay away; returns what was done, "" if there was none.
 
@@ -171,7 +171,7 @@ def leave_consul(client: Client, container: str, base_url: str = engine.SOCKET, 
         return ""
     with engine.asking(f"container {container} was not taken away", "see `journalctl -u docker`, then run again"):
         if agent.status == "running":
-            _leave(client, agent, bound)
+            _leave(client, agent, timeout)
         agent.remove(v=True)
     return "left Consul, agent removed"
 
@@ -179,7 +179,7 @@ def leave_consul(client: Client, container: str, base_url: str = engine.SOCKET, 
 def leave_clock(units: str = concerns.UNITS) -> tuple[list[str], list[str]]:
     """
     Remove the drop-ins by which this node's boot and Docker Engine wait for a synchronised clock; returns (their paths,
-    the services that waited and must be disabled: without its drop-in such a wait has no bound).
+    the services that waited and must be disabled: without its drop-in such a wait has no timeout).
     """
     waits = concerns.unit_files("time", units)
     engines = os.path.join(units, "docker.service.d", "rpiomega-clock.conf")
@@ -208,7 +208,7 @@ def leave_backup(units: str = concerns.UNITS, folder: str = restic.FOLDER) -> li
     return [*there, *secrets]
 
 
-def _leave(client: Client, agent: Container, bound: float) -> None:
+def _leave(client: Client, agent: Container, timeout: float) -> None:
     import requests
 
     agent.update(restart_policy={"Name": "no"})
@@ -219,9 +219,11 @@ def _leave(client: Client, agent: Container, bound: float) -> None:
         agent.update(restart_policy={"Name": "always"})
         raise
     try:
-        agent.wait(timeout=bound)
+        agent.wait(timeout=timeout)
     except requests.exceptions.RequestException as error:
-        raise ConsulError("timeout", f"the agent has not ended {bound:g} s after it left: {error}; run again") from None
+        raise ConsulError(
+            "timeout", f"the agent has not ended {timeout:g} s after it left: {error}; run again"
+        ) from None
 
 
 def clients(opts: dict[str, Any], pillar: dict[str, Any], management: bool = False) -> Client:

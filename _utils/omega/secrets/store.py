@@ -30,7 +30,7 @@ from omega.site import nodes as site_nodes
 if TYPE_CHECKING:
     from omega.core.polling import TimedOut
 
-LOCK_BOUND = 60.0  # seconds; the longest work under the lock is to make a few keys
+LOCK_TIMEOUT = 60.0  # seconds; the longest work under the lock is to make a few keys
 
 
 class Store:
@@ -47,14 +47,14 @@ class Store:
         """
         Hold the folder's lock: the master renders the pillar of many minions at the same time.
 
-        :raises TimeoutError: another process has held it for LOCK_BOUND seconds
+        :raises TimeoutError: another process has held it for LOCK_TIMEOUT seconds
         """
         _folder(self.root)
         os.chmod(self.root, 0o700)
         path = self.root / ".lock"
         with open(path, "w", encoding="utf-8", opener=functools.partial(os.open, mode=0o600)) as lock:
             core_files.give(lock.fileno(), self.root)
-            core_files.lock(lock, LOCK_BOUND, _held)
+            core_files.lock(lock, LOCK_TIMEOUT, _held)
             yield
 
     def consul_for(self, site: dict[str, Any], name: str) -> dict[str, str]:
@@ -201,5 +201,5 @@ def _folder(path: pathlib.Path) -> None:
 
 
 def _held(late: TimedOut) -> TimeoutError:
-    cause = f"another process has held {late.what} for {late.bound:g} s"
+    cause = f"another process has held {late.what} for {late.timeout:g} s"
     return TimeoutError(f"{cause}: find it with `lslocks`, end it, then run again")

@@ -97,8 +97,8 @@ class Drain:
         found = decisions.plan(view, node.id, self.stop)
         if found.refused:
             listed = "; ".join(f"service {name}: {why}" for name, why in found.refused.items())
-            cure = "correct that, or stop it all the same: stop=True (rpiomega maintenance --stop)"
-            raise SwarmError("refused", f"{self.name} is not drained, nothing has moved: {listed}; {cure}")
+            hint = "correct that, or stop it all the same: stop=True (rpiomega maintenance --stop)"
+            raise SwarmError("refused", f"{self.name} is not drained, nothing has moved: {listed}; {hint}")
         return node, known.get(self.name), found
 
     def _begin(self, lock: Lock, node: Node, known: Maintenance | None) -> Maintenance:
@@ -232,8 +232,8 @@ class Drain:
         try:
             maintenance.finish(self.engine, self.store, lock, self.name)
         except (SwarmError, ConsulError) as second:
-            cure = f"`rpiomega maintenance {self.name} --end` gives it back to service"
-            return SwarmError("refused", f"{self.name} is half drained: {error}; and then: {second}; {cure}")
+            hint = f"`rpiomega maintenance {self.name} --end` gives it back to service"
+            return SwarmError("refused", f"{self.name} is half drained: {error}; and then: {second}; {hint}")
         return SwarmError("refused", f"{self.name} is not drained, it is in service as before: {error}")
 
     def _result(

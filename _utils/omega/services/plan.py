@@ -141,5 +141,5 @@ def _majority(what: str, left: int, total: int, resting: list[str]) -> str:
     needed = total // 2 + 1
     if left >= needed:
         return ""
-    cure = ", ".join(f"`rpiomega maintenance {name} --end`" for name in resting) or "`rpiomega status`"
-    return f"without it {left} of {total} {what} are left and {needed} are needed; bring the others back first ({cure})"
+    hint = ", ".join(f"`rpiomega maintenance {name} --end`" for name in resting) or "`rpiomega status`"
+    return f"without it {left} of {total} {what} are left and {needed} are needed; bring the others back first ({hint})"

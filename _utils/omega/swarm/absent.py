@@ -106,7 +106,7 @@ class Leaver:
             "the demotion to take effect",
         )
 
-    def _until(self, look: Callable[[], str], bound: float, what: str) -> None:
-        last = wait(look, bound, self.engine)
+    def _until(self, look: Callable[[], str], timeout: float, what: str) -> None:
+        last = wait(look, timeout, self.engine)
         if last:
-            raise SwarmError("refused", f"waited {bound:g} s for {what}: {last}; run again")
+            raise SwarmError("refused", f"waited {timeout:g} s for {what}: {last}; run again")

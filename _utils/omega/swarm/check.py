@@ -134,9 +134,9 @@ def host_problems(local: Local, min_free_mb: int = 0, root: str = "/") -> tuple[
     """
     problems, warnings = [], []
     settings = _settings(root)
-    for key, why, cure in engine_fit.problems(settings, local.engine):
+    for key, why, hint in engine_fit.problems(settings, local.engine):
         where = f"{key} in {SETTINGS}" if key in settings else f"{key} of the engine (`docker info`)"
-        problems.append(f"{where}: {why}; {cure}, and restart Docker")
+        problems.append(f"{where}: {why}; {hint}, and restart Docker")
     folders = [local.data_root, *([local.image_root] if local.image_root else [])]
     problems += filter(None, [space_problem(folder, min_free_mb) for folder in folders])
     if not _has_vxlan(root):

@@ -83,7 +83,7 @@ class Survivor:
     One call of `swarm.force_new_cluster` on the manager that is left.
 
     :param managers: {name: address} of the other managers of the site
-    :param bound: seconds until it leads the swarm
+    :param timeout: seconds until it leads the swarm
     :param autolock: the swarm has autolock on, and this manager's key was decrypted (omega.swarm.unlocked)
     :param restart: restarts this node's engine; returns what went wrong, or None
     :param pin: pins the services with data to their nodes, before the swarm starts them elsewhere
@@ -94,12 +94,12 @@ class Survivor:
         engine: Engine,
         store: Store,
         managers: Mapping[str, str],
-        bound: float = 120,
+        timeout: float = 120,
         autolock: bool = False,
         restart: Restart = lambda: "no way to restart it is known",
         pin: Callable[[], object] = lambda: None,
     ) -> None:
-        self.engine, self.store, self.managers, self.bound = engine, store, managers, bound
+        self.engine, self.store, self.managers, self.timeout = engine, store, managers, timeout
         self.autolock, self.restart, self.pin = autolock, restart, pin
 
     def run(self, confirm: str) -> dict[str, Any]:
@@ -133,7 +133,7 @@ class Survivor:
                 if one["Spec"]["Role"] == MANAGER and one["ID"] != local.node_id
             ]
         )
-        ensure_gossip(self.engine, self.restart, self.bound)
+        ensure_gossip(self.engine, self.restart, self.timeout)
         fences = {"old": before.fence, "new": after.fence}
         given_up = [node_id for node_id in after.lost if node_id not in before.lost]
         return {"cluster_id": confirm, "fence": fences, "given_up": given_up, "removed": removed, "left": left}
@@ -188,7 +188,7 @@ class Survivor:
 
     def _settled(self, cluster_id: str) -> None:
         no_leader = functools.partial(SwarmError, "no_leader")
-        now = until_led(self.engine, self.bound, "force-new-cluster", no_leader).cluster_id
+        now = until_led(self.engine, self.timeout, "force-new-cluster", no_leader).cluster_id
         if now != cluster_id:
             raise SwarmError("error", f"the engine now manages swarm {now}, not {cluster_id}")
 
@@ -201,7 +201,7 @@ class Survivor:
         def lost() -> list[Node]:
             return [node for node in self.engine.nodes() if node.id in node_ids]
 
-        until_clear(lambda: [node for node in lost() if node.state != "down"], self.bound)
+        until_clear(lambda: [node for node in lost() if node.state != "down"], self.timeout)
         removed = [
             one for one in lost() if one.state == "down" and not any(map(service_data.is_node_label, one.labels))
         ]

@@ -97,15 +97,15 @@ def _whose(published: Mapping[str, Published], node: Node) -> str:
     return owner.current(published, node) or owner.former(published, node)
 
 
-def _until_down(engine: Engine, node: Node, bound: float) -> None:
+def _until_down(engine: Engine, node: Node, timeout: float) -> None:
     def state() -> str:
         return next((other.state for other in engine.nodes() if other.id == node.id and other.state != "down"), "")
 
-    last = wait(state, bound, engine)
+    last = wait(state, timeout, engine)
     if last:
-        cause = f"node {node.id} of {owner.shown(node)} is still {last} after {bound:g} s"
-        cure = "the swarm removes only nodes that are down: switch the board off, or apply swarm.absent there"
-        raise SwarmError("refused", f"{cause}; {cure}")
+        cause = f"node {node.id} of {owner.shown(node)} is still {last} after {timeout:g} s"
+        hint = "the swarm removes only nodes that are down: switch the board off, or apply swarm.absent there"
+        raise SwarmError("refused", f"{cause}; {hint}")
 
 
 def remove(engine: Engine, node: Node) -> bool:

@@ -1,4 +1,4 @@
-"""Waits, retries and bounds for the runs of the swarm's states."""
+"""Waits, retries and timeouts for the runs of the swarm's states."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ CONTEND = 5.0  # seconds in one attempt for the lock; then the record is looked 
 
 
 class Failed(Failure):
-    """A bound has passed; the text says what was waited for and what was seen last."""
+    """A timeout has passed; the text says what was waited for and what was seen last."""
 
 
 def not_there_yet(error: KindOfFailure) -> str:
@@ -48,22 +48,22 @@ def retried(act: Callable[[], T], engine: Engine, test: bool = False) -> T:
     return until(closing(lambda: (act(),), engine), PATIENCE, passing=passing, failure=lambda late: late.error)[0]
 
 
-def wait(look: Callable[[], str | None], bound: float, engine: Engine) -> str:
+def wait(look: Callable[[], str | None], timeout: float, engine: Engine) -> str:
     """
-    Call `look` until it returns nothing; return "", or after `bound` seconds the problem it returned last. An engine
+    Call `look` until it returns nothing; return "", or after `timeout` seconds the problem it returned last. An engine
     that restarts and a swarm that elects its leader are waited for, too.
 
     :param engine: the one that `look` asks
     """
-    return until_clear(closing(look, engine), bound) or ""
+    return until_clear(closing(look, engine), timeout) or ""
 
 
-def until_led(engine: Engine, bound: float, what: str, error: Callable[[str], Exception]) -> Local:
+def until_led(engine: Engine, timeout: float, what: str, error: Callable[[str], Exception]) -> Local:
     """
     Return the Local of this manager once its engine has a leader and knows the ClusterID.
 
     :param what: has been done before, for the error's text
-    :param error: takes that text, returns the error to raise after `bound` seconds
+    :param error: takes that text, returns the error to raise after `timeout` seconds
     """
 
     def led() -> Local:
@@ -73,9 +73,9 @@ def until_led(engine: Engine, bound: float, what: str, error: Callable[[str], Ex
         return local
 
     def failure(late: TimedOut) -> Exception:
-        return error(f"after {what}: {late.seen} ({late.bound:g} s have passed)")
+        return error(f"after {what}: {late.seen} ({late.timeout:g} s have passed)")
 
-    return until(led, bound, passing=(), failure=failure)
+    return until(led, timeout, passing=(), failure=failure)
 
 
 def closing(look: Callable[[], T], engine: Engine) -> Callable[[], T]:

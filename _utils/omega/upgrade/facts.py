@@ -52,7 +52,7 @@ def busy() -> str:
     return "a backup, a drill or a restore runs on it" if files.locked(Places().lock) else ""
 
 
-def unsound(engine: Engine, client: Client, name: str, swarm: bool) -> str:
+def unhealthy(engine: Engine, client: Client, name: str, swarm: bool) -> str:
     """Return what is wrong with this node after an upgrade or a reboot, "" if it can work again.
 
     :param engine: of this node

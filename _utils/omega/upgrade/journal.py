@@ -26,7 +26,7 @@ RUN = PREFIX + "upgrade/run"
 FILE = "/run/rpiomega/upgrade/lock"
 TTL = 900  # seconds: longer than an engine and its Consul agent take to be replaced on a slow card
 WAIT = 5
-BACK_BOUND = 300
+BACK_TIMEOUT = 300
 RESUMED = 86400  # seconds within which an interrupted run is resumed: what it has saved is old after that
 
 
@@ -54,7 +54,7 @@ class Journal:
         # An agent that has just been replaced has no token until it has read its log.
         late = ConsulError("timeout", f"{RUN} cannot be written", "see `docker logs rpiomega-consul` on the master")
         self._index = until(
-            lambda: self._lock.write(RUN, value, self._index), BACK_BOUND, passing=unsettled, failure=late
+            lambda: self._lock.write(RUN, value, self._index), BACK_TIMEOUT, passing=unsettled, failure=late
         )
 
     def node(self, name: str, **changes: Any) -> None:

@@ -28,5 +28,5 @@ def text(event: str, values: dict[str, Any]) -> str:
         return f"{where}: begins" + f" ({values['why']})" * bool(values.get("why"))
     if event == "done":
         return f"{where}: done after {values['seconds']} s"
-    said = values.get("text") or "; ".join(filter(None, [values.get("cause"), values.get("cure")]))
+    said = values.get("text") or "; ".join(filter(None, [values.get("cause"), values.get("hint")]))
     return f"{event}: {said}" if said else event

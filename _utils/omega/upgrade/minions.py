@@ -43,7 +43,7 @@ class Minions:
         self._client = salt.client.get_local_client(self._config)
 
     def ask(
-        self, names: Iterable[str], function: str, *arguments: Any, bound: float = LOOK, **more: Any
+        self, names: Iterable[str], function: str, *arguments: Any, timeout: float = LOOK, **more: Any
     ) -> dict[str, Any]:
         """
         Call an execution function on some nodes at once; return {node: answer} of those that gave one.
@@ -72,7 +72,7 @@ class Minions:
             return True
 
         with contextlib.suppress(TimedOut):
-            until(answered, bound, f"{function} on {', '.join(names)}", pause=0.25)
+            until(answered, timeout, f"{function} on {', '.join(names)}", pause=0.25)
         return found
 
     def _publish(
@@ -104,13 +104,13 @@ class Minions:
         # Of a minion that is off Salt gives a text: "Minion did not return".
         return [name for name in names if isinstance(answers.get(name), dict) and answers[name]]
 
-    def do(self, name: str, function: str, *arguments: Any, bound: float = ACT, **more: Any) -> Any:
+    def do(self, name: str, function: str, *arguments: Any, timeout: float = ACT, **more: Any) -> Any:
         """
         Call a function on one node that has to succeed; return its answer.
 
         :raises MinionError: with what it said
         """
-        answers = self.ask([name], function, *arguments, bound=bound, **more)
+        answers = self.ask([name], function, *arguments, timeout=timeout, **more)
         if name not in answers:
             raise MinionError(f"{name} gave no answer to {function}", f"`rpiomega doctor {name}`, then run this again")
         return checked(name, function, answers[name])

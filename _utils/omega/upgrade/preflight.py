@@ -1,4 +1,4 @@
-"""Whether an upgrade may go on with a node: pure functions of what is seen. Each returns problems as (cause, cure)."""
+"""Whether an upgrade may go on with a node: pure functions of what is seen. Each returns problems as (cause, hint)."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import Any
 
-FREE = 500  # MB that must be free for packages; the engine's images have a bound of their own, swarm.min_free_mb
+FREE = 500  # MB that must be free for packages; the engine's images have a limit of their own, swarm.min_free_mb
 HOUR = 3600
 
 

@@ -16,13 +16,13 @@ from omega.upgrade import changes, overlay, plan, preflight, save
 from omega.upgrade.journal import Journal
 from omega.upgrade.minions import LOOK, MinionError, Minions, checked
 
-CONNECT_BOUND = 90  # seconds: minions connect again some time after the master's reboot
-GATE_BOUND = 120  # seconds: an election, or a node that has just come back
-SOUND_BOUND = 600
-BOOT_BOUND = 900
-SERVICES_BOUND = 300
-RELEASE_BOUND = 60  # after Ctrl-C
-PORTS_BOUND = 300  # a program may listen long after its task runs
+CONNECT_TIMEOUT = 90  # seconds: minions connect again some time after the master's reboot
+GATE_TIMEOUT = 120  # seconds: an election, or a node that has just come back
+SOUND_TIMEOUT = 600
+BOOT_TIMEOUT = 900
+SERVICES_TIMEOUT = 300
+RELEASE_TIMEOUT = 60  # after Ctrl-C
+PORTS_TIMEOUT = 300  # a program may listen long after its task runs
 AGAIN = "run the same command again"
 SILENT = "its minion does not answer"
 REASON = "rpiomega upgrade"  # of the maintenance of a node
@@ -59,7 +59,7 @@ class Options:
 
 @dataclass
 class Found:
-    """What a look at all nodes has found: the steps, and what hinders them, as (cause, cure)."""
+    """What a look at all nodes has found: the steps, and what hinders them, as (cause, hint)."""
 
     steps: list[plan.Step]
     problems: list[preflight.Problem]
@@ -104,10 +104,10 @@ class Upgrade:
         outcomes = {name: changes.Outcome() for name in self.names}
         if states:
             more = {"pillar": {"rpiomega": self.options.site}} if self.options.site else {}
-            answers = self._all("state.apply", ",".join(states), test=True, queue=True, bound=600, **more)
+            answers = self._all("state.apply", ",".join(states), test=True, queue=True, timeout=600, **more)
             outcomes = {name: changes.read(answer) for name, answer in answers.items()}
         backups = self.site.get("backup") if (self.site.get("backup") or {}).get("bucket") else None
-        facts = self._all("upgrade.look", packages=plan.SYSTEM in self.options.parts, backups=backups, bound=900)
+        facts = self._all("upgrade.look", packages=plan.SYSTEM in self.options.parts, backups=backups, timeout=900)
         for name, found in facts.items():
             checked(name, "upgrade.look", found)
         swarm, voters = self._swarm(), self._consul()
@@ -154,9 +154,9 @@ class Upgrade:
             return step
         manager = self._managers(step.node)[0]
         try:
-            found = self.minions.do(manager, "swarm.drain", step.node, stop=True, test=True, bound=LOOK)
+            found = self.minions.do(manager, "swarm.drain", step.node, stop=True, test=True, timeout=LOOK)
         except MinionError as error:
-            problems.append((error.cause, error.cure))
+            problems.append((error.cause, error.hint))
             return step
         return replace(step, pauses={**found["waits"], **found["pauses"]})
 
@@ -176,10 +176,10 @@ class Upgrade:
         """Wait until all minions answer: a job that is published while one is not connected never reaches it."""
 
         def silent() -> list[str]:
-            answers = self.minions.ask(self.names, "test.ping", bound=10)
+            answers = self.minions.ask(self.names, "test.ping", timeout=10)
             return [name for name in self.names if name not in answers]
 
-        if left := until_clear(silent, CONNECT_BOUND):
+        if left := until_clear(silent, CONNECT_TIMEOUT):
             raise _silent(left, "the Salt minion does not answer")
 
     def _swarm(self) -> dict[str, Any]:
@@ -188,7 +188,7 @@ class Upgrade:
             return {"nodes": [], "services": {}}
         said = []
         for name in self._managers():
-            answer = self.minions.ask([name], "upgrade.cluster", bound=60).get(name, f"{name} does not answer")
+            answer = self.minions.ask([name], "upgrade.cluster", timeout=60).get(name, f"{name} does not answer")
             if isinstance(answer, dict):
                 # Modules of before 0.2 tell how many tasks run, and not how many are wanted.
                 counts = {k: n if isinstance(n, list) else [n, None] for k, n in answer["services"].items()}
@@ -222,9 +222,9 @@ class Upgrade:
         if found.problems:
             for name in journal.content.get("nodes") or {}:
                 self._release(journal, name)
-            cause, cure = found.problems[0]
+            cause, hint = found.problems[0]
             more = f" (and {len(found.problems) - 1} more: --dry-run shows them)" if len(found.problems) > 1 else ""
-            raise UpgradeError(f"{cause}{more}; nothing was changed", cure)
+            raise UpgradeError(f"{cause}{more}; nothing was changed", hint)
         reboots = {step.node for step in found.steps if step.action == plan.REBOOT}
         last = {step.node: step for step in found.steps}
         taken: list[str] = []
@@ -257,7 +257,9 @@ class Upgrade:
             return
 
         try:
-            problem = until_clear(lambda: self._unsound(name, 30), RELEASE_BOUND, pause=1)  # it may just have rebooted
+            problem = until_clear(
+                lambda: self._unhealthy(name, 30), RELEASE_TIMEOUT, pause=1
+            )  # it may just have rebooted
             if not problem:
                 self.minions.do(self._managers(name)[0], "swarm.undrain", name)
                 journal.node(name, drained=False)
@@ -266,21 +268,21 @@ class Upgrade:
         text = f"takes no services until the upgrade goes on: {problem}" if problem else "is in use again"
         self.tell("note", node=name, text=f"{name} {text}")
 
-    def _unsound(self, name: str, bound: float) -> str:
+    def _unhealthy(self, name: str, timeout: float) -> str:
         """Return why a node cannot work again yet, "" if it can."""
-        return str(self.minions.ask([name], "upgrade.unsound", bound=bound).get(name, SILENT) or "")
+        return str(self.minions.ask([name], "upgrade.unhealthy", timeout=timeout).get(name, SILENT) or "")
 
     def _open(self, journal: Journal, name: str, boot: str, restarts: bool) -> None:
         """Wait until the cluster can do without a node, and note that its turn has begun, and what answers there."""
-        problems = until_clear(lambda: self._hindrances(name), GATE_BOUND, passing=_passing, pause=2)
+        problems = until_clear(lambda: self._hindrances(name), GATE_TIMEOUT, passing=_passing, pause=2)
         if problems:
-            cause, cure = problems[0] if isinstance(problems, list) else (problems, AGAIN)
-            raise UpgradeError(f"{name} was not upgraded: {cause}", cure)
+            cause, hint = problems[0] if isinstance(problems, list) else (problems, AGAIN)
+            raise UpgradeError(f"{name} was not upgraded: {cause}", hint)
         begun = (journal.content.get("nodes") or {}).get(name, {})
         ports = begun.get("ports")  # an interrupted run knows what answered before it changed the node
         if ports is None and restarts:
             late = UpgradeError(f"{name} was not upgraded: its published ports cannot be tried", AGAIN)
-            ports = until(lambda: self._ports(name), GATE_BOUND, passing=_passing, pause=2, failure=late)["answering"]
+            ports = until(lambda: self._ports(name), GATE_TIMEOUT, passing=_passing, pause=2, failure=late)["answering"]
         journal.node(name, boot=boot, ports=ports)
 
     def _ports(self, name: str) -> dict[str, dict[str, str]]:
@@ -288,7 +290,7 @@ class Upgrade:
         if not self.has_swarm:
             return {"answering": {}, "silent": {}}
         address = site_nodes.address(self.site, name)
-        return self.minions.do(self._managers(name)[0], "upgrade.ports", name, address, bound=60)
+        return self.minions.do(self._managers(name)[0], "upgrade.ports", name, address, timeout=60)
 
     def _answers(self, journal: Journal, name: str) -> None:
         """Wait until the published ports answer on a node that did before its turn, where they have tasks now."""
@@ -300,12 +302,12 @@ class Upgrade:
             found = self._ports(name)["silent"]
             return [f"port {port} of service {one}" for port, one in found.items() if before.get(port) == one]
 
-        problem = until_clear(silent, PORTS_BOUND, passing=_passing, pause=2)
+        problem = until_clear(silent, PORTS_TIMEOUT, passing=_passing, pause=2)
         if isinstance(problem, str):
             raise UpgradeError(f"the published ports of {name} cannot be tried: {problem}", AGAIN)
         if problem:
             more = f" (and {len(problem) - 1} more)" if len(problem) > 1 else ""
-            raise _broken(name, f"{problem[0]}{more} answered before the upgrade, and not {PORTS_BOUND} s after it")
+            raise _broken(name, f"{problem[0]}{more} answered before the upgrade, and not {PORTS_TIMEOUT} s after it")
 
     def _find_each_other(self) -> None:
         """Wait until the containers of all nodes find all tasks in their overlay networks."""
@@ -313,19 +315,19 @@ class Upgrade:
             return
 
         def lost() -> list[tuple[str, list[str]]]:
-            tasks = self.minions.do(self._managers()[0], "upgrade.tasks", bound=60)
-            answers = self.minions.ask(self.names, "upgrade.known_tasks", bound=60)
+            tasks = self.minions.do(self._managers()[0], "upgrade.tasks", timeout=60)
+            answers = self.minions.ask(self.names, "upgrade.known_tasks", timeout=60)
             known = {name: checked(name, "known_tasks", answers.get(name, f"ERROR: {SILENT}")) for name in self.names}
             missing = {name: overlay.missing(tasks, one) for name, one in known.items()}
             return [(name, services) for name, services in missing.items() if services]
 
-        problem = until_clear(lost, PORTS_BOUND, passing=_passing, pause=2)
+        problem = until_clear(lost, PORTS_TIMEOUT, passing=_passing, pause=2)
         if isinstance(problem, str):
             raise UpgradeError(f"the overlay networks cannot be looked at: {problem}", AGAIN)
         if problem:
             name, services = problem[0]
             which = f"service{'s' * (len(services) > 1)} {', '.join(services)}"
-            raise _broken(name, f"for {PORTS_BOUND} s now its containers have not found all tasks of {which}")
+            raise _broken(name, f"for {PORTS_TIMEOUT} s now its containers have not found all tasks of {which}")
 
     def _hindrances(self, name: str) -> list[preflight.Problem]:
         swarm, skip = self._swarm(), self.options.skip
@@ -339,7 +341,7 @@ class Upgrade:
         ]
         members = [preflight.Seen(node["name"], _ill(node)) for node in swarm["nodes"]]
         self._services = swarm["services"]
-        busy = self.minions.do(name, "upgrade.busy", bound=LOOK)
+        busy = self.minions.do(name, "upgrade.busy", timeout=LOOK)
         return [
             *([(busy, f"wait for its end (`rpiomega backup status {name}`), then {AGAIN}")] if busy else []),
             *preflight.present(name, members, skip),
@@ -368,8 +370,8 @@ class Upgrade:
         if states:
             outcome = changes.read(self.minions.do(name, "state.apply", ",".join(states), queue=True))
             if outcome.problems:
-                cure = f"correct that, then {AGAIN}: it puts {name} back into use"
-                raise UpgradeError(f"{name}: {outcome.problems[0]}", cure)
+                hint = f"correct that, then {AGAIN}: it puts {name} back into use"
+                raise UpgradeError(f"{name}: {outcome.problems[0]}", hint)
         if plan.SYSTEM in self.options.parts:
             self.minions.do(name, "upgrade.install_packages")
 
@@ -380,27 +382,27 @@ class Upgrade:
         self.minions.do(name, "upgrade.reboot")
 
         def back() -> bool:
-            answer = self.minions.ask([name], "upgrade.identity", bound=15).get(name)
+            answer = self.minions.ask([name], "upgrade.identity", timeout=15).get(name)
             return isinstance(answer, str) and answer not in ("", before) and " " in answer
 
         try:
-            until(back, BOOT_BOUND, f"{name} to boot", pause=2)
+            until(back, BOOT_TIMEOUT, f"{name} to boot", pause=2)
         except TimedOut:
-            cause = f"{name} has not come back {BOOT_BOUND} s after its reboot; the remaining nodes were not upgraded"
-            cure = f"look at its screen, or switch it off and on, then {AGAIN}; to go on without it: --skip {name}"
-            raise UpgradeError(cause, cure) from None
+            cause = f"{name} has not come back {BOOT_TIMEOUT} s after its reboot; the remaining nodes were not upgraded"
+            hint = f"look at its screen, or switch it off and on, then {AGAIN}; to go on without it: --skip {name}"
+            raise UpgradeError(cause, hint) from None
 
     def _wait(self, journal: Journal, name: str) -> None:
-        def unsound() -> str:
-            if answer := self._unsound(name, 60):
+        def unhealthy() -> str:
+            if answer := self._unhealthy(name, 60):
                 return answer
             seen = [node for node in self._swarm()["nodes"] if node["name"] == name]
             well = all(node["ready"] and (node["reachable"] or not node["manager"]) for node in seen)
             return "" if well else "the other managers do not reach it"
 
-        problem = until_clear(unsound, SOUND_BOUND, passing=_passing, pause=1)
+        problem = until_clear(unhealthy, SOUND_TIMEOUT, passing=_passing, pause=1)
         if problem:
-            cause = f"{name} is not sound {SOUND_BOUND} s after its upgrade: {problem}"
+            cause = f"{name} is not sound {SOUND_TIMEOUT} s after its upgrade: {problem}"
             cause += "; the remaining nodes were not upgraded"
             raise UpgradeError(cause, f"`rpiomega doctor {name}`, then {AGAIN}")
         self._answers(journal, name)
@@ -418,10 +420,10 @@ class Upgrade:
                     fewer.append(f"{service} runs {running} of {min(before, wanted)} tasks")
             return "; ".join(fewer)
 
-        problem = until_clear(missing, SERVICES_BOUND, passing=_passing, pause=1)
+        problem = until_clear(missing, SERVICES_TIMEOUT, passing=_passing, pause=1)
         if problem:
-            cure = f"`docker service ps` on a manager says why; then {AGAIN}"
-            raise UpgradeError(f"after the upgrade of {name} {problem}; the remaining nodes were not upgraded", cure)
+            hint = f"`docker service ps` on a manager says why; then {AGAIN}"
+            raise UpgradeError(f"after the upgrade of {name} {problem}; the remaining nodes were not upgraded", hint)
         self._answers(journal, name)  # also those of the tasks that have come back
         self._find_each_other()
 
@@ -431,15 +433,15 @@ class Upgrade:
 
 
 def _silent(names: list[str], what: str) -> UpgradeError:
-    cure = f"bring it back (`rpiomega status`), or leave it out: --skip {names[0]}"
-    return UpgradeError(f"{', '.join(names)}: {what}; nothing was changed", cure)
+    hint = f"bring it back (`rpiomega status`), or leave it out: --skip {names[0]}"
+    return UpgradeError(f"{', '.join(names)}: {what}; nothing was changed", hint)
 
 
 def _broken(name: str, cause: str) -> UpgradeError:
     """Return the error of a node whose engine has lost its network (moby#35941)."""
     cause = f"{name}: {cause}: the engine's network there is probably broken; the remaining nodes were not upgraded"
-    cure = f"on {name}: `sudo systemctl restart docker`, then {AGAIN}; to go on without it: --skip {name}"
-    return UpgradeError(cause, cure)
+    hint = f"on {name}: `sudo systemctl restart docker`, then {AGAIN}; to go on without it: --skip {name}"
+    return UpgradeError(cause, hint)
 
 
 def _passing(error: BaseException) -> bool:

@@ -14,7 +14,7 @@ from omega.swarm.api import Engine
 
 FOLDER = "/var/lib/rpiomega/upgrade"
 KEEP = 3
-BOUND = 60.0  # seconds for all of Consul's state
+TIMEOUT = 60.0  # seconds for all of Consul's state
 _NAME = re.compile(r"(consul|swarm)-\d{8}T\d{6}Z\.(snap|tar\.gz)")
 
 
@@ -25,7 +25,7 @@ def consul(client: Client, folder: str = FOLDER) -> str:
     :raises omega.consul.client.ConsulError: also if the snapshot is damaged
     """
     path = _path(folder, "consul", "snap")
-    snapshot.save(client.clone(BOUND), path)
+    snapshot.save(client.clone(TIMEOUT), path)
     _forget(folder, "consul")
     return path
 

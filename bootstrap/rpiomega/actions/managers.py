@@ -43,12 +43,12 @@ class Managers:
                 return min(found, key=lambda one: (one == rather_not, one))
         raise NodeError("no manager of the swarm answers", "rpiomega status says what is wrong with the swarm")
 
-    def call(self, function: str, *words: str, node: str = "", bound: int = 300, **named: object) -> dict[str, Any]:
+    def call(self, function: str, *words: str, node: str = "", wait: int = 300, **named: object) -> dict[str, Any]:
         """
         Call an execution function on a manager; return its answer.
 
         :param node: the node that is moved: its progress is shown, and another manager is asked if there is one
-        :param bound: seconds it may take
+        :param wait: seconds it may take
         :raises NodeError: with what it said, or no manager answers
         """
         # Salt reads arguments as YAML, but not one with a #, which it would take as it is, with the quotes.
@@ -56,7 +56,7 @@ class Managers:
         arguments = [*words, *(f"{key}={value}" for key, value in values.items())]
         manager = self.one(node)
         with self._followed(node) if node else contextlib.nullcontext():
-            answer = self.master.do(manager, function, *arguments, bound=bound)
+            answer = self.master.do(manager, function, *arguments, timeout=wait)
         if not isinstance(answer, dict):
             raise NodeError(f"{manager} answered {function} with {answer!r}", "see the master's log")
         return answer

@@ -90,18 +90,18 @@ class Master:
         done = self.remote.run(self.remote.as_root(shlex.join(command)), timeout=timeout)
         return done.stdout.decode(errors="replace")
 
-    def ask(self, targets: list[str], function: str, *arguments: str, bound: int = LOOK) -> dict[str, object]:
+    def ask(self, targets: list[str], function: str, *arguments: str, timeout: int = LOOK) -> dict[str, object]:
         """Call an execution function; return node -> answer of those that gave one."""
         command = [
             "salt",
             "--out=json",
             "--static",
-            f"--timeout={min(bound, UNASKED)}",
+            f"--timeout={min(timeout, UNASKED)}",
             "-L",
             ",".join(targets),
             function,
         ]
-        text = self.root(*command, *arguments, timeout=bound + 90)
+        text = self.root(*command, *arguments, timeout=timeout + 90)
         try:
             answers = json.loads(text[text.index("{") :])
         except ValueError:
@@ -113,11 +113,11 @@ class Master:
             if answer is not False and not (isinstance(answer, str) and answer.startswith(silent))
         }
 
-    def do(self, target: str, function: str, *arguments: str, bound: int = ACT) -> Any:
+    def do(self, target: str, function: str, *arguments: str, timeout: int = ACT) -> Any:
         """Call a function on one node that has to succeed; return its answer. Raise NodeError with what it said."""
-        answers = self.ask([target], function, *arguments, bound=bound)
+        answers = self.ask([target], function, *arguments, timeout=timeout)
         if target not in answers:
-            raise NodeError(f"{target} gave no answer to {function} within {bound} s", f"rpiomega doctor {target}")
+            raise NodeError(f"{target} gave no answer to {function} within {timeout} s", f"rpiomega doctor {target}")
         answer = answers[target]
         if isinstance(answer, str) and (answer.startswith(("ERROR", "The minion function")) or "Traceback" in answer):
             raise NodeError(_last(answer), "correct that, then run the same command again")
@@ -176,7 +176,7 @@ class Removal:
         consul = self.master.do(self.master.name, "rpiomega.removal", self.name)
         known.consul = consul if isinstance(consul, dict) else {}
         if known.key:
-            known.answers = self.master.ask([self.name], "test.ping", bound=10).get(self.name) is True
+            known.answers = self.master.ask([self.name], "test.ping", timeout=10).get(self.name) is True
         if self.site.swarm.enabled:
             # Salt waits 50 s for a minion that is off.
             managers = [node.name for node in self.site.managers if node.name != self.name or known.answers]
@@ -214,12 +214,12 @@ class Removal:
         if self.options.replace or known.answers:
             return
         if signs:
-            cure = "start salt-minion there, or switch the board off and give --force-dead"
-            raise NodeError(f"its minion does not answer, but {' and '.join(signs)}", cure)
+            hint = "start salt-minion there, or switch the board off and give --force-dead"
+            raise NodeError(f"its minion does not answer, but {' and '.join(signs)}", hint)
         left = known.swarm.get("published") in (None, "") and known.consul["consul"] in ("absent", "left")
         if not left and not self.options.force_dead:
-            cure = "switch it on, so that it can leave in good order; if it is lost for ever, give --force-dead"
-            raise NodeError("it does not answer", cure)
+            hint = "switch it on, so that it can leave in good order; if it is lost for ever, give --force-dead"
+            raise NodeError("it does not answer", hint)
 
     def _foretell(self, known: Known) -> None:
         if known.answers:

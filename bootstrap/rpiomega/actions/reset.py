@@ -22,7 +22,7 @@ from rpiomega.remote.ssh import Pool, Remote, SshError
 from rpiomega.site import Node, Site
 
 SNAPSHOT = "rpiomega-consul-snapshot.service"
-SNAPSHOT_BOUND = 120
+SNAPSHOT_TIMEOUT = 120
 
 
 @dataclass(frozen=True)
@@ -67,7 +67,7 @@ def _snapshot(site: Site, bulk: Bulk, seen: Seen) -> None:
     if master in bulk.rows and seen.facts.get(master, answers.ClusterStatus()).consul.leader:
         remote, row = seen.remotes[master], bulk.rows[master]
         try:
-            failed = remote.run(remote.as_root(f"systemctl start {SNAPSHOT}"), timeout=SNAPSHOT_BOUND).returncode
+            failed = remote.run(remote.as_root(f"systemctl start {SNAPSHOT}"), timeout=SNAPSHOT_TIMEOUT).returncode
         except SshError:  # the reset itself connects again, or says why it cannot
             failed = True
         if failed:
@@ -87,8 +87,8 @@ class One:
         others = [name for name in self.site.nodes if name != self.name]
         if self.name == self.site.master.name and others and not self.wanted.force:
             cause = f"it is the master of {', '.join(others)}"
-            cure = "`rpiomega move-master NODE` makes another node the master first; `rpiomega reset --all` resets all"
-            raise NodeError(cause, f"{cure}; --force if the others are gone")
+            hint = "`rpiomega move-master NODE` makes another node the master first; `rpiomega reset --all` resets all"
+            raise NodeError(cause, f"{hint}; --force if the others are gone")
 
     def run(self, row: Row, wait: float) -> answers.Reset:
         """Let the node leave the others in good order, then reset it; return its answer."""

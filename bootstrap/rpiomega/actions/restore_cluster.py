@@ -30,7 +30,7 @@ from rpiomega.site import Node, Site
 STATES = ["docker", "backup"]
 # The restore of a single node reports these as not restored; here later parts restore them.
 LATER = ("swarm", "consul", "salt", "volume rpiomega-consul")
-SERVICES_BOUND = 240.0
+SERVICES_TIMEOUT = 240.0
 
 
 def refusal(found: answers.Membership, restored: dict[str, Any]) -> NodeError | None:
@@ -41,13 +41,13 @@ def refusal(found: answers.Membership, restored: dict[str, Any]) -> NodeError | 
     if not found.swarm or restored:
         return None
     cause = "it is a member of the swarm and was not restored: not all boards are lost"
-    cure = "docs/backup.md: `rpiomega restore master` and `rpiomega restore node` bring back single boards"
-    return NodeError(cause, cure, "look")
+    hint = "docs/backup.md: `rpiomega restore master` and `rpiomega restore node` bring back single boards"
+    return NodeError(cause, hint, "look")
 
 
 def services(manager: Remote, row: Row) -> tuple[list[str], list[str]]:
     """Wait until the swarm's services run; return (a table with nodes and states, a line for each that is down)."""
-    data = agent.ask(manager, job_steps.Services(SERVICES_BOUND), row.event)
+    data = agent.ask(manager, job_steps.Services(SERVICES_TIMEOUT), row.event)
     found = sorted(job_steps.answer(dict[str, answers.Service], data["services"]).items())
     rows, down = [("SERVICE", "NODE", "STATE")], []
     for name, one in found:
@@ -206,14 +206,14 @@ class Recovery:
             hint = "correct that, or give --skip-failed: a service that you have pinned yourself then starts without it"
             raise NodeError(f"not restored: {', '.join(failed)}", hint)
         self.lost += [
-            f"{row.name}: {one['name']}: {one['why']}; next: {one['cure']}" for one in done["left"] if one["failed"]
+            f"{row.name}: {one['name']}: {one['why']}; next: {one['hint']}" for one in done["left"] if one["failed"]
         ]
 
     def _restore(self, what: str) -> Callable[[Row], None]:
         def work(row: Row) -> None:
             done = restore.run(self.pool, self.site, row, Wanted(what, "", at=self.at), self.wait)
             self._report(row.name, done)
-            self.lost += [f"{one['name']}: {one['why']}; next: {one['cure']}" for one in done["left"]]
+            self.lost += [f"{one['name']}: {one['why']}; next: {one['hint']}" for one in done["left"]]
 
         return work
 

@@ -17,7 +17,7 @@ from rpiomega.site import Site
 
 COMMAND = "systemd-run --quiet --collect --on-active=1 systemctl poweroff"
 HIDDEN = "the ProxyCommand of its SSH connection does not tell whether it is off"
-BOUND = 150.0  # seconds until a board is off: Docker gives its containers some, systemd its units 90
+TIMEOUT = 150.0  # seconds until a board is off: Docker gives its containers some, systemd its units 90
 
 
 def refusal(seen: Picture, names: list[str]) -> str:
@@ -79,7 +79,7 @@ def _send(row: Row, remote: Remote) -> None:
 
 
 def _off(remote: Remote) -> None:
-    """Wait until a board does not answer any more. Raise NodeError if it still does after BOUND seconds.
+    """Wait until a board does not answer any more. Raise NodeError if it still does after TIMEOUT seconds.
 
     sshd is one of the first services to end. While Docker still stops its containers the kernel refuses connections.
     """
@@ -98,7 +98,7 @@ def _off(remote: Remote) -> None:
     def late(last: TimedOut) -> NodeError:
         if last.seen == HIDDEN:
             return NodeError(HIDDEN, "look at the board: the green LED of a Pi stays dark once it is off")
-        cure = "leave its power on; its screen shows what it waits for"
-        return NodeError(f"it is not off after {BOUND:.0f} s", cure)
+        hint = "leave its power on; its screen shows what it waits for"
+        return NodeError(f"it is not off after {TIMEOUT:.0f} s", hint)
 
-    until(silent, BOUND, pause=2.0, failure=late, sleep=remote.pool.rest)
+    until(silent, TIMEOUT, pause=2.0, failure=late, sleep=remote.pool.rest)

@@ -67,7 +67,7 @@ class Upgrade:
         found: dict[str, Any] = {}
         for event in self._stream(test=True, **({"site": site} if site else {})):
             if event["event"] == "failed":
-                raise NodeError(event["cause"], event["cure"], "upgrade")
+                raise NodeError(event["cause"], event["hint"], "upgrade")
             found = event if event["event"] == "end" else found
         return found
 
@@ -130,7 +130,7 @@ class Upgrade:
         elif kind == "note":
             self._events[name].put({"event": "log", "text": event["text"]})
         elif kind == "failed":
-            raise NodeError(event["cause"], event["cure"])
+            raise NodeError(event["cause"], event["hint"])
         elif kind == "end":
             if event.get("stopped"):
                 raise Stopped

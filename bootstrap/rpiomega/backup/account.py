@@ -25,12 +25,12 @@ class Account:
             kind = answer["error"]["kind"]
             text = answer["error"]["message"].replace(self._credentials["key"], "(key)")
             error = client.B2Error(kind, text, subject)
-            error.cure = CURES.get(kind, error.cure)
+            error.hint = HINTS.get(kind, error.hint)
             raise error
         return answer["result"]
 
 
-CURES = {  # next steps on the workstation, where they differ from those on a node
+HINTS = {  # next steps on the workstation, where they differ from those on a node
     "missing": "pip install 'b2sdk>=2.10' into the environment of rpiomega",
     "denied": "check the key's ID and the key (Backblaze's web console, Application Keys)",
     "not_allowed": "use a key that may do this, see docs/backup.md",

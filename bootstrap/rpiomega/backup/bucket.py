@@ -56,8 +56,8 @@ def ensure(account: Account, wanted: Wanted, say: Callable[[str], None], dry_run
         return bucket
     if not change:
         cause = f"{subject} has other settings than the site file: {'; '.join(lines)}"
-        cure = "set `backup` in the site file to what the bucket has, or run this again with --change-bucket"
-        raise NodeError(cause, cure)
+        hint = "set `backup` in the site file to what the bucket has, or run this again with --change-bucket"
+        raise NodeError(cause, hint)
     for line in lines:
         say(f"{subject}: {'would change' if dry_run else 'changes'}: {line}")
     return bucket if dry_run else _update(account, wanted, bucket, dict(bucket["info"]))

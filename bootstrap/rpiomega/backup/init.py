@@ -118,8 +118,8 @@ class Init:
         for name, value in wanted.items():
             if known and known.get(name) != value:
                 cause = f"the master has the keys of {name} {known.get(name)}, the site file says {value}"
-                cure = "set it back, or on the master: sudo mv /etc/rpiomega/secrets/backup /root/backup-secrets-old"
-                raise NodeError(cause, cure)
+                hint = "set it back, or on the master: sudo mv /etc/rpiomega/secrets/backup /root/backup-secrets-old"
+                raise NodeError(cause, hint)
 
     def _still_there(self, known: dict[str, Any]) -> None:
         """Refuse to create a second bucket if the one of the master's keys is not in this account."""
@@ -129,8 +129,8 @@ class Init:
         found = self.account.ask("buckets", f"bucket {name}", name=name)
         if not found or found[0]["id"] != known.get("bucket_id"):
             cause = f"the bucket {name} that the master has the keys of is not in this account"
-            cure = "use the account it is in; if it is lost: sudo mv /etc/rpiomega/secrets/backup /root/ on the master"
-            raise NodeError(cause, cure)
+            hint = "use the account it is in; if it is lost: sudo mv /etc/rpiomega/secrets/backup /root/ on the master"
+            raise NodeError(cause, hint)
 
     def _keys(
         self, made: dict[str, Any], present: dict[str, str]

@@ -14,8 +14,8 @@ from rpiomega.errors import NodeError, last_line
 from rpiomega.remote.report import printable
 from rpiomega.remote.ssh import shell
 
-BOUND = 900.0
-# restic's exit codes (its documentation, "Scripting"): cause and cure.
+TIMEOUT = 900.0
+# restic's exit codes (its documentation, "Scripting"): cause and hint.
 CODES = {
     10: ("there is no repository", "apply the state `backup` on the master: it makes the repositories"),
     12: ("the recovery phrase does not open it", "apply the state `backup` on the master, then make a new kit"),
@@ -43,12 +43,12 @@ done
 
 @dataclass(frozen=True)
 class Opened:
-    """A repository: `snapshots` in it, or the `cause` why it did not open and what to do (`cure`)."""
+    """A repository: `snapshots` in it, or the `cause` why it did not open and what to do (`hint`)."""
 
     node: str
     snapshots: int = 0
     cause: str = ""
-    cure: str = ""
+    hint: str = ""
 
 
 def here(kit: dict[str, Any], program: str) -> list[Opened]:
@@ -56,9 +56,11 @@ def here(kit: dict[str, Any], program: str) -> list[Opened]:
     script, secrets = _script(kit, program), given(kit)
     line = ["sh", "-c", script, "sh", *kit["nodes"]]
     try:
-        done = subprocess.run(line, input=secrets, capture_output=True, timeout=BOUND, check=False)
+        done = subprocess.run(line, input=secrets, capture_output=True, timeout=TIMEOUT, check=False)
     except subprocess.TimeoutExpired:
-        raise NodeError(f"the repositories did not open within {BOUND:.0f} s", "check this machine's network") from None
+        raise NodeError(
+            f"the repositories did not open within {TIMEOUT:.0f} s", "check this machine's network"
+        ) from None
     return _read(kit, done.stdout.decode(errors="replace"), done.stderr.decode(errors="replace"))
 
 
@@ -98,10 +100,10 @@ def judged(node: str, code: int, said: str) -> Opened:
     if code in CODES and "Access Denied" not in said:
         return Opened(node, 0, *CODES[code])
     text = re.sub(r'^\{.*"message":"(.*?)".*\}$', r"\1", said.strip()) or f"restic ended with code {code}"
-    return Opened(node, 0, printable(text), _cure(text))
+    return Opened(node, 0, printable(text), _hint(text))
 
 
-def _cure(text: str) -> str:
+def _hint(text: str) -> str:
     if "not valid" in text or "Access Denied" in text or "InvalidAccessKeyId" in text or "Signature" in text:
         return "the key of this kit does not work any more: make a new kit with `rpiomega backup kit`"
     return "check bucket and endpoint of the kit, and the network"

@@ -12,7 +12,7 @@ from rpiomega.backup import opening
 from rpiomega.errors import NodeError
 from rpiomega.remote.ssh import shell
 
-BOUND = 1800.0
+TIMEOUT = 1800.0
 
 
 @dataclass(frozen=True)
@@ -40,17 +40,19 @@ class Reader:
     def read(self, node: str, *arguments: str) -> bytes:
         """Return what restic prints on a node's repository. Secrets go over its standard input, none to a disk.
 
-        :raises NodeError: it failed: cause and cure
+        :raises NodeError: it failed: cause and hint
         """
         begin = f"set -- {shell(node, *arguments)}\n{opening.opened(self.kit, self.program)}"
         script = f'{begin}node=$1; shift\nnice -n 19 "$RESTIC" -r "$BASE/$node" --no-lock "$@" </dev/null\n'
         secrets = opening.given(self.kit)
         try:
-            done = subprocess.run(["sh", "-c", script], input=secrets, capture_output=True, timeout=BOUND, check=False)
+            done = subprocess.run(
+                ["sh", "-c", script], input=secrets, capture_output=True, timeout=TIMEOUT, check=False
+            )
         except subprocess.TimeoutExpired:
-            raise NodeError(f"hosts/{node} did not answer within {BOUND:.0f} s", "check the network") from None
+            raise NodeError(f"hosts/{node} did not answer within {TIMEOUT:.0f} s", "check the network") from None
         if done.returncode:
             lines = done.stderr.decode(errors="replace").strip().splitlines() or [""]
             failed = opening.judged(node, done.returncode, lines[-1])
-            raise NodeError(f"hosts/{node}: {failed.cause}", failed.cure)
+            raise NodeError(f"hosts/{node}: {failed.cause}", failed.hint)
         return done.stdout

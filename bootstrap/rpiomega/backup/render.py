@@ -67,7 +67,7 @@ def status(
         style = STYLES[found_one.severity]
         out.print(f"[{style}]{found_one.severity}[/] [bold]{found_one.node}[/]: ", end="", highlight=False)
         out.print(printable(f"{found_one.what}; {found_one.why}"), markup=False, highlight=False, soft_wrap=True)
-        out.print(printable(f"  cure: {found_one.cure}"), markup=False, highlight=False, soft_wrap=True)
+        out.print(printable(f"  hint: {found_one.hint}"), markup=False, highlight=False, soft_wrap=True)
 
 
 def costs(out: Console, names: list[str], facts: Facts, bill: cost.Bill) -> None:
@@ -106,8 +106,8 @@ def lines(last: dict[str, Any], failed: bool = True) -> list[str]:
         if group.get("ok"):
             found.append(_saved(group))
         elif failed:
-            cure = f"; next: {group['cure']}" if group.get("cure") else ""
-            found.append(f"{group['name']} FAILED: {group.get('cause') or 'no cause is known'}{cure}")
+            hint = f"; next: {group['hint']}" if group.get("hint") else ""
+            found.append(f"{group['name']} FAILED: {group.get('cause') or 'no cause is known'}{hint}")
         found += [f"{group['name']}: warning: {text}" for text in group.get("warnings") or []]
     found += [f"{one['name']} is not saved: {one['why']}" for one in last.get("skipped") or []]
     return [printable(line) for line in found]

@@ -98,7 +98,7 @@ def run(pool: Pool, site: Site, row: Row, wanted: Wanted, wait: float) -> dict[s
         row.start("start services")
         if cause := _start(pool, site, row, service):
             hint = f"on a manager: docker service ps --no-trunc {service}; docker service update --force {service}"
-            left = {"name": f"service {service}", "why": f"it does not run again: {cause}", "cure": hint}
+            left = {"name": f"service {service}", "why": f"it does not run again: {cause}", "hint": hint}
             result.setdefault("left", []).append({**left, "failed": True})
         else:
             result["actions"].append(f"start service {service} again")
@@ -134,7 +134,7 @@ def judged(node: str, name: str, ended: answers.Followed) -> dict[str, Any]:
         raise NodeError(f"the restore ended without a result: {said}", f"run the same command again; {look}")
     if not result.get("ok"):
         kind = {"bad_request": BadInput, "not_found": NotSaved}.get(result.get("kind") or "", NodeError)
-        raise kind(printable(result.get("cause") or "no cause is known"), printable(result.get("cure") or look))
+        raise kind(printable(result.get("cause") or "no cause is known"), printable(result.get("hint") or look))
     return result
 
 
@@ -154,7 +154,7 @@ def lines(node: str, result: dict[str, Any]) -> list[str]:
     done = [printable(f"{head}, {many}"), *(f"  {printable(local(action))}" for action in result["actions"])]
     for one in result.get("left") or ():
         done.append(printable(f"  not restored: {one['name']}: {one['why']}"))
-        done += [printable(f"    next: {one['cure']}")] * bool(one["cure"])
+        done += [printable(f"    next: {one['hint']}")] * bool(one["hint"])
     return done
 
 

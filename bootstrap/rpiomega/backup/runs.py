@@ -50,5 +50,5 @@ def judge(name: str, what: str, ended: answers.Followed) -> None:
         said = ended.journal or "its journal is empty"
         raise NodeError(printable(f"{unit} ended ({how}) without a result: {said}"), look, what)
     if not result.get("ok"):
-        cure = next_proof(name, result) if what == "drill" else next_step(result) or look
-        raise NodeError(printable(failure(result)), printable(cure), what)
+        hint = next_proof(name, result) if what == "drill" else next_step(result) or look
+        raise NodeError(printable(failure(result)), printable(hint), what)

@@ -145,7 +145,7 @@ def _check(site_file: Path, ssh_config: Path | None, log_dir: Path | None, wait:
 def _shown(opened: list[opening.Opened]) -> None:
     for one in opened:
         if one.cause:
-            click.echo(f"{one.node}: {one.cause}\n  next: {one.cure}", err=True)
+            click.echo(f"{one.node}: {one.cause}\n  next: {one.hint}", err=True)
         else:
             many = "" if one.snapshots == 1 else "s"
             click.echo(f"{one.node}: opens, {one.snapshots or 'no'} snapshot{many}{'' if one.snapshots else ' yet'}")

@@ -98,7 +98,7 @@ def _run(
     else:
         report.failures(bulk, None)
     if as_json:
-        errors = {row.name: {"cause": row.error.cause, "cure": row.error.cure} for row in bulk.failed() if row.error}
+        errors = {row.name: {"cause": row.error.cause, "hint": row.error.hint} for row in bulk.failed() if row.error}
         click.echo(json.dumps({"results": results, "errors": errors}, indent=2))
     sys.exit(exit_code(bulk, not finished, None))
 
@@ -207,5 +207,5 @@ def _ask(pool: Pool, site: Site, row: Row, wait: float, step: job_steps.JobStep)
 def _unreached(bulk: Bulk) -> list[Finding]:
     why = "nothing is known of its backups"
     return [
-        Finding(row.name, "reach", "error", row.error.cause, why, row.error.cure) for row in bulk.failed() if row.error
+        Finding(row.name, "reach", "error", row.error.cause, why, row.error.hint) for row in bulk.failed() if row.error
     ]

@@ -39,7 +39,7 @@ def doctor(
     strict: bool,
     as_json: bool,
 ) -> None:
-    """Examine all nodes (or those named) side by side; name what is wrong, why it matters, and the cure.
+    """Examine all nodes (or those named) side by side; name what is wrong, why it matters, and the hint.
 
     Changes nothing without --fix. Exit codes: 0 nothing worse than a warning, 1 an error was found (with --strict
     also a warning) or a node could not be examined, 2 bad input, 130 interrupted.
@@ -80,7 +80,7 @@ def _examine(site: Site, pool: Pool, bulk: Bulk, wait: float) -> tuple[Doctor, b
 
 def _not_fixed(repair: Bulk) -> list[Finding]:
     return [
-        Finding(row.name, f"fix-{row.error.step}", "error", row.error.cause, "it could not be fixed", row.error.cure)
+        Finding(row.name, f"fix-{row.error.step}", "error", row.error.cause, "it could not be fixed", row.error.hint)
         for row in repair.failed()
         if row.error
     ]

@@ -27,7 +27,7 @@ class _Kit(click.Path):
         except OSError as error:
             self.fail(f"{path}: {error.strerror}", param, ctx)
         except Failure as error:
-            self.fail(f"{path}: {error.cause}; {error.cure}", param, ctx)
+            self.fail(f"{path}: {error.cause}; {error.hint}", param, ctx)
 
 
 KIT = _Kit(dir_okay=False, allow_dash=True, exists=True)

@@ -78,7 +78,7 @@ def maintenance(
             else:
                 options = {"reason": reason, "until": span, "stop": stop, "test": dry_run, "timeout": timeout}
                 by = f"{getpass.getuser()}@{socket.gethostname()}"
-                answer = managers.call("swarm.drain", node, node=node, bound=LONGEST, by=by, **options)
+                answer = managers.call("swarm.drain", node, node=node, wait=LONGEST, by=by, **options)
                 found = managers.master.ask([node], "swarm.plain_containers").get(node)
                 containers = [str(name) for name in found] if isinstance(found, list) else []
         except NodeError as error:

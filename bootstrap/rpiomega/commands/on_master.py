@@ -33,7 +33,7 @@ def reported() -> Iterator[None]:
         sys.exit(1)
     except Failure as error:
         where = f"{error.subject}: " if error.subject else ""
-        click.echo(f"{where}{error.cause}" + f"\n  next: {error.cure}" * bool(error.cure), err=True)
+        click.echo(f"{where}{error.cause}" + f"\n  next: {error.hint}" * bool(error.hint), err=True)
         sys.exit(1)
 
 

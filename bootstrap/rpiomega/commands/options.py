@@ -129,7 +129,7 @@ def ready(
     try:
         return site, Pool(settings, lambda text: click.echo(f"warning: {text}", err=True)), bulk
     except NodeError as error:
-        raise click.UsageError(f"{error.cause}; {error.cure}") from None
+        raise click.UsageError(f"{error.cause}; {error.hint}") from None
 
 
 def with_backups(

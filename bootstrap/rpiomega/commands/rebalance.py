@@ -50,9 +50,9 @@ def rebalance(
         try:
             managers = Managers(pool, site, wait, lambda line: click.echo(line, err=as_json))
             options: dict[str, Any] = {"all": every, "test": dry_run, "timeout": timeout}
-            answer = managers.call("swarm.rebalance", bound=LONGEST, **options)
+            answer = managers.call("swarm.rebalance", wait=LONGEST, **options)
         except NodeError as error:
-            click.echo(f"{joined(error.subject, error.cause)}\n  next: {error.cure}", err=True)
+            click.echo(f"{joined(error.subject, error.cause)}\n  next: {error.hint}", err=True)
             sys.exit(1)
         except KeyboardInterrupt:
             click.echo(f"\n{render.interrupted(dry_run)}", err=True)

@@ -56,8 +56,8 @@ def remove(
     if replace and not line:
         raise click.UsageError(f"{name} is not in {site_file}: without --replace it is removed for good")
     if name == site.master.name:
-        cure = "`rpiomega move-master NODE` makes another node the master first"
-        raise click.UsageError(f"{name} is the master: {cure}; if its card died, see docs/operations.md")
+        hint = "`rpiomega move-master NODE` makes another node the master first"
+        raise click.UsageError(f"{name} is the master: {hint}; if its card died, see docs/operations.md")
     answerable(yes or dry_run)
     site, pool, bulk = ready(site_file, (site.master.name,), ssh_config, log_dir, jobs)
     bulk.close()

@@ -112,8 +112,8 @@ def _refuse(site: Site, name: str, source: object, new_swarm: bool) -> None:
     if wrong:
         raise click.UsageError(wrong)
     if name == site.master.name and not source:
-        cure = "without either see docs/operations.md, The master's card died"
-        raise click.UsageError(f"{name} is the master: give --saved FILE or --kit FILE; {cure}")
+        hint = "without either see docs/operations.md, The master's card died"
+        raise click.UsageError(f"{name} is the master: give --saved FILE or --kit FILE; {hint}")
     if name != site.master.name and source:
         raise click.UsageError(f"{name} is not the master: it needs neither --saved nor --kit")
     if new_swarm and not (site.backup.bucket and [node.name for node in site.managers] == [name] == [site.master.name]):

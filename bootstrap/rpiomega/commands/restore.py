@@ -190,7 +190,7 @@ def _run(site: Site, pool: Pool, bulk: Bulk, wanted: Wanted, wait: float, yes: b
             click.echo("\n".join(restores.lines(node, result)))
             refused = restores.refusal(wanted, result)
             if refused:
-                click.echo(f"{node}: {refused.cause}\n  next: {refused.cure}", err=True)
+                click.echo(f"{node}: {refused.cause}\n  next: {refused.hint}", err=True)
                 sys.exit(1)
             if not click.confirm("go on?"):
                 sys.exit(0)
@@ -208,12 +208,12 @@ def _end(
     (row,) = bulk.rows.values()
     bulk.close()
     if as_json:
-        error = {"cause": row.error.cause, "cure": row.error.cure} if row.error else None
+        error = {"cause": row.error.cause, "hint": row.error.hint} if row.error else None
         click.echo(json.dumps({"node": node, "result": result or None, "error": error}, indent=2))
     elif result and not row.error and finished:
         click.echo("\n".join(restores.lines(node, result)))
         if refused:
-            click.echo(f"{node}: as it is now, this is refused: {refused.cause}\n  next: {refused.cure}", err=True)
+            click.echo(f"{node}: as it is now, this is refused: {refused.cause}\n  next: {refused.hint}", err=True)
     if not finished:
         click.echo(f"a restore that has begun goes on, on {node}: systemctl list-units 'rpiomega-restore-*'", err=True)
     report.failures(bulk, None)

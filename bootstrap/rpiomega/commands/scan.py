@@ -31,11 +31,13 @@ def _network(_context: click.Context, _parameter: click.Parameter, values: tuple
 @SITE
 @click.option("--network", "networks", multiple=True, callback=_network, metavar="NET",
               help="Where to look, as 192.168.1.0/24; default: this machine's networks.")  # fmt: skip
-@click.option("--bound", type=click.FloatRange(0.5, 60), default=3, show_default=True, help="Seconds to listen.")
+@click.option("--timeout", type=click.FloatRange(0.5, 60), default=3, show_default=True, help="Seconds to listen.")
 @click.option("--user", help="Login to look into boards with; default: users.admin of the site file, else pi.")
 @click.option("--all", "everything", is_flag=True, help="List hosts that do not look like boards as well.")
 @click.option("--json", "as_json", is_flag=True, help="JSON on standard output.")
-def scan(site_file: Path, networks: list[str], bound: float, user: str | None, everything: bool, as_json: bool) -> None:
+def scan(
+    site_file: Path, networks: list[str], timeout: float, user: str | None, everything: bool, as_json: bool
+) -> None:
     """List boards on the local network: name, model, system, address, and whether SSH answers.
 
     Works without a site file, and does not use one that has mistakes. Changes nothing and remembers no host key. Exit
@@ -50,9 +52,9 @@ def scan(site_file: Path, networks: list[str], bound: float, user: str | None, e
     identity = (site_file.parent / Path(users.identity).expanduser()) if users and users.identity else None
     login = Login(user or (users.admin if users else "pi"), identity, users.port if users else 22)
     try:
-        found = found_on(networks, bound, login, site)
+        found = found_on(networks, timeout, login, site)
     except NodeError as error:
-        click.echo(f"{error.cause}\n  next: {error.cure}", err=True)
+        click.echo(f"{error.cause}\n  next: {error.hint}", err=True)
         sys.exit(1)
     shown = [item for item in found if everything or item.board]
     if as_json:

@@ -52,8 +52,8 @@ def shutdown(
         refused = "" if everything or force else stopping.refusal(view.compose(site, seen.facts, seen.errors), names)
         if refused:
             click.echo(f"{', '.join(names)}: not switched off: {refused}", err=True)
-            cure = "or give --force; `rpiomega shutdown` without a name powers all nodes off"
-            click.echo(f"  next: bring the others back (`rpiomega status`), {cure}", err=True)
+            hint = "or give --force; `rpiomega shutdown` without a name powers all nodes off"
+            click.echo(f"  next: bring the others back (`rpiomega status`), {hint}", err=True)
             sys.exit(1)
         names = [name for wave in waves.order(site, names, seen.leader) for name in wave]
         click.echo(f"to be powered off, in this order: {', '.join(names)}")

@@ -41,7 +41,7 @@ def status(
     as_json: bool,
     watch: bool,
 ) -> None:
-    """Show nodes, leaders, how many more failures the quorums survive, and each problem with its cure. Changes nothing.
+    """Show nodes, leaders, how many more failures the quorums survive, and each problem with its hint. Changes nothing.
 
     Works without quorum, without Salt and with nodes missing, and says so. Exit codes: 0 all is well or only
     warnings, 1 an error was found, 2 bad input, 130 interrupted.

@@ -114,6 +114,6 @@ def _shown(found: dict[str, Any], names: list[str]) -> int:
     """Print what a dry run has found on the nodes `names`; return the exit code."""
     for line in lines(found["steps"], names):
         click.echo(line)
-    for cause, cure in found["problems"]:
-        click.echo(f"cannot start: {cause}\n  next: {cure}", err=True)
+    for cause, hint in found["problems"]:
+        click.echo(f"cannot start: {cause}\n  next: {hint}", err=True)
     return 1 if found["problems"] else 0

@@ -105,10 +105,10 @@ def move(
                 say(f"{row.name} does not answer, and is left out")
             result = carry_out(pool, site, wanted, looks, wait, say, goes_on)
         except BadInput as error:
-            raise click.UsageError(f"{error.cause}; {error.cure}") from None
+            raise click.UsageError(f"{error.cause}; {error.hint}") from None
         except NodeError as error:
             where = f"{error.subject}: " if error.subject else ""
-            click.echo(f"{where}{error.cause}\n  next: {error.cure}", err=True)
+            click.echo(f"{where}{error.cause}\n  next: {error.hint}", err=True)
             sys.exit(1)
         except (KeyboardInterrupt, Stopped):
             click.echo("\ninterrupted: the services run; the same command goes on", err=True)

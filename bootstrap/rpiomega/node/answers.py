@@ -96,7 +96,8 @@ class Minion:
 class Network:
     """`stack`: what configures the `interface`, such as networkmanager; `before`: its addresses before the change.
 
-    Of a change that has to be confirmed: `pending`: its token; `go`: the shell command that starts it; `bound`: seconds
+    Of a change that has to be confirmed: `pending`: its token; `go`: the shell command that starts it; `timeout`:
+    seconds
     after which the board restores the old configuration; `left`: how many of them are left.
     """
 
@@ -105,7 +106,7 @@ class Network:
     before: list[str]
     pending: str = ""
     go: str = ""
-    bound: int = 0
+    timeout: int = 0
     left: float = 0.0
 
 

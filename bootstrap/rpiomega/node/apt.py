@@ -14,7 +14,7 @@ from rpiomega.node.shell import Result
 from rpiomega.node.step import StepError
 
 LOCKS = ("/var/lib/dpkg/lock-frontend", "/var/lib/dpkg/lock", "/var/lib/apt/lists/lock", "/var/cache/apt/archives/lock")
-LOCK_BOUND = 180.0
+LOCK_TIMEOUT = 180.0
 
 
 def missing(board: Board, packages: list[str]) -> list[str]:
@@ -82,7 +82,7 @@ def _ready(board: Board) -> None:
                 return False, f"{path} is held by {holder}"
         return True, ""
 
-    board.wait("the package manager's lock", free, LOCK_BOUND, "wait for that process (first boot's updates?) to end")
+    board.wait("the package manager's lock", free, LOCK_TIMEOUT, "wait for that process (first boot's updates?) to end")
     if apt_rules.interrupted():
         command = [*apt_rules.DPKG, "--configure", "-a"]
         result = board.shell.run(command, timeout=900, env=apt_rules.ENVIRONMENT, finish=True)
@@ -118,5 +118,5 @@ def _command(pid: str) -> str:
 
 
 def _error(doing: str, result: Result) -> StepError:
-    cause, cure = apt_rules.explain(result.output) or (result.last, "see this node's log")
-    return StepError(f"{doing}: {cause}", cure)
+    cause, hint = apt_rules.explain(result.output) or (result.last, "see this node's log")
+    return StepError(f"{doing}: {cause}", hint)

@@ -27,7 +27,7 @@ UNITS = {"backup": "rpiomega-backup", "drill": "rpiomega-backup-drill", "forget"
 KINDS = ("timer", "service")
 SHOWN = ("what", "group", "percent", "bytes_done", "bytes_total")  # of the progress, to the workstation
 # Seconds a run or a restore is followed. The first backup of a large node over a slow line takes more than a day.
-FOLLOW_BOUND = 3 * 86400.0
+FOLLOW_TIMEOUT = 3 * 86400.0
 # Lines that systemd writes for each unit, whether it fails or not.
 _COURSE = re.compile(r"^(Starting|Started|Stopping|Stopped|Finished) |: (Consumed |Deactivated |Scheduled restart )")
 PROPERTIES = ("LoadState", "ActiveState", "SubState", "Result", "Job", "NextElapseUSecRealtime")
@@ -143,7 +143,7 @@ def follow(step: Step, what: str, unit: str, ended: Callable[[Board, dict[str, A
             board.tell("progress", step=step.name, **now)
         return False, now["group"] or "no progress yet"
 
-    board.wait(f"the end of the {what}", look, FOLLOW_BOUND, f"it goes on: see {unit}", 0.5)
+    board.wait(f"the end of the {what}", look, FOLLOW_TIMEOUT, f"it goes on: see {unit}", 0.5)
 
 
 def locked(board: Board) -> bool:
@@ -161,11 +161,11 @@ def refuse_unconfigured(board: Board) -> None:
 def unconfigured(board: Board) -> StepError:
     """Return the error of a node on which the state `backup` was not applied, or of a board that is no node."""
     if not mark.of_board(board).node:
-        cure = "`rpiomega bootstrap` makes it one; then `state.apply` on the master"
-        return StepError("this board is no node of a cluster: it was reset, or is new", cure)
+        hint = "`rpiomega bootstrap` makes it one; then `state.apply` on the master"
+        return StepError("this board is no node of a cluster: it was reset, or is new", hint)
     name = (board.read("/etc/hostname") or "").strip() or "NODE"
-    cure = f"on the master: sudo salt '{name}' state.apply; then run this again"
-    return StepError("the node has no backups yet: the state `backup` is not applied", cure)
+    hint = f"on the master: sudo salt '{name}' state.apply; then run this again"
+    return StepError("the node has no backups yet: the state `backup` is not applied", hint)
 
 
 def journal(board: Board, unit: str) -> str:

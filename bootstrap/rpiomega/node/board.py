@@ -67,35 +67,35 @@ class Board:
         result = self.shell.run(argv, env=env)
         return result.code, result.output
 
-    def in_force(self, path: str, cure: str = "") -> None:
+    def in_force(self, path: str, hint: str = "") -> None:
         """Raise StepError if a setting of our file `path` is not in force: which one, which file sets it instead.
 
-        `cure`: what else the user can do, after "or".
+        `hint`: what else the user can do, after "or".
         """
         try:
             lost = dropin.lost(path, self.ask, self.root)
         except ValueError as error:
             raise StepError(f"the settings of {path} cannot be read back: {error}", "see this node's log") from None
         if lost:
-            raise StepError(lost[0].cause(path), f"{lost[0].cure(path)}{f', or {cure}' if cure else ''}")
+            raise StepError(lost[0].cause(path), f"{lost[0].hint(path)}{f', or {hint}' if hint else ''}")
 
     def wait(
-        self, what: str, probe: Callable[[], tuple[Any, object]], bound: float, cure: str, pause: float = 0.3
+        self, what: str, probe: Callable[[], tuple[Any, object]], timeout: float, hint: str, pause: float = 0.3
     ) -> Any:
         """Return the first true value of `probe`, which returns (value, what it saw).
 
-        Raise StepError naming `what`, the bound and the last thing seen; Cancelled if cancelled.
+        Raise StepError naming `what`, the timeout and the last thing seen; Cancelled if cancelled.
         """
 
         def rest(seconds: float) -> None:
             if self.cancelled.wait(seconds):
                 raise Cancelled
 
-        self.log(f"waiting for {what}, at most {bound:.0f} s")
+        self.log(f"waiting for {what}, at most {timeout:.0f} s")
         try:
-            return until(seeing(probe), bound, what, pause=pause, sleep=rest)
+            return until(seeing(probe), timeout, what, pause=pause, sleep=rest)
         except TimedOut as late:
-            raise StepError(late.cause, cure) from None
+            raise StepError(late.cause, hint) from None
 
     def release(self) -> dict[str, str]:
         """Return os-release as a dict (keys in capitals)."""
@@ -130,8 +130,8 @@ class Board:
         """Raise StepError if less than `megabytes` are free at a path."""
         free = self.free_mb(absolute)
         if free < megabytes:
-            cure = "expand the root file system or remove what is not needed (`df -h`, `apt-get clean`)"
-            raise StepError(f"{free} MB free at {absolute}, {what} needs {megabytes} MB", cure)
+            hint = "expand the root file system or remove what is not needed (`df -h`, `apt-get clean`)"
+            raise StepError(f"{free} MB free at {absolute}, {what} needs {megabytes} MB", hint)
 
     def facts(self) -> dict[str, Any]:
         """Return what the workstation needs to know before it decides anything."""

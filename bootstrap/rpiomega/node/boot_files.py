@@ -147,8 +147,8 @@ def edit_extlinux(text: str) -> str:
     label = wanted if wanted in found else next(iter(found), "")
     at = found.get(label)
     if at is None:
-        cure = f"add the kernel's arguments and {' '.join(kernel_line.FLAGS)} to that entry as a line `append ...`"
-        raise StepError(f"has no `append` line in its default entry {label}".rstrip(), cure)
+        hint = f"add the kernel's arguments and {' '.join(kernel_line.FLAGS)} to that entry as a line `append ...`"
+        raise StepError(f"has no `append` line in its default entry {label}".rstrip(), hint)
     start, rest = re.findall(r"^(\s*\S+\s+)(.*)", lines[at] + " ", re.S)[0]
     lines[at] = start + kernel_line.add(rest.rstrip()) + ("\r" if lines[at].endswith("\r") else "")
     return "\n".join(lines)

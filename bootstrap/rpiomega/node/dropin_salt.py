@@ -13,7 +13,7 @@ from rpiomega.node import salt_onedir, salt_pip
 from rpiomega.node.board import Board
 from rpiomega.node.step import StepError
 
-BOUND = 120.0  # seconds; an old board needs some twenty to import Salt
+TIMEOUT = 120.0  # seconds; an old board needs some twenty to import Salt
 # Keys that say which master a minion has and how it uses it. A file without any other keys is left from an earlier use
 # of the board.
 LEFTOVER = {
@@ -86,7 +86,7 @@ def read(board: Board, program: str, role: str, ours: str, text: str | None, key
     `keys`: the settings asked for. Raise StepError if Salt cannot read a file, or does not read ours.
     """
     asked = [role, board.path(f"/etc/salt/{role}"), board.path(ours), text, [*keys, "default_include"]]
-    result = board.shell.run([program, "-W", "ignore", "-c", _ASK, json.dumps(asked)], timeout=BOUND)
+    result = board.shell.run([program, "-W", "ignore", "-c", _ASK, json.dumps(asked)], timeout=TIMEOUT)
     lines = [line for line in result.output.splitlines() if line.startswith('{"files"')]
     if result.code or not lines:
         raise StepError(f"Salt cannot read /etc/salt/{role}: {result.last}", f"see `salt-{role} -l debug` on the board")
@@ -135,7 +135,7 @@ def leftovers(found: dict[str, Any], lacking: list[Lost], ours: str) -> list[str
 
 def refusal(item: Lost, ours: str) -> StepError:
     """Return the error for a setting that is not in force."""
-    return StepError(item.cause(ours), f"{item.cure(ours)}, then run the bootstrap again")
+    return StepError(item.cause(ours), f"{item.hint(ours)}, then run the bootstrap again")
 
 
 def retire(board: Board, path: str) -> str:

@@ -49,10 +49,10 @@ def write(path: str, text: str | bytes, mode: int | None = None, owner: tuple[in
             sync_folder(folder)
         edited.note(path, data)
     except OSError as error:
-        raise StepError(f"{path} cannot be written: {error.strerror}", _cure(error)) from None
+        raise StepError(f"{path} cannot be written: {error.strerror}", _hint(error)) from None
 
 
-def _cure(error: OSError) -> str:
+def _hint(error: OSError) -> str:
     if error.errno == errno.ENOSPC:
         return "free some space on the card (`df -h`)"
     if error.errno == errno.EROFS:

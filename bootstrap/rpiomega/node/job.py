@@ -21,7 +21,7 @@ from rpiomega.node.steps.table import STEPS
 from rpiomega.node.volume import pipe
 
 LOCK = "/run/rpiomega-bootstrap.lock"
-LOCK_BOUND = 120.0
+LOCK_TIMEOUT = 120.0
 DEFECT = "this is a defect of rpiomega: see this node's log"
 
 _lock = threading.Lock()
@@ -54,7 +54,7 @@ def main() -> int:
     try:
         job = json.loads(line)
     except ValueError:
-        emit("failed", step="start", cause="the workstation sent no job", cure="run the same command again")
+        emit("failed", step="start", cause="the workstation sent no job", hint="run the same command again")
         return 1
     if "pipe" in job:
         return pipe.main(job, sys.stdin.buffer, sys.stdout.buffer)
@@ -67,9 +67,9 @@ def main() -> int:
         with _locked(board, job):
             return _run(board, job)
     except ValueError as error:
-        emit("failed", step="start", cause=f"the job cannot be read: {error}", cure=DEFECT)
+        emit("failed", step="start", cause=f"the job cannot be read: {error}", hint=DEFECT)
     except StepError as error:
-        emit("failed", step="start", cause=error.cause, cure=error.cure)
+        emit("failed", step="start", cause=error.cause, hint=error.hint)
     except Cancelled:
         emit("cancelled", step="start")
     return 1
@@ -99,7 +99,7 @@ def _locked(board: Board, job: dict[str, Any]) -> Iterator[None]:
                 handle.seek(0)
                 return False, handle.read().strip() or "an unknown process has it"
 
-        board.wait("the lock of another bootstrap on this board", take, LOCK_BOUND, "wait for it to end, or kill it")
+        board.wait("the lock of another bootstrap on this board", take, LOCK_TIMEOUT, "wait for it to end, or kill it")
         handle.truncate(0)
         handle.write(f"process {os.getpid()} since {time.strftime('%H:%M:%S')}\n")
         handle.flush()
@@ -115,7 +115,7 @@ def _run(board: Board, job: dict[str, Any]) -> int:
         try:
             outcome = _one(step, job.get("dry_run", False))
         except StepError as error:
-            emit("failed", step=name, cause=error.cause, cure=error.cure)
+            emit("failed", step=name, cause=error.cause, hint=error.hint)
             return 1
         except Cancelled:
             emit("cancelled", step=name)
@@ -123,7 +123,7 @@ def _run(board: Board, job: dict[str, Any]) -> int:
         except Exception as error:  # noqa: BLE001 - a defect of a step must reach the log with its place
             emit("log", text=traceback.format_exc())
             cause = f"{type(error).__name__}: {error}"
-            emit("failed", step=name, cause=cause, cure=DEFECT)
+            emit("failed", step=name, cause=cause, hint=DEFECT)
             return 1
         seconds = round(time.monotonic() - began, 2)
         emit("done", step=name, seconds=seconds, notes=step.notes, data=step.data, **outcome)

@@ -188,7 +188,7 @@ class Sources(JobStep, step="sources"):
 @dataclass(frozen=True)
 class Network(JobStep, step="network"):
     """`gateway`, `interface` empty: those in use; `dns` empty: the gateway; `others`: name -> address of all other
-    nodes; `bound`: seconds after which the board restores its old configuration if the new one is not confirmed.
+    nodes; `timeout`: seconds after which the board restores its old configuration if the new one is not confirmed.
     """
 
     address: str
@@ -198,7 +198,7 @@ class Network(JobStep, step="network"):
     interface: str = ""
     wifi: Optional[Wifi] = None
     others: dict[str, str] = field(default_factory=dict)
-    bound: int = 120
+    timeout: int = 120
 
 
 @dataclass(frozen=True)
@@ -295,10 +295,12 @@ class Finger(JobStep, step="finger"):
 
 @dataclass(frozen=True)
 class Keys(JobStep, step="keys"):
-    """`fingers`: minion -> fingerprint on the minion, may be empty; `bound`: seconds until the master has them all."""
+    """
+    `fingers`: minion -> fingerprint on the minion, may be empty; `timeout`: seconds until the master has them all.
+    """
 
     fingers: dict[str, str]
-    bound: float = 0.0
+    timeout: float = 0.0
 
 
 @dataclass(frozen=True)
@@ -310,11 +312,11 @@ class Accept(JobStep, step="accept"):
 
 @dataclass(frozen=True)
 class Answering(JobStep, step="answering"):
-    """`minions`: name -> address of all nodes; `names`: those that are to answer within `bound` seconds."""
+    """`minions`: name -> address of all nodes; `names`: those that are to answer within `timeout` seconds."""
 
     minions: dict[str, str]
     names: list[str]
-    bound: float
+    timeout: float
 
 
 @dataclass(frozen=True)
@@ -442,9 +444,9 @@ class States(JobStep, step="states"):
 
 @dataclass(frozen=True)
 class Services(JobStep, step="services"):
-    """`bound`: seconds until the swarm's services run as they should."""
+    """`timeout`: seconds until the swarm's services run as they should."""
 
-    bound: float = 0.0
+    timeout: float = 0.0
 
 
 @dataclass(frozen=True)

@@ -40,14 +40,14 @@ for name in sys.argv[1:]:
     except importlib.metadata.PackageNotFoundError:
         pass
 """
-PROBE_BOUND = 6.0
+PROBE_TIMEOUT = 6.0
 _NETWORK = "check the board's network, or write `source: pip` in section salt of the site file"
 
 
 def reachable(uri: str) -> str:
     """Return an empty string if the repository at `uri` answers, else why not."""
     try:
-        with urllib.request.urlopen(f"{uri.rstrip('/')}/dists/stable/InRelease", timeout=PROBE_BOUND) as answer:
+        with urllib.request.urlopen(f"{uri.rstrip('/')}/dists/stable/InRelease", timeout=PROBE_TIMEOUT) as answer:
             return "" if answer.status == 200 else f"HTTP {answer.status}"
     except (OSError, http.client.HTTPException) as error:
         return str(getattr(error, "reason", error))
@@ -114,8 +114,8 @@ class Onedir:
         # A new point release may bring a new Python and lose what was put beside it (salt#70513).
         wanted = sorted(set(LIBRARIES) - libraries(self.board))
         if wanted:
-            cure = "check that the board reaches the Python package index"
-            self.board.shell.must(["salt-pip", "install", *wanted], cure, timeout=600)
+            hint = "check that the board reaches the Python package index"
+            self.board.shell.must(["salt-pip", "install", *wanted], hint, timeout=600)
         for path in salt_pip.links(self.board):
             os.unlink(self.board.path(path))
 
@@ -160,8 +160,8 @@ class Onedir:
         try:
             return openpgp.pinned(data, self.fingerprint)
         except openpgp.KeyFileError as error:
-            cure = "do not go on: a proxy, portal or attacker may have answered; compare with Salt's install guide"
-            raise StepError(f"{self.key_url} is not Salt's signing key: {error}", cure) from None
+            hint = "do not go on: a proxy, portal or attacker may have answered; compare with Salt's install guide"
+            raise StepError(f"{self.key_url} is not Salt's signing key: {error}", hint) from None
 
     def _has_key(self) -> bool:
         have, key = self._present()

@@ -28,7 +28,7 @@ LIBRARIES = ("docker", "py-consul")
 # Change this when a build of the same name would contain something else.
 REVISION = "1"
 BUILD_MB, UNPACK_MB = 1300, 500
-BUILD_BOUND = 3600.0  # an old board compiles for long
+BUILD_TIMEOUT = 3600.0  # an old board compiles for long
 
 
 def key(board: Board, version: str) -> str:
@@ -114,8 +114,8 @@ class Pip:
         # A noexec /tmp would stop the compilers.
         os.makedirs(SCRATCH, mode=0o700, exist_ok=True)
         try:
-            cure = "see this node's log"
-            self.board.shell.must([sys.executable, "-m", "venv", self.home], cure, timeout=300)
+            hint = "see this node's log"
+            self.board.shell.must([sys.executable, "-m", "venv", self.home], hint, timeout=300)
             # A range: a mirror may not yet have what the very newest release pins.
             salt = f"salt=={self.version}" if "." in self.version else f"salt~={self.version}.0"
             command = [
@@ -126,7 +126,7 @@ class Pip:
                 "--prefer-binary",
             ]
             result = self.board.shell.run(
-                [*command, salt, *LIBRARIES], timeout=BUILD_BOUND, env={"TMPDIR": SCRATCH, "PIP_CACHE_DIR": SCRATCH}
+                [*command, salt, *LIBRARIES], timeout=BUILD_TIMEOUT, env={"TMPDIR": SCRATCH, "PIP_CACHE_DIR": SCRATCH}
             )
             if result.code:
                 raise _error(result)
@@ -141,8 +141,8 @@ class Pip:
         part = f"{self.home}.part"
         shutil.rmtree(part, ignore_errors=True)
         os.makedirs(part)
-        cure = "remove it from the workstation's cache and run the bootstrap again"
-        self.board.shell.must(["tar", "-xzf", self.archive, "-C", part, "--no-same-owner"], cure, timeout=900)
+        hint = "remove it from the workstation's cache and run the bootstrap again"
+        self.board.shell.must(["tar", "-xzf", self.archive, "-C", part, "--no-same-owner"], hint, timeout=900)
         os.rename(part, self.home)
         os.unlink(self.archive)
 
@@ -152,8 +152,8 @@ class Pip:
             "import consul, docker, salt.minion, salt.version; assert hasattr(consul, 'Consul');"
             "print('salt', salt.version.__version__)"
         )
-        cure = "see this node's log; a damaged archive in the workstation's cache can be removed"
-        result = self.board.shell.must([f"{self.home}/bin/python", "-W", "ignore", "-c", program], cure, timeout=180)
+        hint = "see this node's log; a damaged archive in the workstation's cache can be removed"
+        result = self.board.shell.must([f"{self.home}/bin/python", "-W", "ignore", "-c", program], hint, timeout=180)
         os.sync()  # before the mark: after a power cut, marked files must have their content
         mark = {"key": self.name, "salt": result.last.split()[-1], "libraries": LIBRARIES}
         files.write(f"{self.home}/{MARK}", json.dumps(mark) + "\n")

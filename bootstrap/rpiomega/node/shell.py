@@ -1,4 +1,4 @@
-"""Commands on the board: no shell, a bound on each, output into the node's log."""
+"""Commands on the board: no shell, a timeout on each, output into the node's log."""
 
 from __future__ import annotations
 
@@ -74,11 +74,11 @@ class Shell:
         reader.join(timeout=2)
         return Result(process.returncode, "".join(lines))
 
-    def must(self, argv: list[str], cure: str, **options: Any) -> Result:
-        """Run a command that has to succeed; raise StepError with its last line and `cure` otherwise."""
+    def must(self, argv: list[str], hint: str, **options: Any) -> Result:
+        """Run a command that has to succeed; raise StepError with its last line and `hint` otherwise."""
         result = self.run(argv, **options)
         if result.code:
-            raise StepError(f"`{' '.join(argv[:4])}` failed: {result.last}", cure)
+            raise StepError(f"`{' '.join(argv[:4])}` failed: {result.last}", hint)
         return result
 
     def _read(self, process: subprocess.Popen[str], lines: list[str]) -> None:

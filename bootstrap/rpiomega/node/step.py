@@ -14,7 +14,7 @@ if TYPE_CHECKING:
 
 
 class StepError(Failure):
-    """A step cannot go on: `cause` says what is wrong, `cure` what to do next. Both are one line."""
+    """A step cannot go on: `cause` says what is wrong, `hint` what to do next. Both are one line."""
 
 
 class Cancelled(Exception):
@@ -67,7 +67,7 @@ class Step:
         raise NotImplementedError
 
     def apply(self) -> None:
-        """Make the changes; raise StepError with cause and cure."""
+        """Make the changes; raise StepError with cause and hint."""
         raise NotImplementedError
 
     def verify(self) -> None:

@@ -10,14 +10,14 @@ from rpiomega.remote.bulk import Bulk, Row
 from rpiomega.remote.ssh import Pool
 from rpiomega.site import Site
 
-KEYS_BOUND = 15.0
+KEYS_TIMEOUT = 15.0
 
 
 def accept(site: Site, pool: Pool, bulk: Bulk, wait: float) -> list[Key]:
     """Compare and accept the keys of the nodes of `bulk`; return them as they are afterwards.
 
     A node that does not answer or has no key fails in its row; so does one whose key is not the master's, and one whose
-    minion does not answer the master within ANSWER_BOUND: `salt '*'` would leave it out.
+    minion does not answer the master within ANSWER_TIMEOUT: `salt '*'` would leave it out.
     """
     fingers: dict[str, str] = {}
 
@@ -31,7 +31,7 @@ def accept(site: Site, pool: Pool, bulk: Bulk, wait: float) -> list[Key]:
 
     if not bulk.run(ask, pool.cancel) or not fingers:
         return []
-    keys = compare(pool, site, fingers, KEYS_BOUND)
+    keys = compare(pool, site, fingers, KEYS_TIMEOUT)
     good = {key.name: key.own for key in keys if key.state == "waiting"}
     if good:
         remote = reach.connected(pool, site, site.master.name, wait)
@@ -43,5 +43,5 @@ def accept(site: Site, pool: Pool, bulk: Bulk, wait: float) -> list[Key]:
         for name in unsynced(pool, site, sorted(good)):
             bulk.rows[name].notes.append(UNSYNCED.format(name))
         keys = compare(pool, site, fingers, 0)
-    blame(bulk, keys, site.master, KEYS_BOUND)
+    blame(bulk, keys, site.master, KEYS_TIMEOUT)
     return keys

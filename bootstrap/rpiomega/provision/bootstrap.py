@@ -27,9 +27,9 @@ from rpiomega.site import Node, Site
 INCOMING = "/srv/rpiomega/incoming"
 SALT_INCOMING = "/opt/rpiomega/incoming"
 # Seconds to wait for the master's key: the master may have to build Salt first.
-MASTER_BOUND = 5400.0
+MASTER_TIMEOUT = 5400.0
 RESTARTING = {"salt", "formula", "master"}  # steps that restart the master if they change something
-KEYS_BOUND = 60.0
+KEYS_TIMEOUT = 60.0
 
 
 @dataclass
@@ -259,9 +259,9 @@ class Bootstrap:
             row.start("waiting for the master's key")
         name = self.site.master.name
         try:
-            finger = self.master_finger.result(timeout=MASTER_BOUND)
+            finger = self.master_finger.result(timeout=MASTER_TIMEOUT)
         except FutureTimeout:
-            cause = f"waited {MASTER_BOUND:.0f} s for the key of the master {name}"
+            cause = f"waited {MASTER_TIMEOUT:.0f} s for the key of the master {name}"
             raise NodeError(cause, f"see the log of {name}") from None
         except NodeError as error:
             cause = f"the master {name} failed ({error.cause})"
@@ -282,8 +282,8 @@ class Bootstrap:
 
     def _compare(self, bulk: Bulk) -> None:
         """Fill `keys` with each key as minion and master have it; mark nodes as failed where these differ."""
-        self.keys = compare(self.pool, self.site, self.fingers, KEYS_BOUND)
-        blame(bulk, self.keys, self.site.master, KEYS_BOUND)
+        self.keys = compare(self.pool, self.site, self.fingers, KEYS_TIMEOUT)
+        blame(bulk, self.keys, self.site.master, KEYS_TIMEOUT)
         self._reconnected(bulk)
 
     def _reconnected(self, bulk: Bulk) -> None:

@@ -30,7 +30,7 @@ class Formula:
 
 def find(start: Path) -> Formula:
     """Return the formula whose checkout contains `start` (a folder). Raise NodeError if there is none."""
-    cure = "install rpiomega with `pip install -e .` in its git checkout, or set formula.remote in the site file"
+    hint = "install rpiomega with `pip install -e .` in its git checkout, or set formula.remote in the site file"
     try:
         root = Path(_git(start, "rev-parse", "--show-toplevel"))
         commit = head(root)
@@ -43,10 +43,10 @@ def find(start: Path) -> Formula:
             with tempfile.TemporaryDirectory(prefix="rpiomega-") as folder:
                 commit = _without_past(root, _aside(root, Path(folder)))
     except NodeError as error:
-        own = error.cure if "safe.directory" in error.cure else cure
+        own = error.hint if "safe.directory" in error.hint else hint
         raise NodeError(f"no checkout of the formula at {start}: {error.cause}", own, "formula") from None
     if not (root / "salt" / "top.sls").is_file():
-        raise NodeError(f"{root} has no salt/top.sls", cure, "formula")
+        raise NodeError(f"{root} has no salt/top.sls", hint, "formula")
     return Formula(root, commit, dirty, shallow)
 
 
@@ -82,4 +82,4 @@ def _git(folder: Path, *arguments: str, environment: dict[str, str] | None = Non
     try:
         return run(str(folder), *arguments, seconds=120, environment=environment)
     except GitFailed as error:
-        raise NodeError(f"`git {arguments[0]}`: {error}", error.cure or "see what git says there", "formula") from None
+        raise NodeError(f"`git {arguments[0]}`: {error}", error.hint or "see what git says there", "formula") from None

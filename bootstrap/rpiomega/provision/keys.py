@@ -12,8 +12,8 @@ from rpiomega.remote.bulk import Bulk, Row
 from rpiomega.remote.ssh import Pool
 from rpiomega.site import Node, Site
 
-ANSWER_BOUND = 60.0
-SILENT = (f"no answer to the master within {ANSWER_BOUND:.0f} s", "see `sudo journalctl -u salt-minion` there")
+ANSWER_TIMEOUT = 60.0
+SILENT = (f"no answer to the master within {ANSWER_TIMEOUT:.0f} s", "see `sudo journalctl -u salt-minion` there")
 UNSYNCED = "{0} has not synced its modules: `sudo salt {0} saltutil.sync_all` on the master"
 
 
@@ -34,19 +34,19 @@ class Key:
         return "mismatch" if self.seen else "unknown"
 
 
-def compare(pool: Pool, site: Site, fingers: dict[str, str], bound: float) -> list[Key]:
-    """Ask the master which keys it has, at most `bound` seconds until all are there. Raise NodeError, SshError."""
+def compare(pool: Pool, site: Site, fingers: dict[str, str], timeout: float) -> list[Key]:
+    """Ask the master which keys it has, at most `timeout` seconds until all are there. Raise NodeError, SshError."""
     remote = reach.connected(pool, site, site.master.name, 10)
-    found = agent.ask(remote, job_steps.Keys(fingers, bound), lambda event: None)
+    found = agent.ask(remote, job_steps.Keys(fingers, timeout), lambda event: None)
     return [Key(name, fingers[name], seen) for name, seen in found["seen"].items()]
 
 
-def blame(bulk: Bulk, keys: list[Key], master: Node, bound: float) -> None:
-    """Mark each node as failed whose key the master rejected, lacks, or has differently; `bound`: see `compare`."""
+def blame(bulk: Bulk, keys: list[Key], master: Node, timeout: float) -> None:
+    """Mark each node as failed whose key the master rejected, lacks, or has differently; `timeout`: see `compare`."""
     for key in keys:
         row = bulk.rows[key.name]
         if row.state == "done" and key.state in ("mismatch", "unknown", "rejected"):
-            fail(row, _key_error(key, master, bound))
+            fail(row, _key_error(key, master, timeout))
 
 
 def fail(row: Row, error: NodeError) -> None:
@@ -56,11 +56,11 @@ def fail(row: Row, error: NodeError) -> None:
 
 
 def silent(pool: Pool, site: Site, names: list[str]) -> list[str]:
-    """Wait, ANSWER_BOUND seconds at most, until these minions answer the master; return those that do not."""
+    """Wait, ANSWER_TIMEOUT seconds at most, until these minions answer the master; return those that do not."""
     if not names:
         return []
     remote = reach.connected(pool, site, site.master.name, 10)
-    step = job_steps.Answering(_addresses(site), names, ANSWER_BOUND)
+    step = job_steps.Answering(_addresses(site), names, ANSWER_TIMEOUT)
     return agent.ask(remote, step, lambda event: None)["silent"]
 
 
@@ -75,11 +75,11 @@ def _addresses(site: Site) -> dict[str, str]:
     return {name: node.address for name, node in site.nodes.items()}
 
 
-def _key_error(key: Key, master: Node, bound: float) -> NodeError:
+def _key_error(key: Key, master: Node, timeout: float) -> NodeError:
     if key.state == "unknown":
-        cause = f"the master has not seen this minion's key within {bound:.0f} s"
-        cure = f"check that {master.address}:4505 and :4506 can be reached from the board; `journalctl -u salt-minion`"
-        return NodeError(cause, cure, "keys")
+        cause = f"the master has not seen this minion's key within {timeout:.0f} s"
+        hint = f"check that {master.address}:4505 and :4506 can be reached from the board; `journalctl -u salt-minion`"
+        return NodeError(cause, hint, "keys")
     if key.state == "rejected":
         return NodeError(
             "its key was rejected on the master",
@@ -87,5 +87,5 @@ def _key_error(key: Key, master: Node, bound: float) -> NodeError:
             "keys",
         )
     held = ", ".join(f"{state} {finger}" for state, finger in key.seen.items())
-    cure = f"if the board was rewritten, `sudo salt-key -d {key.name}` on the master, then run the bootstrap again"
-    return NodeError(f"the master has another key under this name ({held}; the board's is {key.own})", cure, "keys")
+    hint = f"if the board was rewritten, `sudo salt-key -d {key.name}` on the master, then run the bootstrap again"
+    return NodeError(f"the master has another key under this name ({held}; the board's is {key.own})", hint, "keys")

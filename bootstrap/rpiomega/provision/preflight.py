@@ -22,7 +22,7 @@ from rpiomega.site import Site
 from rpiomega.site.document import TOP, Document
 
 # Seconds that the others wait for a board which does not answer; they always wait for the master's own.
-LOOK_BOUND = 20.0
+LOOK_TIMEOUT = 20.0
 STEP = "site"
 AGAIN = "name it {0} in the site file again; to rename it, `rpiomega remove {0}` first"
 
@@ -71,7 +71,7 @@ class Gate:
             if name in self._errors:
                 raise self._errors[name]
             self._until(lambda: master not in self._expected or master in self._known(), None)
-            left = max(self._began + LOOK_BOUND - time.monotonic(), 0.0)
+            left = max(self._began + LOOK_TIMEOUT - time.monotonic(), 0.0)
             self._until(lambda: self._expected <= self._known(), left)
             found = refusals(self.site, self._found, self.new_master, self.renew)
         whole = next((node for node, (_, all_of_it) in found.items() if all_of_it), "")
@@ -85,8 +85,8 @@ class Gate:
     def _known(self) -> set[str]:
         return set(self._found) | set(self._errors)
 
-    def _until(self, done: Callable[[], bool], bound: float | None) -> None:
-        deadline = None if bound is None else time.monotonic() + bound
+    def _until(self, done: Callable[[], bool], timeout: float | None) -> None:
+        deadline = None if timeout is None else time.monotonic() + timeout
         while not done() and (deadline is None or time.monotonic() < deadline):
             if self.pool.stop.is_set():
                 raise Stopped
@@ -115,28 +115,28 @@ def refusals(
     """
     made: dict[str, tuple[NodeError, bool]] = {}
 
-    def refuse(name: str, cause: str, cure: str, whole: bool = True) -> None:
-        made.setdefault(name, (NodeError(cause, cure, STEP), whole))
+    def refuse(name: str, cause: str, hint: str, whole: bool = True) -> None:
+        made.setdefault(name, (NodeError(cause, hint, STEP), whole))
 
     for name, data in found.items():
-        for cause, cure in _served(site, name, data, new_master, set(leaving)):
-            refuse(name, cause, cure)
+        for cause, hint in _served(site, name, data, new_master, set(leaving)):
+            refuse(name, cause, hint)
         for other, theirs in found.items():
             if other != name and theirs.start == data.start:
-                cure = f"correct the `host` or `address` of {name} or {other}"
-                refuse(name, f"it is the same board as {other}", cure)
+                hint = f"correct the `host` or `address` of {name} or {other}"
+                refuse(name, f"it is the same board as {other}", hint)
         if not renew:
-            for cause, cure in _renamed(site, name, data, found):
-                refuse(name, cause, cure)
+            for cause, hint in _renamed(site, name, data, found):
+                refuse(name, cause, hint)
         finger = found[site.master.name].master_finger if site.master.name in found else None
         if not new_master and finger is not None and data.cached_master not in ("", finger):
             ours = finger or "not made yet"
             cause = f"this minion belongs to another master (key {data.cached_master}, ours is {ours})"
-            cure = "if it is meant to change, run the bootstrap for it with --new-master"
+            hint = "if it is meant to change, run the bootstrap for it with --new-master"
             if not finger and _moved(site, data):
                 new = site.master.name
-                cure = f"`rpiomega move-master {new}` makes {new} the master; else give that role to the old one again"
-            refuse(name, cause, cure, whole=name == site.master.name)
+                hint = f"`rpiomega move-master {new}` makes {new} the master; else give that role to the old one again"
+            refuse(name, cause, hint, whole=name == site.master.name)
     return made
 
 
@@ -147,7 +147,7 @@ def _moved(site: Site, data: Membership) -> bool:
 
 
 def _served(site: Site, name: str, data: Membership, new_master: bool, leaving: set[str]) -> Iterator[tuple[str, str]]:
-    """Yield (cause, cure) for each conflict of the site file with the one that the board serves as a Salt master."""
+    """Yield (cause, hint) for each conflict of the site file with the one that the board serves as a Salt master."""
     served = Document(data.site).data if data.site else None
     body = served.get(TOP) if isinstance(served, dict) else None
     if not isinstance(body, dict):
@@ -155,22 +155,22 @@ def _served(site: Site, name: str, data: Membership, new_master: bool, leaving: 
     cluster, nodes = str(body.get("cluster", "")), body.get("nodes")
     if cluster != site.cluster:
         if not new_master:
-            cure = f"write `cluster: {cluster}` again; to make its boards a new cluster, give --new-master"
-            yield f"it is the master of the cluster {cluster}, the site file is that of {site.cluster}", cure
+            hint = f"write `cluster: {cluster}` again; to make its boards a new cluster, give --new-master"
+            yield f"it is the master of the cluster {cluster}, the site file is that of {site.cluster}", hint
         return
     if name != site.master.name:
         if not new_master:
-            cure = f"`rpiomega move-master {site.master.name}` moves it; else give the role master to {name} again"
-            yield f"it is the master of this cluster, the site file gives that role to {site.master.name}", cure
+            hint = f"`rpiomega move-master {site.master.name}` moves it; else give the role master to {name} again"
+            yield f"it is the master of this cluster, the site file gives that role to {site.master.name}", hint
         return
     for gone in nodes if isinstance(nodes, dict) else ():
         if gone not in site.nodes and gone in data.accepted and gone not in leaving:
-            cure = f"`rpiomega remove {gone}` takes it out in good order; otherwise write it into the site file again"
-            yield f"{gone} is not in the site file any more, but the master still has its key", cure
+            hint = f"`rpiomega remove {gone}` takes it out in good order; otherwise write it into the site file again"
+            yield f"{gone} is not in the site file any more, but the master still has its key", hint
 
 
 def _renamed(site: Site, name: str, data: Membership, found: dict[str, Membership]) -> Iterator[tuple[str, str]]:
-    """Yield (cause, cure) if the board is another node already and cannot become `name`."""
+    """Yield (cause, hint) if the board is another node already and cannot become `name`."""
     known = data.node
     mark = Mark(known, data.cluster, data.master)
     if known in ("", name):
@@ -184,5 +184,5 @@ def _renamed(site: Site, name: str, data: Membership, found: dict[str, Membershi
     theirs = found.get(known)
     if theirs and theirs.node == known and theirs.start != data.start:
         return  # the card of this board is a copy of that one's
-    cure = f"give {name} and {known} a `host` each, where they are now; if its card is a copy, --renew-identity"
-    yield f"this board is {known}, not {name}", cure
+    hint = f"give {name} and {known} a `host` each, where they are now; if its card is a copy, --renew-identity"
+    yield f"this board is {known}, not {name}", hint

@@ -15,8 +15,8 @@ from rpiomega.remote.ssh import CONNECT_TIMEOUT, Pool, Remote, SshError
 from rpiomega.site import Node, Site
 
 # Seconds to wait for the identity of each node that is not part of the run: it may be off.
-OTHERS_BOUND = 15.0
-RENAMED_BOUND = 30.0  # until a board's new name is known on the network
+OTHERS_TIMEOUT = 15.0
+RENAMED_TIMEOUT = 30.0  # until a board's new name is known on the network
 Job = Callable[[list[JobStep]], dict[str, dict[str, Any]]]
 
 
@@ -60,7 +60,7 @@ class Identities:
         Raise NodeError where the copy is a member of a swarm and the other one is not: then that one must renew.
         """
         for thread in self._asked:
-            thread.join(timeout=OTHERS_BOUND)
+            thread.join(timeout=OTHERS_TIMEOUT)
         with self._lock:
             found = {}
             for other, held in self._held.items():
@@ -71,8 +71,8 @@ class Identities:
             for other in found.values():
                 if own.swarm and not self._held[other].swarm:
                     cause = f"its card and that of {other} are copies, and this one is a member of a swarm"
-                    cure = f"`rpiomega bootstrap {other}` first, which gives {other} an identity of its own"
-                    raise NodeError(cause, cure, "machineid")
+                    hint = f"`rpiomega bootstrap {other}` first, which gives {other} an identity of its own"
+                    raise NodeError(cause, hint, "machineid")
             if not found:
                 self._held[name] = own
             return found
@@ -118,7 +118,7 @@ def renamed(remote: Remote, name: str) -> Remote:
     here = remote.run("echo $SSH_CONNECTION").stdout.decode(errors="replace").split()[2:3]
     new = remote.moved(*(address for address in here if "%" not in address), f"{name}.local")
     try:
-        new.connect(RENAMED_BOUND)
+        new.connect(RENAMED_TIMEOUT)
     except SshError as error:
         remote.log(f"no new connection since the board is called {name}: {error.cause}")
         return remote

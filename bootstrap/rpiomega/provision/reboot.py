@@ -12,15 +12,15 @@ from rpiomega.remote import agent
 from rpiomega.remote.ssh import Remote, SshError
 from rpiomega.site import Node
 
-BOUND = 300.0
+TIMEOUT = 300.0
 PAUSE = 1.0
 # The boot ID and the start time of process 1: a container has its host's boot ID, and on a board process 1 starts
 # equally long after each boot.
 IDENTITY = "cat /proc/sys/kernel/random/boot_id; cut -d' ' -f22 /proc/1/stat"
 
 
-def reboot(remote: Remote, node: Node, on_event: Event, managed: bool = True, bound: float = BOUND) -> Remote:
-    """Reboot a board and wait until it is back, at most `bound` seconds; return the new connection.
+def reboot(remote: Remote, node: Node, on_event: Event, managed: bool = True, timeout: float = TIMEOUT) -> Remote:
+    """Reboot a board and wait until it is back, at most `timeout` seconds; return the new connection.
 
     Raise NodeError if it does not come back, or under another name, or (`managed`: the bootstrap sets addresses)
     without the address of the site file.
@@ -33,7 +33,7 @@ def reboot(remote: Remote, node: Node, on_event: Event, managed: bool = True, bo
     remote.end_master()
     began = time.monotonic()
     new = remote.moved(*([node.address] if managed else [remote.at, *node.reach]))
-    wait_back(new, before, bound)
+    wait_back(new, before, timeout)
     remote.log(f"back {time.monotonic() - began:.0f} s after its reboot")
     status = job_steps.NetworkStatus(address=node.address, interface=node.interface)
     found = job_steps.answer(answers.NetworkStatus, agent.ask(new, status, on_event))
@@ -46,9 +46,9 @@ def reboot(remote: Remote, node: Node, on_event: Event, managed: bool = True, bo
     return new
 
 
-def wait_back(remote: Remote, before: bytes, bound: float) -> None:
+def wait_back(remote: Remote, before: bytes, timeout: float) -> None:
     """Wait until a board answers after a reboot; `before`: its `identity` before. Raise NodeError, Stopped."""
-    deadline = time.monotonic() + bound
+    deadline = time.monotonic() + timeout
 
     def back() -> bool:
         remote.connect(max(deadline - time.monotonic(), 1.0))
@@ -61,9 +61,9 @@ def wait_back(remote: Remote, before: bytes, bound: float) -> None:
         remote.pool.rest(seconds)
 
     late = NodeError(
-        f"not back {bound:.0f} s after its reboot", "look at its screen, or switch it off and on", "reboot"
+        f"not back {timeout:.0f} s after its reboot", "look at its screen, or switch it off and on", "reboot"
     )
-    until(back, bound, passing=SshError, pause=PAUSE, failure=late, sleep=rest)
+    until(back, timeout, passing=SshError, pause=PAUSE, failure=late, sleep=rest)
 
 
 def identity(remote: Remote) -> bytes:

@@ -22,9 +22,9 @@ from rpiomega.remote.ssh import Remote, SshError
 from rpiomega.site import Node, Site
 
 SECRET = "RPIOMEGA_WIFI_SECRET"
-# Seconds of the board's bound that are reserved for the confirmation itself.
+# Seconds of the board's timeout that are reserved for the confirmation itself.
 MARGIN = 5.0
-# Seconds that a board may take to undo the change after its bound has passed.
+# Seconds that a board may take to undo the change after its timeout has passed.
 UNDO = 90.0
 Event = Callable[[dict[str, Any]], None]
 
@@ -40,7 +40,7 @@ def step(site: Site, node: Node, base: Path) -> job_steps.Network:
         interface=node.interface,
         wifi=wifi_settings(site, base),
         others={name: other.address for name, other in site.nodes.items() if other is not node},
-        bound=network.rollback,
+        timeout=network.rollback,
     )
 
 
@@ -111,13 +111,13 @@ def _undone(
         cause = f"it answers neither at {address} ({error.cause}) nor at {at} ({late.seen})"
         if not late.error:
             cause = f"{address} not confirmed ({error.cause}); the board answers at {at}, and has not gone back"
-        cure = "switch the board off and on: it starts with the configuration it had before"
-        return NodeError(cause, cure, "network")
+        hint = "switch the board off and on: it starts with the configuration it had before"
+        return NodeError(cause, hint, "network")
     cause = f"{address} not confirmed ({error.cause}); the board went back to {at}: {outcome['why']}"
     if outcome["failure"]:
         cause += f" (on the way back: {outcome['failure']})"
-    cure = f"see that this machine can reach {address} (same network, no firewall), correct the site file, run again"
-    return NodeError(cause, cure, "network")
+    hint = f"see that this machine can reach {address} (same network, no firewall), correct the site file, run again"
+    return NodeError(cause, hint, "network")
 
 
 def wifi_settings(site: Site, base: Path) -> job_steps.Wifi | None:
@@ -145,8 +145,8 @@ def _secret_file(base: Path, name: str) -> str:
     except (OSError, UnicodeDecodeError) as error:
         # Without its value, which may be the secret itself instead of a file's name.
         cause = f"network.wifi.secret_file cannot be read: {getattr(error, 'strerror', 'it is not UTF-8 text')}"
-        cure = "write there the name of a file that has the secret, relative to the site file"
-        raise NodeError(cause, cure, "network") from None
+        hint = "write there the name of a file that has the secret, relative to the site file"
+        raise NodeError(cause, hint, "network") from None
     if stat.S_IMODE(mode) & 0o077:
         raise NodeError(f"{path} can be read by others", f"chmod 600 {path}", "network")
     if not text.isprintable():

@@ -163,7 +163,7 @@ def _listen(
         elif kind == "done":
             done[event["step"]] = event
         elif kind == "failed":
-            failed = NodeError(event["cause"], event["cure"], event["step"])
+            failed = NodeError(event["cause"], event["hint"], event["step"])
         on_event(event)
     return done, failed
 
@@ -173,16 +173,16 @@ def _launch_error(code: int, stderr: str, remote: Remote) -> SshError:
     if code == NO_SUDO:
         right, file = f"echo '{user} ALL=(ALL) NOPASSWD: ALL'", f"/etc/sudoers.d/{user}"
         # Since April 2026 Raspberry Pi OS asks for a password (pi-gen, release notes; do_sudo_pass 1 in 01-sys-tweaks).
-        cure = f"on the board: {right} | sudo tee {file}; or (Raspberry Pi OS): sudo raspi-config nonint do_sudo_pass 1"
+        hint = f"on the board: {right} | sudo tee {file}; or (Raspberry Pi OS): sudo raspi-config nonint do_sudo_pass 1"
         if "not found" in last:
-            cure = f"on the board, as root: apt-get install sudo && {right} > {file}"
-        return SshError("sudo", f"user {user} cannot use sudo without a password ({last})", cure)
+            hint = f"on the board, as root: apt-get install sudo && {right} > {file}"
+        return SshError("sudo", f"user {user} cannot use sudo without a password ({last})", hint)
     if code == NO_PYTHON:
-        cure = "on the board: sudo apt-get install python3 (or its system's package of Python 3.9 or newer)"
-        return SshError("python", f"there is no python3 on the board, and none could be installed ({last})", cure)
+        hint = "on the board: sudo apt-get install python3 (or its system's package of Python 3.9 or newer)"
+        return SshError("python", f"there is no python3 on the board, and none could be installed ({last})", hint)
     if code == NO_SPACE:
-        cure = "look for card errors with `dmesg`" if "Read-only" in last else "free some space (`df -h`)"
-        return SshError("space", f"nothing can be written to /dev/shm or /tmp ({last})", cure)
+        hint = "look for card errors with `dmesg`" if "Read-only" in last else "free some space (`df -h`)"
+        return SshError("space", f"nothing can be written to /dev/shm or /tmp ({last})", hint)
     if code == 255:
         return classify(stderr, remote.at, remote.pool.settings)
     return SshError("other", f"the board's part ended with exit code {code} ({last})", "see this node's log")

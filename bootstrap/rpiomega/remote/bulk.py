@@ -1,4 +1,4 @@
-"""Many nodes side by side: a bound on how many at once, a live table or plain lines, a log per node."""
+"""Many nodes side by side: a limit on how many at once, a live table or plain lines, a log per node."""
 
 from __future__ import annotations
 
@@ -76,7 +76,7 @@ class Row:
         elif kind == "done":
             self._done(step, event)
         elif kind in ("failed", "cancelled"):
-            self.log(f"{kind} {step}: {event.get('cause', '')}; {event.get('cure', '')}")
+            self.log(f"{kind} {step}: {event.get('cause', '')}; {event.get('hint', '')}")
 
     def _done(self, step: str, event: dict[str, Any]) -> None:
         self.log(f"{step}: {event['status']} ({event['seconds']} s)")
@@ -166,7 +166,7 @@ class Bulk:
             future.add_done_callback(ended.put)
         pending = set(futures)
         while pending:
-            # With a bound: a signal that arrives just before this thread blocks does not wake it.
+            # With a timeout: a signal that arrives just before this thread blocks does not wake it.
             with contextlib.suppress(Empty):
                 pending.discard(ended.get(timeout=1))
             if self._unheard.done():
@@ -196,7 +196,7 @@ class Bulk:
             row.ended = time.monotonic()
             end = {"node": row.name, "event": "end", "state": row.state, "seconds": round(row.seconds, 1)}
             if row.error:
-                end |= {"step": row.error.step, "cause": row.error.cause, "cure": row.error.cure}
+                end |= {"step": row.error.step, "cause": row.error.cause, "hint": row.error.hint}
             self._tell(end)
 
     def failed(self) -> list[Row]:

@@ -125,7 +125,7 @@ class Board(Remote):
                 raise
         at, cause = choose(self.node.name, self.site, mine, there, self._proven(host, address, there, mine, timeout))
         if cause:
-            raise SshError("identity", cause, self._cure(mine))
+            raise SshError("identity", cause, self._hint(mine))
         if at == "address":
             if mine and there.seen and mine.start != there.seen.start:
                 self.pool.warn(f"{host} is another machine now than {self.node.name}: delete its `host`")
@@ -176,8 +176,8 @@ class Board(Remote):
         if self.any_mark or name in ("", self.node.name) or not found.mark.of(self.site, name):
             return
         if name in self.site.nodes:
-            cure = f"give {self.node.name} and {name} a `host` each: where they are reached now"
-            raise SshError("identity", f"{at} is {name}, not {self.node.name}", cure)
+            hint = f"give {self.node.name} and {name} a `host` each: where they are reached now"
+            raise SshError("identity", f"{at} is {name}, not {self.node.name}", hint)
 
     def _same_key(self, host: str, address: str) -> bool:
         """Return whether known_hosts proves that both are one machine: a key in common, and no two of the same type."""
@@ -223,7 +223,7 @@ class Board(Remote):
             return error.kind == "auth"  # the host key comes before the login
         return True
 
-    def _cure(self, mine: Seen | None) -> str:
+    def _hint(self, mine: Seen | None) -> str:
         name, host, address = self.node.name, self.node.host, self.node.address
         if mine:
             return f"give {name} an address that nobody has, or take {address} from that machine"

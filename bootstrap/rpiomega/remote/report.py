@@ -69,7 +69,7 @@ def failures(bulk: Bulk, error: NodeError | None) -> None:
     for row in bulk.failed():
         if row.error:
             _plain(bulk.console, joined(row.name, row.error.step, row.error.cause))
-            _plain(bulk.console, f"  next: {row.error.cure}")
+            _plain(bulk.console, f"  next: {row.error.hint}")
             _plain(bulk.console, f"  log:  {row.log_file}")
     if stopped:
         where = [f"{row.name} during {row.step}" for row in stopped if row.step]
@@ -77,7 +77,7 @@ def failures(bulk: Bulk, error: NodeError | None) -> None:
         where += [f"{count(idle, 'node')} not begun"] if idle else []
         _plain(bulk.console, f"stopped: {', '.join(where)}; run the command again")
     if error:
-        _plain(bulk.console, f"{error.step or 'master'}: {error.cause}\n  next: {error.cure}")
+        _plain(bulk.console, f"{error.step or 'master'}: {error.cause}\n  next: {error.hint}")
 
 
 def refused(name: str, error: NodeError) -> str:
@@ -88,7 +88,7 @@ def refused(name: str, error: NodeError) -> str:
     """
     name = error.subject or name
     named = re.match(rf"(?:[a-z0-9-]+: )?({re.escape(name)}[ :].*)", error.cause, re.DOTALL)
-    return f"{named[1] if named else f'{name}: {error.cause}'}\n  next: {error.cure}"
+    return f"{named[1] if named else f'{name}: {error.cause}'}\n  next: {error.hint}"
 
 
 def notes(bulk: Bulk) -> None:

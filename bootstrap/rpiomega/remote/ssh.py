@@ -223,13 +223,13 @@ class Remote:
         via = {} if ssh_config.fixed_proxy(shown) else dict.fromkeys(addresses, destination)
         return self.pool.remote(list(addresses), self.log, alias=ssh_config.known_as(shown), via=via)
 
-    def connect(self, bound: float) -> str:
+    def connect(self, timeout: float) -> str:
         """Wait until SSH answers at one of the destinations; return that one.
 
-        A board that is down or still booting is asked again until `bound` seconds have passed; anything else
+        A board that is down or still booting is asked again until `timeout` seconds have passed; anything else
         (key, login, host key, another machine) is an error at once. Raise SshError.
         """
-        deadline = time.monotonic() + bound
+        deadline = time.monotonic() + timeout
         errors: list[SshError] = []
 
         def answered() -> str:
@@ -245,10 +245,10 @@ class Remote:
             self.pool.rest(seconds)
 
         def failure(_late: TimedOut) -> SshError:
-            error, waited = weightiest(errors), f" (waited {bound:.0f} s)" if bound else ""
-            return SshError(error.kind, error.cause + waited, error.cure)
+            error, waited = weightiest(errors), f" (waited {timeout:.0f} s)" if timeout else ""
+            return SshError(error.kind, error.cause + waited, error.hint)
 
-        self.at = until(answered, bound, pause=PAUSE, failure=failure, sleep=rest)
+        self.at = until(answered, timeout, pause=PAUSE, failure=failure, sleep=rest)
         return self.at
 
     def answering(self, timeout: float, errors: list[SshError]) -> str:
@@ -279,7 +279,7 @@ class Remote:
             if not again.returncode:
                 return again.stdout.decode(errors="replace")
             # A ProxyCommand may end without a word, as a rule because it does not reach the board.
-            silent = SshError("silent", error.cause, error.cure)
+            silent = SshError("silent", error.cause, error.hint)
             error = behind(jump, again.stderr.decode(errors="replace"), at, settings) or silent
         said = error.kind == "auth" and ssh_key.explain(stderr, self.argv(at=at), at, settings.user)
         raise SshError("auth", *said) if said else error

@@ -95,8 +95,8 @@ def behind(jump: str, stderr: str, at: str, settings: Settings) -> SshError | No
         return None
     if error.kind == "auth":  # the user there is that of ssh_config, not the board's
         return SshError("auth", f"the jump host {jump} refuses the key login", f"`ssh {jump}` by hand says more")
-    cures = {"host key": "log in there once by hand: ssh asks you to compare its key"}
-    return SshError(error.kind, error.cause, cures.get(error.kind, f"`ssh {at}` by hand says more"))
+    hints = {"host key": "log in there once by hand: ssh asks you to compare its key"}
+    return SshError(error.kind, error.cause, hints.get(error.kind, f"`ssh {at}` by hand says more"))
 
 
 def classify(stderr: str, at: str, settings: Settings, name: str = "") -> SshError:
@@ -107,15 +107,15 @@ def classify(stderr: str, at: str, settings: Settings, name: str = "") -> SshErr
     held = re.search(r"^Offending .* key in (.+):\d+", stderr, re.MULTILINE)
     file = str(settings.known_hosts or "") or (held[1] if held else "")
     known = f" -f {shlex.quote(file)}" if file else ""
-    for pattern, kind, cause, cure in _CAUSES:
+    for pattern, kind, cause, hint in _CAUSES:
         if re.search(pattern, stderr):
             known_as = name or (at if settings.port == 22 else f"[{at}]:{settings.port}")
             values = {"at": at, "user": settings.user, "known": known, "name": shlex.quote(known_as)}
-            return SshError(kind, cause.format(**values), cure.format(**values))
+            return SshError(kind, cause.format(**values), hint.format(**values))
     lines = [line for line in stderr.splitlines() if line.strip()]
     if lines:
-        cure = f"try `ssh {settings.user}@{at}` by hand"
-        return SshError("other", f"ssh to {at} failed: {lines[-1].strip()}", cure)
+        hint = f"try `ssh {settings.user}@{at}` by hand"
+        return SshError("other", f"ssh to {at} failed: {lines[-1].strip()}", hint)
     # ssh prints nothing when the shared connection that it uses breaks.
     return classify("Connection closed", at, settings)
 
@@ -129,4 +129,4 @@ def weightiest(errors: list[SshError]) -> SshError:
     if telling:
         return telling[-1]
     first, *others = sorted(errors, key=lambda error: error.kind != "refused")  # a board that refuses is up
-    return SshError(first.kind, ", ".join(error.cause for error in (first, *others)), first.cure)
+    return SshError(first.kind, ", ".join(error.cause for error in (first, *others)), first.hint)

@@ -13,7 +13,7 @@ _UNREADABLE = re.compile(r'Load key "(.+)": (.+)')
 
 
 def explain(stderr: str, argv: list[str], at: str, user: str) -> tuple[str, str] | None:
-    """Return cause and cure of a refused login, or None if the keys here are all right.
+    """Return cause and hint of a refused login, or None if the keys here are all right.
 
     `stderr`: what ssh said; `argv`: the ssh command line up to the destination's options, for its configuration.
     """
@@ -23,23 +23,23 @@ def explain(stderr: str, argv: list[str], at: str, user: str) -> tuple[str, str]
     agent = _agent(settings.get("identityagent", [""])[0])
     public = [path for path in keys if path.suffix == ".pub" and not _known(path, agent)]
     if public:
-        cure = f"users.identity of the site file names the private key, {public[0].with_suffix('')}"
-        return f"{public[0]} is a public key, and no agent has the private one", cure
+        hint = f"users.identity of the site file names the private key, {public[0].with_suffix('')}"
+        return f"{public[0]} is a public key, and no agent has the private one", hint
     found = _OPEN.search(stderr)
     if found:
         return f"ssh ignores the key {found[2]}: others can read it (mode {found[1]})", f"chmod 600 {found[2]}"
     found = _UNREADABLE.search(stderr)
     if found:
-        cure = "users.identity of the site file names a private key that you can read"
-        return f"ssh cannot use the key {found[1]} ({found[2].strip()})", cure
+        hint = "users.identity of the site file names a private key that you can read"
+        return f"ssh cannot use the key {found[1]} ({found[2].strip()})", hint
     closed = [path for path in keys if _closed(path) and not _known(path, agent)]
     if closed and len(closed) == len(keys) and not (agent and settings.get("identitiesonly") != ["yes"]):
         add = f"`ssh-add {closed[0]}` asks for it (before, if no agent runs: `eval $(ssh-agent)`)"
-        cure = f"{add}, then run the same command again"
-        return f"the key {closed[0]} has a passphrase, and no agent knows it", cure
+        hint = f"{add}, then run the same command again"
+        return f"the key {closed[0]} has a passphrase, and no agent knows it", hint
     if not keys and not agent:
-        cure = f"`ssh-keygen -t ed25519` makes one, `ssh-copy-id {user}@{at}` brings it there"
-        return f"this machine has no SSH key to log in to {at} as user {user}", cure
+        hint = f"`ssh-keygen -t ed25519` makes one, `ssh-copy-id {user}@{at}` brings it there"
+        return f"this machine has no SSH key to log in to {at} as user {user}", hint
     return None
 
 

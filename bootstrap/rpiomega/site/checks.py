@@ -136,8 +136,8 @@ def _shifted(site: Site, owners: dict[str, str]) -> Iterator[Problem]:
             continue
         if node.host in owners:
             cause = f"{node.host} is where {name} is reached now (its `host`), and the address of {owner}"
-            cure = f"move {name} first, with another address for {owner}; then delete `host` of {name}"
-            yield Problem(("nodes", owner, "address"), cause, cure)
+            hint = f"move {name} first, with another address for {owner}; then delete `host` of {name}"
+            yield Problem(("nodes", owner, "address"), cause, hint)
         else:
             cause = f"{node.host} is the name of the node {owner}"
             yield Problem(("nodes", name, "host"), cause, f"write the address at which {name} is reached now")

@@ -26,8 +26,8 @@ def problems(site: Site) -> Iterator[Problem]:
     if backup.restic.version != Restic().version and backup.restic.source != "distribution":
         if not backup.restic.sha256:
             cause = f"no checksum of restic {backup.restic.version} is known"
-            cure = "add backup.restic.sha256, {arm64: ...}, from SHA256SUMS of that release"
-            yield Problem(("backup", "restic", "version"), cause, cure)
+            hint = "add backup.restic.sha256, {arm64: ...}, from SHA256SUMS of that release"
+            yield Problem(("backup", "restic", "version"), cause, hint)
     elif backup.restic.sha256:
         cause = "it is read for another version of the vendor's binary than the default only"
         yield Problem(("backup", "restic", "sha256"), cause, "delete it, or give that version")

@@ -30,7 +30,7 @@ def describe(model: type[BaseModel]) -> dict[str, Any]:
         if _is_key(name, field):
             continue
         item = _type(hints[name])
-        item.update(_bounds(field.metadata))
+        item.update(_timeouts(field.metadata))
         if not field.is_required() and (item["type"] != "section" or item.get("null")):
             item["default"] = field.get_default()
         if field.description:
@@ -43,7 +43,7 @@ def describe(model: type[BaseModel]) -> dict[str, Any]:
 def _type(hint: Any) -> dict[str, Any]:
     origin, arguments = get_origin(hint), get_args(hint)
     if origin is Annotated:
-        return {**_type(arguments[0]), **_bounds(arguments[1:])}
+        return {**_type(arguments[0]), **_timeouts(arguments[1:])}
     if origin in (Union, types.UnionType):
         kinds = [_type(each) for each in arguments if each is not type(None)]
         joined = kinds[0] if len(kinds) == 1 else {"type": " or ".join(kind["type"] for kind in kinds)}
@@ -70,7 +70,7 @@ def _own_name(hint: Any) -> dict[str, Any] | None:
     return None
 
 
-def _bounds(metadata: Iterable[object]) -> dict[str, Any]:
+def _timeouts(metadata: Iterable[object]) -> dict[str, Any]:
     found: dict[str, Any] = {}
     for item in metadata:
         if isinstance(item, AfterValidator) and isinstance(item.func, Shape):

@@ -74,8 +74,8 @@ class Document:
             if isinstance(error, ValueError) and self.odd:
                 self.problems += self.odd  # they have the line
                 return
-            place, cause, cure = mistakes.explain(text, error)
-            self.problems.append(Problem((), f"not YAML: {cause}", cure, place))
+            place, cause, hint = mistakes.explain(text, error)
+            self.problems.append(Problem((), f"not YAML: {cause}", hint, place))
 
     def _walk(self, node: yaml.Node, path: KeyPath, parents: set[int]) -> None:
         self.lines.setdefault(path, node.start_mark.line + 1)
@@ -91,10 +91,10 @@ class Document:
             value = reading(node)
             if value is not None:
                 shown = node.value if len(node.value) <= 40 else f"{node.value[:37]}..."
-                cure = f'put it in quotes: "{shown}"'
-                cure = f"write {value}, or {cure}" if isinstance(value, int) else cure
+                hint = f'put it in quotes: "{shown}"'
+                hint = f"write {value}, or {hint}" if isinstance(value, int) else hint
                 line = node.start_mark.line + 1
-                self.odd.append(Problem(path, f"`{shown}` without quotes is {value} to YAML", cure, line))
+                self.odd.append(Problem(path, f"`{shown}` without quotes is {value} to YAML", hint, line))
         elif isinstance(node, yaml.SequenceNode):
             for index, item in enumerate(node.value):
                 self._walk(item, (*path, index), parents)

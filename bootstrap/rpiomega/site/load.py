@@ -36,8 +36,8 @@ def load(path: Path, files: bool = True) -> Site:
     try:
         text = path.read_bytes().decode("utf-8")
     except OSError as error:
-        cure = "run this in the checkout, or give the file with --site FILE"
-        raise SiteError(path, [Problem((), f"cannot be read: {error.strerror}", cure)]) from None
+        hint = "run this in the checkout, or give the file with --site FILE"
+        raise SiteError(path, [Problem((), f"cannot be read: {error.strerror}", hint)]) from None
     except UnicodeDecodeError as error:
         line = error.object.count(b"\n", 0, error.start) + 1
         problem = Problem((), "cannot be read: it is not UTF-8 text", "save it as UTF-8 in your editor", line)

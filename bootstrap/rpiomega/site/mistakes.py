@@ -14,11 +14,11 @@ _NO_SPACE = re.compile(r"\s*(?:- )?([A-Za-z_][\w-]*):([^\s/].*)")
 # No longer than a host name: a line of a pasted private key (64 letters and more) is not to be shown.
 _NO_COLON = re.compile(r"\s*(?:- )?([A-Za-z_][\w-]{0,62})(?: [^:'\"\[{]*)?")
 _OPEN = {"while parsing a flow mapping": "{", "while parsing a flow sequence": "["}
-_CURE = "check indentation, colons and quotes here"
+_HINT = "check indentation, colons and quotes here"
 
 
 def explain(text: str, error: Exception) -> tuple[int | None, str, str]:
-    """Given a text and what the parser raised, return the line (from 1; None if unknown), cause and cure."""
+    """Given a text and what the parser raised, return the line (from 1; None if unknown), cause and hint."""
     lines = re.split(r"\r\n|\n|\r", text)
     for number, words in enumerate(lines, 1):
         if _CONTROL.search(words):
@@ -31,7 +31,7 @@ def explain(text: str, error: Exception) -> tuple[int | None, str, str]:
     if error.problem == "found unexpected end of stream":
         return opened, "the quote that begins here does not end", "close it"
     if error.context in _OPEN:
-        return opened, f"the `{_OPEN[error.context]}` that opens here is not closed, or a comma is missing", _CURE
+        return opened, f"the `{_OPEN[error.context]}` that opens here is not closed, or a comma is missing", _HINT
     # The parser reports a wrong indentation or a missing colon at the next key or value.
     before = next((number for number in range(line - 1, 0, -1) if _said(lines[number - 1]).strip(" ")), 0)
     for number in filter(None, (min(line, len(lines)), before)):
@@ -40,7 +40,7 @@ def explain(text: str, error: Exception) -> tuple[int | None, str, str]:
             return (number, *found)
     if "block mapping" in (error.context or "") or error.problem == "mapping values are not allowed here":
         return line, "it is indented like none of the lines above", "put keys that belong together below each other"
-    return line, " ".join(part for part in (error.context, error.problem) if part), _CURE
+    return line, " ".join(part for part in (error.context, error.problem) if part), _HINT
 
 
 def _said(words: str) -> str:

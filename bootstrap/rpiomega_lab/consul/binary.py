@@ -38,7 +38,7 @@ SOURCE = "1.13.9"
 _CONSUL = "github.com/hashicorp/consul"
 _SUBMODULES = ("api@v1.15.3", "sdk@v0.11.0")
 _MODULE = Path(__file__).parent.parent / "files" / "consul-from-source"
-_BUILD_BOUND = 3600
+_BUILD_TIMEOUT = 3600
 
 
 @dataclass(frozen=True)
@@ -124,7 +124,7 @@ def _built(version: str) -> Binary:
         return Binary(path, version)
     if not shutil.which("go"):
         raise LabError("RPIOMEGA_CONSUL_FROM_SOURCE is set but there is no `go`: install Go, or unset it")
-    with alone(lambda line: None, 2 * _BUILD_BOUND, "consul-source.lock", "build of Consul"):
+    with alone(lambda line: None, 2 * _BUILD_TIMEOUT, "consul-source.lock", "build of Consul"):
         if not path.exists():  # nobody else has built it meanwhile
             _build(version, path)
     return Binary(path, version)
@@ -146,7 +146,7 @@ def _build(version: str, path: Path) -> None:
                 env=os.environ | {"CGO_ENABLED": "0", "GOFLAGS": "-mod=mod"},
                 capture_output=True,
                 text=True,
-                timeout=_BUILD_BOUND,
+                timeout=_BUILD_TIMEOUT,
                 check=False,
             )
             if done.returncode:

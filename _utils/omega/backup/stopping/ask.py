@@ -46,7 +46,7 @@ def stopped(
     :param node: this node's name
     :param volumes: names of volumes
     :param services: IDs of further services
-    :param seconds: bound for the block
+    :param seconds: timeout for the block
     :raises StopError: they cannot be stopped, with the cause
     :raises ConsulError: Consul does not answer, or the lock was lost: nothing is stopped any more
     """
@@ -83,7 +83,7 @@ def _stopped(client: Client, node: str, lock: consul_lock.Lock) -> Answer:
                 raise StopError(f"no manager of the swarm answered the request to stop them within {HEARD} s", MANAGERS)
             return None
         if answer.state in ("refused", "ending", "over"):
-            raise StopError(answer.cause or "the managers ended it", answer.cure)
+            raise StopError(answer.cause or "the managers ended it", answer.hint)
         if answer.state == "stopped":
             return answer
         since = 0.0 if answer.state == "waiting" else since or now

@@ -46,7 +46,7 @@ class Answer:
     fence: int
     state: str
     cause: str = ""
-    cure: str = ""
+    hint: str = ""
     names: dict[str, str] = field(default_factory=dict)  # {service ID: name}
     replicas: dict[str, int] = field(default_factory=dict)  # {service ID: before}
     since: float = 0.0
@@ -142,8 +142,8 @@ def _serve(request: Request, known: Answer | None, facts: Facts) -> list[Restore
     here = {service.id: service for service in facts.services}
     services = [here[identity] for identity in known.replicas if identity in here]
     if not facts.now < known.until <= facts.now + WRONG:
-        bound = f"{known.until - known.since:.0f} s"
-        return [_ending(request.node, known, f"the backup took longer than the {bound} that services may be stopped")]
+        timeout = f"{known.until - known.since:.0f} s"
+        return [_ending(request.node, known, f"the backup took longer than the {timeout} that services may be stopped")]
     others = [service for service in services if service.mark and not _ours(service.mark, request)]
     if known.state == "accepted":
         left = [service for service in services if service.replicas and not service.mark]
@@ -192,13 +192,13 @@ def _judge(request: Request, known: Answer | None, facts: Facts) -> Answer:
     asking = [service for service in services if service.asks]
     if not asking:
         cause = "no service of the swarm that uses it asks for the mode `stop`"
-        return replace(base, cause=cause, cure="set `pause`, or add the label rpiomega.backup=stop to the service")
+        return replace(base, cause=cause, hint="set `pause`, or add the label rpiomega.backup=stop to the service")
     for service in asking:
-        cause, cure = _refusal(service)
+        cause, hint = _refusal(service)
         if not cause and spent.get(service.id, 0.0) >= DAILY:
-            cause, cure = f"service {service.name} was stopped for {DAILY // 60} minutes today", "wait until tomorrow"
+            cause, hint = f"service {service.name} was stopped for {DAILY // 60} minutes today", "wait until tomorrow"
         if cause:
-            return replace(base, cause=cause, cure=cure)
+            return replace(base, cause=cause, hint=hint)
     names = {service.id: service.name for service in asking}
     for service in asking:
         if service.updating or service.mark:
@@ -210,15 +210,15 @@ def _judge(request: Request, known: Answer | None, facts: Facts) -> Answer:
 
 
 def _refusal(service: Service) -> tuple[str, str]:
-    """Return (cause, cure) if a service can never be stopped, ("", "") if it can be."""
+    """Return (cause, hint) if a service can never be stopped, ("", "") if it can be."""
     if service.kind != "replicated":
         what = "is global" if service.kind == "global" else "is a job"
         return f"service {service.name} {what} and cannot be scaled", "set `pause` for it"
     if service.replicas and service.elsewhere:
         # Its new task would begin with an empty volume there.
         where = ", ".join(service.elsewhere)
-        cure = "add a placement constraint, such as `node.hostname == NODE`, or set `pause`"
-        return f"service {service.name} could start again on {where}, without this node's volume", cure
+        hint = "add a placement constraint, such as `node.hostname == NODE`, or set `pause`"
+        return f"service {service.name} could start again on {where}, without this node's volume", hint
     return "", ""
 
 

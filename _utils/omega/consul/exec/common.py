@@ -41,8 +41,8 @@ def expose(function: Callable[..., Any], connect: Callable[[str | None, str | No
     signature = inner.replace(parameters=[*first, *own.values()])
 
     def exposed(*args: Any, **kwargs: Any) -> Any:
-        bound = signature.bind(*args, **{name: v for name, v in kwargs.items() if not name.startswith("__")})
-        given = dict(bound.arguments)
+        timeout = signature.bind(*args, **{name: v for name, v in kwargs.items() if not name.startswith("__")})
+        given = dict(timeout.arguments)
         given.update(given.pop("kwargs", {}))
         given.update({name: truth(given[name]) for name in switches & given.keys()})
         url, token = given.pop("consul_url", None), given.pop("token", None)

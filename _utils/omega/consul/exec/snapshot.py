@@ -53,12 +53,12 @@ def snapshot_restore(
         salt master consul.snapshot_restore path=/var/backups/consul/today.snap force=True
     """
     need(path=path)
-    bound = seconds(timeout)
+    timeout = seconds(timeout)
     info = snapshot.inspect(path)
     if force is not True:
         text = f"Not restored: {path} (index {info['index']}) would replace all of Consul's state"
         return refused(f"{text}; call again with force=True", "bad_request", data=info)
-    snapshot.restore(client.clone(bound), path)
+    snapshot.restore(client.clone(timeout), path)
     return done(f"Restored Consul's state from {path}.", data=info)
 
 

@@ -16,7 +16,7 @@ from omega.core.undo.plan import Plan
 from omega.core.undo.record import Record, Text
 from omega.core.undo.system import UndoError
 
-ENGINE_BOUND = 90
+ENGINE_TIMEOUT = 90
 
 
 def carry_out(plan: Plan, before: Record | None, say: Callable[[str], object] = lambda line: None) -> None:
@@ -72,12 +72,12 @@ def remove(path: str, before: Record | None) -> None:
             _tree(path)
     except OSError as error:
         cause = f"{error.filename or path} cannot be removed: {error.strerror}"
-        cure = (
+        hint = (
             "reboot this node, then run the same again"
             if error.errno == errno.EBUSY
             else "see `dmesg`, then run the same command again"
         )
-        raise UndoError(cause, cure) from None
+        raise UndoError(cause, hint) from None
     _prune(os.path.dirname(path), before)
 
 
@@ -89,8 +89,8 @@ def _tree(path: str) -> None:
     inside = mounts.below(os.path.realpath(path))
     if inside:
         cause = f"{path} is not removed: {inside[0]} is a mount, and what is behind it would be lost"
-        cure = "stop what uses it and unmount it, or reboot this node; then run the same again"
-        raise UndoError(cause, cure)
+        hint = "stop what uses it and unmount it, or reboot this node; then run the same again"
+        raise UndoError(cause, hint)
     if not os.path.ismount(path):
         shutil.rmtree(path)
         return
@@ -149,15 +149,15 @@ def _from_engine(kind: str, name: str) -> None:
     image = ""
     try:
         if kind == "containers":
-            found = dockerd.ask("GET", f"/containers/{name}/json", ENGINE_BOUND)[1]
+            found = dockerd.ask("GET", f"/containers/{name}/json", ENGINE_TIMEOUT)[1]
             image = (found or {}).get("Image", "")
-            dockerd.ask("POST", f"/containers/{name}/stop?t=20", ENGINE_BOUND)
+            dockerd.ask("POST", f"/containers/{name}/stop?t=20", ENGINE_TIMEOUT)
         # With force a manager asks its swarm for a volume, too, which fails if that swarm has ended (moby,
         # api/server/router/volume).
         options = "force=true&v=true" if kind == "containers" else "force=false"
-        status, answer = dockerd.ask("DELETE", f"/{kind}/{name}?{options}", ENGINE_BOUND)
+        status, answer = dockerd.ask("DELETE", f"/{kind}/{name}?{options}", ENGINE_TIMEOUT)
         if image:
-            dockerd.ask("DELETE", f"/images/{image}?force=false", ENGINE_BOUND)
+            dockerd.ask("DELETE", f"/images/{image}?force=false", ENGINE_TIMEOUT)
     except (OSError, http.client.HTTPException) as error:
         raise UndoError(f"the Docker Engine does not remove {name}: {error}", "see `journalctl -u docker`") from None
     if status not in (200, 204, 404):

@@ -7,7 +7,7 @@ from collections.abc import Iterable
 
 from omega.core.errors import Failure
 
-BOUND = 180
+TIMEOUT = 180
 ABSENT = 127  # a shell's exit code for a program that does not exist
 # States of units that were set by somebody; others, such as `static`, come with the unit file.
 CHOSEN = ("enabled", "disabled", "masked", "enabled-runtime", "masked-runtime")
@@ -17,10 +17,10 @@ class UndoError(Failure):
     """Something cannot be undone; the text says what, why, and what to do next."""
 
 
-def run(*command: str, bound: float = BOUND) -> subprocess.CompletedProcess[str]:
+def run(*command: str, timeout: float = TIMEOUT) -> subprocess.CompletedProcess[str]:
     """Run a command without a terminal; return the finished process, both streams as one text.
 
-    :raises UndoError: it did not end within `bound` seconds
+    :raises UndoError: it did not end within `timeout` seconds
     """
     try:
         return subprocess.run(
@@ -30,11 +30,11 @@ def run(*command: str, bound: float = BOUND) -> subprocess.CompletedProcess[str]
             stderr=subprocess.STDOUT,
             text=True,
             errors="replace",
-            timeout=bound,
+            timeout=timeout,
             check=False,
         )
     except subprocess.TimeoutExpired:
-        raise UndoError(f"`{' '.join(command)}` did not end within {bound:g} s", "then run the same again") from None
+        raise UndoError(f"`{' '.join(command)}` did not end within {timeout:g} s", "then run the same again") from None
     except FileNotFoundError:
         return subprocess.CompletedProcess(command, ABSENT, f"there is no {command[0]}")
 

@@ -49,8 +49,8 @@ def mark_of(spec: Mapping[str, Any]) -> Mark | None:
         lists = {key: tuple(found[key]) for key in ("volumes", "before", "after")}
         return Mark(**{**found, **lists})
     except (ValueError, LookupError, TypeError):
-        cure = f"set its replicas, then `docker service update --label-rm {LABEL} {spec.get('Name')}`"
-        raise SwarmError("refused", f"service {spec.get('Name')}: its label {LABEL} cannot be read", cure) from None
+        hint = f"set its replicas, then `docker service update --label-rm {LABEL} {spec.get('Name')}`"
+        raise SwarmError("refused", f"service {spec.get('Name')}: its label {LABEL} cannot be read", hint) from None
 
 
 def stopped(mark: Mark) -> Callable[[dict[str, Any]], dict[str, Any]]:

@@ -37,11 +37,11 @@ class Orders:
         if time.monotonic() - self._heard >= self._silent:
             raise Silent("the workstation is gone")
 
-    def next(self, bound: float = float("inf")) -> str:
-        """Return the next order. Raise Silent, or after `bound` seconds SwarmError."""
-        end = time.monotonic() + bound
+    def next(self, timeout: float = float("inf")) -> str:
+        """Return the next order. Raise Silent, or after `timeout` seconds SwarmError."""
+        end = time.monotonic() + timeout
         while time.monotonic() < end:
             with contextlib.suppress(queue.Empty):
                 return self._found.get(timeout=0.2)
             self.check()
-        raise SwarmError("refused", f"the last changes were not copied within {bound:g} s", "give a longer --pause")
+        raise SwarmError("refused", f"the last changes were not copied within {timeout:g} s", "give a longer --pause")

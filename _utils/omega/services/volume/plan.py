@@ -140,9 +140,9 @@ def _undeclared(service: Service, given: Declared, view: View, source: Node, tar
     if _fits(given.constraints, view.raw[target.id]):
         return ""
     wanted = f"`node.hostname == {target.hostname}`"
-    bound = next((one for one in given.constraints if placement.names(one, view.raw[source.id])), "")
+    timeout = next((one for one in given.constraints if placement.names(one, view.raw[source.id])), "")
     # Its line is known only where no other could be meant: another service's would then lose its volume.
-    where = given.lines[0][0] if bound and len(given.lines) == 1 else given.file
-    change = f"change `{bound}` to {wanted}" if bound else f"let its constraints allow {target.hostname}"
+    where = given.lines[0][0] if timeout and len(given.lines) == 1 else given.file
+    change = f"change `{timeout}` to {wanted}" if timeout else f"let its constraints allow {target.hostname}"
     change = f"on the master, for service {service.name} in {where}, {change}"
     return f"the next apply would take it off {target.hostname}; {change}, then run this again before you apply"

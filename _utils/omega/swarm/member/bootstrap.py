@@ -31,7 +31,7 @@ def bootstrap(run: Run, facts: Facts, _step: Step) -> None:
             _init(run, lock, record)
             _finish(run, lock, record, "initialised")
     except ConsulError as error:
-        if error.kind != "timeout" or run.over("wait_bootstrap", run.bounds.bootstrap):
+        if error.kind != "timeout" or run.over("wait_bootstrap", run.timeouts.bootstrap):
             raise
 
 
@@ -54,7 +54,7 @@ def _init(run: Run, lock: Lock, record: Record) -> None:
 
 def _finish(run: Run, lock: Lock, record: Record | None, how: str) -> None:
     """Write the ClusterID of the swarm that this node manages; then what the others need to join."""
-    local = until_led(run.engine, run.bounds.join, "swarm init", Failed)
+    local = until_led(run.engine, run.timeouts.join, "swarm init", Failed)
     run.store.write_record(lock, READY, local.cluster_id, record)
     run.changes["swarm"] = {"old": "inactive", "new": f"manager of {local.cluster_id}, {how} here"}
     run.bootstrapped = time.monotonic()
@@ -74,7 +74,7 @@ def adopt(run: Run, facts: Facts, _step: Step) -> None:
 
 
 def _record_own(run: Run, facts: Facts, how: str) -> None:
-    with run.store.hold(run.bounds.bootstrap) as lock:
+    with run.store.hold(run.timeouts.bootstrap) as lock:
         record = run.store.record()
         if not _of_others(record, facts):
             _finish(run, lock, record, how)

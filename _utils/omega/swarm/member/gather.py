@@ -96,7 +96,7 @@ def _more(run: Run, facts: Facts, token: str) -> Facts:
     local, record, consul = facts.local, facts.record, run.store.client
     if facts.demoted.get(facts.node, "") == local.node_id != "":
         # If it was demoted before this run began, its engine has had the time to notice.
-        facts = replace(facts, unaware=not run.looked or run.over("demoted", run.bounds.notice))
+        facts = replace(facts, unaware=not run.looked or run.over("demoted", run.timeouts.notice))
     run.looked = True
     if facts.role == MANAGER and local.role == WORKER:
         problems = [repair_plan.other_hostname(facts), *run.host_problems(facts)[0]]
@@ -106,7 +106,7 @@ def _more(run: Run, facts: Facts, token: str) -> Facts:
         facts = replace(facts, blocked=not_promotable(facts))
     if record and record.state == INITIALIZING and facts.holder != record.by != facts.node:
         facts = replace(facts, alive=frozenset(consul.alive()))
-    if run.bootstrapped and time.monotonic() - run.bootstrapped < run.bounds.gather:
+    if run.bootstrapped and time.monotonic() - run.bootstrapped < run.timeouts.gather:
         facts = replace(facts, expected=frozenset(consul.alive()))
     if plan.decide(facts).kind == "bootstrap":
         facts = replace(facts, listening=check.answering(run.want.others))

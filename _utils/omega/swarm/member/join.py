@@ -34,7 +34,7 @@ def addresses(facts: Facts, want: Wanted) -> list[str]:
 
 
 def join(run: Run, facts: Facts, _step: Step) -> None:
-    """Join through the first manager that accepts this node; raise Failed if none has within the bound."""
+    """Join through the first manager that accepts this node; raise Failed if none has within the timeout."""
     run.refuse_unfit(facts)
     token = run.store.token(facts.known_record.cluster_id) or ""
     if token and token == run.refused_token and not run.over("token", TOKEN_AGAIN):
@@ -56,16 +56,16 @@ def join(run: Run, facts: Facts, _step: Step) -> None:
     if token and token == run.refused_token:
         with logged("notifying the managers that the worker token in Consul is not the swarm's"):
             run.notify(facts.node)
-    if run.over("join", run.bounds.join):
+    if run.over("join", run.timeouts.join):
         tried = "; ".join(problems) or "no manager's address is known"
         raise Failed(
             f"{facts.node}: no manager of swarm {facts.known_record.cluster_id} could be joined within "
-            f"{run.bounds.join:g} s: {tried}; {_cure(run, facts, tried)}"
+            f"{run.timeouts.join:g} s: {tried}; {_hint(run, facts, tried)}"
         )
     time.sleep(2 * POLL)
 
 
-def _cure(run: Run, facts: Facts, tried: str) -> str:
+def _hint(run: Run, facts: Facts, tried: str) -> str:
     if run.refused_token:
         return f"apply the state on {run.want.other_names}, which publishes the swarm's token, at the same time"
     if repair_plan.by_clock(tried):

@@ -1,8 +1,8 @@
 """
 Bring this node into the swarm as its pillar says: look, decide (omega.swarm.member.plan), act, look again.
 
-Every wait has a bound of its own (Bounds) and ends with what was seen last. A daemon that restarts or a Consul
-without a leader for a moment is retried within a bound; nothing is ever forced.
+Every wait has a timeout of its own (Timeouts) and ends with what was seen last. A daemon that restarts or a Consul
+without a leader for a moment is retried within a timeout; nothing is ever forced.
 """
 
 from __future__ import annotations
@@ -115,16 +115,16 @@ def _comment(run: Run, step: Step, facts: Facts) -> str:
 
 
 def _pause(run: Run, error: SwarmError | ConsulError, began: float) -> None:
-    """Pause before the next attempt. Raise Failed if an attempt as long as this one would end after the bound."""
+    """Pause before the next attempt. Raise Failed if an attempt as long as this one would end after the timeout."""
     # A lock that was lost or a key that somebody else wrote first: look again, the decision may be another one.
     if not error.transient and error.kind not in ("lost", "conflict"):
         raise error
     kind = "engine" if isinstance(error, SwarmError) else "consul"
-    bound = getattr(run.bounds, "election" if kind == "consul" and error.kind == "no_leader" else kind)
+    timeout = getattr(run.timeouts, "election" if kind == "consul" and error.kind == "no_leader" else kind)
     now = time.monotonic()
     took = min(now - began, LONGEST_CALL)  # only the last call of a longer step has failed
     since = run.since.setdefault(kind, now - took)
-    if now + took - since > bound:
+    if now + took - since > timeout:
         raise Failed(f"{run.want.node}: {error} (tried for {now - since:.0f} s)")
     log.info("%s: %s; trying again", run.want.node, error)
     run.engine.close()

@@ -99,7 +99,7 @@ def abandon(run: Run, _facts: Facts, _step: Step) -> None:
 
 
 def restart_if_silent(run: Run, facts: Facts, step: Step, wait: waiting.Bounded) -> None:
-    """Once the bound has passed: restart an engine that does not ask the managers again, though one of them answers.
+    """Once the timeout has passed: restart an engine that does not ask the managers again, though one of them answers.
 
     One whose promotion was interrupted by a restart asks only once (moby: noderunner.go, handleNodeExit).
     """
@@ -115,6 +115,6 @@ def restart(run: Run, facts: Facts, step: Step) -> None:
     run.restarted = True
     problem = run.restart(facts.node)
     if problem:
-        cure = "run `sudo systemctl restart docker` there, then apply again"
-        raise Failed(f"{facts.node}: {step.reason}; that failed ({problem}): {cure}")
+        hint = "run `sudo systemctl restart docker` there, then apply again"
+        raise Failed(f"{facts.node}: {step.reason}; that failed ({problem}): {hint}")
     run.changes["engine"] = {"old": facts.local.error, "new": "restarted"}

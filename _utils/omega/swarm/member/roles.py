@@ -112,7 +112,7 @@ def step_down(run: Run, facts: Facts) -> None:
 
     def failure(late: TimedOut) -> Failed:
         # A demoted manager stays a member of Raft as long as the quorum needs it (swarmkit: CanRemoveMember).
-        cause = f"demoted, but still a manager after {late.bound:g} s: the others have to be a quorum without it"
+        cause = f"demoted, but still a manager after {late.timeout:g} s: the others have to be a quorum without it"
         return Failed(cause, "bring them back and run again", facts.node)
 
-    until(lambda: not run.engine.local().control, run.bounds.promote, passing=(), failure=failure)
+    until(lambda: not run.engine.local().control, run.timeouts.promote, passing=(), failure=failure)

@@ -26,7 +26,7 @@ JOINED_EVENT = "rpiomega/swarm/joined"
 
 
 @dataclass(frozen=True)
-class Bounds:
+class Timeouts:
     """Seconds that the parts of a run may take."""
 
     bootstrap: float = 300  # until another node has initialised the swarm
@@ -82,7 +82,7 @@ class Run:
     engine: Engine
     store: Store
     want: Wanted
-    bounds: Bounds = field(default_factory=Bounds)
+    timeouts: Timeouts = field(default_factory=Timeouts)
     # Called with this node's name when it waits for a manager; best effort.
     notify: Callable[[str], None] = lambda node: None
     keyring: Keyring | None = None  # with the unlock key, if there may be one
@@ -108,9 +108,9 @@ class Run:
     restarted: bool = False  # it has restarted the engine
     successors_late: bool = False  # it has waited long enough for other managers, before this node steps down
 
-    def over(self, what: str, bound: float) -> bool:
-        """Return whether `bound` seconds have passed since the first call for `what`."""
-        return time.monotonic() - self.since.setdefault(what, time.monotonic()) > bound
+    def over(self, what: str, timeout: float) -> bool:
+        """Return whether `timeout` seconds have passed since the first call for `what`."""
+        return time.monotonic() - self.since.setdefault(what, time.monotonic()) > timeout
 
     def host_problems(self, facts: Facts) -> tuple[list[str], list[str]]:
         """Return (problems, warnings) of this host, as omega.swarm.check.host_problems."""

@@ -1,5 +1,5 @@
 """
-The table of all steps of `swarm.member`: what carries each out, its bound, and what it results in.
+The table of all steps of `swarm.member`: what carries each out, its timeout, and what it results in.
 
 `omega.swarm.member.plan` decides which step comes next; "done" and "refuse" end a run and are no steps.
 """
@@ -34,20 +34,20 @@ class Act:
 class Wait:
     """A step that waits for another node, for this node's engine or for its clock."""
 
-    bound: str  # the field of Bounds
+    timeout: str  # the field of Timeouts
     after: Callable[[Facts, Step], Facts]  # as in Act
     change: Callable[[Facts, Step], dict[str, Any]] = lambda facts, step: {}  # as in Act
-    cure: Callable[[Run, Facts], str] = lambda run, facts: ""  # returns what to do next, once the bound has passed
-    # Called at each look within the bound.
+    hint: Callable[[Run, Facts], str] = lambda run, facts: ""  # returns what to do next, once the timeout has passed
+    # Called at each look within the timeout.
     meanwhile: Callable[[Run, Facts, Step, bool], None] = lambda run, facts, step, first: None
-    expired: Callable[[Run, Facts, Step, Wait], Step | None] = waiting.fail  # called once the bound has passed
+    expired: Callable[[Run, Facts, Step, Wait], Step | None] = waiting.fail  # called once the timeout has passed
 
     def seconds(self, run: Run) -> float:
-        """Return the bound in this run."""
-        return getattr(run.bounds, self.bound)
+        """Return the timeout in this run."""
+        return getattr(run.timeouts, self.timeout)
 
     def do(self, run: Run, facts: Facts, step: Step) -> Step | None:
-        """Pause within the bound; after it return what `expired` does: None to look again, else the last Step."""
+        """Pause within the timeout; after it return what `expired` does: None to look again, else the last Step."""
         first = step.kind not in run.since
         if run.over(step.kind, self.seconds(run)):
             return self.expired(run, facts, step, self)
@@ -85,12 +85,12 @@ STEPS: dict[str, Act | Wait] = {
     "wait_bootstrap": Wait(
         "bootstrap",
         outcome.others_bootstrapped,
-        cure=lambda run, facts: "see the result of the state on the managers, then run again",
+        hint=lambda run, facts: "see the result of the state on the managers, then run again",
     ),
     "wait_initializer": Wait("initializer", outcome.others_bootstrapped),
     # Its members.
-    "await_clock": Wait("clock", outcome.clock_trusted, cure=waiting.set_clock, expired=waiting.trust_clock),
-    "await_leader": Wait("election", outcome.led, cure=lambda run, facts: "bring back its servers, run again"),
+    "await_clock": Wait("clock", outcome.clock_trusted, hint=waiting.set_clock, expired=waiting.trust_clock),
+    "await_leader": Wait("election", outcome.led, hint=lambda run, facts: "bring back its servers, run again"),
     "wait_token": Wait("promote", outcome.token_published),
     "join": Act(
         join.join,
@@ -100,7 +100,7 @@ STEPS: dict[str, Act | Wait] = {
     "settle": Wait(
         "join",
         outcome.settled,
-        cure=waiting.see_connections,
+        hint=waiting.see_connections,
         meanwhile=waiting.leave_if_unaccepted,
         expired=repair.restart_if_silent,
     ),
@@ -117,7 +117,7 @@ STEPS: dict[str, Act | Wait] = {
         "promote",
         outcome.promoted_itself,
         lambda facts, step: _changed("role", WORKER, MANAGER),
-        cure=waiting.be_promoted,
+        hint=waiting.be_promoted,
         meanwhile=waiting.request_managers,
     ),
     "await_managers": Wait(
@@ -141,7 +141,7 @@ STEPS: dict[str, Act | Wait] = {
     "reenter": Act(repair.reenter, outcome.left, lambda facts, step: _changed("NodeID", facts.local.node_id, NEW)),
     "readdress": Act(repair.readdress, outcome.left, _moved),
     "await_demotion": Wait(
-        "promote", outcome.left, _moved, cure=waiting.be_demoted, meanwhile=waiting.request_demotion
+        "promote", outcome.left, _moved, hint=waiting.be_demoted, meanwhile=waiting.request_demotion
     ),
-    "await_engine": Wait("promote", outcome.left, _moved, cure=lambda run, facts: waiting.SEE_ENGINE),
+    "await_engine": Wait("promote", outcome.left, _moved, hint=lambda run, facts: waiting.SEE_ENGINE),
 }

@@ -1,4 +1,4 @@
-"""What a run of `swarm.member` does while it waits, and once the bound of a wait has passed."""
+"""What a run of `swarm.member` does while it waits, and once the timeout of a wait has passed."""
 
 from __future__ import annotations
 
@@ -21,11 +21,11 @@ class Bounded(Protocol):
     """What is used here of a `steps.Wait`; that module imports this one."""
 
     @property
-    def cure(self) -> Callable[[Run, Facts], str]:
+    def hint(self) -> Callable[[Run, Facts], str]:
         """Returns what to do next."""
 
     def seconds(self, run: Run) -> float:
-        """Return the bound in this run."""
+        """Return the timeout in this run."""
 
 
 # -- while it waits: (run, facts, step, first) --------------------------------------------------------------
@@ -58,12 +58,12 @@ def remember_expected(run: Run, facts: Facts, step: Step, _first: bool) -> None:
     run.expected.update(facts.expected.intersection(step.names))
 
 
-# -- once the bound has passed: (run, facts, step, wait); a Step that is returned ends the run --------------
+# -- once the timeout has passed: (run, facts, step, wait); a Step that is returned ends the run --------------
 
 
 def fail(run: Run, facts: Facts, step: Step, wait: Bounded) -> NoReturn:
     """Raise Failed with what was waited for and what to do next."""
-    raise Failed(f"{step.reason} ({wait.seconds(run):g} s have passed)", wait.cure(run, facts), facts.node)
+    raise Failed(f"{step.reason} ({wait.seconds(run):g} s have passed)", wait.hint(run, facts), facts.node)
 
 
 def trust_clock(run: Run, facts: Facts, step: Step, wait: Bounded) -> None:

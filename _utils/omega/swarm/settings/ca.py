@@ -29,7 +29,7 @@ def root_of(attrs: dict[str, Any]) -> str:
     return (attrs.get("TLSInfo") or {}).get("TrustRoot") or ""
 
 
-def down(engine: Engine, bound: float = SETTLE) -> list[str]:
+def down(engine: Engine, timeout: float = SETTLE) -> list[str]:
     """
     Return the hostnames of nodes that do not answer: a rotation ends only when they are back or removed. A new leader
     calls every node "unknown" until it has heard from it, so that is waited for.
@@ -38,7 +38,7 @@ def down(engine: Engine, bound: float = SETTLE) -> list[str]:
     def unknown() -> list[Node]:
         return [node for node in engine.nodes() if node.state == "unknown" and not node.ready]
 
-    until_clear(unknown, bound, passing=())
+    until_clear(unknown, timeout, passing=())
     return sorted(node.hostname or node.id for node in engine.nodes() if not node.ready)
 
 
@@ -61,11 +61,11 @@ def _count(nodes: list[dict[str, Any]], behind: list[str]) -> str:
     return f"{text}, not {', '.join(behind)}" if behind else text
 
 
-def wait(engine: Engine, bound: float) -> str:
+def wait(engine: Engine, timeout: float) -> str:
     """
     Wait until every node has a certificate of the swarm's CA.
 
-    :raises SwarmError: "refused" with what was seen last once `bound` seconds have passed
+    :raises SwarmError: "refused" with what was seen last once `timeout` seconds have passed
     """
 
     def finished() -> str:
@@ -74,10 +74,10 @@ def wait(engine: Engine, bound: float) -> str:
             raise NotYet(seen)
         return seen
 
-    cure = "it goes on, look again with swarm.ca_status, and remove lost nodes with swarm.remove_node"
-    late = SwarmError("refused", f"the CA's rotation has not ended within {bound:g} s", cure)
+    hint = "it goes on, look again with swarm.ca_status, and remove lost nodes with swarm.remove_node"
+    late = SwarmError("refused", f"the CA's rotation has not ended within {timeout:g} s", hint)
     # The leader renews its own certificate too, and is away for a moment.
-    return until(closing(finished, engine), bound, failure=late)
+    return until(closing(finished, engine), timeout, failure=late)
 
 
 def refuse_if_down(engine: Engine, even_if_down: bool = False) -> None:
@@ -91,12 +91,12 @@ def refuse_if_down(engine: Engine, even_if_down: bool = False) -> None:
         )
 
 
-def rotate_ca(engine: Engine, store: Store, bound: float = 600, even_if_down: bool = False) -> tuple[str, str]:
+def rotate_ca(engine: Engine, store: Store, timeout: float = 600, even_if_down: bool = False) -> tuple[str, str]:
     """
     Make the recorded swarm a new CA, wait until every node has a certificate of it, and publish the worker token,
     which names the CA. Returns (fingerprint before, after).
 
-    :raises SwarmError: "refused" for another swarm, with a node down, or after `bound` seconds
+    :raises SwarmError: "refused" for another swarm, with a node down, or after `timeout` seconds
     :raises ConsulError: without Consul, before anything is changed
     """
     refuse_if_down(engine, even_if_down)
@@ -110,7 +110,7 @@ def rotate_ca(engine: Engine, store: Store, bound: float = 600, even_if_down: bo
     with store.hold_rotation() as lock:
         lock.check()
         engine.update_swarm(counted, what="rotating the CA")
-    wait(engine, bound)
+    wait(engine, timeout)
     publish_token(engine, store, cluster_id)
     return before, fingerprint(root_of(engine.cluster()))
 

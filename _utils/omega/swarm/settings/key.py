@@ -56,11 +56,11 @@ class Keyring:
             self._write(key)
         except OSError as error:
             cause = f"the unlock key is not kept in {self.path}: {error.strerror}"
-            cure = (
+            hint = (
                 "correct that, then run `sudo salt NODE swarm.keep_unlock_key` on the master, else this manager stays "
             )
-            cure += "locked after a restart"
-            raise SwarmError("refused", f"{cause}; {cure}") from None
+            hint += "locked after a restart"
+            raise SwarmError("refused", f"{cause}; {hint}") from None
 
     def _write(self, key: str) -> None:
         folder = os.path.dirname(self.path)

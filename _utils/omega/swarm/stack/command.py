@@ -16,7 +16,7 @@ from omega.swarm.stack import check, hints
 from omega.swarm.stack.files import Compose, Files
 from omega.swarm.stack.proxy import Noted, rehearsal, rewriting
 
-BOUND = 300  # seconds; asking a registry for digests may take long
+TIMEOUT = 300  # seconds; asking a registry for digests may take long
 RESOLVE = ("always", "changed", "never")
 # Values of `env` that are shown: such as a port or a number of replicas. A longer number may be a PIN or a key.
 _PLAIN = re.compile(r"(?is).{0,3}|true|false|\d{4,5}")
@@ -88,7 +88,7 @@ class Command:
         :param rewrite: takes the decoded spec of each service, returns the one that the engine gets
         :raises SwarmError: "refused" if the command fails, which may have done a part; "timeout"
         """
-        with rewriting(address, rewrite, BOUND) as through:
+        with rewriting(address, rewrite, TIMEOUT) as through:
             code, said = self._run(through)
         if code:
             raise self._failed(said)
@@ -137,14 +137,14 @@ class Command:
                 capture_output=True,
                 text=True,
                 errors="replace",
-                timeout=BOUND,
+                timeout=TIMEOUT,
                 check=False,
                 stdin=subprocess.DEVNULL,
             )
         except subprocess.TimeoutExpired:
-            cure = "see whether its registries answer, or set `resolve_image: never`"
-            cause = f"docker stack deploy took over {BOUND} s"
-            raise SwarmError("timeout", cause, cure, f"stack {self.name}") from None
+            hint = "see whether its registries answer, or set `resolve_image: never`"
+            cause = f"docker stack deploy took over {TIMEOUT} s"
+            raise SwarmError("timeout", cause, hint, f"stack {self.name}") from None
         return done.returncode, done.stderr or (done.stdout if done.returncode else "")
 
     def hidden(self, value: Any) -> Any:

@@ -296,9 +296,9 @@ class Service:
         if not error:
             step = "correct `command` so that it goes on, or set `restart_policy: {condition: none}`"
             return f", the last task{where} ended with exit code 0 ({step})"
-        cure = hints.of_task(error, (node.hostname or node.id) if node else "", self.name)
+        hint = hints.of_task(error, (node.hostname or node.id) if node else "", self.name)
         gone = "" if any(map(_is_live, self.tasks)) else ", and none is started again"
-        return f", last error{where}: {error}{gone} ({cure})"
+        return f", last error{where}: {error}{gone} ({hint})"
 
 
 def _is_live(task: dict[str, Any]) -> bool:

@@ -48,13 +48,13 @@ def plan(site: Site, found: dict[str, Membership]) -> Plan:
     if not old and takeover.get("stage") == "copied" and takeover["from"] not in found:
         return Plan(takeover["from"], ["take", "connect", "apply"])
     if not old:
-        cure = "switch it on; if its card died: `rpiomega replace NODE --saved FILE`, with the old site file"
-        raise NodeError(f"no node that answers is the master of cluster {site.cluster}", cure)
+        hint = "switch it on; if its card died: `rpiomega replace NODE --saved FILE`, with the old site file"
+        raise NodeError(f"no node that answers is the master of cluster {site.cluster}", hint)
     retired = [name for name in found if name != new.name and (name in serving or found[name].takeover)]
     if old != new.name:
         if new.name not in found[old].accepted:
-            cure = f"with the old site file: `rpiomega bootstrap {new.name}`, `rpiomega accept {new.name}`, then apply"
-            raise NodeError(f"{new.name} is no minion of the master {old} yet", cure)
+            hint = f"with the old site file: `rpiomega bootstrap {new.name}`, `rpiomega accept {new.name}`, then apply"
+            raise NodeError(f"{new.name} is no minion of the master {old} yet", hint)
         return Plan(old, ["copy", "switch", "retire", "connect", "apply", "forget"], retired)
     away = any(data.master not in ("", new.address) for data in found.values())
     begun = bool(retired or away or takeover or found[new.name].held)

@@ -58,8 +58,8 @@ def turn(remote: Remote, node: str) -> Iterator[None]:
         if not said:
             raise classify(err.read().decode(errors="replace"), remote.at, remote.pool.settings)
         if said != "held":
-            cure = f"wait for its end, then run this again; a run that died frees it within {SILENT} seconds"
-            raise NodeError(f"{node}: another run moves the master, by {said}", cure)
+            hint = f"wait for its end, then run this again; a run that died frees it within {SILENT} seconds"
+            raise NodeError(f"{node}: another run moves the master, by {said}", hint)
         threading.Thread(target=live, daemon=True).start()
         yield
     finally:

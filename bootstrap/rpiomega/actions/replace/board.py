@@ -52,10 +52,10 @@ def look(pool: Pool, site: Site, name: str, wait: float) -> New:
         try:
             remote.connect(wait)
         except SshError as error:
-            cure = error.cure
+            hint = error.hint
             if error.kind in ("unreachable", "silent", "timeout", "refused"):
-                cure = "switch the new board on; `rpiomega scan` lists where boards answer: give --host ADDRESS"
-            raise SshError(error.kind, error.cause, cure) from None
+                hint = "switch the new board on; `rpiomega scan` lists where boards answer: give --host ADDRESS"
+            raise SshError(error.kind, error.cause, hint) from None
         standing = preflight.standing(remote)
         record = remote.run(shell("cat", "--", plan.RECORD)).stdout.decode(errors="replace")
         alias = ssh_config.known_as(remote.effective())

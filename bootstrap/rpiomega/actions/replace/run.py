@@ -29,7 +29,7 @@ from rpiomega.remote.ssh import Pool, Remote, shell
 from rpiomega.site import Site
 
 # Seconds until swarm and Consul have noticed that a board is off, with time to spare.
-DEATH_BOUND = 180.0
+DEATH_TIMEOUT = 180.0
 # Takes a connection to the new board; returns the lost master's files for it.
 Files = Callable[[Remote], list[MasterFile]]
 
@@ -204,11 +204,11 @@ class Run:
         for line in restores.lines(self.name, result):
             self.say(line)
         if failures := restores.failures(result):
-            cure = (
+            hint = (
                 "correct that, then run the same command again: it restores these alone. To let the node join without "
                 "them, on the master: sudo salt '*' state.apply"
             )
-            raise NodeError(f"not restored: {', '.join(failures)}", cure)
+            raise NodeError(f"not restored: {', '.join(failures)}", hint)
 
     def _services(self) -> None:
         """End the node's maintenance, if it is in one, and list the services once they run."""
@@ -243,7 +243,9 @@ class Run:
         :raises NotDead: they do not, or its minion answers
         """
         removal = self._removal(dry_run=True)
-        self.say(f"{self.name}: waiting until swarm and Consul report the old board as off (at most {DEATH_BOUND:g} s)")
+        self.say(
+            f"{self.name}: waiting until swarm and Consul report the old board as off (at most {DEATH_TIMEOUT:g} s)"
+        )
 
         def look() -> bool:
             try:
@@ -257,7 +259,7 @@ class Run:
         def failure(late: TimedOut) -> NodeError:
             return NotDead(late.seen, "switch the old board off, then run this again")
 
-        until(look, DEATH_BOUND, pause=5.0, failure=failure, sleep=self.pool.rest)
+        until(look, DEATH_TIMEOUT, pause=5.0, failure=failure, sleep=self.pool.rest)
 
     def _remote(self, name: str, wait: float | None = None) -> Remote:
         return reach.connected(self.pool, self.site, name, self.wait if wait is None else wait)

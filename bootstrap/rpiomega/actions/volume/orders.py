@@ -14,7 +14,7 @@ from rpiomega.errors import NodeError
 from rpiomega.remote.ssh import Remote, shell
 
 ALIVE = 5.0  # seconds between two messages to the manager, which gives up after 30 without one
-ENDING = 300.0  # seconds until services have stopped, or started: above the manager's own bounds
+ENDING = 300.0  # seconds until services have stopped, or started: above the manager's own timeouts
 BACK = 60.0  # seconds until a manager has started the services again after an interruption
 
 
@@ -46,26 +46,26 @@ class Orders(Process):
             self.input.write(f"{word}\n".encode())
             self.input.flush()
 
-    def give(self, order: str, answer: str, bound: float = ENDING) -> dict[str, Any]:
+    def give(self, order: str, answer: str, timeout: float = ENDING) -> dict[str, Any]:
         """Send an order; return the event of the kind `answer`. Raise NodeError as `wait`."""
         self._say(order)
-        return self.wait(answer, bound)
+        return self.wait(answer, timeout)
 
-    def wait(self, answer: str, bound: float = ENDING) -> dict[str, Any]:
+    def wait(self, answer: str, timeout: float = ENDING) -> dict[str, Any]:
         """Return the next event of the kind `answer`. Raise NodeError with what the manager says instead."""
-        end = time.monotonic() + bound
+        end = time.monotonic() + timeout
         while True:
             try:
                 event = self._events.get(timeout=max(0.0, end - time.monotonic()))
             except queue.Empty:
-                raise NodeError(f"no answer within {bound:.0f} s", AGAIN, subject=self.node) from None
+                raise NodeError(f"no answer within {timeout:.0f} s", AGAIN, subject=self.node) from None
             if event["event"] == answer:
                 return event
             if event["event"] == "failed":
                 raise NodeError(event["cause"], AGAIN, subject=self.node)
             if event["event"] == "over":
-                cure = f"{AGAIN}; if services were stopped, the managers start them within 5 minutes"
-                raise NodeError(f"the manager's part ended: {self.last_line()}", cure, subject=self.node)
+                hint = f"{AGAIN}; if services were stopped, the managers start them within 5 minutes"
+                raise NodeError(f"the manager's part ended: {self.last_line()}", hint, subject=self.node)
 
     def check(self) -> None:
         """Raise NodeError with the reason if the manager has started the services again without an order."""

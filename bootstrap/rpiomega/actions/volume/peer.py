@@ -31,7 +31,7 @@ class Peer(Process):
         except (EOFError, ValueError, OSError):
             raise self._lost() from None
         if "failed" in header:
-            raise NodeError(header["failed"], header["cure"], subject=self.node)
+            raise NodeError(header["failed"], header["hint"], subject=self.node)
         return header, data
 
     def write(self, header: dict[str, Any], data: bytes = b"", last: bool = True) -> None:

@@ -39,8 +39,8 @@ def source_of(name: str, wanted: Wanted, looks: Looks, silent: Collection[str] =
     :raises BadInput: none has it, or more than one
     """
     if name == CONSUL:
-        cure = "it stays where it is"
-        raise BadInput(f"{name} belongs to rpiomega's own Consul agent, and each node has one", cure)
+        hint = "it stays where it is"
+        raise BadInput(f"{name} belongs to rpiomega's own Consul agent, and each node has one", hint)
     found = {node: look[name] for node, look in looks.items()}
     having = [node for node, look in found.items() if look.data]
     for node in having:
@@ -50,8 +50,8 @@ def source_of(name: str, wanted: Wanted, looks: Looks, silent: Collection[str] =
     copies = [node for node in having if found[node].copy in having]
     others = [node for node in copies if node != wanted.target]
     if others:
-        cure = f"finish that first: rpiomega volume move {' '.join(wanted.volumes)} --to {others[0]}"
-        raise BadInput(f"volume {name} is on its way to {others[0]}", cure)
+        hint = f"finish that first: rpiomega volume move {' '.join(wanted.volumes)} --to {others[0]}"
+        raise BadInput(f"volume {name} is on its way to {others[0]}", hint)
     own = [node for node in having if node not in copies]
     # If no node has data: several may have an empty volume, which stays where a service ran before.
     own = own or [node for node, look in found.items() if look.mounted]

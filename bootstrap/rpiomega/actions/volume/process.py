@@ -28,10 +28,10 @@ class Process:
         lines = b"".join(self.errors).decode(errors="replace").strip().splitlines()
         return lines[-1] if lines else "it said nothing"
 
-    def end(self, bound: float) -> None:
-        """Close its input, and wait until it has ended, `bound` seconds at most."""
+    def end(self, timeout: float) -> None:
+        """Close its input, and wait until it has ended, `timeout` seconds at most."""
         with contextlib.suppress(OSError):
             self.input.close()
         with contextlib.suppress(subprocess.TimeoutExpired):
-            self.process.wait(bound)
+            self.process.wait(timeout)
         self.remote.ended(self.process)

@@ -132,8 +132,8 @@ def _made(archive: bytes, head: dict[str, Any], where: str) -> Saved:
     contents = {item.path: base64.b64decode(item.content) for item in files if item.kind == "file"}
     missing = [path for path in NEEDED if not contents.get(path)]
     if missing:
-        cure = "bootstrap it and apply the states first: that makes them; if it had them, restore them"
-        raise NodeError(f"{where} has no {missing[0]}", cure)
+        hint = "bootstrap it and apply the states first: that makes them; if it had them, restore them"
+        raise NodeError(f"{where} has no {missing[0]}", hint)
     text = contents[master.SITE].decode(errors="replace")
     site = master.parsed(text, where)
     if (site.cluster, site.master.name) != (head["cluster"], head["master"]):

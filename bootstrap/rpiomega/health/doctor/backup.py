@@ -39,16 +39,16 @@ def check(name: str, facts: BackupState | None, site: Site) -> Iterator[Finding]
     :param facts: None if the node was not asked
     """
     for one in _all(name, facts, site):
-        yield replace(one, what=printable(one.what), cure=printable(one.cure))
+        yield replace(one, what=printable(one.what), hint=printable(one.hint))
 
 
 def _all(name: str, facts: BackupState | None, site: Site) -> Iterator[Finding]:
     if not site.backup.bucket or not facts:
         return
     if facts.problem:
-        cure = f"on {name}: delete the file if it is damaged, then from here: rpiomega backup now {name}"
+        hint = f"on {name}: delete the file if it is damaged, then from here: rpiomega backup now {name}"
         why = "what cannot be read is not known to be saved"
-        yield Finding(name, "backup", "error", f"the state of its backups cannot be read: {facts.problem}", why, cure)
+        yield Finding(name, "backup", "error", f"the state of its backups cannot be read: {facts.problem}", why, hint)
         return
     if not facts.configured:
         what, why = "backups are not set up on this node", "nothing of it is saved"
@@ -72,9 +72,9 @@ def _timers(name: str, facts: BackupState, site: Site) -> Iterator[Finding]:
         if not seen or seen["active"] == "active":
             continue
         there = seen["load"] != "not-found"
-        cure = f"on {name}: sudo systemctl enable --now {timer}" if there else APPLY.format(name=name)
+        hint = f"on {name}: sudo systemctl enable --now {timer}" if there else APPLY.format(name=name)
         what = f"{timer} is {seen['active'] if there else 'not installed'}"
-        yield Finding(name, "backup-timer", "error", what, why, cure)
+        yield Finding(name, "backup-timer", "error", what, why, hint)
 
 
 def _saved(name: str, facts: BackupState, site: Site) -> Iterator[Finding]:
@@ -82,7 +82,7 @@ def _saved(name: str, facts: BackupState, site: Site) -> Iterator[Finding]:
     failed = bool(last) and not last.get("ok")
     again = f"rpiomega backup now {name}"
     cause = failure(last)
-    cure = f"{next_step(last)}; then {again}" if failed and next_step(last) else again
+    hint = f"{next_step(last)}; then {again}" if failed and next_step(last) else again
     seconds = facts.now - success if success else 0
     if seconds < -HOUR:
         yield _future(name, "backup-age", "the newest backup", success, again)
@@ -92,7 +92,7 @@ def _saved(name: str, facts: BackupState, site: Site) -> Iterator[Finding]:
         if failed:
             what = f"the last backup failed: {cause}"
             why = f"the newest good one is {age(seconds)} old; it becomes an error after {site.backup.max_age} h"
-            yield Finding(name, "backup-failed", "warning", what, why, cure)
+            yield Finding(name, "backup-failed", "warning", what, why, hint)
         return
     if facts.running == "backup" and not failed:
         what = "the first backup is running" if not success else f"the last good backup is {age(seconds)} old"
@@ -102,15 +102,15 @@ def _saved(name: str, facts: BackupState, site: Site) -> Iterator[Finding]:
     why = f"what was written since is lost with the card (at most {site.backup.max_age} h are allowed: backup.max_age)"
     why = why if success else "all that is on it is lost with its card"
     what = f"{what}; the last run failed: {cause}" if failed else what
-    yield Finding(name, "backup-age" if success else "backup-never", "error", what, why, cure)
+    yield Finding(name, "backup-age" if success else "backup-never", "error", what, why, hint)
 
 
 def _modes(name: str, facts: BackupState) -> Iterator[Finding]:
     for group in (facts.state.get("last") or {}).get("groups") or []:
         for text in group.get("warnings") or []:
             why = "its data may not fit together, or lack what was written meanwhile"
-            cure = f"correct its mode (docs/backup.md), or start the service; then rpiomega backup now {name}"
-            yield Finding(name, "backup-mode", "warning", f"{group['name']}: {text}", why, cure)
+            hint = f"correct its mode (docs/backup.md), or start the service; then rpiomega backup now {name}"
+            yield Finding(name, "backup-mode", "warning", f"{group['name']}: {text}", why, hint)
 
 
 def _skipped(name: str, facts: BackupState) -> Iterator[Finding]:
@@ -138,15 +138,15 @@ def failure(last: dict[str, Any]) -> str:
 
 def next_step(last: dict[str, Any]) -> str:
     """Return what to do about a run that failed, as the run itself says: for all of it, else for its groups."""
-    groups = (group.get("cure", "") for group in last.get("groups", []) if not group.get("ok"))
-    return last.get("cure") or steps(groups, "rpiomega backup status")
+    groups = (group.get("hint", "") for group in last.get("groups", []) if not group.get("ok"))
+    return last.get("hint") or steps(groups, "rpiomega backup status")
 
 
 def next_proof(name: str, drill: dict[str, Any]) -> str:
     """Return what to do about a drill that failed on a node: what its checks say, else a new backup and drill."""
     again = f"rpiomega backup now {name}, then rpiomega backup drill {name}"
     again += "; if it fails again: docs/backup.md, When a drill fails"
-    checks = (one.get("cure") or again for one in drill.get("checks") or [] if not one.get("ok"))
+    checks = (one.get("hint") or again for one in drill.get("checks") or [] if not one.get("ok"))
     return steps(checks, "rpiomega backup status --json") or again
 
 
@@ -178,21 +178,21 @@ def _forgotten(name: str, facts: BackupState) -> Iterator[Finding]:
     for node, found in nodes.items():
         if not found.get("ok"):
             what = f"old snapshots of {node} are not forgotten: {found.get('cause') or 'no cause is known'}"
-            cure = found.get("cure") or f"on {name}: sudo journalctl -u rpiomega-backup-forget"
-            yield Finding(name, "backup-forget", "warning", what, "they are kept for ever, and cost money", cure)
+            hint = found.get("hint") or f"on {name}: sudo journalctl -u rpiomega-backup-forget"
+            yield Finding(name, "backup-forget", "warning", what, "they are kept for ever, and cost money", hint)
 
 
 def _kit(name: str, facts: BackupState) -> Iterator[Finding]:
     kit = facts.kit
     if kit is None:
         return
-    cure = "rpiomega backup kit, print it, then: rpiomega backup kit --check FILE"
+    hint = "rpiomega backup kit, print it, then: rpiomega backup kit --check FILE"
     if kit.problem:
         why = "nodes without their key are not saved, and no kit can be made"
         yield Finding(name, "backup-kit", "error", kit.problem, why, "rpiomega backup init")
     elif not kit.checked:
         why = "without it, the backups are lost together with the master"
-        yield Finding(name, "backup-kit", "warning", "the recovery kit was never checked", why, cure)
+        yield Finding(name, "backup-kit", "warning", "the recovery kit was never checked", why, hint)
     elif kit.stale:
         what = "the recovery kit is stale: what it shows has changed since it was checked"
-        yield Finding(name, "backup-kit", "warning", what, "the printed one may not open all backups", cure)
+        yield Finding(name, "backup-kit", "warning", what, "the printed one may not open all backups", hint)

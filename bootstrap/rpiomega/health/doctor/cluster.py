@@ -81,14 +81,14 @@ def _same(
         for node in nodes:
             others = ", ".join(sorted(nodes - {node}))
             yield Finding(
-                node, check, "error", f"has the same {check} as {others}", why, _clone_cure(node, facts[node])
+                node, check, "error", f"has the same {check} as {others}", why, _clone_hint(node, facts[node])
             )
     for node, found in facts.items():
         if not any(values(found).values()):
             yield Finding(node, check, "error", f"has no {check}", why, f"rpiomega bootstrap {node}")
 
 
-def _clone_cure(node: str, found: dict[str, Any]) -> str:
+def _clone_hint(node: str, found: dict[str, Any]) -> str:
     if found["docker"]["swarm"].get("state", "inactive") != "inactive":
         return f"rpiomega bootstrap {node}   (asks for --renew-identity: the node is in a swarm)"
     return f"rpiomega bootstrap {node}   (makes new ones on the cloned card)"

@@ -10,9 +10,9 @@ SEVERITIES = ("error", "warning", "note")
 
 @dataclass(frozen=True)
 class Finding:
-    """One thing found: `check` is its stable name, `what` is the fact, `why` it matters, `cure` the command or act.
+    """One thing found: `check` is its stable name, `what` is the fact, `why` it matters, `hint` the command or act.
 
-    `fix` names the node step that cures it safely; empty where a person must decide.
+    `fix` names the node step that hints it safely; empty where a person must decide.
     """
 
     node: str
@@ -20,7 +20,7 @@ class Finding:
     severity: str
     what: str
     why: str
-    cure: str
+    hint: str
     fix: str = ""
 
     def as_dict(self) -> dict[str, str]:

@@ -74,11 +74,11 @@ def sources(node: str, facts: dict[str, Any]) -> Iterator[Finding]:
                 "error",
                 f"{url} does not answer{by_proxy}: {said}",
                 "packages cannot be installed or updated",
-                _source_cure(said, found["proxy"]),
+                _source_hint(said, found["proxy"]),
             )
 
 
-def _source_cure(said: str, proxy: str) -> str:
+def _source_hint(said: str, proxy: str) -> str:
     if said.startswith("certificate"):
         return "check the clock; behind an inspecting proxy, name its certificate in sources.ca_bundle of the site file"
     if said.startswith("HTTP 4"):

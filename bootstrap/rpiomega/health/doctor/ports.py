@@ -89,7 +89,7 @@ def judge(
                     "error",
                     f"cannot reach {result['to']} at {port}/{protocol}: {said}",
                     _WHY[port],
-                    _cure(result, said, source),
+                    _hint(result, said, source),
                 )
     for node, listen in listened.items():
         for protocol, port, why in listen.problems:
@@ -132,7 +132,7 @@ def _holds(flows: list[list[Any]], own: set[str], result: dict[str, Any]) -> boo
     return any(source in own and [sport, port] == [result["sport"], result["port"]] for source, sport, port in flows)
 
 
-def _cure(result: dict[str, Any], said: str, source: str) -> str:
+def _hint(result: dict[str, Any], said: str, source: str) -> str:
     port, protocol, to = result["port"], result["protocol"], result["to"]
     if "own firewall" in said:
         return f"on {source}: find the rule of the OUTPUT chain with `sudo iptables -S OUTPUT; sudo nft list ruleset`"

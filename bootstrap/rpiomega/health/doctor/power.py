@@ -47,7 +47,7 @@ def _throttled(node: str, word: int) -> Iterator[Finding]:
             "error",
             f"now: {', '.join(now)} (0x{word:x})",
             _why(now),
-            _cure(now),
+            _hint(now),
         )
     if past:
         yield Finding(
@@ -56,7 +56,7 @@ def _throttled(node: str, word: int) -> Iterator[Finding]:
             "warning",
             f"since boot: {', '.join(past)} (0x{word:x})",
             _why(past),
-            _cure(past),
+            _hint(past),
         )
 
 
@@ -66,7 +66,7 @@ def _why(names: list[str]) -> str:
     return "the board is slower than it could be, and answers late under load"
 
 
-def _cure(names: list[str]) -> str:
+def _hint(names: list[str]) -> str:
     if "under-voltage" in names:
         return "use the board's own power supply (Pi 4: 5 V 3 A, Pi 5: 5 V 5 A) and a short, thick cable"
     return "cool the board; `vcgencmd measure_temp` shows the temperature"

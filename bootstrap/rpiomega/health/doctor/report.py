@@ -27,24 +27,24 @@ def text(out: Console, findings: list[Finding], nodes: int, seconds: float, fini
     """
     groups: dict[tuple[str, ...], list[str]] = {}
     for found in findings:
-        cure = found.cure.replace(found.node, "NODE")
-        groups.setdefault((found.severity, found.check, found.what, found.why, cure), []).append(found.node)
-    for (severity, check, what, why, cure), names in groups.items():
+        hint = found.hint.replace(found.node, "NODE")
+        groups.setdefault((found.severity, found.check, found.what, found.why, hint), []).append(found.node)
+    for (severity, check, what, why, hint), names in groups.items():
         out.print(f"[{STYLES[severity]}]{severity}[/] [bold]{', '.join(names)}[/]: {check}: ", end="", highlight=False)
         out.print(what, markup=False, highlight=False, soft_wrap=True)
         out.print(f"  why:  {why}", markup=False, highlight=False, soft_wrap=True)
-        out.print(f"  cure: {_of_all(cure, names)}", markup=False, highlight=False, soft_wrap=True)
+        out.print(f"  hint: {_of_all(hint, names)}", markup=False, highlight=False, soft_wrap=True)
     counted = Counter(found.severity for found in findings)
     numbers = ", ".join(count(counted[name], name) for name in STYLES if counted[name])
     end = f"{count(nodes, 'node')} examined in {seconds:.1f} s: {numbers or 'nothing found'}"
     out.print(end if finished else f"interrupted, {count(nodes, 'node')} examined", highlight=False)
 
 
-def _of_all(cure: str, names: list[str]) -> str:
-    """Return a cure with the nodes' names in place of NODE; for `salt` several names become a list (-L)."""
+def _of_all(hint: str, names: list[str]) -> str:
+    """Return a hint with the nodes' names in place of NODE; for `salt` several names become a list (-L)."""
     if len(names) > 1:
-        cure = re.sub(r"\bsalt ('?)NODE\1(?= )", f"salt -L '{','.join(names)}'", cure)
-    return cure.replace("NODE", " ".join(names))
+        hint = re.sub(r"\bsalt ('?)NODE\1(?= )", f"salt -L '{','.join(names)}'", hint)
+    return hint.replace("NODE", " ".join(names))
 
 
 def as_json(findings: list[Finding], doctor: Doctor, fixed: dict[str, list[str]], seconds: float) -> str:

@@ -17,10 +17,10 @@ from rpiomega.remote.bulk import Bulk, Row
 from rpiomega.remote.ssh import Pool, Remote
 from rpiomega.site import Site
 
-LISTEN_BOUND = 30.0
+LISTEN_TIMEOUT = 30.0
 # Seconds to wait for the other nodes before and after the port tests; slower ones are left out of them.
 STRAGGLER = 8.0
-EXAMINE_BOUND = api.ELECTION + 5  # seconds; the engine is the slowest to answer
+EXAMINE_TIMEOUT = api.ELECTION + 5  # seconds; the engine is the slowest to answer
 
 
 @dataclass
@@ -49,7 +49,7 @@ class Doctor:
         for row in bulk.failed():
             if row.error:
                 found.append(
-                    Finding(row.name, "reach", "error", row.error.cause, "it could not be examined", row.error.cure)
+                    Finding(row.name, "reach", "error", row.error.cause, "it could not be examined", row.error.hint)
                 )
         return ordered(found)
 
@@ -73,10 +73,10 @@ class Doctor:
         part = _Part(remote, row, self._steps(row.name), self._on_event)
         part.start()
         try:
-            self._until(lambda: row.name in self.listened or part.ended, LISTEN_BOUND, row, "its listeners")
+            self._until(lambda: row.name in self.listened or part.ended, LISTEN_TIMEOUT, row, "its listeners")
             if row.name in self.listened:
                 self._connect(remote, row)
-            self._until(lambda: row.name in self.facts or part.ended, EXAMINE_BOUND, row, "its facts")
+            self._until(lambda: row.name in self.facts or part.ended, EXAMINE_TIMEOUT, row, "its facts")
         finally:
             part.release()
         if part.error:
@@ -133,13 +133,13 @@ class Doctor:
         wanted, held = self.site.nodes[node].address, [item["address"] for item in listen.addresses]
         return wanted if wanted in held or not held else held[0]
 
-    def _until(self, done: Callable[[], bool], bound: float, row: Row, what: str) -> None:
-        if not self._quietly(done, bound):
-            raise NodeError(f"waited {bound:.0f} s for {what}", f"see the log {row.log_file}")
+    def _until(self, done: Callable[[], bool], timeout: float, row: Row, what: str) -> None:
+        if not self._quietly(done, timeout):
+            raise NodeError(f"waited {timeout:.0f} s for {what}", f"see the log {row.log_file}")
 
-    def _quietly(self, done: Callable[[], bool], bound: float) -> bool:
+    def _quietly(self, done: Callable[[], bool], timeout: float) -> bool:
         with self._changed:
-            reached = self._changed.wait_for(lambda: done() or self.pool.stop.is_set(), bound)
+            reached = self._changed.wait_for(lambda: done() or self.pool.stop.is_set(), timeout)
         if self.pool.stop.is_set():
             raise Stopped
         return reached

@@ -36,10 +36,10 @@ def docker(node: str, facts: dict[str, Any], swarm: bool) -> Iterator[Finding]:
             "no container runs without it",
             "systemctl status docker; journalctl -u docker -n 30",
         )
-    for key, why, cure in engine_fit.problems(daemon, info, swarm):
+    for key, why, hint in engine_fit.problems(daemon, info, swarm):
         what = f"daemon.json has {key}" if key in daemon else f"Docker runs with {key}"
         where = "in docker.daemon of the site file, /etc/docker/daemon.json or `systemctl cat docker`, where it is"
-        yield Finding(node, NAMES.get(key, f"docker-{key}"), "error", what, why, f"{cure} {where}")
+        yield Finding(node, NAMES.get(key, f"docker-{key}"), "error", what, why, f"{hint} {where}")
     if ["driver-type", "io.containerd.snapshotter.v1"] in (info.get("DriverStatus") or []):
         yield Finding(
             node,
@@ -57,14 +57,14 @@ def _swarm(node: str, swarm: dict[str, Any]) -> Iterator[Finding]:
     if state in ("error", "locked", "pending"):
         said = f": {swarm['error']}" if swarm["error"] else ""
         logs = "journalctl -u docker -n 50; sudo salt-call state.apply"
-        cure = "sudo docker swarm unlock" if state == "locked" else logs
+        hint = "sudo docker swarm unlock" if state == "locked" else logs
         yield Finding(
             node,
             "swarm",
             "error",
             f"the swarm's state here is {state}{said}",
             "the node takes no part in the swarm",
-            cure,
+            hint,
         )
 
 

@@ -54,20 +54,20 @@ def memory_cgroup(node: str, facts: dict[str, Any]) -> Iterator[Finding]:
     if boot["container"]:
         yield Finding(node, "memory-cgroup", "note", what, why, "a container's host decides: nothing to do in here")
     elif boot["reboot"] and not boot["flags_missing"]:
-        cure = f"rpiomega bootstrap --reboot {node}"
-        yield Finding(node, "memory-cgroup", "error", f"{what}: {boot['reboot']}", why, cure)
+        hint = f"rpiomega bootstrap --reboot {node}"
+        yield Finding(node, "memory-cgroup", "error", f"{what}: {boot['reboot']}", why, hint)
     elif boot["cmdline"] or boot["flags_missing"]:
-        cure = f"rpiomega bootstrap --reboot {node}   (adds {' '.join(FLAGS)})"
-        yield Finding(node, "memory-cgroup", "error", what, why, cure, fix="cmdline" if boot["flags_missing"] else "")
+        hint = f"rpiomega bootstrap --reboot {node}   (adds {' '.join(FLAGS)})"
+        yield Finding(node, "memory-cgroup", "error", what, why, hint, fix="cmdline" if boot["flags_missing"] else "")
     else:
-        cure = f"add `{' '.join(FLAGS)}` to the kernel's command line by hand, then reboot"
+        hint = f"add `{' '.join(FLAGS)}` to the kernel's command line by hand, then reboot"
         yield Finding(
             node,
             "memory-cgroup",
             "error",
             f"{what}, and {boot['model'] or 'this board'} has no boot file known to rpiomega",
             why,
-            cure,
+            hint,
         )
 
 
@@ -106,11 +106,11 @@ def memory(node: Node, facts: dict[str, Any]) -> Iterator[Finding]:
         return
     if "manager" in node.roles:
         why = f"{need}; a full board loses the quorum its vote"
-        cure = f"give {node.name} the role worker in the site file, or use a larger board"
-        yield Finding(node.name, "memory", "warning", f"a manager with {total} MB of memory", why, cure)
+        hint = f"give {node.name} the role worker in the site file, or use a larger board"
+        yield Finding(node.name, "memory", "warning", f"a manager with {total} MB of memory", why, hint)
     elif "master" in node.roles:
-        cure = "use a larger board, or another node as master: `rpiomega move-master`"
-        yield Finding(node.name, "memory", "warning", f"the master with {total} MB of memory", need, cure)
+        hint = "use a larger board, or another node as master: `rpiomega move-master`"
+        yield Finding(node.name, "memory", "warning", f"the master with {total} MB of memory", need, hint)
 
 
 def clock(node: str, facts: dict[str, Any]) -> Iterator[Finding]:
@@ -123,10 +123,10 @@ def clock(node: str, facts: dict[str, Any]) -> Iterator[Finding]:
         what = f"the clock is {offset:+.0f} s from the workstation's" + (
             ", although it is synchronised: is the workstation right?" if state["synchronised"] else ""
         )
-        cure = "set the host's clock" if container else f"rpiomega doctor {node} --fix"
-        cure = "on this workstation: timedatectl, and set its clock" if state["synchronised"] else cure
+        hint = "set the host's clock" if container else f"rpiomega doctor {node} --fix"
+        hint = "on this workstation: timedatectl, and set its clock" if state["synchronised"] else hint
         yield Finding(
-            node, "clock-offset", severity, what, why, cure, fix="" if state["synchronised"] or container else "clock"
+            node, "clock-offset", severity, what, why, hint, fix="" if state["synchronised"] or container else "clock"
         )
     if container or state["synchronised"]:
         return
@@ -187,26 +187,26 @@ def file_systems(node: str, found: dict[str, Any]) -> Iterator[Finding]:
 def _read_only(node: str, path: str) -> Finding:
     if path.startswith("/boot"):
         why = "no kernel and no boot setting can be written; the kernel does this to a damaged file system"
-        cure = f"on {node}: sudo umount {path} && sudo fsck.vfat -a $(findmnt -nso SOURCE {path}) && sudo mount {path}"
-        return Finding(node, "read-only", "error", f"{path} is read-only", why, cure)
+        hint = f"on {node}: sudo umount {path} && sudo fsck.vfat -a $(findmnt -nso SOURCE {path}) && sudo mount {path}"
+        return Finding(node, "read-only", "error", f"{path} is read-only", why, hint)
     why = "nothing can be installed or saved here; the kernel does this when a card fails"
-    cure = f"on {node}: sudo dmesg | grep -iE 'mmc|ext4|I/O error'   - then check or replace the card"
-    return Finding(node, "read-only", "error", f"{path} is read-only", why, cure)
+    hint = f"on {node}: sudo dmesg | grep -iE 'mmc|ext4|I/O error'   - then check or replace the card"
+    return Finding(node, "read-only", "error", f"{path} is read-only", why, hint)
 
 
 def _space(node: str, path: str, found: dict[str, Any]) -> Iterator[Finding]:
     what = f"{found['free_mb']} of {found['total_mb']} MB free on {path}"
     if path.startswith("/boot"):
         if found["free_mb"] < BOOT_SPACE:
-            cure = f"ls -la {path}   - then remove what is not the firmware's or the kernel's"
-            yield Finding(node, "space", "warning", what, "a kernel update will not fit", cure)
+            hint = f"ls -la {path}   - then remove what is not the firmware's or the kernel's"
+            yield Finding(node, "space", "warning", what, "a kernel update will not fit", hint)
     elif found["free_mb"] < SPACE:
         severity = "error" if found["free_mb"] < SPACE_FATAL else "warning"
         why = "a full disk stops Docker, Consul's log and package updates"
         images = f"sudo salt {node} docker_engine.prune_images days=0"
         grows = f"`rpiomega bootstrap {node} --dry-run` shows whether the root file system can grow"
-        cure = f"sudo apt-get clean; unused images, on the master: {images}; {grows}"
-        yield Finding(node, "space", severity, what, why, cure)
+        hint = f"sudo apt-get clean; unused images, on the master: {images}; {grows}"
+        yield Finding(node, "space", severity, what, why, hint)
 
 
 def _latency(node: str, found: dict[str, Any]) -> Iterator[Finding]:

@@ -1,4 +1,4 @@
-"""What is wrong with the cluster, why it matters, and the cure. Pure."""
+"""What is wrong with the cluster, why it matters, and the hint. Pure."""
 
 from __future__ import annotations
 
@@ -83,7 +83,7 @@ def _all(names: list[str]) -> str:
 def _reach(picture: Picture) -> Iterator[Finding]:
     for name, error in picture.unreached.items():
         lost = f"; if the board is lost: rpiomega replace {name}" if _was_here(picture, name) else ""
-        yield Finding(name, "reach", "error", error.cause, "nothing is known of this node", error.cure + lost)
+        yield Finding(name, "reach", "error", error.cause, "nothing is known of this node", error.hint + lost)
 
 
 def _was_here(picture: Picture, name: str) -> bool:
@@ -102,8 +102,8 @@ def _blank(picture: Picture) -> Iterator[Finding]:
     if names:
         what = f"these boards have no cluster yet: {', '.join(names)}" if names[1:] else "this board has no cluster yet"
         only = names if len(names) < len(picture.site.nodes) else []
-        cure = " ".join(["rpiomega bootstrap", *only])
-        yield Finding(names[0], "bootstrap", "error", what, "the bootstrap has not run there", cure)
+        hint = " ".join(["rpiomega bootstrap", *only])
+        yield Finding(names[0], "bootstrap", "error", what, "the bootstrap has not run there", hint)
 
 
 def _is_bare(facts: ClusterStatus) -> bool:
@@ -116,17 +116,17 @@ def _bare(picture: Picture) -> Iterator[Finding]:
     names = [name for name in picture.site.nodes if name in picture.facts and _is_bare(picture.facts[name])]
     if names:
         target = f"-L '{','.join(names)}'" if len(names) < len(picture.site.nodes) else "'*'"
-        cure = f"rpiomega accept, then on the master: sudo salt {target} state.apply; if that runs already, wait for it"
+        hint = f"rpiomega accept, then on the master: sudo salt {target} state.apply; if that runs already, wait for it"
         what = f"the states were not applied yet to {', '.join(names)}"
-        yield Finding(names[0], "states", "error", what, "no service can run there", cure)
+        yield Finding(names[0], "states", "error", what, "no service can run there", hint)
 
 
 def _other_site(picture: Picture) -> Iterator[Finding]:
     """Yield a finding if the states follow another site file than the one given here."""
     if picture.other_site:
         name, what = picture.site.master.name, "the master has another site file than yours"
-        cure = "rpiomega bootstrap, then on the master: sudo salt '*' state.apply"
-        yield Finding(name, "site-file", "warning", what, "the states follow the master's", cure)
+        hint = "rpiomega bootstrap, then on the master: sudo salt '*' state.apply"
+        yield Finding(name, "site-file", "warning", what, "the states follow the master's", hint)
 
 
 def _one_swarm(picture: Picture) -> Iterator[Finding]:
@@ -287,15 +287,15 @@ def _services(picture: Picture, name: str) -> Iterator[Finding]:
     wanted = ["salt-minion", *(["salt-master"] if "master" in picture.site.nodes[name].roles else [])]
     for unit in wanted:
         if not services.get(unit):
-            why, cure = "states cannot be applied to this node", f"rpiomega bootstrap {name}"
-            cure += f", or on the node: sudo systemctl start {unit}"
+            why, hint = "states cannot be applied to this node", f"rpiomega bootstrap {name}"
+            hint += f", or on the node: sudo systemctl start {unit}"
             if unit == "salt-master":
                 why = "no state can be applied"
                 other = next((node for node, facts in picture.facts.items() if facts.services.get(unit)), "")
                 if other:
                     why = f"{other} is the master still, the site file gives that role to {name}"
-                    cure = f"rpiomega move-master {name}, or give the role master to {other} again"
-            yield Finding(name, unit, "error", f"{unit} is not running", why, cure)
+                    hint = f"rpiomega move-master {name}, or give the role master to {other} again"
+            yield Finding(name, unit, "error", f"{unit} is not running", why, hint)
 
 
 def _swarm_role(picture: Picture, name: str) -> Iterator[Finding]:
@@ -303,7 +303,7 @@ def _swarm_role(picture: Picture, name: str) -> Iterator[Finding]:
         return
     swarm = picture.facts[name].swarm
     wanted = "manager" in picture.site.nodes[name].roles
-    cure = APPLY.format(name=name)
+    hint = APPLY.format(name=name)
     if picture.unlisted(name):
         # A manager's state is left only by force, which is for a person to type.
         leave = f"on {name}: sudo docker swarm leave --force; " if swarm.manager else ""
@@ -321,12 +321,12 @@ def _swarm_role(picture: Picture, name: str) -> Iterator[Finding]:
         what = {"": "the Docker Engine does not answer", "inactive": "not in the swarm"}.get(swarm.state)
         what = what or f"the swarm's state here is {swarm.state}"
         detail = f" ({swarm.error})" if swarm.error else ""
-        yield Finding(name, "swarm", "error", what + detail, "it takes no work", cure)
+        yield Finding(name, "swarm", "error", what + detail, "it takes no work", hint)
         return
     if swarm.manager != wanted:
         is_now, shall = ("manager", "worker") if swarm.manager else ("worker", "manager")
         yield Finding(
-            name, "role", "warning", f"{is_now}, the site file says {shall}", "the quorum is not what was planned", cure
+            name, "role", "warning", f"{is_now}, the site file says {shall}", "the quorum is not what was planned", hint
         )
     address = picture.site.nodes[name].address
     if swarm.address != address:
@@ -353,8 +353,8 @@ def _readdress(picture: Picture, name: str, swarm: Swarm) -> str:
 def _consul_member(picture: Picture, name: str) -> Iterator[Finding]:
     consul = picture.facts[name].consul
     if consul.error:
-        what, cure = f"Consul's agent: {consul.error}", APPLY.format(name=name)
-        yield Finding(name, "consul", "error", what, "the node cannot take part in elections or join", cure)
+        what, hint = f"Consul's agent: {consul.error}", APPLY.format(name=name)
+        yield Finding(name, "consul", "error", what, "the node cannot take part in elections or join", hint)
     elif picture.members.get(name, Member()).state != "alive":
         yield Finding(
             name,

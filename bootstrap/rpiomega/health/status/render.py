@@ -98,7 +98,7 @@ def _consul(picture: Picture, name: str) -> str:
 
 
 def text(out: Console, picture: Picture, findings: list[Finding]) -> None:
-    """Print the table, the two quorums, and each finding with its cure."""
+    """Print the table, the two quorums, and each finding with its hint."""
     table = Table(box=None, pad_edge=False, header_style="bold")
     saved = ("BACKUP", "PROVEN") if picture.site.backup.bucket else ()
     for column in ("NODE", "ADDRESS", "ROLES", "SWARM", "CONSUL", "DOCKER", "B2", "CONTAINERS", *saved):
@@ -129,7 +129,7 @@ def text(out: Console, picture: Picture, findings: list[Finding]) -> None:
     for found in findings:
         out.print(f"[{STYLES[found.severity]}]{found.severity}[/] [bold]{found.node}[/]: ", end="", highlight=False)
         out.print(local(f"{found.what}; {found.why}"), markup=False, highlight=False, soft_wrap=True)
-        out.print(f"  cure: {found.cure}", markup=False, highlight=False, soft_wrap=True)
+        out.print(f"  hint: {found.hint}", markup=False, highlight=False, soft_wrap=True)
 
 
 def _words(picture: Picture, quorum: Quorum, leader: str, nobody: str) -> str:

@@ -17,7 +17,7 @@ from rpiomega.remote.ssh_config import known_as, path_value, plain, value
 from rpiomega.site import Node, Site
 
 FOLDER = Path(__file__).parent / "suite"
-BOUND = 900.0
+TIMEOUT = 900.0
 # On the master. Salt's Python runs the checks; pytest is in a folder of its own, so that an update of Salt keeps it.
 TOOLS = "/opt/rpiomega/verify"
 PYTHONS = ("/opt/rpiomega/salt/bin/python", "/opt/saltstack/salt/bin/python3")
@@ -49,7 +49,7 @@ class Check:
     state: str
     check: str
     promise: str
-    cure: str
+    hint: str
     node: str = ""
     result: str = ""
     cause: str = ""
@@ -137,10 +137,10 @@ def through_salt(site: Site, remote: Remote, names: list[str], only: str = "", i
         site=SITE,
         options=" ".join(options),
     )
-    done = remote.run(remote.as_root(script), timeout=BOUND)
+    done = remote.run(remote.as_root(script), timeout=TIMEOUT)
     if done.returncode == NO_TOOLS:
-        cure = "rpiomega verify --salt --install brings them there" if not install else "see the output above"
-        raise NodeError(f"pytest and testinfra are not in {TOOLS} on the master", cure, "verify")
+        hint = "rpiomega verify --salt --install brings them there" if not install else "see the output above"
+        raise NodeError(f"pytest and testinfra are not in {TOOLS} on the master", hint, "verify")
     text = done.stdout.decode(errors="replace")
     if done.returncode not in RAN:
         last = (done.stderr.decode(errors="replace").strip().splitlines() or ["no output"])[-1]
@@ -154,10 +154,10 @@ def _pytest(arguments: list[str]) -> tuple[subprocess.CompletedProcess[str], lis
         env = {**os.environ, "PYTEST_ADDOPTS": ""}  # a `-k` there would leave checks out
         try:
             done = subprocess.run(
-                [*command, *OPTIONS, *arguments], env=env, capture_output=True, text=True, timeout=BOUND, check=False
+                [*command, *OPTIONS, *arguments], env=env, capture_output=True, text=True, timeout=TIMEOUT, check=False
             )
         except subprocess.TimeoutExpired:
-            raise NodeError(f"the checks took more than {BOUND:.0f} s", "rpiomega doctor", "verify") from None
+            raise NodeError(f"the checks took more than {TIMEOUT:.0f} s", "rpiomega doctor", "verify") from None
         return done, _read(Path(report.name).read_text(encoding="utf-8"))
 
 

@@ -12,7 +12,7 @@ from rpiomega.health.verify.checks import Check, Found
 
 
 def text(out: Console, found: dict[str, Found], verbose: bool = False) -> None:
-    """Print a line per node, under it what does not hold, why, and the cure."""
+    """Print a line per node, under it what does not hold, why, and the hint."""
 
     def line(words: str, style: str | None = None) -> None:
         out.print(words, style=style, markup=False, highlight=False, soft_wrap=True)
@@ -21,7 +21,7 @@ def text(out: Console, found: dict[str, Found], verbose: bool = False) -> None:
         out.print(f"[bold]{name}[/]: ", end="", highlight=False)
         if node.error:
             line(f"FAILED: {node.error.cause}", "red")
-            line(f"  cure: {node.error.cure}")
+            line(f"  hint: {node.error.hint}")
             continue
         counts = Counter(check.result for check in node.checks)
         numbers = f"{counts['ok']} checks passed, {counts['failed']} failed, {counts['skipped']} not for this node"
@@ -29,12 +29,12 @@ def text(out: Console, found: dict[str, Found], verbose: bool = False) -> None:
         for check in node.failed:
             line(f"  failed: {check.state}: {check.promise}")
             line(f"    cause: {check.cause}")
-            line(f"    cure:  {check.cure}")
+            line(f"    hint:  {check.hint}")
         for check in node.checks if verbose else []:
             if check.result != "failed":
                 why = f" ({check.cause})" if check.cause else ""
                 line(f"  {check.result}: {check.state}: {check.promise}{why}")
-    if any("state.apply" in check.cure for node in found.values() for check in node.failed):
+    if any("state.apply" in check.hint for node in found.values() for check in node.failed):
         line("if the site file was changed: `rpiomega bootstrap` first, which brings it to the master")
 
 
@@ -43,7 +43,7 @@ def as_json(found: dict[str, Found]) -> str:
     nodes = {
         name: {
             "ok": node.ok,
-            "error": {"cause": node.error.cause, "cure": node.error.cure} if node.error else None,
+            "error": {"cause": node.error.cause, "hint": node.error.hint} if node.error else None,
             "checks": [asdict(check) for check in node.checks],
         }
         for name, node in found.items()
@@ -55,6 +55,6 @@ def table(checks: list[Check]) -> str:
     """Return all checks as a table in Markdown: state, what is checked, the test, what to do if it fails."""
     rows = ["| state | what is checked | test | when it fails |", "|---|---|---|---|"]
     for check in checks:
-        cure = check.cure.replace("{node}", "NODE")
-        rows.append(f"| `{check.state}` | {check.promise} | `test_{check.state}.py` `{check.check}` | {cure} |")
+        hint = check.hint.replace("{node}", "NODE")
+        rows.append(f"| `{check.state}` | {check.promise} | `test_{check.state}.py` `{check.check}` | {hint} |")
     return "\n".join(rows)

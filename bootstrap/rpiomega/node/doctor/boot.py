@@ -24,13 +24,13 @@ TEMPERATURE = "/sys/class/thermal/thermal_zone0/temp"
 def read(board: Board, args: dict[str, Any]) -> dict[str, Any]:
     """Return ``cmdline`` (see `_cmdline`), ``memory_cgroup`` (effective), ``flags_missing``, ``bits``...
 
-    ``problem`` is [cause, cure] where a boot file is damaged or cannot be found, else None.
+    ``problem`` is [cause, hint] where a boot file is damaged or cannot be found, else None.
     """
     step, missing, problem = Cmdline(board, {}), False, None
     try:
         missing = bool(step.check())
     except StepError as error:
-        problem = [error.cause, error.cure]
+        problem = [error.cause, error.hint]
     return {
         "cmdline": _cmdline(board),
         "problem": problem,

@@ -24,7 +24,7 @@ from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
 MAGIC = b"rpio"
-TCP_BOUND = 3.0
+TCP_TIMEOUT = 3.0
 UDP_TRIES, UDP_PAUSE = 4, 0.5
 ETH_P_IP = 0x0800
 SO_ATTACH_FILTER = 26
@@ -165,7 +165,7 @@ def holder(protocol: str, port: int) -> str:
 def connect(targets: list[dict[str, Any]]) -> list[dict[str, Any]]:
     """Try every target ({"to", "address", "port", "protocol"}) side by side; return them with ``result`` and ``sport``.
 
-    `result`: ``open``, ``refused``, ``silent`` (no answer within the bound), or what the system said.
+    `result`: ``open``, ``refused``, ``silent`` (no answer within the timeout), or what the system said.
     """
     if not targets:
         return []
@@ -186,7 +186,7 @@ def _one(target: dict[str, Any]) -> dict[str, Any]:
 
 
 def _tcp(target: dict[str, Any]) -> dict[str, Any]:
-    with socket.create_connection((target["address"], target["port"]), timeout=TCP_BOUND):
+    with socket.create_connection((target["address"], target["port"]), timeout=TCP_TIMEOUT):
         return {"result": "open"}
 
 

@@ -20,7 +20,7 @@ from omega.core import dropin
 from rpiomega.node import files
 from rpiomega.node.board import Board
 
-BOUND = 5.0
+TIMEOUT = 5.0
 # Seconds from 1900 (NTP, RFC 5905) to 1970 (Unix).
 NTP_EPOCH = 2208988800
 
@@ -156,7 +156,7 @@ def _fetch(url: str, proxy: str) -> str:
     through = {"http": proxy, "https": proxy} if proxy else {}
     opener = urllib.request.build_opener(urllib.request.ProxyHandler(through))
     try:
-        with opener.open(urllib.request.Request(url, method="HEAD"), timeout=BOUND):
+        with opener.open(urllib.request.Request(url, method="HEAD"), timeout=TIMEOUT):
             return ""
     except urllib.error.HTTPError as error:
         return f"HTTP {error.code}"

@@ -14,7 +14,7 @@ FOLDERS = ("/", "/etc", "/var", "/var/lib/docker", "/var/lib/containerd", "/boot
 REFUSING = {"emergency_ro", "shutdown"}
 BLOCK = b"\0" * 4096
 WRITES = 24
-BOUND = 3.0
+TIMEOUT = 3.0
 
 
 def read(board: Board, args: dict[str, Any]) -> dict[str, Any]:
@@ -64,7 +64,7 @@ def latency(board: Board, args: dict[str, Any]) -> dict[str, Any]:
 
     /var/tmp is on the card also where /tmp is in memory. The file has no name: nothing is left behind.
     """
-    taken, deadline = [], time.monotonic() + BOUND
+    taken, deadline = [], time.monotonic() + TIMEOUT
     with tempfile.TemporaryFile(dir=board.path("/var/tmp")) as stream:
         for _ in range(WRITES):
             began = time.monotonic()

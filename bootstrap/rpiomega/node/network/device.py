@@ -73,5 +73,5 @@ def refuse(board: Board, interface: str) -> None:
     """Raise StepError naming the device's type, and its master, unless it is a plain Ethernet or Wi-Fi interface."""
     why = unsupported(interface, facts(board, interface))
     if why:
-        cure = "name another one (`interface` of the node), or write `network.manage: false` into the site file"
-        raise StepError(f"{interface} {why}, whose address rpiomega does not set", cure)
+        hint = "name another one (`interface` of the node), or write `network.manage: false` into the site file"
+        raise StepError(f"{interface} {why}, whose address rpiomega does not set", hint)

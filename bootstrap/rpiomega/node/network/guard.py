@@ -24,7 +24,7 @@ FOLDER = "/var/lib/rpiomega/network"
 PYTHON = "/usr/bin/python3"
 UNIT = "/etc/systemd/system/rpiomega-network-guard.service"
 WANTS = "/etc/systemd/system/multi-user.target.wants/rpiomega-network-guard.service"
-BOUND = 90
+TIMEOUT = 90
 # A DHCP server may take its time.
 SETTLE = 20
 
@@ -48,7 +48,7 @@ def main(mode: str, folder: str) -> int:
         elif mode == "boot":
             why = "the board lost power, or was started again, before the new address was confirmed"
         else:
-            why = f"nobody confirmed the new address within {pending['bound']} s"
+            why = f"nobody confirmed the new address within {pending['timeout']} s"
         restore(pending)
         failure = run(pending["boot" if mode == "boot" else "restore"], False)
         if mode != "boot" and not has_address(pending):
@@ -98,7 +98,7 @@ def run(commands: list[list[str]], stop: bool) -> str:
         optional, argv = argv[0].startswith("-"), [argv[0].lstrip("-"), *argv[1:]]
         try:
             done = subprocess.run(
-                argv, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, timeout=BOUND
+                argv, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, timeout=TIMEOUT
             )
             code, output = done.returncode, done.stdout.decode("utf-8", "replace").strip()
         except (OSError, subprocess.TimeoutExpired) as error:
@@ -126,10 +126,10 @@ def has_address(pending: dict[str, Any]) -> bool:
     return False
 
 
-def radio(interface: str, nmcli: str = "nmcli", bound: int = SETTLE) -> int:
+def radio(interface: str, nmcli: str = "nmcli", timeout: int = SETTLE) -> int:
     """Wait until NetworkManager can use a wireless interface; return 0, or print the reason and return 1."""
     device = ["-g", "GENERAL.STATE", "device", "show", interface]
-    for left in range(bound, 0, -1):
+    for left in range(timeout, 0, -1):
         enabled, hardware, state = (
             subprocess.run(
                 [nmcli, *words], stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL,

@@ -35,7 +35,7 @@ def definitions(board: Board) -> dict[str, str]:
     return {f"{found[name]}/{name}": board.read(f"{found[name]}/{name}") or "" for name in sorted(found)}
 
 
-def generate(tree: dict[str, str], cause: str, cure: str) -> dict[str, str]:
+def generate(tree: dict[str, str], cause: str, hint: str) -> dict[str, str]:
     """Return path -> text of what netplan generates from `tree` (path -> text).
 
     Raise StepError that begins with `cause` and has netplan's first line if it refuses them. Not logged: the files
@@ -59,7 +59,7 @@ def generate(tree: dict[str, str], cause: str, cure: str) -> dict[str, str]:
                 said = done.stdout.replace(root, "").strip().splitlines()
                 # netplan 1.x puts warnings (a file's mode, Open vSwitch) before the error.
                 line = next((line for line in said if "rror" in line), said[0] if said else "no reason given")
-                raise StepError(f"{cause}: {redact(line)}", cure)
+                raise StepError(f"{cause}: {redact(line)}", hint)
         return _read(root)
 
 
@@ -116,7 +116,7 @@ def refuse_loss(before: dict[str, str], after: dict[str, str], name: str, wanted
 
     `before`, `after`: path -> text; `gone`: the values that were removed on purpose.
     """
-    cure = f"write `network.manage: false` into the site file and set the address of {wanted.interface} yourself"
+    hint = f"write `network.manage: false` into the site file and set the address of {wanted.interface} yourself"
     own = [path for path in after if of(name, path)]
     for path, text in before.items():
         if path in own:
@@ -128,11 +128,11 @@ def refuse_loss(before: dict[str, str], after: dict[str, str], name: str, wanted
         for section, key, value in sorted(lost):
             if not _meant(section, key, value, gone, wanted):
                 what = f"[{section}] {key}{'=' if key else ''}{redact(value)}".replace("\n", " ")
-                raise StepError(f"netplan's {os.path.basename(path)} would lose {what}", cure)
+                raise StepError(f"netplan's {os.path.basename(path)} would lose {what}", hint)
     for path in own:
-        _refuse_beside(os.path.basename(path), entries(after[path]), wanted, cure)
+        _refuse_beside(os.path.basename(path), entries(after[path]), wanted, hint)
     if not own:
-        raise StepError(f"netplan makes nothing for {name} of the result", cure)
+        raise StepError(f"netplan makes nothing for {name} of the result", hint)
 
 
 def _meant(section: str, key: str, value: str, gone: set[str], wanted: Wanted) -> bool:
@@ -151,7 +151,7 @@ def _meant(section: str, key: str, value: str, gone: set[str], wanted: Wanted) -
     return False
 
 
-def _refuse_beside(file: str, found: Counter[tuple[str, str, str]], wanted: Wanted, cure: str) -> None:
+def _refuse_beside(file: str, found: Counter[tuple[str, str, str]], wanted: Wanted, hint: str) -> None:
     """Raise StepError if a generated file does not have the wanted address, or has a lease beside it."""
     if file.endswith(".network"):
         leases = [value for section, key, value in found if (section, key) == ("Network", "DHCP")]
@@ -163,4 +163,4 @@ def _refuse_beside(file: str, found: Counter[tuple[str, str, str]], wanted: Want
                    for section, key, value in found)  # fmt: skip
     if lease or not fits:
         what = "asks for a lease" if lease else f"lacks {wanted.cidr}"
-        raise StepError(f"of these definitions netplan makes a {file} that {what}", cure)
+        raise StepError(f"of these definitions netplan makes a {file} that {what}", hint)

@@ -20,7 +20,7 @@ from rpiomega.node.network.wifi import derived
 from rpiomega.node.step import StepError
 
 OURS = ("addresses", "nameservers", "routes", "dhcp4")
-_CURE = "change it there, or write `network.manage: false` into the site file and set the address yourself"
+_HINT = "change it there, or write `network.manage: false` into the site file and set the address yourself"
 # What a default route may have besides its destination and gateway; it is carried over.
 _CARRIED = {"metric", "mtu", "on-link", "congestion-window", "advertised-receive-window", "advertised-mss"}
 # In any case (handle_bool of libnetplan).
@@ -120,10 +120,10 @@ def _is_default(entry: dict[str, str], path: str) -> bool:
     if entry.get("type", "unicast") != "unicast" or family(entry.get("via", "")) == 6:
         return False
     if not entry.get("via"):
-        raise StepError(f"{path} has a default route without `via`, which would stay beside ours", _CURE)
+        raise StepError(f"{path} has a default route without `via`, which would stay beside ours", _HINT)
     extra = sorted(set(entry) - _CARRIED - {"to", "via", "table", "type"})
     if extra:
-        raise StepError(f"{path}: `{extra[0]}` of the default route would be lost", _CURE)
+        raise StepError(f"{path}: `{extra[0]}` of the default route would be lost", _HINT)
     return True
 
 
@@ -172,10 +172,10 @@ def takeover(texts: dict[str, str], kind: str, name: str, wanted: Wanted, own: s
     gateways = {entry["via"] for _, entry in defaults}
     if len(gateways) > 1:
         where = ", ".join(sorted({f"{entry['via']} in {path}" for path, entry in defaults}))
-        raise StepError(f"{name} has several default routes ({where})", _CURE)
+        raise StepError(f"{name} has several default routes ({where})", _HINT)
     kept_off = definition.scalar("dhcp4-overrides", "use-routes").lower() in _NO
     if kept_off and definition.scalar("dhcp4").lower() in _YES and not defaults:
-        raise StepError(f"dhcp4-overrides.use-routes of {name} keeps the default route away from it", _CURE)
+        raise StepError(f"dhcp4-overrides.use-routes of {name} keeps the default route away from it", _HINT)
     previous = copy.deepcopy(value(load(own, "our file"), "network", kind, name)) if own else None
     result = Result(own=_own(definition, wanted, defaults, previous))
     if previous is not None:
@@ -217,7 +217,7 @@ def _refuse_no_client(definition: Definition) -> None:
             mode = value(point, "mode")
             if mode is not None and mode.value != "infrastructure":
                 cause = f"{path}: {definition.name} has mode={mode.value} in {name.value}: it is no client of a network"
-                raise StepError(cause, _CURE)
+                raise StepError(cause, _HINT)
 
 
 def _clear(node: Any, path: str, wanted: Wanted, gateways: set[str], every: bool = False) -> set[str]:

@@ -17,7 +17,7 @@ _PORT = ("Bridge", "Bond", "BatmanAdvanced", "VRF")
 _CARRIED = {"Metric", "MTUBytes", "GatewayOnLink", "GatewayOnlink", "InitialCongestionWindow", "Protocol",
             "InitialAdvertisedReceiveWindow", "QuickAck", "TCPAdvertisedMaximumSegmentSize"}  # fmt: skip
 _NAMING = ("Route", "RoutingPolicyRule", "NextHop", "DHCPServer")
-_CURE = "change it there, or write `network.manage: false` into the site file and set the address yourself"
+_HINT = "change it there, or write `network.manage: false` into the site file and set the address yourself"
 
 
 def takeover(base: str, path: str, wanted: Wanted) -> str:
@@ -36,7 +36,7 @@ def takeover(base: str, path: str, wanted: Wanted) -> str:
     network = ini.only(found, "Network")
     for key in _PORT:
         if network.values(key) and network.values(key)[-1]:
-            raise StepError(f"{path}: {key}={network.values(key)[-1]} makes {wanted.interface} a port of it", _CURE)
+            raise StepError(f"{path}: {key}={network.values(key)[-1]} makes {wanted.interface} a port of it", _HINT)
     gateways = _gateways(found, network)
     route = _default_route(found, path, wanted)
     leased = _lease(network)
@@ -44,11 +44,11 @@ def takeover(base: str, path: str, wanted: Wanted) -> str:
         for section in _LEASE:
             for key in _NO_ROUTE:
                 if ini.last(found, section, key).lower() in ("no", "false", "0", "off", "n"):
-                    raise StepError(f"{path}: [{section}] {key}= keeps the default route off {wanted.interface}", _CURE)
+                    raise StepError(f"{path}: [{section}] {key}= keeps the default route off {wanted.interface}", _HINT)
             table = ini.last(found, section, "RouteTable")
             if table not in ("", "main", "254"):
                 cause = f"{path}: [{section}] RouteTable={table} keeps the default route out of the main table"
-                raise StepError(cause, _CURE)
+                raise StepError(cause, _HINT)
         metric = next(filter(None, (ini.last(found, section, "RouteMetric") for section in _LEASE)), "")
         if metric and route is None:
             route = ini.Section("Route", "[Route]")
@@ -88,16 +88,16 @@ def _default_route(found: list[ini.Section], path: str, wanted: Wanted) -> ini.S
     """Return the section of the default route, None if there is none; raise StepError if there are several."""
     routes = [section for section in found if _is_default(section)]
     if len(routes) > 1:
-        raise StepError(f"{path} has {len(routes)} default routes for IPv4", _CURE)
+        raise StepError(f"{path} has {len(routes)} default routes for IPv4", _HINT)
     for section in found:
         if section.name == "Route" and section not in routes and "_dhcp4" in section.values("Gateway"):
-            raise StepError(f"{path}: a [Route] with Gateway=_dhcp4 has no gateway without a lease", _CURE)
+            raise StepError(f"{path}: a [Route] with Gateway=_dhcp4 has no gateway without a lease", _HINT)
     for route in routes:
         extra = sorted(
             {key for key, _, _ in route.items if key} - _CARRIED - {"Destination", "Gateway", "Table", "Type"}
         )
         if extra:
-            raise StepError(f"{path}: {extra[0]}= of the default route would be lost", _CURE)
+            raise StepError(f"{path}: {extra[0]}= of the default route would be lost", _HINT)
     return routes[0] if routes else None
 
 
@@ -123,7 +123,7 @@ def _refuse_mentions(found: list[ini.Section], path: str, gone: set[str]) -> Non
         for key, value, _ in section.items:
             named = section.name in _NAMING and value.partition("/")[0] in gone
             if named and key in ("PreferredSource", "Source", "From", "To", "ServerAddress"):
-                raise StepError(f"{path}: [{section.name}] {key}={value} names the address that is replaced", _CURE)
+                raise StepError(f"{path}: [{section.name}] {key}={value} names the address that is replaced", _HINT)
 
 
 def _set(network: ini.Section, route: ini.Section | None, wanted: Wanted) -> None:

@@ -86,8 +86,8 @@ class NetworkManager(Stack):
             return text, path
         if connection or (wanted.wireless and not wanted.wifi):
             cause = f"the profile of {self.interface} ({path or connection or 'none'}) cannot be read as a keyfile"
-            cure = "write network.wifi into the site file" if wanted.wireless else "`nmcli connection migrate`"
-            raise StepError(cause, cure)
+            hint = "write network.wifi into the site file" if wanted.wireless else "`nmcli connection migrate`"
+            raise StepError(cause, hint)
         return keyfile.fresh(wanted), self.path
 
     def activate(self, wanted: Wanted) -> list[list[str]]:

@@ -51,14 +51,16 @@ def outcome(board: Board) -> dict[str, Any]:
     return json.loads(board.read(f"{FOLDER}/outcome.json") or "{}")
 
 
-def arm(board: Board, stack: Stack, wanted: Wanted, changed: list[files.File], bound: int) -> str:
-    """Save the configuration, and start the timer that restores it after `bound` seconds; return the change's token."""
+def arm(board: Board, stack: Stack, wanted: Wanted, changed: list[files.File], timeout: int) -> str:
+    """
+    Save the configuration, and start the timer that restores it after `timeout` seconds; return the change's token.
+    """
     token = secrets.token_hex(8)
     data = {
         "token": token,
         "target": wanted.cidr,
         "interface": wanted.interface,
-        "bound": bound,
+        "timeout": timeout,
         "before": [f"{found.address}/{found.prefix}" for found in links.addresses(board, wanted.interface)],
         "files": [_snapshot(board, file.path) for file in changed],
         "activate": stack.activate(wanted),
@@ -69,11 +71,11 @@ def arm(board: Board, stack: Stack, wanted: Wanted, changed: list[files.File], b
     os.makedirs(FOLDER, mode=0o700, exist_ok=True)
     files.write(f"{FOLDER}/guard.py", pkgutil.get_data(guard.__name__, "guard.py") or b"", mode=0o600)
     _stop_timer(board)
-    after = ["systemd-run", "--quiet", "--collect", f"--unit={TIMER}", f"--on-active={bound}"]
+    after = ["systemd-run", "--quiet", "--collect", f"--unit={TIMER}", f"--on-active={timeout}"]
     after += ["--timer-property=AccuracySec=1s", PYTHON, f"{FOLDER}/guard.py", "rollback"]
-    cure = "run `systemd-run --on-active=9 true` on the board and see what it says"
+    hint = "run `systemd-run --on-active=9 true` on the board and see what it says"
     # The timer first: it does nothing as long as nothing is pending.
-    board.shell.must(after, cure)
+    board.shell.must(after, hint)
     files.write(guard.UNIT, UNIT_TEXT, mode=0o644)
     os.makedirs(os.path.dirname(guard.WANTS), exist_ok=True)
     if not os.path.lexists(guard.WANTS):

@@ -11,7 +11,7 @@ from rpiomega.node.shell import Result
 from rpiomega.node.step import Diff, Step, StepError
 from rpiomega.node.steps import keys
 
-LIST_BOUND = 900.0
+LIST_TIMEOUT = 900.0
 
 
 def result(what: str, state: dict[str, Any]) -> dict[str, Any]:
@@ -109,7 +109,7 @@ class BackupList(Step):
     def check(self) -> Diff:
         backup.refuse_unconfigured(self.board)
         command = ["salt-call", "--local", "--out=json", "--log-level=quiet", "--retcode-passthrough", "backup.list"]
-        self.data["snapshots"] = listed(self.board.shell.run(command, timeout=LIST_BOUND))
+        self.data["snapshots"] = listed(self.board.shell.run(command, timeout=LIST_TIMEOUT))
         return Diff()
 
 

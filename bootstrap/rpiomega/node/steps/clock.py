@@ -48,8 +48,8 @@ class Clock(Step):
         if abs(self._offset()) > TOLERANCE and state.get("NTPSynchronized") != "yes":
             self._set()
         if state.get("CanNTP") == "yes" and state.get("NTP") == "no" and not self.board.container():
-            cure = "run `timedatectl set-ntp true` on the board and see what it says"
-            self.board.shell.must(["timedatectl", "set-ntp", "true"], cure, timeout=30)
+            hint = "run `timedatectl set-ntp true` on the board and see what it says"
+            self.board.shell.must(["timedatectl", "set-ntp", "true"], hint, timeout=30)
 
     def _set(self) -> None:
         offset = self._offset()

@@ -43,7 +43,7 @@ class Cmdline(Step):
         except StepError as error:
             if not effective:
                 raise
-            self.notes.append(f"{error.cause}: {error.cure}")
+            self.notes.append(f"{error.cause}: {error.hint}")
             return Diff()
         if len([boot for boot, _ in found if boot.line]) > 1:
             names = ", ".join(boot.path for boot, _ in found if boot.line)
@@ -87,11 +87,11 @@ class Cmdline(Step):
                 if "Read-only" not in error.cause:
                     raise
                 folder = os.path.dirname(file.path)
-                cure = (
+                hint = (
                     f"run `sudo mount -o remount,rw {folder}`; if raspi-config's overlay file system or write "
                     "protection is on, switch it off there first"
                 )
-                raise StepError(error.cause, cure) from None
+                raise StepError(error.cause, hint) from None
             if boot.generate:
                 self._generate(boot)
 
@@ -102,8 +102,8 @@ class Cmdline(Step):
         command = boot.generate[0]
         if not self.board.has(command):
             cause = f"{boot.path} has the flags, but there is no {command} to make the boot loader's file from it"
-            cure = f"install the package with {command}, or make that file yourself"
-            raise StepError(cause, f"{cure}, then run the same command again")
+            hint = f"install the package with {command}, or make that file yourself"
+            raise StepError(cause, f"{hint}, then run the same command again")
         self.board.shell.must(list(boot.generate), f"run `sudo {command}` on the board", timeout=300, finish=True)
         if boot.derived and FLAGS[0] not in (self.board.read(boot.derived) or ""):
             cause = f"`{command}` ended, yet {boot.derived} has no {FLAGS[0]}"
@@ -128,7 +128,7 @@ class Cmdline(Step):
             try:
                 new = boot.edit(old)
             except StepError as error:
-                raise StepError(f"{boot.path} {error.cause}", error.cure) from None
+                raise StepError(f"{boot.path} {error.cause}", error.hint) from None
             if boot.line and new != old:
                 self._refuse_too_long(boot.path, kernel_line.split(old)[1], kernel_line.split(new)[1])
             wanted.append((boot, File(boot.path, new)))

@@ -11,7 +11,7 @@ from rpiomega.node.doctor import collect, ports
 from rpiomega.node.doctor.identity import addresses
 from rpiomega.node.step import Diff, Step
 
-HOLD_BOUND = 40.0
+HOLD_TIMEOUT = 40.0
 
 
 class Examine(Step):
@@ -53,7 +53,7 @@ class Hold(Step):
 
     def check(self) -> Diff:
         listeners = self.board.shared["listeners"]
-        self.board.cancelled.wait(HOLD_BOUND)
+        self.board.cancelled.wait(HOLD_TIMEOUT)
         own = addresses(self.board)
         # Replies to the last packets are still under way.
         time.sleep(0.1)

@@ -123,17 +123,17 @@ class Formula(Step):
         self.board.shell.must(["git", "init", "--quiet", "--bare", store], LOG)
         self._git("config", "remote.origin.url", self._origin())
         self._git("config", "remote.origin.fetch", releases.REFSPEC)
-        cure = "check `remote` and `branch` in section formula of the site file"
-        self._git(*releases.PACKED, "fetch", "--quiet", "--tags", "--force", "origin", cure=cure)
+        hint = "check `remote` and `branch` in section formula of the site file"
+        self._git(*releases.PACKED, "fetch", "--quiet", "--tags", "--force", "origin", hint=hint)
         names = (f"refs/remotes/origin/{branch}", f"refs/tags/{branch}")
         wanted = self.args.commit or next(filter(None, (self._commit(store, name) for name in names)), "")
         if not wanted:
-            raise StepError(f"{self._origin()} has no branch or tag {branch}", cure)
+            raise StepError(f"{self._origin()} has no branch or tag {branch}", hint)
         if self.args.signers:
             try:
                 check_signature(store, wanted, self.args.signers)
             except FormulaError as error:
-                raise StepError(error.cause, error.cure) from None
+                raise StepError(error.cause, error.hint) from None
         path = releases.place(TREE, home, wanted)
         shutil.rmtree(path, ignore_errors=True)
         self._git("worktree", "prune")
@@ -144,9 +144,9 @@ class Formula(Step):
         if kept:
             self.notes.append(f"the formula's first checkout is kept as {kept}")
 
-    def _git(self, *arguments: str, cure: str = LOG) -> None:
+    def _git(self, *arguments: str, hint: str = LOG) -> None:
         command = ["git", "-C", releases.store(releases.folder(TREE)), *arguments]
-        self.board.shell.must(command, cure, timeout=600, env={"GIT_TERMINAL_PROMPT": "0"})
+        self.board.shell.must(command, hint, timeout=600, env={"GIT_TERMINAL_PROMPT": "0"})
 
     def _site(self) -> File:
         # Salt's packages run the master as user salt.

@@ -134,8 +134,8 @@ class Hostname(Step):
         try:
             socket.sethostname(self.args.name)
         except OSError as error:
-            cure = f"run `hostnamectl set-hostname {self.args.name}` on the board and see what it says"
-            raise StepError(f"the kernel refuses the name: {error.strerror}", cure) from None
+            hint = f"run `hostnamectl set-hostname {self.args.name}` on the board and see what it says"
+            raise StepError(f"the kernel refuses the name: {error.strerror}", hint) from None
         if self.board.has("avahi-daemon"):
             # avahi asks for the name only at its start; NAME.local would go on answering to the old one.
             self.board.shell.run(["systemctl", "try-restart", "avahi-daemon"], timeout=30)
@@ -147,11 +147,11 @@ class Hostname(Step):
         if known in ("", name) or self.args.renew or not in_swarm(self.board):
             return
         cause = f"this board is {known}, a member of the swarm, and cannot become {name} while it is one"
-        cure = (
+        hint = (
             f"name it {known} in the site file again; to rename it, `rpiomega remove {known}` first; if its card is a "
             f"copy of {known}'s, --renew-identity"
         )
-        raise StepError(cause, cure)
+        raise StepError(cause, hint)
 
     def _effective(self) -> str:
         return os.uname().nodename

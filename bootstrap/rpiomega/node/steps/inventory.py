@@ -66,8 +66,8 @@ class Inventory(Step):
 
     def _kind(self, source: str, package: str, pip: dict[str, Any], repository: job_steps.Repository) -> str:
         if source == "pip" and package:
-            cure = "remove them (`apt-get purge 'salt-*'`) or write `source: onedir` in section salt of the site file"
-            raise StepError(f"Salt {package} is here as packages, the site file says pip", cure)
+            hint = "remove them (`apt-get purge 'salt-*'`) or write `source: onedir` in section salt of the site file"
+            raise StepError(f"Salt {package} is here as packages, the site file says pip", hint)
         if source != "auto":
             return source
         if package or pip:

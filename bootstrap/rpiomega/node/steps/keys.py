@@ -33,7 +33,7 @@ class Keys(Step):
             return not missing, missing
 
         with contextlib.suppress(StepError):  # the workstation reports it per node
-            self.board.wait("the minions' keys", all_there, self.args.bound, "")
+            self.board.wait("the minions' keys", all_there, self.args.timeout, "")
         return Diff()
 
     def _of(self, name: str) -> list[str]:
@@ -90,7 +90,7 @@ class Answering(Step):
             return not self.data["silent"], self.data["silent"]
 
         with contextlib.suppress(StepError):  # the workstation reports it per node
-            self.board.wait("the minions' answers", all_answer, self.args.bound, "")
+            self.board.wait("the minions' answers", all_answer, self.args.timeout, "")
         return Diff()
 
 
@@ -107,7 +107,7 @@ class Synced(Step):
     def check(self) -> Diff:
         there, synced = connected(self.board, self.args.minions, self.args.names), {}
         with contextlib.suppress(StepError):  # too slow: they go on, and the next apply works
-            synced = ask(self.board, there, "saltutil.sync_all", 60, bound=300)
+            synced = ask(self.board, there, "saltutil.sync_all", 60, deadline=300)
         self.data["unsynced"] = [name for name in there if not isinstance(synced.get(name), dict)]
         return Diff()
 
@@ -126,15 +126,15 @@ def connected(board: Board, minions: dict[str, str], names: list[str]) -> list[s
     return [name for name in names if name in present]
 
 
-def ask(board: Board, names: Iterable[str], function: str, timeout: int, bound: float = 120) -> dict[str, Any]:
+def ask(board: Board, names: Iterable[str], function: str, timeout: int, deadline: float = 120) -> dict[str, Any]:
     """Return minion -> what a function of Salt returned there, without the minions that did not answer.
 
-    After `timeout` seconds Salt goes on to wait for those that still work; raise StepError after `bound` seconds.
+    After `timeout` seconds Salt goes on to wait for those that still work; raise StepError after `deadline` seconds.
     """
     if not names:
         return {}
     command = ["salt", "--out=json", "--static", f"--timeout={timeout}", "--list", ",".join(names), function]
-    return answers(board.shell.run(command, timeout=bound).output)
+    return answers(board.shell.run(command, timeout=deadline).output)
 
 
 def answers(output: str) -> dict[str, Any]:

@@ -81,8 +81,8 @@ class MachineId(Step):
         if in_swarm(self.board) and not self.args.force:
             other = self.args.machine_id or self.args.host_keys
             cause = f"this board is a copy of {other}'s card, and a member of a swarm"
-            cure = "drain it, let it leave the swarm, then run the same command again"
-            raise StepError(cause, f"{cure}; or --renew-identity if you know what depends on it")
+            hint = "drain it, let it leave the swarm, then run the same command again"
+            raise StepError(cause, f"{hint}; or --renew-identity if you know what depends on it")
 
     def _new_machine_id(self) -> None:
         new = f"{uuid.uuid4().hex}\n"

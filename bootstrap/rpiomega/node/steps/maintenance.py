@@ -6,7 +6,7 @@ from rpiomega.node import api, job_steps
 from rpiomega.node.step import Diff, Step
 from rpiomega.node.steps.cluster import MAINTENANCE, maintenance
 
-BOUND = 86400.0
+TIMEOUT = 86400.0
 PAUSE = 1.0
 
 
@@ -28,5 +28,5 @@ class MaintenanceFollow(Step):
             shown = now or shown
             return False, now
 
-        self.board.wait("the end of the maintenance's work", look, BOUND, "run the command again", PAUSE)
+        self.board.wait("the end of the maintenance's work", look, TIMEOUT, "run the command again", PAUSE)
         return Diff()

@@ -28,7 +28,7 @@ ESSENTIAL = [
 ]
 SECRETS = "/etc/rpiomega/secrets"
 PEER_FUNCTIONS = "[swarm.find_data$, swarm.create_data$]"  # omega.services.pinning
-KEY_BOUND = 90.0
+KEY_TIMEOUT = 90.0
 CONFIG = """# Written by rpiomega's bootstrap.
 file_roots:
   base:
@@ -102,7 +102,7 @@ class Master(Step):
         def key() -> tuple[str, str]:
             return saltkeys.fingerprint(self.board.read(saltkeys.MASTER_PUB)), "no key yet"
 
-        self.board.wait("the master to make its key", key, KEY_BOUND, f"see `journalctl -u {UNIT}` on the master")
+        self.board.wait("the master to make its key", key, KEY_TIMEOUT, f"see `journalctl -u {UNIT}` on the master")
         os.sync()  # Salt does not: after a power cut the master would not start with an empty key
 
     def _files(self) -> list[File]:
@@ -147,9 +147,9 @@ class Master(Step):
         user = self._in_force()
         if user != "root":
             # Salt's packages run the master as an unprivileged user, who has to write the secrets.
-            cure = f"check that the user {user} exists, whom Salt's option `user` names"
+            hint = f"check that the user {user} exists, whom Salt's option `user` names"
             # With -R: files from a backup were written before Salt's package created that user.
-            self.board.shell.must(["chown", "-R", f"{user}:", SECRETS], cure)
+            self.board.shell.must(["chown", "-R", f"{user}:", SECRETS], hint)
 
     def verify(self) -> None:
         super().verify()

@@ -11,7 +11,7 @@ from rpiomega.node.step import Diff, Step, StepError
 
 CONF = mark.MINION
 UNIT = "salt-minion.service"
-KEY_BOUND = 90.0
+KEY_TIMEOUT = 90.0
 # Settings that decide whether the minion obeys this master; others of our file are the owner's to change.
 ESSENTIAL = [
     "id",
@@ -74,7 +74,7 @@ class Minion(Step):
         def key() -> tuple[str, str]:
             return saltkeys.fingerprint(self.board.read(saltkeys.MINION_PUB)), "no key yet"
 
-        self.board.wait("the minion to make its key", key, KEY_BOUND, f"see `journalctl -u {UNIT}` on the board")
+        self.board.wait("the minion to make its key", key, KEY_TIMEOUT, f"see `journalctl -u {UNIT}` on the board")
         os.sync()  # Salt does not
 
     def _finger(self) -> str:

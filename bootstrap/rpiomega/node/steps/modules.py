@@ -28,8 +28,8 @@ class Modules(Step):
         for module in self._missing():
             tried = self.board.shell.run(["modprobe", module], timeout=15)
             if tried.code:
-                cure = "sudo apt-get install linux-modules-extra-raspi (Ubuntu), or boot the kernel of the image"
-                raise StepError(f"the kernel module {module} cannot be loaded: {tried.last}", cure)
+                hint = "sudo apt-get install linux-modules-extra-raspi (Ubuntu), or boot the kernel of the image"
+                raise StepError(f"the kernel module {module} cannot be loaded: {tried.last}", hint)
         self._file().apply(self.board)
 
     def _missing(self) -> list[str]:

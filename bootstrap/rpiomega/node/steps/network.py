@@ -42,16 +42,16 @@ def owner(board: Board, interface: str) -> Stack:
     other, boot = ifupdown.stanza(board, interface)
     names = [stack.name for stack in found] + ([f"ifupdown ({other})"] if other and boot and board.has("ifup") else [])
     if found and len(names) > 1:
-        cure = f"remove {interface} from {other}" if other else "disable one of them (`systemctl disable --now ...`)"
-        raise StepError(f"{' and '.join(names)} both configure {interface}", cure)
+        hint = f"remove {interface} from {other}" if other else "disable one of them (`systemctl disable --now ...`)"
+        raise StepError(f"{' and '.join(names)} both configure {interface}", hint)
     if found:
         return found[0]
     known = ", ".join(kind.name for kind in STACKS)
     cause = f"{interface} is configured by none of {known}"
     if other:
         cause = f"{interface} is configured in {other} (ifupdown), which is not supported"
-    cure = "hand it to one of them, or write `network.manage: false` into the site file and set the address yourself"
-    raise StepError(cause, cure)
+    hint = "hand it to one of them, or write `network.manage: false` into the site file and set the address yourself"
+    raise StepError(cause, hint)
 
 
 def cloud_file(board: Board) -> str:
@@ -237,12 +237,12 @@ class Network(Step):
         if settle(self.board) and not self.check():
             return
         low, high = RANGE
-        bound = min(max(self.args.bound, low), high)
+        timeout = min(max(self.args.timeout, low), high)
         files = [file for file in self._files() if file.diff(self.board)]
         self._reconnect_minion()
         self.armed = time.monotonic()
-        self.data["pending"] = rollback.arm(self.board, self.stack, self.wanted, files, bound)
-        self.data.update(go=rollback.go_command(), bound=bound)
+        self.data["pending"] = rollback.arm(self.board, self.stack, self.wanted, files, timeout)
+        self.data.update(go=rollback.go_command(), timeout=timeout)
         apply_all(self.board, files)
         os.sync()
 
@@ -264,7 +264,7 @@ class Network(Step):
         if timer.code:
             rollback.back(self.board)
             raise StepError(f"the timer that would go back does not run ({timer.last})", "see this node's log")
-        self.data["left"] = self.data["bound"] - (time.monotonic() - self.armed)
+        self.data["left"] = self.data["timeout"] - (time.monotonic() - self.armed)
 
 
 class Confirm(Step):

@@ -21,7 +21,7 @@ from rpiomega.node.steps.hostname import edit_hosts, without_block
 from rpiomega.node.steps.sources import CAS
 
 SALT = ("salt-minion.service", "salt-master.service")
-SWARM_BOUND = 60.0
+SWARM_TIMEOUT = 60.0
 LOCALES = "/usr/lib/locale/locale-archive"
 
 
@@ -63,7 +63,7 @@ class Reset(Step):
                     act.remove(path, before)
             self._finish(before, plan)
         except UndoError as error:
-            raise StepError(error.cause, error.cure or "run the same command again") from None
+            raise StepError(error.cause, error.hint or "run the same command again") from None
 
     def verify(self) -> None:
         """Look again: what is left is data, or the owner's."""
@@ -78,7 +78,7 @@ class Reset(Step):
         try:
             self.facts: Facts = look.look(names, self.args.packages)
         except UndoError as error:
-            raise StepError(error.cause, error.cure or "see this node's log") from None
+            raise StepError(error.cause, error.hint or "see this node's log") from None
         self.finished = bool(self.facts.record and not self.facts.record.taken)
         return decide(names, self.facts, self.args.delete_data, whole=True)
 
@@ -98,7 +98,7 @@ class Reset(Step):
             self.board.shell.run(["systemctl", "stop", unit], timeout=120)
 
     def _leave(self) -> None:
-        status, answer = dockerd.ask("POST", "/swarm/leave?force=true", SWARM_BOUND)
+        status, answer = dockerd.ask("POST", "/swarm/leave?force=true", SWARM_TIMEOUT)
         if status not in (200, 406, 503):  # 503: it is in none
             cause = f"the node does not leave its swarm: {(answer or {}).get('message', status)}"
             raise StepError(cause, "see `journalctl -u docker`, then run the same command again")

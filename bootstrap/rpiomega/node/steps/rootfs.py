@@ -91,8 +91,8 @@ class Rootfs(Step):
             # It ends with 0 and does nothing where the root is not where it expects it.
             self.board.log("raspi-config did nothing: growing with growpart")
         elif tool == "armbian":
-            cure = f"`journalctl -u {ARMBIAN}` on the board"
-            self.board.shell.must(["systemctl", "enable", "--quiet", ARMBIAN], cure)
+            hint = f"`journalctl -u {ARMBIAN}` on the board"
+            self.board.shell.must(["systemctl", "enable", "--quiet", ARMBIAN], hint)
             if self._scheduled():
                 return
             self.board.log(f"{ARMBIAN} is not enabled: growing with growpart")
@@ -170,8 +170,8 @@ class Rootfs(Step):
         result = self.board.shell.run(command, timeout=900, finish=True)
         if result.code:
             said = [line for line in result.output.splitlines() if line.startswith(f"{command[0]}:")]
-            cure = f"run `sudo {' '.join(command)}` on the board and see what it says"
-            raise StepError(f"{now.device} does not grow: {(said or [result.last])[0]}", cure)
+            hint = f"run `sudo {' '.join(command)}` on the board and see what it says"
+            raise StepError(f"{now.device} does not grow: {(said or [result.last])[0]}", hint)
 
     def _grow_partition(self, found: Disk) -> None:
         if not self.board.has("growpart"):
@@ -184,8 +184,8 @@ class Rootfs(Step):
             raise StepError(f"`{' '.join(command)}` failed: {result.last}", f"see `sudo sfdisk -l {found.disk}`")
         if (self._disk() or found).room > SLACK:
             # The table on the card has grown, the kernel has still the old one.
-            cure = "reboot the board, then run the same command again"
-            self.board.shell.must(["partx", "--update", "--nr", str(found.number), found.disk], cure)
+            hint = "reboot the board, then run the same command again"
+            self.board.shell.must(["partx", "--update", "--nr", str(found.number), found.disk], hint)
 
 
 def _mb(size: int) -> int:

@@ -39,7 +39,7 @@ class Services(Step):
             return all(NO_IMAGE in one.error for one in late.values()), ", ".join(late)
 
         try:
-            self.board.wait("the services to run", look, self.args.bound, "", 2.0)
+            self.board.wait("the services to run", look, self.args.timeout, "", 2.0)
         except StepError as error:
             if "services" not in self.data:
                 raise StepError(error.cause, "on this node: docker service ls") from None

@@ -37,8 +37,8 @@ class Sshd(Step):
                 diff.add("reload sshd: a run before was cut short")
             return diff
         if off and not dropin_sshd.includes(self.board.path(MAIN), os.path.dirname(PATH)):
-            cure = f"put `Include /etc/ssh/sshd_config.d/*.conf` at the top of {MAIN}"
-            raise StepError(f"{MAIN} does not include {os.path.dirname(PATH)}", cure)
+            hint = f"put `Include /etc/ssh/sshd_config.d/*.conf` at the top of {MAIN}"
+            raise StepError(f"{MAIN} does not include {os.path.dirname(PATH)}", hint)
         diff += self._file(off).diff(self.board)
         if not diff and self.board.exists(PENDING):
             diff.add("reload sshd: a run before was cut short")
@@ -87,8 +87,8 @@ class Sshd(Step):
         except ValueError as error:
             raise StepError(f"sshd refuses its configuration: {error}", "see `sshd -t` on the board") from None
         if lost:
-            cure = f"{lost[0].cure(PATH)}, or set system.ssh_passwords to keep"
-            raise StepError(lost[0].cause(PATH), cure)
+            hint = f"{lost[0].hint(PATH)}, or set system.ssh_passwords to keep"
+            raise StepError(lost[0].cause(PATH), hint)
 
     def _file(self, off: bool) -> File:
         return File(PATH, self._text() if off else None, 0o644)

@@ -10,7 +10,7 @@ from rpiomega.node import job_steps
 from rpiomega.node.step import Diff, Step, StepError
 from rpiomega.node.steps import keys
 
-BOUND = 3600.0
+TIMEOUT = 3600.0
 OPTIONS = ["--log-level=quiet", "--out=json", "--retcode-passthrough"]
 
 
@@ -32,7 +32,7 @@ class States(Step):
             command = ["salt-call", *OPTIONS, f"--out-file={path}", "state.apply"]
             # queue=True waits for another run of states to end.
             command += [*([",".join(self.args.names)] if self.args.names else []), "queue=True"]
-            done = self.board.shell.run(command, timeout=BOUND)
+            done = self.board.shell.run(command, timeout=TIMEOUT)
             text = _read(path)
         found = returned(text)
         bad = [f"{one['__id__']}: {one['comment']}" for one in found if one["result"] is False]

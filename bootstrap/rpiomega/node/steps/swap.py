@@ -58,10 +58,10 @@ class Swap(Step):
         if self.board.live:
             self.board.shell.must(["systemctl", "daemon-reload"], "see this node's log", timeout=120)
         for verb, unit in self._units(wanted):
-            cure = f"run `systemctl {verb} {unit}` on the board and see what it says"
+            hint = f"run `systemctl {verb} {unit}` on the board and see what it says"
             # A service ends its swap when it stops; for the swap of other units, see `_off`.
             now = ["--now"] if self.board.live and unit.endswith(".service") else []
-            self.board.shell.must(self._systemctl(verb, *now, unit), cure, timeout=120)
+            self.board.shell.must(self._systemctl(verb, *now, unit), hint, timeout=120)
         for device in self._in_the_way(wanted):
             self._off(device)
 

@@ -28,11 +28,11 @@ def main(job: dict[str, Any], source: IO[bytes], out: IO[bytes]) -> int:
     except EOFError:
         return 0
     except Failure as error:
-        _say(out, failed=error.cause, cure=error.cure)
+        _say(out, failed=error.cause, hint=error.hint)
     except OSError as error:
         full = error.errno in (errno.ENOSPC, errno.EDQUOT)
-        cure = "free some space (`df -h`), then run the same command again" if full else "see `dmesg` on that node"
-        _say(out, failed=f"{error.strerror} ({error.filename or job['name']})", cure=cure)
+        hint = "free some space (`df -h`), then run the same command again" if full else "see `dmesg` on that node"
+        _say(out, failed=f"{error.strerror} ({error.filename or job['name']})", hint=hint)
     return 1
 
 
@@ -54,8 +54,8 @@ def _sending(name: str, source: IO[bytes], out: IO[bytes]) -> None:
             continue
         if order["quiet"] and place.users(name):
             names = " ".join(one["Names"][0].lstrip("/") for one in place.users(name))
-            cure = f"`docker stop {names}`, then run the same command again"
-            raise StepError(f"containers still use volume {name}: {names}", cure)
+            hint = f"`docker stop {names}`, then run the same command again"
+            raise StepError(f"containers still use volume {name}: {names}", hint)
         sender.send(out, order["quiet"])
         _say(out, end=True)
 

@@ -25,7 +25,7 @@ from rpiomega.node.volume import tree
 FOLDER = ".rpiomega-moving"
 SLOW = 120.0  # seconds that a busy engine may take
 TASK = "com.docker.swarm.task.id"
-IN_USE = "see `docker ps` on that node, then run the same command again"  # the cure
+IN_USE = "see `docker ps` on that node, then run the same command again"  # the hint
 BACKUP = "rpiomega.backup"  # the label of omega.backup.plan
 
 

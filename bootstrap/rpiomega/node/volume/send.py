@@ -92,5 +92,5 @@ def _stamp(found: os.stat_result) -> tuple[int, ...]:
 def written(path: str) -> StepError:
     """Return the error for a file that changes although the volume's services are stopped."""
     cause = f"{path} of the volume changes, although its services are stopped"
-    cure = "end the program or container on that node that writes to it (`lsof`), then run the same command again"
-    return StepError(cause, cure)
+    hint = "end the program or container on that node that writes to it (`lsof`), then run the same command again"
+    return StepError(cause, hint)

@@ -84,8 +84,8 @@ def write(plan: Plan, release: str, folder: Path) -> Written:
                 _keep(folder, name)
             _private(folder / name, text)
     except OSError as error:
-        cure = "check that folder and the space on its disk, or name another one with -o"
-        raise NodeError(f"{error.filename or folder}: {error.strerror}", cure, "firstboot") from None
+        hint = "check that folder and the space on its disk, or name another one with -o"
+        raise NodeError(f"{error.filename or folder}: {error.strerror}", hint, "firstboot") from None
     done.names = sorted(wanted)
     return done
 
@@ -99,8 +99,8 @@ def _edited(folder: Path, names: list[str], change: Callable[[str], str]) -> dic
             try:
                 boot_files.edit_cmdline(old)
             except StepError as error:
-                cure = "write the image to the card again"
-                raise NodeError(f"{folder / name} {error.cause}", cure, "firstboot") from None
+                hint = "write the image to the card again"
+                raise NodeError(f"{folder / name} {error.cause}", hint, "firstboot") from None
         new = kernel_line.edit(old, change)
         if new != old:
             wanted[name] = new

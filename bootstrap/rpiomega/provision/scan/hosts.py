@@ -25,7 +25,7 @@ MAKERS = {
 # Interfaces of this machine's containers, virtual machines and VPNs: only scanned if --network names their network.
 _OWN = re.compile(r"^(lo|docker|br-|veth|virbr|vmnet|tun|tap|wg|zt|tailscale)")
 LARGEST = 2048
-SSH_BOUND = 3.0
+SSH_TIMEOUT = 3.0
 
 
 def maker(mac: str) -> str:
@@ -91,7 +91,7 @@ def banners(addresses: list[str], port: int) -> dict[str, tuple[str, str]]:
 
 def _banner(address: str, port: int) -> tuple[str, str]:
     try:
-        with socket.create_connection((address, port), timeout=SSH_BOUND) as channel:
+        with socket.create_connection((address, port), timeout=SSH_TIMEOUT) as channel:
             line = channel.recv(255).split(b"\n")[0].decode("ascii", "replace").strip()
     except ConnectionRefusedError:
         return "refused", ""

@@ -48,16 +48,16 @@ def common() -> list[tuple[str, int]]:
     return [(service, PTR) for service in SERVICES] + [(name, A) for name in NAMES]
 
 
-def ask(interfaces: list[str], bound: float, questions: list[tuple[str, int]]) -> Answers:
-    """Ask on the given interfaces (by their addresses) and collect answers for `bound` seconds."""
+def ask(interfaces: list[str], timeout: float, questions: list[tuple[str, int]]) -> Answers:
+    """Ask on the given interfaces (by their addresses) and collect answers for `timeout` seconds."""
     found = Answers()
     if not questions:
         return found
     channels = [_open(address) for address in interfaces]
     try:
-        deadline = time.monotonic() + bound
+        deadline = time.monotonic() + timeout
         # Twice: multicast over Wi-Fi gets lost.
-        for pause in (bound / 3, bound):
+        for pause in (timeout / 3, timeout):
             for channel in channels:
                 for first in range(0, len(questions), _AT_ONCE):
                     _send(channel, questions[first : first + _AT_ONCE])

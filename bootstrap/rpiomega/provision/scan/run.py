@@ -63,7 +63,7 @@ class Login:
     port: int = 22
 
 
-def scan(networks: list[str], bound: float, login: Login, site: Site | None) -> list[Found]:
+def scan(networks: list[str], timeout: float, login: Login, site: Site | None) -> list[Found]:
     """Return all hosts found, by address. Raise NodeError if there is no network to look at."""
     cards = hosts.interfaces(networks)
     if not cards:
@@ -73,13 +73,13 @@ def scan(networks: list[str], bound: float, login: Login, site: Site | None) -> 
     own = {str(card.ip) for _, card in cards}
     waking = threading.Thread(target=hosts.wake, args=(nets,), daemon=True)
     waking.start()
-    heard = mdns.ask(sorted(own), bound / 2, mdns.common())
-    waking.join(timeout=bound)
+    heard = mdns.ask(sorted(own), timeout / 2, mdns.common())
+    waking.join(timeout=timeout)
     macs = hosts.neighbours(nets)
     inside = [address for address in heard.names if any(ipaddress.ip_address(address) in net for net in nets)]
     addresses = sorted((set(macs) | set(inside)) - own, key=ipaddress.ip_address)
     questions = [(mdns.reverse(address), mdns.PTR) for address in addresses]
-    for address, names in mdns.ask(sorted(own), bound / 2, questions).names.items():
+    for address, names in mdns.ask(sorted(own), timeout / 2, questions).names.items():
         heard.names.setdefault(address, set()).update(names)
     # A node with a `host` is expected there: its `address` may still be another machine's. At any other address `_look`
     # recognises it by its mark.

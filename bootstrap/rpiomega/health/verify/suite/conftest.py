@@ -4,7 +4,7 @@
     pytest tests/verify --site /srv/rpiomega/pillar/site.sls --hosts='salt://*'      # on the master: docs/verify.md
 
 A file has the checks of one state (`test_docker.py`: `docker`). A check's name says, as a sentence, what it checks;
-its marker `cure` (of the function or the file) says what to do when it does not hold. `--report FILE` takes one JSON
+its marker `hint` (of the function or the file) says what to do when it does not hold. `--report FILE` takes one JSON
 line per check and node; `rpiomega verify` makes its report of them.
 """
 
@@ -32,16 +32,16 @@ def pytest_addoption(parser):
 
 
 def pytest_configure(config):
-    config.addinivalue_line("markers", "cure(text): what to do when the check fails; {node} is the node's name")
+    config.addinivalue_line("markers", "hint(text): what to do when the check fails; {node} is the node's name")
 
 
 def described(item):
-    """Return a check as the report knows it: state, name, name as a sentence (`promise`), cure."""
+    """Return a check as the report knows it: state, name, name as a sentence (`promise`), hint."""
     state = item.path.stem.removeprefix("test_")
-    marker = item.get_closest_marker("cure")
-    cure = marker.args[0] if marker else NOT_A_STATE.get(state, APPLY.replace("{state}", state))
+    marker = item.get_closest_marker("hint")
+    hint = marker.args[0] if marker else NOT_A_STATE.get(state, APPLY.replace("{state}", state))
     check = item.originalname.removeprefix("test_")
-    return {"state": state, "check": check, "promise": check.replace("_", " "), "cure": cure}
+    return {"state": state, "check": check, "promise": check.replace("_", " "), "hint": hint}
 
 
 def write(config, rows):
@@ -62,7 +62,7 @@ def pytest_runtest_makereport(item, call):
     if report.when == "call" or (report.when == "setup" and not report.passed):
         row = described(item)
         row["node"] = node_name(item.funcargs["host"], item.config) if "host" in item.funcargs else ""
-        row["cure"] = row["cure"].replace("{node}", row["node"])
+        row["hint"] = row["hint"].replace("{node}", row["node"])
         row["result"] = {"passed": "ok"}.get(report.outcome, report.outcome)
         row["cause"] = "" if report.passed else cause(call.excinfo.value)
         write(item.config, [row])

@@ -61,7 +61,7 @@ def test_the_timers_of_backups_run_at_the_sites_times(host, site, node):
     assert f"OnCalendar=*-*-* {site['backup']['schedule']}:00 " in shown, f"rpiomega-backup.timer has {shown}"
 
 
-@pytest.mark.cure("on the node: sudo systemctl start rpiomega-backup; journalctl -u rpiomega-backup")
+@pytest.mark.hint("on the node: sudo systemctl start rpiomega-backup; journalctl -u rpiomega-backup")
 @pytest.mark.usefixtures("wanted")
 def test_the_newest_backup_is_not_overdue(host, site):
     found = host.file(STATE)

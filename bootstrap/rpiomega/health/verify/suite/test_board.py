@@ -79,7 +79,7 @@ def test_nobody_logs_in_with_a_password(host, site):
     assert "passwordauthentication no" in found, "sshd takes passwords"
 
 
-@pytest.mark.cure(MINION)
+@pytest.mark.hint(MINION)
 def test_the_minion_runs_at_every_boot(host):
     minion = host.service("salt-minion")
     assert minion.is_running, "salt-minion is not running"
@@ -91,7 +91,7 @@ def test_the_minion_obeys_only_its_master(host):
     assert "master_finger: '" in settings, "the master's fingerprint is not in /etc/salt/minion.d/rpiomega.conf"
 
 
-@pytest.mark.cure(MASTER)
+@pytest.mark.hint(MASTER)
 def test_the_master_and_no_other_runs_a_salt_master(host, node):
     runs = host.service("salt-master").is_running
     assert runs == ("master" in node["roles"]), f"salt-master is {'running' if runs else 'not running'}"

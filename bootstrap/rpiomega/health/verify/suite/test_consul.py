@@ -46,7 +46,7 @@ def test_the_agent_is_the_sites_image(container, site):
     assert container["Config"]["Image"] == site["consul"]["image"], f"its image is {container['Config']['Image']}"
 
 
-@pytest.mark.cure("rpiomega status: the node that is named is away, not {node}")
+@pytest.mark.hint("rpiomega status: the node that is named is away, not {node}")
 def test_every_node_is_an_alive_member(consul, site):
     rows = [line.split() for line in consul("members").splitlines()[1:]]
     seen = {row[0]: row[2] for row in rows}

@@ -103,7 +103,7 @@ def test_the_engines_settings_are_the_sites_with_rotated_logs(host, settings, do
     # Somebody decides how logs are kept: the site, the owner's file, the unit's command line, or our default.
     decided = {"log-driver", "log-opts"} & {*settings, *docker["daemon"]}
     command = host.check_output("systemctl show docker --property=ExecStart")
-    assert decided or "--log-" in command, "logs grow without bound: neither log-driver nor log-opts in daemon.json"
+    assert decided or "--log-" in command, "logs grow without timeout: neither log-driver nor log-opts in daemon.json"
 
 
 def test_the_running_engine_has_read_its_settings(docker_info, docker, settings):

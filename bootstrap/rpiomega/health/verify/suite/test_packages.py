@@ -31,7 +31,7 @@ def test_apt_looks_for_the_masters_cache(host, cache):
     assert answer.stdout.strip() in ("", cache), f"it says {answer.stdout.strip()}"
 
 
-@pytest.mark.cure("on the master: sudo systemctl restart apt-cacher-ng")
+@pytest.mark.hint("on the master: sudo systemctl restart apt-cacher-ng")
 def test_the_masters_cache_answers(host, node, cache):
     if "master" not in node["roles"]:
         pytest.skip("only the master has the cache")

@@ -13,13 +13,13 @@ def registry(site):
     return registry_of(site)
 
 
-@pytest.mark.cure("on the master: sudo salt {node} state.apply docker")
+@pytest.mark.hint("on the master: sudo salt {node} state.apply docker")
 def test_the_engine_asks_the_masters_registry_first(docker_info, registry):
     mirrors = docker_info["RegistryConfig"]["Mirrors"] or ["none"]
     assert mirrors[0].rstrip("/") == registry, f"its first mirror is {mirrors[0]}"
 
 
-@pytest.mark.cure("on the master: sudo journalctl -u docker-registry; it ends if the registry behind it is not reached")
+@pytest.mark.hint("on the master: sudo journalctl -u docker-registry; it ends if the registry behind it is not reached")
 def test_the_masters_registry_answers(host, node, site, registry):
     if "master" not in node["roles"]:
         pytest.skip("only the master has the registry")

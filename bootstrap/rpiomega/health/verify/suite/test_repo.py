@@ -29,7 +29,7 @@ def test_the_checkout_is_where_its_branch_or_tag_is(checkout, site):
     assert found == wanted, f"it is at {found[:12]}, {rev} is at {wanted[:12]}"
 
 
-@pytest.mark.cure("on the master: git -C /srv/rpiomega/formula status, then commit to the remote, or git stash -u")
+@pytest.mark.hint("on the master: git -C /srv/rpiomega/formula status, then commit to the remote, or git stash -u")
 def test_nobody_edited_the_checkout(checkout):
     edited = checkout("status --porcelain").splitlines()
     assert edited == [], f"edited: {', '.join(line[3:] for line in edited)}"
@@ -41,14 +41,14 @@ def test_the_formula_is_looked_at_on_schedule(host, site):
     assert scheduled == wanted, f"there is {'a' if scheduled else 'no'} schedule"
 
 
-@pytest.mark.cure("rpiomega bootstrap {node}")
+@pytest.mark.hint("rpiomega bootstrap {node}")
 def test_the_site_file_is_closed_to_others(host):
     site_file = host.file("/srv/rpiomega/pillar/site.sls")
     assert site_file.exists, "/srv/rpiomega/pillar/site.sls is not there"
     assert site_file.mode & 0o007 == 0, f"/srv/rpiomega/pillar/site.sls has mode {site_file.mode:o}"
 
 
-@pytest.mark.cure("on the master: sudo chmod -R go= /etc/rpiomega/secrets")
+@pytest.mark.hint("on the master: sudo chmod -R go= /etc/rpiomega/secrets")
 def test_the_secrets_folder_is_closed(host):
     secrets = host.file("/etc/rpiomega/secrets")
     assert secrets.mode == 0o700, f"/etc/rpiomega/secrets has mode {secrets.mode:o}"

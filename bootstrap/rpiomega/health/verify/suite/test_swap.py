@@ -13,7 +13,7 @@ def active(host):
     return [line.split()[0] for line in host.file("/proc/swaps").content_string.splitlines()[1:]]
 
 
-@pytest.mark.cure("rpiomega bootstrap {node}; swap that is still in use ends with the next boot")
+@pytest.mark.hint("rpiomega bootstrap {node}; swap that is still in use ends with the next boot")
 def test_no_swap_is_on_the_card(active, site):
     if site["system"]["swap"] == "keep":
         pytest.skip("the site leaves it as it is")

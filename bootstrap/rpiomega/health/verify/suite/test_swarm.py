@@ -49,7 +49,7 @@ def test_the_record_names_this_swarm(record, docker_info, node):
         assert found == record["cluster_id"], f"the record names {record['cluster_id']}, its swarm is {found}"
 
 
-@pytest.mark.cure("rpiomega status: the node that is named is away, not {node}")
+@pytest.mark.hint("rpiomega status: the node that is named is away, not {node}")
 def test_a_manager_sees_every_node_ready(seen, site):
     states = {row["Hostname"]: row["Status"] for row in seen}
     cut_off = (

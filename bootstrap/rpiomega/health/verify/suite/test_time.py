@@ -5,7 +5,7 @@ import pytest
 # Containers have their host's clock, and systemd starts no client there.
 CONTAINER = "systemd-detect-virt --container --quiet"
 NTPD = ("/usr/sbin/ntpd", "/usr/sbin/openntpd")
-BOUND = "1min 30s"  # salt/time, as systemd prints it
+TIMEOUT = "1min 30s"  # salt/time, as systemd prints it
 
 
 @pytest.fixture(scope="module")
@@ -31,7 +31,7 @@ def test_the_boot_waits_for_the_clock_and_not_for_ever(host, client):
         pytest.skip(f"chrony's package has no {unit}")
     assert host.service(unit).is_enabled, f"{unit} is not enabled"
     found = host.check_output(f"systemctl show {unit} --property=TimeoutStartUSec").partition("=")[2]
-    assert found == BOUND, f"{unit} may take {found}, not {BOUND}"
+    assert found == TIMEOUT, f"{unit} may take {found}, not {TIMEOUT}"
 
 
 def test_the_clock_follows_the_sites_servers(host, site, client):
@@ -49,7 +49,7 @@ def test_the_clock_follows_the_sites_servers(host, site, client):
     assert missing == [], f"{client} does not know {', '.join(missing)}"
 
 
-@pytest.mark.cure("on {node}: timedatectl timesync-status, or chronyc sources, says which server does not answer")
+@pytest.mark.hint("on {node}: timedatectl timesync-status, or chronyc sources, says which server does not answer")
 def test_the_clock_is_synchronised(host):
     if host.run(CONTAINER).rc == 0:
         pytest.skip("a container has its host's clock")

@@ -76,9 +76,9 @@ def looked(dockerds, names=NAMES, **changed):
     return {found.check: found for found in evaluate.judge(view.compose(site, facts, {})) if found.check != "consul"}
 
 
-def do(daemon, cure, pattern):
-    """Run the docker command of a cure that `pattern` finds, on a daemon; it has to be accepted."""
-    command = re.search(pattern, cure)[0].replace("sudo ", "").replace("docker ", f"docker -H {daemon.base_url} ")
+def do(daemon, hint, pattern):
+    """Run the docker command of a hint that `pattern` finds, on a daemon; it has to be accepted."""
+    command = re.search(pattern, hint)[0].replace("sudo ", "").replace("docker ", f"docker -H {daemon.base_url} ")
     done = subprocess.run(["sh", "-ec", command], capture_output=True, text=True, timeout=120, check=False)
     assert done.returncode == 0, f"{command}: {done.stderr}"
 
@@ -93,7 +93,7 @@ def test_a_manager_of_another_swarm_leaves_it(dockerds):
         init(dockerds[name])
     found = looked(dockerds, ("pi1", "pi2"))["one-swarm"]
     assert found.node == "pi2"
-    do(dockerds["pi2"], found.cure, r"sudo docker swarm leave [a-z-]+")
+    do(dockerds["pi2"], found.hint, r"sudo docker swarm leave [a-z-]+")
     assert dockerds["pi2"].info()["LocalNodeState"] == "inactive"
     assert "one-swarm" not in looked(dockerds, ("pi1", "pi2"))
 
@@ -114,22 +114,22 @@ def test_a_manager_whose_leader_just_died_is_not_taken_for_a_dead_engine(formed,
 def test_an_old_entry_of_a_manager_is_removed(formed):
     formed["pi3"].wipe()
     until(lambda: any(node.state == "down" for node in listed(formed)), 60, "the old entry to be down")
-    do(formed["pi1"], looked(formed)["old-entry"].cure, REMOVE)
+    do(formed["pi1"], looked(formed)["old-entry"].hint, REMOVE)
     assert {node.name for node in listed(formed)} == {"pi1", "pi2"}
 
 
 def test_a_second_node_of_a_name_is_drained_and_removed_once_it_is_off(formed):
     found = looked(formed, pi3={"node_id": "another"})["twin"]
-    do(formed["pi1"], found.cure, DRAIN)
+    do(formed["pi1"], found.hint, DRAIN)
     assert drained(formed) == ["pi3"]
     formed["pi3"].stop()
     until(lambda: any(node.state == "down" for node in listed(formed)), 60, "it to be down")
-    do(formed["pi1"], found.cure, REMOVE)
+    do(formed["pi1"], found.hint, REMOVE)
     assert {node.name for node in listed(formed)} == {"pi1", "pi2"}
 
 
 def test_a_node_that_the_site_does_not_know_is_drained(formed):
-    do(formed["pi1"], looked(formed, ("pi1", "pi2"))["unknown-node"].cure, DRAIN)
+    do(formed["pi1"], looked(formed, ("pi1", "pi2"))["unknown-node"].hint, DRAIN)
     assert drained(formed) == ["pi3"]
 
 
@@ -140,7 +140,7 @@ def test_entries_that_broken_joins_left_are_removed(formed):
     until(lambda: len(listed(formed)) == 5, 20, "two entries more")
     found = looked(formed)
     assert set(found) == {"unfinished-join"}
-    do(formed["pi1"], found["unfinished-join"].cure, r"docker node rm( [a-z0-9]+){2}")
+    do(formed["pi1"], found["unfinished-join"].hint, r"docker node rm( [a-z0-9]+){2}")
     assert looked(formed) == {}
 
 
@@ -150,7 +150,7 @@ def test_a_node_under_another_hostname_gets_its_own_back(formed):
         until(lambda: "hostname" in looked(formed), 60, "the swarm to see it")
         found = looked(formed)
         assert set(found) == {"hostname"}
-        name = re.search(r"hostnamectl set-hostname (\S+)", found["hostname"].cure)[1]
+        name = re.search(r"hostnamectl set-hostname (\S+)", found["hostname"].hint)[1]
     finally:
         formed["pi3"].run("hostname", name if "name" in locals() else "pi3")
     until(lambda: looked(formed) == {}, 60, "the swarm to see the old one again")
