@@ -12,7 +12,7 @@ import docker
 import docker.errors
 from docker.models.containers import Container
 
-from omega.core.polling import NotYet, TimedOut, seeing, until
+from omega.core.polling import NotYet, TimedOut, until, with_status
 from rpiomega_lab import engine, network
 from rpiomega_lab.engine import LabError
 from rpiomega_lab.image import archive
@@ -79,7 +79,7 @@ def wait_login(lab: Lab, node: str, timeout: float = 60) -> None:
         return (done.returncode == 0), (done.stderr.strip().splitlines() or ["no answer"])[-1]
 
     what = f"{node}: SSH login as pi"
-    until(seeing(login), timeout, what, subprocess.TimeoutExpired, failure=lambda late: LabError(late.cause))
+    until(with_status(login), timeout, what, subprocess.TimeoutExpired, failure=lambda late: LabError(late.cause))
 
 
 def host_keys(container: Container) -> tuple[list[str], str]:
@@ -207,4 +207,4 @@ def _systemd(container: Container) -> tuple[str, str]:
 
 
 def _wait(timeout: float, what: str, probe: Callable[[], tuple[_T, str]]) -> _T:
-    return until(seeing(probe), timeout, what, failure=lambda late: LabError(late.cause))
+    return until(with_status(probe), timeout, what, failure=lambda late: LabError(late.cause))

@@ -14,7 +14,7 @@ import urllib.request
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 
-from omega.core.polling import seeing, until, until_clear
+from omega.core.polling import until, until_clear, with_status
 from rpiomega_lab import archives, remote
 from rpiomega_lab.engine import LabError
 from rpiomega_lab.state import Lab
@@ -94,7 +94,7 @@ def _page(deadline: float, name: str, fetch: Callable[[], str], what: str) -> st
         page = fetch()
         return page if page == name else "", page
 
-    return until(seeing(probe), deadline - time.monotonic(), what, failure=lambda late: LabError(late.cause))
+    return until(with_status(probe), deadline - time.monotonic(), what, failure=lambda late: LabError(late.cause))
 
 
 def _task(lab: Lab, node: str) -> tuple[str, str]:

@@ -245,7 +245,7 @@ class ConsulSite:
 
 def until(condition, what, timeout=60.0):
     """Wait until `condition()` is true and return that; an error of Consul is waited out."""
-    return polling.until(condition, timeout, what, passing=consul_client.ConsulError, pause=0.1)
+    return polling.until(condition, timeout, what, retry_on=consul_client.ConsulError, pause=0.1)
 
 
 def refusal(call, timeout=60.0):

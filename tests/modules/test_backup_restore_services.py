@@ -81,7 +81,7 @@ class Service:
     def burn(self):
         self.service.remove()
         until(lambda: not self.tasks(all=True), 60, "the end of its task")
-        until(lambda: not self.node.client.api.remove_volume(self.volume), 30, passing=docker.errors.APIError)
+        until(lambda: not self.node.client.api.remove_volume(self.volume), 30, retry_on=docker.errors.APIError)
 
 
 def restore(node, name, **options):

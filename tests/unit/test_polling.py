@@ -8,7 +8,7 @@ import sys
 import pytest
 
 from omega.core.errors import Failure, KindOfFailure
-from omega.core.polling import NotYet, TimedOut, seeing, until, until_clear
+from omega.core.polling import NotYet, TimedOut, until, until_clear, with_status
 from rpiomega.remote import agent
 
 
@@ -74,7 +74,12 @@ def test_a_false_result_an_unfinished_look_and_a_passing_error_are_looked_at_aga
 def test_the_error_says_what_was_awaited_how_long_and_what_was_seen_last(wait):
     with pytest.raises(TimedOut, match=r"^waited 3 s for a leader; last seen: half$") as late:
         wait(looks(Busy("busy", "later"), NotYet("half")), 3, "a leader")
-    assert (late.value.what, late.value.timeout, late.value.seen, late.value.error) == ("a leader", 3, "half", None)
+    assert (late.value.description, late.value.timeout, late.value.seen, late.value.error) == (
+        "a leader",
+        3,
+        "half",
+        None,
+    )
 
 
 def test_the_error_has_the_last_error_without_its_hint(wait):
@@ -85,9 +90,9 @@ def test_the_error_has_the_last_error_without_its_hint(wait):
 
 
 def test_a_probe_says_what_it_saw(wait):
-    assert wait(seeing(looks(("", "half"), ("all", ""))), 3) == "all"
+    assert wait(with_status(looks(("", "half"), ("all", ""))), 3) == "all"
     with pytest.raises(TimedOut, match="last seen: half$"):
-        wait(seeing(looks(([], "half"))), 3)
+        wait(with_status(looks(([], "half"))), 3)
 
 
 @pytest.mark.parametrize(("timeout", "shown"), [(1800, "1800"), (0.3, "0.3"), (0.999988, "1"), (-2.5, "0")])
@@ -110,9 +115,9 @@ def test_an_error_that_does_not_pass_is_raised_at_once(wait, clock):
 
 @pytest.mark.parametrize("passing", [OSError, (ValueError, OSError), lambda error: "reset" in str(error)])
 def test_which_errors_pass_is_chosen(wait, passing):
-    assert wait(looks(ConnectionResetError("reset"), 1), 10, passing=passing) == 1
+    assert wait(looks(ConnectionResetError("reset"), 1), 10, retry_on=passing) == 1
     with pytest.raises(Busy):
-        wait(looks(Busy("busy", "busy")), 10, passing=passing)
+        wait(looks(Busy("busy", "busy")), 10, retry_on=passing)
 
 
 def test_the_last_look_is_made_when_the_timeout_has_passed_and_none_later(wait, clock):

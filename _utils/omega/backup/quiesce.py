@@ -165,7 +165,7 @@ def _pause(client: DockerClient, item: Container) -> str:
     A busy container may refuse at first: with cgroup v1 runc gives up after some tries (opencontainers/runc,
     cgroups/fs/freezer.go: "unable to freeze"), and has then thawed it. One that "is restarting" may run a moment later.
     """
-    return str(until(lambda: _pause_once(client, item), FREEZE_TIMEOUT, passing=_busy, pause=0.2, failure=_last))
+    return str(until(lambda: _pause_once(client, item), FREEZE_TIMEOUT, retry_on=_busy, pause=0.2, failure=_last))
 
 
 def _busy(error: BaseException) -> bool:

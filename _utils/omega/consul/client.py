@@ -556,7 +556,7 @@ class Client:
         def failure(late: TimedOut) -> ConsulError:
             return ConsulError(cast(ConsulError, late.error).kind, f"{late.error} (waited {timeout:g} s)")
 
-        until(ready, timeout, passing=unsettled, failure=failure)
+        until(ready, timeout, retry_on=unsettled, failure=failure)
 
 
 def _operation(op: dict[str, Any]) -> dict[str, Any]:

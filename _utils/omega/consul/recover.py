@@ -85,4 +85,4 @@ def write(data_dir: str, address: str) -> str:
 def wait_leader(client: Client, node: str, timeout: float) -> None:
     """Wait until Consul has a leader again; ConsulError("timeout") with the last thing seen."""
     late = ConsulError("timeout", f"{node} has no leader {timeout:g} s after its recovery")
-    until(client.leader, timeout, passing=ConsulError, pause=1, failure=late)
+    until(client.leader, timeout, retry_on=ConsulError, pause=1, failure=late)

@@ -71,7 +71,7 @@ def _turn(client: Client, node: str, timeout: float) -> Iterator[None]:
         def held() -> lock.Lock:
             return stack.enter_context(lock.hold(client, RESTART_LOCK, node, ttl=TTL, wait=timeout, checks=[]))
 
-        until(held, timeout, passing=denied, failure=lambda late: late.error)
+        until(held, timeout, retry_on=denied, failure=lambda late: late.error)
         yield
 
 
@@ -87,7 +87,7 @@ def _look(client: Client, timeout: float) -> tuple[list[Server], str]:
         return (consul_servers.read(client), "") if consul_servers.is_server(client) else ([], "")
 
     try:
-        return until(looked, timeout, passing=passing, failure=lambda late: late.error)
+        return until(looked, timeout, retry_on=passing, failure=lambda late: late.error)
     except ConsulError as error:
         # "denied": a token that the master has still not registered is a mistake.
         # "timeout": a slow agent does not prove that there is no quorum, and all may be slow at the same moment.
@@ -129,4 +129,4 @@ def _returned(client: Client, node: str, index: int, timeout: float, ails: Calla
         return ConsulError("timeout", cause, hint)
 
     # A server that has just started has no token until it has read its log (measured on 1.8.7).
-    until(returned, timeout, passing=unsettled, failure=failure)
+    until(returned, timeout, retry_on=unsettled, failure=failure)

@@ -123,7 +123,7 @@ def refusal(client: Client, site: dict[str, Any], node: str, flag: object, patie
         return (None,)
 
     try:
-        return until(decided, patience, passing=unsettled)[0]
+        return until(decided, patience, retry_on=unsettled)[0]
     except TimedOut as late:
         return _unknown(site, node, late.error) if isinstance(late.error, ConsulError) else late.seen
 

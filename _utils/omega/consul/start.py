@@ -116,7 +116,7 @@ def _asked(name: str, address: str, port: int, context: ssl.SSLContext, timeout:
     late = ConsulError("timeout", f"no Consul cluster is started here: {cause}", hint)
     try:
         # In a tuple, because `until` would take an empty list for no answer.
-        return until(lambda: (_peers(address, port, context),), timeout, passing=_undecided, failure=late)[0]
+        return until(lambda: (_peers(address, port, context),), timeout, retry_on=_undecided, failure=late)[0]
     except (ConnectionRefusedError, _Silent):
         return []
     except _Foreign as error:

@@ -1,7 +1,7 @@
 """
-The one way to wait for a condition: look, pause, look again; after a timeout, an error that says what was seen last.
+Poll for a condition with a timeout. The timeout error reports the last status that was seen.
 
-Standard library only: the board's steps use it too.
+Standard library only: the steps that run on a blank board use this module too.
 """
 
 from __future__ import annotations
@@ -16,113 +16,116 @@ PAUSE = 0.5
 
 
 class NotYet(Exception):
-    """Raised by a look: not finished; the text says what was seen instead."""
+    """Raised by a probe whose condition is not met yet. The message is the current status."""
 
 
 class TimedOut(Failure):
     """
-    The timeout has passed. `what` was awaited for `timeout` seconds, `seen` last; `error` if the last look raised it.
+    A condition was not met within its timeout.
+
+    :param description: the condition, such as ``a leader``
+    :param timeout: seconds
+    :param seen: the status that the last probe reported
+    :param error: the exception that the last probe raised, if any
     """
 
     def __init__(
-        self, what: str, timeout: float, seen: str = "", error: BaseException | None = None, hint: str = ""
+        self, description: str, timeout: float, seen: str = "", error: BaseException | None = None, hint: str = ""
     ) -> None:
-        super().__init__(f"waited {max(round(timeout, 1), 0):g} s for {what}; last seen: {seen or 'nothing'}", hint)
-        self.what, self.timeout, self.seen, self.error = what, timeout, seen, error
+        seconds = max(round(timeout, 1), 0)
+        super().__init__(f"waited {seconds:g} s for {description}; last seen: {seen or 'nothing'}", hint)
+        self.description, self.timeout, self.seen, self.error = description, timeout, seen, error
 
 
 def transient(error: BaseException) -> bool:
-    """Return the attribute `transient` of an error (omega.core.errors.Failure), False if it has none."""
+    """Return whether an error is marked as transient (see `omega.core.errors.Failure`)."""
     return getattr(error, "transient", False)
 
 
 def until(
-    look: Callable[[], Any],
+    probe: Callable[[], Any],
     timeout: float,
-    what: str = "its end",
-    passing: Any = transient,
+    description: str = "completion",
+    retry_on: Any = transient,
     pause: float = PAUSE,
     failure: Failure | Callable[[TimedOut], BaseException | None] | None = None,
     clock: Callable[[], float] | None = None,
     sleep: Callable[[float], object] | None = None,
 ) -> Any:
     """
-    Call `look` until it returns something true; return that.
+    Call `probe` until it returns a true value, and return that value.
 
-    It is called at least once. No call begins after the timeout; if the calls are quick, the last is made at its end.
+    The probe runs at least once, and a last time when the timeout expires.
 
-    :param look: takes nothing; returns a true value when finished, else a false one, or raises NotYet with what it saw
+    :param probe: returns a true value when done; otherwise returns a false value or raises NotYet with the status
     :param timeout: seconds
-    :param what: what is awaited, for the error: ``a leader``
-    :param passing: the errors of `look` after which it is called again: a class, a tuple of classes, or a function that
-        takes the error and returns a bool; other errors are raised at once
-    :param pause: seconds between two looks
-    :param failure: the error to raise instead of TimedOut: a Failure, to whose cause is added what was seen last, or a
-        function that takes the TimedOut and returns the error
-    :param clock: returns seconds, instead of time.monotonic
-    :param sleep: pauses, instead of time.sleep; one that raises ends the waiting
-    :raises TimedOut: `look` was not finished within `timeout`
+    :param description: the condition, for the error message: ``a leader``
+    :param retry_on: the errors of `probe` to retry: a class, a tuple of classes, or a predicate. Others propagate
+    :param pause: seconds between two probes
+    :param failure: raised instead of TimedOut: a Failure, to whose cause the last status is appended, or a function
+        that converts the TimedOut
+    :param clock: replaces time.monotonic
+    :param sleep: replaces time.sleep; may raise to cancel the wait
+    :raises TimedOut: the condition was not met within `timeout`
     """
     clock, sleep = clock or time.monotonic, sleep or time.sleep
-    end = clock() + timeout
+    deadline = clock() + timeout
     while True:
         seen: str = ""
         error: Exception | None = None
         try:
-            result = look()
+            result = probe()
             if result:
                 return result
         except NotYet as not_yet:
             seen = str(not_yet)
         except Exception as raised:
-            if not (isinstance(raised, passing) if isinstance(passing, (type, tuple)) else passing(raised)):
+            if not (isinstance(raised, retry_on) if isinstance(retry_on, (type, tuple)) else retry_on(raised)):
                 raise
-            said = line(raised.cause, subject=raised.subject) if isinstance(raised, Failure) else str(raised)
-            seen, error = said or type(raised).__name__, raised
-        left = end - clock()
-        if left <= 0:
-            late = TimedOut(what, timeout, seen, error)
+            message = line(raised.cause, subject=raised.subject) if isinstance(raised, Failure) else str(raised)
+            seen, error = message or type(raised).__name__, raised
+        remaining = deadline - clock()
+        if remaining <= 0:
+            timed_out = TimedOut(description, timeout, seen, error)
             if isinstance(failure, Failure):
-                failure.cause += f": {seen}" * bool(seen)
+                if seen:
+                    failure.cause += f": {seen}"
                 raise failure
-            raise (failure(late) if failure else None) or late
-        sleep(min(pause, left))
+            raise (failure(timed_out) if failure else None) or timed_out
+        sleep(min(pause, remaining))
 
 
-def seeing(probe: Callable[[], tuple[Any, Any]]) -> Callable[[], Any]:
-    """Return a look for `until`.
+def with_status(check: Callable[[], tuple[Any, Any]]) -> Callable[[], Any]:
+    """Adapt a function that returns ``(result, status)`` to a probe for `until`. A false result means "not yet"."""
 
-    :param probe: takes nothing; returns (result, what it saw); the result is false until it is finished
-    """
-
-    def look() -> Any:
-        result, seen = probe()
+    def probe() -> Any:
+        result, status = check()
         if not result:
-            raise NotYet(seen)
+            raise NotYet(status)
         return result
 
-    return look
+    return probe
 
 
 def until_clear(
-    look: Callable[[], Any], timeout: float, passing: Any = transient, pause: float = PAUSE, **options: Any
+    probe: Callable[[], Any], timeout: float, retry_on: Any = transient, pause: float = PAUSE, **options: Any
 ) -> Any:
     """
-    Call `look` until it returns something false; return that, or after `timeout` seconds the problem that is left.
+    Call `probe` until it reports no problem. Unlike `until`, return the remaining problem when the timeout expires.
 
-    :param look: takes nothing; returns the problem: its text, or the things that are not right
-    :param options: these and the other arguments are those of `until`
-    :return: what `look` returned last, or the text of the error that it raised last, its hint included
+    :param probe: returns the problem (a message or a collection), or a false value if there is none
+    :param options: passed to `until`, like the other arguments
+    :return: the last result of `probe`, or the full message of the error that it raised last
     """
     problem = None
 
     def cleared() -> bool:
         nonlocal problem
-        problem = look()
+        problem = probe()
         return not problem
 
     try:
-        until(cleared, timeout, passing=passing, pause=pause, **options)
-    except TimedOut as late:
-        return str(late.error) if late.error else problem
+        until(cleared, timeout, retry_on=retry_on, pause=pause, **options)
+    except TimedOut as timed_out:
+        return str(timed_out.error) if timed_out.error else problem
     return problem

@@ -151,7 +151,7 @@ def backups_kept(name: str, secrets: str = SECRETS) -> str:
 
 def _until_no_peer(client: Client, name: str, timeout: float = 30.0) -> None:
     # The leader drops a server that has left from Raft (agent/consul/leader.go: removeConsulServer).
-    if until_clear(lambda: servers.find(servers.read(client), name), timeout, passing=()):
+    if until_clear(lambda: servers.find(servers.read(client), name), timeout, retry_on=()):
         raise ConsulError("timeout", f"{name} is still one of Consul's Raft peers after {timeout:g} s; run again")
 
 

@@ -201,5 +201,5 @@ def _folder(path: pathlib.Path) -> None:
 
 
 def _held(late: TimedOut) -> TimeoutError:
-    cause = f"another process has held {late.what} for {late.timeout:g} s"
+    cause = f"another process has held {late.description} for {late.timeout:g} s"
     return TimeoutError(f"{cause}: find it with `lslocks`, end it, then run again")

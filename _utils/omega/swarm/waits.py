@@ -45,7 +45,7 @@ def retried(act: Callable[[], T], engine: Engine, test: bool = False) -> T:
         return error.transient and error.kind != "conflict"  # on a conflict omega.swarm.api has tried again already
 
     # In a tuple, which is always true: `until` would take a false result for "not finished".
-    return until(closing(lambda: (act(),), engine), PATIENCE, passing=passing, failure=lambda late: late.error)[0]
+    return until(closing(lambda: (act(),), engine), PATIENCE, retry_on=passing, failure=lambda late: late.error)[0]
 
 
 def wait(look: Callable[[], str | None], timeout: float, engine: Engine) -> str:
@@ -75,7 +75,7 @@ def until_led(engine: Engine, timeout: float, what: str, error: Callable[[str], 
     def failure(late: TimedOut) -> Exception:
         return error(f"after {what}: {late.seen} ({late.timeout:g} s have passed)")
 
-    return until(led, timeout, passing=(), failure=failure)
+    return until(led, timeout, retry_on=(), failure=failure)
 
 
 def closing(look: Callable[[], T], engine: Engine) -> Callable[[], T]:

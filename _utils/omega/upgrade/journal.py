@@ -54,7 +54,7 @@ class Journal:
         # An agent that has just been replaced has no token until it has read its log.
         late = ConsulError("timeout", f"{RUN} cannot be written", "see `docker logs rpiomega-consul` on the master")
         self._index = until(
-            lambda: self._lock.write(RUN, value, self._index), BACK_TIMEOUT, passing=unsettled, failure=late
+            lambda: self._lock.write(RUN, value, self._index), BACK_TIMEOUT, retry_on=unsettled, failure=late
         )
 
     def node(self, name: str, **changes: Any) -> None:

@@ -92,7 +92,7 @@ class Minions:
                 raise
 
         late = MinionError("the Salt master takes no job", "see `journalctl -u salt-master`, then run this again")
-        return until(published, RESTART, passing=AWAY, pause=2, failure=lambda _: late)[0]
+        return until(published, RESTART, retry_on=AWAY, pause=2, failure=lambda _: late)[0]
 
     def _at_work(self, names: list[str], jid: str) -> list[str]:
         """Return the nodes that still work on a job, none while the master restarts."""

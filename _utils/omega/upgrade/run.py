@@ -274,7 +274,7 @@ class Upgrade:
 
     def _open(self, journal: Journal, name: str, boot: str, restarts: bool) -> None:
         """Wait until the cluster can do without a node, and note that its turn has begun, and what answers there."""
-        problems = until_clear(lambda: self._hindrances(name), GATE_TIMEOUT, passing=_passing, pause=2)
+        problems = until_clear(lambda: self._hindrances(name), GATE_TIMEOUT, retry_on=_passing, pause=2)
         if problems:
             cause, hint = problems[0] if isinstance(problems, list) else (problems, AGAIN)
             raise UpgradeError(f"{name} was not upgraded: {cause}", hint)
@@ -282,7 +282,9 @@ class Upgrade:
         ports = begun.get("ports")  # an interrupted run knows what answered before it changed the node
         if ports is None and restarts:
             late = UpgradeError(f"{name} was not upgraded: its published ports cannot be tried", AGAIN)
-            ports = until(lambda: self._ports(name), GATE_TIMEOUT, passing=_passing, pause=2, failure=late)["answering"]
+            ports = until(lambda: self._ports(name), GATE_TIMEOUT, retry_on=_passing, pause=2, failure=late)[
+                "answering"
+            ]
         journal.node(name, boot=boot, ports=ports)
 
     def _ports(self, name: str) -> dict[str, dict[str, str]]:
@@ -302,7 +304,7 @@ class Upgrade:
             found = self._ports(name)["silent"]
             return [f"port {port} of service {one}" for port, one in found.items() if before.get(port) == one]
 
-        problem = until_clear(silent, PORTS_TIMEOUT, passing=_passing, pause=2)
+        problem = until_clear(silent, PORTS_TIMEOUT, retry_on=_passing, pause=2)
         if isinstance(problem, str):
             raise UpgradeError(f"the published ports of {name} cannot be tried: {problem}", AGAIN)
         if problem:
@@ -321,7 +323,7 @@ class Upgrade:
             missing = {name: overlay.missing(tasks, one) for name, one in known.items()}
             return [(name, services) for name, services in missing.items() if services]
 
-        problem = until_clear(lost, PORTS_TIMEOUT, passing=_passing, pause=2)
+        problem = until_clear(lost, PORTS_TIMEOUT, retry_on=_passing, pause=2)
         if isinstance(problem, str):
             raise UpgradeError(f"the overlay networks cannot be looked at: {problem}", AGAIN)
         if problem:
@@ -400,7 +402,7 @@ class Upgrade:
             well = all(node["ready"] and (node["reachable"] or not node["manager"]) for node in seen)
             return "" if well else "the other managers do not reach it"
 
-        problem = until_clear(unhealthy, SOUND_TIMEOUT, passing=_passing, pause=1)
+        problem = until_clear(unhealthy, SOUND_TIMEOUT, retry_on=_passing, pause=1)
         if problem:
             cause = f"{name} is not sound {SOUND_TIMEOUT} s after its upgrade: {problem}"
             cause += "; the remaining nodes were not upgraded"
@@ -420,7 +422,7 @@ class Upgrade:
                     fewer.append(f"{service} runs {running} of {min(before, wanted)} tasks")
             return "; ".join(fewer)
 
-        problem = until_clear(missing, SERVICES_TIMEOUT, passing=_passing, pause=1)
+        problem = until_clear(missing, SERVICES_TIMEOUT, retry_on=_passing, pause=1)
         if problem:
             hint = f"`docker service ps` on a manager says why; then {AGAIN}"
             raise UpgradeError(f"after the upgrade of {name} {problem}; the remaining nodes were not upgraded", hint)

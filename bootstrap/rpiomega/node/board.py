@@ -12,7 +12,7 @@ from collections.abc import Callable
 from typing import Any
 
 from omega.core import dropin
-from omega.core.polling import TimedOut, seeing, until
+from omega.core.polling import TimedOut, until, with_status
 from rpiomega.node import files
 from rpiomega.node.shell import Shell
 from rpiomega.node.step import Cancelled, StepError
@@ -93,7 +93,7 @@ class Board:
 
         self.log(f"waiting for {what}, at most {timeout:.0f} s")
         try:
-            return until(seeing(probe), timeout, what, pause=pause, sleep=rest)
+            return until(with_status(probe), timeout, what, pause=pause, sleep=rest)
         except TimedOut as late:
             raise StepError(late.cause, hint) from None
 

@@ -63,7 +63,7 @@ def wait_back(remote: Remote, before: bytes, timeout: float) -> None:
     late = NodeError(
         f"not back {timeout:.0f} s after its reboot", "look at its screen, or switch it off and on", "reboot"
     )
-    until(back, timeout, passing=SshError, pause=PAUSE, failure=late, sleep=rest)
+    until(back, timeout, retry_on=SshError, pause=PAUSE, failure=late, sleep=rest)
 
 
 def identity(remote: Remote) -> bytes:

@@ -104,7 +104,7 @@ def _undone(
             raise
 
     try:
-        outcome = until(went, deadline - time.monotonic(), passing=NodeError, pause=1.0, sleep=old.pool.rest)
+        outcome = until(went, deadline - time.monotonic(), retry_on=NodeError, pause=1.0, sleep=old.pool.rest)
     except Stopped:
         return error
     except TimedOut as late:

@@ -87,7 +87,7 @@ def _join_through(run: Run, address: str, token: str) -> str:
     if _REFUSED.search(last):
         run.refused_token = token
         last = f"{address} refuses the worker token in Consul, it has been changed since ({last})"
-    until_clear(lambda: run.engine.local().state == "pending", 4 * CONTEND, passing=())
+    until_clear(lambda: run.engine.local().state == "pending", 4 * CONTEND, retry_on=())
     local = run.engine.local()
     if local.state in ("pending", "error") and local.unaccepted:
         run.engine.leave()

@@ -115,4 +115,4 @@ def step_down(run: Run, facts: Facts) -> None:
         cause = f"demoted, but still a manager after {late.timeout:g} s: the others have to be a quorum without it"
         return Failed(cause, "bring them back and run again", facts.node)
 
-    until(lambda: not run.engine.local().control, run.timeouts.promote, passing=(), failure=failure)
+    until(lambda: not run.engine.local().control, run.timeouts.promote, retry_on=(), failure=failure)

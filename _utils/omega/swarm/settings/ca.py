@@ -38,7 +38,7 @@ def down(engine: Engine, timeout: float = SETTLE) -> list[str]:
     def unknown() -> list[Node]:
         return [node for node in engine.nodes() if node.state == "unknown" and not node.ready]
 
-    until_clear(unknown, timeout, passing=())
+    until_clear(unknown, timeout, retry_on=())
     return sorted(node.hostname or node.id for node in engine.nodes() if not node.ready)
 
 
