@@ -73,15 +73,6 @@ site:
     drill:
       every: weekly
     ping: ''
-    prices:
-      date: '2026-09-12'
-      storage: '6.95'
-      storage_free: 10
-      download: '0.01'
-      download_free: 3
-      class_b: '0'
-      class_c: '0'
-      calls_free: 2500
     restic:
       source: auto
       version: 0.19.1

@@ -43,7 +43,7 @@ before = int(open("/proc/self/io").read().split("write_bytes: ")[1].split()[0])
 report = run.run(places, own, restic.Repository(**given["repository"]), synchronised=lambda: None)
 written = int(open("/proc/self/io").read().split("write_bytes: ")[1].split()[0]) - before
 memory = int(re.search(r"VmHWM:\\s+(\\d+)", open("/proc/self/status").read())[1])
-print(json.dumps({**report, "written": report["written"] + written, "python": memory}))
+print(json.dumps({**report, "written": written, "python": memory}))
 """
 
 
@@ -153,7 +153,7 @@ class _Peak:
 
 def _run(node: backup_bucket.Saved) -> dict:
     places = [node.places.settings, node.places.state, node.places.run]
-    repository = {key: value for key, value in vars(node.repository).items() if key != "meter"}
+    repository = vars(node.repository)
     given = json.dumps({"places": places, "settings": vars(node.settings), "repository": repository})
     environment = {**os.environ, "PYTHONPATH": str(ROOT / "_utils")}
     done = subprocess.run([sys.executable, "-c", RUN], input=given, capture_output=True, text=True, env=environment)

@@ -4,7 +4,6 @@
 RPIOMEGA_STACKS: "stack-release ..." or "all".
 """
 
-import ipaddress
 import os
 import subprocess
 import sys
@@ -50,10 +49,11 @@ class Board:
         self.site.write_text(yaml.safe_dump(content))
 
     def start(self, *arguments, **network):
-        """Start `rpiomega address` with a site file that has the given values in section network."""
+        """Start set_address.py with a site file that has the given values in section network."""
         self.write_site(**network)
-        line = [sys.executable, "-m", "rpiomega", "address", "--site", str(self.site), "--wait", "20"]
-        line += ["--log-dir", str(self.lab.folder / "logs"), *arguments]
+        log = self.lab.folder / "address.log"
+        line = [sys.executable, str(Path(__file__).with_name("set_address.py")), str(self.site), NODE, str(log)]
+        line += arguments
         return subprocess.Popen(line, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True)
 
     def run(self, *arguments, **network):
@@ -138,12 +138,6 @@ def test_another_prefix_than_the_network_has_is_refused(board, untouched):
     code, output = board.run(prefix=25)
     assert code == 1
     assert "DHCP server says /24, the site file says /25" in output
-
-
-def test_a_gateway_outside_the_network_never_reaches_a_board(board, untouched):
-    code, output = board.run(gateway=str(ipaddress.ip_address(board.lab.address(1)) + 256))
-    assert code == 2
-    assert "rpiomega.network.gateway" in output
 
 
 def test_an_unreachable_address_is_taken_back_within_the_timeout(board, untouched):
@@ -330,5 +324,5 @@ def test_no_key_of_the_wifi_is_ever_shown(board):
     secret.chmod(0o600)
     code, output = board.run("--dry-run", wifi={"ssid": "home", "country": "GB", "secret_file": str(secret)})
     assert code == 0, output
-    logs = (board.lab.folder / "logs" / f"{NODE}.log").read_text()
+    logs = (board.lab.folder / "address.log").read_text()
     assert "correct horse" not in output + logs and "psk" not in output + logs

@@ -47,6 +47,8 @@ class Repo:
     def save(self, *paths, group="files", mode="hot", time=None):
         """Save paths as a run does; return the snapshot's row."""
         tags = f"rpiomega,group={group},run=1,mode={mode}"
+        if group.startswith("volume:"):
+            tags += f",volume={group.removeprefix('volume:')}"
         options = ["--time", time] if time else []
         done = restic.run(
             self.repository, ["backup", "--host", "pi1", "--tag", tags, *options, *map(os.fsdecode, paths)]

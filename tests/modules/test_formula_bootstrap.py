@@ -138,7 +138,7 @@ def test_a_bootstrap_may_bring_a_history_that_was_rewritten_on_the_workstation(b
     assert follow()["changes"] == {}
 
 
-def test_the_plain_checkout_of_an_earlier_version_is_kept_beside_the_link(bootstrap, follow, person, srv):
+def test_a_checkout_cloned_by_hand_is_kept_beside_the_link(bootstrap, follow, person, srv):
     tree, before = srv / "formula", person.git("rev-parse", "HEAD")
     subprocess.run(["git", "clone", "-q", "--branch", "main", person.url, str(tree)], check=True)
     person.commit({"salt/brought.txt": "1"})

@@ -66,23 +66,6 @@ def test_a_pinned_version_replaces_another_once_it_is_there(install, tmp_path):
     assert {entry.name for entry in (tmp_path / "venv").iterdir()} == {"b", "current"}
 
 
-def test_an_environment_of_the_former_layout_works_until_the_new_one_takes_its_place(install, tmp_path):
-    """The folder itself was the environment."""
-    venv = tmp_path / "venv"
-    for command in (["/usr/bin/python3", "-m", "venv", venv], [venv / "bin/pip", "install", "-q", "greet==1.0"]):
-        subprocess.run(command, check=True)
-    python = str((venv / "bin/python").resolve())
-    (venv / "rpiomega.json").write_text(json.dumps({"python": python, "version": "1.0"}))
-    (tmp_path / "greet").symlink_to(venv / "bin/greet")
-    assert install(python="/no/python")["result"] is False
-    assert greeting(tmp_path) == "greet 1.0"
-    predicted = install("greet==1.0", test=True)
-    assert install("greet==1.0")["changes"] == predicted["changes"]
-    assert greeting(tmp_path) == "greet 1.0"
-    assert {entry.name for entry in venv.iterdir()} == {"a", "current"}
-    assert install("greet==1.0")["changes"] == {}
-
-
 def test_test_mode_predicts_and_writes_nothing(install, tmp_path):
     assert install(test=True)["result"] is None
     assert not (tmp_path / "venv").exists()

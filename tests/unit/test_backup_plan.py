@@ -521,8 +521,7 @@ def test_a_group_has_the_name_of_a_volume_that_has_one():
     [
         (100, {}, False),
         (400, {}, True),
-        (400, {"paths": ["/docker/volumes/mongo_data/_data", f"/docker/volumes/{'4' * 64}/_data"]}, False),
-        (400, {"paths": ["/var/lib/rpiomega/backup/dumps/x/dump"]}, False),
+        (400, {"tags": ["rpiomega", f"group=volume:{'4' * 64}", f"volume={'4' * 64}", "volume=mongo_data"]}, False),
     ],
 )
 def test_groups_of_anonymous_volumes_end(days, more, forgotten):
@@ -533,7 +532,7 @@ def test_groups_of_anonymous_volumes_end(days, more, forgotten):
         {
             "id": name,
             "time": when,
-            "tags": ["rpiomega", f"group=volume:{volume}"],
+            "tags": ["rpiomega", f"group=volume:{volume}", f"volume={volume}"],
             "paths": [f"/docker/volumes/{volume}/_data"],
             **(more if name == "a" else {}),
         }
@@ -560,7 +559,6 @@ def test_the_upkeep_begins_with_whom_the_last_one_did_not_reach(tmp_path, monkey
 
     monkeypatch.setattr(retention.repositories, "settings", lambda folder: {"keep": {}})
     monkeypatch.setattr(retention.repositories, "known", lambda folder, program: nodes)
-    monkeypatch.setattr(retention.stored, "own", lambda known, repository: {})
     monkeypatch.setattr(retention, "forget", forget)
     record, limit = tmp_path / "forget.json", next(left)
     with pytest.raises(KeyboardInterrupt):
@@ -616,8 +614,7 @@ def test_a_home_on_another_disk_is_compared_where_its_link_led(tmp_path):
     ("tags", "has"),
     [
         (["group=volume:db_conf", "volume=db_conf", "volume=db_data"], True),
-        (["group=volume:db_conf"], False),
-        (["group=volume:db_data"], True),
+        (["group=volume:db_conf", "volume=db_conf"], False),
     ],
 )
 def test_a_dump_is_found_by_each_of_its_volumes(tags, has):

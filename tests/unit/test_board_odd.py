@@ -1,8 +1,6 @@
 """What steps make of odd names, of files that the card lost, and of nodes that have said nothing yet."""
 
-import hashlib
 import os
-import types
 
 import pytest
 import yaml
@@ -10,7 +8,6 @@ import yaml
 from rpiomega.node import api, salt_pip, saltkeys, service
 from rpiomega.node.board import Board
 from rpiomega.node.job_steps import Salt, ServedFile
-from rpiomega.node.steps import formula
 from rpiomega.node.steps.cluster import ClusterStatus, _node
 from rpiomega.node.steps.inventory import SUMS, known_sums, missing_files
 from rpiomega.node.steps.minion import Minion
@@ -101,20 +98,6 @@ def test_another_salt_is_predicted_with_the_one_that_is_there(board, tmp_path):
     assert salt_pip.Pip(board, Salt("pip", "3008", key="salt3008-py3.13")).check().lines[0] == "salt 3007.1 -> 3008"
     newer_python = salt_pip.Pip(board, Salt("pip", "3007", key="salt3007-py3.14")).check().lines
     assert newer_python[0].startswith("install Salt 3007 with")
-
-
-def test_a_file_of_the_owners_stays_where_the_archives_were_once(board, tmp_path, monkeypatch):
-    """A reset keeps that folder and forgets the sums."""
-    for name in ("FILES", "FORMER"):
-        monkeypatch.setattr(formula, name, str(tmp_path / name))
-    monkeypatch.setattr(formula, "SUMS", str(tmp_path / "sums"))
-    (tmp_path / "FORMER").mkdir()
-    (tmp_path / "FORMER/consul.tar").write_text("somebody's")
-    (tmp_path / "incoming").write_bytes(b"new")
-    item = ServedFile("consul.tar", hashlib.sha256(b"new").hexdigest(), 3, str(tmp_path / "incoming"))
-    formula.Formula._place(types.SimpleNamespace(board=board), item)
-    assert (tmp_path / "FILES/consul.tar").read_bytes() == b"new"
-    assert (tmp_path / "FORMER/consul.tar").exists()
 
 
 def test_archives_whose_sums_the_card_lost_are_brought_again(board, tmp_path):

@@ -6,9 +6,7 @@ from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
-from click.testing import CliRunner
 
-from rpiomega.commands import cli
 from rpiomega.errors import NodeError, Stopped
 from rpiomega.health.doctor.finding import Finding
 from rpiomega.health.doctor.fix import Fixer
@@ -116,13 +114,6 @@ def test_a_user_who_stops_while_the_master_is_asked_sees_no_traceback(monkeypatc
     run = Bootstrap(load(SITE), SITE, SimpleNamespace(cancel=lambda: None), CACHE, Options())
     run._ask_master()
     assert isinstance(run.master_finger.exception(), Stopped)
-
-
-def test_what_a_board_was_is_written_down_before_its_address_is_set(sent, monkeypatch, tmp_path):
-    monkeypatch.setattr(reach, "connected", lambda *_: Remote())
-    site = load(SITE)
-    done = CliRunner().invoke(cli.main, ["address", site.master.name, "--site", str(SITE), "--log-dir", str(tmp_path)])
-    assert (done.exit_code, [step.step for step in sent.steps]) == (0, ["before", "network", "hostname"]), done.output
 
 
 def test_what_a_board_was_is_written_down_before_the_doctor_changes_it(sent, monkeypatch):

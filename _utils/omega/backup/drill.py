@@ -65,7 +65,7 @@ class Drill:
         """
         with alone(self.places, self.wait):
             self._clear()
-            self.repository = stored.metered(self.repository, self.places)
+            self.repository = stored.with_key_hint(self.repository, self.places)
             began = time.time()
             rows: list[dict[str, Any]] = []
             self._check("snapshots", lambda notes: rows.extend(self._rows(notes)))
@@ -79,7 +79,6 @@ class Drill:
             ended = int(time.time())
             shown = [{key: one[key] for key in ("name", "ok", "cause", "hint", "seconds")} for one in self.checks]
             report = {"started": int(began), "ended": ended, "ok": not failed, "cause": cause, "checks": shown}
-            report.update(stored.asked(self.repository, self.places))
             self._evidence({**report, "checks": self.checks, "repository": self.repository.url})
             state.update(self.places.report, drill=report, **({} if failed else {"proven": ended}))
             return report

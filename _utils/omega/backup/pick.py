@@ -80,11 +80,8 @@ def tag_value(text: str) -> str:
 
 
 def has_volume(row: dict[str, Any], name: str) -> bool:
-    """Return whether a snapshot has a volume: by its tags, or by group and paths if it was made before 0.2."""
-    members = [each.partition("=")[2] for each in row.get("tags") or () if each.startswith("volume=")]
-    if members:
-        return tag_value(name) in members
-    return group_of(row) == f"volume:{name}" or volume_path(row, name) is not None
+    """Return whether a snapshot contains a volume, according to its tags."""
+    return f"volume={tag_value(name)}" in (row.get("tags") or ())
 
 
 def covers(row: dict[str, Any], path: str) -> bool:

@@ -13,10 +13,9 @@ import threading
 import time
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import ExitStack
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from typing import IO, Any
 
-from omega.backup.meter import Meter, of_process
 from omega.backup.restic_errors import Patience, ResticError, judge, late, lock_refused
 from omega.core.restic_release import OLDEST
 
@@ -38,7 +37,7 @@ _GRACE = 20  # seconds that restic has for the removal of its lock
 class Repository:
     """Where a repository is, and the files that have its secrets.
 
-    `key`: ID of the key that the password opens, which restic then tries first; `meter`: notes what is run.
+    `key`: ID of the key that the password opens, which restic then tries first.
     """
 
     url: str
@@ -48,7 +47,6 @@ class Repository:
     cache: str = "/var/cache/rpiomega/restic"
     program: str = "restic"
     key: str = ""
-    meter: Meter | None = field(default=None, compare=False)
 
 
 def escaped(path: str) -> str:
@@ -137,7 +135,7 @@ def _run(
             )
         except OSError as error:
             raise _not_started(repository.program, error) from None
-        return _follow(process, on_event, seconds, repository.meter, arguments, lock_optional)
+        return _follow(process, on_event, seconds, lock_optional)
 
 
 def version(program: str = "restic") -> tuple[int, int, int]:
@@ -230,8 +228,6 @@ def _follow(
     process: subprocess.Popen[str],
     on_event: Callable[[dict[str, Any]], Any] | None,
     seconds: float | None,
-    meter: Meter | None = None,
-    arguments: Sequence[str] = (),
     lock_optional: bool = False,
 ) -> list[dict[str, Any]]:
     """Read both streams until the process ends; return its events or raise its failure."""
@@ -248,8 +244,6 @@ def _follow(
         timer.start()
     try:
         _read_events(process.stdout, events, on_event)
-        if meter:
-            meter.add(arguments, events, of_process(process.pid))
         code = process.wait()
     except BaseException:
         _end(process)

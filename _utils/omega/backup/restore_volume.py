@@ -468,7 +468,7 @@ def _volume(item: dict[str, Any]) -> Volume:
         low.get("options") or {},
         low.get("labels") or {},
         low.get("path") or "",
-        low.get("data") or "",  # where it is in a snapshot; manifests of before 0.2 have its device alone
+        low.get("data") or "",  # its path in a snapshot
         low.get("disk") or "",
     )
 

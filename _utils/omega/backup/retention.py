@@ -11,13 +11,10 @@ import datetime
 import json
 import os
 import time
-from collections import Counter
 from collections.abc import Mapping, Sequence
-from dataclasses import replace
 from typing import Any
 
-from omega.backup import pick, repositories, restic, state, stored
-from omega.backup.meter import Meter
+from omega.backup import pick, repositories, restic
 from omega.backup.pick import TAG
 from omega.backup.restic import Repository
 from omega.backup.restic_errors import ResticError
@@ -109,10 +106,8 @@ def ended(snapshots: Sequence[Mapping[str, Any]], keep: Mapping[str, int], now: 
 
 
 def _nameless(snapshot: Mapping[str, Any]) -> bool:
-    """Return whether a snapshot has anonymous volumes alone. Before 0.2 one could name the group of a named one."""
-    tags = [str(tag).partition("=")[2] for tag in snapshot.get("tags") or () if str(tag).startswith("volume=")]
-    paths = [str(path) for path in snapshot.get("paths") or () if not str(path).endswith(".json")]
-    names = tags or [path.split("/")[-2] if path.endswith("/_data") else "" for path in paths]
+    """Return whether a snapshot contains only anonymous volumes."""
+    names = [str(tag).partition("=")[2] for tag in snapshot.get("tags") or () if str(tag).startswith("volume=")]
     return bool(names) and all(map(is_anonymous, names))
 
 
@@ -137,8 +132,7 @@ def forget_all(folder: str = restic.FOLDER, record: str = RECORD, program: str =
     """Forget and prune in the repositories of all nodes; a failure of one does not stop the others.
 
     :param folder: /etc/rpiomega/backup of the master
-    :param record: file for the outcome: {"version": 1, "ended": epoch, "nodes": what is returned, "calls": of B2, by
-        class}
+    :param record: file for the outcome: {"version": 1, "ended": epoch, "nodes": what is returned}
     :return: {node: {"ok", "kept", "removed", "at"}} or {node: {"ok": False, "kind", "cause", "hint", "at"}}; at: when
         it last went well, seconds since the epoch, 0: never
     :raises ResticError: bad_request: this node does not maintain the repositories
@@ -146,23 +140,19 @@ def forget_all(folder: str = restic.FOLDER, record: str = RECORD, program: str =
     keep = repositories.settings(folder)["keep"]
     before = _record(record).get("nodes") or {}
     done: dict[str, dict[str, Any]] = {}
-    calls: Counter[str] = Counter()
-    known = state.read(os.path.join(os.path.dirname(record), "state.json"))
     os.makedirs(os.path.dirname(record), mode=0o700, exist_ok=True)
     nodes = repositories.known(folder, program)
     # The oldest first, and each noted at once: whatever ends a run, the next one begins with those that are left.
     for name in sorted(nodes, key=lambda one: (before.get(one, {}).get("at", 0), one)):
-        sizes, metered = stored.own(known, nodes[name]), replace(nodes[name], meter=Meter())
         found: dict[str, Any]
         try:
-            found = {"ok": True, **forget(metered, keep)}
+            found = {"ok": True, **forget(nodes[name], keep)}
         except (ResticError, RetentionError) as error:
             found = {"ok": False, "kind": error.kind, "cause": error.cause, "hint": error.hint}
-        calls.update(metered.meter.calls(sizes) if metered.meter else {})
         now = int(time.time())
         done[name] = {**found, "at": now if found["ok"] else before.get(name, {}).get("at", 0)}
         noted = {one: done.get(one) or before[one] for one in nodes if one in done or one in before}
-        text = json.dumps({"version": 1, "ended": now, "nodes": noted, "calls": calls})
+        text = json.dumps({"version": 1, "ended": now, "nodes": noted})
         files.write(record, text + "\n", 0o600)
     return done
 

@@ -64,7 +64,7 @@ def run(
         report: dict[str, Any] = {"id": name, "started": int(time.time()), "ok": False, "cause": "", "hint": ""}
         report.update(groups=[], skipped=[])
         progress = Progress(places.progress, name)
-        repository = stored.metered(repository, places)
+        repository = stored.with_key_hint(repository, places)
         try:
             _all(
                 save.Context(name, settings, places, repository, progress, consul=consul),
@@ -87,14 +87,11 @@ def run(
                 report["cause"] = "; ".join(f"{item['name']}: {item['cause']}" for item in failed)
                 report["hint"] = steps((item.get("hint", "") for item in failed), "rpiomega backup status")
             report["ok"] = not report["cause"] and bool(report["groups"])
-            report.update(stored.asked(repository, places))
             state.end(places.report, report, whole=not only)
             progress.close()
         _ping(settings, "" if report["ok"] else "/fail")
         if any(item["ok"] for item in report["groups"]):
-            stored.note(places, repository)
-            report.update(stored.asked(repository, places))
-            state.update(places.report, last=report)
+            stored.record(places, repository)
         return report
 
 

@@ -58,7 +58,7 @@ def place(tree: str, home: str, commit: str) -> str:
 def switch(tree: str, path: str) -> str | None:
     """Make the link ``tree`` name the folder ``path``.
 
-    :return: the new path of a folder that was in the link's place, as the bootstrap of version 0.1 made it; else None.
+    :return: the new path of a folder that was in the link's place, such as a checkout cloned by hand; else None.
         After a power cut between the two renames `rpiomega bootstrap` makes the link
     """
     os.sync()  # files first, the name after them

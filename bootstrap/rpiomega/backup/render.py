@@ -10,7 +10,7 @@ from rich.console import Console
 from rich.table import Table
 from rich.text import Text
 
-from rpiomega.backup import cost
+from rpiomega.backup.sizes import StoredSize
 from rpiomega.health.doctor.finding import Finding
 from rpiomega.health.doctor.report import STYLES
 from rpiomega.health.status.render import backup_cells
@@ -45,9 +45,9 @@ def node(facts: BackupState | None) -> dict[str, Any]:
 
 
 def status(
-    out: Console, names: list[str], facts: Facts, findings: list[Finding], bill: cost.Bill | None = None
+    out: Console, names: list[str], facts: Facts, findings: list[Finding], sizes: dict[str, StoredSize] | None = None
 ) -> None:
-    """Print a line for each node, its groups and what is not saved, what all that costs, then what is wrong."""
+    """Print a line for each node, its groups and what is not saved, the repository sizes, then what is wrong."""
     table = Table(box=None, pad_edge=False, header_style="bold")
     for column in ("NODE", "BACKUP", "PROVEN", "NEXT", "ADDED", "TOTAL", "GROUPS"):
         table.add_column(column)
@@ -61,8 +61,8 @@ def status(
     for name, found in known.items():
         for line in lines(found.get("last") or {}):
             out.print(f"{name}: {line}", markup=False, highlight=False, soft_wrap=True)
-    if bill and facts:
-        costs(out, names, facts, bill)
+    if sizes and facts:
+        _print_sizes(out, sizes)
     for found_one in findings:
         style = STYLES[found_one.severity]
         out.print(f"[{style}]{found_one.severity}[/] [bold]{found_one.node}[/]: ", end="", highlight=False)
@@ -70,33 +70,16 @@ def status(
         out.print(printable(f"  hint: {found_one.hint}"), markup=False, highlight=False, soft_wrap=True)
 
 
-def costs(out: Console, names: list[str], facts: Facts, bill: cost.Bill) -> None:
-    """Print what the bucket has of each node, the calls of its last run and drill, and the estimate for a month."""
+def _print_sizes(out: Console, sizes: dict[str, StoredSize]) -> None:
     table = Table(box=None, pad_edge=False, header_style="bold")
-    for column in ("NODE", "STORED", "HIDDEN", "CALLS OF THE BACKUP", "OF THE DRILL", "DOWNLOADED"):
+    for column in ("REPOSITORY", "STORED", "HIDDEN"):
         table.add_column(column)
-    for name in [*names, *bill.others]:
-        state = facts[name].state if name in facts else {}
-        last, drill = state.get("last") or {}, state.get("drill") or {}
-        known = bill.nodes.get(name)
-        sizes = [size(known["bytes"]), size(known["hidden"])] if known else ["unknown", ""]
-        loaded = size(cost.number(drill.get("downloaded"))) if drill.get("downloaded") else ""
-        table.add_row(Text(printable(name)), *sizes, _calls(last), _calls(drill), loaded)
+    for name, stored in sizes.items():
+        if stored.problem:
+            table.add_row(Text(printable(name)), Text(printable(f"unknown: {stored.problem}")))
+        else:
+            table.add_row(Text(printable(name)), size(stored.bytes or 0), size(stored.hidden_bytes or 0))
     out.print(table)
-    parts = ", ".join(
-        f"{what} ${dollars:.2f}"
-        for what, dollars in (("storage", bill.storage), ("downloads", bill.downloads), ("calls", bill.requests))
-    )
-    text = f"a month like this: about ${bill.total:.2f} ({parts}) by the prices of {bill.date}, backup.prices"
-    if bill.others:
-        text += f"; with {', '.join(map(printable, bill.others))}, which the site file does not have"
-    out.print(text, markup=False, highlight=False, soft_wrap=True)
-    for name, why in bill.unknown.items():
-        out.print(printable(f"without the storage of {name}: {why}"), markup=False, highlight=False, soft_wrap=True)
-
-
-def _calls(result: dict[str, Any]) -> str:
-    return ", ".join(f"{kind} {number}" for kind, number in cost.calls(result).items()) if result.get("calls") else ""
 
 
 def lines(last: dict[str, Any], failed: bool = True) -> list[str]:
@@ -155,10 +138,14 @@ def _when(epoch: int | None) -> str:
     return time.strftime("%Y-%m-%d %H:%M", time.localtime(epoch)) if epoch else ""
 
 
-def as_json(names: list[str], facts: Facts, findings: list[Finding], bill: cost.Bill | None = None) -> str:
+def as_json(names: list[str], facts: Facts, findings: list[Finding], sizes: dict[str, StoredSize] | None = None) -> str:
     """Return the status as one JSON document."""
     nodes = {name: node(facts.get(name)) for name in names}
-    found = {"nodes": nodes, "cost": bill.data() if bill else None, "findings": [one.as_dict() for one in findings]}
+    stored = {
+        name: {"bytes": entry.bytes, "hidden_bytes": entry.hidden_bytes, "problem": entry.problem}
+        for name, entry in (sizes or {}).items()
+    }
+    found = {"nodes": nodes, "stored": stored, "findings": [one.as_dict() for one in findings]}
     return json.dumps(found, indent=2)
 
 

@@ -9,7 +9,8 @@ from typing import TYPE_CHECKING, Any
 import click
 from click.core import ParameterSource
 
-from rpiomega.backup import cost, render, runs, snapshots
+from rpiomega.backup import render, runs, snapshots
+from rpiomega.backup.sizes import stored_sizes
 from rpiomega.commands.options import Moment, exit_code, over_ssh, with_backups
 from rpiomega.health.doctor import backup
 from rpiomega.health.doctor.finding import Finding, ordered
@@ -119,7 +120,7 @@ def status(
     as_json: bool,
 ) -> None:
     """Show for each node the age of its newest backup and of its last good drill, what is saved, what is not and why,
-    how much the bucket has of it, and about what that costs a month.
+    and the size of its repository.
 
     Changes nothing, and needs neither B2 nor Salt. Exit codes: 0 all is well or only warnings, 1 an error was found,
     2 bad input or no backups, 130 interrupted.
@@ -137,11 +138,11 @@ def status(
     bulk.close()
     findings = ordered([*_unreached(bulk), *(one for name in facts for one in backup.check(name, facts[name], site))])
     names = list(bulk.rows)
-    bill = cost.bill(names, facts, site)
+    sizes = stored_sizes(names, facts, site)
     if as_json:
-        click.echo(render.as_json(names, facts, findings, bill))
+        click.echo(render.as_json(names, facts, findings, sizes))
     else:
-        render.status(out, names, facts, findings, bill)
+        render.status(out, names, facts, findings, sizes)
     sys.exit(130 if not finished else int(any(found.severity == "error" for found in findings)))
 
 

@@ -12,7 +12,6 @@ import click
 
 from rpiomega.commands import version
 from rpiomega.commands.accept import accept
-from rpiomega.commands.address import address
 from rpiomega.commands.backup import backup
 from rpiomega.commands.bootstrap import bootstrap
 from rpiomega.commands.check import check
@@ -36,7 +35,7 @@ from rpiomega.commands.volume import volume
 
 # The commands by what an owner wants to do, in the order of `rpiomega --help`.
 SECTIONS: dict[str, tuple[click.Command, ...]] = {
-    "Set up": (scan, firstboot, check, bootstrap, accept, address, roster),
+    "Set up": (scan, firstboot, check, bootstrap, accept, roster),
     "Look": (status, doctor, verify),
     "Keep it going": (upgrade, maintenance, rebalance, volume, backup, restore),
     "Boards come and go": (replace, remove, move_master, reset, shutdown, save_master, restore_saved),

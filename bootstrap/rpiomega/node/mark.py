@@ -11,7 +11,7 @@ if TYPE_CHECKING:
     from rpiomega.node.board import Board
 
 PATH = "/etc/rpiomega/node.json"
-# The minion's configuration: boards that an older version has set up have no other mark.
+# The minion's configuration: it names the master, and identifies a minion that has no mark.
 MINION = "/etc/salt/minion.d/rpiomega.conf"
 # A shell's commands that print both, for `parse`.
 SHOW = f"cat {PATH} 2>/dev/null; echo; grep -s -e '^id:' -e '^master:' {MINION}; true"

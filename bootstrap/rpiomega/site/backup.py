@@ -9,9 +9,7 @@ from pydantic import Field
 from rpiomega.site.values import (
     BackupBucket,
     BackupMode,
-    Date,
     Pattern,
-    Price,
     ResticVersion,
     SavedPath,
     Section,
@@ -54,19 +52,6 @@ class Restic(Section):
         description="Where the vendor's files are, as `MIRROR/vVERSION/restic_VERSION_linux_ARCHITECTURE.bz2`; empty: "
         "restic's releases on GitHub.",
     )
-
-
-class Prices(Section):
-    """What `rpiomega backup status` calculates with, in dollars: Backblaze's price list of `date`, without taxes."""
-
-    date: Date = Field("2026-09-12", description="Day on which these were the prices; it is printed with the estimate.")
-    storage: Price = Field("6.95", description="For a TB (1000 GB) and month.")
-    storage_free: int = Field(10, ge=0, le=1_000_000, description="GB that are free of charge.")
-    download: Price = Field("0.01", description="For a GB beyond what is free.")
-    download_free: int = Field(3, ge=0, le=1000, description="Free downloads a month, in multiples of what is stored.")
-    class_b: Price = Field("0", description="For 10,000 calls of class B (reading); older contracts: 0.004.")
-    class_c: Price = Field("0", description="For 1,000 calls of class C (lists); older contracts: 0.004.")
-    calls_free: int = Field(2500, ge=0, le=1_000_000_000, description="Calls of each class that are free each day.")
 
 
 class NodeBackup(Section):
@@ -116,5 +101,4 @@ class Backup(Section):
         "",
         description="Address called after each run (`/start` before it, `/fail` after a failed one); empty: none.",
     )
-    prices: Prices = Prices()
     restic: Restic = Restic()

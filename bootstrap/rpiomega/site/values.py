@@ -94,8 +94,6 @@ TimeServer = _text(rf"{_HOST}|{_IPV6}", "a host name or address", "write one ser
 TimeOfDay = _text(
     r"([01]\d|2[0-3]):[0-5]\d", "a time of day", 'write two digits, a colon and two digits in quotes, as "02:30"'
 )
-Date = _text(r"20\d\d-(0[1-9]|1[0-2])-(0[1-9]|[12]\d|3[01])", "a date", 'write it in quotes, as "2026-09-12"')
-Price = _text(r"\d{1,6}(\.\d{1,6})?", "a price", 'write dollars in quotes, as "6.95"')
 Size = _text(r"|[1-9]\d*[KMG]", "a size", "write 64M or 1G")
 Image = _text(
     r"(?!.*//)[a-z0-9][A-Za-z0-9._:/-]*(@sha256:[0-9a-f]{64})?",

@@ -13,7 +13,7 @@ from rpiomega.node import apt, files, job_steps, service
 from rpiomega.node.files import File
 from rpiomega.node.formula_tree import BARE, TREE, commit
 from rpiomega.node.step import Diff, Step, StepError
-from rpiomega.node.steps.inventory import FILES, FORMER, SUMS, known_sums, missing_files, sum_entry
+from rpiomega.node.steps.inventory import FILES, SUMS, known_sums, missing_files, sum_entry
 
 SITE = "/srv/rpiomega/pillar/site.sls"
 MASTER_CACHE = "/var/cache/salt/master"
@@ -156,13 +156,10 @@ class Formula(Step):
         os.makedirs(FILES, exist_ok=True)
         if core_files.sha256(item.incoming) != item.sha256:
             raise StepError(f"{item.name} arrived damaged", "run the bootstrap again")
-        path, former = f"{FILES}/{item.name}", f"{FORMER}/{item.name}"
+        path = f"{FILES}/{item.name}"
         os.chmod(item.incoming, 0o644)
         os.replace(item.incoming, path)
         known = known_sums(self.board)
-        old = known.get(item.name)
-        if old and os.path.isfile(former) and old == sum_entry(former, old[0]):
-            os.unlink(former)
         known[item.name] = sum_entry(path, item.sha256)
         files.write(SUMS, json.dumps(known) + "\n", 0o644)
 

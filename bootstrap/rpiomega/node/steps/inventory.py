@@ -12,7 +12,6 @@ from rpiomega.node.board import Board
 from rpiomega.node.step import Diff, Step, StepError
 
 FILES = job_steps.SERVED
-FORMER = "/srv/rpiomega/files"
 # Sums of the files above: reading a big archive through at each run would cost a board seconds.
 SUMS = "/var/lib/rpiomega/files.json"
 
