@@ -14,6 +14,7 @@ from omega.consul import retire as consul_retire
 from omega.consul import servers as consul_servers
 from omega.core import files as core_files
 from omega.core import pillar as salt_pillar
+from omega.core import quorum
 from omega.docker import containers
 from omega.docker import engine as docker_engine
 from omega.removal import node as removal_node
@@ -74,7 +75,8 @@ def upgradable(name, image, allow=False):
     if allow:
         return {**ret, "comment": f"{shown}, by allow_unsupported_upgrade of the site file: {problem}"}
     hint = f"or take a snapshot and write {versions.ALLOW} in the site file"
-    if wanted > running and 2 * sum(release[:2] == wanted[:2] for release in servers) > len(servers):
+    upgraded = sum(release[:2] == wanted[:2] for release in servers)
+    if wanted > running and quorum.has_quorum(upgraded, len(servers)):
         # The refusal names a release between, which would be a downgrade for the other servers.
         problem = f"Consul {versions.text(running)} was off while other servers went on to {versions.line(wanted)}"
         hint = f"write {versions.ALLOW} in the site file until this one has followed; the others keep the data"

@@ -21,7 +21,7 @@ from omega.consul import lock as consul_lock
 from omega.consul import restart
 from omega.consul.client import Client, ConsulError
 from omega.consul.policies import SWARM
-from omega.core import dockerd
+from omega.core import dockerd, quorum
 from omega.core.polling import until_clear
 from omega.docker import engine, service
 
@@ -197,7 +197,7 @@ def _can_be_spared(me: str, managers: Managers) -> str | None:
     lost = [node for node, (_, reachable) in managers.items() if not reachable]
     left = len(managers) - len(lost) - (me not in lost)
     # Two managers have no quorum without each other. While both are up, a restart is only a short outage.
-    if left >= len(managers) // 2 + 1 or (len(managers) == 2 and not lost):
+    if quorum.has_quorum(left, len(managers)) or (len(managers) == 2 and not lost):
         return None
     names = ", ".join(sorted(managers[node][0] for node in lost))
     return f"the swarm would lose its quorum, because {names} cannot be reached; bring it back, apply again"

@@ -18,6 +18,7 @@ from omega.consul import lock
 from omega.consul import servers as consul_servers
 from omega.consul.client import Client, ConsulError, denied, unsettled
 from omega.consul.policies import RESTART_LOCK
+from omega.core import quorum
 from omega.core.polling import NotYet, TimedOut, until
 
 if TYPE_CHECKING:
@@ -104,7 +105,7 @@ def _spared(client: Client, node: str, timeout: float) -> list[Server]:
         others = [server for server in servers if server.voter and server.name != node]
         bad = [server for server in others if not server.healthy]
         # Two voters have no quorum without each other. While both are healthy, a restart is only a short outage.
-        if bad and len(others) - len(bad) < consul_servers.quorum(len(others) + 1):
+        if bad and not quorum.has_quorum(len(others) - len(bad), len(others) + 1):
             raise NotYet("; ".join(map(str, bad)))
         return servers
 

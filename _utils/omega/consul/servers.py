@@ -11,6 +11,7 @@ from collections.abc import Collection, Iterable
 from typing import Any, NamedTuple
 
 from omega.consul.client import MEMBER_ALIVE, Client, ConsulError
+from omega.core import quorum
 from omega.core.polling import NotYet, until
 
 
@@ -86,11 +87,6 @@ def _raft(client: Client) -> list[dict[str, Any]]:
     return client.request("get", path, what=what)[1]["Servers"]
 
 
-def quorum(voters: int) -> int:
-    """How many of this many voters decide."""
-    return voters // 2 + 1
-
-
 def find(servers: Iterable[Server], name: str) -> Server | None:
     """The Server called `name`, or None."""
     return next((server for server in servers if server.name == name), None)
@@ -99,7 +95,7 @@ def find(servers: Iterable[Server], name: str) -> Server | None:
 def to_spare(servers: Iterable[Server]) -> int:
     """How many of the healthy voters may fail before the quorum is lost; negative without one."""
     voters = [server for server in servers if server.voter]
-    return sum(server.healthy for server in voters) - quorum(len(voters))
+    return quorum.failure_tolerance(sum(server.healthy for server in voters), len(voters))
 
 
 def wait_good(client: Client, names: Collection[str] = (), timeout: float = 120.0) -> list[Server]:

@@ -13,7 +13,7 @@ from omega.backup import configured, restic
 from omega.consul import acl, policies, servers
 from omega.consul import client as consul_client
 from omega.consul.client import Client, ConsulError
-from omega.core import consul_agent, files
+from omega.core import consul_agent, files, quorum
 from omega.core import pillar as salt_pillar
 from omega.core.polling import until_clear
 from omega.core.undo import concerns
@@ -92,8 +92,8 @@ def refused(peers: list[servers.Server], name: str) -> str:
         return ""
     others = [peer for peer in peers if peer.name != name]
     good = sum(peer.good for peer in others)
-    writable = sum(peer.good for peer in peers) >= servers.quorum(len(peers))
-    if others and writable and good >= servers.quorum(len(others)):
+    writable = quorum.has_quorum(sum(peer.good for peer in peers), len(peers))
+    if writable and quorum.has_quorum(good, len(others)):
         return ""
     return (
         f"{name} is one of {len(peers)} Consul servers, and of the others only {good} are healthy voters: bring the "

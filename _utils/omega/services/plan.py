@@ -11,6 +11,7 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 from typing import Any
 
+from omega.core import quorum
 from omega.core.service_data import ANONYMOUS, DISPOSABLE, LABEL
 from omega.services import places
 from omega.services.view import Load, Service, View
@@ -138,8 +139,8 @@ def consul_problem(servers: Iterable[Any], name: str, absent: Iterable[str]) -> 
 
 
 def _majority(what: str, left: int, total: int, resting: list[str]) -> str:
-    needed = total // 2 + 1
-    if left >= needed:
+    if quorum.has_quorum(left, total):
         return ""
+    needed = quorum.majority(total)
     hint = ", ".join(f"`rpiomega maintenance {name} --end`" for name in resting) or "`rpiomega status`"
     return f"without it {left} of {total} {what} are left and {needed} are needed; bring the others back first ({hint})"

@@ -7,7 +7,7 @@ from collections.abc import Iterable
 from dataclasses import dataclass, field
 from typing import Any
 
-from omega.core import dockerd, engine_fit
+from omega.core import dockerd, engine_fit, quorum
 from omega.core.errors import KindOfFailure
 from omega.docker import store
 
@@ -154,7 +154,7 @@ def demotion_problem(nodes: Iterable[Node], node_id: str) -> str:
     if not stay:
         return "it is the last manager: promote another node first, or end the swarm by hand"
     reachable = [node for node in stay if node.reachable]
-    if len(reachable) <= len(stay) // 2:
+    if not quorum.has_quorum(len(reachable), len(stay)):
         return (
             f"without it only {len(reachable)} of {len(stay)} managers would be reachable, and the quorum lost: bring "
             "the others back or promote another node first"

@@ -6,6 +6,8 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import Any
 
+from omega.core import quorum
+
 FREE = 500  # MB that must be free for packages; the engine's images have a limit of their own, swarm.min_free_mb
 HOUR = 3600
 
@@ -56,7 +58,7 @@ def spared(name: str, what: str, voters: list[Seen], skipped: tuple[str, ...] = 
         yield f"{unknown.name} {unknown.ill}, and votes in {what}", _back(unknown.name)
         return
     votes = name in [voter.name for voter in voters]
-    if ill and len(voters) - len(ill) - votes < len(voters) // 2 + 1:
+    if ill and not quorum.has_quorum(len(voters) - len(ill) - votes, len(voters)):
         missing = ", ".join(voter.name for voter in ill)
         cause = f"{what} would lose its quorum: {missing} is missing, and {name} would be, too"
         yield cause, f"bring {ill[0].name} back first; --skip does not help here"

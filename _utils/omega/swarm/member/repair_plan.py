@@ -19,6 +19,7 @@ import re
 from datetime import datetime
 from typing import cast
 
+from omega.core import quorum
 from omega.swarm import owner
 from omega.swarm.api import MANAGER, Local, demotion_problem, describe
 from omega.swarm.member.facts import Facts, Step
@@ -135,7 +136,7 @@ def _may_not_rejoin(facts: Facts) -> str:
     if others == len(closed):
         why = "; ".join(closed) or f"it is the only manager: see {MANUAL}, Certificate of the only manager"
         return f"it stays as it is, because no other manager can be reached ({why})"
-    if local.certified == MANAGER and others - len(closed) <= (others + 1) // 2:
+    if local.certified == MANAGER and not quorum.has_quorum(others - len(closed), others + 1):
         return (
             f"it stays as it is, because only {others - len(closed)} of {others + 1} managers would keep the swarm, "
             f"and that is no quorum ({'; '.join(closed) or 'two managers have none to lose'}); see {MANUAL}"
@@ -282,9 +283,9 @@ def without_leader(facts: Facts) -> Step:
         return Step("refuse", describe(facts.local))
     closed = [problem for problem in facts.reach.values() if problem]
     total = len(facts.reach) + 1
-    there, needed = total - len(closed), total // 2 + 1
+    there, needed = total - len(closed), quorum.majority(total)
     count = f"{there} of {total} managers can be reached, {needed} needed"
-    if there >= needed and facts.local.joined:
+    if quorum.has_quorum(there, total) and facts.local.joined:
         return Step("settle", f"waiting for the swarm to elect a leader; {count} ({facts.local.error})")
     text = f"{describe(facts.local)}; {count}"
     if closed:

@@ -7,7 +7,7 @@ from collections import Counter
 from dataclasses import dataclass, field
 from typing import Any
 
-from omega.core import rfc3339
+from omega.core import quorum, rfc3339
 from rpiomega.errors import NodeError
 from rpiomega.node.answers import BackupState, ClusterStatus, Member, Published, Service, SwarmNode
 from rpiomega.site import Site
@@ -23,17 +23,17 @@ class Quorum:
     @property
     def needed(self) -> int:
         """Return how many must answer."""
-        return self.total // 2 + 1
+        return quorum.majority(self.total)
 
     @property
     def holds(self) -> bool:
         """Return whether decisions can be made."""
-        return self.total > 0 and self.up >= self.needed
+        return quorum.has_quorum(self.up, self.total)
 
     @property
     def to_lose(self) -> int:
         """Return how many more may fail before the quorum is lost."""
-        return max(0, self.up - self.needed) if self.holds else 0
+        return quorum.failure_tolerance(self.up, self.total) if self.holds else 0
 
 
 @dataclass(frozen=True)
