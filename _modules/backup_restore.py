@@ -5,14 +5,10 @@ No function needs a Salt master: the drill's timer runs `salt-call --local backu
 """
 
 import contextlib
-import json
-
-from salt.exceptions import CommandExecutionError
 
 from omega.backup import drill as drills
-from omega.backup import requests, restic, restore, restore_node, restore_volume, settings
+from omega.backup import restic, restore, restore_node, restore_volume, settings
 from omega.core import execution
-from omega.core.errors import Failure, line
 from omega.docker import engine
 
 __virtualname__ = "backup_restore"
@@ -174,40 +170,6 @@ def drill():
     if not report["ok"]:
         __context__["retcode"] = 1
     return report
-
-
-@execution.errors_of_node
-def request(name):
-    """
-    Do what a request of `rpiomega restore` asks for, and write the result beside it. Only for that command: it
-    sends paths in a file, because Salt's command line reads arguments as YAML.
-
-    :param name: the request's file name in /run/rpiomega/backup/requests
-    :return: dict: as `file`, `volume`, `node` or a function of the module `cluster_restore` returns it
-    :raises CommandExecutionError: as these functions; there is no such request
-
-    CLI Example:
-
-    .. code-block:: bash
-
-        salt-call --local backup_restore.request 1764345600
-    """
-    asked = requests.read(settings.Places(), str(name))
-    try:
-        what = asked.pop("what")
-        own = {"file": file, "volume": volume, "node": node}
-        result = {"ok": True, **(own.get(what) or __salt__[f"cluster_restore.{what}"])(**asked)}
-    except CommandExecutionError as error:
-        cause = error.__cause__
-        plain = isinstance(cause, Failure)
-        result = {
-            "ok": False,
-            "cause": line(cause.cause, subject=cause.subject) if plain else str(error),
-        }
-        result.update(hint=cause.hint if plain else "", kind=getattr(cause, "kind", ""))
-        __context__["retcode"] = 1
-    requests.answer(settings.Places(), str(name), json.loads(json.dumps(result)))
-    return result
 
 
 @contextlib.contextmanager

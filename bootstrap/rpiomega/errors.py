@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from omega.core.errors import Failure
+from omega.core.errors import Failure, KindOfFailure
 
 
 class NodeError(Failure):
@@ -15,6 +15,20 @@ class NodeError(Failure):
 
 class BadInput(NodeError):
     """What the user typed is wrong: the command ends with exit code 2."""
+
+
+class CallError(KindOfFailure, NodeError):
+    """A Salt function that `Node.call` started did not return. Has `kind`, `message` and `hint`.
+
+    `kind` is that of the Failure which the function raised (``failed`` if it has none), or ``unknown_function``,
+    ``invalid_arguments``, ``crashed`` (any other exception), ``timeout``, ``killed``, ``rebooted``, ``no_salt``, or
+    ``no_result`` (salt-call exited, as it does when the master is unreachable).
+    """
+
+    @property
+    def message(self) -> str:
+        """Return what failed, without the hint."""
+        return self.cause
 
 
 class Stopped(Exception):

@@ -9,10 +9,11 @@ import sys
 from pathlib import Path
 
 from rpiomega.errors import NodeError
-from rpiomega.node import job_steps
+from rpiomega.node.steps.hostname import Hostname
 from rpiomega.provision import static_address
 from rpiomega.provision.reboot import reboot
-from rpiomega.remote import agent, reach
+from rpiomega.remote import reach
+from rpiomega.remote.node import Node
 from rpiomega.remote.ssh import Pool, Settings
 from rpiomega.site import load
 
@@ -33,7 +34,7 @@ def set_address(site_file, name, log, options):
         remote, summary = static_address.settle(remote, on_event, step, dry_run)
         print(summary)
         addresses = {other.name: other.address for other in site.nodes.values()}
-        agent.run(remote, [job_steps.Hostname(name, site.cluster, addresses)], on_event, dry_run)
+        Node(remote, on_event).steps([Hostname(name, site.cluster, addresses)], dry_run)
         if "--reboot" in options:
             reboot(remote, node, on_event)
 

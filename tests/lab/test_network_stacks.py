@@ -15,7 +15,7 @@ import yaml
 
 from rpiomega import site
 from rpiomega.provision import static_address
-from rpiomega.remote import agent
+from rpiomega.remote.node import Node
 from rpiomega.remote.ssh import Pool, Settings
 from rpiomega_lab import engine, image, lifecycle, pi, state
 
@@ -221,7 +221,7 @@ def test_a_change_that_was_never_set_off_is_taken_back_by_the_next_run(board):
     with Pool(Settings(users.admin, identity=Path(users.identity), known_hosts=Path(users.known_hosts))) as pool:
         connection = pool.remote([board.host])
         connection.connect(20)
-        agent.run(connection, [static_address.step(found, found.nodes[NODE], board.site.parent)], lambda event: None)
+        Node(connection).steps([static_address.step(found, found.nodes[NODE], board.site.parent)])
     assert "pending" in engine.run(board.container, "ls /var/lib/rpiomega/network")
     assert board.has() == [board.host]
     code, output = board.run()

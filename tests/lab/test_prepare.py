@@ -8,10 +8,13 @@ import pytest
 import yaml
 
 from rpiomega.errors import NodeError
-from rpiomega.node import job_steps
-from rpiomega.node.answers import Identity
+from rpiomega.node.steps.locale import Locale
+from rpiomega.node.steps.machineid import Identity, ReadIdentity
+from rpiomega.node.steps.sources import Sources
+from rpiomega.node.steps.sshd import Sshd
+from rpiomega.node.steps.timezone import Timezone
 from rpiomega.provision import prepare
-from rpiomega.remote import agent
+from rpiomega.remote.node import Node
 from rpiomega.remote.ssh import Pool, Settings
 from rpiomega.site import load
 from rpiomega_lab import remote
@@ -44,42 +47,34 @@ def root(lab, node, script):
 
 @pytest.fixture
 def connected(lab):
-    """Node -> a connection and a way to run steps on it."""
+    """Give a function that connects to a node by its name."""
     # Through an ssh_config with aliases: the keys must be remembered under those as well.
     with Pool(Settings("pi", config=lab.ssh_config)) as pool:
 
         def connect(node):
             board = pool.remote([node])
             board.connect(10)
-
-            def job(steps):
-                return agent.run(board, steps, lambda event: None)
-
-            return board, job
+            return Node(board)
 
         yield connect
-
-
-def identity(job):
-    return job_steps.answer(Identity, job([job_steps.Identity()])["identity"]["data"])
 
 
 def test_a_copied_card_gets_an_identity_of_its_own_and_stays_reachable(lab, connected):
     identities = prepare.Identities()
     first, second = connected("rpiomega-master"), connected("rpiomega-2")
-    own = {name: identity(job) for name, (_, job) in {"rpiomega-master": first, "rpiomega-2": second}.items()}
+    own = {"rpiomega-master": first.step(ReadIdentity()), "rpiomega-2": second.step(ReadIdentity())}
     assert own["rpiomega-master"].machine_id == own["rpiomega-2"].machine_id
     assert identities.claim("rpiomega-master", own["rpiomega-master"]) == {}
     same = identities.claim("rpiomega-2", own["rpiomega-2"])
     assert same == {"machine_id": "rpiomega-master", "host_keys": "rpiomega-master"}
-    done = prepare.renew(second[1], second[0], same, force=False)
-    assert done["status"] == "changed"
-    now = identity(second[1])
+    done = prepare.renew(second, same, force=False)
+    assert done.status == "changed"
+    now = second.step(ReadIdentity())
     assert now.machine_id != own["rpiomega-master"].machine_id
     assert not set(now.host_keys.values()) & set(own["rpiomega-master"].host_keys.values())
     assert identities.claim("rpiomega-2", now) == {}
     # Connections of their own, with the keys that were just remembered: any other would be refused.
-    assert prepare.prove_key(second[0])
+    assert prepare.prove_key(second.remote)
     assert remote.run(lab, "rpiomega-2", "hostname")
 
 
@@ -91,53 +86,49 @@ def test_the_copy_that_is_a_swarm_member_is_not_the_one_to_change():
 
 
 def test_password_logins_go_off_and_the_key_still_opens(lab, connected):
-    board, job = connected("rpiomega-2")
-    prepare.harden(job, board, "pi")
+    node = connected("rpiomega-2")
+    prepare.harden(node, "pi")
     assert "passwordauthentication no" in root(lab, "rpiomega-2", "sshd -T")
-    assert prepare.prove_key(board)
+    assert prepare.prove_key(node.remote)
     # Nobody's key is there: hardening must refuse, and change nothing.
-    job([job_steps.Sshd("keep", "pi")])
+    node.step(Sshd("keep", "pi"))
     assert "passwordauthentication yes" in root(lab, "rpiomega-2", "sshd -T")
     root(lab, "rpiomega-2", "mv /home/pi/.ssh/authorized_keys /home/pi/.ssh/away")
     try:
-        assert not prepare.prove_key(board)
+        assert not prepare.prove_key(node.remote)
         with pytest.raises(NodeError, match="no key login has been proven"):
-            prepare.harden(job, board, "pi")
+            prepare.harden(node, "pi")
         assert "passwordauthentication yes" in root(lab, "rpiomega-2", "sshd -T")
     finally:
         root(lab, "rpiomega-2", "mv /home/pi/.ssh/away /home/pi/.ssh/authorized_keys")
 
 
 def test_a_hardening_that_locks_keys_out_is_taken_back(lab, connected):
-    board, job = connected("rpiomega-2")
+    node = connected("rpiomega-2")
     # Another file that takes effect with the same reload: what an owner's own settings may do.
     later = "echo 'PubkeyAuthentication no' > /etc/ssh/sshd_config.d/20-own.conf"
     root(lab, "rpiomega-2", later)
     try:
         with pytest.raises(NodeError, match="they are on again"):
-            prepare.harden(job, board, "pi")
+            prepare.harden(node, "pi")
         assert "passwordauthentication yes" in root(lab, "rpiomega-2", "sshd -T")
     finally:
         root(lab, "rpiomega-2", "rm /etc/ssh/sshd_config.d/20-own.conf; systemctl reload ssh")
 
 
 def test_time_zone_and_locale_are_effective(lab, connected):
-    _, job = connected("rpiomega-2")
+    node = connected("rpiomega-2")
     steps = [
-        job_steps.Sources(load(lab.site_file).sources.apt_proxy),
-        job_steps.Timezone("Europe/Berlin"),
-        job_steps.Locale("en_GB.UTF-8"),
+        Sources(load(lab.site_file).sources.apt_proxy),
+        Timezone("Europe/Berlin"),
+        Locale("en_GB.UTF-8"),
     ]
-    done = job(steps)
-    assert done["timezone"]["status"] == done["locale"]["status"] == "changed"
+    done = node.steps(steps)
+    assert done[Timezone].status == done[Locale].status == "changed"
     assert remote.run(lab, "rpiomega-2", "date +%Z") in ("CET", "CEST")
     assert "en_GB.utf8" in remote.run(lab, "rpiomega-2", "locale -a")
     assert "LANG=en_GB.UTF-8" in remote.run(lab, "rpiomega-2", "cat /etc/default/locale")
-    assert {step: event["status"] for step, event in job(steps).items() if step != "facts"} == {
-        "sources": "ok",
-        "timezone": "ok",
-        "locale": "ok",
-    }
+    assert [outcome.status for outcome in node.steps(steps)] == ["ok", "ok", "ok"]
 
 
 def test_a_dry_run_tells_all_of_it_and_changes_nothing(lab):

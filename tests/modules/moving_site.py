@@ -19,8 +19,9 @@ from swarm_site import ROOT
 from omega.services.volume.orders import Orders
 from rpiomega.actions.volume import run as volume_life
 from rpiomega.actions.volume.plan import Wanted
-from rpiomega.node.answers import Volume
+from rpiomega.node.steps.volume import VolumeLook
 from rpiomega.remote import reach
+from rpiomega.remote.node import Node
 from rpiomega.site import load
 
 # It goes on counting where the file ends, so a lost line or a second writer is seen.
@@ -28,7 +29,7 @@ COUNT = "i=0; [ ! -e /data/log ] || while read -r l; do i=$l; done </data/log; t
 COUNT += "while :; do i=$((i+1)); echo $i >>/data/log; sleep 0.05; done"
 
 
-class Node:
+class Board:
     """Stands in for an rpiomega.remote.reach.Board: a script runs in the namespaces of the node's engine."""
 
     def __init__(self, moving, name):
@@ -69,7 +70,7 @@ class Moving:
         listed = "".join(f"    {name}: {keys}\n" for name, keys in nodes.items())
         (folder / "site.sls").write_text(f"rpiomega:\n  cluster: omega\n  nodes:\n{listed}")
         self.site = load(folder / "site.sls")
-        monkeypatch.setattr(reach, "board", lambda pool, site, node, *_: Node(self, node.name))
+        monkeypatch.setattr(reach, "board", lambda pool, site, node, *_: Board(self, node.name))
         monkeypatch.setattr(volume_life, "Managers", lambda *_: self)
 
     def _salt_call(self, name):
@@ -112,9 +113,7 @@ class Moving:
         """What the command does once all nodes have answered; return its result."""
         looks = {}
         for name in self.site.nodes:
-            step = volume_life.job_steps.VolumeLook([*names])
-            data = volume_life.agent.run(Node(self, name), [step], lambda event: None, True)[step.step]["data"]
-            looks[name] = volume_life.job_steps.answer(dict[str, Volume], data)
+            looks[name] = Node(Board(self, name)).step(VolumeLook([*names]), dry_run=True)
         wanted = Wanted(names, to, **options)
         self.said.clear()
         return volume_life.carry_out(None, self.site, wanted, looks, 60, self._say, lambda: True)

@@ -14,8 +14,9 @@ from omega.b2.client import B2Error
 from rpiomega.backup.init import Init
 from rpiomega.commands import backup_keys, cli
 from rpiomega.errors import NodeError
-from rpiomega.node import backup_kit, job_steps
-from rpiomega.remote import agent
+from rpiomega.node import backup_kit
+from rpiomega.node.steps.backup_secrets import BackupSecrets
+from rpiomega.remote.node import Node
 from rpiomega.remote.ssh import SshError
 from rpiomega_lab.b2 import server
 
@@ -243,12 +244,12 @@ def test_a_key_of_the_owner_is_not_replaced(service, board):
 def test_the_board_overwrites_no_file_by_itself(service, board):
     init(service, board)
     before = tree(board)
-    wrong = job_steps.BackupSecrets({"maintenance": "key_id: other\nkey: secret\n"}, {"maintenance": "not that one"})
+    wrong = BackupSecrets({"maintenance": "key_id: other\nkey: secret\n"}, {"maintenance": "not that one"})
     with pytest.raises(NodeError, match="maintenance is there with other content") as caught:
-        agent.run(board, [wrong], lambda event: None)
+        Node(board).steps([wrong])
     assert "secret" not in caught.value.cause.partition(backup_kit.FOLDER)[2].partition("/maintenance")[2]
     with pytest.raises(NodeError, match="no file of"):
-        agent.run(board, [job_steps.BackupSecrets({"../other": "x"})], lambda event: None)
+        Node(board).steps([BackupSecrets({"../other": "x"})])
     assert tree(board) == before
 
 

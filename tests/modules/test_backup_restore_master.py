@@ -24,8 +24,8 @@ from rpiomega.backup.reading import Reader
 from rpiomega.commands import cli
 from rpiomega.commands.restore_master import read_backup
 from rpiomega.errors import NodeError
-from rpiomega.node import job_steps
-from rpiomega.remote import agent
+from rpiomega.node.steps.master_restore import MasterRestore
+from rpiomega.remote.node import Node
 from rpiomega_lab.b2 import server
 
 pytestmark = pytest.mark.cluster
@@ -122,8 +122,8 @@ class Lost:
         return json.loads(done.stdout)["snapshot"]
 
     def write(self, found, force=False, dry_run=False):
-        step = job_steps.MasterRestore(found.files, force)
-        return agent.run(self.blank, [step], lambda event: None, dry_run)["master_restore"]
+        step = MasterRestore(found.files, force)
+        return Node(self.blank).steps([step], dry_run)[MasterRestore]
 
     def there(self, name):
         return self.blank.root / name
@@ -151,10 +151,10 @@ def test_a_blank_board_gets_secrets_keys_and_site_file_with_the_kit_alone(lost):
     assert (found.name, found.cluster, found.row["id"]) == ("pi1", "omega", lost.saved)
     assert found.checked >= 8
     shown = lost.write(found, dry_run=True)
-    assert shown["status"] == "would change"
+    assert shown.status == "would change"
     assert not (lost.blank.root / "etc").exists()
     done = lost.write(found)
-    assert done["status"] == "changed"
+    assert done.status == "changed"
     for name, text in FILES.items():
         brought = not name.startswith(("srv/rpiomega/formula", "srv/rpiomega/served")) and name not in (
             "etc/salt/master.d/rpiomega.conf",
@@ -174,7 +174,7 @@ def test_a_blank_board_gets_secrets_keys_and_site_file_with_the_kit_alone(lost):
     assert (owner.st_uid, owner.st_gid) == (2, 2)
     for text in FILES.values():
         assert text not in json.dumps([shown, done])
-    assert lost.write(found)["status"] == "ok", "a second run writes nothing"
+    assert lost.write(found).status == "ok", "a second run writes nothing"
 
 
 def test_a_run_that_was_cut_short_brings_what_is_missing_and_keeps_what_was_edited_since(lost):
@@ -196,13 +196,13 @@ def test_what_is_there_is_not_overwritten_and_with_force_is_kept(lost):
     with pytest.raises(NodeError, match="master.pem is there with other content"):
         lost.write(found)
     assert not lost.there("srv").exists()
-    done = lost.write(found, force=True)["data"]
+    done = lost.write(found, force=True).result
     assert lost.there(f"{KEYS}/master.pem").read_text() == FILES[f"{KEYS}/master.pem"]
     assert lost.there(f"{KEYS}/other").read_text() == "stays"
-    kept = lost.blank.root / done["kept"].lstrip("/")
+    kept = lost.blank.root / done.kept.lstrip("/")
     assert (kept / f"{KEYS}/master.pem").read_text() == "of a new master"
     assert kept.stat().st_mode & 0o777 == 0o700
-    assert done["old"] == [f"/{KEYS}/master.pem"]
+    assert done.old == [f"/{KEYS}/master.pem"]
 
 
 def test_a_snapshot_of_another_cluster_or_node_is_refused(lost):

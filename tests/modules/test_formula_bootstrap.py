@@ -39,7 +39,7 @@ def bootstrap(srv, person, tmp_path, monkeypatch):
         monkeypatch.setattr(module, "BARE", str(srv / "formula.git"))
     monkeypatch.setattr(step, "TREE", str(srv / "formula"))
     monkeypatch.setattr(step, "SITE", str(srv / "pillar/site.sls"))
-    monkeypatch.setattr(step.job_steps, "SITE_FILES", str(srv / "pillar/site-files"))
+    monkeypatch.setattr(step, "SITE_FILES", str(srv / "pillar/site-files"))
     monkeypatch.setattr(step, "MASTER_CACHE", str(tmp_path / "cache"))
     monkeypatch.setattr(service, "PENDING", str(tmp_path / "pending-{}"))
     monkeypatch.setattr(step.apt, "install", lambda board, packages: None)
@@ -50,7 +50,7 @@ def bootstrap(srv, person, tmp_path, monkeypatch):
         commit = person.git("rev-parse", "HEAD")
         site = (person.clone / "pillar/site.sls").read_text()
         brought = {} if "remote" in arguments else {"commit": commit, "bundle": str(bundle)}
-        made = step.Formula(Board(), {"branch": "main", "site": site, **brought, **arguments})
+        made = step.Formula(**{"branch": "main", "site": site, **brought, **arguments}).on(Board())
         if made.check():
             made.apply()
         assert not made.check()
@@ -150,7 +150,7 @@ def test_a_checkout_cloned_by_hand_is_kept_beside_the_link(bootstrap, follow, pe
 
 
 def test_a_plain_checkout_with_work_of_the_owner_stays(bootstrap, person, srv):
-    from rpiomega.node.step import StepError
+    from rpiomega.node.errors import StepError
 
     tree = srv / "formula"
     subprocess.run(["git", "clone", "-q", "--branch", "main", person.url, str(tree)], check=True)
@@ -163,7 +163,7 @@ def test_a_plain_checkout_with_work_of_the_owner_stays(bootstrap, person, srv):
 
 
 def test_the_first_checkout_is_the_branch_or_the_tag_of_the_remote(bootstrap, person, srv):
-    from rpiomega.node.step import StepError
+    from rpiomega.node.errors import StepError
 
     first = person.git("rev-parse", "HEAD")
     person.git("tag", "-m", "v1", "v1")
@@ -176,7 +176,7 @@ def test_the_first_checkout_is_the_branch_or_the_tag_of_the_remote(bootstrap, pe
 
 
 def test_the_first_checkout_of_a_remote_needs_a_signature_where_the_site_names_signers(bootstrap, person, srv):
-    from rpiomega.node.step import StepError
+    from rpiomega.node.errors import StepError
 
     signer = "owner ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIJ2Gm5dT9hQyGvEwqYq3rCkYhGfM0GQ2vO7nC8x1uYpE"
     with pytest.raises(StepError, match="has no signature of an allowed signer"):
@@ -186,7 +186,7 @@ def test_the_first_checkout_of_a_remote_needs_a_signature_where_the_site_names_s
 
 def test_a_commit_that_the_bootstrap_brought_is_nobodys_work(bootstrap, person, srv, monkeypatch):
     """Amended on the workstation it is in no branch any more; a full card had stopped the step after the fetch."""
-    from rpiomega.node.step import StepError
+    from rpiomega.node.errors import StepError
     from rpiomega.node.steps import formula as step
 
     bootstrap()

@@ -57,7 +57,7 @@ def test_a_board_with_a_new_key_is_heard_as_soon_as_the_old_one_is_deleted(salt)
     old = keys / "minions/pi1"
     old.parent.mkdir(exist_ok=True)
     shutil.copy(keys / "master.pub", old)  # any key but the board's
-    step = Minion(Board("/nowhere"), {"id": "pi1", "master": "127.0.0.1", "kind": "onedir"})
+    step = Minion(id="pi1", master="127.0.0.1", kind="onedir").on(Board("/nowhere"))
     (written,) = step._files()
     other = ("master_finger", "master_port", "publish_port")
     lines = [line for line in written.text.splitlines() if not line.startswith(other)]

@@ -11,9 +11,9 @@ from swarm_site import until
 
 from rpiomega.health.status import evaluate, view
 from rpiomega.node import api
-from rpiomega.node.answers import ClusterStatus, Consul
 from rpiomega.node.board import Board
 from rpiomega.node.steps import cluster
+from rpiomega.node.steps.cluster import ClusterStatus, Consul
 from rpiomega.site.schema import Site
 
 pytestmark = [pytest.mark.long, pytest.mark.skipif(bool(missing()), reason=missing() or "runs")]

@@ -107,6 +107,19 @@ rpiomega:
   users: {{admin: {user}, port: {port}, identity: {key}, known_hosts: {folder}/known_hosts}}
   backup: {{bucket: {bucket}}}
 """
+ROOT = Path(__file__).resolve().parents[2]
+MINION = """
+id: pi-1
+file_client: local
+root_dir: {folder}/salt
+file_roots: {{base: [{folder}/states]}}
+utils_dirs: [{root}/_utils]
+"""
+# The board's commands have a fixed PATH; /usr/local is the node's own here.
+PROGRAM = """#!/bin/sh
+export XDG_RUNTIME_DIR=/run/user/0 PATH=/usr/local/bin:/usr/bin:/bin
+exec {command} "$@"
+"""
 
 
 class SystemdNode:
@@ -195,12 +208,12 @@ class SystemdNode:
         self.inside("systemctl", *words)
 
     def inside(self, *command):
-        """Run a command on the node."""
+        """Run a command on the node; return its output."""
         sshd = next(
             child.pid for child in psutil.Process(self.process.pid).children(recursive=True) if child.name() == "sshd"
         )
         line = ["nsenter", "--mount", "--pid", f"--target={sshd}", *command]
-        subprocess.run(line, check=True, capture_output=True, text=True, timeout=TIMEOUT)
+        return subprocess.run(line, check=True, capture_output=True, text=True, timeout=TIMEOUT).stdout
 
     def kill_run(self):
         """Kill the program of the run, as the kernel does when memory is short."""
@@ -236,6 +249,31 @@ class SystemdNode:
                 except OSError:
                     assert time.monotonic() < deadline, f"{folder} still has processes"
                     time.sleep(0.02)
+
+
+class SaltNode(SystemdNode):
+    """A node with a real salt-call that has the formula's modules, and with systemd-run."""
+
+    def start(self):
+        super().start()
+        folder = self.folder
+        (folder / "etc/salt").mkdir(exist_ok=True)
+        (folder / "etc/salt/minion").write_text(MINION.format(folder=folder, root=ROOT))
+        self.modules = folder / "salt/var/cache/salt/minion/extmods/modules"  # as after a sync
+        shutil.copytree(ROOT / "_modules", self.modules)
+        (folder / "local/bin").mkdir(parents=True)
+        self.install("salt-call", f"{sys.executable} -P {Path(sys.executable).parent / 'salt-call'}")
+        self.install("systemd-run", f"{folder}/real-run --user")
+        shutil.copy("/usr/bin/systemd-run", folder / "real-run")
+        self.inside("mount", "--bind", str(folder / "local"), "/usr/local")
+        self.inside("mount", "--bind", str(folder / "local/bin/systemd-run"), "/usr/bin/systemd-run")
+        self.inside("systemctl", "set-environment", "PATH=/usr/local/bin:/usr/bin:/bin")
+
+    def install(self, name, command):
+        """Create the program `name` in the node's /usr/local/bin; it runs `command`."""
+        path = self.folder / "local/bin" / name
+        path.write_text(PROGRAM.format(command=command))
+        path.chmod(0o755)
 
 
 def cgroups():

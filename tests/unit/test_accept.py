@@ -1,10 +1,11 @@
 """`rpiomega accept` on keys that the boards and the master have alike."""
 
 import pytest
+from fake_node import FakeNode
 
-from rpiomega.node import job_steps
+from rpiomega.node.steps.keys import Answering, Finger, Keys, Synced
 from rpiomega.provision import accept
-from rpiomega.remote import agent, reach, report
+from rpiomega.remote import reach, report
 from rpiomega.remote.bulk import Bulk
 from rpiomega.remote.ssh import Pool, Settings
 from rpiomega.site import load
@@ -21,14 +22,13 @@ SITE = """rpiomega:
 def test_a_minion_that_does_not_answer_its_master_is_a_failure(tmp_path, monkeypatch, state):
     """Else `salt '*' state.apply` would leave out its node."""
     answers = {
-        job_steps.Finger: lambda step: {"finger": "aa"},
-        job_steps.Keys: lambda step: {"seen": {name: {state: "aa"} for name in step.fingers}},
-        job_steps.Answering: lambda step: {"silent": ["pi-2"]},
-        job_steps.Synced: lambda step: {"unsynced": []},
+        Finger: "aa",
+        Keys: lambda node, step: {name: {state: "aa"} for name in step.fingers},
+        Answering: ["pi-2"],
+        Synced: [],
     }
     monkeypatch.setattr(reach, "connected", lambda *_: None)
-    monkeypatch.setattr(agent, "ask", lambda remote, step, on_event: answers[type(step)](step))
-    monkeypatch.setattr(agent, "run", lambda *_: {})
+    FakeNode(answers).install(monkeypatch)
     (tmp_path / "site.sls").write_text(SITE)
     site, bulk = load(tmp_path / "site.sls"), Bulk(["pi-1", "pi-2"], tmp_path, 2, report.console())
     accept.accept(site, Pool(Settings("pi")), bulk, 0)

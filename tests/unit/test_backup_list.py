@@ -2,9 +2,10 @@
 
 import pytest
 from click.testing import CliRunner
+from fake_node import FakeNode
 
 from rpiomega.commands import cli
-from rpiomega.remote import agent, reach
+from rpiomega.remote import reach
 from rpiomega.remote.ssh_errors import SshError
 
 SITE = """\
@@ -31,7 +32,7 @@ class Board:
 @pytest.mark.parametrize("names", [["--node", "a"], []])
 def test_a_node_that_is_off_is_not_said_to_have_no_snapshots(tmp_path, monkeypatch, names):
     monkeypatch.setattr(reach, "board", lambda pool, site, node, log: Board(node.name))
-    monkeypatch.setattr(agent, "ask", lambda *_, **__: {"snapshots": []})
+    FakeNode({"backup.list": []}).install(monkeypatch)
     (tmp_path / "site.sls").write_text(SITE)
     options = ["--site", str(tmp_path / "site.sls"), "--log-dir", str(tmp_path / "logs")]
     done = CliRunner().invoke(cli.main, ["backup", "list", *names, *options])

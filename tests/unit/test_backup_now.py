@@ -4,12 +4,12 @@ import json
 
 import pytest
 from click.testing import CliRunner
+from fake_node import FakeNode
 
-from rpiomega.backup import runs
 from rpiomega.commands import cli
 from rpiomega.errors import NodeError
-from rpiomega.node import answers
-from rpiomega.remote import agent, reach
+from rpiomega.node.steps.backup import BackupFollow, BackupFollowResult, BackupStart, BackupStartResult
+from rpiomega.remote import reach
 
 SITE = """\
 rpiomega:
@@ -39,12 +39,11 @@ def call(tmp_path, monkeypatch):
                 raise NodeError("no route to host", "switch it on")
             return type("Remote", (), {"connect": lambda self, wait: None, "name": node.name})()
 
-        def follow(remote, *_):
-            return answers.Followed(results[remote.name], "")
+        def follow(node, _step):
+            return BackupFollowResult(results[node.remote.name], "")
 
         monkeypatch.setattr(reach, "board", board)
-        monkeypatch.setattr(agent, "ask", lambda *_: {"attached": False, "before": ""})
-        monkeypatch.setattr(runs, "follow", follow)
+        FakeNode({BackupStart: BackupStartResult(False, ""), BackupFollow: follow}).install(monkeypatch)
         options = ["--site", str(tmp_path / "site.sls"), "--log-dir", str(tmp_path / "logs")]
         return CliRunner().invoke(cli.main, ["backup", *arguments, *options])
 

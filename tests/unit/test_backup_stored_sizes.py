@@ -8,7 +8,7 @@ from rich.console import Console
 
 from rpiomega.backup import render
 from rpiomega.backup.sizes import StoredSize, stored_sizes
-from rpiomega.node.answers import BackupState
+from rpiomega.node.backup import BackupState
 from rpiomega.site import Site
 
 NODES = {"m": {"name": "m", "address": "10.0.0.1", "roles": ["master"]}, "w": {"name": "w", "address": "10.0.0.2"}}

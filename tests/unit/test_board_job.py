@@ -1,18 +1,37 @@
 """The board's part as a whole: its zip archive, run by a bare Python over a folder that looks like a board."""
 
+import dataclasses
+import importlib
 import json
 import os
+import pkgutil
 import subprocess
 import sys
+import typing
 from pathlib import Path
 
 import commands
 import pytest
 
-from rpiomega.node import answers, job_steps
+from rpiomega.node import schema
+from rpiomega.node import steps as step_package
+from rpiomega.node.backup import BackupState
 from rpiomega.node.board import Board
+from rpiomega.node.network.stack import Wifi
+from rpiomega.node.salt_onedir import Repository
+from rpiomega.node.step import Step
+from rpiomega.node.steps.backup import ReadBackupState
+from rpiomega.node.steps.clock import Clock
+from rpiomega.node.steps.cluster import ClusterStatus, ReadClusterStatus
+from rpiomega.node.steps.doctor import Connect, Target
+from rpiomega.node.steps.inventory import Inventory, ReadInventory, SaltWanted, ServedFile
+from rpiomega.node.steps.keys import Finger
+from rpiomega.node.steps.machineid import Identity, ReadIdentity
+from rpiomega.node.steps.master import Master
+from rpiomega.node.steps.membership import Membership, ReadMembership
+from rpiomega.node.steps.minion import Minion
+from rpiomega.node.steps.network import Network
 from rpiomega.node.steps.sources import Sources
-from rpiomega.node.steps.table import STEPS as STEPS_OF_THE_BOARD
 from rpiomega.remote import agent
 
 PI_CMDLINE = "console=tty1 root=PARTUUID=deadbeef-02 rootwait\n"
@@ -27,9 +46,12 @@ TREE = {
     "etc/os-release": 'ID=debian\nVERSION_CODENAME=trixie\nPRETTY_NAME="Debian GNU/Linux 13 (trixie)"\n',
 }
 STEPS = [
-    {"step": "hostname", "args": {"name": "pi1", "nodes": {"pi1": "10.0.0.1", "pi2": "10.0.0.2"}}},
-    {"step": "cmdline", "args": {}},
-    {"step": "sources", "args": {"apt_proxy": "http://user:hush@cache:3142", "pip_index": "http://cache:5000/simple/"}},
+    {"step": "hostname.Hostname", "args": {"name": "pi1", "nodes": {"pi1": "10.0.0.1", "pi2": "10.0.0.2"}}},
+    {"step": "cmdline.Cmdline", "args": {}},
+    {
+        "step": "sources.Sources",
+        "args": {"apt_proxy": "http://user:hush@cache:3142", "pip_index": "http://cache:5000/simple/"},
+    },
 ]
 
 
@@ -107,12 +129,12 @@ def test_a_run_does_what_the_dry_run_said_and_the_next_one_nothing(board, run):
 def test_the_reboot_the_flags_need_is_asked_for_until_they_are_effective(board, run):
     def reboot():
         events, _ = run(board)
-        return next(event["data"] for event in events if event["event"] == "done" and event["step"] == "cmdline")
+        return next(event["reboot"] for event in events if event["event"] == "done" and event["step"] == "cmdline")
 
-    assert "reboot" in reboot()
-    assert "reboot" in reboot()  # written, yet the running kernel does not know
+    assert reboot()
+    assert reboot()  # written, yet the running kernel does not know
     (board / "sys/fs/cgroup/cgroup.controllers").write_text("cpu memory\n", encoding="utf-8")
-    assert reboot() == {"memory_cgroup": True}
+    assert not reboot()
 
 
 def test_a_container_is_not_asked_to_reboot(board, run):
@@ -120,7 +142,7 @@ def test_a_container_is_not_asked_to_reboot(board, run):
     (board / "run/systemd/container").write_text("docker\n", encoding="utf-8")
     events, _ = run(board)
     done = next(event for event in events if event["event"] == "done" and event["step"] == "cmdline")
-    assert "reboot" not in done["data"]
+    assert not done["reboot"]
     assert "the host's kernel decides" in done["notes"][0]
 
 
@@ -136,14 +158,14 @@ def test_a_source_taken_out_of_the_site_file_goes_from_the_board(board, run):
     proxy, pip = board / "etc/apt/apt.conf.d/80rpiomega-proxy", board / "etc/xdg/pip/pip.conf"
     assert "trusted-host = cache" in pip.read_text()
     assert proxy.exists()
-    run(board, [{"step": "sources", "args": {"apt_proxy": "", "pip_index": ""}}])
+    run(board, [{"step": "sources.Sources", "args": {"apt_proxy": "", "pip_index": ""}}])
     assert not proxy.exists()
     assert not pip.exists()
 
 
 def test_authorities_that_an_interrupted_run_left_out_of_the_bundle_are_seen(board):
     pem = "-----BEGIN CERTIFICATE-----\nMIIB\n-----END CERTIFICATE-----"
-    step = Sources(Board(str(board)), {"ca": f"the site's\n{pem}\n"})
+    step = Sources(ca=f"the site's\n{pem}\n").on(Board(str(board)))
     step.apply()
     bundle = board / "etc/ssl/certs/ca-certificates.crt"
     bundle.parent.mkdir(parents=True)
@@ -157,7 +179,7 @@ def test_somebody_elses_pip_configuration_stays(board, run):
     path = board / "etc/xdg/pip/pip.conf"
     path.parent.mkdir(parents=True)
     path.write_text("[global]\nno-color = 1\n", encoding="utf-8")
-    events, _ = run(board, [{"step": "sources", "args": {"apt_proxy": "", "pip_index": ""}}])
+    events, _ = run(board, [{"step": "sources.Sources", "args": {"apt_proxy": "", "pip_index": ""}}])
     assert outcomes(events) == {"sources": "ok"}
 
 
@@ -223,13 +245,15 @@ def test_a_workstation_that_is_gone_ends_the_job_between_two_steps(board, tmp_pa
 @pytest.mark.parametrize(
     ("item", "said"),
     [
-        ({"step": "polish"}, "there is no step polish"),
-        ({"step": "hostname", "args": {}}, "step hostname: missing: name"),
-        ({"step": "swap", "args": {"swpa": "off"}}, "step swap: unknown: swpa"),
-        ({"step": "hostname", "args": {"name": "pi1", "nodes": {"pi2": 2}}}, "step hostname, nodes.pi2: int where str"),
-        ({"step": "keys", "args": {"fingers": {}, "timeout": "60"}}, "step keys, timeout: str where float"),
+        ({"step": "polish"}, "polish"),
+        ({"step": "polish.Polish"}, "polish.Polish"),
+        ({"step": "swap.File"}, "swap.File"),
+        ({"step": "hostname.Hostname", "args": {}}, "Hostname: missing: name"),
+        ({"step": "swap.Swap", "args": {"swpa": "off"}}, "Swap: unknown: swpa"),
+        ({"step": "hostname.Hostname", "args": {"name": "pi1", "nodes": {"pi2": 2}}}, "Hostname.nodes.pi2"),
+        ({"step": "keys.Keys", "args": {"fingers": {}, "timeout": "60"}}, "Keys.timeout"),
         (
-            {"step": "network", "args": {"address": "10.0.0.1", "prefix": 24, "wifi": {"ssid": "a"}}},
+            {"step": "network.Network", "args": {"address": "10.0.0.1", "prefix": 24, "wifi": {"ssid": "a"}}},
             "wifi: missing: psk",
         ),
     ],
@@ -243,39 +267,67 @@ def test_a_job_that_is_not_one_is_refused_before_its_first_step(board, run, item
 
 
 def test_what_the_workstation_sends_is_what_the_board_reads():
-    repository = job_steps.Repository("http://salt", "http://salt/key", "AB")
-    wifi = job_steps.Wifi("home", "ab" * 32, "GB")
+    repository = Repository("http://salt", "http://salt/key", "AB")
+    wifi = Wifi("home", "ab" * 32, "GB")
     steps = [
-        job_steps.Clock(1),
-        job_steps.Network("10.0.0.1", 24, dns=["10.0.0.2"], wifi=wifi, others={"pi2": "10.0.0.2"}),
-        job_steps.Inventory(job_steps.SaltWanted("3008", "auto", repository), [job_steps.ServedFile("a", "b", 1)]),
-        job_steps.Connect([job_steps.Target("pi2", "10.0.0.2", "tcp", 22, True)]),
+        Clock(),
+        Network("10.0.0.1", 24, dns=["10.0.0.2"], wifi=wifi, others={"pi2": "10.0.0.2"}),
+        ReadInventory(SaltWanted("3008", "auto", repository), [ServedFile("a", "b", 1)]),
+        Connect([Target("pi2", "10.0.0.2", "tcp", 22, True)]),
     ]
-    assert [job_steps.read(json.loads(json.dumps(step.item()))) for step in steps] == steps
-    assert set(job_steps.KINDS) == set(STEPS_OF_THE_BOARD)
+    assert [Step.from_json(json.loads(json.dumps(step.to_json()))) for step in steps] == steps
+
+
+def test_annotations_of_all_steps_can_be_evaluated_by_python_39():
+    def visit(kind):
+        if dataclasses.is_dataclass(kind):
+            for field in dataclasses.fields(kind):
+                assert not isinstance(field.type, str) or "|" not in field.type, f"{kind}.{field.name}: use Optional"
+                visit(typing.get_type_hints(kind)[field.name])
+        for parameter in typing.get_args(kind):
+            visit(parameter)
+
+    for module in pkgutil.iter_modules(step_package.__path__):
+        importlib.import_module(f"{step_package.__name__}.{module.name}")
+    for step in Step.__subclasses__():
+        assert dataclasses.is_dataclass(step) and step.step_name
+        visit(step)
+        visit(step.result_type())
+
+
+def test_the_board_imports_only_the_steps_of_its_job():
+    program = (
+        "import sys; from rpiomega.node import job; job.Step.from_json({'step': 'timezone.Timezone'});"
+        "print(*(name for name in sys.modules if name.startswith('rpiomega.node.steps.')))"
+    )
+    assert subprocess.check_output([sys.executable, "-c", program], text=True).split() == [
+        "rpiomega.node.steps.timezone"
+    ]
 
 
 def test_what_the_board_answers_is_what_the_workstation_reads(board, run):
-    wanted = job_steps.SaltWanted("3008", "onedir", job_steps.Repository("http://salt", "http://salt/key", "AB"))
+    wanted = SaltWanted("3008", "onedir", Repository("http://salt", "http://salt/key", "AB"))
     steps = [
-        (job_steps.Standing(), answers.Membership),
-        (job_steps.Identity(), answers.Identity),
-        (job_steps.Inventory(wanted, [job_steps.ServedFile("a", "b", 1)]), answers.Inventory),
-        (job_steps.Master("onedir"), answers.Master),
-        (job_steps.Minion("pi1", "10.0.0.1", "onedir"), answers.Minion),
-        (job_steps.Finger(), answers.Minion),
-        (job_steps.ClusterStatus(), answers.ClusterStatus),
-        (job_steps.BackupState(), answers.BackupState),
+        (ReadMembership(), Membership),
+        (ReadIdentity(), Identity),
+        (ReadInventory(wanted, [ServedFile("a", "b", 1)]), Inventory),
+        (Master("onedir"), str),
+        (Minion("pi1", "10.0.0.1", "onedir"), str),
+        (Finger(), str),
+        (ReadClusterStatus(), ClusterStatus),
+        (ReadBackupState(), BackupState),
     ]
-    events, code = run(board, [step.item() for step, _ in steps], dry_run=True)
+    events, code = run(board, [step.to_json() for step, _ in steps], dry_run=True)
     assert code == 0, events[-1]
     done = {event["step"]: event["data"] for event in events if event["event"] == "done"}
-    assert [type(job_steps.answer(kind, done[step.step])) for step, kind in steps] == [kind for _, kind in steps]
+    assert [type(schema.decode(step.result_type(), done[step.step_name], "")) for step, _ in steps] == [
+        kind for _, kind in steps
+    ]
 
 
 def test_a_board_says_whether_it_was_ever_bootstrapped(board, run):
     def blank():
-        events, _ = run(board, [job_steps.ClusterStatus().item()], dry_run=True)
+        events, _ = run(board, [ReadClusterStatus().to_json()], dry_run=True)
         return next(event["data"]["blank"] for event in events if event["event"] == "done")
 
     assert blank()

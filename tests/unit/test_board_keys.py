@@ -9,8 +9,8 @@ from cryptography.hazmat.primitives.asymmetric import rsa
 
 from rpiomega.node import saltkeys
 from rpiomega.node.board import Board
+from rpiomega.node.errors import StepError
 from rpiomega.node.shell import Result
-from rpiomega.node.step import StepError
 from rpiomega.node.steps import keys
 
 
@@ -40,7 +40,7 @@ def test_a_key_that_the_master_notes_as_waiting_again_is_accepted_again(tmp_path
             waiting.write_text(pem)
 
     monkeypatch.setattr(board.shell, "must", salt_key)
-    step = keys.Accept(board, {"fingers": {"pi2": saltkeys.fingerprint(pem)}})
+    step = keys.Accept(fingers={"pi2": saltkeys.fingerprint(pem)}).on(board)
     assert step.check()
     step.apply()
     step.verify()
@@ -95,9 +95,8 @@ def test_a_minion_is_connected_from_any_of_its_addresses(monkeypatch, peers, the
     board = Board()
     monkeypatch.setattr(board.shell, "run", run)
     assert keys.connected(board, SITE, list(SITE)) == there
-    step = keys.Synced(board, {"minions": SITE, "names": list(SITE)})
-    step.check()
-    assert step.data["unsynced"] == []
+    step = keys.Synced(minions=SITE, names=list(SITE)).on(board)
+    assert step.result() == []
 
 
 def test_minions_that_sync_too_slowly_are_named_and_fail_nothing(monkeypatch):
@@ -106,7 +105,6 @@ def test_minions_that_sync_too_slowly_are_named_and_fail_nothing(monkeypatch):
             raise StepError("`salt` did not end within 300 s", "see this node's log")
         return connections(SITE.values())
 
-    step = keys.Synced(Board(), {"minions": SITE, "names": list(SITE)})
+    step = keys.Synced(minions=SITE, names=list(SITE)).on(Board())
     monkeypatch.setattr(step.board.shell, "run", run)
-    step.check()
-    assert step.data["unsynced"] == list(SITE)
+    assert step.result() == list(SITE)

@@ -7,9 +7,8 @@ import yaml
 
 from rpiomega.node import api, salt_pip, saltkeys, service
 from rpiomega.node.board import Board
-from rpiomega.node.job_steps import Salt, ServedFile
-from rpiomega.node.steps.cluster import ClusterStatus, _node
-from rpiomega.node.steps.inventory import SUMS, known_sums, missing_files
+from rpiomega.node.steps.cluster import ReadClusterStatus, _node
+from rpiomega.node.steps.inventory import SUMS, ServedFile, known_sums, missing_files
 from rpiomega.node.steps.minion import Minion
 
 
@@ -20,7 +19,7 @@ def board(tmp_path):
 
 @pytest.mark.parametrize("name", ["no", "null", "010", "rpiomega-2"])
 def test_the_minion_is_called_what_the_node_is_called(board, name):
-    (file,) = Minion(board, {"id": name, "master": "192.0.2.1", "kind": "onedir"})._files()
+    (file,) = Minion(id=name, master="192.0.2.1", kind="onedir").on(board)._files()
     assert yaml.safe_load(file.text)["id"] == name
 
 
@@ -42,7 +41,7 @@ def test_a_minion_whose_keys_a_power_cut_has_emptied_connects_again(board, monke
     monkeypatch.setattr(service, "ensure", lambda *_: None)
     monkeypatch.setattr(board, "wait", lambda *_: None)
     finger = saltkeys.fingerprint(pem)
-    step = Minion(board, {"id": "pi1", "master": "192.0.2.1", "kind": "onedir", "master_finger": finger})
+    step = Minion(id="pi1", master="192.0.2.1", kind="onedir", master_finger=finger).on(board)
     assert [path for path in paths if any(f"remove {path}:" in line for line in step.check().lines)] == removed
     step.apply()
     assert [path for path in paths if not board.exists(path)] == removed
@@ -59,9 +58,8 @@ def test_why_a_manager_lists_no_nodes_is_what_its_engine_reports(board, monkeypa
     said = {"/info": ({"Swarm": {"LocalNodeState": "active", "ControlAvailable": True}}, "")}
     said["/version"] = ({"Version": "29.0"}, "")
     monkeypatch.setattr(api, "docker", lambda board, path, *_: said.get(path, (None, "500: no leader")))
-    step = ClusterStatus(board, {})
-    step.check()
-    assert (step.data["nodes"], step.data["swarm"]["error"]) == ([], "500: no leader")
+    status = ReadClusterStatus().on(board).result()
+    assert (status.nodes, status.swarm.error) == ([], "500: no leader")
 
 
 def test_a_build_of_salt_is_marked_finished_once_it_is_on_the_card(board, tmp_path, monkeypatch):
@@ -71,7 +69,7 @@ def test_a_build_of_salt_is_marked_finished_once_it_is_on_the_card(board, tmp_pa
     python.write_text("#!/bin/sh\necho salt 3008.1\n")
     python.chmod(0o755)
     monkeypatch.setattr(os, "sync", lambda: synced.append(mark.exists()))
-    salt_pip.Pip(board, Salt("pip", "3008", key="build"))._prove()
+    salt_pip.Pip(board, "3008", key="build")._prove()
     assert (synced, mark.exists()) == ([False], True)
 
 
@@ -86,7 +84,7 @@ def test_the_new_and_the_former_environment_stay_on_the_card_and_no_older_one(bo
     link.symlink_to(home / "former")
     (tmp_path / "former.tar.gz").touch()
     for _ in range(2):  # the second time nothing is switched: the services may still run the former one
-        salt_pip.Pip(Board(), Salt("pip", "3008", key="new")).apply()
+        salt_pip.Pip(Board(), "3008", key="new").apply()
         assert sorted(path.name for path in home.iterdir()) == ["former", "new"]
     assert (link.resolve(), (tmp_path / "former.tar.gz").exists()) == (home / "new", False)
 
@@ -95,8 +93,8 @@ def test_another_salt_is_predicted_with_the_one_that_is_there(board, tmp_path):
     mark = tmp_path / salt_pip.LINK[1:] / salt_pip.MARK
     mark.parent.mkdir(parents=True)
     mark.write_text('{"key": "salt3007-py3.13", "salt": "3007.1"}')
-    assert salt_pip.Pip(board, Salt("pip", "3008", key="salt3008-py3.13")).check().lines[0] == "salt 3007.1 -> 3008"
-    newer_python = salt_pip.Pip(board, Salt("pip", "3007", key="salt3007-py3.14")).check().lines
+    assert salt_pip.Pip(board, "3008", key="salt3008-py3.13").check().lines[0] == "salt 3007.1 -> 3008"
+    newer_python = salt_pip.Pip(board, "3007", key="salt3007-py3.14").check().lines
     assert newer_python[0].startswith("install Salt 3007 with")
 
 

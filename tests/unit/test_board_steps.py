@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 
 from rpiomega.node import boards
 from rpiomega.node.board import Board
-from rpiomega.node.step import StepError
+from rpiomega.node.errors import StepError
 from rpiomega.node.steps import sshd
 from rpiomega.node.steps.hostname import Hostname
 from rpiomega.node.steps.locale import Locale, edit_default, edit_gen
@@ -76,14 +76,14 @@ def plant(folder, kind):
 
 def settle(step_class, board, **args):
     """Check, apply, verify; then a fresh step must find nothing. Give the diff's lines."""
-    step = step_class(board, args)
+    step = step_class(**args).on(board)
     before = contents(board.root)
     lines = step.check().lines
     assert contents(board.root) == before, "check has written something"
     if lines:
         step.apply()
         step.verify()
-    assert not step_class(board, args).check()
+    assert not step_class(**args).on(board).check()
     return lines
 
 
@@ -118,7 +118,7 @@ def test_time_zone(tree):
 
 def test_a_time_zone_that_does_not_exist_is_refused_before_anything_changes(tree):
     with pytest.raises(StepError, match="Europe/Berlln"):
-        Timezone(tree, {"timezone": "Europe/Berlln"}).check()
+        Timezone(timezone="Europe/Berlln").on(tree).check()
 
 
 def test_locale(tree):
@@ -154,7 +154,7 @@ def test_compressed_swap_where_something_makes_it(tmp_path):
 
 def test_where_nothing_makes_compressed_swap_only_that_on_the_card_goes(tmp_path):
     tree = plant(tmp_path, "ubuntu")
-    step = Swap(tree, {"swap": "zram"})
+    step = Swap(swap="zram").on(tree)
     step.check()
     assert any("no compressed swap yet" in note for note in step.notes)
     settle(Swap, tree, swap="zram")
@@ -162,7 +162,7 @@ def test_where_nothing_makes_compressed_swap_only_that_on_the_card_goes(tmp_path
 
 
 def test_password_logins_go_off_only_after_a_proven_key_login_and_come_back(tree):
-    step = Sshd(tree, {"passwords": "off", "user": "pi", "proven": False})
+    step = Sshd(passwords="off", user="pi", proven=False).on(tree)
     assert step.check()
     with pytest.raises(StepError, match="no key login has been proven"):
         step.apply()
@@ -189,7 +189,7 @@ def test_a_login_of_root_that_the_owner_forbids_stays_forbidden(tree, owner, roo
 def test_an_sshd_that_a_cut_short_run_did_not_reload_is_reloaded_by_the_next(tmp_path, monkeypatch):
     tree = plant(tmp_path, "trixie")
     for passwords in ("off", "keep"):
-        step = Sshd(tree, {"passwords": passwords, "user": "pi", "proven": True})
+        step = Sshd(passwords=passwords, user="pi", proven=True).on(tree)
         with monkeypatch.context() as once:
             once.setattr(sshd.os, "unlink", lambda path: 1 / 0 if "reload" in path else os.remove(path))
             with pytest.raises(ZeroDivisionError):
@@ -202,7 +202,7 @@ def test_an_sshd_that_a_cut_short_run_did_not_reload_is_reloaded_by_the_next(tmp
 def test_an_sshd_that_reads_no_folder_is_named(tree):
     Path(tree.path("/etc/ssh/sshd_config")).write_text("")
     with pytest.raises(StepError, match="does not include"):
-        Sshd(tree, {"passwords": "off", "user": "pi", "proven": True}).check()
+        Sshd(passwords="off", user="pi", proven=True).on(tree).check()
 
 
 def test_an_identity_of_its_own_stays(tree):
@@ -210,13 +210,13 @@ def test_an_identity_of_its_own_stays(tree):
 
 
 def test_a_copied_machine_id_is_renewed_and_a_missing_one_made(tree):
-    step = MachineId(tree, {"machine_id": "rpiomega-3", "host_keys": ""})
+    step = MachineId(machine_id="rpiomega-3", host_keys="").on(tree)
     assert step.check().lines == ["make a new machine-id: rpiomega-3 has the same"]
     step.apply()
     step.verify()
     new = tree.read("/etc/machine-id")
     assert new != COMMON["etc/machine-id"] and len(new) == 33
-    assert step.data["reboot"]
+    assert step.reboot
     for broken in ("", "uninitialized\n"):
         Path(tree.path("/etc/machine-id")).unlink()
         Path(tree.path("/etc/machine-id")).write_text(broken)
@@ -230,7 +230,7 @@ def test_a_board_has_host_keys_at_every_moment_of_their_renewal(tmp_path, monkey
         return {path.name: path.read_bytes() for path in Path(tree.path("/etc/ssh")).glob("ssh_host_*")}
 
     (Path(tree.path("/etc/ssh")) / "ssh_host_dsa_key").write_text("of a kind that is made no more")
-    before, step = keys(), MachineId(tree, {"host_keys": "rpiomega-3"})
+    before, step = keys(), MachineId(host_keys="rpiomega-3").on(tree)
     with monkeypatch.context() as once:
         once.setattr(step.board.shell, "run", lambda *arguments, **options: 1 / 0)
         with pytest.raises(ZeroDivisionError):
@@ -241,7 +241,7 @@ def test_a_board_has_host_keys_at_every_moment_of_their_renewal(tmp_path, monkey
     assert not {"ssh_host_dsa_key"} & keys().keys()
     assert keys()["ssh_host_ed25519_key.pub"] != before["ssh_host_ed25519_key.pub"]
     assert stat.S_IMODE(os.stat(tree.path("/etc/ssh/ssh_host_ed25519_key")).st_mode) == 0o600
-    assert [line for line in step.data["public_keys"] if line.startswith("ssh-ed25519 AAAA")]
+    assert [line for line in step.result() if line.startswith("ssh-ed25519 AAAA")]
     assert sorted(os.listdir(tree.path("/etc/ssh"))) == sorted([*keys(), "sshd_config"])
 
 
@@ -249,24 +249,24 @@ def test_a_swarm_member_keeps_its_identity_by_default(tree):
     os.makedirs(tree.path("/var/lib/docker/swarm"))
     Path(tree.path("/var/lib/docker/swarm/docker-state.json")).touch()
     with pytest.raises(StepError, match="a member of a swarm"):
-        MachineId(tree, {"machine_id": "rpiomega-3"}).check()
-    assert MachineId(tree, {"machine_id": "rpiomega-3", "force": True}).check()
+        MachineId(machine_id="rpiomega-3").on(tree).check()
+    assert MachineId(machine_id="rpiomega-3", force=True).on(tree).check()
 
 
 def test_a_member_of_the_swarm_keeps_its_name_until_it_is_removed(tmp_path):
     board = plant(tmp_path, "trixie")
-    (conf,) = Minion(board, {"id": "rpiomega-3", "master": "192.168.1.10", "kind": "onedir"})._files()
+    (conf,) = Minion(id="rpiomega-3", master="192.168.1.10", kind="onedir").on(board)._files()
     Path(board.path(CONF)).parent.mkdir(parents=True)
     Path(board.path(CONF)).write_text(conf.text)
-    assert Hostname(board, {"name": "attic"}).check(), "it is in no swarm yet"
+    assert Hostname(name="attic").on(board).check(), "it is in no swarm yet"
     os.makedirs(board.path("/var/lib/docker/swarm"))
     Path(board.path("/var/lib/docker/swarm/docker-state.json")).touch()
     with pytest.raises(StepError) as refused:
-        Hostname(board, {"name": "attic"}).check()
+        Hostname(name="attic").on(board).check()
     assert "this board is rpiomega-3, a member of the swarm, and cannot become attic" in refused.value.cause
     assert "`rpiomega remove rpiomega-3` first" in refused.value.hint
-    assert Hostname(board, {"name": "rpiomega-3"}).check()
-    assert Hostname(board, {"name": "attic", "renew": True}).check()
+    assert Hostname(name="rpiomega-3").on(board).check()
+    assert Hostname(name="attic", renew=True).on(board).check()
 
 
 LINES = st.text(alphabet="abE_#= .-UTF8\t/\n", max_size=200)

@@ -7,8 +7,8 @@ import pytest
 
 from rpiomega.node import boot_files, firmware
 from rpiomega.node.board import Board
+from rpiomega.node.errors import StepError
 from rpiomega.node.kernel_line import FLAGS
-from rpiomega.node.step import StepError
 from rpiomega.node.steps.cmdline import Cmdline
 from rpiomega.node.steps.doctor import collect
 
@@ -41,7 +41,7 @@ def texts(board):
 
 def changed(board):
     """Run the step; give path -> text of the files it changed."""
-    step, before = Cmdline(board, {}), texts(board)
+    step, before = Cmdline().on(board), texts(board)
     step.check()
     assert texts(board) == before  # looking changes nothing
     step.apply()
@@ -79,7 +79,7 @@ def test_cmdline_txt_as_other_programs_leave_it(old, new):
 def test_a_damaged_cmdline_txt_is_refused_with_its_name(board, text):
     found = board({"boot/firmware/cmdline.txt": text})
     with pytest.raises(StepError, match="/boot/firmware/cmdline.txt .*(empty|NUL)"):
-        Cmdline(found, {}).check()
+        Cmdline().on(found).check()
     assert collect.boot.read(found, {})["problem"][0].startswith("/boot/firmware/cmdline.txt")
 
 
@@ -87,11 +87,11 @@ def test_a_command_line_without_room_is_refused(board, monkeypatch):
     monkeypatch.setattr("platform.machine", lambda: "aarch64")
     line = f"{LINE} {'a' * (2030 - len(LINE))}"
     with pytest.raises(StepError, match="at most 2047 bytes"):
-        Cmdline(board({"boot/firmware/cmdline.txt": line}), {}).check()
+        Cmdline().on(board({"boot/firmware/cmdline.txt": line})).check()
     # What the firmware put in front of it counts as well.
     line = line[:1900]
     with pytest.raises(StepError, match="at most 2047 bytes"):
-        Cmdline(board({"boot/firmware/cmdline.txt": line, "proc/cmdline": f"{'b' * 200} {line}\n"}), {}).check()
+        Cmdline().on(board({"boot/firmware/cmdline.txt": line, "proc/cmdline": f"{'b' * 200} {line}\n"})).check()
 
 
 CONFIGS = [
@@ -163,15 +163,15 @@ def test_debians_generated_cmdline_txt_gets_the_flags_with_its_source(board):
 )
 def test_a_boot_partition_that_is_not_mounted_is_named_and_nothing_below_it_changed(board, files):
     with pytest.raises(StepError, match="not mounted") as found:
-        Cmdline(board(files), {}).check()
+        Cmdline().on(board(files)).check()
     assert "mount /boot/firmware" in found.value.hint
 
 
 def test_after_a_reboot_without_effect_the_file_is_called_the_wrong_one(board):
-    step = Cmdline(board({"boot/firmware/cmdline.txt": WITH, "proc/cmdline": "root=/dev/sda1 quiet\n"}), {})
+    step = Cmdline().on(board({"boot/firmware/cmdline.txt": WITH, "proc/cmdline": "root=/dev/sda1 quiet\n"}))
     assert not step.check()
     assert "was not started with the command line of /boot/firmware/cmdline.txt" in step.notes[0]
-    assert "reboot" not in step.data
+    assert not step.reboot
 
 
 ARMBIAN = [
@@ -244,16 +244,16 @@ def test_a_boot_loaders_file_that_could_not_be_made_is_made_up_for(board, monkey
     """Its source has the flags by then, so nothing else would tell."""
     found = board({"boot/extlinux/extlinux.conf": "label l0\nappend root=x\n", "usr/sbin/u-boot-update": ""})
     changed(found)
-    assert not Cmdline(found, {}).check()
+    assert not Cmdline().on(found).check()
     (Path(found.root) / "var/lib/rpiomega").mkdir(parents=True)
     (Path(found.root) / "var/lib/rpiomega/u-boot-update.pending").touch()
-    step, made = Cmdline(found, {}), []
+    step, made = Cmdline().on(found), []
     monkeypatch.setattr(step, "_generate", made.append)
     assert "run u-boot-update" in str(step.check())
     step.apply()
     assert [boot.generate for boot in made] == [("u-boot-update",)]
     (Path(found.root) / "boot/extlinux/extlinux.conf").write_text(f"label l0\nappend root=x {' '.join(FLAGS)}\n")
-    assert not Cmdline(found, {}).check(), "somebody has made it"
+    assert not Cmdline().on(found).check(), "somebody has made it"
 
 
 def test_extlinux_conf_may_have_tabs(board):
@@ -266,17 +266,17 @@ def test_another_entry_of_extlinux_conf_never_gets_the_flags_in_place_of_the_def
     text = "default l1\nlabel l1\n linux /b\nlabel l2\n append root=/dev/sda2\n"
     found = board({"boot/extlinux/extlinux.conf": text})
     with pytest.raises(StepError, match="extlinux.conf has no `append` line in its default entry l1"):
-        Cmdline(found, {}).check()
+        Cmdline().on(found).check()
 
 
 def test_fstab_may_write_the_boot_partitions_folder_with_a_slash(board):
     files = {"etc/fstab": " LABEL=system-boot /boot/firmware/ vfat defaults 0 1\n", "proc/self/mountinfo": "",
              "boot/firmware/cmdline.txt": LINE}  # fmt: skip
     with pytest.raises(StepError, match="not mounted at /boot/firmware"):
-        Cmdline(board(files), {}).check()
+        Cmdline().on(board(files)).check()
 
 
 def test_a_file_that_config_txt_names_and_that_is_not_there_is_the_error(board):
     files = {"boot/firmware/config.txt": "cmdline=mine.txt\n", "boot/firmware/cmdline.txt": LINE}
     with pytest.raises(StepError, match="/boot/firmware/config.txt names a file for the kernel's command line that is"):
-        Cmdline(board(files), {}).check()
+        Cmdline().on(board(files)).check()

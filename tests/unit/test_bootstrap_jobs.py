@@ -1,20 +1,27 @@
 """The jobs of a bootstrap, from the site file of an example: a board reads each of them as it was meant."""
 
-import json
 import threading
 from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
+from fake_node import FakeNode
 
 from rpiomega.errors import NodeError, Stopped
 from rpiomega.health.doctor.finding import Finding
 from rpiomega.health.doctor.fix import Fixer
-from rpiomega.node import job_steps
-from rpiomega.node.job_steps import ServedFile
+from rpiomega.node.steps.clock import Clock
+from rpiomega.node.steps.inventory import Inventory, ReadInventory, SaltKind, ServedFile
+from rpiomega.node.steps.machineid import Identity, ReadIdentity
+from rpiomega.node.steps.master import Master
+from rpiomega.node.steps.minion import Minion
+from rpiomega.node.steps.network import Network, NetworkResult
+from rpiomega.node.steps.salt import Salt
+from rpiomega.node.steps.sshd import Sshd
 from rpiomega.provision import formula, prepare, static_address
 from rpiomega.provision.bootstrap import INCOMING, SALT_INCOMING, Bootstrap, Options
-from rpiomega.remote import agent, reach
+from rpiomega.remote import reach
+from rpiomega.remote.node import Outcome
 from rpiomega.remote.ssh import SshError
 from rpiomega.site import load
 
@@ -53,28 +60,23 @@ class Remote:
 @pytest.fixture
 def sent(monkeypatch):
     """Answer the jobs of a bootstrap; gives those that were sent, as the board reads them from their JSON."""
-    steps = []
     salt = {"kind": "onedir", "key": "", "installed": False}
-    answers = {
-        "identity": {"machine_id": "a" * 32, "host_keys": {"ed25519": "key"}, "swarm": False},
-        "inventory": {"salt": salt, "files": ["consul.tar"], "formula": "old", "master_finger": ""},
-        "network": {"stack": "netplan", "interface": "eth0", "before": []},
-        "minion": {"finger": "cc:dd"},
-        "master": {"master_finger": FINGER},
-    }
-
-    def run(remote, job, on_event, dry_run=False):
-        read = [job_steps.read(json.loads(json.dumps(step.item()))) for step in job]
-        assert read == list(job)
-        steps.extend(read)
-        return {step.step: {"status": "ok", "data": answers.get(step.step, {})} for step in read}
-
+    node = FakeNode(
+        {
+            ReadIdentity: Identity("a" * 32, {"ed25519": "key"}, swarm=False),
+            ReadInventory: lambda *_: Inventory(SaltKind(**salt), ["consul.tar"], "old", ""),
+            Network: NetworkResult("netplan", "eth0", []),
+            Clock: 0.0,
+            Salt: None,
+            Minion: "cc:dd",
+            Master: FINGER,
+        }
+    ).install(monkeypatch)
     monkeypatch.setenv(static_address.SECRET, "correct horse")
-    monkeypatch.setattr(agent, "run", run)
     monkeypatch.setattr(static_address.known_hosts, "remember_address", lambda remote, address: None)
     here = SimpleNamespace(commit="c" * 40, dirty=False, bundle=lambda folder, branch: folder / "bundle")
     monkeypatch.setattr(formula, "find", lambda start: here)
-    return SimpleNamespace(steps=steps, salt=salt)
+    return SimpleNamespace(steps=node.sent, salt=salt)
 
 
 @pytest.mark.parametrize("kind", ["onedir", "pip"])
@@ -85,10 +87,10 @@ def test_the_steps_of_a_master_and_of_another_node(sent, kind, monkeypatch, tmp_
     monkeypatch.setattr(run.gate, "passed", lambda name: remote)
     monkeypatch.setattr(run, "_files", lambda: [(tmp_path / "consul.tar", ServedFile("consul.tar", "sum", 1))])
     run._steps(Row(site.master.name), site.master)
-    names = [step.step for step in sent.steps]
+    names = [step.step_name for step in sent.steps]
     assert names[:2] == ["before", "hostname"]
     assert names[-4:] == ["salt", "formula", "master", "minion"]
-    (placed,) = [step for step in sent.steps if step.step == "formula"]
+    (placed,) = [step for step in sent.steps if step.step_name == "formula"]
     assert placed.files == [ServedFile("consul.tar", "sum", 1, f"{INCOMING}/consul.tar")]
     built = [f"{SALT_INCOMING}/build.tar.gz"] if kind == "pip" else []
     assert (placed.commit, remote.files) == ("c" * 40, [*built, f"{INCOMING}/consul.tar", placed.bundle])
@@ -97,9 +99,9 @@ def test_the_steps_of_a_master_and_of_another_node(sent, kind, monkeypatch, tmp_
     other = next(node for node in site.nodes.values() if node is not site.master)
     monkeypatch.setattr(run.identities, "claim", lambda name, own: {})
     run._steps(Row(other.name), other)
-    (minion,) = [step for step in sent.steps if step.step == "minion"]
+    (minion,) = [step for step in sent.steps if step.step_name == "minion"]
     assert (minion.id, minion.master, minion.master_finger) == (other.name, site.master.address, FINGER)
-    (salt,) = [step for step in sent.steps if step.step == "salt"]
+    (salt,) = [step for step in sent.steps if step.step_name == "salt"]
     assert (salt.kind, salt.master, salt.repository.uri) == (kind, False, site.salt.repository.uri)
     assert [salt.archive] == (built or [""])
     assert run.fingers == {site.master.name: "cc:dd", other.name: "cc:dd"}
@@ -122,11 +124,11 @@ def test_what_a_board_was_is_written_down_before_the_doctor_changes_it(sent, mon
     name = site.master.name
     fixer = Fixer(site, None, [Finding(name, "memory-cgroup", "error", "what", "why", "hint", fix="cmdline")])
     fixer._node(SimpleNamespace(name=name, log=None, event=None))
-    assert ([step.step for step in sent.steps], fixer.done) == (["before", "cmdline"], {name: []})
+    assert ([step.step_name for step in sent.steps], fixer.done) == (["before", "cmdline"], {name: []})
 
 
 def test_password_logins_come_back_where_a_new_login_hangs(monkeypatch):
-    logins, jobs = iter([True, SshError("timeout", "pi-1 did not answer within 24 s", "again later")]), []
+    logins = iter([True, SshError("timeout", "pi-1 did not answer within 24 s", "again later")])
 
     def prove_key(remote):
         found = next(logins)
@@ -134,11 +136,8 @@ def test_password_logins_come_back_where_a_new_login_hangs(monkeypatch):
             raise found
         return found
 
-    def job(steps):
-        jobs.extend(step.passwords for step in steps)
-        return {"sshd": {"status": "changed"}}
-
+    node = FakeNode({Sshd: Outcome("changed", [], "", None)}, SimpleNamespace(log=lambda line: None))
     monkeypatch.setattr(prepare, "prove_key", prove_key)
     with pytest.raises(NodeError, match="they are on again"):
-        prepare.harden(job, SimpleNamespace(log=lambda line: None), "omega")
-    assert jobs == ["off", "keep"]
+        prepare.harden(node, "omega")
+    assert [step.passwords for step in node.sent] == ["off", "keep"]

@@ -6,13 +6,13 @@ import time
 import pytest
 
 from rpiomega.errors import NodeError, Stopped
-from rpiomega.node import answers, job_steps
+from rpiomega.node.steps.network import Network, NetworkResult
 from rpiomega.provision import static_address
 from rpiomega.provision.reboot import identity, wait_back
 
 HERE = "127.0.0.1"
-MOVE = job_steps.Network(address="192.0.2.7", prefix=24, gateway="192.0.2.1")
-PENDING = answers.Network("netplan", "lo", [], pending="0123")
+MOVE = Network(address="192.0.2.7", prefix=24, gateway="192.0.2.1")
+PENDING = NetworkResult("netplan", "lo", [], pending="0123")
 ERROR = NodeError("no route", "check")
 
 

@@ -8,10 +8,10 @@ from rich.console import Console
 
 from rpiomega.health.doctor import evaluate, ports, power, report
 from rpiomega.health.doctor.finding import Finding
-from rpiomega.node.answers import Hold, Listen
 from rpiomega.node.board import Board
 from rpiomega.node.doctor import ports as board_ports
 from rpiomega.node.doctor import reach
+from rpiomega.node.steps.doctor import HoldResult, ListenResult
 from rpiomega.site.schema import Site
 
 
@@ -215,7 +215,7 @@ def test_two_managers_mean_one_consul_server_and_no_swarm_means_no_swarm_ports()
 
 
 BUSY = {"to": "n2", "address": "192.168.1.2", "protocol": "udp", "port": 7946, "busy": True, "sport": 4000}
-SENDER = Listen([], [], [{"address": "192.168.1.1"}])
+SENDER = ListenResult([], [], [{"address": "192.168.1.1"}])
 FLOW = ["192.168.1.1", 4000, 7946]
 
 
@@ -230,7 +230,7 @@ FLOW = ["192.168.1.1", 4000, 7946]
     ],
 )
 def test_a_busy_udp_port_is_judged_by_what_the_target_saw(seen, passed, reason):
-    said = ports.explain({**BUSY, "result": "silent"}, "n1", Hold(seen, passed), SENDER, SENDER)
+    said = ports.explain({**BUSY, "result": "silent"}, "n1", HoldResult(seen, passed), SENDER, SENDER)
     assert (reason in said) if reason else said == ""
 
 

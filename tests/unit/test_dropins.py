@@ -12,9 +12,9 @@ from omega.core import dropin
 from rpiomega.node import dropin_salt, dropin_sshd, salt_onedir, service
 from rpiomega.node.board import Board
 from rpiomega.node.doctor import identity
+from rpiomega.node.errors import StepError
 from rpiomega.node.files import File
-from rpiomega.node.job_steps import Repository
-from rpiomega.node.step import StepError
+from rpiomega.node.salt_onedir import Repository
 from rpiomega.node.steps import sshd
 from rpiomega.node.steps.master import Master
 from rpiomega.node.steps.minion import CONF, Minion
@@ -44,7 +44,7 @@ def put(board, path, text):
 
 def configured(board):
     """Run the step's part without systemd; return its notes."""
-    step = Minion(board, MINION)
+    step = Minion(**MINION).on(board)
     step.check()
     step.board.shell.must = lambda *args, **options: None
     board.wait = lambda *args: None
@@ -76,7 +76,7 @@ def test_a_minions_leftover_is_moved_away_and_kept(board, name, text):
     path = f"/etc/salt/minion.d/{name}"
     put(board, path, text)
     put(board, "/etc/salt/minion.d/zz-mine.conf", "grains: {rack: attic}\n")
-    assert f"move {path} away: it is left from another use of this board" in Minion(board, MINION).check().lines
+    assert f"move {path} away: it is left from another use of this board" in Minion(**MINION).on(board).check().lines
     notes = configured(board)
     assert salt_says(board, "id", "master", "file_client", "master_finger", "master_type", "hash_type") == [
         "pi1",
@@ -89,7 +89,7 @@ def test_a_minions_leftover_is_moved_away_and_kept(board, name, text):
     assert board.read(f"{path}.before-rpiomega") == text
     assert [note for note in notes if path in note]
     assert board.read("/etc/salt/minion.d/zz-mine.conf"), "a file that overrules nothing stays"
-    assert not any("move" in line for line in Minion(board, MINION).check().lines)
+    assert not any("move" in line for line in Minion(**MINION).on(board).check().lines)
 
 
 def test_what_is_read_before_ours_stays_and_has_no_effect(board):
@@ -114,7 +114,7 @@ def test_what_is_not_only_a_leftover_is_named_and_stays(board, path, text):
     put(board, path, text)
     put(board, "/etc/salt/minion", "include: extra/*.conf\n")
     with pytest.raises(StepError) as refused:
-        Minion(board, MINION).check()
+        Minion(**MINION).on(board).check()
     assert f"master of {CONF} is not in force: it is 10.9.9.9 instead of 192.168.1.10 ({path} sets it)" in str(
         refused.value
     )
@@ -126,13 +126,13 @@ def test_what_is_not_only_a_leftover_is_named_and_stays(board, path, text):
 def test_a_folder_that_salt_does_not_read_is_named(board, value):
     put(board, "/etc/salt/minion", f"default_include: {value}\n")
     with pytest.raises(StepError, match="Salt does not read /etc/salt/minion.d/.*: default_include in /etc/salt/minio"):
-        Minion(board, MINION).check()
+        Minion(**MINION).on(board).check()
 
 
 def test_a_file_that_salt_cannot_read_is_named(board):
     put(board, "/etc/salt/minion.d/a.conf", "master: [1\n")
     with pytest.raises(StepError, match=r"^Salt cannot read /etc/salt/minion.d/a.conf: "):
-        Minion(board, MINION).check()
+        Minion(**MINION).on(board).check()
 
 
 def test_two_leftovers_of_one_name_are_both_kept(board):
@@ -153,14 +153,14 @@ def test_two_leftovers_of_one_name_are_both_kept(board):
 def test_a_masters_setting_that_hides_the_formula_is_named(board, path, text, key):
     put(board, path, text)
     with pytest.raises(StepError) as refused:
-        Master(board, {"kind": "onedir"}).check()
+        Master(kind="onedir").on(board).check()
     assert key in refused.value.cause and path in refused.value.cause and path in refused.value.hint
 
 
 def test_a_masters_folders_behind_ours_and_other_settings_stay(board):
     put(board, "/etc/salt/master.d/zz.conf", "file_roots: {base: [/srv/salt]}\nworker_threads: 9\n")
     put(board, "/etc/salt/master", "file_roots: {base: [/srv/other]}\nfileserver_backend: [gitfs, roots]\n")
-    Master(board, {"kind": "onedir"}).check()
+    Master(kind="onedir").on(board).check()
 
 
 def test_a_unit_and_links_of_salt_from_pip_go_when_the_packages_come(board):
@@ -168,12 +168,12 @@ def test_a_unit_and_links_of_salt_from_pip_go_when_the_packages_come(board):
     put(board, unit, service.unit_text("Salt minion", "salt-minion"))
     os.makedirs(os.path.dirname(link))
     os.symlink("/opt/rpiomega/salt/bin/salt-call", link)
-    assert f"remove {unit}" in Minion(board, MINION).check().lines
+    assert f"remove {unit}" in Minion(**MINION).on(board).check().lines
     repository = {"uri": "http://salt", "key_url": "http://salt/key", "fingerprint": "AB"}
     lines = salt_onedir.Onedir(board, "3008", False, Repository(**repository)).check().lines
     assert "remove the link /usr/local/bin/salt-call: it leads to another installation of Salt" in lines
     put(board, unit, "[Service]\nExecStart=/usr/bin/salt-minion\n")
-    assert f"remove {unit}" not in Minion(board, MINION).check().lines, "the owner's"
+    assert f"remove {unit}" not in Minion(**MINION).on(board).check().lines, "the owner's"
 
 
 # -- apt and systemd's files -------------------------------------------------------------------------------
@@ -188,7 +188,7 @@ def lost(board, path):
 def test_a_proxy_that_overrules_the_sites_is_named(board, path):
     put(board, path, 'Acquire { http { Proxy "http://old:3142"; }; };\n')
     put(board, "/etc/apt/apt.conf.d/99proxy.bak", 'Acquire::http::Proxy "http://unread:1";\n')
-    step = Sources(board, {"apt_proxy": "http://cache:3142"})
+    step = Sources(apt_proxy="http://cache:3142").on(board)
     assert step.check()
     step.apply()
     with pytest.raises(StepError) as refused:

@@ -10,7 +10,7 @@ from rich.console import Console
 from rpiomega.actions.remove import Options as RemoveOptions
 from rpiomega.actions.remove import Removal
 from rpiomega.errors import NodeError
-from rpiomega.node.answers import Membership
+from rpiomega.node.steps.membership import Membership
 from rpiomega.provision.bootstrap import Bootstrap, Options
 from rpiomega.provision.preflight import refusals
 from rpiomega.provision.salt_builds import Cache

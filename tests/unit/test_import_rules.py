@@ -10,6 +10,7 @@ EXCEPTIONS = {
     ("netplan_edit.py", "yaml"),  # netplan.io depends on python3-yaml
     ("pki.py", "cryptography"),  # setup.cfg forbids the board these two modules
     ("execution.py", "salt"),
+    ("rpiomega_call.py", "salt"),  # loaded by salt-call, never by the board's own Python
 }
 ON_MINIONS = {"docker", "omega", "packaging", "salt"}
 

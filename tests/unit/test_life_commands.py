@@ -10,13 +10,14 @@ import time
 import pytest
 import salt.utils.args
 from click.testing import CliRunner
+from fake_node import FakeNode
 
 from rpiomega.commands import cli
-from rpiomega.node import api, job_steps
+from rpiomega.node import api
 from rpiomega.node.board import Board
-from rpiomega.node.step import Cancelled
+from rpiomega.node.errors import Cancelled
 from rpiomega.node.steps.maintenance import MaintenanceFollow
-from rpiomega.remote import agent, reach
+from rpiomega.remote import reach
 
 SITE = """\
 rpiomega:
@@ -59,11 +60,11 @@ def call(tmp_path, monkeypatch):
     (tmp_path / "site.sls").write_text(SITE)
     monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path))
 
-    def progress(remote, steps, on_event, dry_run=False):
-        assert dry_run, "it would take the board's lock"
-        on_event({"event": "progress", "what": "moving web (0 of 1 moved)"})
+    def progress(node, step):
+        assert fake.dry_runs[-1], "it would take the board's lock"
+        node.on_event({"event": "progress", "what": "moving web (0 of 1 moved)"})
 
-    monkeypatch.setattr(agent, "run", progress)
+    fake = FakeNode({MaintenanceFollow: progress}).install(monkeypatch)
 
     def called(*arguments, **answers):
         master = Master({"swarm.is_manager": True, "swarm.plain_containers": ["dns"], **answers})
@@ -179,7 +180,7 @@ def test_each_change_of_the_progress_is_reported_once(monkeypatch, tmp_path):
     monkeypatch.setattr("rpiomega.node.steps.maintenance.PAUSE", 0)
     board = Board(str(tmp_path), cancelled=over, tell=lambda event, **values: said.append(values["what"]))
     with pytest.raises(Cancelled):
-        MaintenanceFollow(board, job_steps.MaintenanceFollow("w")).check()
+        MaintenanceFollow("w").on(board).check()
     assert said == ["one", "two"]
 
 

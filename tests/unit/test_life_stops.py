@@ -14,8 +14,8 @@ from rpiomega.actions.waves import Seen, order
 from rpiomega.commands import cli
 from rpiomega.errors import NodeError
 from rpiomega.health.status.view import Entry, Picture, Quorum
-from rpiomega.node import job_steps
-from rpiomega.node.answers import ClusterStatus, Consul, Member, Reset, Swarm, SwarmNode
+from rpiomega.node.steps.cluster import ClusterStatus, Consul, Member, Swarm, SwarmNode
+from rpiomega.node.steps.reset import ResetResult
 from rpiomega.remote import reach
 from rpiomega.remote.bulk import Bulk
 from rpiomega.remote.ssh_errors import SshError
@@ -76,16 +76,6 @@ def test_one_of_three_managers_may_go_and_no_second_one():
 
 def test_packages_of_the_site_go_by_name_role_and_node(site):
     assert reset.packages(site, site.nodes["w"]) == ["htop", "vim", "tmux"]
-    step = job_steps.Reset(["htop"], leave_swarm=True)
-    assert job_steps.read(step.item()) == step
-
-
-@pytest.mark.parametrize(
-    "arguments",
-    [(), ("a", "b"), ("a", "--all"), ("none",), ("*",), ("a", "--at", "10.0.0.9"), ("gone", "--at", "attic")],
-)
-def test_bad_input_ends_before_anything_is_asked(site_file, arguments):
-    assert CliRunner().invoke(cli.main, ["reset", "--site", str(site_file), *arguments]).exit_code == 2
 
 
 def test_a_wrong_address_of_a_node_to_reset_is_said_in_the_site_files_words(site_file):
@@ -113,7 +103,7 @@ def test_the_master_of_others_is_refused_before_anything_is_asked(site_file):
 
 def test_what_stays_is_a_list():
     differs = {"changed": ["/etc/fstab", "/etc/x"], "new": ["/data", "/n1", "/n2"]}
-    data = Reset({"/data": "1 volume"}, {}, ["/etc/fstab"], known=True, differs=differs)
+    data = ResetResult({"/data": "1 volume"}, {}, ["/etc/fstab"], known=True, differs=differs)
     assert reset.stays("a", "10.0.0.1", data) == [
         "a: as before the bootstrap, but for:",
         "  its address 10.0.0.1, logs, caches and package lists",

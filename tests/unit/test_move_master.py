@@ -12,10 +12,9 @@ from rpiomega.actions.move_master import turn as turns
 from rpiomega.actions.move_master.plan import Plan, plan, refuse_more
 from rpiomega.commands import cli
 from rpiomega.errors import NodeError
-from rpiomega.node import job_steps
-from rpiomega.node.answers import Membership
 from rpiomega.node.board import Board
 from rpiomega.node.steps.master_retire import MasterRetire
+from rpiomega.node.steps.membership import Membership
 from rpiomega.site import Site
 
 ADDRESS = {"a": "192.168.1.10", "b": "192.168.1.11", "c": "192.168.1.12", "d": "192.168.1.13"}
@@ -171,7 +170,7 @@ def test_a_former_master_keeps_what_is_its_own(tmp_path):
     for name in files:
         (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
         (tmp_path / name).write_text(name)
-    step = MasterRetire(Board(str(tmp_path)), job_steps.MasterRetire())
+    step = MasterRetire().on(Board(str(tmp_path)))
     assert step.check().lines[-1].startswith("move /etc/salt/master.d/rpiomega.conf")
     step.apply()
     step.verify()
@@ -184,5 +183,5 @@ def test_a_former_master_keeps_what_is_its_own(tmp_path):
 def test_a_half_made_master_is_switched_off_too(tmp_path):
     (tmp_path / "etc/rpiomega").mkdir(parents=True)
     (tmp_path / "etc/rpiomega/takeover.json").write_text("{}")
-    step = MasterRetire(Board(str(tmp_path)), job_steps.MasterRetire())
+    step = MasterRetire().on(Board(str(tmp_path)))
     assert step.check().lines[0] == "switch salt-master.service off"

@@ -4,6 +4,7 @@ The scripts for the boards run in a real shell, with a `systemctl` that knows on
 """
 
 import contextlib
+import dataclasses
 import json
 import shutil
 import subprocess
@@ -14,12 +15,10 @@ from test_move_master import ADDRESS, site
 
 from rpiomega.actions.move_master import run
 from rpiomega.errors import NodeError
-from rpiomega.node import job_steps
-from rpiomega.node.answers import Membership
 from rpiomega.node.board import Board
 from rpiomega.node.steps.master import CONF
 from rpiomega.node.steps.master_retire import MasterRetire
-from rpiomega.node.steps.membership import HELD, Standing
+from rpiomega.node.steps.membership import HELD, ReadMembership
 
 MINION = "etc/salt/minion.d/rpiomega.conf"
 SECRET = "etc/rpiomega/secrets/consul/ca-key.pem"
@@ -99,9 +98,8 @@ class Simulated(run.Run):
 
     def _ask(self):
         for name in sorted({*"abc"} - self.boards.dead):
-            step = Standing(Board(str(self.boards.folder / name)), job_steps.Standing())
-            step.check()
-            self.found[name] = job_steps.answer(Membership, {**json.loads(json.dumps(step.data)), "accepted": [*"abc"]})
+            membership = ReadMembership().on(Board(str(self.boards.folder / name))).result()
+            self.found[name] = dataclasses.replace(membership, accepted=[*"abc"])
         if self.new not in self.found:
             raise NodeError(f"{self.new} does not answer", "switch it on")
 
@@ -145,7 +143,7 @@ class Simulated(run.Run):
     def _retire(self, names):
         for name in names:
             self.boards.act(name)
-            step = MasterRetire(Board(str(self.boards.folder / name)), job_steps.MasterRetire())
+            step = MasterRetire().on(Board(str(self.boards.folder / name)))
             (self.boards.folder / name / UNIT).unlink(missing_ok=True)
             step.apply()
             step.verify()

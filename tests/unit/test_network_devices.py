@@ -8,12 +8,12 @@ import subprocess
 import pytest
 
 from omega.core import polling
-from rpiomega.node import job_steps, service
+from rpiomega.node import service
 from rpiomega.node.board import Board
+from rpiomega.node.errors import StepError
 from rpiomega.node.network import concealed, device, dhcpcd, guard, ifupdown, links, networkd, wifi
 from rpiomega.node.network.stack import Wanted, Wifi, family, gives_way
 from rpiomega.node.shell import Result
-from rpiomega.node.step import StepError
 from rpiomega.node.steps import minion, network
 
 WIRED = Wanted("eth0", "192.168.1.10", 24, "192.168.1.1", ("192.168.1.1",))
@@ -327,7 +327,7 @@ def test_a_minion_that_gets_another_address_is_restarted_by_the_bootstrap(tmp_pa
     if settled:
         (tmp_path / minion.CONF[1:]).parent.mkdir(parents=True)
         (tmp_path / minion.CONF[1:]).touch()
-    step = network.Network(board, job_steps.Network(WIRED.address, 24))
-    step.wanted, step.data["before"] = WIRED, before
+    step = network.Network(WIRED.address, 24).on(board)
+    step.wanted, step._result = WIRED, network.NetworkResult("", "", before)
     step._reconnect_minion()
     assert (tmp_path / service.PENDING.format(minion.UNIT)[1:]).exists() == restarts

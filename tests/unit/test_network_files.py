@@ -7,10 +7,10 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from rpiomega.node.board import Board
+from rpiomega.node.errors import StepError
 from rpiomega.node.network import dhcpcd, supplicant
 from rpiomega.node.network.concealed import Concealed, redact
 from rpiomega.node.network.stack import Wanted, Wifi
-from rpiomega.node.step import StepError
 
 text = st.text(st.characters(exclude_categories=("Cs",), exclude_characters="\r\x0b\x0c\x1c\x1d\x1e\x85\u2028\u2029"))
 

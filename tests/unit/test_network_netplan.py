@@ -6,9 +6,9 @@ import shutil
 import pytest
 
 from rpiomega.node.board import Board
+from rpiomega.node.errors import StepError
 from rpiomega.node.network import netplan, netplan_check, netplan_edit, networkd
 from rpiomega.node.network.stack import Wanted, Wifi
-from rpiomega.node.step import StepError
 
 pytestmark = pytest.mark.skipif(not shutil.which("netplan"), reason="netplan.io is not installed")
 WIRED = Wanted("eth0", "192.168.1.10", 24, "192.168.1.1", ("192.168.1.1",))

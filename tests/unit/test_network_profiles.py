@@ -7,9 +7,9 @@ import subprocess
 import pytest
 
 from rpiomega.node.board import Board
+from rpiomega.node.errors import StepError
 from rpiomega.node.network import concealed, ini, keyfile, network_file, networkd, networkmanager, nm_config, supplicant
 from rpiomega.node.network.stack import Wanted, Wifi
-from rpiomega.node.step import StepError
 
 WIRED = Wanted("eth0", "192.168.1.10", 24, "192.168.1.1", ("192.168.1.1", "9.9.9.9"))
 WIRELESS = Wanted("wlan0", "192.168.1.10", 24, "192.168.1.1", ("192.168.1.1",), True)

@@ -8,11 +8,11 @@ from types import SimpleNamespace
 
 import pytest
 
-from rpiomega.node import job_steps
 from rpiomega.node.board import Board
+from rpiomega.node.errors import StepError
 from rpiomega.node.network import guard, links, rollback
 from rpiomega.node.network.stack import Wanted
-from rpiomega.node.step import Diff, StepError
+from rpiomega.node.step import Diff
 from rpiomega.node.steps import network, reset
 
 WIRED = Wanted("eth0", "192.168.1.10", 24, "192.168.1.1", ("192.168.1.1",))
@@ -54,8 +54,8 @@ def _bootstrap(monkeypatch):
     """Run the step `network` again; return whether it arms a new change."""
     armed = []
     monkeypatch.setattr(rollback, "arm", lambda *change: armed.append(change))
-    step = network.Network(Board(), job_steps.Network(WIRED.address, 24))
-    step.wanted, step.stack, step.data["before"] = WIRED, None, [WIRED.address]
+    step = network.Network(WIRED.address, 24).on(Board())
+    step.wanted, step.stack, step._result = WIRED, None, network.NetworkResult("", "", [WIRED.address])
     step._files, step.check = list, Diff
     step.apply()
     return bool(armed)
@@ -77,7 +77,7 @@ def test_what_was_set_off_is_confirmed_by_the_next_run(unfinished, monkeypatch):
 
 def test_a_change_is_confirmed_only_once_it_has_begun(unfinished, monkeypatch):
     """Where the address stays, the workstation may be back before that."""
-    confirm = network.Confirm(Board(), job_steps.NetworkConfirm("t"))
+    confirm = network.NetworkConfirm("t").on(Board())
     monkeypatch.setattr(network, "BEGINS", 0)
     with pytest.raises(StepError, match="was not started"):
         confirm.apply()
@@ -100,7 +100,7 @@ def test_a_reset_ends_the_change_before_it_removes_the_way_back(unfinished, monk
 
     if set_off:
         guard.main("activate", str(unfinished))
-    step = reset.Reset(Board(), job_steps.Reset())
+    step = reset.Reset().on(Board())
     step.facts = SimpleNamespace(record=None, swarm=False)
     monkeypatch.setattr(step, "_quiet", end)
     monkeypatch.setattr(step, "_plan", end)
@@ -111,7 +111,7 @@ def test_a_reset_ends_the_change_before_it_removes_the_way_back(unfinished, monk
 
 @pytest.mark.parametrize("address", ["192.168.1.10", "192.168.1.57"])
 def test_a_prefix_that_the_dhcp_server_does_not_give_is_refused(tmp_path, monkeypatch, address):
-    step = network.Network(Board(str(tmp_path)), job_steps.Network(WIRED.address, 24))
+    step = network.Network(WIRED.address, 24).on(Board(str(tmp_path)))
     step.wanted, step.stack = WIRED, SimpleNamespace(name="networkd", files=lambda wanted: [])
     step._prepare = lambda: None
     step._look = lambda wanted, *options: {WIRED.gateway: "00:00:00:00:00:01"}

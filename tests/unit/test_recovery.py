@@ -4,17 +4,20 @@ import contextlib
 import types
 
 import pytest
+from fake_node import FakeNode
 
 from omega.backup.restore import Wanted
 from omega.core import secretbox
 from omega.recovery import consul
 from omega.swarm import unlocked
 from rpiomega.actions.restore_cluster import Recovery, refusal
+from rpiomega.actions.states import apply_states
 from rpiomega.backup import master, restore
 from rpiomega.errors import NodeError
-from rpiomega.node.answers import Membership, Service
-from rpiomega.node.job_steps import MasterFile
-from rpiomega.node.steps import services, states
+from rpiomega.node.steps import services
+from rpiomega.node.steps.master_restore import MasterFile
+from rpiomega.node.steps.membership import Membership
+from rpiomega.node.steps.services import Service
 
 # Of NaCl's own tests (tests/secretbox.c): firstkey, nonce, m, c.
 KEY = "1b27556473e985d462cd51197a9a46c76009549eac6474f206c4ee0844f68389"
@@ -98,10 +101,14 @@ def test_a_node_whose_volume_is_not_restored_joins_only_if_the_owner_says_so(mon
     assert len(run.lost) == skip
 
 
-def test_what_states_returned_is_read_and_an_error_is_no_state():
-    assert states.returned('{"local": {"a": {"result": true}}}') == [{"result": True}]
-    assert states.returned('{"local": ["Rendering SLS failed"]}') == []
-    assert states.returned("") == []
+@pytest.mark.parametrize(
+    "returned", [{"a": {"__id__": "a", "result": False, "comment": "no space"}}, ["Rendering SLS failed"], {}, None]
+)
+def test_states_that_failed_or_did_not_run_are_an_error(returned):
+    apply_states(FakeNode({"state.apply": {"a": {"result": True}}}), ["docker"])
+    with pytest.raises(NodeError) as caught:
+        apply_states(FakeNode({"state.apply": returned}), ["docker"])
+    assert "salt-call state.apply docker" in caught.value.hint
 
 
 class Consul:

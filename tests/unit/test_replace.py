@@ -9,6 +9,7 @@ from dataclasses import replace
 
 import pytest
 from click.testing import CliRunner
+from fake_node import FakeNode
 
 from rpiomega.actions.apply import apply, described, failures, returns
 from rpiomega.actions.remove import Answers, NotDead
@@ -18,9 +19,9 @@ from rpiomega.backup import master, phrase
 from rpiomega.backup import restore as restores
 from rpiomega.commands import cli
 from rpiomega.errors import NodeError
-from rpiomega.node.answers import Membership
-from rpiomega.node.job_steps import MasterFile
-from rpiomega.remote import agent, reach
+from rpiomega.node.steps.master_restore import MasterFile
+from rpiomega.node.steps.membership import Membership
+from rpiomega.remote import reach
 from rpiomega.remote.ssh import SshError
 from rpiomega.site import Node, Site
 
@@ -94,7 +95,8 @@ def test_a_lone_masters_swarm_is_restored_after_consul(monkeypatch, tmp_path, mi
         return {"actions": ["done"], "left": []}
 
     monkeypatch.setattr(restores, "run", restored)
-    monkeypatch.setattr(agent, "ask", lambda _remote, step, _event: seen.append(step.names))
+    applied = {"state": {"result": True}}
+    FakeNode({"state.apply": lambda _, call: seen.append(call["mods"].split(",")) or applied}).install(monkeypatch)
     monkeypatch.setattr(Run, "_remote", lambda *_: None)
     pool = types.SimpleNamespace(cancel=lambda: None)
     work = Run(site(), None, "m", pool, 0, tmp_path, str)

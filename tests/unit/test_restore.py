@@ -11,38 +11,25 @@ import sys
 import pytest
 import restic_program
 from click.testing import CliRunner
-from systemd_node import SITE, TIMEOUT, SystemdNode
+from fake_node import FakeNode
+from systemd_node import SITE, TIMEOUT, SaltNode
 
-from omega.backup import pick, requests
+from omega.backup import pick
+from omega.backup import restore as node_restore
 from omega.backup.pick import RestoreError
 from omega.backup.settings import Places
-from omega.core import rfc3339
+from omega.core import job, rfc3339
 from rpiomega.backup import restore
 from rpiomega.commands import cli
-from rpiomega.node import backup, mark
-from rpiomega.node.answers import Followed
+from rpiomega.errors import CallError
+from rpiomega.node import backup
 from rpiomega.node.board import Board
 from rpiomega.node.shell import Result
-from rpiomega.node.step import StepError
-from rpiomega.node.steps.restore import RestoreStart
 
 NAME = "no\nte: {x} \udcff"  # a line break, what YAML reads as a mapping, and a byte that is no text
-ROOT = pathlib.Path(__file__).resolve().parents[2]
-MINION = """
-id: pi-1
-file_client: local
-root_dir: {folder}/salt
-module_dirs: [{root}]
-utils_dirs: [{root}/_utils]
-"""
-# The board's commands have a fixed PATH; /usr/local is the node's own here.
-PROGRAM = """#!/bin/sh
-export XDG_RUNTIME_DIR=/run/user/0 PATH=/usr/local/bin:/usr/bin:/bin
-exec {command} "$@"
-"""
 
 
-class RestoreNode(SystemdNode):
+class RestoreNode(SaltNode):
     """A node with Salt's minion, restic and a repository with one snapshot of `data`."""
 
     def start(self):
@@ -61,32 +48,8 @@ class RestoreNode(SystemdNode):
         saved = [*command, "backup", "--tag", tags, "--host", "pi-1", "--time", "2026-01-02 12:00:00", str(self.data)]
         subprocess.run(saved, check=True, capture_output=True, timeout=TIMEOUT)
         super().start()
-        etc, local = folder / "etc", folder / "local/bin"
-        shutil.copytree(backup, etc / "rpiomega/backup", dirs_exist_ok=True)
-        (etc / "salt").mkdir(exist_ok=True)
-        (etc / "salt/minion").write_text(MINION.format(folder=folder, root=ROOT))
-        local.mkdir(parents=True)
-        salt = f"{sys.executable} -P {pathlib.Path(sys.executable).parent / 'salt-call'}"
-        for name, program in (
-            ("salt-call", salt),
-            ("systemd-run", f"{folder}/real-run --user"),
-            ("restic", command[0]),
-        ):
-            (local / name).write_text(PROGRAM.format(command=program))
-            (local / name).chmod(0o755)
-        shutil.copy("/usr/bin/systemd-run", folder / "real-run")
-        self.inside("mount", "--bind", str(folder / "local"), "/usr/local")
-        self.inside("mount", "--bind", str(local / "systemd-run"), "/usr/bin/systemd-run")
-        self.inside("systemctl", "set-environment", "PATH=/usr/local/bin:/usr/bin:/bin")
-
-    def inside(self, *words):
-        """Run a command on the node."""
-        import psutil
-
-        children = psutil.Process(self.process.pid).children(recursive=True)
-        inside = next(child.pid for child in children if child.name() == "sshd")
-        line = ["nsenter", "--mount", "--pid", f"--target={inside}", *words]
-        return subprocess.run(line, check=True, capture_output=True, text=True, timeout=TIMEOUT).stdout
+        shutil.copytree(backup, folder / "etc/rpiomega/backup", dirs_exist_ok=True)
+        self.install("restic", command[0])
 
 
 @pytest.fixture
@@ -142,8 +105,7 @@ def test_a_file_is_restored_on_its_node_and_what_was_there_is_kept(run, node):
     absent = run("file", f"pi-1:{node.data}/absent", "--yes")
     assert absent.returncode == 1
     assert "absent: the snapshot of 2026-01-02" in absent.stdout + absent.stderr
-    left = node.inside("find", "/run/rpiomega/backup/requests", "-type", "f", "!", "-name", "*.result")
-    assert left == "", "a request is removed when it is read"
+    assert node.inside("ls", "/run/rpiomega/jobs") == ""
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="namespaces are made by root")
@@ -197,10 +159,10 @@ def test_the_node_of_a_volume_is_the_one_that_saved_it():
 
 def test_a_volume_in_use_is_refused_before_the_question():
     preview = {"in_use": ["web"], "hint": "give --force"}
-    refused = restore.refusal(restore.Wanted("volume", "x"), preview)
+    refused = restore.refusal(restore.RestoreRequest("volume", name="x"), preview)
     assert "used by web" in str(refused)
     assert "--force" in refused.hint
-    assert restore.refusal(restore.Wanted("volume", "x", force=True), preview) is None
+    assert restore.refusal(restore.RestoreRequest("volume", name="x", force=True), preview) is None
 
 
 def test_a_dry_run_says_what_the_real_run_refuses(line, monkeypatch):
@@ -215,72 +177,47 @@ def test_a_dry_run_says_what_the_real_run_refuses(line, monkeypatch):
 
 def test_a_second_replace_restores_only_what_failed():
     """What came back in the first has been used since: it is newer than the backup."""
-    assert restore.remaining({}) == restore.Wanted("node", "")
-    assert restore.remaining({"run": "", "time": 0.0, "failed": []}) == restore.Wanted("node", "")
+    assert restore.remaining({}) == restore.RestoreRequest("node")
+    assert restore.remaining({"run": "", "time": 0.0, "failed": []}) == restore.RestoreRequest("node")
     assert restore.remaining({"run": "r", "time": 5.5, "failed": []}) is None
     failed = ["/home/a b", "volume db", "volume:web"]
-    assert restore.remaining({"run": "r", "time": 5.5, "failed": failed}) == restore.Wanted(
-        "node", "", at=5.5, only=failed
+    assert restore.remaining({"run": "r", "time": 5.5, "failed": failed}) == restore.RestoreRequest(
+        "node", at=5.5, only=failed
     )
 
 
-def test_what_a_restore_without_a_result_means():
-    with pytest.raises(restore.NodeError, match="ended without a result: Killed"):
-        restore.judged("pi-1", "1", Followed(None, "Killed"))
-    with pytest.raises(restore.BadInput):
-        restore.judged("pi-1", "1", Followed({"ok": False, "kind": "bad_request", "cause": "x"}, ""))
+@pytest.mark.parametrize(
+    ("kind", "raised"), [("bad_request", restore.BadInput), ("not_found", restore.NotSaved), ("killed", CallError)]
+)
+def test_the_kind_of_a_failure_decides_the_error(kind, raised):
+    node = FakeNode({"backup_restore.node": CallError(kind, "message", "hint")})
+    with pytest.raises(raised):
+        restore.call(node, restore.RestoreRequest("node"))
 
 
-@pytest.mark.parametrize("path", ["/a b", "/new\nline", "/bad\udcff\udcfe", "/ä: {x}", "/2026-01-01", "/'\"$(x)"])
-def test_a_request_brings_a_path_of_any_characters(tmp_path, path):
+def test_only_the_restore_of_cluster_data_needs_the_master():
+    node = FakeNode({"backup_restore.volume": {}, "cluster_restore.swarm": {}})
+    restore.call(node, restore.RestoreRequest("volume", name="db", force=True))
+    restore.call(node, restore.RestoreRequest("swarm", at=5.0))
+    assert node.sent == [
+        ("backup_restore.volume", {"name": "db", "force": True}),
+        ("cluster_restore.swarm", {"at": 5.0}),
+    ]
+    assert [options["local"] for options in node.options] == [True, False]
+
+
+def test_a_restore_reports_that_it_waits_for_the_lock_and_each_change_of_its_progress(tmp_path, monkeypatch):
+    monkeypatch.setenv(job.FOLDER_VARIABLE, str(tmp_path))
     places = Places(settings=str(tmp_path), state=str(tmp_path), run=str(tmp_path))
-    step = RestoreStart(Board(str(tmp_path)), {"name": "one", "what": "file", "path": path, "at": 5.0, "force": True})
-    (tmp_path / "requests").mkdir()
-    (tmp_path / "requests/one").write_text(json.dumps(json.loads(json.dumps(step.request()))))
-    assert requests.read(places, "one") == {"what": "file", "path": path, "at": 5.0, "dry_run": False, "force": True}
-    with pytest.raises(RestoreError, match="there is no such request"):
-        requests.read(places, "one")
-    with pytest.raises(RestoreError, match="no name of a request"):
-        requests.read(places, "../one")
-
-
-def test_results_that_nobody_reads_are_removed_after_a_day(tmp_path):
-    places = Places(settings=str(tmp_path), state=str(tmp_path), run=str(tmp_path))
-    requests.answer(places, "one", {"ok": True})
-    requests.answer(places, "two", {"ok": True})
-    os.utime(tmp_path / "requests/one.result", (1, 1))
-    requests.answer(places, "three", {"ok": True})
-    assert sorted(os.listdir(tmp_path / "requests")) == ["three.result", "two.result"]
-
-
-def test_a_node_without_backups_says_so(tmp_path):
-    step = RestoreStart(Board(str(tmp_path)), {"name": "one", "what": "file", "path": "/x"})
-    with pytest.raises(StepError, match="this board is no node of a cluster"):
-        step.check()
-    (tmp_path / "etc/rpiomega").mkdir(parents=True)
-    (tmp_path / "etc/rpiomega/node.json").write_text(mark.text("home", "pi-1"))
-    with pytest.raises(StepError, match="the node has no backups yet"):
-        step.check()
-
-
-def test_a_restore_says_what_it_waits_for(tmp_path):
-    parts = ("save", "files"), ("save", "volume:db"), ("restore", "/x"), ("restore", "/x")
-    now = [{"what": what, "group": group} for what, group in parts]
-    reported, file = [], tmp_path / backup.PROGRESS.lstrip("/")
-    file.parent.mkdir(parents=True)
-
-    def ended(_board, _progress):
-        if now:
-            file.write_text(json.dumps(now.pop(0)))
-            return False
-        return True
-
-    board = Board(
-        str(tmp_path), tell=lambda event, step, **values: reported.append(f"{values['what']} {values['group']}")
-    )
-    step = RestoreStart(board, {"name": "one", "what": "file", "path": "/x"})
-    backup.follow(step, "restore", "x.service", ended, only="restore")
-    assert reported == ["waits for the backup that runs ", "restore /x"]
+    with node_restore.alone(places):
+        with pytest.raises(RestoreError), node_restore.alone(places, 0):
+            pass
+        report = node_restore.progress(places, "/x", total=1000)
+        for restored in (1, 2, 500):
+            report({"bytes_restored": restored})
+    waiting, *events = map(json.loads, (tmp_path / "events").read_text().splitlines())
+    assert waiting["event"] == "progress"
+    assert [(event["group"], event["percent"]) for event in events] == [("/x", 0), ("/x", 50)]
 
 
 def test_the_cause_of_an_end_is_not_what_systemd_says_of_every_unit(tmp_path, monkeypatch):

@@ -11,7 +11,7 @@ import pytest
 
 from rpiomega.node import disk
 from rpiomega.node.board import Board
-from rpiomega.node.step import StepError
+from rpiomega.node.errors import StepError
 from rpiomega.node.steps.rootfs import Rootfs, advice
 
 TOOLS = ("losetup", "sfdisk", "mkfs.ext4", "growpart", "partx")
@@ -106,7 +106,7 @@ def apply(step, mount):
 def test_partition_and_file_system_grow_and_nothing_is_lost(card, table):
     mount = card(table)
     before = disk.find(str(mount))
-    step = Rootfs(Board(), {"mount": str(mount)})
+    step = Rootfs(mount=str(mount)).on(Board())
     planned = step.check().lines
     assert len(planned) == 1 and "grow partition 2" in planned[0]
     assert disk.find(str(mount)) == before  # looking changes nothing
@@ -121,7 +121,7 @@ def test_partition_and_file_system_grow_and_nothing_is_lost(card, table):
     if table is DOS:
         # The kernel finds its root by this number (root=PARTUUID=...).
         assert "0xdeadbeef" in run("sfdisk", "-l", after.disk)
-    assert not Rootfs(Board(), {"mount": str(mount)}).check()
+    assert not Rootfs(mount=str(mount)).on(Board()).check()
 
 
 def test_a_file_system_smaller_than_its_partition_grows(card):
@@ -132,7 +132,7 @@ def test_a_file_system_smaller_than_its_partition_grows(card):
     run("resize2fs", device, "40M")
     run("mount", device, mount)
     run("growpart", disk.find(str(mount)).disk, "2")
-    step = Rootfs(Board(), {"mount": str(mount)})
+    step = Rootfs(mount=str(mount)).on(Board())
     assert "grow the ext4" in step.check().lines[0]
     apply(step, mount)
     step.verify()
@@ -143,7 +143,7 @@ def test_a_partition_behind_it_is_never_touched(card):
     mount = card(DOS + MORE)
     before = disk.find(str(mount))
     run("mkswap", before.behind[0])
-    step = Rootfs(Board(), {"mount": str(mount)})
+    step = Rootfs(mount=str(mount)).on(Board())
     assert not step.check()
     assert f"another partition is behind it on {before.disk}: {before.disk}p3 (swap)" in step.notes[0]
     assert disk.find(str(mount)) == before
@@ -160,7 +160,7 @@ def test_swap_is_recognised_whatever_the_page_size_of_the_board_that_made_it(tmp
 
 def test_an_image_on_a_larger_card_has_gpts_second_table_moved_to_the_end(card):
     mount = card(GPT, written=120)
-    step = Rootfs(Board(), {"mount": str(mount)})
+    step = Rootfs(mount=str(mount)).on(Board())
     apply(step, mount)
     step.verify()
     found = disk.find(str(mount))
@@ -171,14 +171,14 @@ def test_an_image_on_a_larger_card_has_gpts_second_table_moved_to_the_end(card):
 @pytest.mark.parametrize("kind", ["xfs", "btrfs"])
 def test_other_file_systems_grow_with_their_own_tools(card, kind):
     mount = card(GPT.replace("163840", "655360"), kind=kind, size=700)
-    step = Rootfs(Board(), {"mount": str(mount)})
+    step = Rootfs(mount=str(mount)).on(Board())
     before = disk.find(str(mount))
     assert (before.kind, before.number, before.file_system) == (kind, 2, 320 << 20)
     step.apply()
     step.verify()
     assert disk.find(str(mount)).file_system > 600 << 20
     assert (mount / "kept").read_text() == "kept"
-    assert not Rootfs(Board(), {"mount": str(mount)}).check()
+    assert not Rootfs(mount=str(mount)).on(Board()).check()
 
 
 ROOT_3 = "label: dos\nstart=8192, size=32768, type=c\nstart=40960, size=32768\nstart=73728, size=163840\n"
@@ -196,7 +196,7 @@ def test_a_tool_that_ends_with_0_and_does_nothing_is_replaced_by_another(card, o
     run("mount", "-t", "tmpfs", "tmpfs", "/usr/local/bin")
     with open("/usr/local/bin/raspi-config", "w", opener=lambda path, flags: os.open(path, flags, 0o755)) as stream:
         stream.write("#!/bin/sh\nexit 0\n")
-    step = ByRaspiConfig(Board(), {"mount": str(mount)})
+    step = ByRaspiConfig(str(mount)).on(Board())
     apply(step, mount)
     step.verify()
     assert disk.find(str(mount)).file_system > 250 << 20
@@ -205,7 +205,7 @@ def test_a_tool_that_ends_with_0_and_does_nothing_is_replaced_by_another(card, o
 def test_a_partition_inside_an_extended_one_is_left_alone_with_a_reason(card):
     extended = "x2 : start=73728, size=200704, type=5\nx5 : start=75776, size=163840, type=83\n"
     mount = card("label: dos\nx1 : start=8192, size=65536, type=c\n" + extended, root=5)
-    step = Rootfs(Board(), {"mount": str(mount)})
+    step = Rootfs(mount=str(mount)).on(Board())
     assert not step.check()
     assert "inside an extended partition" in step.notes[0]
 

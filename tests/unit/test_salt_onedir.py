@@ -9,9 +9,8 @@ import pytest
 from omega.core import apt_rules, openpgp
 from rpiomega.node import salt_onedir
 from rpiomega.node.board import Board
-from rpiomega.node.job_steps import Repository
-from rpiomega.node.salt_onedir import KEYRING, PYTHON, Onedir
-from rpiomega.node.step import StepError
+from rpiomega.node.errors import StepError
+from rpiomega.node.salt_onedir import KEYRING, PYTHON, Onedir, Repository
 
 KEY = Path(__file__).parent / "data/signing-key.asc"
 FINGERPRINT = "8C0A2905CB4B81EFD65769070A5492EAC361C6AB"

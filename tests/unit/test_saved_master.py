@@ -10,15 +10,14 @@ import types
 
 import pytest
 from click.testing import CliRunner
+from fake_node import FakeNode
 
 from rpiomega.backup.saved import master, sealed
 from rpiomega.commands import cli, saved_master
 from rpiomega.errors import NodeError
-from rpiomega.node import job_steps
 from rpiomega.node import saved as node_saved
 from rpiomega.node.board import Board
 from rpiomega.node.steps.master_saved import MasterSaved
-from rpiomega.remote import agent
 from rpiomega.site import load
 
 PHRASE = "correct horse battery staple"
@@ -96,7 +95,7 @@ def place(tmp_path, monkeypatch):
         yield load(site_file), found.remote
 
     monkeypatch.setattr(saved_master, "connected", connected)
-    monkeypatch.setattr(agent, "run", lambda *_, **__: {"master_saved": {"data": {"digest": "d"}}})
+    FakeNode({MasterSaved: "d"}).install(monkeypatch)
 
     def rpiomega(*arguments, phrase="phrase"):
         return CliRunner().invoke(cli.main, [*arguments, "--site", "site.sls", "--passphrase-file", phrase])
@@ -182,9 +181,9 @@ def test_another_passphrase_is_said_also_if_the_run_is_interrupted_after_the_fil
     def run(*_, **__):
         if place.file.read_bytes() != former:
             raise KeyboardInterrupt
-        return {"master_saved": {"data": {"digest": "d"}}}
+        return "d"
 
-    monkeypatch.setattr(agent, "run", run)
+    FakeNode({MasterSaved: run}).install(monkeypatch)
     done = place.rpiomega("save-master", "saved", phrase="other")
     assert (done.exit_code, "had another passphrase" in done.output) == (130, True)
 
@@ -262,7 +261,7 @@ def test_the_master_knows_when_its_saved_file_is_stale(tmp_path):
         (tmp_path / name).write_text(text)
     assert node_saved.state(board) == {}
     before = node_saved.digest(board)
-    step = MasterSaved(board, job_steps.MasterSaved(5, before))
+    step = MasterSaved(5, before).on(board)
     assert step.check()
     step.apply()
     step.verify()

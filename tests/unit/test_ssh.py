@@ -16,9 +16,12 @@ import pytest
 
 from omega.core import apt_rules
 from rpiomega.errors import NodeError, Stopped
-from rpiomega.node import job_steps
+from rpiomega.node.steps.clock import Clock
+from rpiomega.node.steps.keys import Finger, Keys
+from rpiomega.node.steps.sources import Sources
 from rpiomega.provision import prepare
 from rpiomega.remote import agent
+from rpiomega.remote.node import Node
 from rpiomega.remote.ssh import Settings, SshError, classify, shell
 
 HERE = "127.0.0.1"
@@ -292,9 +295,9 @@ def test_the_boards_part_runs_and_reports(sshd, pool):
     remote = pool(sshd.settings()).remote([HERE])
     remote.connect(0)
     events = []
-    done = agent.run(remote, [job_steps.Finger()], events.append)
-    assert done["finger"]["status"] == "ok"
-    assert done["facts"]["python"].startswith("3.")
+    done = Node(remote, events.append).steps([Finger()])
+    assert done[Finger].status == "ok"
+    assert events[0]["python"].startswith("3.")
     assert [event["event"] for event in events][-2:] == ["start", "done"]
 
 
@@ -306,7 +309,7 @@ def test_text_of_a_login_script_without_an_end_of_line_hinders_nothing(sshd, poo
     timeout = threading.Timer(20, connections.cancel)
     timeout.start()
     monkeypatch.setattr(agent, "LAUNCHER", agent.LAUNCHER.replace("\nfolder=", "\nprintf '\\033]0;pi\\007'\nfolder="))
-    assert "finger" in agent.run(remote, [job_steps.Finger()], lambda event: None)
+    assert Node(remote).steps([Finger()])[Finger].status == "ok"
     timeout.cancel()
 
 
@@ -316,7 +319,7 @@ def test_the_time_until_the_boards_part_runs_is_no_error_of_its_clock(sshd, pool
     remote = pool(sshd.settings()).remote([HERE])
     remote.connect(0)
     monkeypatch.setattr(agent, "LAUNCHER", agent.LAUNCHER.replace("\nfolder=", "\nsleep 2\nfolder="))
-    assert abs(agent.ask(remote, job_steps.Clock(), lambda event: None, dry_run=True)["offset"]) < 1.5
+    assert abs(Node(remote).step(Clock(), dry_run=True)) < 1.5
 
 
 def test_cancelling_before_the_boards_part_runs_ends_it(sshd, pool, monkeypatch):
@@ -327,7 +330,7 @@ def test_cancelling_before_the_boards_part_runs_ends_it(sshd, pool, monkeypatch)
     monkeypatch.setattr(agent, "LAUNCHER", agent.LAUNCHER.replace("\nfolder=", "\nsleep 2\nfolder="))
     threading.Timer(1, connections.cancel).start()
     with pytest.raises(Stopped):
-        agent.run(remote, [job_steps.Finger()], lambda event: None)
+        Node(remote).steps([Finger()])
 
 
 def test_a_failing_step_is_an_error_with_step_cause_and_hint(sshd, pool):
@@ -335,7 +338,7 @@ def test_a_failing_step_is_an_error_with_step_cause_and_hint(sshd, pool):
     remote = pool(sshd.settings()).remote([HERE])
     remote.connect(0)
     with pytest.raises(NodeError) as caught:
-        agent.run(remote, [job_steps.Sources(ca="no certificate")], lambda event: None, dry_run=True)
+        Node(remote).steps([Sources(ca="no certificate")], dry_run=True)
     assert (caught.value.step, caught.value.hint) == ("sources", "give a PEM file")
 
 
@@ -354,8 +357,8 @@ def test_cancelling_ends_the_boards_part_and_leaves_no_file(sshd, pool, tmp_path
 
     def work():
         try:
-            steps = [job_steps.Keys({"nobody": "aa"}, 60)]
-            agent.run(remote, steps, on_event, dry_run=True)
+            steps = [Keys({"nobody": "aa"}, 60)]
+            Node(remote, on_event).steps(steps, dry_run=True)
         except Stopped as error:
             failures.append(error)
 

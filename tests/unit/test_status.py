@@ -12,8 +12,10 @@ from rich.console import Console
 from rpiomega.commands import status
 from rpiomega.errors import NodeError
 from rpiomega.health.status import evaluate, render, view
-from rpiomega.node import answers, job_steps
+from rpiomega.node import schema
+from rpiomega.node.backup import BackupState
 from rpiomega.node.steps import services
+from rpiomega.node.steps.cluster import ClusterStatus
 from rpiomega.site.backup import Backup
 from rpiomega.site.schema import Site
 
@@ -71,7 +73,7 @@ def facts():
 
 
 def look(site, facts, unreached=None, backups=None):
-    said = {name: job_steps.answer(answers.ClusterStatus, fact) for name, fact in facts.items()}
+    said = {name: schema.decode(ClusterStatus, fact, name) for name, fact in facts.items()}
     seen = view.compose(site, said, unreached or {}, backups)
     return seen, {(found.node, found.check): found for found in evaluate.judge(seen)}
 
@@ -373,7 +375,7 @@ def test_boards_to_which_no_state_was_applied_are_one_finding(site, facts, new, 
         nothing = {"error": "no answer", "members": {}, "leader": "", "peers": [], "record": {}}
         facts[name] |= {"b2": "", "swarm": {"error": "the Docker Engine is not running"}, "consul": nothing}
     site = site.model_copy(update={"backup": Backup(bucket="home-backup")})
-    _, found = look(site, facts, backups=dict.fromkeys(new, answers.BackupState()))
+    _, found = look(site, facts, backups=dict.fromkeys(new, BackupState()))
     ((_, check),) = found
     (one,) = found.values()
     assert check == "states" and ", ".join(new) in one.what
@@ -385,7 +387,7 @@ def test_a_master_with_another_site_file_is_a_warning(site, facts, tmp_path, mon
     file = tmp_path / "site.sls"
     nodes = {name: {"address": node.address, "roles": node.roles} for name, node in site.nodes.items()}
     file.write_text(json.dumps({"rpiomega": {"cluster": site.cluster, "nodes": nodes}}))
-    said = {name: job_steps.answer(answers.ClusterStatus, fact) for name, fact in facts.items()}
+    said = {name: schema.decode(ClusterStatus, fact, name) for name, fact in facts.items()}
 
     def findings(served):
         def gather(pool, bulk, site, facts, backups, wait):
@@ -421,7 +423,7 @@ def test_boards_that_were_never_bootstrapped_are_one_finding(site, facts, blank,
         if fact["consul"].get("peers"):
             fact["consul"]["peers"] = [one for one in fact["consul"]["peers"] if one not in map(ADDRESS.get, blank)]
     site = site.model_copy(update={"backup": Backup(bucket="home-backup")})
-    _, found = look(site, facts, backups=dict.fromkeys(blank, answers.BackupState()))
+    _, found = look(site, facts, backups=dict.fromkeys(blank, BackupState()))
     ((_, check),) = found
     (one,) = found.values()
     assert (check, one.hint) == ("bootstrap", hint)
@@ -471,7 +473,7 @@ def test_voters_that_all_answer_and_have_no_leader_are_not_to_be_brought_back(si
 
 
 def test_backups_have_columns_and_findings_only_where_the_site_has_a_bucket(site, facts):
-    never = answers.BackupState(now=1e9, configured=True)
+    never = BackupState(now=1e9, configured=True)
     backups = dict.fromkeys(facts, never)
     plain, found = look(site, facts, backups=backups)
     assert (found, "backup" in render.rows(plain)[0]) == ({}, False)
@@ -584,5 +586,5 @@ def test_the_only_copy_of_a_missing_volume_is_offered_and_not_called_surplus(sit
 @pytest.mark.parametrize(("volumes", "lacks"), [(["other"], True), (["other", "shop_db"], False)])
 def test_data_that_came_to_a_node_after_its_last_backup_is_reported(site, facts, volumes, lacks):
     with_database(facts)
-    saved = answers.BackupState(state={"last": {"groups": [{"name": "volume:other", "volumes": volumes}]}})
+    saved = BackupState(state={"last": {"groups": [{"name": "volume:other", "volumes": volumes}]}})
     assert (("w", "backup-lacks") in look(site, facts, backups={"w": saved})[1]) == lacks

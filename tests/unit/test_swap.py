@@ -7,7 +7,7 @@ import pytest
 
 from rpiomega.node import fstab
 from rpiomega.node.board import Board
-from rpiomega.node.step import StepError
+from rpiomega.node.errors import StepError
 from rpiomega.node.steps.swap import Swap, edit_fstab
 
 ROOT = "PARTUUID=deadbeef-02 / ext4 defaults,noatime 0 1\n"
@@ -88,11 +88,11 @@ def systemctl(board, *words):
 
 def settle(board, wanted):
     """Check, apply, verify; a fresh step finds nothing. Give the lines of the first check."""
-    step = Swap(board, {"swap": wanted})
+    step = Swap(swap=wanted).on(board)
     lines = step.check().lines
     step.apply()
     step.verify()
-    assert not Swap(board, {"swap": wanted}).check()
+    assert not Swap(swap=wanted).on(board).check()
     return lines
 
 
@@ -122,7 +122,7 @@ def test_a_file_of_rpi_swap_that_overrules_ours_is_named(board):
     settle(board, "off")
     put(board, "/etc/rpi/swap.conf.d/99-mine.conf", "[Main]\nMechanism = zram+file\n")
     with pytest.raises(StepError) as refused:
-        Swap(board, {"swap": "off"}).check()
+        Swap(swap="off").on(board).check()
     assert "it is zram+file instead of none (/etc/rpi/swap.conf.d/99-mine.conf sets it)" in refused.value.cause
 
 

@@ -15,10 +15,9 @@ from omega.core.undo.plan import Facts, decide
 from omega.core.undo.record import Record, Text
 from omega.core.undo.system import UndoError
 from rpiomega.node import files as node_files
-from rpiomega.node import job_steps
 from rpiomega.node.board import Board
 from rpiomega.node.steps.before import Before
-from rpiomega.node.steps.master_restore import MasterRestore
+from rpiomega.node.steps.master_restore import MasterFile, MasterRestore
 
 ROOT = Path(__file__).resolve().parents[2]
 BEFORE = Record(
@@ -148,8 +147,8 @@ def test_what_a_reset_has_left_does_not_count_as_the_owners_choice(tmp_path):
 
 def test_the_keys_of_a_lost_master_do_not_count_as_there_before(tmp_path):
     board, key = Board(str(tmp_path)), "/etc/salt/pki/master/master.pem"
-    restored = [job_steps.MasterFile(key, "file", 0o400, content="a2V5")]
-    for step in (MasterRestore(board, job_steps.MasterRestore(restored)), Before(board, job_steps.Before())):
+    restored = [MasterFile(key, "file", 0o400, content="a2V5")]
+    for step in (MasterRestore(restored).on(board), Before().on(board)):
         if step.check():
             step.apply()
     now = facts(there=("/etc/salt",))

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from omega.core.polling import until
-from rpiomega.node.step import StepError
+from rpiomega.node.errors import StepError
 from rpiomega.node.volume import pipe, place, tree, wire
 from rpiomega.node.volume.receive import Receiver
 from rpiomega.node.volume.send import COARSE, Sender

@@ -7,6 +7,7 @@ import types
 
 import pytest
 from click.testing import CliRunner
+from fake_node import FakeNode
 
 from omega.core.polling import until
 from omega.services.view import Service, View
@@ -20,8 +21,10 @@ from rpiomega.actions.volume import run as volumes
 from rpiomega.actions.volume.plan import Wanted, problems, source_of
 from rpiomega.commands import cli
 from rpiomega.errors import BadInput, NodeError
-from rpiomega.node.answers import Volume
-from rpiomega.remote import agent, reach
+from rpiomega.node import schema
+from rpiomega.node.steps.volume import VolumeLook
+from rpiomega.node.volume.place import Volume
+from rpiomega.remote import reach
 
 MB = 1_000_000
 PIN = "node.labels.rpiomega.volume.data==here"
@@ -322,9 +325,9 @@ def command(tmp_path, monkeypatch):
         def connect(self, wait):
             pass
 
-    def run(remote, steps, on_event, dry_run=False):
-        assert dry_run
-        return {"volume_look": {"data": dict.fromkeys(steps[0].names, HERE if remote.name == "a" else NONE)}}
+    def volumes_of(node, step):
+        assert fake.dry_runs[-1]
+        return dict.fromkeys(step.names, schema.decode(Volume, HERE if node.remote.name == "a" else NONE, "volume"))
 
     class Managers:
         def __init__(self, *_):
@@ -334,7 +337,7 @@ def command(tmp_path, monkeypatch):
             return PLAN
 
     monkeypatch.setattr(reach, "board", lambda pool, site, node, *_: Board(node.name))
-    monkeypatch.setattr(agent, "run", run)
+    fake = FakeNode({VolumeLook: volumes_of}).install(monkeypatch)
     monkeypatch.setattr(volumes, "Managers", Managers)
     return lambda *words: CliRunner().invoke(cli.main, ["volume", "move", *words, "--site", str(tmp_path / "site.sls")])
 

@@ -8,19 +8,20 @@ import os
 import time
 from typing import Any
 
-from omega.core import files
+from omega.core import files, job
 
 _PAUSE = 0.5
 
 
 class Progress:
-    """The file `progress.json` of one run."""
+    """The file `progress.json` of one run. A run that `Node.call` started also reports to its caller."""
 
     def __init__(self, path: str, run: str) -> None:
         self.path = path
         self.content: dict[str, Any] = {"id": run, "what": "", "group": "", "percent": 0}
         self.content.update(bytes_done=0, bytes_total=0, files_done=0, since=int(time.time()))
         self._written = 0.0
+        self._reported: tuple[str, str, int] | None = None
 
     def at(self, what: str, group: str = "", total: int = 0) -> None:
         """Begin another part of the run.
@@ -41,6 +42,10 @@ class Progress:
         self._write()
 
     def _write(self, force: bool = False) -> None:
+        what, group, percent = self.content["what"], self.content["group"], self.content["percent"]
+        if (what, group, percent) != self._reported:
+            self._reported = what, group, percent
+            job.progress(what, group=ascii(group)[1:-1], percent=percent)  # a path may have bytes that are no text
         now = time.monotonic()
         if force or now - self._written >= _PAUSE:
             self._written = now

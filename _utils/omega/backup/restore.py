@@ -16,7 +16,7 @@ from omega.backup.pick import RestoreError
 from omega.backup.progress import Progress
 from omega.backup.restic import Repository
 from omega.backup.settings import Places
-from omega.core import files
+from omega.core import files, job
 from omega.core.service_data import is_system_path, within
 from omega.docker.engine import asking
 
@@ -203,6 +203,8 @@ def alone(places: Places, timeout: float = LOCK_TIMEOUT) -> Iterator[None]:
     """
     places.make()
     late = RestoreError("busy", "a backup, a restore or a drill runs on this node", "see `rpiomega backup status`")
+    if files.locked(places.lock):
+        job.progress("waiting for the running backup, drill or restore")
     with open(places.lock, "a", encoding="utf-8") as handle:
         files.lock(handle, timeout, lambda seen: late)
         try:

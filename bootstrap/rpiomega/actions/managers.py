@@ -10,8 +10,9 @@ from typing import Any
 
 from rpiomega.actions.remove import Master
 from rpiomega.errors import NodeError, Stopped
-from rpiomega.node import job_steps
-from rpiomega.remote import agent, reach
+from rpiomega.node.steps.maintenance import MaintenanceFollow
+from rpiomega.remote import reach
+from rpiomega.remote.node import Node
 from rpiomega.remote.ssh import Pool
 from rpiomega.site import Site
 
@@ -74,7 +75,7 @@ class Managers:
             # `hang_up` ends it with an error. No error of the progress display may end the run.
             with contextlib.suppress(NodeError, Stopped):
                 remote.connect(10)
-                agent.run(remote, [job_steps.MaintenanceFollow(node)], event, dry_run=True)
+                Node(remote, event).steps([MaintenanceFollow(node)], dry_run=True)
 
         thread = threading.Thread(target=follow, daemon=True)
         thread.start()

@@ -14,9 +14,9 @@ from pathlib import Path
 from typing import Any
 
 from rpiomega.errors import NodeError, last_line
-from rpiomega.node import job_steps
+from rpiomega.node.steps.formula import SiteFile
 from rpiomega.provision import preflight
-from rpiomega.remote import agent
+from rpiomega.remote.node import Node
 from rpiomega.remote.ssh import Remote
 from rpiomega.site import Site
 from rpiomega.site.document import TOP, Document
@@ -241,15 +241,15 @@ class Removal:
     def _refuse_site(self) -> None:
         """Raise NodeError if this site file may not reach the master for another reason than this removal."""
         name = self.site.master.name
-        found = preflight.refusals(self.site, {name: preflight.standing(self.master.remote)}, leaving=[self.name])
+        found = preflight.refusals(self.site, {name: preflight.membership(self.master.remote)}, leaving=[self.name])
         for error, _ in found.values():
             raise error
 
     def _site_file(self) -> None:
         """Copy the site file to the master: with the old one, which names the node, the states would add it again."""
-        step = job_steps.SiteFile(self.site_file.read_text(encoding="utf-8"))
-        done = agent.run(self.master.remote, [step], lambda event: None, self.options.dry_run)["site"]
-        if done["diff"]:
+        step = SiteFile(self.site_file.read_text(encoding="utf-8"))
+        done = Node(self.master.remote).steps([step], self.options.dry_run)[SiteFile]
+        if done.diff:
             would = "would be brought" if self.options.dry_run else "brought"
             self.say(f"{self.site_file} {would} to the master")
 

@@ -13,13 +13,16 @@ from pathlib import Path
 from rpiomega.actions.remove import Master, Options, Removal, in_site
 from rpiomega.actions.waves import Seen, Turns, order
 from rpiomega.errors import NodeError
-from rpiomega.node import answers, job_steps
+from rpiomega.node.steps.cluster import ClusterStatus
+from rpiomega.node.steps.reset import Reset, ResetResult
 from rpiomega.provision import preflight
-from rpiomega.remote import agent, reach
+from rpiomega.remote import reach
 from rpiomega.remote.bulk import Bulk, Row
+from rpiomega.remote.node import Node
 from rpiomega.remote.report import count
 from rpiomega.remote.ssh import Pool, Remote, SshError
-from rpiomega.site import Node, Site
+from rpiomega.site import Node as SiteNode
+from rpiomega.site import Site
 
 SNAPSHOT = "rpiomega-consul-snapshot.service"
 SNAPSHOT_TIMEOUT = 120
@@ -37,15 +40,15 @@ class Wanted:
     at: str = ""
 
 
-def packages(site: Site, node: Node) -> list[str]:
+def packages(site: Site, node: SiteNode) -> list[str]:
     """Return the names of the packages that the site file adds to those of the states, for one node."""
     extra, roles = site.packages.extra, site.packages.roles
     return list(dict.fromkeys([*extra, *node.packages, *(name for role in node.roles for name in roles.get(role, []))]))
 
 
-def whole(pool: Pool, site: Site, bulk: Bulk, seen: Seen, wanted: Wanted) -> dict[str, answers.Reset] | None:
+def whole(pool: Pool, site: Site, bulk: Bulk, seen: Seen, wanted: Wanted) -> dict[str, ResetResult] | None:
     """Reset all nodes that answer, the master last; return node -> its answer, None if interrupted."""
-    done: dict[str, answers.Reset] = {}
+    done: dict[str, ResetResult] = {}
     turns = Turns(order(site, list(bulk.rows), seen.leader), pool)
     if not wanted.dry_run and not wanted.delete_data:
         _snapshot(site, bulk, seen)
@@ -53,9 +56,8 @@ def whole(pool: Pool, site: Site, bulk: Bulk, seen: Seen, wanted: Wanted) -> dic
     def one(row: Row) -> None:
         if row.name not in seen.remotes:
             raise seen.errors[row.name]
-        step = job_steps.Reset(packages(site, site.nodes[row.name]), wanted.delete_data, leave_swarm=True)
-        data = agent.ask(seen.remotes[row.name], step, row.event, wanted.dry_run)
-        done[row.name] = job_steps.answer(answers.Reset, data)
+        step = Reset(packages(site, site.nodes[row.name]), wanted.delete_data, leave_swarm=True)
+        done[row.name] = Node(seen.remotes[row.name], row.event).step(step, wanted.dry_run)
 
     finished = bulk.run(one if wanted.dry_run else lambda row: turns.take(row, one), pool.cancel)
     return done if finished else None
@@ -64,7 +66,7 @@ def whole(pool: Pool, site: Site, bulk: Bulk, seen: Seen, wanted: Wanted) -> dic
 def _snapshot(site: Site, bulk: Bulk, seen: Seen) -> None:
     """Have the master save what is stored in Consul: with the last server it would be gone."""
     master = site.master.name
-    if master in bulk.rows and seen.facts.get(master, answers.ClusterStatus()).consul.leader:
+    if master in bulk.rows and seen.facts.get(master, ClusterStatus()).consul.leader:
         remote, row = seen.remotes[master], bulk.rows[master]
         try:
             failed = remote.run(remote.as_root(f"systemctl start {SNAPSHOT}"), timeout=SNAPSHOT_TIMEOUT).returncode
@@ -90,11 +92,11 @@ class One:
             hint = "`rpiomega move-master NODE` makes another node the master first; `rpiomega reset --all` resets all"
             raise NodeError(cause, f"{hint}; --force if the others are gone")
 
-    def run(self, row: Row, wait: float) -> answers.Reset:
+    def run(self, row: Row, wait: float) -> ResetResult:
         """Let the node leave the others in good order, then reset it; return its answer."""
         row.start("ssh")
         remote = reach.connected(self.pool, self.site, self.name, wait, row.log)
-        member = preflight.standing(remote).node
+        member = preflight.membership(remote).node
         if member not in ("", self.name):
             cause = f"the machine at {remote.at} is {member}, not {self.name}"
             raise NodeError(cause, "correct the address, or name that node", "ssh")
@@ -104,12 +106,12 @@ class One:
             self._leave(wait)
         elif not (member or alone or self.wanted.force):
             self.left = self._forgotten(wait)
-        step = job_steps.Reset(
+        step = Reset(
             packages(self.site, self.site.nodes[self.name]),
             self.wanted.delete_data,
             leave_swarm=alone or self.wanted.force or self.wanted.dry_run,
         )
-        return job_steps.answer(answers.Reset, agent.ask(remote, step, row.event, self.wanted.dry_run))
+        return Node(remote, row.event).step(step, self.wanted.dry_run)
 
     def _leave(self, wait: float) -> None:
         master = self.site.master
@@ -146,7 +148,7 @@ class One:
         return [*lines, "rpiomega bootstrap   # the others forget its name", "on the master: sudo salt '*' state.apply"]
 
 
-def stays(name: str, address: str, data: answers.Reset, delete_data: bool = False) -> list[str]:
+def stays(name: str, address: str, data: ResetResult, delete_data: bool = False) -> list[str]:
     """Return the list of what stays on a board, one line each."""
     lines = [f"{name}: as before the bootstrap, but for:"]
     if not data.known:
@@ -174,7 +176,7 @@ def _inside(path: str, folders: dict[str, str]) -> bool:
     )
 
 
-def summary(data: dict[str, answers.Reset], failed: list[str]) -> str:
+def summary(data: dict[str, ResetResult], failed: list[str]) -> str:
     """Return the last line of a run."""
     said = f"{count(len(data), 'board')} reset"
     return f"{said}, {', '.join(failed)} not: run the same command again once they answer" if failed else said

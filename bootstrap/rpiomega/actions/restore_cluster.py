@@ -12,19 +12,24 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
+from rpiomega.actions.states import apply_states
 from rpiomega.backup import master, restore
-from rpiomega.backup.restore import Wanted
+from rpiomega.backup.restore import RestoreRequest
 from rpiomega.errors import NodeError, Stopped
-from rpiomega.node import answers, job_steps
-from rpiomega.node.job_steps import MasterFile
+from rpiomega.node.steps.backup import ReadBackupState
+from rpiomega.node.steps.master_restore import MasterFile
+from rpiomega.node.steps.membership import Membership
+from rpiomega.node.steps.services import Services
 from rpiomega.provision import preflight
 from rpiomega.provision.accept import accept
 from rpiomega.provision.bootstrap import Bootstrap, Options
 from rpiomega.provision.salt_builds import Cache, default_folder
-from rpiomega.remote import agent, reach, report
+from rpiomega.remote import reach, report
 from rpiomega.remote.bulk import Bulk, Row
+from rpiomega.remote.node import Node
 from rpiomega.remote.ssh import Pool, Remote
-from rpiomega.site import Node, Site
+from rpiomega.site import Node as SiteNode
+from rpiomega.site import Site
 
 # States that a board needs before its folders and volumes can be restored; master and first manager also need `consul`.
 STATES = ["docker", "backup"]
@@ -33,7 +38,7 @@ LATER = ("swarm", "consul", "salt", "volume rpiomega-consul")
 SERVICES_TIMEOUT = 240.0
 
 
-def refusal(found: answers.Membership, restored: dict[str, Any]) -> NodeError | None:
+def refusal(found: Membership, restored: dict[str, Any]) -> NodeError | None:
     """Return why a board must not be restored with the whole cluster, None if it may.
 
     :param restored: what its state.json says of a restore of this card
@@ -47,15 +52,15 @@ def refusal(found: answers.Membership, restored: dict[str, Any]) -> NodeError | 
 
 def services(manager: Remote, row: Row) -> tuple[list[str], list[str]]:
     """Wait until the swarm's services run; return (a table with nodes and states, a line for each that is down)."""
-    data = agent.ask(manager, job_steps.Services(SERVICES_TIMEOUT), row.event)
-    found = sorted(job_steps.answer(dict[str, answers.Service], data["services"]).items())
+    data = Node(manager, row.event).step(Services(SERVICES_TIMEOUT))
+    found = sorted(data.services.items())
     rows, down = [("SERVICE", "NODE", "STATE")], []
     for name, one in found:
         state = f"{one.running} of {one.desired} running"
         if one.running < one.desired:
             state = f"down ({state}): {one.error or 'no error is known'}"
             down.append(f"service {name}: {state}; next: rpiomega status")
-        rows.append((name, ", ".join(sorted(data["hostnames"][node] for node in one.nodes)) or "-", state))
+        rows.append((name, ", ".join(sorted(data.hostnames[node] for node in one.nodes)) or "-", state))
     widths = [max(len(row[column]) for row in rows) for column in (0, 1)]
     return [f"{name:{widths[0]}}  {nodes:{widths[1]}}  {state}" for name, nodes, state in rows] * bool(found), down
 
@@ -141,25 +146,21 @@ class Recovery:
             raise Incomplete(what)
         self.say(f"{what}: done ({time.monotonic() - began:.0f} s)")
 
-    def _manager(self) -> Node:
+    def _manager(self) -> SiteNode:
         """Return the node whose saved state becomes the swarm: the master, if it is a manager, else the first one."""
         managers = [node for node in self.site.nodes.values() if "manager" in node.roles]
         return self.site.master if self.site.master in managers or not managers else managers[0]
-
-    def _job(self, row: Row, step: job_steps.JobStep) -> dict[str, Any]:
-        remote = reach.connected(self.pool, self.site, row.name, self.wait, row.log)
-        return agent.ask(remote, step, row.event)
 
     def _look(self, row: Row) -> None:
         """Refuse a board that is a working node: its data is newer than its backup."""
         row.start("ssh")
         remote = reach.board(self.pool, self.site, self.site.nodes[row.name], row.log, any_mark=True)
         remote.connect(self.wait)
-        found = preflight.standing(remote)
+        found = preflight.membership(remote)
         if not found.node:
             return  # a blank board
-        data = agent.ask(remote, job_steps.BackupState(), row.event, dry_run=True)
-        self.restored[row.name] = job_steps.answer(answers.BackupState, data).state.get("restored") or {}
+        data = Node(remote, row.event).step(ReadBackupState(), dry_run=True)
+        self.restored[row.name] = data.state.get("restored") or {}
         refused = refusal(found, self.restored[row.name])
         if refused:
             raise refused
@@ -184,10 +185,10 @@ class Recovery:
 
     def _prepare(self, row: Row) -> None:
         first = row.name in (self.site.master.name, self._manager().name)
-        self._job(row, job_steps.States([*STATES, *["consul"] * first]))
+        apply_states(Node.connect(self.pool, self.site, row, self.wait), [*STATES, *["consul"] * first])
 
     def _states(self, row: Row) -> None:
-        self._job(row, job_steps.States())
+        apply_states(Node.connect(self.pool, self.site, row, self.wait))
 
     def _node(self, row: Row) -> None:
         request = restore.remaining(self.restored.get(row.name) or {}, self.at)
@@ -211,7 +212,7 @@ class Recovery:
 
     def _restore(self, what: str) -> Callable[[Row], None]:
         def work(row: Row) -> None:
-            done = restore.run(self.pool, self.site, row, Wanted(what, "", at=self.at), self.wait)
+            done = restore.run(self.pool, self.site, row, RestoreRequest(what, at=self.at), self.wait)
             self._report(row.name, done)
             self.lost += [f"{one['name']}: {one['why']}; next: {one['hint']}" for one in done["left"]]
 

@@ -17,11 +17,11 @@ from pathlib import Path
 from typing import Any
 
 from rpiomega.errors import NodeError, Stopped
-from rpiomega.node import job_steps
+from rpiomega.node.steps.formula import SiteFile
 from rpiomega.provision import preflight
 from rpiomega.provision.reboot import reboot
-from rpiomega.remote import agent
 from rpiomega.remote.bulk import Bulk, Row
+from rpiomega.remote.node import Node
 from rpiomega.remote.ssh import Remote, classify, shell
 from rpiomega.site import Site
 
@@ -56,10 +56,10 @@ class Upgrade:
     def bring_site(self, dry_run: bool) -> bool:
         """Copy the site file to the master; return whether the master's differed. Raise NodeError if it is refused."""
         name = self.site.master.name
-        for error, _ in preflight.refusals(self.site, {name: preflight.standing(self.remote)}).values():
+        for error, _ in preflight.refusals(self.site, {name: preflight.membership(self.remote)}).values():
             raise error
-        step = job_steps.SiteFile(self.site_file.read_text(encoding="utf-8"))
-        return bool(agent.run(self.remote, [step], lambda event: None, dry_run)["site"]["diff"])
+        step = SiteFile(self.site_file.read_text(encoding="utf-8"))
+        return bool(Node(self.remote).steps([step], dry_run)[SiteFile].diff)
 
     def plan(self) -> dict[str, Any]:
         """Return what a run would do: `steps`, and `problems` that hinder it."""
@@ -140,7 +140,7 @@ class Upgrade:
     def _reboot(self, name: str) -> None:
         """Reboot the master. The run has ended for that, and is started again afterwards."""
         events, began = self._events[name], time.monotonic()
-        self.remote = reboot(self.remote, self.site.nodes[name], lambda event: None, self.site.network.manage)
+        self.remote = reboot(self.remote, self.site.nodes[name], self.site.network.manage)
         seconds = round(time.monotonic() - began, 1)
         events.put({"event": "done", "step": "reboot", "status": "done", "seconds": seconds, "diff": [], "notes": []})
 

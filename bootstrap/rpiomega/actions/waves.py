@@ -6,9 +6,10 @@ import threading
 from collections.abc import Callable
 
 from rpiomega.errors import NodeError, Stopped
-from rpiomega.node import answers, job_steps
-from rpiomega.remote import agent, reach
+from rpiomega.node.steps.cluster import ClusterStatus, ReadClusterStatus
+from rpiomega.remote import reach
 from rpiomega.remote.bulk import Bulk, Row
+from rpiomega.remote.node import Node
 from rpiomega.remote.ssh import Pool, Remote
 from rpiomega.site import Site
 
@@ -32,7 +33,7 @@ class Seen:
 
     def __init__(self) -> None:
         self.remotes: dict[str, Remote] = {}
-        self.facts: dict[str, answers.ClusterStatus] = {}
+        self.facts: dict[str, ClusterStatus] = {}
         self.errors: dict[str, NodeError] = {}
 
     @property
@@ -51,8 +52,7 @@ def look(pool: Pool, site: Site, bulk: Bulk, wait: float) -> Seen | None:
         row.start("ssh")
         remote = reach.connected(pool, site, row.name, wait, row.log)
         seen.remotes[row.name] = remote
-        data = agent.ask(remote, job_steps.ClusterStatus(), row.event, dry_run=True)
-        seen.facts[row.name] = job_steps.answer(answers.ClusterStatus, data)
+        seen.facts[row.name] = Node(remote, row.event).step(ReadClusterStatus(), dry_run=True)
 
     finished = bulk.run(ask, pool.cancel)
     seen.errors = {row.name: row.error for row in bulk.failed() if row.error}

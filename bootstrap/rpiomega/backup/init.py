@@ -16,8 +16,8 @@ from typing import Any
 from rpiomega.backup import bucket, phrase
 from rpiomega.backup.account import Account, key_text
 from rpiomega.errors import NodeError
-from rpiomega.node import answers, job_steps
-from rpiomega.remote import agent
+from rpiomega.node.steps.backup_secrets import BackupSecrets
+from rpiomega.remote.node import Node
 from rpiomega.remote.ssh import Remote
 from rpiomega.site import Site
 
@@ -75,7 +75,7 @@ class Init:
     def run(self) -> bool:
         """Do all of it; return whether anything changed (or would). Raise NodeError, B2Error, SshError."""
         about = self._admin()
-        known = job_steps.answer(answers.BackupSecrets, self._job(job_steps.BackupSecrets(), dry_run=True)["data"])
+        known = Node(self.remote).step(BackupSecrets(), dry_run=True)
         self._same_bucket(known.bucket)
         self._still_there(known.bucket)
         made = bucket.ensure(self.account, self._wanted(), self.say, self.options.dry_run, self.options.change)
@@ -85,8 +85,8 @@ class Init:
             files["recovery"] = phrase.new() + "\n"
         files |= self._bucket_file(made, about, known.bucket)
         if files and not self.options.dry_run:
-            done = self._job(job_steps.BackupSecrets(files, replace))
-            self.say(f"{self.site.master.name}: {len(done['diff'])} files written to its secrets")
+            done = Node(self.remote).steps([BackupSecrets(files, replace)])[BackupSecrets]
+            self.say(f"{self.site.master.name}: {len(done.diff)} files written to its secrets")
         for key_id, name in old:  # after the new one is on the master: a run cut short leaves a key that works
             self._tell(f"key {name} ({key_id})", "deleted")
             if not self.options.dry_run:
@@ -189,9 +189,6 @@ class Init:
             "made": int(time.time()),
         }
         return {"bucket.json": json.dumps(wanted) + "\n"}
-
-    def _job(self, step: job_steps.JobStep, dry_run: bool = False) -> dict[str, Any]:
-        return agent.run(self.remote, [step], lambda event: None, dry_run)[step.step]
 
 
 def _fits(found: dict[str, Any], key: Key) -> bool:

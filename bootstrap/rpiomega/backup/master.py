@@ -19,9 +19,8 @@ from omega.core.undo.look import STACKS
 from rpiomega.backup.reading import Reader
 from rpiomega.errors import NodeError
 from rpiomega.health.doctor.ports import consul_servers
-from rpiomega.node import answers, job_steps
-from rpiomega.node.job_steps import MasterFile
-from rpiomega.remote import agent
+from rpiomega.node.steps.master_restore import MasterFile, MasterRestore
+from rpiomega.remote.node import Node
 from rpiomega.remote.ssh import Remote, SshError, shell
 from rpiomega.site import Site, SiteError, load
 
@@ -235,8 +234,7 @@ def bring(remote: Remote, files: list[MasterFile], force: bool = False, again: b
     :param again: write only the missing files, if the board has the master's key already
     """
     try:
-        data = agent.ask(remote, job_steps.MasterRestore(files, True), lambda event: None, dry_run=True)
-        found = job_steps.answer(answers.MasterRestore, data)
+        found = Node(remote).step(MasterRestore(files, True), dry_run=True)
         if not found.new:
             return 0
         if again and MASTER_KEY in found.same:
@@ -244,8 +242,8 @@ def bring(remote: Remote, files: list[MasterFile], force: bool = False, again: b
     except SshError as error:
         if error.kind != "python":  # a blank board may have none yet
             raise
-    data = agent.ask(remote, job_steps.MasterRestore(files, force), lambda event: None)
-    return len(job_steps.answer(answers.MasterRestore, data).written)
+    data = Node(remote).step(MasterRestore(files, force))
+    return len(data.written)
 
 
 def refuse_other(site: Site, kit: dict[str, Any]) -> None:

@@ -14,7 +14,7 @@ from rpiomega.backup.sizes import StoredSize
 from rpiomega.health.doctor.finding import Finding
 from rpiomega.health.doctor.report import STYLES
 from rpiomega.health.status.render import backup_cells
-from rpiomega.node.answers import BackupState
+from rpiomega.node.backup import BackupState
 from rpiomega.remote.report import count, printable, size
 
 BACKUP = "rpiomega-backup.timer"

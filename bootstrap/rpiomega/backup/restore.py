@@ -1,26 +1,23 @@
-"""A restore on one node: previewed, started as a unit there, followed to its end.
-
-The restore belongs to the node's systemd: it goes on if this command or its connection ends.
-"""
+"""Restore on one node. The restore is a detached call: it continues if this command or its connection ends."""
 
 from __future__ import annotations
 
 import time
-import uuid
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 from typing import Any
 
 from omega.core import rfc3339
-from rpiomega.backup.following import follow
-from rpiomega.errors import BadInput, NodeError, last_line
-from rpiomega.node import answers, job_steps
-from rpiomega.remote import agent, reach
+from rpiomega.errors import BadInput, CallError, NodeError, last_line
+from rpiomega.remote import reach
 from rpiomega.remote.bulk import Row
+from rpiomega.remote.node import Node
 from rpiomega.remote.report import count, local, printable, size
 from rpiomega.remote.ssh import Pool, shell
 from rpiomega.site import Site
 
 START_TIMEOUT = 300  # seconds until a service runs again
+# Functions of `cluster_restore`. They need the pillar, and so the master; the other restores work without it.
+CLUSTER_PARTS = ("consul", "swarm", "new_swarm")
 
 
 class NotSaved(NodeError):
@@ -28,21 +25,28 @@ class NotSaved(NodeError):
 
 
 @dataclass(frozen=True)
-class Wanted:
-    """`what`: ``file``, ``volume`` or ``node``; `path`: of the file, or the volume's name; `at`: seconds since 1970, 0:
-    now; `only`: of a node, what failed before, empty for all.
+class RestoreRequest:
+    """A restore. All fields but `what` are the arguments of the Salt function, under the same names.
+
+    :param what: ``file``, ``volume`` or ``node`` (functions of `backup_restore`), or one of CLUSTER_PARTS
+    :param path: of the file
+    :param name: of the volume
+    :param to: a folder for the file, instead of its place
+    :param at: use the newest snapshot up to this time, in seconds since 1970; 0: the newest
+    :param only: the parts of a node that failed before; empty: all
     """
 
     what: str
-    path: str
+    path: str = ""
+    name: str = ""
     to: str = ""
     at: float = 0.0
-    preview: bool = False
+    dry_run: bool = False
     force: bool = False
     only: list[str] = field(default_factory=list)
 
 
-def remaining(restored: dict[str, Any], at: float = 0.0) -> Wanted | None:
+def remaining(restored: dict[str, Any], at: float = 0.0) -> RestoreRequest | None:
     """Return what a new card still lacks: all, what failed in the restore before, or nothing.
 
     What that restore brought back is in use since, so it is newer than its backup.
@@ -51,9 +55,9 @@ def remaining(restored: dict[str, Any], at: float = 0.0) -> Wanted | None:
     :param at: for the first restore, the newest backup up to then, in seconds since 1970; 0: the newest
     """
     if not restored.get("run"):
-        return Wanted("node", "", at=at)
+        return RestoreRequest("node", at=at)
     failed = list(restored.get("failed") or ())
-    return Wanted("node", "", at=restored["time"], only=failed) if failed else None
+    return RestoreRequest("node", at=restored["time"], only=failed) if failed else None
 
 
 def split(text: str) -> tuple[str, str]:
@@ -81,19 +85,14 @@ def moment(text: str, now: float | None = None) -> float:
     return seconds
 
 
-def run(pool: Pool, site: Site, row: Row, wanted: Wanted, wait: float) -> dict[str, Any]:
-    """Restore, or with `preview` ask what would be done; return the result of the formula's `backup_restore`.
+def run(pool: Pool, site: Site, row: Row, request: RestoreRequest, wait: float) -> dict[str, Any]:
+    """Restore, or with `dry_run` ask what would be done; return the result of the formula's `backup_restore`.
 
     :param wait: seconds to wait for SSH, also after a connection was lost
     :raises BadInput: what the user typed is wrong
     :raises NodeError: it failed; SshError, Stopped
     """
-    row.start("ssh")
-    remote = reach.connected(pool, site, row.name, wait, row.log)
-    name = uuid.uuid4().hex
-    start = job_steps.RestoreStart(name, **vars(wanted))
-    agent.run(remote, [start], row.event)
-    result = judged(row.name, name, follow(remote, job_steps.RestoreFollow(name), row, "restore", wait))
+    result = call(Node.connect(pool, site, row, wait), request)
     for service in dict.fromkeys(result.get("stopped") or ()):
         row.start("start services")
         if cause := _start(pool, site, row, service):
@@ -122,27 +121,29 @@ def _start(pool: Pool, site: Site, row: Row, service: str) -> str:
     return cause
 
 
-def judged(node: str, name: str, ended: answers.Followed) -> dict[str, Any]:
-    """Return the result of a restore that ended well.
+def call(node: Node, request: RestoreRequest) -> dict[str, Any]:
+    """Call the Salt function of a restore and return its report.
 
-    :raises BadInput, NotSaved, NodeError: it did not
+    :raises BadInput, NotSaved, CallError: the restore failed
     """
-    result = ended.result
-    look = f"on {node}: sudo journalctl -u rpiomega-restore-{name}"
-    if result is None:
-        said = ended.journal or "its board was restarted, or it was killed"
-        raise NodeError(f"the restore ended without a result: {said}", f"run the same command again; {look}")
-    if not result.get("ok"):
-        kind = {"bad_request": BadInput, "not_found": NotSaved}.get(result.get("kind") or "", NodeError)
-        raise kind(printable(result.get("cause") or "no cause is known"), printable(result.get("hint") or look))
-    return result
+    local = request.what not in CLUSTER_PARTS
+    function = f"{'backup_restore' if local else 'cluster_restore'}.{request.what}"
+    arguments = {name: value for name, value in vars(request).items() if value and name != "what"}
+    try:
+        return dict(node.call(function, arguments, local=local, detach=True, cleanup="backup_restore.finish"))
+    except CallError as error:
+        if error.kind == "bad_request":
+            raise BadInput(error.message, error.hint) from None
+        if error.kind == "not_found":
+            raise NotSaved(error.message, error.hint) from None
+        raise
 
 
-def refusal(wanted: Wanted, preview: dict[str, Any]) -> NodeError | None:
+def refusal(request: RestoreRequest, preview: dict[str, Any]) -> NodeError | None:
     """Return why a restore that was previewed would not be done, None if it would."""
-    if preview.get("in_use") and not wanted.force:
+    if preview.get("in_use") and not request.force:
         users = ", ".join(preview["in_use"])
-        return NodeError(f"volume {wanted.path}: used by {users}", printable(local(preview["hint"])))
+        return NodeError(f"volume {request.name}: used by {users}", printable(local(preview["hint"])))
     return None
 
 
@@ -185,8 +186,3 @@ def node_of(volume: str, states: dict[str, dict[str, Any]]) -> str:
         f"no node's last backup has volume {volume}: `rpiomega backup list --volume {volume}` shows older "
         "snapshots; give their --node"
     )
-
-
-def preview_of(wanted: Wanted) -> Wanted:
-    """Return the same restore as one that writes nothing."""
-    return replace(wanted, preview=True)

@@ -8,13 +8,12 @@ from __future__ import annotations
 
 from typing import Any
 
-from rpiomega.backup.following import follow
 from rpiomega.errors import NodeError
 from rpiomega.health.doctor.backup import failure, next_proof, next_step
-from rpiomega.node import answers, job_steps
 from rpiomega.node.backup import UNITS
-from rpiomega.remote import agent, reach
+from rpiomega.node.steps.backup import BackupFollow, BackupFollowResult, BackupStart
 from rpiomega.remote.bulk import Row
+from rpiomega.remote.node import Node
 from rpiomega.remote.report import printable
 from rpiomega.remote.ssh import Pool
 from rpiomega.site import Site
@@ -28,18 +27,17 @@ def run(pool: Pool, site: Site, row: Row, what: str, wait: float, results: dict[
     :param results: gets the run's result (see state.json) under the node's name, also that of a run that failed
     :raises NodeError: it failed or ended without a result; SshError, Stopped
     """
-    row.start("ssh")
-    remote = reach.connected(pool, site, row.name, wait, row.log)
-    started = job_steps.answer(answers.BackupStart, agent.ask(remote, job_steps.BackupStart(what), row.event))
+    node = Node.connect(pool, site, row, wait)
+    started = node.step(BackupStart(what))
     if started.attached:
         row.notes.append(f"a {what} was running already: this is its result")
-    ended = follow(remote, job_steps.BackupFollow(what, started.before), row, "run", wait)
+    ended = node.follow(BackupFollow(what, started.before))
     if ended.result is not None:
         results[row.name] = ended.result
     judge(row.name, what, ended)
 
 
-def judge(name: str, what: str, ended: answers.Followed) -> None:
+def judge(name: str, what: str, ended: BackupFollowResult) -> None:
     """Raise NodeError if a run that was followed did not end well."""
     result, unit = ended.result, f"{UNITS[what]}.service"
     look = f"on {name}: sudo journalctl -u {unit} -n 50"

@@ -19,7 +19,9 @@ from omega.core.git import GitFailed, run
 from rpiomega.backup import master
 from rpiomega.backup.reading import Reader
 from rpiomega.errors import NodeError
-from rpiomega.node.job_steps import CA_BUNDLE, SERVED, SITE_FILES, WIFI_SECRET, MasterFile
+from rpiomega.node.steps.formula import CA_BUNDLE, SITE_FILES, WIFI_SECRET
+from rpiomega.node.steps.inventory import SERVED
+from rpiomega.node.steps.master_restore import MasterFile
 from rpiomega.site.document import TOP
 
 ARCHIVE = "consul.archive"

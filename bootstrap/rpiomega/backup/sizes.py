@@ -7,7 +7,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Any
 
-from rpiomega.node.answers import BackupState
+from rpiomega.node.backup import BackupState
 from rpiomega.site import Site
 
 CLOCK_TOLERANCE = 3600  # seconds by which a clock may have been set back since a report

@@ -5,6 +5,15 @@ from __future__ import annotations
 from typing import Any
 
 from omega.core.rfc3339 import seconds
+from rpiomega.remote.node import Node
+
+LIST_TIMEOUT = 900.0
+
+
+def of_node(node: Node) -> list[dict[str, Any]]:
+    """Return the snapshots in a node's repository, as `backup.list` describes them. Raise CallError."""
+    # Detached, so that Ctrl-C does not wait for a slow repository.
+    return list(node.call("backup.list", local=True, detach=True, timeout=LIST_TIMEOUT))
 
 
 def chosen(listed: list[dict[str, Any]], volume: str = "", until: float | None = None) -> list[dict[str, Any]]:

@@ -23,8 +23,9 @@ from rpiomega.commands.on_master import reported as _reported
 from rpiomega.commands.on_master import write_new
 from rpiomega.commands.options import Moment, over_master, read_site, site_option
 from rpiomega.errors import NodeError
-from rpiomega.node import backup_kit, job_steps
-from rpiomega.remote import agent
+from rpiomega.node import backup_kit
+from rpiomega.node.steps.backup_secrets import BackupKit
+from rpiomega.remote.node import Node
 from rpiomega.remote.report import printable
 
 if TYPE_CHECKING:
@@ -154,7 +155,7 @@ def _shown(opened: list[opening.Opened]) -> None:
 def _record(site: Site, remote: Remote, found: dict[str, Any]) -> str:
     """Let the master record the check; return what to say. Raise NodeError if the kit is not the present one."""
     hash_ = backup_kit.digest(found)
-    if not agent.ask(remote, job_steps.BackupKit(hash_, int(time.time())), lambda event: None)["current"]:
+    if not Node(remote).step(BackupKit(hash_, int(time.time()))):
         left = [name for name in site.nodes if name not in found["nodes"]]
         missing = f": it lacks {', '.join(left)}" if left else ": key, phrase or nodes have changed since"
         raise Failure(f"this kit opens the repositories it names, and is stale{missing}", "make a new one: backup kit")

@@ -14,11 +14,11 @@ from rpiomega.backup.sizes import stored_sizes
 from rpiomega.commands.options import Moment, exit_code, over_ssh, with_backups
 from rpiomega.health.doctor import backup
 from rpiomega.health.doctor.finding import Finding, ordered
-from rpiomega.node import answers, job_steps
-from rpiomega.remote import agent, reach, report
+from rpiomega.node.backup import BackupState
+from rpiomega.node.steps.backup import ReadBackupState
+from rpiomega.remote import report
 from rpiomega.remote.bulk import Bulk, Row
-from rpiomega.remote.ssh import Pool
-from rpiomega.site import Site
+from rpiomega.remote.node import Node
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -127,11 +127,10 @@ def status(
     """
     site, pool, bulk = with_backups(site_file, nodes, ssh_config, log_dir, jobs)
     wait, out, bulk = _short(wait), bulk.console, bulk.aside(looks=True)
-    facts: dict[str, answers.BackupState] = {}
+    facts: dict[str, BackupState] = {}
 
     def ask(row: Row) -> None:
-        data = _ask(pool, site, row, wait, job_steps.BackupState())
-        facts[row.name] = job_steps.answer(answers.BackupState, data)
+        facts[row.name] = Node.connect(pool, site, row, wait).step(ReadBackupState(), dry_run=True)
 
     with pool:
         finished = bulk.run(ask, pool.cancel)
@@ -174,7 +173,7 @@ def list_(
     found: dict[str, list[dict[str, Any]]] = {}
 
     def ask(row: Row) -> None:
-        listed = _ask(pool, site, row, wait, job_steps.BackupList())["snapshots"]
+        listed = snapshots.of_node(Node.connect(pool, site, row, wait))
         found[row.name] = snapshots.chosen(listed, volume, at)
 
     with pool:
@@ -196,13 +195,6 @@ def list_(
 def _short(wait: float) -> float:
     given = click.get_current_context().get_parameter_source("wait") is not ParameterSource.DEFAULT
     return wait if given else WAIT
-
-
-def _ask(pool: Pool, site: Site, row: Row, wait: float, step: job_steps.JobStep) -> dict[str, Any]:
-    """Return the data of a step that changes nothing; it takes no lock of the board."""
-    row.start("ssh")
-    remote = reach.connected(pool, site, row.name, wait, row.log)
-    return agent.ask(remote, step, row.event, dry_run=True)
 
 
 def _unreached(bulk: Bulk) -> list[Finding]:

@@ -13,13 +13,13 @@ from rpiomega.actions import reset as resetting
 from rpiomega.actions import waves
 from rpiomega.commands.options import answerable, asking, exit_code, over_ssh, ready
 from rpiomega.errors import NodeError
+from rpiomega.node.steps.reset import ResetResult
 from rpiomega.remote import report
 from rpiomega.site import Node, Site
 
 if TYPE_CHECKING:
     from pathlib import Path
 
-    from rpiomega.node import answers
     from rpiomega.remote.bulk import Bulk, Row
     from rpiomega.remote.ssh import Pool
 
@@ -110,7 +110,7 @@ def _foretell(pool: Pool, site: Site, bulk: Bulk, seen: waves.Seen, wanted: rese
     ahead.close()
 
 
-def _kept(data: dict[str, answers.Reset]) -> None:
+def _kept(data: dict[str, ResetResult]) -> None:
     """Print which of the owner's data stays, and which is deleted."""
     for name, found in data.items():
         for path, what in found.kept.items():
@@ -157,7 +157,7 @@ def _one(pool: Pool, site: Site, site_file: Path, bulk: Bulk, wanted: resetting.
     return code
 
 
-def _end(bulk: Bulk, site: Site, data: dict[str, answers.Reset] | None, wanted: resetting.Wanted) -> int:
+def _end(bulk: Bulk, site: Site, data: dict[str, ResetResult] | None, wanted: resetting.Wanted) -> int:
     """Print the end of a run; return the exit code."""
     report.notes(bulk)
     if wanted.dry_run:

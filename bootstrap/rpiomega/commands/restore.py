@@ -11,14 +11,15 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from rpiomega.backup import restore as restores
-from rpiomega.backup.restore import Wanted
+from rpiomega.backup.restore import RestoreRequest
 from rpiomega.commands.options import Command, Moment, answerable, connection, exit_code, with_backups
 from rpiomega.commands.restore_cluster import restore_cluster
 from rpiomega.commands.restore_master import restore_master
 from rpiomega.errors import BadInput, NodeError
-from rpiomega.node import answers, job_steps
-from rpiomega.remote import agent, reach, report
+from rpiomega.node.steps.backup import ReadBackupState
+from rpiomega.remote import report
 from rpiomega.remote.bulk import Bulk, Row
+from rpiomega.remote.node import Node
 from rpiomega.remote.ssh import Pool
 from rpiomega.site import Site
 
@@ -74,7 +75,7 @@ def file(
         raise click.UsageError(str(error)) from None
     if to and not to.startswith("/"):
         raise click.UsageError(f"{to} is no absolute path: --to names a folder on {node}")
-    wanted = Wanted("file", path, to, at, dry_run, force)
+    wanted = RestoreRequest("file", path=path, to=to, at=at, dry_run=dry_run, force=force)
     answerable(yes or dry_run, as_json)
     site, pool, bulk = with_backups(site_file, (node,), ssh_config, log_dir, jobs)
     _run(site, pool, bulk, wanted, wait, yes, as_json)
@@ -107,7 +108,7 @@ def volume(
     2 bad input, 130 interrupted.
     """
     name = name.rstrip("/") or name
-    wanted = Wanted("volume", name, "", at, dry_run, force)
+    wanted = RestoreRequest("volume", name=name, at=at, dry_run=dry_run, force=force)
     nodes = (node,) if node else ()
     answerable(yes or dry_run, as_json)
     site, pool, bulk = with_backups(site_file, nodes, ssh_config, log_dir, jobs)
@@ -139,7 +140,7 @@ def node(
     everything else that is not. What is in their place and differs is kept as NAME.before-restore-DATE. Exit codes:
     0 done, 1 all or a part failed, 2 bad input, 130 interrupted.
     """
-    wanted = Wanted("node", "", "", at, dry_run, force)
+    wanted = RestoreRequest("node", at=at, dry_run=dry_run, force=force)
     answerable(yes or dry_run, as_json)
     site, pool, bulk = with_backups(site_file, (name,), ssh_config, log_dir, jobs)
     if len(bulk.rows) != 1:
@@ -153,10 +154,7 @@ def _where(site: Site, pool: Pool, bulk: Bulk, name: str, wait: float) -> Bulk:
     bulk = bulk.aside()
 
     def ask(row: Row) -> None:
-        row.start("ssh")
-        remote = reach.connected(pool, site, row.name, wait, row.log)
-        data = agent.ask(remote, job_steps.BackupState(), row.event, dry_run=True)
-        states[row.name] = job_steps.answer(answers.BackupState, data).state
+        states[row.name] = Node.connect(pool, site, row, wait).step(ReadBackupState(), dry_run=True).state
 
     if not bulk.run(ask, pool.cancel):
         sys.exit(130)
@@ -169,12 +167,12 @@ def _where(site: Site, pool: Pool, bulk: Bulk, name: str, wait: float) -> Bulk:
     return bulk.aside([node])
 
 
-def _run(site: Site, pool: Pool, bulk: Bulk, wanted: Wanted, wait: float, yes: bool, as_json: bool) -> None:
+def _run(site: Site, pool: Pool, bulk: Bulk, wanted: RestoreRequest, wait: float, yes: bool, as_json: bool) -> None:
     """Preview, ask, restore, print; end with the exit code."""
     (node,) = bulk.rows
     result: dict[str, Any] = {}
 
-    def work(what: Wanted) -> Callable[[Row], None]:
+    def work(what: RestoreRequest) -> Callable[[Row], None]:
         def one(row: Row) -> None:
             result.clear()
             result.update(restores.run(pool, site, row, what, wait))
@@ -183,8 +181,8 @@ def _run(site: Site, pool: Pool, bulk: Bulk, wanted: Wanted, wait: float, yes: b
 
     with pool:
         bulk = bulk.aside()
-        if not (yes or wanted.preview):
-            finished = bulk.run(work(restores.preview_of(wanted)), pool.cancel)
+        if not (yes or wanted.dry_run):
+            finished = bulk.run(work(replace(wanted, dry_run=True)), pool.cancel)
             if not finished or bulk.failed():
                 _end(bulk, node, finished, {}, as_json)
             click.echo("\n".join(restores.lines(node, result)))
@@ -198,7 +196,7 @@ def _run(site: Site, pool: Pool, bulk: Bulk, wanted: Wanted, wait: float, yes: b
             wanted = replace(wanted, at=wanted.at or result["time"])
             bulk = bulk.aside()
         finished = bulk.run(work(wanted), pool.cancel)
-    _end(bulk, node, finished, result, as_json, restores.refusal(wanted, result) if wanted.preview and result else None)
+    _end(bulk, node, finished, result, as_json, restores.refusal(wanted, result) if wanted.dry_run and result else None)
 
 
 def _end(
@@ -215,7 +213,7 @@ def _end(
         if refused:
             click.echo(f"{node}: as it is now, this is refused: {refused.cause}\n  next: {refused.hint}", err=True)
     if not finished:
-        click.echo(f"a restore that has begun goes on, on {node}: systemctl list-units 'rpiomega-restore-*'", err=True)
+        click.echo(f"a restore that has started continues on {node}: systemctl list-units 'rpiomega-job-*'", err=True)
     report.failures(bulk, None)
     failed = restores.failures(result) if finished and not row.error else []
     sys.exit(2 if isinstance(row.error, BadInput) else exit_code(bulk, not finished, None) or int(bool(failed)))

@@ -14,8 +14,9 @@ from rpiomega.backup.reading import Reader
 from rpiomega.commands.kit import KIT
 from rpiomega.commands.on_master import reported, write_new
 from rpiomega.commands.options import Moment, over_master, read_site, ready, site_option
-from rpiomega.node import answers, job_steps
-from rpiomega.remote import agent, reach
+from rpiomega.node.steps.master_restore import MasterRestore, MasterRestoreResult
+from rpiomega.remote import reach
+from rpiomega.remote.node import Node
 from rpiomega.remote.report import count
 
 if TYPE_CHECKING:
@@ -73,8 +74,8 @@ def _run(
     bulk.close()
     with pool:
         remote = reach.connected(pool, site, site.master.name, wait)
-        step = job_steps.MasterRestore(master.for_site(site, found.files), force)
-        done = job_steps.answer(answers.MasterRestore, agent.ask(remote, step, lambda event: None, dry_run))
+        step = MasterRestore(master.for_site(site, found.files), force)
+        done = Node(remote).step(step, dry_run)
     report_written(site, site_file, done, dry_run)
 
 
@@ -126,7 +127,7 @@ def write_site_file(
     return read_site(site_file)
 
 
-def report_written(site: Site, site_file: Path, done: answers.MasterRestore, dry_run: bool) -> None:
+def report_written(site: Site, site_file: Path, done: MasterRestoreResult, dry_run: bool) -> None:
     """Print what a new master got, what it did not get, and the commands that come next."""
     name = site.master.name
     if done.kept:

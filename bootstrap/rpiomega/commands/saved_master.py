@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import time
 from pathlib import Path
-from typing import Any
 
 import click
 
@@ -16,8 +15,9 @@ from rpiomega.commands.on_master import connected, reported
 from rpiomega.commands.options import over_master, read_site
 from rpiomega.commands.restore_master import report_written, write_site_file
 from rpiomega.errors import NodeError
-from rpiomega.node import answers, job_steps
-from rpiomega.remote import agent
+from rpiomega.node.steps.master_restore import MasterRestore
+from rpiomega.node.steps.master_saved import MasterSaved
+from rpiomega.remote.node import Node
 from rpiomega.remote.report import count
 from rpiomega.site import Site
 
@@ -57,7 +57,7 @@ def save_master(
         before = None if former is None else sealed.head(former, str(file))
         text = passphrase.given(phrase, new=True)
         with connected(site_file, ssh_config, log_dir, wait) as (site, remote):
-            digest = agent.ask(remote, job_steps.MasterSaved(), _quiet, dry_run=True)["digest"]
+            digest = Node(remote).step(MasterSaved(), dry_run=True)
             saved, content = master.collect(remote, site, time.time())
             if before:
                 master.refuse_loss(before, saved, str(file))
@@ -66,7 +66,7 @@ def save_master(
             if new_passphrase:  # at once: a later step may fail or be interrupted
                 click.echo(f"{file} had another passphrase: only the one that you gave now opens it")
             master.opened(sealed.read(file), text, str(file))
-            agent.run(remote, [job_steps.MasterSaved(saved.at, digest)], _quiet)
+            Node(remote).step(MasterSaved(saved.at, digest))
         click.echo(f"{file}: {_described(saved)}; read back, it is whole")
         click.echo("`rpiomega status` says when it is stale; a lost master: rpiomega replace NODE --saved FILE")
 
@@ -122,13 +122,9 @@ def restore_saved(
             click.echo(f"nothing is written: without {site_file} no board is asked")
             return
         with connected(site_file, ssh_config, log_dir, wait) as (site, remote):
-            step = job_steps.MasterRestore(for_site(site, saved.files), force)
-            done = job_steps.answer(answers.MasterRestore, agent.ask(remote, step, _quiet, dry_run))
+            step = MasterRestore(for_site(site, saved.files), force)
+            done = Node(remote).step(step, dry_run)
         report_written(site, site_file, done, dry_run)
-
-
-def _quiet(event: dict[str, Any]) -> None:
-    """Ignore an event: the progress of these steps is not shown."""
 
 
 def _described(saved: master.Saved) -> str:

@@ -12,10 +12,12 @@ from rich.console import Console
 from rpiomega.commands.options import asking, over_ssh, ready, waits
 from rpiomega.health.doctor.finding import Finding
 from rpiomega.health.status import evaluate, render, view
-from rpiomega.node import job_steps
-from rpiomega.node.answers import BackupState, ClusterStatus
-from rpiomega.remote import agent, reach
+from rpiomega.node.backup import BackupState
+from rpiomega.node.steps.backup import ReadBackupState
+from rpiomega.node.steps.cluster import ClusterStatus, ReadClusterStatus
+from rpiomega.remote import reach
 from rpiomega.remote.bulk import Bulk, Row
+from rpiomega.remote.node import Node
 from rpiomega.remote.ssh import Pool, SshError
 from rpiomega.site import Site
 from rpiomega.site.document import say_the_same
@@ -93,16 +95,16 @@ def gather(
     def ask(row: Row) -> None:
         row.start("ssh")
         remote = reach.connected(pool, site, row.name, wait, row.log)
-        saved = [job_steps.BackupState()] if site.backup.bucket else []
+        saved = [ReadBackupState()] if site.backup.bucket else []
         try:
-            done = agent.run(remote, [job_steps.ClusterStatus(), *saved], row.event, dry_run=True)
+            done = Node(remote, row.event).steps([ReadClusterStatus(), *saved], dry_run=True)
         except SshError as error:
             if error.kind != "python":
                 raise
             facts[row.name] = ClusterStatus(blank=True)  # the bootstrap installs Python
             return
-        facts[row.name] = job_steps.answer(ClusterStatus, done["cluster_status"]["data"])
+        facts[row.name] = done[ReadClusterStatus].result
         if saved:
-            backups[row.name] = job_steps.answer(BackupState, done["backup_state"]["data"])
+            backups[row.name] = done[ReadBackupState].result
 
     return bulk.run(ask, pool.cancel)

@@ -13,10 +13,11 @@ from rpiomega.actions.volume.plan import Wanted
 from rpiomega.actions.volume.run import carry_out
 from rpiomega.commands.options import answerable, over_master, ready
 from rpiomega.errors import BadInput, NodeError, Stopped
-from rpiomega.node import job_steps
-from rpiomega.node.answers import Volume
-from rpiomega.remote import agent, reach
+from rpiomega.node.steps.volume import VolumeLook
+from rpiomega.node.volume.place import Volume
+from rpiomega.remote import reach
 from rpiomega.remote.bulk import Row
+from rpiomega.remote.node import Node
 from rpiomega.site.load import unknown_node
 
 if TYPE_CHECKING:
@@ -82,8 +83,8 @@ def move(
     def look(row: Row) -> None:
         row.start("ssh")
         remote = reach.connected(pool, site, row.name, wait, row.log)
-        step = job_steps.VolumeLook([*names])
-        looks[row.name] = job_steps.answer(dict[str, Volume], agent.ask(remote, step, row.event, dry_run=True))
+        step = VolumeLook([*names])
+        looks[row.name] = Node(remote, row.event).step(step, dry_run=True)
 
     def say(text: str) -> None:
         click.echo(text, err=as_json)

@@ -10,8 +10,8 @@ import time
 
 from omega.core import apt_rules
 from rpiomega.node.board import Board
+from rpiomega.node.errors import StepError
 from rpiomega.node.shell import Result
-from rpiomega.node.step import StepError
 
 LOCKS = ("/var/lib/dpkg/lock-frontend", "/var/lib/dpkg/lock", "/var/lib/apt/lists/lock", "/var/cache/apt/archives/lock")
 LOCK_TIMEOUT = 180.0

@@ -9,14 +9,14 @@ import calendar
 import json
 import re
 import time
-from collections.abc import Callable
-from typing import Any
+from dataclasses import dataclass, field
+from typing import Any, Optional
 
 from omega.core import files
 from omega.core.backup_state import misshapen
-from rpiomega.node import answers, backup_kit, mark
+from rpiomega.node import backup_kit, mark
 from rpiomega.node.board import Board
-from rpiomega.node.step import Step, StepError
+from rpiomega.node.errors import StepError
 
 SETTINGS = "/etc/rpiomega/backup/settings.json"
 STATE = "/var/lib/rpiomega/backup/state.json"
@@ -25,15 +25,41 @@ UPKEEP = "/var/lib/rpiomega/backup/forget.json"  # on the master
 LOCK = "/run/rpiomega/backup/lock"
 UNITS = {"backup": "rpiomega-backup", "drill": "rpiomega-backup-drill", "forget": "rpiomega-backup-forget"}
 KINDS = ("timer", "service")
-SHOWN = ("what", "group", "percent", "bytes_done", "bytes_total")  # of the progress, to the workstation
-# Seconds a run or a restore is followed. The first backup of a large node over a slow line takes more than a day.
-FOLLOW_TIMEOUT = 3 * 86400.0
 # Lines that systemd writes for each unit, whether it fails or not.
 _COURSE = re.compile(r"^(Starting|Started|Stopping|Stopped|Finished) |: (Consumed |Deactivated |Scheduled restart )")
 PROPERTIES = ("LoadState", "ActiveState", "SubState", "Result", "Job", "NextElapseUSecRealtime")
 
 
-def read(board: Board) -> answers.BackupState:
+@dataclass(frozen=True)
+class Kit:
+    """The recovery kit on the master. `checked`: when it was last checked, seconds since 1970 (0: never); `stale`:
+    whether its content has changed since; `problem`: why the secrets in it cannot be read, else empty.
+    """
+
+    checked: int
+    stale: bool
+    problem: str = ""
+
+
+@dataclass(frozen=True)
+class BackupState:
+    """`now`: the node's clock; `state`, `progress`: content of these files or {}; `problem`: why one cannot be read;
+    `units`: name -> see rpiomega.node.backup.unit; `running`: see `running` there; `upkeep`: the master's record of it;
+    `kit`: None on a node that is not the master.
+    """
+
+    now: float = 0.0
+    configured: bool = False
+    problem: str = ""
+    state: dict[str, Any] = field(default_factory=dict)
+    progress: dict[str, Any] = field(default_factory=dict)
+    units: dict[str, dict[str, Any]] = field(default_factory=dict)
+    running: str = ""
+    upkeep: dict[str, Any] = field(default_factory=dict)
+    kit: Optional[Kit] = None
+
+
+def read(board: Board) -> BackupState:
     """Return the facts of a node's backups."""
     state, problem = document(board, STATE)
     progress, other = document(board, PROGRESS)
@@ -42,7 +68,7 @@ def read(board: Board) -> answers.BackupState:
     if wrong:
         state, problem = {}, problem or f"{STATE} is damaged: `{wrong[0]}` has another type"
     units = {f"{unit}.{kind}": show(board, f"{unit}.{kind}") for unit in UNITS.values() for kind in KINDS}
-    return answers.BackupState(
+    return BackupState(
         now=time.time(),
         configured=board.exists(SETTINGS),
         problem=problem,
@@ -116,46 +142,9 @@ def running(board: Board, units: dict[str, dict[str, Any]], progress: dict[str, 
     return what if what in ("drill", "restore") else "backup" if progress else "restore"
 
 
-def follow(step: Step, what: str, unit: str, ended: Callable[[Board, dict[str, Any]], bool], only: str = "") -> None:
-    """Wait until a run has ended; send the workstation each change of its progress.
-
-    :param what: for the log and the error
-    :param ended: function of (a board that writes no log, the progress) that returns whether the run has ended
-    :param only: the kind of progress that belongs to the run; while another run has the lock, report which one
-    """
-    board = step.board
-    shown: dict[str, Any] = {}
-    # `look` runs twice a second: too often for the node's log.
-    quiet = Board(board.root, cancelled=board.cancelled)
-
-    def look() -> tuple[bool, str]:
-        nonlocal shown
-        progress, _ = document(quiet, PROGRESS)
-        if ended(quiet, progress):
-            return True, ""
-        now = {key: progress[key] for key in SHOWN if key in progress}
-        now["group"] = ascii(now.get("group", ""))[1:-1]  # a path may have bytes that are no text
-        if only and now.get("what") not in (None, "", only):
-            other = "drill" if now["what"] == "drill" else "backup"
-            now = {"what": f"waits for the {other} that runs", "group": ""}
-        if now != shown and now.get("what"):
-            shown = now
-            board.tell("progress", step=step.name, **now)
-        return False, now["group"] or "no progress yet"
-
-    board.wait(f"the end of the {what}", look, FOLLOW_TIMEOUT, f"it goes on: see {unit}", 0.5)
-
-
 def locked(board: Board) -> bool:
     """Return whether a process has the lock of a run."""
     return files.locked(board.path(LOCK))
-
-
-def refuse_unconfigured(board: Board) -> None:
-    """Raise StepError if the formula has set up no backups on this node."""
-    if board.exists(SETTINGS):
-        return
-    raise unconfigured(board)
 
 
 def unconfigured(board: Board) -> StepError:
@@ -177,12 +166,12 @@ def journal(board: Board, unit: str) -> str:
     return lines[-1] if lines else ""
 
 
-def kit(board: Board) -> answers.Kit | None:
+def kit(board: Board) -> Kit | None:
     """Return what is known of the recovery kit, None on a node without the secrets of backups."""
     if not board.exists(backup_kit.FOLDER):
         return None
     try:
         mark = backup_kit.mark(board)
     except StepError as error:
-        return answers.Kit(checked=0, stale=True, problem=str(error))
-    return answers.Kit(mark["checked"], mark["stale"])
+        return Kit(checked=0, stale=True, problem=str(error))
+    return Kit(mark["checked"], mark["stale"])

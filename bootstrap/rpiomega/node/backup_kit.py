@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any
 from omega.core import recovery_kit
 from omega.core.errors import Failure
 from omega.core.recovery_kit import FIELDS, FOLDER, digest, key_file
-from rpiomega.node.step import StepError
+from rpiomega.node.errors import StepError
 
 if TYPE_CHECKING:
     from rpiomega.node.board import Board

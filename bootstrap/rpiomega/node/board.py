@@ -13,9 +13,19 @@ from typing import Any
 
 from omega.core import dropin
 from omega.core.polling import TimedOut, until, with_status
-from rpiomega.node import files
+from rpiomega.node.errors import Cancelled, StepError
 from rpiomega.node.shell import Shell
-from rpiomega.node.step import Cancelled, StepError
+
+
+def read_file(path: str) -> str | None:
+    """Return the text of a file, None if there is none. Bytes that are not UTF-8 survive a round trip."""
+    try:
+        with open(path, encoding="utf-8", errors="surrogateescape", newline="") as handle:
+            return handle.read()
+    except (FileNotFoundError, NotADirectoryError):
+        return None
+    except OSError as error:
+        raise StepError(f"{path} cannot be read: {error.strerror}", "check the file and the card") from None
 
 
 class Board:
@@ -33,6 +43,7 @@ class Board:
         self.log = log or (lambda line: None)
         self.tell = tell or (lambda event, **values: None)
         self.cancelled = cancelled or threading.Event()
+        self.acknowledged = threading.Event()  # set when the workstation has received the event `result`
         self.shell = Shell(self.log, self.cancelled)
         self.shared: dict[str, Any] = {}  # what one step of a job leaves for the next
 
@@ -47,7 +58,7 @@ class Board:
 
     def read(self, absolute: str) -> str | None:
         """Return a file's text or None."""
-        return files.read(self.path(absolute))
+        return read_file(self.path(absolute))
 
     def exists(self, absolute: str) -> bool:
         """Return whether there is something at the path."""

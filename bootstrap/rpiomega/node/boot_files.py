@@ -14,7 +14,7 @@ from typing import Callable
 
 from rpiomega.node import firmware, fstab, kernel_line
 from rpiomega.node.board import Board
-from rpiomega.node.step import StepError
+from rpiomega.node.errors import StepError
 
 ARMBIAN = "/boot/armbianEnv.txt"
 EXTLINUX = "/boot/extlinux/extlinux.conf"

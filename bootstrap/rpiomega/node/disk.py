@@ -8,7 +8,7 @@ import os
 import struct
 from dataclasses import dataclass, field
 
-from rpiomega.node.step import StepError
+from rpiomega.node.errors import StepError
 
 SECTOR = 512
 # XFS_IOC_FSGEOMETRY_V1 (fs/xfs/libxfs/xfs_fs.h): struct xfs_fsop_geom_v1 of 112 bytes.

@@ -11,7 +11,7 @@ from omega.core.dropin import Lost
 from omega.core.edited import KEPT
 from rpiomega.node import salt_onedir, salt_pip
 from rpiomega.node.board import Board
-from rpiomega.node.step import StepError
+from rpiomega.node.errors import StepError
 
 TIMEOUT = 120.0  # seconds; an old board needs some twenty to import Salt
 # Keys that say which master a minion has and how it uses it. A file without any other keys is left from an earlier use

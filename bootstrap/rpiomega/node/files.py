@@ -10,25 +10,12 @@ import os
 import pwd
 import stat
 from dataclasses import dataclass
-from typing import TYPE_CHECKING
 
 from omega.core import edited
 from omega.core.files import replacing, sync_folder
-from rpiomega.node.step import Diff, StepError
-
-if TYPE_CHECKING:
-    from rpiomega.node.board import Board
-
-
-def read(path: str) -> str | None:
-    """Return the text of a file, None if there is none. Bytes that are not UTF-8 survive a round trip."""
-    try:
-        with open(path, encoding="utf-8", errors="surrogateescape", newline="") as handle:
-            return handle.read()
-    except (FileNotFoundError, NotADirectoryError):
-        return None
-    except OSError as error:
-        raise StepError(f"{path} cannot be read: {error.strerror}", "check the file and the card") from None
+from rpiomega.node.board import Board, read_file
+from rpiomega.node.errors import StepError
+from rpiomega.node.step import Diff
 
 
 def write(path: str, text: str | bytes, mode: int | None = None, owner: tuple[int, int] | None = None) -> None:
@@ -105,7 +92,7 @@ class File:
     def diff(self, board: Board) -> Diff:
         """Return how the board's file differs."""
         diff, path = Diff(), board.path(self.path)
-        old = read(path)
+        old = read_file(path)
         if self.text is None:
             if old is not None:
                 diff.add(f"remove {self.path}")

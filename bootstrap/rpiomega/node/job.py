@@ -1,8 +1,12 @@
-"""Run a job: read it, take the board's lock, go through its steps, report each as a JSON line."""
+"""Run a job: read it, take the board's lock, go through its steps, report each as a JSON line.
+
+A job is one line of JSON: ``{"steps": [...], "dry_run": false, "now": SECONDS}``; see `Step.to_json`.
+"""
 
 from __future__ import annotations
 
 import contextlib
+import dataclasses
 import fcntl
 import json
 import os
@@ -14,11 +18,9 @@ import traceback
 from collections.abc import Iterator
 from typing import Any
 
-from rpiomega.node import job_steps
 from rpiomega.node.board import Board
-from rpiomega.node.step import Cancelled, Step, StepError
-from rpiomega.node.steps.table import STEPS
-from rpiomega.node.volume import pipe
+from rpiomega.node.errors import Cancelled, StepError
+from rpiomega.node.step import Step
 
 LOCK = "/run/rpiomega-bootstrap.lock"
 LOCK_TIMEOUT = 120.0
@@ -35,7 +37,9 @@ def emit(event: str, **values: object) -> None:
     A broken pipe means that the workstation is gone: `_watch` cancels the job. A command that must not be
     interrupted goes on to its end, and its events are discarded.
     """
-    line = _CREDENTIALS.sub(r"\1***@", json.dumps({"event": event, **values}, ensure_ascii=True))
+    line = json.dumps({"event": event, **values}, ensure_ascii=True, default=dataclasses.asdict)
+    if event != "result":  # the return value of a call must arrive unchanged, and is never logged
+        line = _CREDENTIALS.sub(r"\1***@", line)
     with _lock:
         try:
             sys.stdout.write(line + "\n")
@@ -57,15 +61,19 @@ def main() -> int:
         emit("failed", step="start", cause="the workstation sent no job", hint="run the same command again")
         return 1
     if "pipe" in job:
+        from rpiomega.node.volume import pipe  # imports are slow on a board
+
         return pipe.main(job, sys.stdin.buffer, sys.stdout.buffer)
-    cancelled = threading.Event()
-    threading.Thread(target=_watch, args=(cancelled,), daemon=True).start()
-    board = Board(job.get("root", "/"), log=lambda text: emit("log", text=text), cancelled=cancelled, tell=emit)
-    board.shared["began"] = received
+    board = Board(job.get("root", "/"), log=lambda text: emit("log", text=text), tell=emit)
+    threading.Thread(target=_watch, args=(board,), daemon=True).start()
+    # The workstation's time is this plus the board's monotonic clock, however long the steps take.
+    board.shared["workstation_epoch"] = job.get("now", time.time()) - received
     emit("facts", **board.facts())
     try:
-        with _locked(board, job):
-            return _run(board, job)
+        steps, dry_run = [Step.from_json(item).on(board) for item in job["steps"]], job.get("dry_run", False)
+        locks = board.live and not dry_run and any(step.locks for step in steps)
+        with _locked(board) if locks else contextlib.nullcontext():
+            return _run(board, steps, dry_run)
     except ValueError as error:
         emit("failed", step="start", cause=f"the job cannot be read: {error}", hint=DEFECT)
     except StepError as error:
@@ -75,20 +83,17 @@ def main() -> int:
     return 1
 
 
-def _watch(cancelled: threading.Event) -> None:
-    """Cancel the job once the workstation closes our standard input or the connection is lost."""
+def _watch(board: Board) -> None:
+    """Read standard input: a line acknowledges a result; the end of input, as on a lost connection, cancels the job."""
     with contextlib.suppress(OSError, ValueError):
         while sys.stdin.readline():
-            pass
-    cancelled.set()
+            board.acknowledged.set()
+    board.cancelled.set()
 
 
 @contextlib.contextmanager
-def _locked(board: Board, job: dict[str, Any]) -> Iterator[None]:
-    """Hold the board's lock: two bootstraps at once would undo each other's work. A dry run reads only."""
-    if job.get("dry_run") or not board.live:
-        yield
-        return
+def _locked(board: Board) -> Iterator[None]:
+    """Hold the board's lock: two bootstraps at once would undo each other's work."""
     with open(LOCK, "a+", encoding="utf-8") as handle:
 
         def take() -> tuple[bool, str]:
@@ -106,14 +111,14 @@ def _locked(board: Board, job: dict[str, Any]) -> Iterator[None]:
         yield
 
 
-def _run(board: Board, job: dict[str, Any]) -> int:
-    for args in [job_steps.read(item) for item in job["steps"]]:
-        name = args.step
-        step = STEPS[name](board, args)
+def _run(board: Board, steps: list[Step[Any]], dry_run: bool) -> int:
+    for step in steps:
+        name = step.step_name
         emit("start", step=name)
         began = time.monotonic()
         try:
-            outcome = _one(step, job.get("dry_run", False))
+            outcome = _one(step, dry_run)
+            result = step.result()
         except StepError as error:
             emit("failed", step=name, cause=error.cause, hint=error.hint)
             return 1
@@ -126,14 +131,14 @@ def _run(board: Board, job: dict[str, Any]) -> int:
             emit("failed", step=name, cause=cause, hint=DEFECT)
             return 1
         seconds = round(time.monotonic() - began, 2)
-        emit("done", step=name, seconds=seconds, notes=step.notes, data=step.data, **outcome)
+        emit("done", step=name, seconds=seconds, notes=step.notes, reboot=step.reboot, data=result, **outcome)
         if board.cancelled.is_set():
             emit("cancelled", step=name)
             return 1
     return 0
 
 
-def _one(step: Step, dry_run: bool) -> dict[str, Any]:
+def _one(step: Step[Any], dry_run: bool) -> dict[str, Any]:
     diff = step.check()
     if not diff:
         return {"status": "ok", "diff": []}

@@ -9,14 +9,15 @@ import http.client
 import os
 import urllib.request
 from collections.abc import Mapping
+from dataclasses import dataclass
 
 from omega.core import apt_sources, openpgp
 from rpiomega.node import apt, files, salt_pip
-from rpiomega.node.board import Board
+from rpiomega.node.board import Board, read_file
+from rpiomega.node.errors import StepError
 from rpiomega.node.files import File
-from rpiomega.node.job_steps import Repository
 from rpiomega.node.salt_pip import LIBRARIES
-from rpiomega.node.step import Diff, StepError
+from rpiomega.node.step import Diff
 
 SOURCES = f"{apt_sources.PARTS}/salt.sources"
 PREFERENCES = "/etc/apt/preferences.d/rpiomega-salt"
@@ -42,6 +43,15 @@ for name in sys.argv[1:]:
 """
 PROBE_TIMEOUT = 6.0
 _NETWORK = "check the board's network, or write `source: pip` in section salt of the site file"
+
+
+@dataclass(frozen=True)
+class Repository:
+    """Salt's apt repository, or a mirror of it."""
+
+    uri: str
+    key_url: str
+    fingerprint: str
 
 
 def reachable(uri: str) -> str:
@@ -131,7 +141,7 @@ class Onedir:
         change = self._sources()
         wanted.update(change.files)
         modes = change.modes(wanted, self.board.root)
-        before: dict[str, str | bytes | None] = {path: files.read(self.board.path(path)) for path in wanted}
+        before: dict[str, str | bytes | None] = {path: read_file(self.board.path(path)) for path in wanted}
         before[KEYRING] = have
         wanted = {path: text for path, text in wanted.items() if text != before[path]}
         if not wanted:

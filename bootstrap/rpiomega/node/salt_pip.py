@@ -10,13 +10,15 @@ import json
 import os
 import shutil
 import sys
+from dataclasses import dataclass
 from typing import Any
 
 from omega.core import files as core_files
-from rpiomega.node import answers, apt, files, job_steps
+from rpiomega.node import apt, files
 from rpiomega.node.board import Board
+from rpiomega.node.errors import StepError
 from rpiomega.node.shell import Result
-from rpiomega.node.step import Diff, StepError
+from rpiomega.node.step import Diff
 
 LINK = "/opt/rpiomega/salt"
 HOME = "/opt/rpiomega/salt.d"
@@ -29,6 +31,15 @@ LIBRARIES = ("docker", "py-consul")
 REVISION = "1"
 BUILD_MB, UNPACK_MB = 1300, 500
 BUILD_TIMEOUT = 3600.0  # an old board compiles for long
+
+
+@dataclass(frozen=True)
+class Packed:
+    """A build of Salt that a node has packed for others."""
+
+    path: str
+    sha256: str
+    size: int
 
 
 def key(board: Board, version: str) -> str:
@@ -51,15 +62,15 @@ def installed(board: Board) -> dict[str, Any]:
 class Pip:
     """The environment as it should be. An `archive` (with its `sha256`) is unpacked instead of a build."""
 
-    def __init__(self, board: Board, args: job_steps.Salt):
+    def __init__(self, board: Board, version: str, key: str, archive: str = "", sha256: str = "", pack: bool = False):
         self.board = board
-        self.version = args.version
-        self.name = args.key
-        self.archive = args.archive
-        self.sha256 = args.sha256
-        self.pack = args.pack
+        self.version = version
+        self.name = key
+        self.archive = archive
+        self.sha256 = sha256
+        self.pack = pack
         self.home = f"{HOME}/{self.name}"
-        self.packed: answers.Packed | None = None
+        self.packed: Packed | None = None
 
     def check(self) -> Diff:
         """Return what is missing."""
@@ -164,7 +175,7 @@ class Pip:
         command = ["tar", "-C", self.home, "--exclude", f"./{MARK}", "-I", "gzip -1", "-cf", path, "."]
         self.board.shell.must(command, "see this node's log", timeout=900)
         os.chmod(path, 0o644)
-        self.packed = answers.Packed(path, core_files.sha256(path), os.path.getsize(path))
+        self.packed = Packed(path, core_files.sha256(path), os.path.getsize(path))
 
     def _linked(self, path: str) -> str:
         try:

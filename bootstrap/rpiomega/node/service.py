@@ -7,8 +7,9 @@ import re
 
 from rpiomega.node import files
 from rpiomega.node.board import Board
+from rpiomega.node.errors import StepError
 from rpiomega.node.files import File
-from rpiomega.node.step import Diff, StepError
+from rpiomega.node.step import Diff
 
 MARK = "# Written by rpiomega.\n"
 # What a unit starts, by the kind of Salt's installation.

@@ -3,22 +3,18 @@
 from __future__ import annotations
 
 import difflib
-from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Any
+import importlib
+import re
+from dataclasses import asdict, dataclass, field
+from typing import Any, ClassVar, Generic, TypeVar, cast, get_args
 
-from omega.core.errors import Failure
-from rpiomega.node import job_steps
+from rpiomega.node import schema
+from rpiomega.node.board import Board
+from rpiomega.node.errors import StepError
 
-if TYPE_CHECKING:
-    from rpiomega.node.board import Board
-
-
-class StepError(Failure):
-    """A step cannot go on: `cause` says what is wrong, `hint` what to do next. Both are one line."""
-
-
-class Cancelled(Exception):
-    """The workstation is gone or the user pressed Ctrl-C."""
+Result = TypeVar("Result", covariant=True)
+Self = TypeVar("Self", bound="Step[Any]")
+PACKAGE = "rpiomega.node.steps"
 
 
 @dataclass
@@ -47,24 +43,29 @@ class Diff:
         return self
 
 
-class Step:
-    """One concern of a board. Subclasses set `name`, annotate `args` and implement `check` and `apply`.
+class Step(Generic[Result]):
+    """Work on a board: a dataclass in `rpiomega.node.steps` whose fields are its arguments.
 
-    `notes` are sentences for the user; `data` goes back to the workstation. `check` writes nothing, ever.
+    The workstation creates the step and sends it with `Node.step`. The board calls `check`, then `apply` and `verify`
+    if something differs, then `result`. A step that only reads implements `result` alone. Fields and `Result` are types
+    that `rpiomega.node.schema` can validate.
     """
 
-    name = ""
+    step_name: ClassVar[str]  # in the progress table and the log
+    locks: ClassVar[bool] = True  # whether its job takes the board's lock, which keeps two bootstraps apart
 
-    def __init__(self, board: Board, args: Any) -> None:
-        """`args`: the step of `rpiomega.node.job_steps`, or its arguments as JSON has them."""
-        self.board = board
-        self.args = job_steps.made(self.name, args) if isinstance(args, dict) else args
-        self.notes: list[str] = []
-        self.data: dict[str, Any] = {}
+    board: Board
+    notes: list[str]  # sentences for the user
+    reboot: str  # why the board needs a reboot, or ""
+
+    def on(self: Self, board: Board) -> Self:
+        """Bind the step to the board that it runs on; return the step."""
+        self.board, self.notes, self.reboot = board, [], ""
+        return self
 
     def check(self) -> Diff:
-        """Return what differs from what should be."""
-        raise NotImplementedError
+        """Return the changes that `apply` would make. Never write anything."""
+        return Diff()
 
     def apply(self) -> None:
         """Make the changes; raise StepError with cause and hint."""
@@ -75,3 +76,30 @@ class Step:
         left = self.check()
         if left:
             raise StepError(f"still differs after the change: {left.lines[0]}", "see this node's log")
+
+    def result(self) -> Result:
+        """Return the step's answer to the workstation, also in a dry run. Never write anything."""
+        return cast(Result, None)
+
+    @classmethod
+    def result_type(cls) -> Any:
+        """Return the `Result` of this step's base class ``Step[Result]``."""
+        return get_args(cast(Any, cls).__orig_bases__[0])[0]
+
+    def to_json(self) -> dict[str, Any]:
+        """Return the step as a job lists it: ``{"step": "module.Class", "args": {...}}``."""
+        module = type(self).__module__.removeprefix(f"{PACKAGE}.")
+        return {"step": f"{module}.{type(self).__name__}", "args": asdict(cast(Any, self))}
+
+    @staticmethod
+    def from_json(item: dict[str, Any]) -> Step[Any]:
+        """Return the step of `to_json`, and import only its module. Raise ValueError if it is not valid."""
+        name = str(item.get("step"))
+        match = re.fullmatch(r"(\w+)\.(\w+)", name)
+        try:
+            kind = getattr(importlib.import_module(f"{PACKAGE}.{match[1]}"), match[2], None) if match else None
+        except ImportError as error:
+            raise ValueError(f"step {name}: {error}") from None
+        if not (isinstance(kind, type) and issubclass(kind, Step)):
+            raise ValueError(f"there is no step {name}")
+        return cast("Step[Any]", schema.decode(kind, item.get("args", {}), name))

@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 from rpiomega.errors import NodeError
-from rpiomega.node import answers, job_steps
+from rpiomega.node.steps.keys import Accept, Finger
 from rpiomega.provision.keys import SILENT, UNSYNCED, Key, blame, compare, fail, silent, unsynced
-from rpiomega.remote import agent, reach
+from rpiomega.remote import reach
 from rpiomega.remote.bulk import Bulk, Row
+from rpiomega.remote.node import Node
 from rpiomega.remote.ssh import Pool
 from rpiomega.site import Site
 
@@ -22,9 +23,7 @@ def accept(site: Site, pool: Pool, bulk: Bulk, wait: float) -> list[Key]:
     fingers: dict[str, str] = {}
 
     def ask(row: Row) -> None:
-        row.start("finger")
-        remote = reach.connected(pool, site, row.name, wait, row.log)
-        finger = job_steps.answer(answers.Minion, agent.ask(remote, job_steps.Finger(), row.event)).finger
+        finger = Node.connect(pool, site, row, wait).step(Finger())
         if not finger:
             raise NodeError("its Salt minion has no key yet", f"run `rpiomega bootstrap {row.name}` first")
         fingers[row.name] = finger
@@ -35,7 +34,7 @@ def accept(site: Site, pool: Pool, bulk: Bulk, wait: float) -> list[Key]:
     good = {key.name: key.own for key in keys if key.state == "waiting"}
     if good:
         remote = reach.connected(pool, site, site.master.name, wait)
-        agent.run(remote, [job_steps.Accept(good)], lambda event: None)
+        Node(remote).step(Accept(good))
     for name in silent(pool, site, sorted(key.name for key in keys if key.state in ("waiting", "accepted"))):
         fail(bulk.rows[name], NodeError(*SILENT, "keys"))
     if good:

@@ -12,17 +12,30 @@ from pathlib import Path
 from typing import Any
 
 from rpiomega.errors import NodeError, Stopped
-from rpiomega.node import answers, job_steps
-from rpiomega.node.job_steps import JobStep, ServedFile
+from rpiomega.node.salt_onedir import Repository
+from rpiomega.node.step import Step
+from rpiomega.node.steps.before import Before
+from rpiomega.node.steps.clock import Clock
+from rpiomega.node.steps.cmdline import Cmdline
+from rpiomega.node.steps.formula import CA_BUNDLE, WIFI_SECRET, Formula
+from rpiomega.node.steps.hostname import Hostname
+from rpiomega.node.steps.inventory import Inventory, ReadInventory, SaltKind, SaltWanted, ServedFile
+from rpiomega.node.steps.machineid import Identity, ReadIdentity
+from rpiomega.node.steps.master import Master
+from rpiomega.node.steps.minion import Minion
+from rpiomega.node.steps.salt import Salt
+from rpiomega.node.steps.sources import Sources
 from rpiomega.provision import formula, prepare, static_address
 from rpiomega.provision.keys import SILENT, UNSYNCED, Key, blame, compare, silent, unsynced
 from rpiomega.provision.preflight import Gate
 from rpiomega.provision.reboot import reboot
 from rpiomega.provision.salt_builds import Cache
-from rpiomega.remote import agent, reach
+from rpiomega.remote import reach
 from rpiomega.remote.bulk import Bulk, Row
+from rpiomega.remote.node import Node, Outcomes
 from rpiomega.remote.ssh import Pool, Remote, shell
-from rpiomega.site import Node, Site
+from rpiomega.site import Node as SiteNode
+from rpiomega.site import Site
 
 INCOMING = "/srv/rpiomega/incoming"
 SALT_INCOMING = "/opt/rpiomega/incoming"
@@ -89,15 +102,15 @@ class Bootstrap:
                 self.master_finger.set_exception(error)
             raise
 
-    def _steps(self, row: Row, node: Node) -> None:
+    def _steps(self, row: Row, node: SiteNode) -> None:
         row.start("ssh")
         remote = self.gate.passed(row.name)
         is_master = node is self.site.master
         done = self._job(remote, row, self._first_steps(node))
-        if done["hostname"]["status"] == "changed":
+        if done[Hostname].status == "changed":
             remote = prepare.renamed(remote, node.name)
-        done |= self._prepare(remote, row, job_steps.answer(answers.Identity, done["identity"]["data"]))
-        reasons = [event["data"]["reboot"] for step, event in done.items() if "reboot" in event.get("data", {})]
+        renewal_reboot = self._prepare(Node(remote, row.event), row.name, done[ReadIdentity].result)
+        reasons = [reason for reason in (*(outcome.reboot for outcome in done), renewal_reboot) if reason]
         if reasons:
             self.reboots[row.name] = "; ".join(reasons)
         if self.site.network.manage:
@@ -105,21 +118,21 @@ class Bootstrap:
         if reasons and self.options.reboot and not self.options.dry_run:
             row.start("reboot")
             row.notes.append(f"rebooted: {self.reboots.pop(row.name)}")
-            remote = reboot(remote, node, row.event, self.site.network.manage)
-        found = job_steps.answer(answers.Inventory, done["inventory"]["data"])
+            remote = reboot(remote, node, self.site.network.manage)
+        found = done[ReadInventory].result
         steps = self._salt(remote, row, found.salt, is_master)
         if is_master:
             steps.append(self._formula(remote, row, found))
             if self.options.standby:
                 self._job(remote, row, steps)
                 return
-            steps.append(job_steps.Master(found.salt.kind, [one.name for one in self.site.managers]))
+            steps.append(Master(found.salt.kind, [one.name for one in self.site.managers]))
         elif not self.master_finger.done() and steps:
             self._job(remote, row, steps)  # nothing in it needs the master
             steps = []
         finger = "" if is_master else self._wait_for_master(row)
         steps.append(
-            job_steps.Minion(
+            Minion(
                 id=node.name,
                 master=self.site.master.address,
                 master_finger=finger,
@@ -128,24 +141,23 @@ class Bootstrap:
             )
         )
         done = self._job(remote, row, steps)
-        self.fingers[row.name] = job_steps.answer(answers.Minion, done["minion"]["data"]).finger
+        self.fingers[row.name] = done[Minion].result
         if is_master:
-            self.master_finger.set_result(job_steps.answer(answers.Master, done["master"]["data"]).master_finger)
+            self.master_finger.set_result(done[Master].result)
 
-    def _prepare(self, remote: Remote, row: Row, own: answers.Identity) -> dict[str, dict[str, Any]]:
-        """Give a copied card an identity of its own, and switch password logins off where the site says so."""
+    def _prepare(self, node: Node, name: str, own: Identity) -> str:
+        """Give a copied card its own identity, and switch password logins off if the site says so.
 
-        def job(steps: list[JobStep]) -> dict[str, dict[str, Any]]:
-            return self._job(remote, row, steps)
-
-        done, same = {}, self.identities.claim(row.name, own)
+        Return why the board needs a reboot, or "".
+        """
+        reason, same = "", self.identities.claim(name, own)
         if same or not own.machine_id or not own.host_keys:
-            done["machineid"] = prepare.renew(job, remote, same, self.options.renew_identity)
+            reason = prepare.renew(node, same, self.options.renew_identity, self.options.dry_run).reboot
         if self.site.system.ssh_passwords == "off":
-            prepare.harden(job, remote, self.site.users.admin)
-        return done
+            prepare.harden(node, self.site.users.admin, self.options.dry_run)
+        return reason
 
-    def _address(self, remote: Remote, row: Row, node: Node) -> Remote:
+    def _address(self, remote: Remote, row: Row, node: SiteNode) -> Remote:
         """Bring the node to its static address, before Salt gets an address; return the connection there."""
         job = static_address.step(self.site, node, self.site_file.parent)
         remote, said = static_address.settle(remote, row.event, job, self.options.dry_run)
@@ -153,20 +165,20 @@ class Bootstrap:
             row.notes.append(said)
         return remote
 
-    def _first_steps(self, node: Node) -> list[JobStep]:
+    def _first_steps(self, node: SiteNode) -> list[Step[Any]]:
         site, ca = self.site, self._ca_bundle()
         nodes = {name: other.address for name, other in site.nodes.items()}
         files = [file for _, file in self._files()] if node is site.master else []
         return [
-            job_steps.Before(),
-            job_steps.Hostname(node.name, site.cluster, nodes, self.options.renew_identity),
-            job_steps.Cmdline(),
-            job_steps.Identity(),
+            Before(),
+            Hostname(node.name, site.cluster, nodes, self.options.renew_identity),
+            Cmdline(),
+            ReadIdentity(),
             # Both before any step that may install a package.
-            job_steps.Clock(),
-            job_steps.Sources(site.sources.apt_proxy, site.sources.pip_index, ca),
+            Clock(),
+            Sources(site.sources.apt_proxy, site.sources.pip_index, ca),
             *prepare.steps(site),
-            job_steps.Inventory(_salt_wanted(site), files, site.formula.branch),
+            ReadInventory(_salt_wanted(site), files, site.formula.branch),
         ]
 
     def _ca_bundle(self) -> str:
@@ -177,16 +189,16 @@ class Bootstrap:
     def _named(self) -> dict[str, str]:
         """Return the small files that the site file names, for the master's backup; of Wi-Fi the derived key only."""
         wifi = static_address.wifi_settings(self.site, self.site_file.parent) if self.site.network.manage else None
-        texts = {job_steps.CA_BUNDLE: self._ca_bundle(), job_steps.WIFI_SECRET: wifi.psk if wifi else ""}
+        texts = {CA_BUNDLE: self._ca_bundle(), WIFI_SECRET: wifi.psk if wifi else ""}
         return {key: text for key, text in texts.items() if text}
 
-    def _job(self, remote: Remote, row: Row, steps: list[JobStep]) -> dict[str, dict[str, Any]]:
-        return agent.run(remote, steps, row.event, self.options.dry_run)
+    def _job(self, remote: Remote, row: Row, steps: list[Step[Any]]) -> Outcomes:
+        return Node(remote, row.event).steps(steps, self.options.dry_run)
 
-    def _salt(self, remote: Remote, row: Row, found: answers.SaltKind, is_master: bool) -> list[JobStep]:
+    def _salt(self, remote: Remote, row: Row, found: SaltKind, is_master: bool) -> list[Step[Any]]:
         """Return the steps that install Salt; first upload the build of another board of this kind, if there is one."""
         wanted, name = _salt_wanted(self.site), found.key
-        step = job_steps.Salt(found.kind, wanted.version, is_master, wanted.repository, name)
+        step = Salt(found.kind, wanted.version, is_master, wanted.repository, name)
         if step.kind == "onedir" or found.installed or self.options.dry_run:
             return [step]
         row.start("salt (waiting for another node's build)" if self.cache.lock(name).locked() else "salt")
@@ -202,7 +214,7 @@ class Bootstrap:
         remote.upload(build.path, target)
         return [replace(step, archive=target, sha256=build.sha256)]
 
-    def _build(self, remote: Remote, row: Row, step: job_steps.Salt) -> None:
+    def _build(self, remote: Remote, row: Row, step: Salt) -> None:
         """Build Salt on this node and keep the build. After two nodes have failed, no other of their kind tries."""
         failures = self._failed_builds.setdefault(step.key, [])
         if len(failures) >= 2:
@@ -213,8 +225,7 @@ class Bootstrap:
         except NodeError:
             failures.append(row.name)
             raise
-        if data := done["salt"]["data"].get("packed"):
-            packed = job_steps.answer(answers.Packed, data)
+        if packed := done[Salt].result:
             self.cache.put(step.key, packed.sha256, lambda path: remote.download(packed.path, path))
             remote.run(remote.as_root(shell("rm", "-f", "--", packed.path)))
 
@@ -227,7 +238,7 @@ class Bootstrap:
             digest = hashlib.file_digest(stream, "sha256").hexdigest()
         return [(path, ServedFile(path.name, digest, path.stat().st_size))]
 
-    def _formula(self, remote: Remote, row: Row, found: answers.Inventory) -> JobStep:
+    def _formula(self, remote: Remote, row: Row, found: Inventory) -> Step[Any]:
         """Return the step that installs the formula; first upload the files that the master lacks."""
         site = self.site
         files = []
@@ -239,9 +250,7 @@ class Bootstrap:
             files.append(file)
         text = self.site_file.read_text(encoding="utf-8")
         signers = list(site.formula.signers) if site.formula.remote else []
-        step = job_steps.Formula(
-            site.formula.branch, text, site.formula.remote, signers, files=files, named=self._named()
-        )
+        step = Formula(site.formula.branch, text, site.formula.remote, signers, files=files, named=self._named())
         if site.formula.remote:
             return step
         here = formula.find(Path(__file__).parent)
@@ -274,8 +283,8 @@ class Bootstrap:
         """Learn the master's fingerprint when the master itself is not among the nodes of this run."""
         try:
             remote = reach.connected(self.pool, self.site, self.site.master.name, self.options.wait)
-            data = agent.ask(remote, job_steps.Inventory(_salt_wanted(self.site)), lambda event: None, dry_run=True)
-            self.master_finger.set_result(job_steps.answer(answers.Inventory, data).master_finger)
+            data = Node(remote).step(ReadInventory(_salt_wanted(self.site)), dry_run=True)
+            self.master_finger.set_result(data.master_finger)
         except BaseException as error:  # noqa: BLE001 - raised in the workers that wait for the result
             if not self.master_finger.done():  # Ctrl-C has ended the wait for it
                 self.master_finger.set_exception(error)
@@ -297,6 +306,6 @@ class Bootstrap:
                 bulk.rows.get(name, master).notes.append(UNSYNCED.format(name))
 
 
-def _salt_wanted(site: Site) -> job_steps.SaltWanted:
+def _salt_wanted(site: Site) -> SaltWanted:
     salt = site.salt
-    return job_steps.SaltWanted(salt.version, salt.source, job_steps.Repository(**salt.repository.model_dump()))
+    return SaltWanted(salt.version, salt.source, Repository(**salt.repository.model_dump()))

@@ -6,11 +6,13 @@ from collections.abc import Iterable
 from dataclasses import dataclass, field
 
 from rpiomega.errors import NodeError
-from rpiomega.node import job_steps
-from rpiomega.remote import agent, reach
+from rpiomega.node.steps.keys import Answering, Keys, Synced
+from rpiomega.remote import reach
 from rpiomega.remote.bulk import Bulk, Row
+from rpiomega.remote.node import Node
 from rpiomega.remote.ssh import Pool
-from rpiomega.site import Node, Site
+from rpiomega.site import Node as SiteNode
+from rpiomega.site import Site
 
 ANSWER_TIMEOUT = 60.0
 SILENT = (f"no answer to the master within {ANSWER_TIMEOUT:.0f} s", "see `sudo journalctl -u salt-minion` there")
@@ -37,11 +39,11 @@ class Key:
 def compare(pool: Pool, site: Site, fingers: dict[str, str], timeout: float) -> list[Key]:
     """Ask the master which keys it has, at most `timeout` seconds until all are there. Raise NodeError, SshError."""
     remote = reach.connected(pool, site, site.master.name, 10)
-    found = agent.ask(remote, job_steps.Keys(fingers, timeout), lambda event: None)
-    return [Key(name, fingers[name], seen) for name, seen in found["seen"].items()]
+    found = Node(remote).step(Keys(fingers, timeout))
+    return [Key(name, fingers[name], seen) for name, seen in found.items()]
 
 
-def blame(bulk: Bulk, keys: list[Key], master: Node, timeout: float) -> None:
+def blame(bulk: Bulk, keys: list[Key], master: SiteNode, timeout: float) -> None:
     """Mark each node as failed whose key the master rejected, lacks, or has differently; `timeout`: see `compare`."""
     for key in keys:
         row = bulk.rows[key.name]
@@ -60,22 +62,22 @@ def silent(pool: Pool, site: Site, names: list[str]) -> list[str]:
     if not names:
         return []
     remote = reach.connected(pool, site, site.master.name, 10)
-    step = job_steps.Answering(_addresses(site), names, ANSWER_TIMEOUT)
-    return agent.ask(remote, step, lambda event: None)["silent"]
+    step = Answering(_addresses(site), names, ANSWER_TIMEOUT)
+    return Node(remote).step(step)
 
 
 def unsynced(pool: Pool, site: Site, names: Iterable[str]) -> list[str]:
     """Have those of these minions that are connected to the master sync their modules; return who did not."""
     remote = reach.connected(pool, site, site.master.name, 10)
-    step = job_steps.Synced(_addresses(site), list(names))
-    return agent.ask(remote, step, lambda event: None)["unsynced"]
+    step = Synced(_addresses(site), list(names))
+    return Node(remote).step(step)
 
 
 def _addresses(site: Site) -> dict[str, str]:
     return {name: node.address for name, node in site.nodes.items()}
 
 
-def _key_error(key: Key, master: Node, timeout: float) -> NodeError:
+def _key_error(key: Key, master: SiteNode, timeout: float) -> NodeError:
     if key.state == "unknown":
         cause = f"the master has not seen this minion's key within {timeout:.0f} s"
         hint = f"check that {master.address}:4505 and :4506 can be reached from the board; `journalctl -u salt-minion`"

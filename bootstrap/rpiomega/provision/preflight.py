@@ -12,10 +12,10 @@ import time
 from collections.abc import Callable, Iterable, Iterator
 
 from rpiomega.errors import NodeError, Stopped
-from rpiomega.node import job_steps
-from rpiomega.node.answers import Membership
 from rpiomega.node.mark import Mark
-from rpiomega.remote import agent, reach
+from rpiomega.node.steps.membership import Membership, ReadMembership
+from rpiomega.remote import reach
+from rpiomega.remote.node import Node
 from rpiomega.remote.ssh import Pool, Remote
 from rpiomega.remote.ssh_errors import SshError
 from rpiomega.site import Site
@@ -50,7 +50,7 @@ class Gate:
         try:
             remote = reach.board(self.pool, self.site, self.site.nodes[name], log, any_mark=True)
             remote.connect(self.wait)
-            data = standing(remote)
+            data = membership(remote)
         except BaseException as error:  # noqa: BLE001 - `passed` raises it in the node's worker
             with self._changed:
                 self._errors[name] = error
@@ -93,10 +93,10 @@ class Gate:
             self._changed.wait(0.2)
 
 
-def standing(remote: Remote) -> Membership:
+def membership(remote: Remote) -> Membership:
     """Return what a connected board belongs to."""
     try:
-        return job_steps.answer(Membership, agent.ask(remote, job_steps.Standing(), lambda event: None, dry_run=True))
+        return Node(remote).step(ReadMembership(), dry_run=True)
     except SshError as error:
         if error.kind != "python":
             raise

@@ -4,29 +4,34 @@ from __future__ import annotations
 
 import subprocess
 import threading
-from collections.abc import Callable
 from typing import Any
 
 from rpiomega.errors import NodeError, Stopped
-from rpiomega.node import answers, job_steps
-from rpiomega.node.job_steps import JobStep
-from rpiomega.remote import agent, known_hosts, reach
+from rpiomega.node.step import Step
+from rpiomega.node.steps.locale import Locale
+from rpiomega.node.steps.machineid import Identity, MachineId, ReadIdentity
+from rpiomega.node.steps.rootfs import Rootfs
+from rpiomega.node.steps.sshd import Sshd
+from rpiomega.node.steps.swap import Swap
+from rpiomega.node.steps.timezone import Timezone
+from rpiomega.remote import known_hosts, reach
+from rpiomega.remote.node import Node, Outcome
 from rpiomega.remote.ssh import CONNECT_TIMEOUT, Pool, Remote, SshError
-from rpiomega.site import Node, Site
+from rpiomega.site import Node as SiteNode
+from rpiomega.site import Site
 
 # Seconds to wait for the identity of each node that is not part of the run: it may be off.
 OTHERS_TIMEOUT = 15.0
 RENAMED_TIMEOUT = 30.0  # until a board's new name is known on the network
-Job = Callable[[list[JobStep]], dict[str, dict[str, Any]]]
 
 
-def steps(site: Site) -> list[JobStep]:
+def steps(site: Site) -> list[Step[Any]]:
     """Return the steps for every board; a step whose setting the site file leaves as it is changes nothing."""
     system = site.system
-    found = [job_steps.Rootfs(), job_steps.Swap(system.swap), job_steps.Timezone(system.timezone)]
+    found: list[Step[Any]] = [Rootfs(), Swap(system.swap), Timezone(system.timezone)]
     if system.ssh_passwords == "keep":
-        found.append(job_steps.Sshd("keep", site.users.admin))
-    return [*found, job_steps.Locale(system.locale)]
+        found.append(Sshd("keep", site.users.admin))
+    return [*found, Locale(system.locale)]
 
 
 class Identities:
@@ -34,27 +39,27 @@ class Identities:
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
-        self._held: dict[str, answers.Identity] = {}
+        self._held: dict[str, Identity] = {}
         self._asked: list[threading.Thread] = []
 
-    def ask(self, pool: Pool, site: Site, nodes: list[Node]) -> None:
+    def ask(self, pool: Pool, site: Site, nodes: list[SiteNode]) -> None:
         """Ask nodes that are not part of this run, in the background; one that does not answer is left out."""
         for node in nodes:
             thread = threading.Thread(target=self._ask, args=(pool, site, node), daemon=True)
             thread.start()
             self._asked.append(thread)
 
-    def _ask(self, pool: Pool, site: Site, node: Node) -> None:
+    def _ask(self, pool: Pool, site: Site, node: SiteNode) -> None:
         try:
             remote = reach.board(pool, site, node, any_mark=True)
             remote.connect(0)
-            data = agent.ask(remote, job_steps.Identity(), lambda event: None, dry_run=True)
+            data = Node(remote).step(ReadIdentity(), dry_run=True)
         except (NodeError, Stopped):
             return
         with self._lock:
-            self._held[node.name] = job_steps.answer(answers.Identity, data)
+            self._held[node.name] = data
 
-    def claim(self, name: str, own: answers.Identity) -> dict[str, str]:
+    def claim(self, name: str, own: Identity) -> dict[str, str]:
         """Return what `name` must renew: ``machine_id`` and ``host_keys`` -> the node that has the same.
 
         Raise NodeError where the copy is a member of a swarm and the other one is not: then that one must renew.
@@ -78,30 +83,28 @@ class Identities:
             return found
 
 
-def renew(job: Job, remote: Remote, same: dict[str, str], force: bool) -> dict[str, Any]:
-    """Give a copied board an identity of its own, and remember its new host keys here. Return the step's event."""
-    done = job([job_steps.MachineId(**same, force=force)])["machineid"]
-    keys = done["data"].get("public_keys")
-    if keys:
-        known_hosts.replace(remote, keys)
-    return done
+def renew(node: Node, same: dict[str, str], force: bool, dry_run: bool = False) -> Outcome[list[str]]:
+    """Give a copied board an identity of its own, and remember its new host keys here."""
+    outcome = node.steps([MachineId(**same, force=force)], dry_run)[MachineId]
+    if outcome.result:
+        known_hosts.replace(node.remote, outcome.result)
+    return outcome
 
 
-def harden(job: Job, remote: Remote, user: str) -> None:
+def harden(node: Node, user: str, dry_run: bool = False) -> None:
     """Switch password logins off; test key login over a new connection before and after.
 
     If it fails after the change, undo that over the connection that is still open, and raise NodeError.
     """
-    proven = prove_key(remote)
-    done = job([job_steps.Sshd("off", user, proven)])["sshd"]
-    if done["status"] != "changed":
+    remote = node.remote
+    if node.steps([Sshd("off", user, prove_key(remote))], dry_run)[Sshd].status != "changed":
         return
     try:
         if prove_key(remote):
             return
     except SshError as error:
         remote.log(f"the new login failed: {error}")
-    job([job_steps.Sshd("keep", user)])
+    node.step(Sshd("keep", user))
     cause = "key login did not work once password logins were off; they are on again"
     raise NodeError(cause, "see `journalctl -u ssh` on the board", "sshd")
 

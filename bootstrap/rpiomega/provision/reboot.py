@@ -6,11 +6,10 @@ import time
 
 from omega.core.polling import NotYet, until
 from rpiomega.errors import NodeError
-from rpiomega.node import answers, job_steps
-from rpiomega.provision.static_address import Event
-from rpiomega.remote import agent
+from rpiomega.node.steps.network import ReadNetworkStatus
+from rpiomega.remote.node import Node
 from rpiomega.remote.ssh import Remote, SshError
-from rpiomega.site import Node
+from rpiomega.site import Node as SiteNode
 
 TIMEOUT = 300.0
 PAUSE = 1.0
@@ -19,7 +18,7 @@ PAUSE = 1.0
 IDENTITY = "cat /proc/sys/kernel/random/boot_id; cut -d' ' -f22 /proc/1/stat"
 
 
-def reboot(remote: Remote, node: Node, on_event: Event, managed: bool = True, timeout: float = TIMEOUT) -> Remote:
+def reboot(remote: Remote, node: SiteNode, managed: bool = True, timeout: float = TIMEOUT) -> Remote:
     """Reboot a board and wait until it is back, at most `timeout` seconds; return the new connection.
 
     Raise NodeError if it does not come back, or under another name, or (`managed`: the bootstrap sets addresses)
@@ -35,8 +34,8 @@ def reboot(remote: Remote, node: Node, on_event: Event, managed: bool = True, ti
     new = remote.moved(*([node.address] if managed else [remote.at, *node.reach]))
     wait_back(new, before, timeout)
     remote.log(f"back {time.monotonic() - began:.0f} s after its reboot")
-    status = job_steps.NetworkStatus(address=node.address, interface=node.interface)
-    found = job_steps.answer(answers.NetworkStatus, agent.ask(new, status, on_event))
+    status = ReadNetworkStatus(address=node.address, interface=node.interface)
+    found = Node(new).step(status)
     if managed and node.address not in found.addresses:
         have = ", ".join(found.addresses) or "none"
         raise NodeError(f"after its reboot it has {have}, not {node.address}", "run the bootstrap again", "reboot")

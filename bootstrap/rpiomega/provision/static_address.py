@@ -15,11 +15,14 @@ from typing import Any
 
 from omega.core.polling import TimedOut, until
 from rpiomega.errors import NodeError, Stopped
-from rpiomega.node import answers, job_steps
+from rpiomega.node.network.stack import Wifi
 from rpiomega.node.network.wifi import derived
-from rpiomega.remote import agent, known_hosts
+from rpiomega.node.steps.network import Network, NetworkConfirm, NetworkResult, ReadNetworkStatus
+from rpiomega.remote import known_hosts
+from rpiomega.remote.node import Node
 from rpiomega.remote.ssh import Remote, SshError
-from rpiomega.site import Node, Site
+from rpiomega.site import Node as SiteNode
+from rpiomega.site import Site
 
 SECRET = "RPIOMEGA_WIFI_SECRET"
 # Seconds of the board's timeout that are reserved for the confirmation itself.
@@ -29,10 +32,10 @@ UNDO = 90.0
 Event = Callable[[dict[str, Any]], None]
 
 
-def step(site: Site, node: Node, base: Path) -> job_steps.Network:
+def step(site: Site, node: SiteNode, base: Path) -> Network:
     """Return the job's step for a node; `base` is the site file's folder. Raise NodeError if Wi-Fi lacks its secret."""
     network = site.network
-    return job_steps.Network(
+    return Network(
         address=node.address,
         prefix=network.prefix,
         gateway=network.gateway or "",
@@ -44,14 +47,14 @@ def step(site: Site, node: Node, base: Path) -> job_steps.Network:
     )
 
 
-def settle(remote: Remote, on_event: Event, job: job_steps.Network, dry_run: bool = False) -> tuple[Remote, str]:
+def settle(remote: Remote, on_event: Event, job: Network, dry_run: bool = False) -> tuple[Remote, str]:
     """Run the step `network`. If the board has prepared a change, start it and confirm it at the new address.
 
     Return the connection to use from now on, and a sentence for the user ("" if nothing changed). Raise NodeError that
     says what happened: refused before anything changed, undone by the board, or no answer at all.
     """
     address = job.address
-    data = job_steps.answer(answers.Network, agent.ask(remote, job, on_event, dry_run))
+    data = Node(remote, on_event).step(job, dry_run)
     if not data.pending:
         if not dry_run:
             known_hosts.remember_address(remote, address)
@@ -59,7 +62,7 @@ def settle(remote: Remote, on_event: Event, job: job_steps.Network, dry_run: boo
     before, goes_back = ", ".join(data.before) or "none", time.monotonic() + data.left
     try:
         new = _go(remote, address, data.go, goes_back - MARGIN)
-        agent.run(new, [job_steps.NetworkConfirm(data.pending)], on_event)
+        Node(new, on_event).step(NetworkConfirm(data.pending))
     except NodeError as error:
         raise _undone(remote, job, data, error, goes_back + UNDO, on_event) from None
     known_hosts.remember_address(remote, address)
@@ -85,7 +88,7 @@ def _go(remote: Remote, address: str, command: str, deadline: float) -> Remote:
 
 
 def _undone(
-    remote: Remote, job: job_steps.Network, data: answers.Network, error: NodeError, deadline: float, on_event: Event
+    remote: Remote, job: Network, data: NetworkResult, error: NodeError, deadline: float, on_event: Event
 ) -> NodeError:
     """Wait for the board at its old address; return the error that says whether it went back."""
     address, log = job.address, remote.log
@@ -95,10 +98,10 @@ def _undone(
     log(f"{address} was not confirmed ({error}): waiting for the board to go back to {at}")
 
     def went() -> dict[str, Any] | None:
-        asked = job_steps.NetworkStatus(data.pending, data.interface)
+        asked = ReadNetworkStatus(data.pending, data.interface)
         try:
             old.connect(max(deadline - time.monotonic(), 1.0))
-            return job_steps.answer(answers.NetworkStatus, agent.ask(old, asked, on_event)).outcome
+            return Node(old, on_event).step(asked).outcome
         except NodeError as failure:
             log(f"looking at {at}: {failure}")
             raise
@@ -120,7 +123,7 @@ def _undone(
     return NodeError(cause, hint, "network")
 
 
-def wifi_settings(site: Site, base: Path) -> job_steps.Wifi | None:
+def wifi_settings(site: Site, base: Path) -> Wifi | None:
     """Return the wireless settings. The key is derived from the passphrase, which is not sent to the board."""
     wifi = site.network.wifi
     if wifi is None:
@@ -133,7 +136,7 @@ def wifi_settings(site: Site, base: Path) -> job_steps.Wifi | None:
     else:
         cause = f"the Wi-Fi secret has {len(secret.encode())} bytes"
         raise NodeError(cause, "a passphrase has 8 to 63, a key 64 hexadecimal digits", "network")
-    return job_steps.Wifi(wifi.ssid, psk, wifi.country)
+    return Wifi(wifi.ssid, psk, wifi.country)
 
 
 def _secret_file(base: Path, name: str) -> str:

@@ -1,9 +1,8 @@
-"""Runs the board's part (`rpiomega.node`) over SSH: one zipapp, one job in, events out."""
+"""Runs the board's part (`rpiomega.node`) over SSH: one zipapp, one job in, events out. `Node` is its interface."""
 
 from __future__ import annotations
 
 import contextlib
-import dataclasses
 import functools
 import io
 import json
@@ -20,7 +19,7 @@ import omega
 import rpiomega
 from omega.core import apt_rules
 from rpiomega.errors import NodeError, Stopped, last_line
-from rpiomega.node.job_steps import Clock, JobStep
+from rpiomega.node.step import Step
 from rpiomega.remote.ssh import Remote, SshError, classify
 
 # Exit codes of the launcher, for errors before Python runs on the board.
@@ -97,16 +96,16 @@ def _send(process: subprocess.Popen[bytes], data: bytes) -> None:
 
 
 def run(
-    remote: Remote, steps: Sequence[JobStep], on_event: Callable[[dict[str, Any]], None], dry_run: bool = False
-) -> dict[str, dict[str, Any]]:
-    """Run `steps` on a board; call `on_event` with each event.
+    remote: Remote, steps: Sequence[Step[Any]], on_event: Callable[[dict[str, Any]], None], dry_run: bool = False
+) -> list[dict[str, Any]]:
+    """Run `steps` on a board, call `on_event` with each event, and return the ``done`` events in order.
 
-    A board without Python gets it by apt first, except in a dry run.
+    A job that may change the board installs Python first if it is missing.
 
-    Return step -> its ``done`` event, and the board's facts under ``facts``. Raise NodeError (with the step) if one
-    fails, SshError if the connection does, Stopped if the user cancelled.
+    :raises NodeError: a step failed; SshError if the connection did; Stopped if the user cancelled
     """
-    process = remote.start(launcher(len(zipapp()), not dry_run), looks=dry_run)
+    install = not dry_run and any(step.locks for step in steps)
+    process = remote.start(launcher(len(zipapp()), install), looks=dry_run)
     errors: list[bytes] = []
     reader = threading.Thread(
         target=lambda: errors.append(process.stderr.read() if process.stderr else b""), daemon=True
@@ -114,9 +113,7 @@ def run(
     reader.start()
 
     def begin() -> None:
-        now = time.time()
-        timed = [dataclasses.replace(step, now=now) if isinstance(step, Clock) else step for step in steps]
-        _send(process, _line({"steps": [step.item() for step in timed], "dry_run": dry_run}))
+        _send(process, _line({"steps": [step.to_json() for step in steps], "dry_run": dry_run, "now": time.time()}))
 
     _send(process, zipapp())
     try:
@@ -137,18 +134,11 @@ def run(
     return done
 
 
-def ask(
-    remote: Remote, step: JobStep, on_event: Callable[[dict[str, Any]], None], dry_run: bool = False
-) -> dict[str, Any]:
-    """Run one step on a board; return its data. Arguments and errors are those of `run`."""
-    return run(remote, [step], on_event, dry_run)[step.step]["data"]
-
-
 def _listen(
     process: subprocess.Popen[bytes], begin: Callable[[], None], on_event: Callable[[dict[str, Any]], None]
-) -> tuple[dict[str, dict[str, Any]], NodeError | None]:
-    """Call `begin` once the board's part waits for its job; return (step -> its ``done`` event, the error)."""
-    done, failed = {}, None
+) -> tuple[list[dict[str, Any]], NodeError | None]:
+    """Call `begin` once the board's part waits for its job; return (the ``done`` events, the error)."""
+    done, failed = [], None
     for line in process.stdout or ():
         try:
             event = json.loads(line)
@@ -158,13 +148,13 @@ def _listen(
         if kind == "ready":
             begin()
             continue
-        if kind == "facts":
-            done["facts"] = event
-        elif kind == "done":
-            done[event["step"]] = event
+        if kind == "done":
+            done.append(event)
         elif kind == "failed":
             failed = NodeError(event["cause"], event["hint"], event["step"])
         on_event(event)
+        if kind == "result":
+            _send(process, b"\n")  # acknowledge it, see rpiomega.node.steps.call
     return done, failed
 
 

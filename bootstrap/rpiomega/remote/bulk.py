@@ -73,6 +73,9 @@ class Row:
             self.start(step)
         elif kind == "progress":
             self._progress(event)
+        elif kind == "note":
+            self.log(event["text"])
+            self.notes.append(event["text"])
         elif kind == "done":
             self._done(step, event)
         elif kind in ("failed", "cancelled"):

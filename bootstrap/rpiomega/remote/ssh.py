@@ -17,6 +17,7 @@ from typing import Any
 from omega.core.polling import TimedOut, until
 from rpiomega.errors import NodeError, Stopped
 from rpiomega.remote import ssh_config, ssh_key
+from rpiomega.remote.ssh_config import Settings
 from rpiomega.remote.ssh_errors import SshError, behind, classify, weightiest
 
 __all__ = ["Pool", "Remote", "Settings", "SshError", "classify", "shell"]
@@ -34,17 +35,6 @@ FORGETS = (
 def shell(*words: str) -> str:
     """Return a command for a remote POSIX shell: each word arrives as it is, whatever characters it has."""
     return shlex.join(words)
-
-
-@dataclass(frozen=True)
-class Settings:
-    """How to log in; what is empty is left to the owner's ssh_config."""
-
-    user: str
-    port: int = 22
-    identity: Path | None = None
-    known_hosts: Path | None = None
-    config: Path | None = None
 
 
 # Options for a connection that does not use the shared one.

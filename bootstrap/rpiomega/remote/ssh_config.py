@@ -5,6 +5,7 @@ from __future__ import annotations
 import functools
 import os
 import subprocess
+from dataclasses import dataclass
 from pathlib import Path
 
 # Settings of an interactive login (ssh_config(5)): with them the program's own commands would not run, would run
@@ -23,6 +24,17 @@ _PLAIN = {
 _NEWER = {"SessionType": "default", "StdinNull": "no", "ForkAfterAuthentication": "no"}
 # Values of UserKnownHostsFile with which ssh stores no host keys.
 _NOWHERE = {"/dev/null", "none"}
+
+
+@dataclass(frozen=True)
+class Settings:
+    """How to log in; what is empty is left to the owner's ssh_config."""
+
+    user: str
+    port: int = 22
+    identity: Path | None = None
+    known_hosts: Path | None = None
+    config: Path | None = None
 
 
 def environment(**more: str) -> dict[str, str]:

@@ -4,13 +4,10 @@ from __future__ import annotations
 
 import re
 import shlex
-from typing import TYPE_CHECKING
 
 from omega.core.errors import KindOfFailure
 from rpiomega.errors import NodeError
-
-if TYPE_CHECKING:
-    from rpiomega.remote.ssh import Settings
+from rpiomega.remote.ssh_config import Settings
 
 # What ssh says -> kind, cause, next step. The first match counts. {at} is the destination, {user} the login.
 _CAUSES = [

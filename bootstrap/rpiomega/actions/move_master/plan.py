@@ -6,7 +6,7 @@ from dataclasses import dataclass, field
 
 from rpiomega.errors import NodeError
 from rpiomega.health.doctor.ports import consul_servers
-from rpiomega.node.answers import Membership
+from rpiomega.node.steps.membership import Membership
 from rpiomega.site import Site
 from rpiomega.site.document import TOP, Document
 

@@ -20,16 +20,18 @@ from rpiomega.actions.remove import Master
 from rpiomega.backup import master as backups
 from rpiomega.backup.saved import master as saved
 from rpiomega.errors import NodeError, Stopped, last_line
-from rpiomega.node import answers, job_steps, mark
-from rpiomega.node.answers import Membership
-from rpiomega.node.job_steps import MasterFile
-from rpiomega.node.steps.membership import HELD, KEPT, TAKEOVER
+from rpiomega.node import mark
+from rpiomega.node.steps.master_restore import MasterFile, MasterRestore
+from rpiomega.node.steps.master_retire import MasterRetire
+from rpiomega.node.steps.master_saved import MasterSaved
+from rpiomega.node.steps.membership import HELD, KEPT, TAKEOVER, Membership
 from rpiomega.provision import preflight
 from rpiomega.provision.bootstrap import Bootstrap, Options
 from rpiomega.provision.keys import silent
 from rpiomega.provision.salt_builds import Cache, default_folder
-from rpiomega.remote import agent, reach, report
+from rpiomega.remote import reach, report
 from rpiomega.remote.bulk import Bulk, Row
+from rpiomega.remote.node import Node
 from rpiomega.remote.ssh import Pool, Remote, shell
 from rpiomega.site import Site
 
@@ -110,7 +112,7 @@ class Run:
         def ask(row: Row) -> None:
             row.start("ssh")
             remote = reach.connected(self.pool, self.site, row.name, min(self.wait, 10), row.log)
-            self.found[row.name] = preflight.standing(remote)
+            self.found[row.name] = preflight.membership(remote)
 
         finished = bulk.run(ask, self.pool.cancel)
         bulk.close()
@@ -178,7 +180,7 @@ class Run:
 
     def _retire(self, names: list[str]) -> None:
         for name in names:
-            agent.run(self._remote(name), [job_steps.MasterRetire()], lambda event: None)
+            Node(self._remote(name)).step(MasterRetire())
 
     def _connect(self) -> None:
         self._root(self.new, FREE)
@@ -247,14 +249,14 @@ class Run:
         found, _ = saved.collect(self._remote(self.old), self._before(), time.time())
         files = [item for item in found.files if not _own(item)]
         remote = self._remote(self.new)
-        data = agent.ask(remote, job_steps.MasterRestore(files, force=True), lambda event: None)
+        data = Node(remote).step(MasterRestore(files, force=True))
         # Delete what the old master does not have any more since an earlier run, such as the key of a removed node.
         find = f"find {backups.SECRETS} {KEYS} -path {backups.SECRETS}/swarm -prune -o -type f -print0"
         there = remote.run(remote.as_root(find)).stdout.decode(errors="surrogateescape").split("\0")
         gone = sorted({*filter(None, there)} - {item.path for item in files})
         if gone:
             self._root(self.new, shell("rm", "-f", "--", *gone))
-        written = job_steps.answer(answers.MasterRestore, data).written
+        written = data.written
         self.say(f"{self.new}: {report.count(len(written), 'file')} written")
 
     def _gather(self, *options: str) -> None:
@@ -266,7 +268,7 @@ class Run:
         old.pour(old.as_root(read), new, new.as_root("exec tar -C / --keep-directory-symlink --warning=none -xpf -"))
 
     def _digest(self, name: str) -> str:
-        return agent.ask(self._remote(name), job_steps.MasterSaved(), lambda event: None, dry_run=True)["digest"]
+        return Node(self._remote(name)).step(MasterSaved(), dry_run=True)
 
     def _record(self, stage: str) -> str:
         """Return a script that records on the new master how far the move is: begun, copied or done."""

@@ -8,7 +8,7 @@ from pathlib import Path
 
 from rpiomega.actions.replace import plan
 from rpiomega.errors import NodeError, last_line
-from rpiomega.node.answers import Membership
+from rpiomega.node.steps.membership import Membership
 from rpiomega.provision import preflight
 from rpiomega.remote import known_hosts, reach, ssh_config
 from rpiomega.remote.ssh import Pool, Remote, SshError, shell
@@ -56,7 +56,7 @@ def look(pool: Pool, site: Site, name: str, wait: float) -> New:
             if error.kind in ("unreachable", "silent", "timeout", "refused"):
                 hint = "switch the new board on; `rpiomega scan` lists where boards answer: give --host ADDRESS"
             raise SshError(error.kind, error.cause, hint) from None
-        standing = preflight.standing(remote)
+        standing = preflight.membership(remote)
         record = remote.run(shell("cat", "--", plan.RECORD)).stdout.decode(errors="replace")
         alias = ssh_config.known_as(remote.effective())
         keys = sorted(" ".join(pair) for pair in known_hosts.keys(alias, [str(file)]))

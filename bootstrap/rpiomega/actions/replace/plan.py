@@ -7,8 +7,8 @@ from dataclasses import dataclass
 
 from rpiomega.backup.master import alone
 from rpiomega.errors import NodeError
-from rpiomega.node.answers import Membership
 from rpiomega.node.mark import Mark
+from rpiomega.node.steps.membership import Membership
 from rpiomega.site import Site
 
 # The record on the board that it is becoming the replacement of a node, by which an interrupted run is resumed.

@@ -14,17 +14,19 @@ from rpiomega.actions.remove import Answers, Master, NotDead, Removal
 from rpiomega.actions.remove import Options as Removing
 from rpiomega.actions.replace import board, plan
 from rpiomega.actions.restore_cluster import STATES, services
+from rpiomega.actions.states import apply_states
 from rpiomega.backup import master
 from rpiomega.backup import restore as restores
 from rpiomega.errors import NodeError
-from rpiomega.node import answers, job_steps
-from rpiomega.node.job_steps import MasterFile
+from rpiomega.node.steps.backup import ReadBackupState
+from rpiomega.node.steps.master_restore import MasterFile
 from rpiomega.provision.accept import accept
 from rpiomega.provision.bootstrap import Bootstrap, Options
 from rpiomega.provision.keys import silent
 from rpiomega.provision.salt_builds import Cache, default_folder
-from rpiomega.remote import agent, reach, report
+from rpiomega.remote import reach, report
 from rpiomega.remote.bulk import Bulk, Row
+from rpiomega.remote.node import Node
 from rpiomega.remote.ssh import Pool, Remote, shell
 from rpiomega.site import Site
 
@@ -144,10 +146,10 @@ class Run:
             parts.append("new_swarm" if self.new_swarm else "swarm")
 
         def work(row: Row) -> None:
-            agent.ask(self._remote(row.name), job_steps.States([*STATES, "consul"]), row.event)
+            apply_states(Node(self._remote(row.name), row.event, self.wait), [*STATES, "consul"])
             for what in parts:
                 try:
-                    done = restores.run(self.pool, self.site, row, restores.Wanted(what, ""), self.wait)
+                    done = restores.run(self.pool, self.site, row, restores.RestoreRequest(what), self.wait)
                 except restores.NotSaved as error:
                     if what != "consul":
                         raise
@@ -181,15 +183,15 @@ class Run:
 
     def _restore(self) -> None:
         """Restore folders and volumes, while the board is not in the swarm yet."""
-        data = agent.ask(self._remote(self.name), job_steps.BackupState(), lambda event: None, dry_run=True)
-        restored = job_steps.answer(answers.BackupState, data).state.get("restored") or {}
+        data = Node(self._remote(self.name)).step(ReadBackupState(), dry_run=True)
+        restored = data.state.get("restored") or {}
         wanted, result = restores.remaining(restored), {}
         if wanted is None:
             self.say(f"{self.name}: its folders and volumes are back since the run before")
             return
 
         def work(row: Row) -> None:
-            agent.ask(self._remote(row.name), job_steps.States(STATES), row.event)
+            apply_states(Node(self._remote(row.name), row.event, self.wait), STATES)
             try:
                 result.update(restores.run(self.pool, self.site, row, wanted, self.wait))
             except restores.NotSaved as error:

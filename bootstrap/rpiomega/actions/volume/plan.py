@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from rpiomega.errors import BadInput
-from rpiomega.node.answers import Volume
+from rpiomega.node.volume.place import Volume
 from rpiomega.remote.report import size
 
 SPARE = 100_000_000  # bytes that have to be free on the new node besides

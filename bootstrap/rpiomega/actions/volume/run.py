@@ -14,8 +14,9 @@ from rpiomega.actions.volume.peer import Peer
 from rpiomega.actions.volume.plan import Looks, Wanted, lines, problems, source_of
 from rpiomega.actions.volume.process import AGAIN
 from rpiomega.errors import BadInput, NodeError
-from rpiomega.node import job_steps
-from rpiomega.remote import agent, reach
+from rpiomega.node.steps.volume import VolumeChange
+from rpiomega.remote import reach
+from rpiomega.remote.node import Node
 from rpiomega.remote.report import count, size
 from rpiomega.remote.ssh import Pool
 from rpiomega.site import Site
@@ -65,9 +66,9 @@ def carry_out(
 
 
 def change(pool: Pool, site: Site, node: str, wait: float, do: str, name: str) -> str:
-    """Let a board change a volume (`do`: see `job_steps.VolumeChange`); return the name under which it is kept."""
+    """Let a board change a volume (`do`: see `VolumeChange`); return the name under which it is kept."""
     remote = reach.connected(pool, site, node, wait)
-    return str(agent.ask(remote, job_steps.VolumeChange(do, name), lambda event: None)["kept"])
+    return Node(remote).step(VolumeChange(do, name))
 
 
 @dataclass

@@ -16,7 +16,7 @@ from omega.core.undo.look import STACKS
 from rpiomega.backup import master
 from rpiomega.backup.saved import sealed
 from rpiomega.errors import NodeError, last_line
-from rpiomega.node.job_steps import MasterFile
+from rpiomega.node.steps.master_restore import MasterFile
 from rpiomega.remote.ssh import Remote, shell
 from rpiomega.site import Site
 

@@ -9,8 +9,8 @@ from typing import Any
 
 from omega.core.errors import steps
 from rpiomega.health.doctor.finding import Finding
-from rpiomega.node import job_steps
-from rpiomega.node.answers import BackupState
+from rpiomega.node import schema
+from rpiomega.node.backup import BackupState
 from rpiomega.remote.report import age, printable
 from rpiomega.site import Site
 
@@ -30,7 +30,7 @@ def examined(found: dict[str, Any]) -> BackupState | None:
     if "error" in found:
         return BackupState(problem=found["error"])
     values = {key: value for key, value in found.items() if key != "seconds"}
-    return job_steps.answer(BackupState, values) if values else None
+    return schema.decode(BackupState, values, "backup") if values else None
 
 
 def check(name: str, facts: BackupState | None, site: Site) -> Iterator[Finding]:

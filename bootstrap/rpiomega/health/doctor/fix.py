@@ -3,16 +3,22 @@
 from __future__ import annotations
 
 import threading
+from typing import Any
 
 from rpiomega.health.doctor.finding import Finding
-from rpiomega.node import job_steps
-from rpiomega.remote import agent, reach
+from rpiomega.node.step import Step
+from rpiomega.node.steps.before import Before
+from rpiomega.node.steps.clock import Clock
+from rpiomega.node.steps.cmdline import Cmdline
+from rpiomega.node.steps.modules import Modules
+from rpiomega.remote import reach
 from rpiomega.remote.bulk import Bulk, Row
+from rpiomega.remote.node import Node
 from rpiomega.remote.ssh import Pool
 from rpiomega.site import Site
 
 # In this order: first what the others need.
-STEPS = (job_steps.Clock(), job_steps.Cmdline(), job_steps.Modules())
+STEPS: tuple[Step[Any], ...] = (Clock(), Cmdline(), Modules())
 
 
 class Fixer:
@@ -34,8 +40,8 @@ class Fixer:
     def _node(self, row: Row) -> None:
         remote = reach.board(self.pool, self.site, self.site.nodes[row.name], row.log, any_mark=True)
         remote.connect(0)
-        steps = [step for step in STEPS if step.step in self.wanted.get(row.name, [])]
-        done = agent.run(remote, [job_steps.Before(), *steps], row.event)  # the first bootstrap may come later
-        changed = [step.step for step in steps if done[step.step]["status"] == "changed"]
+        steps = [step for step in STEPS if step.step_name in self.wanted.get(row.name, [])]
+        done = Node(remote, row.event).steps([Before(), *steps])  # the first bootstrap may come later
+        changed = [step.step_name for step in steps if done[type(step)].status == "changed"]
         with self._lock:
             self.done[row.name] = changed

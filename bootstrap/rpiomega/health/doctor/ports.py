@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from rpiomega.health.doctor.finding import Finding
-from rpiomega.node.answers import Hold, Listen
+from rpiomega.node.steps.doctor import HoldResult, ListenResult
 from rpiomega.site import Site
 
 SERVERS = 3
@@ -70,7 +70,7 @@ def listening(site: Site, node: str) -> list[tuple[str, int]]:
 
 
 def judge(
-    tried: dict[str, list[dict[str, Any]]], held: dict[str, Hold], listened: dict[str, Listen]
+    tried: dict[str, list[dict[str, Any]]], held: dict[str, HoldResult], listened: dict[str, ListenResult]
 ) -> Iterator[Finding]:
     """Yield a finding for each port that is blocked or could not be tested.
 
@@ -103,7 +103,9 @@ def judge(
             )
 
 
-def explain(result: dict[str, Any], source: str, held: Hold | None, target: Listen, sender: Listen) -> str:
+def explain(
+    result: dict[str, Any], source: str, held: HoldResult | None, target: ListenResult, sender: ListenResult
+) -> str:
     """Return why a connection test counts as blocked, "" if it does not."""
     said, busy = result["result"], result.get("busy", False)
     if said == "open":

@@ -11,9 +11,12 @@ from typing import Any
 from rpiomega.errors import NodeError, Stopped
 from rpiomega.health.doctor import evaluate, ports
 from rpiomega.health.doctor.finding import Finding, ordered
-from rpiomega.node import answers, api, job_steps
-from rpiomega.remote import agent, reach
+from rpiomega.node import api, schema
+from rpiomega.node.step import Step
+from rpiomega.node.steps.doctor import Connect, Examine, Hold, HoldResult, Listen, ListenResult, Target
+from rpiomega.remote import reach
 from rpiomega.remote.bulk import Bulk, Row
+from rpiomega.remote.node import Node
 from rpiomega.remote.ssh import Pool, Remote
 from rpiomega.site import Site
 
@@ -31,8 +34,8 @@ class Doctor:
     pool: Pool
     wait: float = 0.0
     facts: dict[str, dict[str, Any]] = field(default_factory=dict)
-    listened: dict[str, answers.Listen] = field(default_factory=dict)
-    held: dict[str, answers.Hold] = field(default_factory=dict)
+    listened: dict[str, ListenResult] = field(default_factory=dict)
+    held: dict[str, HoldResult] = field(default_factory=dict)
     tried: dict[str, list[dict[str, Any]]] = field(default_factory=dict)
 
     def run(self, bulk: Bulk) -> bool:
@@ -82,11 +85,11 @@ class Doctor:
         if part.error:
             raise part.error
 
-    def _steps(self, node: str) -> list[job_steps.JobStep]:
+    def _steps(self, node: str) -> list[Step[Any]]:
         return [
-            job_steps.Listen([[*each] for each in ports.listening(self.site, node)]),
-            job_steps.Examine(self.site.sources.apt_proxy),
-            job_steps.Hold(),
+            Listen([[*each] for each in ports.listening(self.site, node)]),
+            Examine(self.site.sources.apt_proxy),
+            Hold(),
         ]
 
     def _on_event(self, row: Row, event: dict[str, Any]) -> None:
@@ -97,9 +100,9 @@ class Doctor:
                     facts["clock"]["offset"] = round(facts["now"] - time.time(), 2)
                     self.facts[row.name] = facts
                 elif event["step"] == "listen":
-                    self.listened[row.name] = job_steps.answer(answers.Listen, event["data"])
+                    self.listened[row.name] = schema.decode(ListenResult, event["data"], event["step"])
                 elif event["step"] == "hold":
-                    self.held[row.name] = job_steps.answer(answers.Hold, event["data"])
+                    self.held[row.name] = schema.decode(HoldResult, event["data"], event["step"])
                 self._changed.notify_all()
         row.event(event)
 
@@ -108,14 +111,14 @@ class Doctor:
         everyone = self._expected
         self._quietly(lambda: everyone <= set(self.listened) | self._out, STRAGGLER)
         row.start("ports")
-        found = agent.ask(remote, job_steps.Connect(self._targets(row.name)), row.event, dry_run=True)
+        found = Node(remote, row.event).step(Connect(self._targets(row.name)), dry_run=True)
         with self._changed:
-            self.tried[row.name] = found["results"]
+            self.tried[row.name] = found
             self._connected.add(row.name)
             self._changed.notify_all()
         self._quietly(lambda: set(self.listened) <= self._connected | self._out, STRAGGLER)
 
-    def _targets(self, source: str) -> list[job_steps.Target]:
+    def _targets(self, source: str) -> list[Target]:
         found = []
         for need in ports.needs(self.site):
             listen = self.listened.get(need.target)
@@ -123,12 +126,10 @@ class Doctor:
             if need.source != source or listen is None or key in [item[:2] for item in listen.problems]:
                 continue
             busy = key in [item[:2] for item in listen.busy]
-            found.append(
-                job_steps.Target(need.target, self._address(need.target, listen), need.protocol, need.port, busy)
-            )
+            found.append(Target(need.target, self._address(need.target, listen), need.protocol, need.port, busy))
         return found
 
-    def _address(self, node: str, listen: answers.Listen) -> str:
+    def _address(self, node: str, listen: ListenResult) -> str:
         """Return where a node is now: the site's address if it has that, else its first."""
         wanted, held = self.site.nodes[node].address, [item["address"] for item in listen.addresses]
         return wanted if wanted in held or not held else held[0]
@@ -149,7 +150,7 @@ class _Part:
     """A thread with the job that opens a board's ports and examines it, while `Doctor` tests those of the others."""
 
     def __init__(
-        self, remote: Remote, row: Row, steps: list[job_steps.JobStep], on_event: Callable[[Row, dict[str, Any]], None]
+        self, remote: Remote, row: Row, steps: list[Step[Any]], on_event: Callable[[Row, dict[str, Any]], None]
     ):
         self.error: BaseException | None = None
         self.ended = False
@@ -163,7 +164,7 @@ class _Part:
 
     def _run(self) -> None:
         try:
-            agent.run(self._remote, self._steps, lambda event: self._on_event(self._row, event), dry_run=True)
+            Node(self._remote, lambda event: self._on_event(self._row, event)).steps(self._steps, dry_run=True)
         except BaseException as error:  # noqa: BLE001 - raised in the node's worker
             # `release` ends the job early, which the job reports as a cancellation.
             if not self._released:

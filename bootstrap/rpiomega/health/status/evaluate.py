@@ -10,7 +10,7 @@ from rpiomega.health.doctor.backup import APPLY
 from rpiomega.health.doctor.finding import Finding, ordered
 from rpiomega.health.status import services
 from rpiomega.health.status.view import Entry, Picture
-from rpiomega.node.answers import ClusterStatus, Member, Swarm
+from rpiomega.node.steps.cluster import ClusterStatus, Member, Swarm
 
 # Checks whose findings are normal for a node that is off or restarts.
 AWAY = ("reach", "swarm", "consul", "salt-minion", "salt-master")

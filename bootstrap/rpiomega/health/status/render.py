@@ -11,7 +11,8 @@ from rich.table import Table
 from rpiomega.health.doctor.finding import Finding
 from rpiomega.health.doctor.report import STYLES
 from rpiomega.health.status.view import Picture, Quorum
-from rpiomega.node.answers import BackupState, ClusterStatus
+from rpiomega.node.backup import BackupState
+from rpiomega.node.steps.cluster import ClusterStatus
 from rpiomega.remote.report import age, local
 
 CLOCK_SKEW = 3600  # seconds that clocks may differ

@@ -8,7 +8,7 @@ from omega.core import service_data
 from omega.core.service_data import ANONYMOUS, DISPOSABLE, HERE, LABEL, MISSING, VOLUME, Data
 from rpiomega.health.doctor.finding import Finding
 from rpiomega.health.status.view import Entry, Picture
-from rpiomega.node.answers import ENDED, Service
+from rpiomega.node.steps.services import ENDED, Service
 
 APPLY = "on the master: sudo salt '*' state.apply"
 

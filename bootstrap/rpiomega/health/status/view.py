@@ -9,7 +9,9 @@ from typing import Any
 
 from omega.core import quorum, rfc3339
 from rpiomega.errors import NodeError
-from rpiomega.node.answers import BackupState, ClusterStatus, Member, Published, Service, SwarmNode
+from rpiomega.node.backup import BackupState
+from rpiomega.node.steps.cluster import ClusterStatus, Member, Published, SwarmNode
+from rpiomega.node.steps.services import Service
 from rpiomega.site import Site
 
 

@@ -10,7 +10,7 @@ from typing import Any
 
 from rpiomega.node import boot_files, kernel_line
 from rpiomega.node.board import Board
-from rpiomega.node.step import StepError
+from rpiomega.node.errors import StepError
 from rpiomega.node.steps.cmdline import Cmdline
 
 # The firmware's throttling bits in Raspberry Pi OS's kernels (drivers/hwmon/raspberrypi-hwmon.c, raspberrypi/linux).
@@ -26,7 +26,7 @@ def read(board: Board, args: dict[str, Any]) -> dict[str, Any]:
 
     ``problem`` is [cause, hint] where a boot file is damaged or cannot be found, else None.
     """
-    step, missing, problem = Cmdline(board, {}), False, None
+    step, missing, problem = Cmdline().on(board), False, None
     try:
         missing = bool(step.check())
     except StepError as error:
@@ -34,9 +34,9 @@ def read(board: Board, args: dict[str, Any]) -> dict[str, Any]:
     return {
         "cmdline": _cmdline(board),
         "problem": problem,
-        "memory_cgroup": step.data["memory_cgroup"],
+        "memory_cgroup": step.effective(),
         "flags_missing": missing,
-        "reboot": step.data.get("reboot", ""),
+        "reboot": step.reboot,
         "notes": step.notes,
         "container": board.container(),
         "model": board.model(),

@@ -11,7 +11,7 @@ from typing import Any
 from rpiomega.node import backup
 from rpiomega.node.board import Board
 from rpiomega.node.doctor import boot, engine, identity, kernel, leftovers, reach, storage
-from rpiomega.node.step import StepError
+from rpiomega.node.errors import StepError
 
 READERS = {
     "identity": identity.read,

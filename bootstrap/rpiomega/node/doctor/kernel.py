@@ -8,8 +8,8 @@ import re
 from typing import Any
 
 from rpiomega.node.board import Board
+from rpiomega.node.errors import StepError
 from rpiomega.node.shell import Result
-from rpiomega.node.step import StepError
 
 
 def read(board: Board, args: dict[str, Any]) -> dict[str, Any]:

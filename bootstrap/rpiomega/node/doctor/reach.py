@@ -17,8 +17,7 @@ from urllib.parse import urlsplit
 
 from omega.core import apt_sources as reader
 from omega.core import dropin
-from rpiomega.node import files
-from rpiomega.node.board import Board
+from rpiomega.node.board import Board, read_file
 
 TIMEOUT = 5.0
 # Seconds from 1900 (NTP, RFC 5905) to 1970 (Unix).
@@ -64,7 +63,7 @@ def servers(board: Board) -> list[str]:
         found += re.findall(r"^\s*(?:pool|server|peer)\s+(\S+)", board.read(path) or "", re.MULTILINE | re.IGNORECASE)
     drop_ins = sorted(glob.glob(board.path("/etc/systemd/timesyncd.conf.d/*.conf")), key=os.path.basename)
     for path in [board.path("/etc/systemd/timesyncd.conf"), *drop_ins]:
-        assigned = dropin.settings(files.read(path) or "")
+        assigned = dropin.settings(read_file(path) or "")
         found += [word for key, value in assigned if key in ("Time.NTP", "Time.FallbackNTP") for word in value.split()]
     return list(dict.fromkeys(found)) or ["0.debian.pool.ntp.org"]
 

@@ -6,8 +6,7 @@ import os
 import re
 
 from omega.core.edited import KEPT
-from rpiomega.node import files
-from rpiomega.node.board import Board
+from rpiomega.node.board import Board, read_file
 from rpiomega.node.files import File
 from rpiomega.node.step import Diff
 
@@ -32,7 +31,7 @@ class Concealed(File):
 
     def diff(self, board: Board) -> Diff:
         """Return how the board's file differs, keys blanked."""
-        old = files.read(board.path(self.path))
+        old = read_file(board.path(self.path))
         if self.text is None or old == self.text:
             return super().diff(board)
         diff = Diff()

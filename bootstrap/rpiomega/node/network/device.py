@@ -11,7 +11,7 @@ import re
 from typing import Any
 
 from rpiomega.node.board import Board
-from rpiomega.node.step import StepError
+from rpiomega.node.errors import StepError
 
 SYSFS = "/sys/class/net"
 ARPHRD_ETHER = 1

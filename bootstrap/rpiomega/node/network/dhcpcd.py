@@ -8,11 +8,11 @@ from __future__ import annotations
 
 import re
 
+from rpiomega.node.errors import StepError
 from rpiomega.node.files import File
 from rpiomega.node.network import supplicant, wifi
 from rpiomega.node.network.concealed import kept
 from rpiomega.node.network.stack import Stack, Wanted, family
-from rpiomega.node.step import StepError
 
 CONF = "/etc/dhcpcd.conf"
 UNIT = "dhcpcd.service"

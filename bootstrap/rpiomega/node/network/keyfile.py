@@ -7,9 +7,9 @@ from __future__ import annotations
 
 import re
 
+from rpiomega.node.errors import StepError
 from rpiomega.node.network import ini
 from rpiomega.node.network.stack import MARK, Wanted, family, gives_way
-from rpiomega.node.step import StepError
 
 # Former names of sections, which NetworkManager still reads.
 ALIASES = {

@@ -11,8 +11,8 @@ import struct
 from dataclasses import dataclass
 
 from rpiomega.node.board import Board
+from rpiomega.node.errors import StepError
 from rpiomega.node.network import device
-from rpiomega.node.step import StepError
 
 # Made by container engines, tunnels and bridges: never a board's way to its network.
 _VIRTUAL = ("lo", "docker", "veth", "br-", "virbr", "vxlan", "flannel", "cni", "tun", "tap", "wg", "dummy")

@@ -8,12 +8,12 @@ from __future__ import annotations
 import os
 
 from omega.core.edited import KEPT
+from rpiomega.node.errors import StepError
 from rpiomega.node.files import File
 from rpiomega.node.network import links, netplan_check, netplan_edit, networkd, wifi
 from rpiomega.node.network.concealed import Concealed, kept
 from rpiomega.node.network.networkmanager import WAIT, NetworkManager
 from rpiomega.node.network.stack import MARK, Stack, Wanted
-from rpiomega.node.step import StepError
 
 FOLDER = "/etc/netplan"
 # Our file has the first of these names that sorts after all files of the owner. It has to be the last: its

@@ -10,9 +10,9 @@ import tempfile
 from collections import Counter
 
 from rpiomega.node.board import Board
+from rpiomega.node.errors import StepError
 from rpiomega.node.network.concealed import redact
 from rpiomega.node.network.stack import Wanted, family
-from rpiomega.node.step import StepError
 
 # Of files with one name the first folder's counts (netplan(5)).
 FOLDERS = ("/etc/netplan", "/run/netplan", "/usr/lib/netplan", "/lib/netplan")

@@ -14,10 +14,9 @@ import re
 from dataclasses import dataclass, field
 from typing import Any
 
-from rpiomega.node.job_steps import Wifi
-from rpiomega.node.network.stack import MARK, Wanted, family, gives_way
+from rpiomega.node.errors import StepError
+from rpiomega.node.network.stack import MARK, Wanted, Wifi, family, gives_way
 from rpiomega.node.network.wifi import derived
-from rpiomega.node.step import StepError
 
 OURS = ("addresses", "nameservers", "routes", "dhcp4")
 _HINT = "change it there, or write `network.manage: false` into the site file and set the address yourself"

@@ -5,9 +5,9 @@ Source: systemd.network(5). An empty assignment clears the list before it.
 
 from __future__ import annotations
 
+from rpiomega.node.errors import StepError
 from rpiomega.node.network import ini
 from rpiomega.node.network.stack import MARK, Wanted, family, gives_way
-from rpiomega.node.step import StepError
 
 # Of [DHCP] (until systemd 243 for both families) and [DHCPv4]: these keep the default route off the interface.
 _NO_ROUTE = ("UseRoutes", "UseGateway")

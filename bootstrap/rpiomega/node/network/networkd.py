@@ -10,11 +10,11 @@ import os
 import re
 
 from rpiomega.node.board import Board
+from rpiomega.node.errors import StepError
 from rpiomega.node.files import File
 from rpiomega.node.network import ini, network_file, supplicant, wifi
 from rpiomega.node.network.concealed import kept
 from rpiomega.node.network.stack import MARK, Stack, Wanted, family
-from rpiomega.node.step import StepError
 
 FOLDER = "/etc/systemd/network"
 FOLDERS = (FOLDER, "/run/systemd/network", "/usr/local/lib/systemd/network", "/usr/lib/systemd/network",

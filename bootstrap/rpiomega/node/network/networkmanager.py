@@ -8,11 +8,11 @@ from __future__ import annotations
 import re
 import uuid
 
+from rpiomega.node.errors import StepError
 from rpiomega.node.files import File
 from rpiomega.node.network import keyfile, nm_config, wifi
 from rpiomega.node.network.concealed import PROFILES, Concealed, kept
 from rpiomega.node.network.stack import Stack, Wanted
-from rpiomega.node.step import StepError
 
 FOLDER = nm_config.FOLDERS[0]
 WAIT = "45"

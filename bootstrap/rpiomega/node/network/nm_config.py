@@ -12,9 +12,9 @@ import re
 import subprocess
 
 from rpiomega.node.board import Board
+from rpiomega.node.errors import StepError
 from rpiomega.node.network import ini, keyfile, links
 from rpiomega.node.network.concealed import redact
-from rpiomega.node.step import StepError
 
 FOLDERS = tuple(f"{root}/NetworkManager/system-connections" for root in ("/etc", "/run", "/usr/lib"))
 CONF = ("/etc/NetworkManager/NetworkManager.conf",) + tuple(

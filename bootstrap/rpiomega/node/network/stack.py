@@ -4,13 +4,21 @@ from __future__ import annotations
 
 import ipaddress
 import re
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 from rpiomega.node.board import Board
 from rpiomega.node.files import File
-from rpiomega.node.job_steps import Wifi
 
 MARK = "# Written by rpiomega from the site file."
+
+
+@dataclass(frozen=True)
+class Wifi:
+    """A wireless network. `psk` is the 256-bit key as 64 hexadecimal digits, never the passphrase."""
+
+    ssid: str
+    psk: str = field(repr=False)
+    country: str = ""
 
 
 def family(text: str) -> int:

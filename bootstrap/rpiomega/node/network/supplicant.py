@@ -9,13 +9,12 @@ import os
 import re
 
 from rpiomega.node.board import Board
+from rpiomega.node.errors import StepError
 from rpiomega.node.files import File
-from rpiomega.node.job_steps import Wifi
 from rpiomega.node.network import links
 from rpiomega.node.network.concealed import Concealed, kept
-from rpiomega.node.network.stack import MARK, Wanted
+from rpiomega.node.network.stack import MARK, Wanted, Wifi
 from rpiomega.node.network.wifi import derived
-from rpiomega.node.step import StepError
 
 FOLDER = "/etc/wpa_supplicant"
 # Raspberry Pi OS before bookworm: dhcpcd starts wpa_supplicant itself, with the first of the two files that exists.

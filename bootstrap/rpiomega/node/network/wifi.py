@@ -7,9 +7,8 @@ import re
 
 from rpiomega.node.board import Board
 from rpiomega.node.files import File
-from rpiomega.node.job_steps import Wifi
 from rpiomega.node.network import guard
-from rpiomega.node.network.stack import MARK, Wanted
+from rpiomega.node.network.stack import MARK, Wanted, Wifi
 
 
 def derived(passphrase: str, ssid: str) -> str:

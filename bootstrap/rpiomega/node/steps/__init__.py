@@ -1,1 +1,1 @@
-"""What a job can do on the board, one file for each concern; `table` has all steps by name."""
+"""The steps that a job can run on a board. Each file has a step's arguments, logic and result; see `step.Step`."""

@@ -1,65 +1,92 @@
-"""Backups on a node: what is known of them, a run started by its unit, a run followed to its end."""
+"""Backups on a node: what is known of them, a run started by its unit, a run followed to its end.
+
+A run is not a `Node.call`: it uses the same systemd unit as the timer, so it has that unit's limits and retries, and a
+run that the timer has started can be followed.
+"""
 
 from __future__ import annotations
 
-import dataclasses
-from typing import Any
+from dataclasses import dataclass, field
+from typing import Any, Optional
 
-from rpiomega.node import answers, backup, job_steps
+from rpiomega.node import backup
+from rpiomega.node.backup import BackupState
 from rpiomega.node.board import Board
-from rpiomega.node.shell import Result
-from rpiomega.node.step import Diff, Step, StepError
-from rpiomega.node.steps import keys
+from rpiomega.node.errors import StepError
+from rpiomega.node.step import Diff, Step
 
-LIST_TIMEOUT = 900.0
+PROGRESS_KEYS = ("what", "group", "percent", "bytes_done", "bytes_total")
+FOLLOW_TIMEOUT = 3 * 86400.0  # the first backup of a large node over a slow line takes more than a day
 
 
-def result(what: str, state: dict[str, Any]) -> dict[str, Any]:
+@dataclass(frozen=True)
+class BackupStartResult:
+    """`attached`: whether it ran already; `before`: the marker of the last result, for step `backup_follow`."""
+
+    attached: bool
+    before: str
+
+
+@dataclass(frozen=True)
+class BackupFollowResult:
+    """A run that has ended. `result`: what it wrote, None if nothing; then `journal` is the last line of
+    its journal; `unit`: state of a run's unit, see rpiomega.node.backup.unit.
+    """
+
+    result: Optional[dict[str, Any]]
+    journal: str
+    unit: dict[str, Any] = field(default_factory=dict)
+
+
+def last_result(what: str, state: dict[str, Any]) -> dict[str, Any]:
     """Return what state.json says of the last run (`what`: ``backup``) or of the last drill."""
     return state.get("last" if what == "backup" else "drill") or {}
 
 
 def marker(what: str, state: dict[str, Any]) -> str:
     """Return what tells one run, or one drill, from the one before; empty if there was none."""
-    found = result(what, state)
+    found = last_result(what, state)
     return str(found.get("id") or found.get("started") or "")
 
 
-class BackupState(Step):
-    """Changes nothing. `data`: answers.BackupState."""
+@dataclass
+class ReadBackupState(Step[BackupState]):
+    """Returns what a node knows of its backups."""
 
-    name = job_steps.BackupState.step
-    args: job_steps.BackupState
+    step_name = "backup_state"
+
+    def result(self) -> BackupState:
+        return backup.read(self.board)
+
+
+@dataclass
+class BackupStart(Step[BackupStartResult]):
+    """Starts the unit of a backup or a drill, unless it is running.
+
+    :param what: ``backup`` or ``drill``
+    """
+
+    step_name = "backup_start"
+
+    what: str
 
     def check(self) -> Diff:
-        self.data.update(dataclasses.asdict(backup.read(self.board)))
-        return Diff()
-
-
-class BackupStart(Step):
-    """Starts the unit of a backup or of a drill, where it does not run yet. `data`: answers.BackupStart."""
-
-    name = job_steps.BackupStart.step
-    args: job_steps.BackupStart
-
-    def check(self) -> Diff:
-        what, facts = self.args.what, backup.read(self.board)
+        what, facts = self.what, backup.read(self.board)
         unit = f"{backup.UNITS[what]}.service"
         if not facts.configured or facts.units[unit].get("load") == "not-found":
             raise backup.unconfigured(self.board)
         if facts.running not in ("", what):
             other = facts.running
             raise StepError(f"a {other} is running on this node", f"run this again after the {other} has ended")
-        found = answers.BackupStart(attached=facts.running == what, before=marker(what, facts.state))
-        self.data.update(dataclasses.asdict(found))
+        self._result = BackupStartResult(attached=facts.running == what, before=marker(what, facts.state))
         diff = Diff()
-        if not found.attached:
+        if not self._result.attached:
             diff.add(f"start {unit}")
         return diff
 
     def apply(self) -> None:
         """Start it without waiting for it: the run belongs to systemd, and goes on if this connection is lost."""
-        unit = f"{backup.UNITS[self.args.what]}.service"
+        unit = f"{backup.UNITS[self.what]}.service"
         # A start of a unit that systemd is about to restart waits for that moment (systemd, service_start: EAGAIN).
         again = backup.show(self.board, unit).get("sub", "").startswith("auto-restart")
         self.board.shell.run(["systemctl", "reset-failed", unit])  # also resets the count of StartLimitBurst=
@@ -69,57 +96,52 @@ class BackupStart(Step):
     def verify(self) -> None:
         """Nothing: a run may have ended already; `BackupFollow` reads its result."""
 
+    def result(self) -> BackupStartResult:
+        return self._result
 
-class BackupFollow(Step):
-    """Follows a run until it has ended. Changes nothing, and needs no lock. `data`: answers.Followed."""
 
-    name = job_steps.BackupFollow.step
-    args: job_steps.BackupFollow
+@dataclass
+class BackupFollow(Step[BackupFollowResult]):
+    """Follows a run until it has ended. Changes nothing.
 
-    def check(self) -> Diff:
-        what = self.args.what
+    :param what: ``backup`` or ``drill``
+    :param before: `BackupStartResult.before`
+    """
+
+    step_name = "backup_follow"
+
+    what: str
+    before: str = ""
+
+    def result(self) -> BackupFollowResult:
+        what = self.what
         unit = f"{backup.UNITS[what]}.service"
-
-        def ended(board: Board, progress: dict[str, Any]) -> bool:
-            return backup.running(board, {unit: backup.show(board, unit)}, progress) != what
-
-        backup.follow(self, what, unit, ended)
+        self._wait(unit)
         state, problem = backup.document(self.board, backup.STATE)
         if problem:
             raise StepError(problem, "delete that file on the node: the next run writes it again")
-        new = marker(what, state) != self.args.before
-        found = answers.Followed(
-            result=result(what, state) if new else None,
+        new = marker(what, state) != self.before
+        return BackupFollowResult(
+            result=last_result(what, state) if new else None,
             journal="" if new else backup.journal(self.board, unit),
             unit=backup.show(self.board, unit),
         )
-        self.data.update(dataclasses.asdict(found))
-        return Diff()
 
+    def _wait(self, unit: str) -> None:
+        """Wait until the run has ended; send the workstation each change of its progress."""
+        shown: dict[str, Any] = {}
+        unlogged = Board(self.board.root, cancelled=self.board.cancelled)  # two polls a second would flood the log
 
-class BackupList(Step):
-    """Lists the snapshots of this node's repository. `data`: ``snapshots``, as the formula's `backup.list` gives them.
+        def poll() -> tuple[bool, str]:
+            nonlocal shown
+            progress, _ = backup.document(unlogged, backup.PROGRESS)
+            if backup.running(unlogged, {unit: backup.show(unlogged, unit)}, progress) != self.what:
+                return True, ""
+            now = {key: progress[key] for key in PROGRESS_KEYS if key in progress}
+            now["group"] = ascii(now.get("group", ""))[1:-1]  # a path may have bytes that are no text
+            if now != shown and now.get("what"):
+                shown = now
+                self.board.tell("progress", step=self.step_name, **now)
+            return False, now["group"] or "no progress yet"
 
-    restic reads the list from the repository, which needs the network and takes seconds.
-    """
-
-    name = job_steps.BackupList.step
-    args: job_steps.BackupList
-
-    def check(self) -> Diff:
-        backup.refuse_unconfigured(self.board)
-        command = ["salt-call", "--local", "--out=json", "--log-level=quiet", "--retcode-passthrough", "backup.list"]
-        self.data["snapshots"] = listed(self.board.shell.run(command, timeout=LIST_TIMEOUT))
-        return Diff()
-
-
-def listed(done: Result) -> list[dict[str, Any]]:
-    """Return the snapshots that `salt-call backup.list` printed. Raise StepError with what it said instead."""
-    found = keys.answers(done.output).get("local")
-    if done.code == 0 and isinstance(found, list):
-        return found
-    said = found if isinstance(found, str) else done.last
-    raise StepError(
-        f"the repository cannot be listed: {' '.join(said.split())}",
-        "on the node: sudo salt-call --local backup.list",
-    )
+        self.board.wait(f"the end of the {self.what}", poll, FOLLOW_TIMEOUT, f"it continues: see {unit}", 0.5)

@@ -2,29 +2,43 @@
 
 from __future__ import annotations
 
-import dataclasses
 import json
 import os
 import re
 import time
+from dataclasses import dataclass, field
 from typing import Any
 
-from rpiomega.node import answers, backup_kit, files, job_steps
+from rpiomega.node import backup_kit, files
 from rpiomega.node.backup_kit import FOLDER
-from rpiomega.node.step import Diff, Step, StepError
+from rpiomega.node.errors import StepError
+from rpiomega.node.step import Diff, Step
 
 ALLOWED = re.compile(r"bucket\.json|maintenance|reader|recovery|nodes/[a-z0-9][a-z0-9-]*/key")
 
 
-class BackupSecrets(Step):
-    """Writes what is missing below FOLDER. `data`: answers.BackupSecrets.
+@dataclass(frozen=True)
+class BackupSecretsResult:
+    """`bucket`: content of bucket.json, {} without it; `present`: file -> ID of its key ("" if it has none)."""
 
-    A file that exists is not overwritten. Other content in it is an error, unless `replace` has the ID of its key.
-    Contents are in no diff, note or log.
+    bucket: dict[str, Any]
+    present: dict[str, str]
+
+
+@dataclass
+class BackupSecrets(Step[BackupSecretsResult]):
+    """Writes missing files below FOLDER. Their content is in no diff, note or log.
+
+    An existing file with other content is an error, unless `replace` has the ID of its key.
+
+    :param files: path below FOLDER -> content
+    :param replace: path -> ID of the key that the new content may replace
     """
 
-    name = job_steps.BackupSecrets.step
-    args: job_steps.BackupSecrets
+    step_name = "backup_secrets"
+
+    files: dict[str, str] = field(default_factory=dict, repr=False)
+    replace: dict[str, str] = field(default_factory=dict)
 
     def check(self) -> Diff:
         if not os.path.isdir(self.board.path(os.path.dirname(FOLDER))):  # else `init` makes keys in vain
@@ -32,17 +46,16 @@ class BackupSecrets(Step):
             raise StepError(cause, "`rpiomega bootstrap`, then the same command again")
         bucket = self.board.read(f"{FOLDER}/bucket.json")
         present = {name: self._key_id(name) for name in self._names() if self._read(name) is not None}
-        found = answers.BackupSecrets(_json(bucket) if bucket is not None else {}, present)
-        self.data.update(dataclasses.asdict(found))
+        self._result = BackupSecretsResult(_json(bucket) if bucket is not None else {}, present)
         diff = Diff()
-        for name, text in self.args.files.items():
+        for name, text in self.files.items():
             if not ALLOWED.fullmatch(name):
                 raise StepError(f"{name} is no file of {FOLDER}", "this is a defect of rpiomega")
             old = self._read(name)
             if old is None:
                 diff.add(f"write {FOLDER}/{name}")
             elif old != text:
-                if name not in self.args.replace or self.args.replace[name] != self._key_id(name):
+                if name not in self.replace or self.replace[name] != self._key_id(name):
                     cause = f"{FOLDER}/{name} is there with other content, and is not overwritten"
                     raise StepError(cause, f"compare it, then move it away: sudo mv {FOLDER}/{name} /root/")
                 diff.add(f"replace the key in {FOLDER}/{name}")
@@ -50,12 +63,15 @@ class BackupSecrets(Step):
 
     def apply(self) -> None:
         owner = os.stat(self.board.path(os.path.dirname(FOLDER)))
-        for name, text in self.args.files.items():
+        for name, text in self.files.items():
             if self._read(name) == text:
                 continue
             path = self.board.path(f"{FOLDER}/{name}")
             self._folder(os.path.dirname(path), owner)
             files.write(path, text, 0o600, (owner.st_uid, owner.st_gid))
+
+    def result(self) -> BackupSecretsResult:
+        return self._result
 
     def _folder(self, path: str, owner: os.stat_result) -> None:
         if not os.path.isdir(path):
@@ -76,19 +92,23 @@ class BackupSecrets(Step):
         return backup_kit.key_file(self._read(name)).get("key_id", "")
 
 
-class BackupKit(Step):
-    """Records that a recovery kit was checked, if it is that of the secrets here. `data`: see `backup_kit.mark`, and
-    ``current``: whether the kit that was checked is that of the secrets here.
+@dataclass
+class BackupKit(Step[bool]):
+    """Records that a recovery kit was checked, if it matches the master's secrets; returns whether it does.
+
+    :param hash: of the kit; empty: record nothing
+    :param checked: when, in seconds since 1970
     """
 
-    name = job_steps.BackupKit.step
-    args: job_steps.BackupKit
+    step_name = "backup_kit"
+
+    hash: str = ""
+    checked: int = 0
 
     def check(self) -> Diff:
         found = backup_kit.mark(self.board)
-        self.data.update(found, current=self.args.hash == backup_kit.digest(backup_kit.fields(self.board)))
         diff = Diff()
-        if self.args.hash and self.data["current"] and found["checked"] < self.args.checked:
+        if self.hash and self.result() and found["checked"] < self.checked:
             diff.add(f"record in {backup_kit.MARK} that the recovery kit was checked")
         return diff
 
@@ -96,15 +116,17 @@ class BackupKit(Step):
         path = self.board.path(backup_kit.MARK)
         owner = os.stat(os.path.dirname(path))
         # No later than the board's clock: a time in the future would hide a stale kit.
-        at = min(self.args.checked, int(time.time())) if self.board.live else self.args.checked
-        text = json.dumps({"version": 1, "hash": self.args.hash, "checked": at}) + "\n"
+        at = min(self.checked, int(time.time())) if self.board.live else self.checked
+        text = json.dumps({"version": 1, "hash": self.hash, "checked": at}) + "\n"
         files.write(path, text, 0o600, (owner.st_uid, owner.st_gid))
 
     def verify(self) -> None:
         found = backup_kit.mark(self.board)
-        if found["hash"] != self.args.hash:
+        if found["hash"] != self.hash:
             raise StepError(f"{backup_kit.MARK} was not written", "see this node's log")
-        self.data.update(found)
+
+    def result(self) -> bool:
+        return self.hash == backup_kit.digest(backup_kit.fields(self.board))
 
 
 def _json(text: str) -> dict[str, Any]:

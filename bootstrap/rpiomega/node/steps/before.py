@@ -2,16 +2,18 @@
 
 from __future__ import annotations
 
+from dataclasses import dataclass
+
 from omega.core.undo import record
-from rpiomega.node import job_steps
-from rpiomega.node.step import Diff, Step, StepError
+from rpiomega.node.errors import StepError
+from rpiomega.node.step import Diff, Step
 
 
-class Before(Step):
-    """The record of the board's packages, files, units and users."""
+@dataclass
+class Before(Step[None]):
+    """Records the board's packages, files, units and users, for a later reset."""
 
-    name = job_steps.Before.step
-    args: job_steps.Before
+    step_name = "before"
 
     def check(self) -> Diff:
         diff = Diff()

@@ -3,34 +3,26 @@
 from __future__ import annotations
 
 import time
-from typing import Any
+from dataclasses import dataclass
 
-from rpiomega.node import job_steps
-from rpiomega.node.board import Board
-from rpiomega.node.step import Diff, Step, StepError
+from rpiomega.node.errors import StepError
+from rpiomega.node.step import Diff, Step
 
 TOLERANCE = 5.0
 
 
-class Clock(Step):
-    """Sets the clock and switches time synchronisation on.
+@dataclass
+class Clock(Step[float]):
+    """Sets the clock and enables time synchronisation; returns the seconds that it is ahead of the workstation.
 
-    A clock that is not synchronised and more than five seconds off is set to the workstation's time; synchronisation is
-    switched on if systemd has a service for it. `data`: ``offset`` in seconds, ``synchronised``.
+    The clock is set only if it is not synchronised and more than TOLERANCE seconds off.
     """
 
-    name = job_steps.Clock.step
-    args: job_steps.Clock
-
-    def __init__(self, board: Board, args: job_steps.Clock | dict[str, Any]) -> None:
-        super().__init__(board, args)
-        # The workstation's time is this plus our monotonic clock, however long the steps before took.
-        self.reference = self.args.now - board.shared.get("began", time.monotonic())
+    step_name = "clock"
 
     def check(self) -> Diff:
         diff, offset, state = Diff(), self._offset(), self._timedate()
         synchronised = state.get("NTPSynchronized") == "yes"
-        self.data.update(offset=round(offset, 1), synchronised=synchronised)
         self.notes[:] = []
         if abs(offset) > TOLERANCE:
             if synchronised:
@@ -51,10 +43,13 @@ class Clock(Step):
             hint = "run `timedatectl set-ntp true` on the board and see what it says"
             self.board.shell.must(["timedatectl", "set-ntp", "true"], hint, timeout=30)
 
+    def result(self) -> float:
+        return round(self._offset(), 1)
+
     def _set(self) -> None:
         offset = self._offset()
         try:
-            time.clock_settime(time.CLOCK_REALTIME, self.reference + time.monotonic())
+            time.clock_settime(time.CLOCK_REALTIME, self._workstation_time())
         except OSError as error:
             cause = f"the clock is {offset:+.0f} s off and cannot be set: {error.strerror}"
             raise StepError(cause, "in a container, set the host's clock; else run `date -s` as root") from None
@@ -63,7 +58,10 @@ class Clock(Step):
 
     def _offset(self) -> float:
         """Return by how many seconds the board is ahead of the workstation."""
-        return time.time() - (self.reference + time.monotonic())
+        return time.time() - self._workstation_time()
+
+    def _workstation_time(self) -> float:
+        return float(self.board.shared["workstation_epoch"]) + time.monotonic()
 
     def _timedate(self) -> dict[str, str]:
         if not self.board.has("timedatectl"):

@@ -7,15 +7,17 @@ import dataclasses
 import glob
 import json
 import os
+from dataclasses import dataclass, field
 from typing import Any
 
 from omega.core import dockerd, service_data
-from rpiomega.node import answers, api, job_steps, mark, saved
+from rpiomega.node import api, mark, saved
 from rpiomega.node.board import Board
 from rpiomega.node.doctor import storage
-from rpiomega.node.step import Diff, Step
+from rpiomega.node.step import Step
 from rpiomega.node.steps import services
 from rpiomega.node.steps.membership import served_site
+from rpiomega.node.steps.services import Service
 
 RECORD = "/v1/kv/rpiomega/swarm/record?stale"
 PUBLISHED = "/v1/kv/rpiomega/swarm/nodes/?recurse&stale"
@@ -25,13 +27,95 @@ MEMBER = {1: "alive", 2: "leaving", 3: "left", 4: "failed"}
 B2 = "/usr/local/bin/b2"
 
 
-class ClusterStatus(Step):
-    """`data`: answers.ClusterStatus."""
+@dataclass(frozen=True)
+class Swarm:
+    """What the engine reports. `error`: why it does not answer, or its own error; `running`: number of containers."""
 
-    name = job_steps.ClusterStatus.step
-    args: job_steps.ClusterStatus
+    error: str = ""
+    state: str = ""
+    manager: bool = False
+    node_id: str = ""
+    address: str = ""
+    cluster_id: str = ""
+    version: str = ""
+    running: int = 0
 
-    def check(self) -> Diff:
+
+@dataclass(frozen=True)
+class SwarmNode:
+    """An entry of the swarm's node list; `name`: its hostname, or its `id` before it has reported one.
+
+    `data`: its labels of services' data.
+    """
+
+    id: str = ""
+    name: str = ""
+    state: str = ""
+    manager: bool = False
+    reachable: bool = False
+    leader: bool = False
+    data: dict[str, str] = field(default_factory=dict)
+
+
+@dataclass(frozen=True)
+class Member:
+    """An agent of Consul; `state` by serf: alive, leaving, left, failed."""
+
+    state: str = "absent"
+    server: bool = False
+    address: str = ""
+
+
+@dataclass(frozen=True)
+class Published:
+    """What a node publishes in Consul: its NodeID in the swarm, and those it had before."""
+
+    node_id: str = ""
+    previous: list[str] = field(default_factory=list)
+
+
+@dataclass(frozen=True)
+class Consul:
+    """`leader`, `peers`: addresses; `record`: that of the swarm; `maintenance`: node -> record of its maintenance."""
+
+    error: str = ""
+    members: dict[str, Member] = field(default_factory=dict)
+    leader: str = ""
+    peers: list[str] = field(default_factory=list)
+    record: dict[str, Any] = field(default_factory=dict)
+    published: dict[str, Published] = field(default_factory=dict)
+    maintenance: dict[str, dict[str, str]] = field(default_factory=dict)
+
+
+@dataclass(frozen=True)
+class ClusterStatus:
+    """`nodes`, `deployed` (the services by name): as a manager sees them; `services`: of systemd; `b2`: its version;
+    `saved`: see rpiomega.node.saved; `file_systems`: see rpiomega.node.doctor.storage; `blank`: it was never
+    bootstrapped; `site`: text of the site file that it serves as a master; `volumes`: names of its volumes that are not
+    empty; `anonymous`: {service: paths in its container} of such volumes that the image declares.
+    """
+
+    swarm: Swarm = field(default_factory=Swarm)
+    nodes: list[SwarmNode] = field(default_factory=list)
+    deployed: dict[str, Service] = field(default_factory=dict)
+    consul: Consul = field(default_factory=Consul)
+    services: dict[str, bool] = field(default_factory=dict)
+    b2: str = ""
+    saved: dict[str, Any] = field(default_factory=dict)
+    file_systems: dict[str, Any] = field(default_factory=dict)
+    blank: bool = False
+    site: str = ""
+    volumes: list[str] = field(default_factory=list)
+    anonymous: dict[str, list[str]] = field(default_factory=dict)
+
+
+@dataclass
+class ReadClusterStatus(Step[ClusterStatus]):
+    """Returns what `rpiomega status` shows of a node."""
+
+    step_name = "cluster_status"
+
+    def result(self) -> ClusterStatus:
         info, error = api.docker_info(self.board)
         swarm, nodes, deployed = _swarm(info or {}, error), None, None
         if swarm.manager:
@@ -39,7 +123,7 @@ class ClusterStatus(Step):
             swarm = dataclasses.replace(swarm, error=swarm.error or error)
             deployed = services.read(self.board, nodes) if nodes else None
         folders = [info["DockerRootDir"]] if (info or {}).get("DockerRootDir") else []
-        found = answers.ClusterStatus(
+        return ClusterStatus(
             blank=not mark.of_board(self.board).node,
             swarm=swarm,
             nodes=[_node(node) for node in nodes or []],
@@ -52,20 +136,18 @@ class ClusterStatus(Step):
             **(_volumes(self.board) if info else {}),
             **storage.read(self.board, {"folders": folders}),
         )
-        self.data.update(dataclasses.asdict(found))
-        return Diff()
 
-    def _consul(self) -> answers.Consul:
+    def _consul(self) -> Consul:
         members, error = api.consul(self.board, "/v1/agent/members")
         leader, leader_error = api.consul(self.board, "/v1/status/leader")
         peers, _ = api.consul(self.board, "/v1/status/peers?stale")
         record, _ = api.consul(self.board, RECORD)
         published, _ = api.consul(self.board, PUBLISHED)
         maintained, _ = api.consul(self.board, MAINTENANCE)
-        return answers.Consul(
+        return Consul(
             error=error or leader_error,
             members={
-                member["Name"]: answers.Member(
+                member["Name"]: Member(
                     state=MEMBER.get(member["Status"], "unknown"),
                     server=member["Tags"].get("role") == "consul",
                     address=member["Addr"],
@@ -84,9 +166,9 @@ class ClusterStatus(Step):
         return self.board.shell.run(["systemctl", "is-active", "--quiet", unit]).code == 0
 
 
-def _swarm(info: dict[str, Any], error: str) -> answers.Swarm:
+def _swarm(info: dict[str, Any], error: str) -> Swarm:
     swarm = info.get("Swarm") or {}
-    return answers.Swarm(
+    return Swarm(
         error=error or swarm.get("Error") or "",
         state=dockerd.swarm_state(swarm) if swarm else "",
         manager=bool(swarm.get("ControlAvailable")),
@@ -99,7 +181,7 @@ def _swarm(info: dict[str, Any], error: str) -> answers.Swarm:
 
 
 def _volumes(board: Board) -> dict[str, Any]:
-    """Return `volumes` and `anonymous` of answers.ClusterStatus."""
+    """Return `volumes` and `anonymous` of ClusterStatus."""
     listed = (api.docker(board, "/volumes")[0] or {}).get("Volumes") or []
     # One with options is a network volume, or a folder that may be on one.
     full = {one["Name"] for one in listed if not one.get("Options") and service_data.has_content(one["Mountpoint"])}
@@ -122,9 +204,9 @@ def _b2(command: str) -> str:
     return ""
 
 
-def _node(node: dict[str, Any]) -> answers.SwarmNode:
+def _node(node: dict[str, Any]) -> SwarmNode:
     manager, labels = node.get("ManagerStatus") or {}, node.get("Spec", {}).get("Labels") or {}
-    return answers.SwarmNode(
+    return SwarmNode(
         id=node["ID"],
         # A node that has joined and not yet reported has no description.
         name=(node.get("Description") or {}).get("Hostname") or node["ID"],
@@ -144,14 +226,14 @@ def _record(entries: Any) -> dict[str, Any]:
         return {}
 
 
-def _published(entries: Any) -> dict[str, answers.Published]:
+def _published(entries: Any) -> dict[str, Published]:
     """Return node -> what it publishes; empty values for a damaged entry."""
     found = {}
     for entry in entries or []:
         said = _record([entry])
         said = said if isinstance(said, dict) else {}
         previous: list[Any] = said["previous"] if isinstance(said.get("previous"), list) else []
-        found[entry["Key"].rpartition("/")[2]] = answers.Published(
+        found[entry["Key"].rpartition("/")[2]] = Published(
             node_id=said["node_id"] if isinstance(said.get("node_id"), str) else "",
             previous=[node_id for node_id in previous if isinstance(node_id, str)],
         )

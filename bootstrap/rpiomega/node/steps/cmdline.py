@@ -7,13 +7,16 @@ from __future__ import annotations
 
 import os
 import platform
+from dataclasses import dataclass
 
 from omega.core.edited import KEPT
-from rpiomega.node import boot_files, files, job_steps, kernel_line
+from rpiomega.node import boot_files, files, kernel_line
+from rpiomega.node.board import read_file
 from rpiomega.node.boot_files import BootFile
+from rpiomega.node.errors import StepError
 from rpiomega.node.files import File
 from rpiomega.node.kernel_line import FLAGS
-from rpiomega.node.step import Diff, Step, StepError
+from rpiomega.node.step import Diff, Step
 
 # Bytes of a command line, by architecture; the kernel cuts off what is longer.
 LONGEST = {"aarch64": 2047, "x86_64": 2047}
@@ -22,16 +25,16 @@ LONGEST_ELSE = 1023
 PENDING = "/var/lib/rpiomega/{}.pending"
 
 
-class Cmdline(Step):
-    """The memory cgroup. `data`: ``memory_cgroup`` (effective or not), ``reboot`` (needed, with the reason)."""
+@dataclass
+class Cmdline(Step[None]):
+    """Enables the memory cgroup on the kernel's command line."""
 
-    name = job_steps.Cmdline.step
-    args: job_steps.Cmdline
+    step_name = "cmdline"
 
     def check(self) -> Diff:
         self.notes[:] = []
-        self.data.clear()
-        effective = self.data["memory_cgroup"] = self._effective()
+        self.reboot = ""
+        effective = self.effective()
         diff = Diff()
         try:
             found = self._files()
@@ -66,7 +69,7 @@ class Cmdline(Step):
             self.notes.append(f"memory cgroup is off: this system was not started with the command line of {names}; "
                               "find the file its boot loader reads, and add the flags there")  # fmt: skip
         else:
-            self.data["reboot"] = "the memory cgroup starts with the next boot"
+            self.reboot = "the memory cgroup starts with the next boot"
             self.notes.append("reboot needed: the memory cgroup starts with the next boot")
 
     def apply(self) -> None:
@@ -80,7 +83,7 @@ class Cmdline(Step):
             old = self.board.read(file.path)
             copy = self.board.path(file.path + KEPT)
             try:
-                if old is not None and files.read(copy) is None:
+                if old is not None and read_file(copy) is None:
                     files.write(copy, old)
                 file.apply(self.board)
             except StepError as error:
@@ -122,7 +125,7 @@ class Cmdline(Step):
         """Return the boot files as they should be; StepError names the file that is damaged or full."""
         wanted = []
         for boot in boot_files.find(self.board):
-            if not boot.line and not boot.path.startswith(boot_files.DEBIAN_EXTRA) and self._effective():
+            if not boot.line and not boot.path.startswith(boot_files.DEBIAN_EXTRA) and self.effective():
                 continue
             old = self.board.read(boot.path) or ""
             try:
@@ -143,7 +146,8 @@ class Cmdline(Step):
             cause = f"{path} leaves no room: with {' '.join(FLAGS)} the kernel gets {length} of at most {longest} bytes"
             raise StepError(cause, f"remove from {path} what the board does not need, then run the same command again")
 
-    def _effective(self) -> bool:
+    def effective(self) -> bool:
+        """Return whether the running kernel has the memory controller."""
         unified = self.board.read("/sys/fs/cgroup/cgroup.controllers")
         if unified is not None and "memory" in unified.split():
             return True

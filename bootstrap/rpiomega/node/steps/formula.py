@@ -5,35 +5,55 @@ from __future__ import annotations
 import json
 import os
 import shutil
+from dataclasses import dataclass, field
 
 from omega.core import files as core_files
 from omega.core import releases, served
 from omega.core.git import PGP, FormulaError, check_signature
-from rpiomega.node import apt, files, job_steps, service
+from rpiomega.node import apt, files, service
+from rpiomega.node.errors import StepError
 from rpiomega.node.files import File
 from rpiomega.node.formula_tree import BARE, TREE, commit
-from rpiomega.node.step import Diff, Step, StepError
-from rpiomega.node.steps.inventory import FILES, SUMS, known_sums, missing_files, sum_entry
+from rpiomega.node.step import Diff, Step
+from rpiomega.node.steps.inventory import SERVED, SUMS, ServedFile, known_sums, missing_files, sum_entry
 
 SITE = "/srv/rpiomega/pillar/site.sls"
+# The master's copies of the small files that the site file names, by their key in the site file.
+SITE_FILES = "/srv/rpiomega/pillar/site-files"
+CA_BUNDLE, WIFI_SECRET = "sources.ca_bundle", "network.wifi.secret_file"
 MASTER_CACHE = "/var/cache/salt/master"
 LOG = "see this node's log"
 
 
-class Formula(Step):
-    """The formula's checkout, the site file and the files for all nodes."""
+@dataclass
+class Formula(Step[None]):
+    """Installs the formula's checkout, the site file and the files for all nodes.
 
-    name = job_steps.Formula.step
-    args: job_steps.Formula
+    :param site: the site file's text
+    :param signers: whose signature the first commit of a `remote` needs, see `omega.core.git`
+    :param commit: to check out if there is no `remote`
+    :param bundle: path of a git bundle with that commit; empty if the board has the commit
+    """
+
+    step_name = "formula"
+
+    branch: str
+    site: str
+    remote: str = ""
+    signers: list[str] = field(default_factory=list)
+    commit: str = ""
+    bundle: str = ""
+    files: list[ServedFile] = field(default_factory=list)
+    named: dict[str, str] = field(default_factory=dict, repr=False)  # CA_BUNDLE, WIFI_SECRET -> text, for SITE_FILES
 
     def check(self) -> Diff:
-        diff = self._site().diff(self.board)
+        diff = _site_file(self.site).diff(self.board)
         for path in self._stale_copies():
             diff.add(f"update {path}")
-        for name in missing_files(self.board, self.args.files):
-            diff.add(f"place {FILES}/{name}")
-        if not self.args.remote and commit(self.board, self.args.branch) != self.args.commit:
-            diff.add(f"{BARE}: {self.args.branch} -> {self.args.commit[:12]}")
+        for name in missing_files(self.board, self.files):
+            diff.add(f"place {SERVED}/{name}")
+        if not self.remote and commit(self.board, self.branch) != self.commit:
+            diff.add(f"{BARE}: {self.branch} -> {self.commit[:12]}")
         head = self._head()
         if not head:
             diff.add(f"check {self._origin()} out to {TREE}")
@@ -42,9 +62,9 @@ class Formula(Step):
         return diff
 
     def apply(self) -> None:
-        apt.install(self.board, ["git", *["gnupg"] * any(PGP in key for key in self.args.signers)])
+        apt.install(self.board, ["git", *["gnupg"] * any(PGP in key for key in self.signers)])
         os.makedirs(os.path.dirname(BARE), exist_ok=True)
-        if not self.args.remote:
+        if not self.remote:
             self._feed()
         head = self._head()
         if not head or head != self._wanted(head):
@@ -52,28 +72,28 @@ class Formula(Step):
             self._switch()
             served.forget(MASTER_CACHE)
         os.makedirs(os.path.dirname(SITE), exist_ok=True)
-        self._site().apply(self.board)
+        _site_file(self.site).apply(self.board)
         for path, text in self._stale_copies().items():
             if text is None:
                 core_files.remove(self.board.path(path))
             else:
                 core_files.write(self.board.path(path), text, 0o600)
-        for item in self.args.files:
+        for item in self.files:
             if item.incoming:
                 self._place(item)
 
     def _stale_copies(self) -> dict[str, str | None]:
         """Return {path: its new text, None to remove it} of the copies of files that the site file names."""
-        keys = (job_steps.CA_BUNDLE, job_steps.WIFI_SECRET)
-        copies = {f"{job_steps.SITE_FILES}/{key}": self.args.named.get(key) for key in keys}
+        keys = (CA_BUNDLE, WIFI_SECRET)
+        copies = {f"{SITE_FILES}/{key}": self.named.get(key) for key in keys}
         return {path: text for path, text in copies.items() if core_files.read(self.board.path(path)) != text}
 
     def _origin(self) -> str:
-        return self.args.remote or BARE
+        return self.remote or BARE
 
     def _wanted(self, head: str) -> str:
         """Return the commit that the tree should have. With a remote it is `head`: a state follows the remote."""
-        return head if self.args.remote else self.args.commit
+        return head if self.remote else self.commit
 
     def _head(self) -> str:
         """Return the commit of the tree; empty if it is missing or no checkout."""
@@ -84,17 +104,17 @@ class Formula(Step):
         return "" if result.code else result.output.strip()
 
     def _feed(self) -> None:
-        if commit(self.board, self.args.branch) == self.args.commit:
+        if commit(self.board, self.branch) == self.commit:
             return
-        if not self.args.bundle:
+        if not self.bundle:
             raise StepError("the formula did not arrive", "run the bootstrap again")
         releases.repair(BARE)
         self.board.shell.must(["git", "init", "--quiet", "--bare", BARE], LOG)
-        branch = f"refs/heads/{self.args.branch}"
-        fetch = ["git", "--git-dir", BARE, "fetch", "--quiet", self.args.bundle, f"+{branch}:{branch}"]
+        branch = f"refs/heads/{self.branch}"
+        fetch = ["git", "--git-dir", BARE, "fetch", "--quiet", self.bundle, f"+{branch}:{branch}"]
         self.board.shell.must(fetch, "run the bootstrap again", timeout=300)
         self.board.shell.must(["git", "--git-dir", BARE, "symbolic-ref", "HEAD", branch], LOG)
-        os.unlink(self.args.bundle)
+        os.unlink(self.bundle)
 
     def _refuse_loss(self, head: str) -> None:
         """Raise StepError if a switch would lose changes or commits; of a tree that is no checkout, any file."""
@@ -114,7 +134,7 @@ class Formula(Step):
 
     def _switch(self) -> None:
         """Put a link to a new worktree in the place of the tree, as state `formula.followed` does from then on."""
-        home, branch = releases.folder(TREE), self.args.branch
+        home, branch = releases.folder(TREE), self.branch
         store = releases.store(home)
         if not self._head():
             shutil.rmtree(store, ignore_errors=True)  # half-made or damaged, and no revision in use depends on it
@@ -126,12 +146,12 @@ class Formula(Step):
         hint = "check `remote` and `branch` in section formula of the site file"
         self._git(*releases.PACKED, "fetch", "--quiet", "--tags", "--force", "origin", hint=hint)
         names = (f"refs/remotes/origin/{branch}", f"refs/tags/{branch}")
-        wanted = self.args.commit or next(filter(None, (self._commit(store, name) for name in names)), "")
+        wanted = self.commit or next(filter(None, (self._commit(store, name) for name in names)), "")
         if not wanted:
             raise StepError(f"{self._origin()} has no branch or tag {branch}", hint)
-        if self.args.signers:
+        if self.signers:
             try:
-                check_signature(store, wanted, self.args.signers)
+                check_signature(store, wanted, self.signers)
             except FormulaError as error:
                 raise StepError(error.cause, error.hint) from None
         path = releases.place(TREE, home, wanted)
@@ -148,15 +168,11 @@ class Formula(Step):
         command = ["git", "-C", releases.store(releases.folder(TREE)), *arguments]
         self.board.shell.must(command, hint, timeout=600, env={"GIT_TERMINAL_PROMPT": "0"})
 
-    def _site(self) -> File:
-        # Salt's packages run the master as user salt.
-        return File(SITE, self.args.site, 0o640, f"root:{'salt' if _has_group('salt') else 'root'}")
-
-    def _place(self, item: job_steps.ServedFile) -> None:
-        os.makedirs(FILES, exist_ok=True)
+    def _place(self, item: ServedFile) -> None:
+        os.makedirs(SERVED, exist_ok=True)
         if core_files.sha256(item.incoming) != item.sha256:
             raise StepError(f"{item.name} arrived damaged", "run the bootstrap again")
-        path = f"{FILES}/{item.name}"
+        path = f"{SERVED}/{item.name}"
         os.chmod(item.incoming, 0o644)
         os.replace(item.incoming, path)
         known = known_sums(self.board)
@@ -164,17 +180,27 @@ class Formula(Step):
         files.write(SUMS, json.dumps(known) + "\n", 0o644)
 
 
-class SiteFile(Formula):
-    """The site's own file alone; the rest of the formula stays as it is."""
+@dataclass
+class SiteFile(Step[None]):
+    """Writes the site file on the master; the formula stays as it is.
 
-    name = job_steps.SiteFile.step
-    args: job_steps.SiteFile  # type: ignore[assignment]  # of the arguments, only `site` is used here
+    :param site: the file's text
+    """
+
+    step_name = "site"
+
+    site: str
 
     def check(self) -> Diff:
-        return self._site().diff(self.board)
+        return _site_file(self.site).diff(self.board)
 
     def apply(self) -> None:
-        self._site().apply(self.board)
+        _site_file(self.site).apply(self.board)
+
+
+def _site_file(text: str) -> File:
+    # Salt's packages run the master as user salt.
+    return File(SITE, text, 0o640, f"root:{'salt' if _has_group('salt') else 'root'}")
 
 
 def _has_group(name: str) -> bool:

@@ -5,10 +5,12 @@ from __future__ import annotations
 import os
 import re
 import socket
+from dataclasses import dataclass, field
 
-from rpiomega.node import job_steps, mark
+from rpiomega.node import mark
+from rpiomega.node.errors import StepError
 from rpiomega.node.files import File
-from rpiomega.node.step import Diff, Step, StepError
+from rpiomega.node.step import Diff, Step
 from rpiomega.node.steps.machineid import in_swarm
 from rpiomega.node.steps.minion import CONF as MINION_CONF
 
@@ -111,30 +113,40 @@ def _line(words: list[str], line: str) -> str:
     return f"{words[0]}{gap[1] if gap else chr(9)}{' '.join(words[1:])}" + (f" #{comment}" if mark else "")
 
 
-class Hostname(Step):
-    """The board's name, its mark, and the names of all nodes in /etc/hosts."""
+@dataclass
+class Hostname(Step[None]):
+    """Sets the board's name and mark, and the names of all nodes in /etc/hosts.
 
-    name = job_steps.Hostname.step
-    args: job_steps.Hostname
+    :param cluster: written with the name as the board's mark
+    :param nodes: name -> address of all nodes
+    :param renew: also rename a member of the swarm, because its card is a copy
+    """
+
+    step_name = "hostname"
+
+    name: str
+    cluster: str = ""
+    nodes: dict[str, str] = field(default_factory=dict)
+    renew: bool = False
 
     def check(self) -> Diff:
         self._refuse_renamed()
         diff = Diff()
         for file in self._files():
             diff += file.diff(self.board)
-        if self.board.live and self._effective() != self.args.name:
-            diff.add(f"host name {self._effective()} -> {self.args.name}")
+        if self.board.live and self._effective() != self.name:
+            diff.add(f"host name {self._effective()} -> {self.name}")
         return diff
 
     def apply(self) -> None:
         for file in self._files():
             file.apply(self.board)
-        if not self.board.live or self._effective() == self.args.name:
+        if not self.board.live or self._effective() == self.name:
             return
         try:
-            socket.sethostname(self.args.name)
+            socket.sethostname(self.name)
         except OSError as error:
-            hint = f"run `hostnamectl set-hostname {self.args.name}` on the board and see what it says"
+            hint = f"run `hostnamectl set-hostname {self.name}` on the board and see what it says"
             raise StepError(f"the kernel refuses the name: {error.strerror}", hint) from None
         if self.board.has("avahi-daemon"):
             # avahi asks for the name only at its start; NAME.local would go on answering to the old one.
@@ -143,8 +155,8 @@ class Hostname(Step):
     def _refuse_renamed(self) -> None:
         """Raise StepError if a member of a swarm would get another name: Consul, swarm and Salt know the old one."""
         found = _MINION_ID.search(self.board.read(MINION_CONF) or "")
-        known, name = found[1] if found else "", self.args.name
-        if known in ("", name) or self.args.renew or not in_swarm(self.board):
+        known, name = found[1] if found else "", self.name
+        if known in ("", name) or self.renew or not in_swarm(self.board):
             return
         cause = f"this board is {known}, a member of the swarm, and cannot become {name} while it is one"
         hint = (
@@ -157,14 +169,14 @@ class Hostname(Step):
         return os.uname().nodename
 
     def _files(self) -> list[File]:
-        name, nodes = self.args.name, self.args.nodes
+        name, nodes = self.name, self.nodes
         lines = (line.strip() for line in (self.board.read("/etc/hostname") or "").splitlines())
         old = next((line for line in lines if line and not line.startswith("#")), "")  # hostname(5)
         others = {other: address for other, address in nodes.items() if other != name}
         hosts = edit_hosts(self.board.read("/etc/hosts") or "127.0.0.1\tlocalhost\n", name, old, others)
         wanted = [File("/etc/hosts", hosts), File("/etc/hostname", f"{name}\n")]
-        if self.args.cluster:
-            wanted.append(File(mark.PATH, mark.text(self.args.cluster, name), 0o644))
+        if self.cluster:
+            wanted.append(File(mark.PATH, mark.text(self.cluster, name), 0o644))
         if self.board.exists("/etc/cloud"):
             wanted.append(File("/etc/cloud/cloud.cfg.d/99-rpiomega-hostname.cfg", CLOUD))
             if any(_MANAGES_HOSTS.search(self.board.read(path) or "") for path in _USER_DATA):

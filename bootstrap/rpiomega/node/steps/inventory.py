@@ -2,25 +2,67 @@
 
 from __future__ import annotations
 
-import dataclasses
 import json
 import os
+from dataclasses import dataclass, field
 from typing import Any
 
-from rpiomega.node import answers, formula_tree, job_steps, salt_onedir, salt_pip, saltkeys
+from rpiomega.node import formula_tree, salt_onedir, salt_pip, saltkeys
 from rpiomega.node.board import Board
-from rpiomega.node.step import Diff, Step, StepError
+from rpiomega.node.errors import StepError
+from rpiomega.node.salt_onedir import Repository
+from rpiomega.node.step import Step
 
-FILES = job_steps.SERVED
+SERVED = "/srv/rpiomega/served"  # files that the master serves to all nodes
 # Sums of the files above: reading a big archive through at each run would cost a board seconds.
 SUMS = "/var/lib/rpiomega/files.json"
 
 
-def missing_files(board: Board, wanted: list[job_steps.ServedFile]) -> list[str]:
+@dataclass(frozen=True)
+class SaltWanted:
+    """The site's choice of Salt; `source`: auto, onedir or pip."""
+
+    version: str
+    source: str
+    repository: Repository
+
+
+@dataclass(frozen=True)
+class ServedFile:
+    """A file that the master serves to all nodes; `incoming`: where it was uploaded to, empty if the board has it."""
+
+    name: str
+    sha256: str
+    size: int
+    incoming: str = ""
+
+
+@dataclass(frozen=True)
+class SaltKind:
+    """`kind`: onedir or pip; for pip the build's `key`, and whether that build is `installed`."""
+
+    kind: str
+    key: str
+    installed: bool
+
+
+@dataclass(frozen=True)
+class Inventory:
+    """`files`: names of the served files that the master lacks; `formula`: commit of the formula there, or empty;
+    `master_finger`: fingerprint of the master's key, or empty.
+    """
+
+    salt: SaltKind
+    files: list[str]
+    formula: str
+    master_finger: str
+
+
+def missing_files(board: Board, wanted: list[ServedFile]) -> list[str]:
     """Return the names of `wanted` that the board does not have in that version."""
     known, missing = known_sums(board), []
     for item in wanted:
-        path = board.path(f"{FILES}/{item.name}")
+        path = board.path(f"{SERVED}/{item.name}")
         if not os.path.isfile(path) or known.get(item.name) != sum_entry(path, item.sha256):
             missing.append(item.name)
     return missing
@@ -40,30 +82,35 @@ def sum_entry(path: str, sha256: str) -> list[Any]:
     return [sha256, found.st_size, found.st_mtime_ns]
 
 
-class Inventory(Step):
-    """`data`: answers.Inventory."""
+@dataclass
+class ReadInventory(Step[Inventory]):
+    """Returns what is installed already.
 
-    name = job_steps.Inventory.step
-    args: job_steps.Inventory
+    :param files: those that the master serves
+    :param branch: of the formula on the master
+    """
 
-    def check(self) -> Diff:
-        self.notes[:] = []
-        found = answers.Inventory(
-            salt=self._salt(self.args.salt),
-            files=missing_files(self.board, self.args.files),
-            formula=formula_tree.commit(self.board, self.args.branch),
+    step_name = "inventory"
+
+    salt: SaltWanted
+    files: list[ServedFile] = field(default_factory=list)
+    branch: str = "main"
+
+    def result(self) -> Inventory:
+        return Inventory(
+            salt=self._salt(self.salt),
+            files=missing_files(self.board, self.files),
+            formula=formula_tree.commit(self.board, self.branch),
             master_finger=saltkeys.fingerprint(self.board.read(saltkeys.MASTER_PUB)),
         )
-        self.data.update(dataclasses.asdict(found))
-        return Diff()
 
-    def _salt(self, wanted: job_steps.SaltWanted) -> answers.SaltKind:
+    def _salt(self, wanted: SaltWanted) -> SaltKind:
         package, pip = salt_onedir.installed(self.board), salt_pip.installed(self.board)
         kind = self._kind(wanted.source, package, pip, wanted.repository)
         key = salt_pip.key(self.board, wanted.version) if kind == "pip" else ""
-        return answers.SaltKind(kind, key, bool(key) and pip.get("key") == key)
+        return SaltKind(kind, key, bool(key) and pip.get("key") == key)
 
-    def _kind(self, source: str, package: str, pip: dict[str, Any], repository: job_steps.Repository) -> str:
+    def _kind(self, source: str, package: str, pip: dict[str, Any], repository: Repository) -> str:
         if source == "pip" and package:
             hint = "remove them (`apt-get purge 'salt-*'`) or write `source: onedir` in section salt of the site file"
             raise StepError(f"Salt {package} is here as packages, the site file says pip", hint)

@@ -3,53 +3,62 @@
 from __future__ import annotations
 
 import contextlib
-import dataclasses
 import json
 import os
 from collections.abc import Iterable
+from dataclasses import dataclass
 from typing import Any
 
-from rpiomega.node import job_steps, saltkeys
-from rpiomega.node.answers import Minion
+from rpiomega.node import saltkeys
 from rpiomega.node.board import Board
-from rpiomega.node.step import Diff, Step, StepError
+from rpiomega.node.errors import StepError
+from rpiomega.node.step import Diff, Step
 
 PUBLISH_PORT = 4505
 ATTEMPTS = 3  # at accepting keys
 
 
-class Keys(Step):
-    """Waits until the master has a key of every minion. `data`: ``seen`` (minion -> state -> fingerprint)."""
+@dataclass
+class Keys(Step[dict[str, dict[str, str]]]):
+    """Waits until the master has a key of every minion; returns minion -> state -> fingerprint.
 
-    name = job_steps.Keys.step
-    args: job_steps.Keys
+    :param fingers: minion -> fingerprint on the minion, which may be empty
+    :param timeout: seconds to wait
+    """
 
-    def check(self) -> Diff:
-        fingers = self.args.fingers
+    step_name = "keys"
+
+    fingers: dict[str, str]
+    timeout: float = 0.0
+
+    def result(self) -> dict[str, dict[str, str]]:
+        seen: dict[str, dict[str, str]] = {}
 
         def all_there() -> tuple[bool, list[str]]:
-            self.data["seen"] = {name: saltkeys.seen_by_master(self.board, name) for name in fingers}
-            missing = [name for name, finger in fingers.items() if finger and finger not in self._of(name)]
+            seen.update({name: saltkeys.seen_by_master(self.board, name) for name in self.fingers})
+            missing = [name for name, finger in self.fingers.items() if finger and finger not in seen[name].values()]
             return not missing, missing
 
         with contextlib.suppress(StepError):  # the workstation reports it per node
-            self.board.wait("the minions' keys", all_there, self.args.timeout, "")
-        return Diff()
-
-    def _of(self, name: str) -> list[str]:
-        return list(self.data["seen"][name].values())
+            self.board.wait("the minions' keys", all_there, self.timeout, "")
+        return seen
 
 
-class Accept(Step):
-    """Accepts the minions that wait with that very key."""
+@dataclass
+class Accept(Step[None]):
+    """Accepts the minions that wait with exactly these keys.
 
-    name = job_steps.Accept.step
-    args: job_steps.Accept
+    :param fingers: minion -> fingerprint, as read on the minion
+    """
+
+    step_name = "accept"
+
+    fingers: dict[str, str]
 
     def check(self) -> Diff:
         diff = Diff()
         for name in self._waiting():
-            diff.add(f"accept the key of {name} ({self.args.fingers[name]})")
+            diff.add(f"accept the key of {name} ({self.fingers[name]})")
         return diff
 
     def apply(self) -> None:
@@ -63,53 +72,64 @@ class Accept(Step):
                 os.sync()  # Salt does not: after a power cut the master would refuse a minion with an empty key
 
     def _waiting(self) -> list[str]:
-        fingers = self.args.fingers
+        fingers = self.fingers
         return [n for n, finger in fingers.items() if saltkeys.seen_by_master(self.board, n).get("waiting") == finger]
 
 
-class Answering(Step):
-    """Waits until the minions answer their master.
+@dataclass
+class Answering(Step[list[str]]):
+    """Waits until minions answer their master; returns the names of those that do not.
 
-    A minion asks every few seconds whether its key was accepted, and `salt '*'` passes over one that is not connected.
-    `data`: ``silent`` (the names that do not answer).
+    A minion asks every few seconds whether its key was accepted, and `salt '*'` skips one that is not connected.
+
+    :param minions: name -> address of all nodes
+    :param names: the minions to wait for
+    :param timeout: seconds to wait
     """
 
-    name = job_steps.Answering.step
-    args: job_steps.Answering
+    step_name = "answering"
 
-    def check(self) -> Diff:
-        names = self.args.names
+    minions: dict[str, str]
+    names: list[str]
+    timeout: float
+
+    def result(self) -> list[str]:
+        names, silent = self.names, list(self.names)
 
         def all_answer() -> tuple[bool, list[str]]:
             # Asking a minion that is not connected would only cost Salt's time-outs.
-            there = connected(self.board, self.args.minions, names)
-            self.data["silent"] = [name for name in names if name not in there]
-            if not self.data["silent"]:
+            there = connected(self.board, self.minions, names)
+            silent[:] = [name for name in names if name not in there]
+            if not silent:
                 answers = ask(self.board, names, "test.ping", 3)
-                self.data["silent"] = [name for name in names if answers.get(name) is not True]
-            return not self.data["silent"], self.data["silent"]
+                silent[:] = [name for name in names if answers.get(name) is not True]
+            return not silent, silent
 
         with contextlib.suppress(StepError):  # the workstation reports it per node
-            self.board.wait("the minions' answers", all_answer, self.args.timeout, "")
-        return Diff()
+            self.board.wait("the minions' answers", all_answer, self.timeout, "")
+        return silent
 
 
-class Synced(Step):
-    """Has the minions that are connected sync their modules with the master's formula.
+@dataclass
+class Synced(Step[list[str]]):
+    """Has connected minions sync their modules; returns the names of those that did not.
 
-    `state.apply NAME` does not sync, and would run old modules with new states. `data`: ``unsynced`` (names that are
-    connected and did not).
+    `state.apply NAME` does not sync, and would run old modules with new states.
+
+    :param minions: name -> address of all nodes
+    :param names: the minions to sync
     """
 
-    name = job_steps.Synced.step
-    args: job_steps.Synced
+    step_name = "synced"
 
-    def check(self) -> Diff:
-        there, synced = connected(self.board, self.args.minions, self.args.names), {}
+    minions: dict[str, str]
+    names: list[str]
+
+    def result(self) -> list[str]:
+        there, synced = connected(self.board, self.minions, self.names), {}
         with contextlib.suppress(StepError):  # too slow: they go on, and the next apply works
             synced = ask(self.board, there, "saltutil.sync_all", 60, deadline=300)
-        self.data["unsynced"] = [name for name in there if not isinstance(synced.get(name), dict)]
-        return Diff()
+        return [name for name in there if not isinstance(synced.get(name), dict)]
 
 
 def connected(board: Board, minions: dict[str, str], names: list[str]) -> list[str]:
@@ -145,13 +165,11 @@ def answers(output: str) -> dict[str, Any]:
         return {}
 
 
-class Finger(Step):
-    """Changes nothing. `data`: answers.Minion."""
+@dataclass
+class Finger(Step[str]):
+    """Returns the fingerprint of the minion's key, empty if it has none."""
 
-    name = job_steps.Finger.step
-    args: job_steps.Finger
+    step_name = "finger"
 
-    def check(self) -> Diff:
-        found = Minion(saltkeys.fingerprint(self.board.read(saltkeys.MINION_PUB)))
-        self.data.update(dataclasses.asdict(found))
-        return Diff()
+    def result(self) -> str:
+        return saltkeys.fingerprint(self.board.read(saltkeys.MINION_PUB))

@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import re
+from dataclasses import dataclass
 
-from rpiomega.node import apt, job_steps
+from rpiomega.node import apt
+from rpiomega.node.errors import StepError
 from rpiomega.node.files import File
-from rpiomega.node.step import Diff, Step, StepError
+from rpiomega.node.step import Diff, Step
 
 GEN = "/etc/locale.gen"
 DEFAULT = "/etc/default/locale"
@@ -39,14 +41,19 @@ def edit_default(text: str, wanted: str) -> str:
     return "\n".join([*kept, f"LANG={wanted}"]) + "\n"
 
 
-class Locale(Step):
-    """The default locale, generated if it has to be."""
+@dataclass
+class Locale(Step[None]):
+    """Sets the default locale, and generates it if necessary.
 
-    name = job_steps.Locale.step
-    args: job_steps.Locale
+    :param locale: such as ``en_GB.UTF-8``; empty leaves it unchanged
+    """
+
+    step_name = "locale"
+
+    locale: str = ""
 
     def check(self) -> Diff:
-        diff, wanted = Diff(), self.args.locale
+        diff, wanted = Diff(), self.locale
         if not wanted:
             return diff
         for file in self._files(wanted):
@@ -56,7 +63,7 @@ class Locale(Step):
         return diff
 
     def apply(self) -> None:
-        wanted = self.args.locale
+        wanted = self.locale
         for file in self._files(wanted):
             if file.path == GEN:
                 file.apply(self.board)

@@ -5,34 +5,42 @@ Source: machine-id(5).
 
 from __future__ import annotations
 
-import dataclasses
 import glob
 import os
 import re
 import tempfile
 import uuid
+from dataclasses import dataclass
 
-from rpiomega.node import answers, files, job_steps
+from rpiomega.node import files
 from rpiomega.node.board import Board
 from rpiomega.node.doctor import engine, identity
-from rpiomega.node.step import Diff, Step, StepError
+from rpiomega.node.errors import StepError
+from rpiomega.node.step import Diff, Step
 
 MACHINE_ID = "/etc/machine-id"
 DBUS = "/var/lib/dbus/machine-id"
 SWARM = "/var/lib/docker/swarm/docker-state.json"
 
 
-class Identity(Step):
-    """Changes nothing. `data`: answers.Identity."""
+@dataclass(frozen=True)
+class Identity:
+    """`host_keys`: type -> fingerprint; `swarm`: whether the board is a member of one."""
 
-    name = job_steps.Identity.step
-    args: job_steps.Identity
+    machine_id: str
+    host_keys: dict[str, str]
+    swarm: bool
 
-    def check(self) -> Diff:
+
+@dataclass
+class ReadIdentity(Step[Identity]):
+    """Returns the board's machine-id and SSH host keys."""
+
+    step_name = "identity"
+
+    def result(self) -> Identity:
         machine_id = (self.board.read(MACHINE_ID) or "").strip()
-        found = answers.Identity(machine_id, identity.host_keys(self.board), in_swarm(self.board))
-        self.data.update(dataclasses.asdict(found))
-        return Diff()
+        return Identity(machine_id, identity.host_keys(self.board), in_swarm(self.board))
 
 
 def in_swarm(board: Board) -> bool:
@@ -43,27 +51,33 @@ def in_swarm(board: Board) -> bool:
     return board.exists(SWARM)
 
 
-class MachineId(Step):
-    """An identity of the board's own: machine-id and SSH host keys.
+@dataclass
+class MachineId(Step[list[str]]):
+    """Generates a missing or duplicate machine-id and SSH host keys; returns the public host keys if they are new.
 
-    `data`: ``reboot``, and ``public_keys`` (the new host keys' lines) if they were made.
+    :param machine_id: the node that has the same machine-id; empty: keep it
+    :param host_keys: the node that has the same host keys; empty: keep them
+    :param force: also on a member of a swarm
     """
 
-    name = job_steps.MachineId.step
-    args: job_steps.MachineId
+    step_name = "machineid"
+
+    machine_id: str = ""
+    host_keys: str = ""
+    force: bool = False
 
     def check(self) -> Diff:
         diff, done = Diff(), self.board.shared.get("renewed", set())
         text = (self.board.read(MACHINE_ID) or "").strip()
         if not re.fullmatch(r"[0-9a-f]{32}", text):
             diff.add("make a machine-id: there is none")
-        elif self.args.machine_id and "machine_id" not in done:
-            diff.add(f"make a new machine-id: {self.args.machine_id} has the same")
+        elif self.machine_id and "machine_id" not in done:
+            diff.add(f"make a new machine-id: {self.machine_id} has the same")
         if not identity.host_keys(self.board):
             diff.add("make SSH host keys: there are none")
-        elif self.args.host_keys and "host_keys" not in done:
-            diff.add(f"make new SSH host keys: {self.args.host_keys} has the same")
-        if (self.args.machine_id or self.args.host_keys) and diff:
+        elif self.host_keys and "host_keys" not in done:
+            diff.add(f"make new SSH host keys: {self.host_keys} has the same")
+        if (self.machine_id or self.host_keys) and diff:
             self._refuse_member()
         return diff
 
@@ -77,9 +91,14 @@ class MachineId(Step):
                 self._new_host_keys()
                 done.add("host_keys")
 
+    def result(self) -> list[str]:
+        if "host_keys" not in self.board.shared.get("renewed", ()):
+            return []
+        return [" ".join((self.board.read(path) or "").split()[:2]) for path in self.board.glob(identity.KEYS)]
+
     def _refuse_member(self) -> None:
-        if in_swarm(self.board) and not self.args.force:
-            other = self.args.machine_id or self.args.host_keys
+        if in_swarm(self.board) and not self.force:
+            other = self.machine_id or self.host_keys
             cause = f"this board is a copy of {other}'s card, and a member of a swarm"
             hint = "drain it, let it leave the swarm, then run the same command again"
             raise StepError(cause, f"{hint}; or --renew-identity if you know what depends on it")
@@ -90,7 +109,7 @@ class MachineId(Step):
         dbus = self.board.path(DBUS)
         if os.path.exists(dbus) and not os.path.islink(dbus):
             files.write(dbus, new, 0o444)
-        self.data["reboot"] = "programs that run have still the old machine-id"
+        self.reboot = "programs that run have still the old machine-id"
         self.notes.append("new machine-id: a board with an address from DHCP may get another one at its next boot")
 
     def _new_host_keys(self) -> None:
@@ -108,9 +127,6 @@ class MachineId(Step):
                 os.replace(path, f"{folder}/{os.path.basename(path)}")
         for path in old - {f"{folder}/{os.path.basename(path)}" for path in new}:
             os.unlink(path)
-        self.data["public_keys"] = [
-            " ".join((files.read(path) or "").split()[:2]) for path in sorted(glob.glob(self.board.path(identity.KEYS)))
-        ]
         if self.board.live:
             # Reload: this very connection stays open.
             self.board.shell.run(["systemctl", "try-reload-or-restart", "ssh"], timeout=30)

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
-from rpiomega.node import api, job_steps
+from dataclasses import dataclass
+
+from rpiomega.node import api
 from rpiomega.node.step import Diff, Step
 from rpiomega.node.steps.cluster import MAINTENANCE, maintenance
 
@@ -10,11 +12,13 @@ TIMEOUT = 86400.0
 PAUSE = 1.0
 
 
-class MaintenanceFollow(Step):
-    """Reports each change of its progress, until the workstation disconnects. Changes nothing, and needs no lock."""
+@dataclass
+class MaintenanceFollow(Step[None]):
+    """Reports the progress of a node's maintenance until the workstation disconnects. Changes nothing."""
 
-    name = job_steps.MaintenanceFollow.step
-    args: job_steps.MaintenanceFollow
+    step_name = "maintenance_follow"
+
+    node: str
 
     def check(self) -> Diff:
         shown = ""
@@ -22,9 +26,9 @@ class MaintenanceFollow(Step):
         def look() -> tuple[bool, str]:
             nonlocal shown
             entries, _ = api.consul(self.board, MAINTENANCE)
-            now = maintenance(entries).get(self.args.node, {}).get("progress", "")
+            now = maintenance(entries).get(self.node, {}).get("progress", "")
             if now and now != shown:
-                self.board.tell("progress", step=self.name, what=now)
+                self.board.tell("progress", step=self.step_name, what=now)
             shown = now or shown
             return False, now
 

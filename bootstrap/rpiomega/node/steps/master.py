@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
-import dataclasses
 import os
 import re
+from dataclasses import dataclass, field
 
-from rpiomega.node import answers, dropin_salt, job_steps, salt_pip, saltkeys, service
+from rpiomega.node import dropin_salt, salt_pip, saltkeys, service
+from rpiomega.node.errors import StepError
 from rpiomega.node.files import File, apply_all
-from rpiomega.node.step import Diff, Step, StepError
+from rpiomega.node.step import Diff, Step
 
 UNIT = "salt-master.service"
 CONF = "/etc/salt/master.d/rpiomega.conf"
@@ -70,11 +71,18 @@ worker_pools:
 """
 
 
-class Master(Step):
-    """The running Salt master. `data`: answers.Master; the fingerprint is left in ``board.shared`` as well."""
+@dataclass
+class Master(Step[str]):
+    """Configures and starts the Salt master; returns the fingerprint of its key, empty before there is one.
 
-    name = job_steps.Master.step
-    args: job_steps.Master
+    :param kind: of Salt, ``onedir`` or ``pip``
+    :param managers: names of the swarm's managers
+    """
+
+    step_name = "master"
+
+    kind: str
+    managers: list[str] = field(default_factory=list)
 
     def check(self) -> Diff:
         diff = Diff()
@@ -86,10 +94,8 @@ class Master(Step):
         self._in_force()
         diff += service.check(self.board, UNIT)
         if not diff:
-            service.foreign(self.board, UNIT, service.PROGRAMS[self.args.kind].format("salt-master"))
-        found = answers.Master(saltkeys.fingerprint(self.board.read(saltkeys.MASTER_PUB)))
-        self.data.update(dataclasses.asdict(found))
-        self.board.shared["master_finger"] = found.master_finger
+            service.foreign(self.board, UNIT, service.PROGRAMS[self.kind].format("salt-master"))
+        self.board.shared["master_finger"] = self.result()
         return diff
 
     def apply(self) -> None:
@@ -100,7 +106,7 @@ class Master(Step):
         service.ensure(self.board, UNIT)
 
         def key() -> tuple[str, str]:
-            return saltkeys.fingerprint(self.board.read(saltkeys.MASTER_PUB)), "no key yet"
+            return self.result(), "no key yet"
 
         self.board.wait("the master to make its key", key, KEY_TIMEOUT, f"see `journalctl -u {UNIT}` on the master")
         os.sync()  # Salt does not: after a power cut the master would not start with an empty key
@@ -110,19 +116,19 @@ class Master(Step):
         if self._knows("minimum_auth_version"):
             # Without it the master still takes the old, replayable handshake.
             text += "minimum_auth_version: 3\n"
-        if self.args.managers:
+        if self.managers:
             # Salt matches these patterns with re.match, which is not anchored at the end.
             text += "# Managers ask the nodes where the data of a stack is.\npeer:\n"
-            text += "".join(f"  '{re.escape(name)}$': {PEER_FUNCTIONS}\n" for name in self.args.managers)
+            text += "".join(f"  '{re.escape(name)}$': {PEER_FUNCTIONS}\n" for name in self.managers)
         wanted = [File(CONF, text)]
-        return wanted + service.unit_files(self.board, self.args.kind, UNIT, "Salt master", "salt-master")
+        return wanted + service.unit_files(self.board, self.kind, UNIT, "Salt master", "salt-master")
 
     def _in_force(self) -> str:
         """Return the user that the master runs as (root until Salt is installed).
 
         Raise StepError if another file overrules a setting that the formula needs. No file is moved away.
         """
-        program = dropin_salt.python(self.board, self.args.kind)
+        program = dropin_salt.python(self.board, self.kind)
         if not program:
             return "root"
         keys = [*ESSENTIAL, "fileserver_backend", "user"]
@@ -153,5 +159,8 @@ class Master(Step):
 
     def verify(self) -> None:
         super().verify()
-        if not self.data["master_finger"]:
+        if not self.result():
             raise StepError("the master has no key", f"see `journalctl -u {UNIT}` on the master")
+
+    def result(self) -> str:
+        return saltkeys.fingerprint(self.board.read(saltkeys.MASTER_PUB))

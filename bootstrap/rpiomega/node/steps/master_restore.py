@@ -8,11 +8,12 @@ import os
 import pwd
 import stat
 import time
+from dataclasses import dataclass, field, replace
 
 from omega.core.service_data import within
-from rpiomega.node import files, job_steps
-from rpiomega.node.job_steps import MasterFile
-from rpiomega.node.step import Diff, Step, StepError
+from rpiomega.node import files
+from rpiomega.node.errors import StepError
+from rpiomega.node.step import Diff, Step
 from rpiomega.node.steps.before import Before
 
 PLACES = ("/etc/rpiomega/secrets", "/etc/salt", "/srv/rpiomega/pillar", "/srv/rpiomega/files")
@@ -20,49 +21,85 @@ KEPT = "/root/rpiomega-before-restore-{}"
 UNITS = ("salt-master.service", "salt-minion.service")
 
 
-class MasterRestore(Step):
-    """Writes what is missing. A file with other content is an error; with `force` it is moved to KEPT and replaced.
+@dataclass(frozen=True)
+class MasterFile:
+    """A file or folder of a master's backup. `content`: Base64; `target`: of a link; owners by name."""
 
-    `data`: rpiomega.node.answers.MasterRestore.
+    path: str
+    kind: str  # file, folder, link
+    mode: int = 0
+    user: str = "root"
+    group: str = "root"
+    content: str = field(default="", repr=False)
+    target: str = ""
+
+
+@dataclass(frozen=True)
+class MasterRestoreResult:
+    """Paths in a master's backup. `same`: the board has them with the same content; `new`: it does not have them;
+    `other`: it has them with other content; `written`: this step wrote them; `old`: those of `written` whose former
+    content was moved to the folder `kept` ("" if there are none).
     """
 
-    name = job_steps.MasterRestore.step
-    args: job_steps.MasterRestore
+    same: list[str]
+    new: list[str]
+    other: list[str]
+    written: list[str]
+    old: list[str]
+    kept: str
+
+
+@dataclass
+class MasterRestore(Step[MasterRestoreResult]):
+    """Writes the missing files of a master. A file with other content is an error.
+
+    :param force: move such a file to KEPT and replace it
+    """
+
+    step_name = "master_restore"
+
+    files: list[MasterFile] = field(default_factory=list, repr=False)
+    force: bool = False
+
+    _result = MasterRestoreResult([], [], [], [], [], "")
 
     def check(self) -> Diff:
-        self.data.update(same=[], new=[], other=[])
-        self.data = {"written": [], "old": [], "kept": "", **self.data}
-        for item in self.args.files:
+        paths: dict[str, list[str]] = {"same": [], "new": [], "other": []}
+        for item in self.files:
             if not any(within(item.path, place) for place in PLACES) or os.path.normpath(item.path) != item.path:
                 raise StepError(f"{item.path} is no file of a master's backup", "this is a defect of rpiomega")
-            self.data[self._state(item)].append(item.path)
-        if self.data["other"] and not self.args.force:
-            first, more = self.data["other"][0], len(self.data["other"]) - 1
+            paths[self._state(item)].append(item.path)
+        self._result = replace(self._result, same=paths["same"], new=paths["new"], other=paths["other"])
+        if self._result.other and not self.force:
+            first, more = self._result.other[0], len(self._result.other) - 1
             cause = f"{first}{f' and {more} more' * bool(more)} is there with other content, and is not overwritten"
             raise StepError(cause, f"look at it; --force moves it to {KEPT.format('DATE')} and restores")
         diff = Diff()
-        for path in self.data["new"]:
+        for path in self._result.new:
             diff.add(f"write {path}")
-        for path in self.data["other"]:
+        for path in self._result.other:
             diff.add(f"replace {path}, and keep it")
         return diff
 
     def apply(self) -> None:
         # The bootstrap runs later: in its record these files would be the owner's, and a reset would leave the keys.
-        before = Before(self.board, job_steps.Before())
+        before = Before().on(self.board)
         if before.check():
             before.apply()
-        self.data.update(written=[*self.data["new"], *self.data["other"]], old=self.data["other"])
-        if self.data["other"]:
+        self._result = replace(self._result, written=[*self._result.new, *self._result.other], old=self._result.other)
+        if self._result.other:
             stamp = time.strftime("%Y%m%dT%H%M%SZ", time.gmtime())
-            self.data["kept"] = KEPT.format(stamp)
+            self._result = replace(self._result, kept=KEPT.format(stamp))
         # A folder comes before what is in it.
-        for item in sorted(self.args.files, key=lambda item: item.path):
+        for item in sorted(self.files, key=lambda item: item.path):
             if self._state(item) != "same":
                 self._write(item)
         if self.board.live and self.board.has("systemctl"):
             for unit in UNITS:  # on a blank board there are none; where there are, they read their keys again
                 self.board.shell.run(["systemctl", "try-restart", unit])
+
+    def result(self) -> MasterRestoreResult:
+        return self._result
 
     def _state(self, item: MasterFile) -> str:
         path = self.board.path(item.path)
@@ -82,9 +119,9 @@ class MasterRestore(Step):
     def _write(self, item: MasterFile) -> None:
         path = self.board.path(item.path)
         if os.path.lexists(path):
-            kept = self.board.path(self.data["kept"]) + item.path
+            kept = self.board.path(self._result.kept) + item.path
             os.makedirs(os.path.dirname(kept), mode=0o700, exist_ok=True)
-            os.chmod(self.board.path(self.data["kept"]), 0o700)
+            os.chmod(self.board.path(self._result.kept), 0o700)
             if _one_disk(path, kept):
                 os.rename(path, kept)
             else:

@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import os
 import time
+from dataclasses import dataclass
 
-from rpiomega.node import job_steps
-from rpiomega.node.step import Diff, Step, StepError
+from rpiomega.node.errors import StepError
+from rpiomega.node.step import Diff, Step
 from rpiomega.node.steps.formula import SITE
 from rpiomega.node.steps.master import CONF, SECRETS
 from rpiomega.node.steps.membership import HELD, KEPT, TAKEOVER
@@ -25,14 +26,14 @@ OWN = ("swarm",)
 SECRETS_OF_ALL = ["/var/cache/salt/master", "/var/lib/rpiomega/consul-snapshots"]
 
 
-class MasterRetire(Step):
+@dataclass
+class MasterRetire(Step[None]):
     """Switches the master's services off, and moves its files to KEPT, readable by root alone. Deletes nothing.
 
     The files that identify a master (TAKEOVER, CONF) are moved last, so that a run after an interruption continues.
     """
 
-    name = job_steps.MasterRetire.step
-    args: job_steps.MasterRetire
+    step_name = "master_retire"
 
     def check(self) -> Diff:
         diff = Diff()

@@ -3,29 +3,36 @@
 from __future__ import annotations
 
 import json
+from dataclasses import dataclass
 
-from rpiomega.node import files, job_steps, saved
+from rpiomega.node import files, saved
 from rpiomega.node.step import Diff, Step
 
 
-class MasterSaved(Step):
-    """Writes saved.MARK: when, and the digest that the workstation got before it read the files.
+@dataclass
+class MasterSaved(Step[str]):
+    """Records that the master was saved; returns the present digest of its secrets.
 
-    `data`: ``digest`` of the secrets as they are now. A dry run only returns it.
+    :param at: when it was saved, in seconds since 1970
+    :param digest: of its secrets before they were read; empty: record nothing
     """
 
-    name = job_steps.MasterSaved.step
-    args: job_steps.MasterSaved
+    step_name = "master_saved"
+
+    at: int = 0
+    digest: str = ""
 
     def check(self) -> Diff:
-        self.data["digest"] = saved.digest(self.board)
         diff = Diff()
-        if self.args.digest and self.board.read(saved.MARK) != self._text():
+        if self.digest and self.board.read(saved.MARK) != self._text():
             diff.add(f"write {saved.MARK}")
         return diff
 
     def apply(self) -> None:
         files.write(self.board.path(saved.MARK), self._text(), 0o644)
 
+    def result(self) -> str:
+        return saved.digest(self.board)
+
     def _text(self) -> str:
-        return json.dumps({"at": self.args.at, "digest": self.args.digest}) + "\n"
+        return json.dumps({"at": self.at, "digest": self.digest}) + "\n"

@@ -2,15 +2,15 @@
 
 from __future__ import annotations
 
-import dataclasses
 import json
 import os
+from dataclasses import dataclass, field
 from typing import Any
 
-from rpiomega.node import answers, job_steps, mark, saltkeys
+from rpiomega.node import mark, saltkeys
 from rpiomega.node.board import Board
 from rpiomega.node.doctor import identity
-from rpiomega.node.step import Diff, Step
+from rpiomega.node.step import Step
 from rpiomega.node.steps.formula import SITE
 from rpiomega.node.steps.machineid import in_swarm
 from rpiomega.node.steps.master import CONF
@@ -24,21 +24,49 @@ HELD = "/etc/systemd/system/salt-master.service.d/rpiomega-move.conf"
 KEPT = "/root/rpiomega-master-until-{}"
 
 
+@dataclass(frozen=True)
+class Membership:
+    """What a board belongs to. The defaults are those of a blank board.
+
+    `start`: tells this board, since its last boot, from all others; `node`, `cluster`, `master`: its mark
+    (rpiomega.node.mark); `swarm`: whether it is a member of one; `cached_master`: fingerprint of the master's key that
+    its minion has stored; `master_finger`: fingerprint of its own key as a master; `site`: text of the site file that
+    it serves as a master; `accepted`: the minions whose keys it has accepted.
+
+    While the master moves to another node: `takeover`: {} unless this board becomes the master (``from``: the former
+    one; ``stage``: begun, copied, done); `held`: only `rpiomega move-master` can start a Salt master there; `kept`: the
+    board still has the files of a former master, set aside.
+    """
+
+    start: list[str]
+    node: str = ""
+    cluster: str = ""
+    master: str = ""
+    swarm: bool = False
+    cached_master: str = ""
+    master_finger: str = ""
+    site: str = ""
+    accepted: list[str] = field(default_factory=list)
+    takeover: dict[str, Any] = field(default_factory=dict)
+    held: bool = False
+    kept: bool = False
+
+
 def served_site(board: Board) -> str:
     """Return the text of the site file that a board serves as a Salt master, "" if it is none."""
     return (board.read(SITE) or "") if board.exists(CONF) else ""
 
 
-class Standing(Step):
-    """Changes nothing. `data`: answers.Membership."""
+@dataclass
+class ReadMembership(Step[Membership]):
+    """Returns the cluster that a board belongs to, and the site that it serves as a master."""
 
-    name = job_steps.Standing.step
-    args: job_steps.Standing
+    step_name = "membership"
 
-    def check(self) -> Diff:
+    def result(self) -> Membership:
         found = mark.of_board(self.board)
         serves, folder = self.board.exists(CONF), self.board.path(ACCEPTED)
-        belongs = answers.Membership(
+        return Membership(
             start=self._start(),
             node=found.node,
             cluster=found.cluster,
@@ -52,8 +80,6 @@ class Standing(Step):
             kept=bool(self.board.glob(KEPT.format("*"))),
             accepted=sorted(os.listdir(folder)) if serves and os.path.isdir(folder) else [],
         )
-        self.data.update(dataclasses.asdict(belongs))
-        return Diff()
 
     def _start(self) -> list[str]:
         """Return boot ID, start of process 1, addresses. A container has its host's boot ID; a board has its own."""

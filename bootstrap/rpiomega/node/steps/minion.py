@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-import dataclasses
 import os
+from dataclasses import dataclass
 
-from rpiomega.node import answers, dropin_salt, job_steps, mark, saltkeys, service
+from rpiomega.node import dropin_salt, mark, saltkeys, service
+from rpiomega.node.errors import StepError
 from rpiomega.node.files import File, apply_all
-from rpiomega.node.step import Diff, Step, StepError
+from rpiomega.node.step import Diff, Step
 
 CONF = mark.MINION
 UNIT = "salt-minion.service"
@@ -28,14 +29,23 @@ ESSENTIAL = [
 UNKNOWN = "(known once the master has its key)"
 
 
-class Minion(Step):
-    """The running minion, with its master's fingerprint.
+@dataclass
+class Minion(Step[str]):
+    """Configures and starts the minion; returns the fingerprint of its key, empty before there is one.
 
-    On the master itself the fingerprint comes from the step before. `data`: answers.Minion.
+    :param master: the master's address
+    :param kind: of Salt, ``onedir`` or ``pip``
+    :param master_finger: fingerprint of the master's key; empty on the master, where step `Master` provides it
+    :param new_master: replace the stored key of another master
     """
 
-    name = job_steps.Minion.step
-    args: job_steps.Minion
+    step_name = "minion"
+
+    id: str
+    master: str
+    kind: str
+    master_finger: str = ""
+    new_master: bool = False
 
     def check(self) -> Diff:
         diff = Diff()
@@ -50,9 +60,7 @@ class Minion(Step):
             diff.add(f"move {path} away: it is left from another use of this board")
         diff += service.check(self.board, UNIT)
         if not diff:
-            service.foreign(self.board, UNIT, service.PROGRAMS[self.args.kind].format("salt-minion"))
-        found = answers.Minion(saltkeys.fingerprint(self.board.read(saltkeys.MINION_PUB)))
-        self.data.update(dataclasses.asdict(found))
+            service.foreign(self.board, UNIT, service.PROGRAMS[self.kind].format("salt-minion"))
         return diff
 
     def apply(self) -> None:
@@ -72,13 +80,13 @@ class Minion(Step):
         service.ensure(self.board, UNIT)
 
         def key() -> tuple[str, str]:
-            return saltkeys.fingerprint(self.board.read(saltkeys.MINION_PUB)), "no key yet"
+            return self.result(), "no key yet"
 
         self.board.wait("the minion to make its key", key, KEY_TIMEOUT, f"see `journalctl -u {UNIT}` on the board")
         os.sync()  # Salt does not
 
     def _finger(self) -> str:
-        return self.args.master_finger or self.board.shared.get("master_finger") or ""
+        return self.master_finger or self.board.shared.get("master_finger") or ""
 
     def _other_master(self) -> str:
         """Return the fingerprint of a cached master key that is not the one expected."""
@@ -86,7 +94,7 @@ class Minion(Step):
         return cached if self._finger() and cached != self._finger() else ""
 
     def _refuse_another_master(self) -> None:
-        if self.args.new_master:
+        if self.new_master:
             return
         cause = f"this minion belongs to another master (key {self._other_master()}, ours is {self._finger()})"
         raise StepError(cause, "if it is meant to change, run the bootstrap for it with --new-master")
@@ -96,7 +104,7 @@ class Minion(Step):
 
         Raise StepError if a setting would not be in force once they are gone, with the file that sets it.
         """
-        program = dropin_salt.python(self.board, self.args.kind)
+        program = dropin_salt.python(self.board, self.kind)
         if not program:
             return []
         text = self._files()[0].text
@@ -111,8 +119,8 @@ class Minion(Step):
     def _files(self) -> list[File]:
         text = (
             "# Written by rpiomega's bootstrap.\n"
-            f"id: '{self.args.id}'\n"  # YAML takes a name such as 010 or no for something else
-            f"master: {self.args.master}\n"
+            f"id: '{self.id}'\n"  # YAML takes a name such as 010 or no for something else
+            f"master: {self.master}\n"
             # Refuse a master at that address that has another key.
             f"master_finger: '{self._finger() or UNKNOWN}'\n"
             # A card used before may say otherwise in /etc/salt/minion.
@@ -129,9 +137,12 @@ class Minion(Step):
             "autoload_dynamic_modules: False\n"
         )
         wanted = [File(CONF, text)]
-        return wanted + service.unit_files(self.board, self.args.kind, UNIT, "Salt minion", "salt-minion")
+        return wanted + service.unit_files(self.board, self.kind, UNIT, "Salt minion", "salt-minion")
 
     def verify(self) -> None:
         super().verify()
-        if not self.data["finger"]:
+        if not self.result():
             raise StepError("the minion has no key", f"see `journalctl -u {UNIT}` on the board")
+
+    def result(self) -> str:
+        return saltkeys.fingerprint(self.board.read(saltkeys.MINION_PUB))

@@ -3,20 +3,21 @@
 from __future__ import annotations
 
 import os
+from dataclasses import dataclass
 
-from rpiomega.node import job_steps
+from rpiomega.node.errors import StepError
 from rpiomega.node.files import File
-from rpiomega.node.step import Diff, Step, StepError
+from rpiomega.node.step import Diff, Step
 
 MODULES = ("vxlan",)
 PATH = "/etc/modules-load.d/rpiomega.conf"
 
 
-class Modules(Step):
-    """The modules, loaded now and at each boot."""
+@dataclass
+class Modules(Step[None]):
+    """Loads the kernel modules of overlay networks, now and at each boot."""
 
-    name = job_steps.Modules.step
-    args: job_steps.Modules
+    step_name = "modules"
 
     def check(self) -> Diff:
         diff = self._file().diff(self.board)

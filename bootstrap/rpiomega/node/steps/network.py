@@ -7,24 +7,26 @@ the result.
 
 from __future__ import annotations
 
-import dataclasses
 import glob
 import ipaddress
 import os
 import re
 import time
+from dataclasses import dataclass, field, replace
+from typing import Any, Optional
 
 from omega.core.polling import until_clear
-from rpiomega.node import answers, job_steps, service
+from rpiomega.node import service
 from rpiomega.node.board import Board
+from rpiomega.node.errors import StepError
 from rpiomega.node.files import File, apply_all
 from rpiomega.node.network import arp, device, ifupdown, links, rollback
 from rpiomega.node.network.dhcpcd import Dhcpcd
 from rpiomega.node.network.netplan import Netplan
 from rpiomega.node.network.networkd import Networkd
 from rpiomega.node.network.networkmanager import NetworkManager
-from rpiomega.node.network.stack import MARK, Stack, Wanted
-from rpiomega.node.step import Diff, Step, StepError
+from rpiomega.node.network.stack import MARK, Stack, Wanted, Wifi
+from rpiomega.node.step import Diff, Step
 from rpiomega.node.steps import minion
 
 STACKS = (NetworkManager, Netplan, Networkd, Dhcpcd)
@@ -34,6 +36,35 @@ CLOUD_NAMES = ("99-rpiomega-network.cfg", "99_rpiomega-network.cfg", "zz-rpiomeg
 RANGE = (20, 900)
 BEGINS = 15  # seconds to wait until a change has begun: its timer is set to one, but a busy board is slower
 LEASE_GONE = 8.0  # seconds in which the stack in force has to give its old lease up
+
+
+@dataclass(frozen=True)
+class NetworkResult:
+    """`stack`: what configures the `interface`, such as networkmanager; `before`: its addresses before the change.
+
+    Of a change that has to be confirmed: `pending`: its token; `go`: the shell command that starts it; `timeout`:
+    seconds after which the board restores the old configuration; `left`: how many of them are left.
+    """
+
+    stack: str
+    interface: str
+    before: list[str]
+    pending: str = ""
+    go: str = ""
+    timeout: int = 0
+    left: float = 0.0
+
+
+@dataclass(frozen=True)
+class NetworkStatus:
+    """`pending`: token of a change that is not confirmed yet, or empty; `outcome`: how the change of the given token
+    was taken back (rpiomega.node.network.rollback.outcome), {} if it was not.
+    """
+
+    hostname: str
+    addresses: list[str]
+    pending: str
+    outcome: dict[str, Any]
 
 
 def owner(board: Board, interface: str) -> Stack:
@@ -91,7 +122,7 @@ def settle(board: Board) -> bool:
     # Without `began` the address proves nothing: the DHCP server may have given the board the same one before.
     if waiting.get("began") and waiting["target"].partition("/")[0] == links.reached_at():
         # The workstation was interrupted before it confirmed the change; now it is connected to the new address.
-        Confirm(board, job_steps.NetworkConfirm(waiting["token"])).apply()
+        NetworkConfirm(waiting["token"]).on(board).apply()
         return True
     board.log("an unconfirmed change of an earlier run is taken back first")
     rollback.back(board)
@@ -107,17 +138,30 @@ def beside(interface: str, leased: list[links.Address]) -> StepError:
     return StepError(f"{cause}, from {', '.join(clients)}", f"disable {clients[0].split()[0]}, run the bootstrap again")
 
 
-class Network(Step):
-    """Writes the change and prepares the rollback; nothing is effective yet.
+@dataclass
+class Network(Step[NetworkResult]):
+    """Writes the static address and prepares the rollback; nothing is effective yet.
 
-    `data`: answers.Network.
+    :param gateway: empty: the gateway in use
+    :param dns: empty: the gateway
+    :param interface: empty: the interface in use
+    :param others: name -> address of all other nodes
+    :param timeout: seconds until the board restores its old configuration, unless the new one is confirmed
     """
 
-    name = job_steps.Network.step
-    args: job_steps.Network
-    stack: Stack  # both are set by `check`
-    wanted: Wanted
-    armed = 0.0
+    step_name = "network"
+
+    address: str
+    prefix: int
+    gateway: str = ""
+    dns: list[str] = field(default_factory=list)
+    interface: str = ""
+    wifi: Optional[Wifi] = None
+    others: dict[str, str] = field(default_factory=dict)
+    timeout: int = 120
+
+    _result = NetworkResult("", "", [])
+    _armed = 0.0
 
     def check(self) -> Diff:
         self._prepare()
@@ -128,7 +172,7 @@ class Network(Step):
         diff += self._effective(have, bool(diff))
         if rollback.pending(self.board) and not diff:
             diff.add("confirm the address that is in force already")
-        self.data["before"] = [found.address for found in have]
+        self._result = replace(self._result, before=[found.address for found in have])
         if diff:
             self._refuse_prefix(have)
             if any(found.address == self.wanted.address for found in have):
@@ -138,20 +182,20 @@ class Network(Step):
         return diff
 
     def _prepare(self) -> None:
-        args, board = self.args, self.board
-        interface = links.choose(board, args.interface, args.address)
+        board = self.board
+        interface = links.choose(board, self.interface, self.address)
         device.refuse(board, interface)
-        gateway = args.gateway or next((via for via, name in links.default_routes(board) if name == interface), "")
+        gateway = self.gateway or next((via for via, name in links.default_routes(board) if name == interface), "")
         if not gateway:
             raise StepError("no gateway is known", "write `gateway:` into section network of the site file")
-        wifi = args.wifi if links.wireless(interface) else None
+        wifi = self.wifi if links.wireless(interface) else None
         self.wanted = Wanted(
-            interface, args.address, args.prefix, gateway, tuple(args.dns or [gateway]),
+            interface, self.address, self.prefix, gateway, tuple(self.dns or [gateway]),
             links.wireless(interface), wifi,
         )  # fmt: skip
-        refuse_nonsense(self.wanted, args.others)
+        refuse_nonsense(self.wanted, self.others)
         self.stack = owner(board, interface)
-        self.data.update(stack=self.stack.name, interface=interface)
+        self._result = replace(self._result, stack=self.stack.name, interface=interface)
 
     def _files(self) -> list[File]:
         wanted = self.stack.files(self.wanted)
@@ -205,7 +249,7 @@ class Network(Step):
 
     def _gateway_answers(self, held: dict[str, str]) -> None:
         gateway = self.wanted.gateway
-        if gateway not in held and gateway not in self._look([gateway], True, self.data["before"][:1]):
+        if gateway not in held and gateway not in self._look([gateway], True, self._result.before[:1]):
             cause = f"nothing answers for the gateway {gateway} on {self.wanted.interface}"
             now = [via for via, name in links.default_routes(self.board) if name == self.wanted.interface]
             hint = f"the board uses {now[0]} now" if now and now[0] != gateway else "is the router on?"
@@ -237,24 +281,24 @@ class Network(Step):
         if settle(self.board) and not self.check():
             return
         low, high = RANGE
-        timeout = min(max(self.args.timeout, low), high)
+        timeout = min(max(self.timeout, low), high)
         files = [file for file in self._files() if file.diff(self.board)]
         self._reconnect_minion()
-        self.armed = time.monotonic()
-        self.data["pending"] = rollback.arm(self.board, self.stack, self.wanted, files, timeout)
-        self.data.update(go=rollback.go_command(), timeout=timeout)
+        self._armed = time.monotonic()
+        pending = rollback.arm(self.board, self.stack, self.wanted, files, timeout)
+        self._result = replace(self._result, pending=pending, go=rollback.go_command(), timeout=timeout)
         apply_all(self.board, files)
         os.sync()
 
     def _reconnect_minion(self) -> None:
         """Have the step `minion` restart a minion that gets another address."""
         # Its connections from the old one stay open, and silent, until the kernel gives them up minutes later.
-        if self.wanted.address not in self.data["before"] and self.board.exists(minion.CONF):
+        if self.wanted.address not in self._result.before and self.board.exists(minion.CONF):
             service.restart_later(self.board, minion.UNIT)
 
     def verify(self) -> None:
         """Check that the files are written and the rollback is prepared; the workstation starts the change later."""
-        if "pending" not in self.data:
+        if not self._result.pending:
             return
         for file in self._files():
             if file.diff(self.board):
@@ -264,14 +308,22 @@ class Network(Step):
         if timer.code:
             rollback.back(self.board)
             raise StepError(f"the timer that would go back does not run ({timer.last})", "see this node's log")
-        self.data["left"] = self.data["timeout"] - (time.monotonic() - self.armed)
+        self._result = replace(self._result, left=self._result.timeout - (time.monotonic() - self._armed))
+
+    def result(self) -> NetworkResult:
+        return self._result
 
 
-class Confirm(Step):
-    """Confirms the change: removes its rollback."""
+@dataclass
+class NetworkConfirm(Step[None]):
+    """Removes the rollback. Sent over a connection to the new address, which proves that it works.
 
-    name = job_steps.NetworkConfirm.step
-    args: job_steps.NetworkConfirm
+    :param token: `NetworkResult.pending`
+    """
+
+    step_name = "network_confirm"
+
+    token: str
 
     def check(self) -> Diff:
         diff = Diff()
@@ -284,7 +336,7 @@ class Confirm(Step):
             raise StepError("the address change was not started", "run the bootstrap again")
         with rollback.held():
             waiting = rollback.pending(self.board)
-            if not waiting or waiting["token"] != self.args.token:
+            if not waiting or waiting["token"] != self.token:
                 why = rollback.outcome(self.board).get("why", "another run has taken the change over")
                 raise StepError(f"too late: {why}", "run the bootstrap again")
             address, _, prefix = waiting["target"].partition("/")
@@ -300,7 +352,7 @@ class Confirm(Step):
 
     def _ahead(self) -> bool:
         waiting = rollback.pending(self.board)
-        return waiting is not None and waiting["token"] == self.args.token and not waiting.get("began")
+        return waiting is not None and waiting["token"] == self.token and not waiting.get("began")
 
     def _no_lease(self, interface: str) -> None:
         """Raise StepError if a lease stays beside the new address: each later run would see a change again."""
@@ -317,20 +369,26 @@ class Confirm(Step):
             raise StepError("the change is still not confirmed", "see this node's log")
 
 
-class Status(Step):
-    """Changes nothing. `data`: answers.NetworkStatus."""
+@dataclass
+class ReadNetworkStatus(Step[NetworkStatus]):
+    """Returns an interface's addresses and the state of an address change.
 
-    name = job_steps.NetworkStatus.step
-    args: job_steps.NetworkStatus
+    :param token: of the change, or empty
+    :param address: identifies the interface if `interface` is empty
+    """
 
-    def check(self) -> Diff:
+    step_name = "network_status"
+
+    token: str = ""
+    interface: str = ""
+    address: str = ""
+
+    def result(self) -> NetworkStatus:
         waiting, outcome = rollback.pending(self.board), rollback.outcome(self.board)
-        interface = links.choose(self.board, self.args.interface, self.args.address)
-        found = answers.NetworkStatus(
+        interface = links.choose(self.board, self.interface, self.address)
+        return NetworkStatus(
             hostname=os.uname().nodename,
             addresses=[found.address for found in links.addresses(self.board, interface)],
             pending=waiting["token"] if waiting else "",
-            outcome=outcome if outcome.get("token") == self.args.token else {},
+            outcome=outcome if outcome.get("token") == self.token else {},
         )
-        self.data.update(dataclasses.asdict(found))
-        return Diff()

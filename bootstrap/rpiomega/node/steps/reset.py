@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import re
 import socket
-from dataclasses import asdict, replace
+from dataclasses import dataclass, field, replace
 
 from omega.core import dockerd
 from omega.core.undo import act, look, record, rest, system
@@ -13,9 +13,10 @@ from omega.core.undo.concerns import CONCERNS
 from omega.core.undo.plan import Facts, Plan, decide
 from omega.core.undo.record import Record
 from omega.core.undo.system import UndoError
-from rpiomega.node import answers, boot_files, files, job_steps, mark
+from rpiomega.node import boot_files, files, mark
+from rpiomega.node.errors import Cancelled, StepError
 from rpiomega.node.network.concealed import PROFILES
-from rpiomega.node.step import Cancelled, Diff, Step, StepError
+from rpiomega.node.step import Diff, Step
 from rpiomega.node.steps import network
 from rpiomega.node.steps.hostname import edit_hosts, without_block
 from rpiomega.node.steps.sources import CAS
@@ -25,23 +26,47 @@ SWARM_TIMEOUT = 60.0
 LOCALES = "/usr/lib/locale/locale-archive"
 
 
-class Reset(Step):
-    """Removes all that bootstrap and states have set up. `data`: answers.Reset."""
+@dataclass(frozen=True)
+class ResetResult:
+    """`kept`, `deletes`: folder -> what it contains, for the owner's data that stays, or that `delete_data` deletes;
+    `theirs`: files that their owner has edited since; `known`: whether it is known what was on the board before;
+    `differs`: what else is not as before, kind -> names; `reboot`: why a reboot is needed, or empty.
+    """
 
-    name = job_steps.Reset.step
-    args: job_steps.Reset
+    kept: dict[str, str]
+    deletes: dict[str, str]
+    theirs: list[str]
+    known: bool
+    differs: dict[str, list[str]] = field(default_factory=dict)
+    reboot: str = ""
+
+
+@dataclass
+class Reset(Step[ResetResult]):
+    """Removes all that bootstrap and states have set up.
+
+    :param packages: names that the site adds to those of the states
+    :param delete_data: also delete the owner's data
+    :param leave_swarm: also reset a member of a swarm, which leaves it by force
+    """
+
+    step_name = "reset"
+
+    packages: list[str] = field(default_factory=list)
+    delete_data: bool = False
+    leave_swarm: bool = False
 
     def check(self) -> Diff:
         diff, plan = Diff(), self._plan()
         if self.facts.swarm:
-            if not self.args.leave_swarm:
+            if not self.leave_swarm:
                 cause = "this node is a member of a swarm, and others may need it"
                 raise StepError(cause, "`rpiomega reset --all` for the whole cluster, or --force")
             diff.add("leave the swarm")
         diff.lines += plan.lines
         known = self.facts.known or self.finished or not any(map(self.board.exists, record.SIGNS))
         deletes = {path: self.facts.data[path] for path in plan.data}
-        self.data.update(asdict(answers.Reset(plan.kept, deletes, plan.theirs, known)))
+        self._result = ResetResult(plan.kept, deletes, plan.theirs, known)
         return diff
 
     def apply(self) -> None:
@@ -67,27 +92,30 @@ class Reset(Step):
 
     def verify(self) -> None:
         """Look again: what is left is data, or the owner's."""
-        data = dict(self.data)
+        result = self._result
         left = self.check()
-        self.data.update(data)
+        self._result = result
         if left:
             raise StepError(f"still there after the reset: {left.lines[0]}", "run the same command again")
+
+    def result(self) -> ResetResult:
+        return replace(self._result, reboot=self.reboot)
 
     def _plan(self) -> Plan:
         names = list(CONCERNS)
         try:
-            self.facts: Facts = look.look(names, self.args.packages)
+            self.facts: Facts = look.look(names, self.packages)
         except UndoError as error:
             raise StepError(error.cause, error.hint or "see this node's log") from None
         self.finished = bool(self.facts.record and not self.facts.record.taken)
-        return decide(names, self.facts, self.args.delete_data, whole=True)
+        return decide(names, self.facts, self.delete_data, whole=True)
 
     def _say(self, line: str) -> None:
         if self.board.cancelled.is_set():
             raise Cancelled
         self.board.log(line)
         if " packages: " in line:
-            self.board.tell("progress", step=self.name, what=line.partition(":")[0])
+            self.board.tell("progress", step=self.step_name, what=line.partition(":")[0])
 
     def _quiet(self) -> None:
         """End Salt with all its jobs: a state that is being applied would install again what the reset removes."""
@@ -120,7 +148,7 @@ class Reset(Step):
         changed = [path for path in plan.texts if path.startswith(("/boot/", "/etc/"))]
         for boot in boot_files.find(self.board):
             if boot.path in changed:
-                self.data["reboot"] = "the kernel starts with the command line of before"
+                self.reboot = "the kernel starts with the command line of before"
                 if boot.generate:
                     self.board.shell.must(
                         list(boot.generate), f"run `sudo {boot.generate[0]}`", timeout=300, finish=True
@@ -129,19 +157,19 @@ class Reset(Step):
     def _finish(self, before: Record | None, plan: Plan) -> None:
         """Report what differs from before, and reduce the record to the data that stays."""
         if before and self.facts.known:
-            self.data["differs"] = rest.differences(before, rest.now())
+            self._result.differs.update(rest.differences(before, rest.now()))
         if "/etc/locale.gen" in plan.texts:
-            self.data["differs"].setdefault("changed", []).append(LOCALES)
+            self._result.differs.setdefault("changed", []).append(LOCALES)
         kept = sorted(path for path in plan.kept if os.path.exists(path))
         for name in os.listdir("/var/lib/rpiomega") if os.path.isdir("/var/lib/rpiomega") else []:
             path = f"/var/lib/rpiomega/{name}"
             if name == "network" and self.board.glob(f"{PROFILES}/*"):
                 # The profiles that the board had before its static address, which stays.
-                self.data["differs"].setdefault("its network settings", []).append(PROFILES)
+                self._result.differs.setdefault("its network settings", []).append(PROFILES)
             elif path not in kept and name != "before.json":
                 act.remove(path, before)
         if kept:
-            self.data["differs"].setdefault("new", []).append(record.PATH)  # so that a later run knows whose they are
+            self._result.differs.setdefault("new", []).append(record.PATH)  # so that a later run knows whose they are
             record.write(replace(Record(), kept=kept))
         else:
             act.remove(record.PATH, before)

@@ -6,9 +6,12 @@ growpart(1), partx(8), resize2fs(8), xfs_growfs(8), btrfs-filesystem(8).
 
 from __future__ import annotations
 
-from rpiomega.node import apt, boards, disk, job_steps
+from dataclasses import dataclass
+
+from rpiomega.node import apt, boards, disk
 from rpiomega.node.disk import Disk
-from rpiomega.node.step import Diff, Step, StepError
+from rpiomega.node.errors import StepError
+from rpiomega.node.step import Diff, Step
 
 # Images leave a little behind the last partition: alignment, and GPT's second table.
 SLACK = 16 << 20
@@ -51,16 +54,21 @@ def advice(found: Disk) -> str:
     return ""
 
 
-class Rootfs(Step):
-    """The root file system, as large as its disk allows. `data`: ``reboot`` (needed, with the reason)."""
+@dataclass
+class Rootfs(Step[None]):
+    """Grows the root file system to fill its disk.
 
-    name = job_steps.Rootfs.step
-    args: job_steps.Rootfs
+    :param mount: mount point of the file system to grow, for tests; empty: ``/``
+    """
+
+    step_name = "rootfs"
+
+    mount: str = ""
 
     def check(self) -> Diff:
         diff, found = Diff(), self._disk()
         self.notes[:] = []
-        self.data.clear()
+        self.reboot = ""
         if found is None:
             self._refuse_memory()
             return diff
@@ -76,7 +84,7 @@ class Rootfs(Step):
             diff.add(f"grow the {found.kind} of {found.device}: {_mb(found.file_system)} -> {_mb(found.partition)} MB")
         if diff and self._scheduled():
             self.notes.append("the root file system grows with the next boot")
-            self.data["reboot"] = "the root file system grows with the next boot"
+            self.reboot = "the root file system grows with the next boot"
             return Diff()
         return diff
 
@@ -111,7 +119,7 @@ class Rootfs(Step):
         return disk.find(self._mount())
 
     def _mount(self) -> str:
-        return self.args.mount or "/"
+        return self.mount or "/"
 
     def _refuse_memory(self) -> None:
         """Raise StepError where the root is an overlay in memory: nothing that is installed would last."""
@@ -126,14 +134,14 @@ class Rootfs(Step):
 
     def _kept(self) -> str:
         """Return why the owner of an Armbian board does not want its root to grow, empty if nothing says so."""
-        if self.args.mount or not self._unit(ARMBIAN):
+        if self.mount or not self._unit(ARMBIAN):
             return ""
         kept = [path for path in ARMBIAN_KEPT if self.board.exists(path)]
         return f"the root file system does not grow, because {kept[0]} exists" if kept else ""
 
     def _tool(self) -> str:
         """Return the first tool of the board's profile that is there."""
-        if self.args.mount:
+        if self.mount:
             return "growpart"
         for tool in boards.find(self.board)["rootfs"]:
             if tool == "raspi-config" and self.board.has("raspi-config"):
@@ -149,7 +157,7 @@ class Rootfs(Step):
 
     def _scheduled(self) -> bool:
         """Return whether the next boot will do it."""
-        if self.args.mount:
+        if self.mount:
             return False
         if self.board.exists(RASPI_ONCE):
             return True

@@ -2,46 +2,57 @@
 
 from __future__ import annotations
 
-import dataclasses
-from typing import Any
+from dataclasses import dataclass
+from functools import cached_property
+from typing import Optional
 
-from rpiomega.node import job_steps, salt_onedir, salt_pip, service
-from rpiomega.node.board import Board
+from rpiomega.node import salt_onedir, salt_pip, service
+from rpiomega.node.salt_onedir import Repository
+from rpiomega.node.salt_pip import Packed
 from rpiomega.node.step import Diff, Step
 from rpiomega.node.steps.master import UNIT as MASTER
 from rpiomega.node.steps.minion import UNIT as MINION
 
 
-class Salt(Step):
-    """Salt's packages, or its virtual environment.
+@dataclass
+class Salt(Step[Optional[Packed]]):
+    """Installs Salt; returns the packed build if `pack` is set and Salt was built.
 
-    `data`: ``version`` of the installed Salt; ``packed`` (answers.Packed) if `pack` asked for it.
+    :param kind: ``onedir`` or ``pip``
+    :param repository: for onedir
+    :param key: for pip, the name of the build
+    :param archive: for pip, another node's build to unpack, with its `sha256`
+    :param pack: for pip, pack the build for other nodes
     """
 
-    name = job_steps.Salt.step
-    args: job_steps.Salt
+    step_name = "salt"
 
-    def __init__(self, board: Board, args: job_steps.Salt | dict[str, Any]) -> None:
-        super().__init__(board, args)
-        if self.args.kind == "onedir":
-            assert self.args.repository  # comes with onedir
-            self.kind: salt_onedir.Onedir | salt_pip.Pip = salt_onedir.Onedir(
-                board, self.args.version, self.args.master, self.args.repository
-            )
-        else:
-            self.kind = salt_pip.Pip(board, self.args)
+    kind: str
+    version: str
+    master: bool = False
+    repository: Optional[Repository] = None
+    key: str = ""
+    archive: str = ""
+    sha256: str = ""
+    pack: bool = False
+
+    @cached_property
+    def _installer(self) -> salt_onedir.Onedir | salt_pip.Pip:
+        if self.kind == "onedir":
+            assert self.repository  # comes with onedir
+            return salt_onedir.Onedir(self.board, self.version, self.master, self.repository)
+        return salt_pip.Pip(self.board, self.version, self.key, self.archive, self.sha256, self.pack)
 
     def check(self) -> Diff:
-        diff = self.kind.check()
-        if not diff:
-            self.data["version"] = salt_onedir.installed(self.board) or salt_pip.installed(self.board).get("salt", "")
-        return diff
+        return self._installer.check()
 
     def apply(self) -> None:
         # Running services use the old code.
-        for unit in (MINION, MASTER) if self.args.master else (MINION,):
+        for unit in (MINION, MASTER) if self.master else (MINION,):
             service.restart_later(self.board, unit)
-        self.kind.apply()
-        self.notes += getattr(self.kind, "notes", [])
-        if packed := getattr(self.kind, "packed", None):
-            self.data["packed"] = dataclasses.asdict(packed)
+        self._installer.apply()
+        if isinstance(self._installer, salt_onedir.Onedir):
+            self.notes += self._installer.notes
+
+    def result(self) -> Packed | None:
+        return self._installer.packed if isinstance(self._installer, salt_pip.Pip) else None

@@ -2,51 +2,90 @@
 
 from __future__ import annotations
 
-import dataclasses
+from dataclasses import dataclass, field
 from typing import Any
 
 from omega.core import constraints, dockerd, service_data
 from omega.core.constraints import constraints_of
-from rpiomega.node import answers, api, job_steps
+from omega.core.service_data import Data
+from rpiomega.node import api
 from rpiomega.node.board import Board
-from rpiomega.node.step import Diff, Step, StepError
+from rpiomega.node.errors import StepError
+from rpiomega.node.step import Step
 
+ENDED = "its last task ended with exit code 0"  # `Service.error` of a service that Swarm takes for finished
 FAILED = ("failed", "rejected")
 NO_IMAGE = "No such image"
 # The placement constraint of a service that waits for a node in maintenance (omega.swarm.maintenance: here).
 AWAITS = "node.labels.rpiomega.maintenance=="
 
 
-class Services(Step):
-    """Waits until all services run. Changes nothing, and one that does not run is no error.
+@dataclass(frozen=True)
+class Service:
+    """A service of the swarm.
 
-    `data`: ``services``: name -> answers.Service; ``hostnames``: NodeID -> hostname.
+    `running`: its tasks that run on a node that answers; `desired`: how many should; `nodes`: NodeIDs of the running
+    ones; `error`: of its last task that had one; `awaits`: NodeID of the node in maintenance that it waits for;
+    `data`: its node-local data; `pins`: the labels of data that it is constrained to; `mobile`: Swarm may start it on
+    more than one node; `everywhere`: it is global; `of_stack`: the name of its stack.
     """
 
-    name = job_steps.Services.step
-    args: job_steps.Services
+    running: int
+    desired: int
+    nodes: list[str] = field(default_factory=list)
+    error: str = ""
+    awaits: str = ""
+    data: list[Data] = field(default_factory=list)
+    pins: list[str] = field(default_factory=list)
+    mobile: bool = False
+    everywhere: bool = False
+    of_stack: str = ""
 
-    def check(self) -> Diff:
+
+@dataclass(frozen=True)
+class ServicesResult:
+    """The swarm's services by name, and the hostnames of its nodes by NodeID."""
+
+    services: dict[str, Service]
+    hostnames: dict[str, str]
+
+
+@dataclass
+class Services(Step[ServicesResult]):
+    """Waits until all services run. Changes nothing; a service that does not run is no error.
+
+    :param timeout: seconds to wait
+    """
+
+    step_name = "services"
+
+    timeout: float = 0.0
+
+    def result(self) -> ServicesResult:
+        last: ServicesResult | None = None
+
         def look() -> tuple[bool, str]:
+            nonlocal last
             nodes, problem = api.docker(self.board, "/nodes")
             found = read(self.board, nodes) if nodes else None
             if found is None:
                 return False, problem or "the engine does not list its services"
-            self.data["services"] = {name: dataclasses.asdict(one) for name, one in found.items()}
-            self.data["hostnames"] = {node["ID"]: (node.get("Description") or {}).get("Hostname", "") for node in nodes}
+            hostnames = {node["ID"]: (node.get("Description") or {}).get("Hostname", "") for node in nodes}
+            last = ServicesResult(found, hostnames)
             late = {name: one for name, one in found.items() if one.running < one.desired}
             # Waiting does not help if no registry has the image.
             return all(NO_IMAGE in one.error for one in late.values()), ", ".join(late)
 
         try:
-            self.board.wait("the services to run", look, self.args.timeout, "", 2.0)
+            self.board.wait("the services to run", look, self.timeout, "", 2.0)
         except StepError as error:
-            if "services" not in self.data:
+            if last is None:
                 raise StepError(error.cause, "on this node: docker service ls") from None
-        return Diff()
+        assert last  # a successful poll sets it
+        return last
 
 
-def read(board: Board, nodes: list[dict[str, Any]]) -> dict[str, answers.Service] | None:
+def read(board: Board, nodes: list[dict[str, Any]]) -> dict[str, Service] | None:
     """Return the swarm's services by name, None if this manager's engine does not list them. `nodes`: decoded."""
     found, tasks = api.docker(board, "/services?status=true")[0], api.docker(board, "/tasks")[0]
     if found is None or tasks is None:
@@ -54,7 +93,7 @@ def read(board: Board, nodes: list[dict[str, Any]]) -> dict[str, answers.Service
     return {one["Spec"]["Name"]: service(one, tasks, nodes) for one in found}
 
 
-def service(one: dict[str, Any], tasks: list[dict[str, Any]], nodes: list[dict[str, Any]]) -> answers.Service:
+def service(one: dict[str, Any], tasks: list[dict[str, Any]], nodes: list[dict[str, Any]]) -> Service:
     """Return what is known of a service from its entry, the tasks of all services and the nodes, all decoded.
 
     The engine's own count of running tasks is not used: it includes the task of a dead node.
@@ -64,10 +103,10 @@ def service(one: dict[str, Any], tasks: list[dict[str, Any]], nodes: list[dict[s
     running = [task["NodeID"] for task in own if task["Status"]["State"] == task["DesiredState"] == "running"]
     errors = [task["Status"]["Err"] for task in own if task["Status"].get("Err")]
     if own and own[-1]["Status"]["State"] == "complete" and own[-1]["DesiredState"] != "running":
-        errors.append(answers.ENDED)
+        errors.append(ENDED)
     awaits = (constraint[len(AWAITS) :] for constraint in constraints_of(spec) if constraint.startswith(AWAITS))
     pins, everywhere = service_data.pinned_labels(spec), service_data.is_global(spec)
-    return answers.Service(
+    return Service(
         running=len([node for node in running if node not in down]),
         desired=_desired(one, own),
         nodes=sorted({*running} - down),

@@ -6,11 +6,13 @@ import hashlib
 import os
 import re
 import shutil
+from dataclasses import dataclass
 from urllib.parse import urlsplit
 
-from rpiomega.node import apt, job_steps
+from rpiomega.node import apt
+from rpiomega.node.errors import StepError
 from rpiomega.node.files import File
-from rpiomega.node.step import Diff, Step, StepError
+from rpiomega.node.step import Diff, Step
 
 APT = "/etc/apt/apt.conf.d/80rpiomega-proxy"
 # pip reads this before /etc/pip.conf, which belongs to the system (Raspberry Pi OS adds piwheels there).
@@ -21,11 +23,20 @@ MARK = "# Written by rpiomega from `sources` of the site file.\n"
 _PEM = re.compile(r"-----BEGIN CERTIFICATE-----.+?-----END CERTIFICATE-----", re.DOTALL)
 
 
-class Sources(Step):
-    """The site's cache of packages, index of Python packages and certificate authorities."""
+@dataclass
+class Sources(Step[None]):
+    """Configures the site's package sources. Each argument may be empty.
 
-    name = job_steps.Sources.step
-    args: job_steps.Sources
+    :param apt_proxy: URL of the package cache
+    :param pip_index: URL of the Python package index
+    :param ca: certificate authorities as PEM text
+    """
+
+    step_name = "sources"
+
+    apt_proxy: str = ""
+    pip_index: str = ""
+    ca: str = ""
 
     def check(self) -> Diff:
         diff = Diff()
@@ -33,7 +44,7 @@ class Sources(Step):
             diff += file.diff(self.board)
         if self._unbundled():
             diff.add("build the bundle of certificate authorities")
-        if not diff and self.args.apt_proxy and shutil.which("apt-config"):
+        if not diff and self.apt_proxy and shutil.which("apt-config"):
             self.board.in_force(APT, "set sources.apt_proxy in the site file to that proxy")
         return diff
 
@@ -51,15 +62,15 @@ class Sources(Step):
         return any(pem not in bundle for pem in self._certificates())
 
     def _certificates(self) -> list[str]:
-        return _PEM.findall(self.args.ca)
+        return _PEM.findall(self.ca)
 
     def _files(self) -> list[File]:
-        proxy = self.args.apt_proxy
+        proxy = self.apt_proxy
         wanted = [File(APT, f'{MARK.replace("#", "//")}Acquire::http::Proxy "{proxy}";\n' if proxy else None)]
         wanted.append(File(PIP, self._pip()))
         names = {pem: f"{CAS}/{hashlib.sha256(pem.encode()).hexdigest()[:16]}.crt" for pem in self._certificates()}
         paths = {path: f"{pem}\n" for pem, path in names.items()}
-        if self.args.ca and not paths:
+        if self.ca and not paths:
             raise StepError("sources.ca_bundle contains no certificate", "give a PEM file")
         wanted += [File(path, pem) for path, pem in paths.items()]
         folder = self.board.path(CAS)
@@ -68,12 +79,12 @@ class Sources(Step):
         return wanted
 
     def _pip(self) -> str | None:
-        index, lines = self.args.pip_index, []
+        index, lines = self.pip_index, []
         if index:
             lines.append(f"index-url = {index}")
             if urlsplit(index).scheme == "http":
                 lines.append(f"trusted-host = {urlsplit(index).hostname}")
-        if self.args.ca:
+        if self.ca:
             lines.append(f"cert = {BUNDLE}")
         if lines:
             return MARK + "[global]\n" + "\n".join(lines) + "\n"

@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import os
 import pwd
+from dataclasses import dataclass
 
-from rpiomega.node import dropin_sshd, files, job_steps
+from rpiomega.node import dropin_sshd, files
+from rpiomega.node.errors import StepError
 from rpiomega.node.files import File
-from rpiomega.node.step import Diff, Step, StepError
+from rpiomega.node.step import Diff, Step
 
 MAIN = "/etc/ssh/sshd_config"
 # sshd takes the first value it reads (sshd_config(5)), so this must sort before 50-cloud-init.conf.
@@ -23,14 +25,23 @@ KbdInteractiveAuthentication no
 STRICT = ("no", "forced-commands-only")
 
 
-class Sshd(Step):
-    """Switches password logins off, or removes our file that did so."""
+@dataclass
+class Sshd(Step[None]):
+    """Switches password logins off, or removes our file that did so.
 
-    name = job_steps.Sshd.step
-    args: job_steps.Sshd
+    :param passwords: ``keep`` or ``off``
+    :param user: who logs in
+    :param proven: a key login over a new connection has worked
+    """
+
+    step_name = "sshd"
+
+    passwords: str
+    user: str
+    proven: bool = False
 
     def check(self) -> Diff:
-        diff, off = Diff(), self.args.passwords == "off"
+        diff, off = Diff(), self.passwords == "off"
         # Only what we have written ourselves is taken back.
         if not off and not self.board.exists(PATH):
             if self.board.exists(PENDING):
@@ -47,7 +58,7 @@ class Sshd(Step):
         return diff
 
     def apply(self) -> None:
-        off = self.args.passwords == "off"
+        off = self.passwords == "off"
         if off:
             self._proven()
         before = self.board.read(PATH)
@@ -64,8 +75,8 @@ class Sshd(Step):
         os.unlink(self.board.path(PENDING))
 
     def _proven(self) -> None:
-        user = self.args.user
-        if not self.args.proven:
+        user = self.user
+        if not self.proven:
             cause = "password logins stay on: no key login has been proven"
             raise StepError(cause, f"log in as {user} with a key first (`ssh-copy-id {user}@BOARD`)")
         if self.board.live and not self._keys(user):
@@ -83,7 +94,7 @@ class Sshd(Step):
             return
         wanted = dict(line.split(" ", 1) for line in self._text().splitlines() if not line.startswith("#"))
         try:
-            lost = dropin_sshd.lost(MAIN, PATH, self.board.ask, self.args.user, wanted)
+            lost = dropin_sshd.lost(MAIN, PATH, self.board.ask, self.user, wanted)
         except ValueError as error:
             raise StepError(f"sshd refuses its configuration: {error}", "see `sshd -t` on the board") from None
         if lost:

@@ -9,11 +9,13 @@ from __future__ import annotations
 
 import re
 import shutil
+from dataclasses import dataclass
 
 from omega.core.mounts import plain
-from rpiomega.node import fstab, job_steps
+from rpiomega.node import fstab
+from rpiomega.node.errors import StepError
 from rpiomega.node.files import File
-from rpiomega.node.step import Diff, Step, StepError
+from rpiomega.node.step import Diff, Step
 
 RPI = "/etc/rpi/swap.conf"
 RPI_OURS = "/etc/rpi/swap.conf.d/90-rpiomega.conf"
@@ -24,14 +26,19 @@ SERVICES = {"off": ("dphys-swapfile", "zramswap", "zram-config"), "zram": ("dphy
 MECHANISM = {"off": "none", "zram": "zram"}
 
 
-class Swap(Step):
-    """The swap that the site wants. `data`: ``reboot`` (needed, with the reason)."""
+@dataclass
+class Swap(Step[None]):
+    """Configures swap.
 
-    name = job_steps.Swap.step
-    args: job_steps.Swap
+    :param swap: ``keep``, ``off`` or ``zram``
+    """
+
+    step_name = "swap"
+
+    swap: str = "keep"
 
     def check(self) -> Diff:
-        diff, wanted = Diff(), self.args.swap
+        diff, wanted = Diff(), self.swap
         self.notes[:] = []
         if wanted == "keep":
             return diff
@@ -52,7 +59,7 @@ class Swap(Step):
         return diff
 
     def apply(self) -> None:
-        wanted = self.args.swap
+        wanted = self.swap
         for file in self._files(wanted):
             file.apply(self.board)
         if self.board.live:
@@ -66,14 +73,14 @@ class Swap(Step):
             self._off(device)
 
     def verify(self) -> None:
-        wanted = self.args.swap
+        wanted = self.swap
         left = [line for file in self._files(wanted) for line in file.diff(self.board).lines]
         left += [f"{verb} {unit}" for verb, unit in self._units(wanted)]
         if left:
             raise StepError(f"still differs after the change: {left[0]}", "see this node's log")
         self.board.in_force(RPI_OURS, "set system.swap to keep")
         if self._in_the_way(wanted):
-            self.data["reboot"] = "swap that is still in use ends at the next boot"
+            self.reboot = "swap that is still in use ends at the next boot"
             self.notes.append("reboot needed: swap that is still in use ends at the next boot")
 
     def _off(self, device: str) -> None:

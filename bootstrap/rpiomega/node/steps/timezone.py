@@ -3,24 +3,30 @@
 from __future__ import annotations
 
 import os
+from dataclasses import dataclass
 
 from omega.core import files
-from rpiomega.node import job_steps
+from rpiomega.node.errors import StepError
 from rpiomega.node.files import File
-from rpiomega.node.step import Diff, Step, StepError
+from rpiomega.node.step import Diff, Step
 
 ZONES = "/usr/share/zoneinfo"
 LOCALTIME = "/etc/localtime"
 
 
-class Timezone(Step):
-    """The time zone that the site wants."""
+@dataclass
+class Timezone(Step[None]):
+    """Sets the time zone.
 
-    name = job_steps.Timezone.step
-    args: job_steps.Timezone
+    :param timezone: as in the tz database; empty leaves it unchanged
+    """
+
+    step_name = "timezone"
+
+    timezone: str = ""
 
     def check(self) -> Diff:
-        diff, wanted = Diff(), self.args.timezone
+        diff, wanted = Diff(), self.timezone
         if not wanted:
             return diff
         if not self.board.exists(f"{ZONES}/{wanted}"):
@@ -34,7 +40,7 @@ class Timezone(Step):
         return diff
 
     def apply(self) -> None:
-        wanted, link = self.args.timezone, self.board.path(LOCALTIME)
+        wanted, link = self.timezone, self.board.path(LOCALTIME)
         if self._now() != wanted:
             files.link(link, f"{ZONES}/{wanted}")
         if self.board.exists("/etc/timezone"):

@@ -2,38 +2,50 @@
 
 from __future__ import annotations
 
-import dataclasses
+from dataclasses import dataclass
 
-from rpiomega.node import job_steps
 from rpiomega.node.step import Diff, Step
 from rpiomega.node.volume import place
+from rpiomega.node.volume.place import Volume
 
 CHANGES = {"settle": place.settle, "retire": place.retire, "delete": place.delete}
 
 
-class VolumeLook(Step):
-    """`data`: name -> answers.Volume. Changes nothing."""
+@dataclass
+class VolumeLook(Step[dict[str, Volume]]):
+    """Returns the state of Docker volumes, by name."""
 
-    name = job_steps.VolumeLook.step
-    args: job_steps.VolumeLook
+    step_name = "volume_look"
+
+    names: list[str]
+
+    def result(self) -> dict[str, Volume]:
+        return {name: place.look(name) for name in self.names}
+
+
+@dataclass
+class VolumeChange(Step[str]):
+    """Changes a volume; returns the name that ``retire`` gave it, else "".
+
+    :param do: a key of CHANGES
+    """
+
+    step_name = "volume_change"
+
+    do: str
+    name: str
+
+    _kept = ""
 
     def check(self) -> Diff:
-        self.data.update({name: dataclasses.asdict(place.look(name)) for name in self.args.names})
-        return Diff()
-
-
-class VolumeChange(Step):
-    """`data`: ``kept``, the name that `retire` gave the volume."""
-
-    name = job_steps.VolumeChange.step
-    args: job_steps.VolumeChange
-
-    def check(self) -> Diff:
-        return Diff([f"{self.args.do} volume {self.args.name}"])
+        return Diff([f"{self.do} volume {self.name}"])
 
     def apply(self) -> None:
         """Make the change. A second time it does nothing."""
-        self.data["kept"] = CHANGES[self.args.do](self.args.name) or ""
+        self._kept = CHANGES[self.do](self.name) or ""
 
     def verify(self) -> None:
         """Nothing: the engine has answered."""
+
+    def result(self) -> str:
+        return self._kept

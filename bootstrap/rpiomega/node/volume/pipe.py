@@ -7,7 +7,7 @@ import errno
 from typing import IO, Any
 
 from omega.core.errors import Failure
-from rpiomega.node.step import StepError
+from rpiomega.node.errors import StepError
 from rpiomega.node.volume import place, wire
 from rpiomega.node.volume.receive import Receiver
 from rpiomega.node.volume.send import Sender

@@ -14,12 +14,13 @@ import json
 import os
 import shutil
 import signal
+from dataclasses import dataclass, field
 from typing import IO, Any
 from urllib.parse import quote
 
 from omega.core import dockerd, files
-from rpiomega.node import answers, api
-from rpiomega.node.step import StepError
+from rpiomega.node import api
+from rpiomega.node.errors import StepError
 from rpiomega.node.volume import tree
 
 FOLDER = ".rpiomega-moving"
@@ -27,6 +28,28 @@ SLOW = 120.0  # seconds that a busy engine may take
 TASK = "com.docker.swarm.task.id"
 IN_USE = "see `docker ps` on that node, then run the same command again"  # the hint
 BACKUP = "rpiomega.backup"  # the label of omega.backup.plan
+
+
+@dataclass(frozen=True)
+class Volume:
+    """A Docker volume on a node. `free`: free bytes of the disk with the volumes; `data`: whether the volume has any;
+    `copy`: the node whose volume was copied to it, "" for none; `used`: whether that copy was written to since;
+    `staged`: bytes of an unfinished copy; `plain`: names of running containers that use it and belong to no service;
+    `mounted`: whether any running container uses it.
+    """
+
+    free: int
+    exists: bool = False
+    driver: str = ""
+    options: dict[str, str] = field(default_factory=dict)
+    labels: dict[str, str] = field(default_factory=dict)
+    plain: list[str] = field(default_factory=list)
+    data: bool = False
+    bytes: int = 0
+    staged: int = 0
+    copy: str = ""
+    used: bool = False
+    mounted: bool = False
 
 
 def ask(method: str, path: str, body: Any = None, known: tuple[int, ...] = ()) -> tuple[int, Any]:
@@ -59,17 +82,17 @@ def users(name: str) -> list[dict[str, Any]]:
     return [one for one in found if any(mount.get("Name") == name for mount in one.get("Mounts") or ())]
 
 
-def look(name: str) -> answers.Volume:
+def look(name: str) -> Volume:
     """Return what a node has of a volume."""
     volumes = os.path.join(ask("GET", "/info")[1]["DockerRootDir"], "volumes")
     space = os.statvfs(volumes)
     free, found = space.f_bavail * space.f_frsize, inspect(name)
     if not found:
-        return answers.Volume(free)
+        return Volume(free)
     running = users(name)
     plain = [one["Names"][0].lstrip("/") for one in running if TASK not in (one.get("Labels") or {})]
     described = found["Driver"], found["Options"] or {}, found["Labels"] or {}
-    result = answers.Volume(free, True, *described, plain, mounted=bool(running))
+    result = Volume(free, True, *described, plain, mounted=bool(running))
     if result.driver != "local" or result.options:
         return result
     place, count, size, newest = found["Mountpoint"], 0, 0, 0

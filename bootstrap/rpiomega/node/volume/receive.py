@@ -9,7 +9,7 @@ import stat
 from typing import IO, Any
 
 from omega.core import files
-from rpiomega.node.step import StepError
+from rpiomega.node.errors import StepError
 from rpiomega.node.volume import tree, wire
 
 PAGE = 4096

@@ -6,7 +6,7 @@ import os
 import time
 from typing import IO, Any
 
-from rpiomega.node.step import StepError
+from rpiomega.node.errors import StepError
 from rpiomega.node.volume import tree, wire
 
 # The clock of the file system is behind that of the system by some milliseconds.

@@ -8,7 +8,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from rpiomega.errors import NodeError
-from rpiomega.node.job_steps import Wifi
+from rpiomega.node.network.stack import Wifi
 from rpiomega.provision.static_address import wifi_settings
 from rpiomega.site import Node, Site
 

@@ -11,7 +11,7 @@ from omega.core.edited import KEPT
 from omega.core.files import TEMPORARY, replacing
 from rpiomega.errors import NodeError
 from rpiomega.node import boot_files, firmware, kernel_line
-from rpiomega.node.step import StepError
+from rpiomega.node.errors import StepError
 from rpiomega.provision.firstboot import cloudinit, firstrun
 from rpiomega.provision.firstboot.plan import Plan
 

@@ -1,0 +1,207 @@
+"""A connected node, and the only two ways to run code on it: `Node.step` and `Node.call`."""
+
+from __future__ import annotations
+
+import uuid
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, replace
+from typing import Any, Generic, TypeVar
+
+from rpiomega.errors import CallError, NodeError
+from rpiomega.node import schema
+from rpiomega.node.step import Step
+from rpiomega.node.steps.call import Call, CallResult, Request
+from rpiomega.remote import agent, reach
+from rpiomega.remote.bulk import Row
+from rpiomega.remote.report import printable
+from rpiomega.remote.ssh import Pool, Remote, SshError
+from rpiomega.site import Site
+
+Result = TypeVar("Result")
+Event = dict[str, Any]
+MAX_RECONNECTS = 5  # in a row, without progress in between
+
+
+@dataclass(frozen=True)
+class Outcome(Generic[Result]):
+    """How a step ended.
+
+    :param status: ``ok``, ``changed`` or ``would change``
+    :param diff: the changes, as lines to print
+    :param reboot: why the board needs a reboot, or ""
+    """
+
+    status: str
+    diff: list[str]
+    reboot: str
+    result: Result
+
+
+class Outcomes:
+    """The outcomes of a batch, by the class of the step: ``outcomes[Hostname].status``."""
+
+    def __init__(self, by_class: dict[type, Outcome[Any]]):
+        self._by_class = by_class
+
+    def __getitem__(self, step: type[Step[Result]]) -> Outcome[Result]:
+        return self._by_class[step]
+
+    def __iter__(self) -> Iterator[Outcome[Any]]:
+        return iter(self._by_class.values())
+
+
+class Node:
+    """A node that the workstation is connected to.
+
+    Its methods raise SshError if the connection fails, and Stopped after Ctrl-C.
+
+    :param remote: the SSH connection
+    :param on_event: receives the events of steps and calls, such as `Row.event`; by default they are discarded
+    :param wait: seconds to wait for SSH after the connection was lost
+    """
+
+    def __init__(self, remote: Remote, on_event: Callable[[Event], None] | None = None, wait: float = 60.0):
+        self.remote = remote
+        self.on_event = on_event or (lambda event: None)
+        self.wait = wait
+
+    @classmethod
+    def connect(cls, pool: Pool, site: Site, row: Row, wait: float) -> Node:
+        """Connect to the node of a row, which gets its events and log lines. Raise SshError after `wait` seconds."""
+        row.start("ssh")
+        return cls(reach.connected(pool, site, row.name, wait, row.log), row.event, wait)
+
+    def step(self, step: Step[Result], dry_run: bool = False) -> Result:
+        """Run one step and return its result; see `steps`."""
+        return self.steps([step], dry_run)[type(step)].result
+
+    def steps(self, steps: Sequence[Step[Any]], dry_run: bool = False) -> Outcomes:
+        """Run steps in order, in one SSH job. They need Python on the board, but not Salt.
+
+        :param dry_run: change nothing: apply no step, do not take the board's lock, do not install Python
+        :raises NodeError: a step failed, or its result is invalid
+        """
+        events = agent.run(self.remote, steps, self.on_event, dry_run)
+        if len(events) != len(steps):
+            raise _invalid(f"{len(events)} results for {len(steps)} steps")
+        return Outcomes({type(step): _outcome(step, event) for step, event in zip(steps, events)})
+
+    def follow(self, step: Step[Result]) -> Result:
+        """Run a read-only step that waits for something on the node; run it again if the connection is lost."""
+        return self._reconnecting(lambda on_event: Node(self.remote, on_event).step(step, dry_run=True))
+
+    def call(
+        self,
+        function: str,
+        arguments: Mapping[str, Any] | None = None,
+        /,
+        *,
+        local: bool = False,
+        detach: bool = False,
+        timeout: float = 0,
+        cleanup: str = "",
+        **keywords: Any,
+    ) -> Any:
+        """Call a Salt execution function on this node, in one SSH job.
+
+        The function reports `progress` and `note` events through `omega.core.job`. Its arguments and its return value
+        are in no event, log or job cache.
+
+        :param function: ``module.function``
+        :param arguments: keyword arguments whose names clash with the options below, such as ``{"timeout": 5}``
+        :param local: use ``salt-call --local``, which needs no master and has no pillar
+        :param detach: run in a transient systemd unit, which continues after Ctrl-C or a lost connection. The call
+            reconnects by itself, and an identical call reattaches while the unit runs. Otherwise
+            `omega.core.job.disconnected` tells the function, and after Ctrl-C the call waits until it returns.
+        :param timeout: seconds until the function is killed; 0: no limit
+        :param cleanup: with `detach`, a function to run with ``--local`` after the job, also if the job was killed
+        :param keywords: the function's arguments, as JSON values
+        :return: the function's return value as JSON, whatever ``retcode`` it has set. It is untrusted input: validate
+            it, for example with `rpiomega.node.schema.decode`.
+        :raises CallError: the function did not return
+        """
+        if cleanup and not detach:
+            raise ValueError("cleanup needs detach=True")
+        request = Request(function, {**(arguments or {}), **keywords}, local, detach, timeout, cleanup)
+        job = _Job(self.remote, request)
+        self.on_event({"event": "start", "step": function})
+        result = self._reconnecting(job.run) if detach else job.run(self.on_event)
+        if result.failure:
+            raise CallError(result.failure.kind, printable(result.failure.message), printable(result.failure.hint))
+        return result.value
+
+    def _reconnecting(self, attempt: Callable[[Callable[[Event], None]], Result]) -> Result:
+        """Return ``attempt(on_event)``; after a lost connection, reconnect and call it again."""
+        reconnects = 0
+
+        def on_event(event: Event) -> None:
+            nonlocal reconnects
+            if event["event"] == "progress":
+                reconnects = 0
+            self.on_event(event)
+
+        while True:
+            try:
+                return attempt(on_event)
+            except SshError as error:
+                reconnects += 1
+                if not error.transient or reconnects > MAX_RECONNECTS:
+                    raise
+                self.remote.log(f"connection lost ({error.cause}): the job continues on the node, reconnecting")
+                self.remote.end_master()
+                self.remote.connect(self.wait)
+
+
+class _Job:
+    """The workstation's state of one call, which outlives a connection."""
+
+    def __init__(self, remote: Remote, request: Request):
+        self._remote = remote
+        self._step = Call(request, uuid.uuid4().hex)
+        self._result: CallResult | None = None
+
+    def run(self, on_event: Callable[[Event], None]) -> CallResult:
+        """Start the job or resume following it; return its result."""
+        try:
+            agent.run(self._remote, [self._step], lambda event: self._handle(event, on_event))
+        except SshError:
+            if self._result is None:
+                raise
+        if self._result is None:
+            raise _invalid(f"no result of {self._step.request.function}")
+        return self._result
+
+    def _handle(self, event: Event, on_event: Callable[[Event], None]) -> None:
+        kind, function = event["event"], self._step.request.function
+        if kind == "job":
+            self._step = replace(self._step, job_id=_decode(str, event.get("id"), "job"), started=True)
+            if event.get("attached"):
+                on_event({"event": "note", "step": function, "text": f"{function} was already running: reattached"})
+        elif kind == "result":
+            self._result = _decode(CallResult, event.get("result"), function)
+        elif kind in ("progress", "note"):
+            self._step = replace(self._step, offset=_decode(int, event.pop("offset", None), "offset"))
+            on_event({"step": function, **event})
+        elif kind == "log":
+            on_event(event)
+
+
+def _outcome(step: Step[Result], event: Event) -> Outcome[Result]:
+    name = step.step_name
+    return Outcome(
+        status=_decode(str, event.get("status"), f"{name}.status"),
+        diff=_decode(list[str], event.get("diff"), f"{name}.diff"),
+        reboot=_decode(str, event.get("reboot"), f"{name}.reboot"),
+        result=_decode(step.result_type(), event.get("data"), name),
+    )
+
+
+def _decode(kind: Any, value: Any, path: str) -> Any:
+    try:
+        return schema.decode(kind, value, path)
+    except ValueError as error:
+        raise _invalid(str(error)) from None
+
+
+def _invalid(problem: str) -> NodeError:
+    return NodeError(f"the node sent an invalid answer: {printable(problem)}", "see this node's log")
