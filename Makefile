@@ -84,7 +84,7 @@ lint:
 	.venv/bin/python -m pytest -qq --noconftest tests/unit/test_import_rules.py
 	.venv/bin/mypy
 	.venv/bin/yamllint --strict .
-	.venv/bin/salt-lint $$(git ls-files '*.sls' | grep -v '^pillar/site.sls$$')
+	.venv/bin/salt-lint $$(git ls-files '*.sls' ':!pillar/site.example.sls')
 
 lab-stacks:
 	@sh bootstrap/workstation.sh test

@@ -1,22 +1,27 @@
-"""Give each node of the site its own secrets, and no other node's.
+"""External pillar that validates the site file and gives each node its own secrets.
 
-Configure it on the master::
+Master configuration::
 
+    pillar_dirs:
+      - /srv/rpiomega/formula/_pillar
     ext_pillar:
       - rpiomega: {secrets: /etc/rpiomega/secrets}
 
-Pillar reaches a minion encrypted with that minion's key, so this is the one way a secret leaves the master.
-A minion the site file does not name gets nothing. A site file that is missing or wrong stops every node's states: Salt
-runs none with a pillar that has errors.
+``pillar_dirs`` is required: this module reads site_schema.json from its own directory, and Salt's module sync copies
+no JSON files.
 
-Who gets what is read from the site file itself. The pillar that Salt hands over already contains what the minion sent
-along (``pillar=`` of a salt-call): root on a worker could claim to be the master there.
+Salt encrypts pillar data for each minion, so secrets leave the master only through this module. A minion that is not in
+the site file gets none. A missing or invalid site file is a pillar error, which stops all states on all nodes.
+
+Roles are read from the site file, never from the ``pillar`` argument. That argument includes data from the minion
+(``salt-call ... pillar=``), with which root on a worker could claim to be the master.
 """
 
+import json
 import os
 import sys
 
-# Before the copies of the minion on this machine, which may be older: salt.config.insert_system_path adds them, too.
+# Take precedence over the local minion's synced, possibly older copy, which salt.config.insert_system_path adds.
 sys.path.insert(0, os.path.join(os.path.dirname(os.path.dirname(os.path.abspath(__file__))), "_utils"))
 
 from salt.exceptions import SaltRenderError
@@ -26,47 +31,56 @@ from omega.secrets import store as secrets_store
 from omega.site import check, file
 from omega.site import nodes as site_nodes
 
+SCHEMA_FILE = os.path.join(os.path.dirname(os.path.abspath(__file__)), "site_schema.json")
+
 
 def ext_pillar(minion_id, pillar, secrets="/etc/rpiomega/secrets", masters_site=""):
-    """Return the secrets of ``minion_id``, made on first use.
+    """Return the secrets of ``minion_id``, generating them on first use.
 
-    :param minion_id: the minion's ID, proved by its accepted key
-    :param pillar: what pillar/top.sls gave it, and what the minion sent along; not used, as the minion can forge it
-    :param secrets: the folder of the secrets, readable by its owner only
-    :param masters_site: for a run from a checkout: the site file of a master; where it exists, the run is refused
-    :return: ``{"rpiomega_secrets": {...}, "rpiomega_modules": digest}``, or an empty dict for an unknown minion
-    :raises SaltRenderError: one line for each wrong key of the site file, or for what the whole file lacks
+    :param minion_id: the minion's ID, authenticated by its accepted key
+    :param pillar: the pillar rendered so far; ignored, because the minion can forge it
+    :param secrets: directory of the secret store, accessible only to its owner
+    :param masters_site: for masterless runs, the path of a master's site file; the run is refused if this file exists
+    :return: ``{"rpiomega_secrets": {...}, "rpiomega_modules": digest}``, or ``{}`` for an unknown minion
+    :raises SaltRenderError: the site file is missing or invalid; one line per problem
     """
     if masters_site and os.path.exists(masters_site):
-        # salt-call uses the Saltfile of the folder where it is run, also in the checkout that the master serves.
+        # salt-call reads the Saltfile in its working directory, even in the checkout that the master serves.
         raise SaltRenderError(
-            f"this node is the master of a cluster, and {masters_site} is its site file, not the one of this checkout: "
-            "run the same command from another folder, as `cd`; to be without a master, see docs/masterless.md"
+            f"this node is the master of a cluster and must use {masters_site}, not this checkout's site file; "
+            "run the command outside the checkout, or see docs/masterless.md"
         )
-    folders = (__opts__.get("pillar_roots") or {}).get("base") or []
-    if not folders:
+    pillar_roots = (__opts__.get("pillar_roots") or {}).get("base") or []
+    if not pillar_roots:
         return {}
-    try:
-        site = file.read(folders[0])
-    except ValueError as error:
-        raise SaltRenderError(str(error)) from None
-    wrong = check.problems(site) or file.clashes(site)
-    if wrong:
-        # The site file may be written for a newer formula, which the state `repo` installs.
-        newer = "; if only your checkout knows it, on the master: sudo salt-call state.apply repo force=True"
-        hint = newer * ("unknown key" in "".join(wrong) and bool((site.get("formula") or {}).get("remote")))
-        raise SaltRenderError("site.sls: " + "\n".join(wrong) + hint)
+    site = _load_site(pillar_roots[0])
     if minion_id not in site_nodes.nodes(site):
         return {}
     store = secrets_store.Store(secrets)
-    found = {"consul": store.consul_for(site, minion_id)}
+    node_secrets = {"consul": store.consul_for(site, minion_id)}
     account = store.b2_for(site, minion_id)
     if account:
-        found["b2"] = account
+        node_secrets["b2"] = account
     backup = store.backup_for(site, minion_id)
     if backup:
-        found["backup"] = backup
+        node_secrets["backup"] = backup
     if site_nodes.master(site) == minion_id:
-        found.update(store.consul_management(site))
+        node_secrets.update(store.consul_management(site))
     roots = (__opts__.get("file_roots") or {}).get("base") or []
-    return {"rpiomega_secrets": found, "rpiomega_modules": modules.served(roots)}
+    return {"rpiomega_secrets": node_secrets, "rpiomega_modules": modules.served(roots)}
+
+
+def _load_site(folder):
+    """Return the validated site file in ``folder``, or raise SaltRenderError."""
+    try:
+        site = file.read(folder)
+    except ValueError as error:
+        raise SaltRenderError(str(error)) from None
+    with open(SCHEMA_FILE, encoding="utf-8") as schema:
+        problems = check.problems(site, json.load(schema))
+    if not problems:
+        return site
+    message = "site.sls: " + "\n".join(map(str, problems))
+    if any(problem.kind == "unknown_key" for problem in problems) and (site.get("formula") or {}).get("remote"):
+        message += "; if the key needs a newer formula, run on the master: sudo salt-call state.apply repo force=True"
+    raise SaltRenderError(message)

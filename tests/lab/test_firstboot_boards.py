@@ -8,7 +8,7 @@ import commands
 import pytest
 import yaml
 
-from rpiomega.provision.firstboot import firstrun, plan, radio
+from rpiomega.provision.firstboot import firstrun, radio, settings
 from rpiomega_lab import engine, lifecycle, pi, state
 
 pytestmark = pytest.mark.long
@@ -86,7 +86,7 @@ def check_board(lab):
     assert "LANG=de_DE.UTF-8" in on_board(lab, "cat /etc/default/locale").replace('"', "").split()
     assert "de_DE.utf8" in on_board(lab, "locale -a").split()
     groups = set(on_board(lab, "getent group | cut -d: -f1").split())
-    assert groups & set(plan.GROUPS) <= set(on_board(lab, "id -nG omega").split())
+    assert groups & set(settings.GROUPS) <= set(on_board(lab, "id -nG omega").split())
     assert "gpio" in groups  # else nothing was shown
 
 

@@ -45,5 +45,5 @@ def test_boards_are_found_named_and_looked_into(make_lab, docker, wait):
     wait("both to refuse the key", 60, lambda: seen("login", *other) == (0, refused))
     # One whose SSH is off is listed as refusing.
     engine.run(pi.find(docker, lab, "rpiomega-2"), "systemctl stop ssh.service ssh.socket; true")
-    expected = {addresses[0]: "answers", addresses[1]: "refused"}
+    expected = {addresses[0]: "open", addresses[1]: "refused"}
     wait("one to refuse SSH", 60, lambda: seen("ssh", *known) == (0, expected))

@@ -267,7 +267,7 @@ def test_a_new_checkout_gets_the_site_file_and_the_files_that_it_names(lost, tmp
     lost.save()
     (pillar / "site.sls").write_text(lost.site)
     shutil.rmtree(pillar / "site-files")
-    site_file = pathlib.Path(shutil.copy(ROOT / "pillar/site.sls", tmp_path))  # the example
+    site_file = tmp_path / "site.sls"
 
     assert read_backup(lost.kit, site_file, 0, dry_run=True)[1] is None
     restored = read_backup(lost.kit, site_file, 0, dry_run=False)[1]

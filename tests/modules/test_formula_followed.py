@@ -440,7 +440,9 @@ def test_this_formula_renders_for_every_node_of_its_example(states, tmp_path):
     for folder in ("salt", "pillar", "_modules", "_states", "_utils", "_pillar"):
         ignore = shutil.ignore_patterns("__pycache__")
         shutil.copytree(ROOT / folder, remote.clone / folder, symlinks=True, ignore=ignore)
-    remote.commit({".gitignore": "__pycache__/\n"})
+    remote.commit({".gitignore": (ROOT / ".gitignore").read_text()})
+    (tmp_path / "pillar").mkdir()
+    shutil.copy(ROOT / "pillar/site.example.sls", tmp_path / "pillar/site.sls")
     tree = tmp_path / "srv/formula"
     subprocess.run(["git", "clone", "-q", remote.url, str(tree)], check=True)
     master = tmp_path / "master"
@@ -448,7 +450,7 @@ def test_this_formula_renders_for_every_node_of_its_example(states, tmp_path):
         textwrap.dedent(f"""\
         root_dir: {tmp_path}/root
         file_roots: {{base: [{tree}/salt]}}
-        pillar_roots: {{base: [{tree}/pillar]}}
+        pillar_roots: {{base: [{tmp_path}/pillar, {tree}/pillar]}}
         module_dirs: [{tree}]
         pillar_dirs: [{tree}/_pillar]
         ext_pillar: [{{rpiomega: {{secrets: {tmp_path}/secrets}}}}]

@@ -71,9 +71,6 @@ def test_a_clone_without_its_past_arrives_as_well(tmp_path, checkout):
 
 def test_changes_nobody_committed_are_noticed_and_not_sent(tmp_path, checkout):
     (checkout / "pillar").mkdir()
-    (checkout / "pillar/site.sls").touch()
-    git(checkout, "add", ".")
-    git(checkout, "commit", "-q", "-m", "example")
     (checkout / "pillar/site.sls").write_text("the owner's: it is brought on its own", encoding="utf-8")
     assert not formula.find(checkout).dirty
     (checkout / "salt/top.sls").write_text("three", encoding="utf-8")

@@ -77,9 +77,9 @@ def lines(network):
 def test_what_first_boot_writes_with_wifi_is_accepted_and_left_alone(radio, tmp_path):
     """cloud-init writes network-config to 50-cloud-init.yaml; both generators want its access points to stay."""
     from rpiomega.provision.firstboot import cloudinit
-    from rpiomega.provision.firstboot.plan import Plan
+    from rpiomega.provision.firstboot.settings import FirstBoot
 
-    plan = Plan("pi", "pi", [], "wlan0", wifi=Wifi("home", PSK, "GB"))
+    plan = FirstBoot("pi", "pi", [], "wlan0", wifi=Wifi("home", PSK, "GB"))
     radio.write("50-cloud-init.yaml", cloudinit._yaml({"network": cloudinit._network(plan)}))
     before = radio.read("50-cloud-init.yaml")
     assert radio.apply() == ["/etc/netplan/99-rpiomega.yaml"]
@@ -90,10 +90,10 @@ def test_what_first_boot_writes_with_wifi_is_accepted_and_left_alone(radio, tmp_
 
 def test_a_card_written_for_a_static_address_keeps_its_access_point(radio):
     from rpiomega.provision.firstboot import cloudinit
-    from rpiomega.provision.firstboot.plan import Plan
+    from rpiomega.provision.firstboot.settings import FirstBoot
 
     wifi = Wifi("home", PSK, "GB")
-    plan = Plan("pi", "pi", [], "wlan0", "192.168.1.10", 24, "192.168.1.1", ["192.168.1.1"], wifi)
+    plan = FirstBoot("pi", "pi", [], "wlan0", "192.168.1.10", 24, "192.168.1.1", ["192.168.1.1"], wifi)
     radio.write("50-cloud-init.yaml", cloudinit._yaml({"network": cloudinit._network(plan)}))
     before = radio.network()
     radio.apply()

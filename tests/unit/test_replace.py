@@ -228,7 +228,7 @@ def test_a_new_board_is_looked_at_and_then_known_in_place_of_the_dead_one(machin
     )
     new, dead = machines("new", "127.0.0.57"), machines("dead", "127.0.0.59")
     key, known = (dead.folder / "host.pub").read_text(), tmp_path / "known"
-    known.write_text("".join(f"[{at}]:{new.port} {key}" for at in made.nodes["w"].reach))
+    known.write_text("".join(f"[{at}]:{new.port} {key}" for at in made.nodes["w"].destinations))
     before = known.read_text()
     own = pool(new.settings(identity=tmp_path / "key", known_hosts=known))
     with pytest.raises(SshError, match="host key"):

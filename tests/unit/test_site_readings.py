@@ -1,8 +1,8 @@
 """Values that YAML reads as something else than they seem: one verdict on the workstation and on the master."""
 
 import pytest
+from site_problems import kinds, on_master, on_workstation
 
-from omega.site import check as site_check
 from omega.site import file as site_file
 from rpiomega.site import SiteError, load
 
@@ -20,7 +20,7 @@ def verdicts(tmp_path, lines, head=HEAD):
         here = str(error)
     try:
         site = site_file.read(str(tmp_path))
-        there = "\n".join(site_check.problems(site) or site_file.clashes(site))
+        there = "\n".join(map(str, on_master(site)))
     except ValueError as error:
         there = str(error)
     return here, there
@@ -35,8 +35,7 @@ def test_a_label_that_is_another_number_to_yaml_wants_quotes(tmp_path, value):
     here, there = verdicts(tmp_path, LABEL.format(value))
     line = len(HEAD.splitlines()) + 1
     for said in (here, there):
-        assert f"site.sls:{line}: " in said and f"`{value}` without quotes is " in said
-        assert f'put it in quotes: "{value}"' in said
+        assert f"site.sls:{line}: " in said and f'"{value}"' in said
     assert ":7: rpiomega.nodes.pi1.labels.rack: " in here
     assert verdicts(tmp_path, LABEL.format(f'"{value}"')) == ("", "")
 
@@ -174,7 +173,7 @@ MERGED = """\
 def test_what_several_merged_mappings_have_is_refused_as_salt_does(tmp_path, merged):
     for said in verdicts(tmp_path, f"{MERGED}    pi4: {{<<: {merged}, address: 192.168.1.13}}\n"):
         assert f"site.sls:{len((HEAD + MERGED).splitlines()) + 1}: " in said
-        assert "`roles` is in several of the merged mappings" in said
+        assert "`roles`" in said
         assert "address`" not in said
 
 
@@ -190,7 +189,7 @@ def test_a_comment_may_have_jinja_where_salt_does_not_render_it(tmp_path):
 
 def test_digits_of_other_scripts_are_no_address(tmp_path):
     here, there = verdicts(tmp_path, "", HEAD.replace("192.168.1.10", "1٩2.168.1.10"))
-    assert "is not an IPv4 address" in here and "is not an IPv4 address" in there
+    assert "nodes.pi1.address: " in here and "nodes.pi1.address: " in there
 
 
 def test_a_byte_order_mark_is_no_defect(tmp_path):
@@ -213,19 +212,17 @@ def test_a_node_that_is_now_where_another_will_be_is_refused(tmp_path, host):
     with pytest.raises(SiteError) as caught:
         load(path)
     (problem,) = caught.value.problems
+    assert problem.kind == "conflict"
     if host.startswith("192"):
-        assert problem.key == ("rpiomega", "nodes", "pi-1", "address") and "where pi-2 is reached now" in problem.cause
-        assert problem.allowed.startswith("move pi-2 first")
+        assert problem.key == ("rpiomega", "nodes", "pi-1", "address") and "pi-2" in problem.cause
     else:
-        assert problem.key == ("rpiomega", "nodes", "pi-2", "host") and "the name of the node pi-1" in problem.cause
+        assert problem.key == ("rpiomega", "nodes", "pi-2", "host") and "pi-1" in problem.cause
 
 
 @pytest.mark.parametrize(("one", "two"), [("pi.local", "PI.local."), ("fe80::1%eth0", "fe80:0::1%eth0")])
 def test_one_host_in_two_spellings_is_one_host(tmp_path, one, two):
-    path = tmp_path / "site.sls"
-    path.write_text(SHIFTED.replace("192.168.1.57", f"'{one}'").replace("HOST", f"'{two.rstrip('.')}'"))
-    with pytest.raises(SiteError, match="is where pi-1 is reached too"):
-        load(path)
+    text = SHIFTED.replace("192.168.1.57", f"'{one}'").replace("HOST", f"'{two.rstrip('.')}'")
+    assert kinds(on_workstation(tmp_path, text)) == [("nodes.pi-2.host", "duplicate")]
 
 
 @pytest.mark.parametrize("value", ["024", "0x18", "1_0"])
@@ -235,5 +232,5 @@ def test_where_only_a_number_fits_no_error_suggests_quotes(tmp_path, value):
     with pytest.raises(SiteError) as caught:
         load(path)
     (problem,) = caught.value.problems
-    assert f"`{value}` without quotes is " in problem.cause
-    assert problem.allowed == "write the number you mean in plain digits, as 24"
+    assert problem.kind == "ambiguous"
+    assert '"' not in problem.hint

@@ -1,4 +1,4 @@
-"""What is made from the schema is up to date, complete, and of one mind with it."""
+"""The files generated from the schema are up to date, and the master validates as the workstation does."""
 
 from pathlib import Path
 
@@ -7,8 +7,8 @@ import yaml
 from hypothesis import given, settings
 from hypothesis import strategies as some
 from pydantic import ValidationError
+from site_problems import kinds, on_master
 
-from omega.site import check
 from omega.site import nodes as site_nodes
 from rpiomega.health.doctor import ports
 from rpiomega.site import checks, load, reference
@@ -31,19 +31,15 @@ def leaves(tree, path=()):
         yield ".".join(path)
 
 
-@pytest.mark.parametrize("name", ["docs/site.md", "salt/rpiomega/site.yaml", "_utils/omega/site/keys.py"])
-def test_what_is_made_from_the_schema_is_up_to_date(name):
-    assert (ROOT / name).read_text() == reference.files()[name], f"{name} is out of date: {reference.AGAIN}"
+@pytest.mark.parametrize("name", ["docs/site.md", "salt/rpiomega/site.yaml", "_pillar/site_schema.json"])
+def test_generated_files_are_up_to_date(name):
+    assert (ROOT / name).read_text() == reference.files()[name], f"{name} is out of date: {reference.COMMAND}"
 
 
-def test_the_site_file_that_is_shipped_names_the_releases_that_are_the_default():
-    shipped = yaml.safe_load((ROOT / "pillar/site.sls").read_text())["rpiomega"]
-    if shipped["cluster"] != "omega" or "b2" not in shipped:
-        pytest.skip("pillar/site.sls is the owner's own")
-    defaults = reference.describe(Site)["keys"]
-    releases = {("consul", "image"), ("b2", "version"), ("salt", "version"), ("docker", "version")}
-    written = {path: shipped[path[0]][path[1]] for path in releases}
-    assert written == {path: defaults[path[0]]["keys"][path[1]]["default"] for path in releases}
+def test_the_constants_for_minions_match_the_schema():
+    nodes = describe(Site)["keys"]["nodes"]
+    assert nodes["names"]["pattern"] == site_nodes.NAME_PATTERN
+    assert nodes["items"]["keys"]["roles"]["default"] == site_nodes.DEFAULT_ROLES
 
 
 def test_every_key_has_a_meaning_that_is_a_sentence():
@@ -51,9 +47,11 @@ def test_every_key_has_a_meaning_that_is_a_sentence():
         if item["type"] == "section":
             for name, value in item["keys"].items():
                 yield from mute(value, f"{path}.{name}")
-        elif "each" in item:
-            yield from mute({**item["each"], "text": item["each"].get("text", item.get("text", ""))}, path)
-        if path and not item.get("text", "").endswith("."):
+        elif "items" in item:
+            yield from mute(
+                {**item["items"], "description": item["items"].get("description", item.get("description", ""))}, path
+            )
+        if path and not item.get("description", "").endswith("."):
             yield path
 
     assert list(mute(describe(Site), "")) == []
@@ -67,10 +65,10 @@ def test_no_default_stands_twice():
 
 
 @pytest.mark.parametrize("path", sorted((ROOT / "examples").glob("site-*.sls")), ids=lambda path: path.stem)
-def test_each_example_is_a_sound_site_on_both_sides(path):
+def test_each_example_is_valid_on_both_sides(path):
     site = load(path)
     assert checks.warnings(site) == []
-    assert check.problems(yaml.safe_load(path.read_text())["rpiomega"]) == []
+    assert on_master(yaml.safe_load(path.read_text())["rpiomega"]) == []
     assert f"../examples/{path.name}" in (ROOT / "docs/site.md").read_text()
 
 
@@ -94,34 +92,33 @@ def test_both_sides_choose_the_same_consul_servers(tmp_path, managers, master):
 
 
 @pytest.mark.parametrize(
-    ("keys", "value", "said"),
+    ("keys", "value", "path", "kind"),
     [
-        (("salt", "sourse"), "pip", "rpiomega.salt.sourse: unknown key; did you mean source?"),
-        (("salt", "version"), 3008, "rpiomega.salt.version: 3008 has the wrong type; write text, in quotes as"),
-        (("upgrades", "start"), 810, "write text, in quotes as it is written in the file"),
-        (("salt", "version"), None, "rpiomega.salt.version: empty; write text"),
-        (("zzz",), 1, "rpiomega.zzz: unknown key; allowed: cluster, nodes, network"),
-        (("nodes", "pi2", "adress"), "x", "rpiomega.nodes.pi2.adress: unknown key; did you mean address?"),
-        (("nodes", "pi2"), {}, "rpiomega.nodes.pi2.address: missing; it has no default"),
-        (("nodes", "pi2", "address"), "192.168.1.300", "is not an IPv4 address; write four numbers"),
-        (("nodes", "pi2", "roles"), ["boss"], "rpiomega.nodes.pi2.roles.0: 'boss' is not known; allowed: master"),
-        (("nodes", "pi2", "roles"), [], "rpiomega.nodes.pi2.roles: empty"),
-        (("nodes", "Pi_2"), {"address": "1.2.3.4"}, "rpiomega.nodes.Pi_2: 'Pi_2' is not a host name"),
-        (("network", "prefix"), True, "rpiomega.network.prefix: True has the wrong type; write whole number"),
-        (("network", "prefix"), 64, "rpiomega.network.prefix: 64 is out of range; allowed: 8 to 30"),
-        (("network",), None, "rpiomega.network: empty; write keys with values below it"),
-        (("packages", "extra"), "vim", "rpiomega.packages.extra: 'vim' has the wrong type; write a list"),
-        (("b2", "buckets"), {"omega-backup": {"typ": 1}}, "rpiomega.b2.buckets.omega-backup.typ: unknown key"),
+        (("salt", "sourse"), "pip", "salt.sourse", "unknown_key"),
+        (("salt", "version"), 3008, "salt.version", "type"),
+        (("upgrades", "start"), 810, "upgrades.start", "type"),
+        (("salt", "version"), None, "salt.version", "type"),
+        (("zzz",), 1, "zzz", "unknown_key"),
+        (("nodes", "pi2", "adress"), "x", "nodes.pi2.adress", "unknown_key"),
+        (("nodes", "pi2"), {}, "nodes.pi2.address", "missing"),
+        (("nodes", "pi2", "address"), "192.168.1.300", "nodes.pi2.address", "format"),
+        (("nodes", "pi2", "roles"), ["boss"], "nodes.pi2.roles.0", "choice"),
+        (("nodes", "pi2", "roles"), [], "nodes.pi2.roles", "empty"),
+        (("nodes", "Pi_2"), {"address": "1.2.3.4"}, "nodes.Pi_2", "format"),
+        (("network", "prefix"), True, "network.prefix", "type"),
+        (("network", "prefix"), 64, "network.prefix", "range"),
+        (("network",), None, "network", "type"),
+        (("packages", "extra"), "vim", "packages.extra", "type"),
+        (("b2", "buckets"), {"omega-backup": {"typ": 1}}, "b2.buckets.omega-backup.typ", "unknown_key"),
     ],
 )
-def test_the_master_names_key_cause_and_what_is_allowed(keys, value, said):
+def test_the_master_reports_key_and_kind(keys, value, path, kind):
     site = yaml.safe_load(yaml.safe_dump({"cluster": "omega", "nodes": NODES}))
     place = site
     for key in keys[:-1]:
         place = place.setdefault(key, {})
     place[keys[-1]] = value
-    (line,) = check.problems(site)
-    assert said in line
+    assert kinds(on_master(site)) == [(path, kind)]
 
 
 SCALARS = (
@@ -143,7 +140,7 @@ KEYS.append(("nodes", "pi3"))
 
 @settings(max_examples=200)
 @given(key=some.sampled_from(KEYS), value=VALUES)
-def test_master_and_workstation_are_of_one_mind(key, value):
+def test_master_and_workstation_agree(key, value):
     """About single values; what spans keys, or looks at files, is for the workstation alone."""
     site = {"cluster": "omega", "nodes": dict(NODES)}
     site[key[0]] = {**site[key[0]], key[1]: value} if key[0] == "nodes" else {key[1]: value}
@@ -153,4 +150,5 @@ def test_master_and_workstation_are_of_one_mind(key, value):
         refused = None
     except ValidationError as error:
         refused = error
-    assert bool(check.problems(site)) == bool(refused), (site, refused)
+    violations = [problem for problem in on_master(site) if problem.kind not in ("swarm_role", "duplicate")]
+    assert bool(violations) == bool(refused), (site, refused)

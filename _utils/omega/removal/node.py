@@ -18,7 +18,6 @@ from omega.core import pillar as salt_pillar
 from omega.core.polling import until_clear
 from omega.core.undo import concerns
 from omega.docker import containers, engine
-from omega.site import keys
 from omega.site import nodes as site_nodes
 
 if TYPE_CHECKING:
@@ -71,7 +70,7 @@ def folder(name: str, secrets: str = SECRETS) -> str:
 
 def _node(name: object) -> str:
     """Return `name` as text. Raise ConsulError if no node can have it: a path could lead to the secrets of others."""
-    if not re.fullmatch(keys.SITE["keys"]["nodes"]["names"]["pattern"], str(name)):
+    if not re.fullmatch(site_nodes.NAME_PATTERN, str(name)):
         raise ConsulError("bad_request", f"{name!r} is not a node's name: give one as the site file writes it")
     return str(name)
 

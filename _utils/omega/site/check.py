@@ -1,7 +1,7 @@
-"""Checks that the site's pillar has only keys that the formula knows, with valid values. Standard library only.
+"""Validates the master's copy of the site file, which may have been edited by hand. Standard library only.
 
-`rpiomega check` says more, with lines, on the workstation. This is for the master, where pillar/site.sls may be edited
-by hand; it uses `omega.site.keys`, which is made from the same schema.
+`rpiomega check` on the workstation is more thorough. Both use the same schema: the ext_pillar passes the generated
+_pillar/site_schema.json, whose format `rpiomega.site.describe` documents.
 """
 
 from __future__ import annotations
@@ -11,100 +11,126 @@ import difflib
 import ipaddress
 import re
 from collections.abc import Iterator
-from typing import Any
+from typing import Any, NamedTuple
 
 from omega.core import mask
-from omega.site import keys
+from omega.site import nodes as site_nodes
 
-# Exact types: for Python `True` is a number.
-TYPES = {"text": str, "whole number": int, "true or false": bool}
+TOP = "rpiomega"
+SCALARS = {"string": str, "integer": int, "boolean": bool}
 CONTAINERS = {"section": dict, "mapping": dict, "list": list}
 
 
-def problems(site: Any, top: str = "rpiomega") -> list[str]:
-    """Return one line for each thing that is wrong: ``key.path: cause; what is allowed``.
+class Problem(NamedTuple):
+    """One validation error: the dotted key path, a machine-readable kind, and the cause with a hint."""
 
-    :param site: the value of the pillar's key `top`
-    :return: a list of str, empty for a sound site
+    key: str
+    kind: str
+    message: str
+
+    def __str__(self) -> str:
+        return f"{self.key}: {self.message}"
+
+
+def problems(site: Any, schema: dict[str, Any]) -> list[Problem]:
+    """Return the schema violations of a site or, if there are none, the conflicts between its nodes.
+
+    :param site: the value of the top-level key `rpiomega`
     """
-    return list(_check(site, keys.SITE, top))
+    return list(_check(site, schema, TOP)) or list(_node_conflicts(site))
 
 
-def _check(value: Any, item: dict[str, Any], path: str) -> Iterator[str]:
-    if value is None and item.get("null"):
+def _node_conflicts(site: dict[str, Any]) -> Iterator[Problem]:
+    nodes = f"{TOP}.nodes"
+    masters = site_nodes.with_role(site, "master")
+    hint = "assign the role to exactly one node"
+    if not masters:
+        yield Problem(nodes, "no_master", f"no node has the role master; {hint}")
+    for name in masters[1:]:
+        yield Problem(f"{nodes}.{name}.roles", "second_master", f"{masters[0]} is already the master; {hint}")
+    if not site_nodes.with_role(site, "manager"):
+        yield Problem(nodes, "no_manager", "no node has the role manager; assign the role to 1, 3 or 5 nodes")
+    owners: dict[str, str] = {}
+    for name in site_nodes.nodes(site):
+        if len({"manager", "worker"} & set(site_nodes.roles(site, name))) != 1:
+            yield Problem(f"{nodes}.{name}.roles", "swarm_role", "invalid swarm role; use either manager or worker")
+        address = site_nodes.address(site, name)
+        if owners.setdefault(address, name) != name:
+            message = f"{address} is already the address of {owners[address]}; choose another address"
+            yield Problem(f"{nodes}.{name}.address", "duplicate", message)
+
+
+def _check(value: Any, spec: dict[str, Any], path: str) -> Iterator[Problem]:
+    if value is None and spec.get("nullable"):
         return
-    kind = CONTAINERS.get(item["type"])
-    if kind is None:
-        yield from _scalar(value, item, path)
-    elif not isinstance(value, kind):
-        yield _wrong(path, value, "a list" if kind is list else "keys with values below it", item)
-    elif len(value) < item.get("min_length", 0):
-        yield f"{path}: empty; name at least one"
-    elif item["type"] == "section":
-        yield from _section(value, item, path)
-    elif item["type"] == "mapping":
-        for name, inner in value.items():
-            yield from _scalar(name, {"type": "text", **item.get("names", {})}, f"{path}.{mask.key(name)}")
-            yield from _check(inner, item["each"], f"{path}.{mask.key(name)}")
+    container = CONTAINERS.get(spec["type"])
+    if container is None:
+        yield from _check_scalar(value, spec, path)
+    elif not isinstance(value, container):
+        yield _wrong_type(path, value, "list" if container is list else "mapping", spec)
+    elif len(value) < spec.get("min_length", 0):
+        yield Problem(path, "empty", "empty; add at least one entry")
+    elif spec["type"] == "section":
+        yield from _check_section(value, spec, path)
+    elif spec["type"] == "mapping":
+        for name, child in value.items():
+            yield from _check_scalar(name, {"type": "string", **spec.get("names", {})}, f"{path}.{mask.key(name)}")
+            yield from _check(child, spec["items"], f"{path}.{mask.key(name)}")
     else:
-        for number, inner in enumerate(value):
-            yield from _check(inner, item["each"], f"{path}.{number}")
+        for index, child in enumerate(value):
+            yield from _check(child, spec["items"], f"{path}.{index}")
 
 
-def _section(value: dict[str, Any], item: dict[str, Any], path: str) -> Iterator[str]:
-    known = list(item["keys"])
-    for name in item["required"]:
+def _check_section(value: dict[str, Any], spec: dict[str, Any], path: str) -> Iterator[Problem]:
+    known = list(spec["keys"])
+    for name in spec["required"]:
         if name not in value:
-            yield f"{path}.{name}: missing; it has no default"
-    for name, inner in value.items():
-        if name in item["keys"]:
-            yield from _check(inner, item["keys"][name], f"{path}.{name}")
+            yield Problem(f"{path}.{name}", "missing", "missing; add this required key")
+    for name, child in value.items():
+        if name in known:
+            yield from _check(child, spec["keys"][name], f"{path}.{name}")
         else:
             close = difflib.get_close_matches(str(name), known, n=1)
-            meant = f"did you mean {close[0]}?" if close else f"allowed: {', '.join(known)}"
-            yield f"{path}.{mask.key(name)}: unknown key; {meant}"
+            hint = f"did you mean {close[0]}?" if close else f"allowed: {', '.join(known)}"
+            yield Problem(f"{path}.{mask.key(name)}", "unknown_key", f"unknown key; {hint}")
 
 
-def _scalar(value: Any, item: dict[str, Any], path: str) -> Iterator[str]:
-    if item["type"] == "anything":
-        if not all(_fits(text, item) for text in mask.texts_in(value)):
-            yield f"{path}: {_shown(value, item)} is not {item['is']}; {item['allowed']}"
-        return
-    allowed = item["type"].split(" or ") if item["type"] not in TYPES else [item["type"]]
-    if not any(type(value) is TYPES[each] for each in allowed):
-        # The value no longer shows what was written: YAML reads 13:30 as 810, and 28.10 as 28.1.
-        bare = "text" in allowed and value is not None and not isinstance(value, (str, list, dict))
-        yield _wrong(path, value, f"{item['type']}{', in quotes as it is written in the file' if bare else ''}", item)
-    elif "one_of" in item and value not in item["one_of"]:
-        yield f"{path}: {_shown(value, item)} is not known; allowed: {', '.join(item['one_of'])}"
-    elif "min" in item and not item["min"] <= value <= item["max"]:
-        yield f"{path}: {value} is out of range; allowed: {item['min']} to {item['max']}"
-    elif "pattern" in item and not _fits(value, item):
-        yield f"{path}: {_shown(value, item)} is not {item['is']}; {item['allowed']}"
+def _check_scalar(value: Any, spec: dict[str, Any], path: str) -> Iterator[Problem]:
+    types = spec["type"].split(" or ")
+    # Compare exact types, because bool is a subclass of int.
+    if types != ["any"] and type(value) not in [SCALARS[name] for name in types]:
+        converted_by_yaml = "string" in types and value is not None and not isinstance(value, (list, dict))
+        yield _wrong_type(path, value, f"{spec['type']}; quote it" if converted_by_yaml else spec["type"], spec)
+    elif "enum" in spec and value not in spec["enum"]:
+        yield Problem(path, "choice", f"{_display(value, spec)} is not allowed; use one of {', '.join(spec['enum'])}")
+    elif "min" in spec and not spec["min"] <= value <= spec["max"]:
+        yield Problem(path, "range", f"{value} is out of range; use {spec['min']} to {spec['max']}")
+    elif "pattern" in spec and not all(_matches(text, spec) for text in mask.texts_in(value)):
+        yield Problem(path, "format", f"{_display(value, spec)} is not {spec['expected']}; {spec['hint']}")
 
 
-def _fits(value: str, item: dict[str, Any]) -> bool:
-    """Return whether a text has the shape of an item (`rpiomega.site.values.Shape`)."""
-    if not re.fullmatch(item["pattern"], value):
+def _matches(value: str, spec: dict[str, Any]) -> bool:
+    """Return whether a string is valid, by the rules of `rpiomega.site.values.StringFormat`."""
+    if not re.fullmatch(spec["pattern"], value):
         return False
-    if item.get("max_bytes") and len(value.encode("utf-8", "surrogatepass")) > item["max_bytes"]:
+    if spec.get("max_bytes") and len(value.encode("utf-8", "surrogatepass")) > spec["max_bytes"]:
         return False
-    if not item.get("ipv6") or ":" not in value:
-        return True
-    try:
-        return bool(ipaddress.IPv6Address(value.partition("%")[0]))
-    except ValueError:
-        return False
+    if spec.get("ipv6") and ":" in value:
+        try:
+            ipaddress.IPv6Address(value.partition("%")[0])
+        except ValueError:
+            return False
+    return True
 
 
-def _wrong(path: str, value: Any, wanted: str, item: dict[str, Any]) -> str:
-    if value is None:
-        return f"{path}: empty; write {wanted}"
-    return f"{path}: {_shown(value, item)} has the wrong type; write {wanted}"
+def _wrong_type(path: str, value: Any, expected: str, spec: dict[str, Any]) -> Problem:
+    cause = "no value" if value is None else f"{_display(value, spec)} has the wrong type"
+    return Problem(path, "type", f"{cause}; expected type: {expected}")
 
 
-def _shown(value: Any, item: dict[str, Any]) -> str:
-    text = value.isoformat() if isinstance(value, datetime.date) else repr(value)  # YAML reads 2026-09-12 as one
-    if item.get("hidden") or mask.may_have_login(text):
-        return "what is written here"
+def _display(value: Any, spec: dict[str, Any]) -> str:
+    """Return a value for an error message: shortened, or withheld if it may contain a secret."""
+    text = value.isoformat() if isinstance(value, datetime.date) else repr(value)
+    if spec.get("sensitive") or mask.may_have_login(text):
+        return "the value"
     return text if len(text) <= 40 else text[:37] + "..."

@@ -1,4 +1,4 @@
-"""Reads the site file on the master, and reports mistakes that Salt's renderer only logs, or accepts."""
+"""Reads the site file on the master, rejecting YAML errors that Salt's renderer accepts or only logs."""
 
 from __future__ import annotations
 
@@ -8,24 +8,48 @@ from typing import Any
 import yaml
 
 from omega.core import mask, plain_yaml
-from omega.site import nodes as site_nodes
+from omega.site.check import TOP
 
 NAME = "site.sls"
-TOP = "rpiomega"
-AGAIN = "run `rpiomega bootstrap` on the workstation: it copies its site file to the master"
+UPLOAD_HINT = "run `rpiomega bootstrap` on the workstation to upload its site file"
+KEY_TAGS = ("tag:yaml.org,2002:str", plain_yaml.MERGE)
+CONVERTED_TYPES = ("int", "float", "timestamp")
 
 
-TEXT = "tag:yaml.org,2002:str"
-KEYS = (TEXT, plain_yaml.MERGE)
-NUMBERS = ("int", "float", "timestamp")
+def read(folder: str) -> Any:
+    """Return the value of the top-level key `rpiomega`, not yet validated against the schema.
+
+    :param folder: the first directory in the base environment's ``pillar_roots``
+    :raises ValueError: the file is missing or is not plain YAML; the message has the path, the cause and a hint
+    """
+    path = os.path.join(folder, NAME)
+    try:
+        with open(path, encoding="utf-8") as file:
+            data = _parse(file.read())
+    except FileNotFoundError:
+        raise ValueError(f"{path}: no such site file; {UPLOAD_HINT}, or `rpiomega init` without a master") from None
+    except OSError as error:
+        raise ValueError(f"{path}: cannot be read: {error.strerror}; {UPLOAD_HINT}") from None
+    except UnicodeDecodeError:
+        raise ValueError(f"{path}: invalid UTF-8; {UPLOAD_HINT}") from None
+    except yaml.MarkedYAMLError as error:
+        mark = error.problem_mark or error.context_mark
+        cause = " ".join(part for part in (error.context, error.problem) if part)
+        location = f"{path}:{mark.line + 1}" if mark else path
+        raise ValueError(f"{location}: invalid YAML: {cause}; correct the file, or {UPLOAD_HINT}") from None
+    except (yaml.YAMLError, ValueError, RecursionError) as error:
+        raise ValueError(f"{path}: invalid YAML: {' '.join(str(error).split())}; {UPLOAD_HINT}") from None
+    if not isinstance(data, dict) or TOP not in data:
+        raise ValueError(f"{path}: the top-level key `{TOP}` is missing; {UPLOAD_HINT}")
+    return data[TOP]
 
 
-def _load(text: str) -> Any:
-    """Return the data of a YAML text; raise MarkedYAMLError for what `rpiomega check` refuses on the workstation."""
+def _parse(text: str) -> Any:
+    """Return the parsed YAML. Raise MarkedYAMLError for the constructs that `rpiomega check` rejects."""
     line = plain_yaml.jinja(text)
     if line:
-        problem = "Jinja is written here, and the bootstrap reads the file too"
-        raise yaml.MarkedYAMLError(problem=problem, problem_mark=yaml.Mark(NAME, 0, line - 1, 0, None, 0))
+        mark = yaml.Mark(NAME, 0, line - 1, 0, None, 0)
+        raise yaml.MarkedYAMLError(problem="Jinja is not supported", problem_mark=mark)
     loader = yaml.SafeLoader(text)
     node = loader.get_single_node()
     if node is None:
@@ -36,102 +60,55 @@ def _load(text: str) -> Any:
 
 def _walk(node: yaml.Node, parents: tuple[yaml.Node, ...]) -> None:
     if any(node is parent for parent in parents):
-        raise _error("an alias contains itself", node)
+        raise _error("recursive alias", node)
     parents = (*parents, node)
-    problem = plain_yaml.unusable(node)
-    if problem:
-        raise _error("; ".join(problem), node)
+    unsupported = plain_yaml.unusable(node)
+    if unsupported:
+        raise _error("; ".join(unsupported), node)
     if isinstance(node, yaml.MappingNode):
-        _keys(node)
+        _check_keys(node)
         for _, value in node.value:
             _walk(value, parents)
-        _merges(node)
+        _check_merges(node)
     elif isinstance(node, yaml.SequenceNode):
         for value in node.value:
             _walk(value, parents)
-    elif isinstance(node, yaml.ScalarNode) and node.style is None and node.tag.rpartition(":")[2] in NUMBERS:
-        # 010 is 8, 1:30 is 90: see `rpiomega.site.document.reading`.
-        try:
-            read_as = str(yaml.SafeLoader("").construct_object(node))
-        except ValueError:
-            read_as = plain_yaml.UNREADABLE[node.tag.endswith("timestamp")]
-        if read_as != node.value or node.tag.endswith("timestamp"):
-            value = node.value if len(node.value) <= 40 else f"{node.value[:37]}..."
-            raise _error(f'`{value}` without quotes is {read_as} to YAML; put it in quotes: "{value}"', node)
+    elif isinstance(node, yaml.ScalarNode) and node.style is None and node.tag.rpartition(":")[2] in CONVERTED_TYPES:
+        _check_conversion(node)
 
 
-def _keys(node: yaml.MappingNode) -> None:
-    """YAML keeps the last of two equal keys: a node would be lost without a word."""
+def _check_conversion(node: yaml.ScalarNode) -> None:
+    """Reject scalars that YAML converts unexpectedly (010 is 8), like `rpiomega.site.document.implicit_value`."""
+    is_date = node.tag.endswith("timestamp")
+    try:
+        value = str(yaml.SafeLoader("").construct_object(node))
+    except ValueError:
+        value = plain_yaml.UNREADABLE[is_date]
+    if value != node.value or is_date:
+        source = node.value if len(node.value) <= 40 else f"{node.value[:37]}..."
+        raise _error(f'YAML reads `{source}` as {value}; quote it: "{source}"', node)
+
+
+def _check_keys(node: yaml.MappingNode) -> None:
+    """Reject non-string keys and duplicates. PyYAML silently keeps the last duplicate, which could drop a node."""
     seen: dict[str, int] = {}
     for key, _ in node.value:
         if not isinstance(key, yaml.ScalarNode):
-            raise _error("a key must be a plain word", key)
-        if key.tag not in KEYS:
-            raise _error(f'`{key.value}` is no text to YAML; put it in quotes: "{key.value}"', key)
+            raise _error("keys must be strings", key)
+        if key.tag not in KEY_TAGS:
+            raise _error(f'YAML does not read `{key.value}` as a string; quote it: "{key.value}"', key)
         if key.value in seen:
-            raise _error(f"`{mask.key(key.value)}` is there twice (first in line {seen[key.value]})", key)
+            raise _error(f"duplicate key `{mask.key(key.value)}` (first on line {seen[key.value]})", key)
         seen[key.value] = key.start_mark.line + 1
 
 
-def _merges(node: yaml.MappingNode) -> None:
-    """Salt's renderer refuses a key that several merged mappings have, and names no line."""
+def _check_merges(node: yaml.MappingNode) -> None:
+    """Reject a key that several merged mappings define. Salt's renderer does too, but without a line number."""
     shared = plain_yaml.shared(node)
     if shared:
         merge = next(key for key, _ in node.value if key.tag == plain_yaml.MERGE)
-        raise _error(f"`{mask.key(shared[0])}` is in several of the merged mappings; write it beside `<<` too", merge)
+        raise _error(f"several merged mappings define `{mask.key(shared[0])}`; set it next to `<<`", merge)
 
 
 def _error(problem: str, node: yaml.Node) -> yaml.MarkedYAMLError:
     return yaml.MarkedYAMLError(problem=problem, problem_mark=node.start_mark)
-
-
-def read(folder: str) -> Any:
-    """Return the value of `rpiomega` in the site file of a folder.
-
-    :param folder: the first of the base environment's pillar_roots. If the file is not there, Salt would take the
-        formula's example from the next one
-    :return: what is there, not judged
-    :raises ValueError: one line that names the file, the cause and the next step
-    """
-    path = os.path.join(folder, NAME)
-    try:
-        with open(path, encoding="utf-8") as file:
-            found = _load(file.read())
-    except OSError as error:
-        raise ValueError(f"{path}: cannot be read: {error.strerror}; {AGAIN}") from None
-    except UnicodeDecodeError:
-        raise ValueError(f"{path}: cannot be read: it is not UTF-8 text; {AGAIN}") from None
-    except yaml.MarkedYAMLError as error:
-        mark = error.problem_mark or error.context_mark
-        cause = " ".join(part for part in (error.context, error.problem) if part)
-        where = f"{path}:{mark.line + 1}" if mark else path
-        raise ValueError(f"{where}: not plain YAML: {cause}; correct it, or {AGAIN}") from None
-    except (yaml.YAMLError, ValueError, RecursionError) as error:
-        raise ValueError(f"{path}: not plain YAML: {' '.join(str(error).split())}; {AGAIN}") from None
-    if not isinstance(found, dict) or TOP not in found:
-        raise ValueError(f"{path}: the top-level key `{TOP}` is missing; {AGAIN}")
-    return found[TOP]
-
-
-def clashes(site: dict[str, Any], top: str = "rpiomega") -> list[str]:
-    """Return one line for each conflict between the nodes of a site, such as an address that two of them have.
-
-    :param site: the value of `rpiomega`, in which `omega.site.check.problems` has found nothing
-    :return: a list of str, empty if there is none
-    """
-    found, owners = list[str](), dict[str, str]()
-    masters = site_nodes.with_role(site, "master")
-    if not masters:
-        found.append(f"{top}.nodes: no node has the role master; give it to exactly one node")
-    for name in masters[1:]:
-        found.append(f"{top}.nodes.{name}.roles: a second master ({masters[0]} is one already); give it to one node")
-    if not site_nodes.with_role(site, "manager"):
-        found.append(f"{top}.nodes: no node has the role manager; a swarm needs one, better three")
-    for name in site_nodes.nodes(site):
-        if len({"manager", "worker"} & set(site_nodes.roles(site, name))) != 1:
-            found.append(f"{top}.nodes.{name}.roles: either manager or worker; write one of them")
-        address = site_nodes.address(site, name)
-        if address in owners:
-            found.append(f"{top}.nodes.{name}.address: {address} is the address of {owners[address]} too; give its own")
-        owners.setdefault(address, name)
-    return found

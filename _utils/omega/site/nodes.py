@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from typing import Any
 
-from omega.site import keys
-
-DEFAULT_ROLES = keys.NODE_DEFAULTS["roles"]
-# Three servers survive the loss of one; more only slow the log down on SD cards.
+# Minions do not get the schema, because Salt syncs only Python files. A test compares these two values with it.
+DEFAULT_ROLES = ["worker"]
+NAME_PATTERN = r"[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?"
+# Three Consul servers tolerate one failure; more would slow down Raft on SD cards.
 SERVERS = 3
 
 
@@ -17,13 +17,13 @@ def nodes(site: dict[str, Any]) -> dict[str, dict[str, Any]]:
 
 
 def roles(site: dict[str, Any], name: str) -> list[str]:
-    """Return the list of roles of node ``name``; empty if the site does not know it."""
+    """Return the roles of node ``name``, or [] for an unknown node."""
     entry = nodes(site).get(name)
     return [] if entry is None else list(entry.get("roles", DEFAULT_ROLES))
 
 
 def with_role(site: dict[str, Any], role: str) -> list[str]:
-    """Return the names that have ``role``, in the order of the site file."""
+    """Return the names of the nodes with ``role``, in file order."""
     return [name for name in nodes(site) if role in roles(site, name)]
 
 
@@ -35,8 +35,8 @@ def master(site: dict[str, Any]) -> str | None:
 def consul_servers(site: dict[str, Any]) -> list[str]:
     """Return the names of the Consul servers.
 
-    The master alone while there are fewer than three managers; then the master and the first managers
-    of the site file, three in all.
+    With fewer than three managers, the master is the only server. Otherwise the servers are the master and the
+    first two other managers in the site file.
     """
     first = with_role(site, "master")[:1]
     managers = with_role(site, "manager")

@@ -293,7 +293,7 @@ class Removal:
         if self.options.replace:
             file = self.site_file.parent / Path(self.site.users.known_hosts).expanduser()
             option, port = f" -f {shlex.quote(str(file))}" if self.site.users.known_hosts else "", self.site.users.port
-            names = [at if port == 22 else f"'[{at}]:{port}'" for at in self.site.nodes[self.name].reach]
+            names = [at if port == 22 else f"'[{at}]:{port}'" for at in self.site.nodes[self.name].destinations]
             return [
                 *(f"ssh-keygen -R {name}{option}   # forget the dead board's host key" for name in names),
                 f"rpiomega bootstrap {self.name} && rpiomega accept {self.name}",

@@ -15,10 +15,8 @@ from typing import Any
 
 import yaml
 
-from omega.core.git import GitFailed, run
 from rpiomega.backup import master
 from rpiomega.backup.reading import Reader
-from rpiomega.errors import NodeError
 from rpiomega.node.steps.formula import CA_BUNDLE, SITE_FILES, WIFI_SECRET
 from rpiomega.node.steps.inventory import SERVED
 from rpiomega.node.steps.master_restore import MasterFile
@@ -26,18 +24,6 @@ from rpiomega.site.document import TOP
 
 ARCHIVE = "consul.archive"
 RESTORED = "restored"  # a folder beside the site file, for files whose former place was outside of that one
-
-
-def is_missing(site_file: Path) -> bool:
-    """Return whether there is no site file, or only the unchanged example of the checkout, which has no backups."""
-    if not site_file.exists():
-        return True
-    try:
-        example = run(str(Path(__file__).parent), "show", "HEAD:pillar/site.sls", seconds=60)
-        same = site_file.read_text(encoding="utf-8").strip() == example.strip()
-        return same and not master.parsed(example, "the checkout").backup.bucket
-    except (GitFailed, NodeError, OSError, UnicodeDecodeError):
-        return False
 
 
 def saved_copies(files: list[MasterFile]) -> Callable[[str, str], bytes | None]:

@@ -17,6 +17,7 @@ from rpiomega.commands.bootstrap import bootstrap
 from rpiomega.commands.check import check
 from rpiomega.commands.doctor import doctor
 from rpiomega.commands.firstboot import firstboot
+from rpiomega.commands.init import init
 from rpiomega.commands.maintenance import maintenance
 from rpiomega.commands.move_master import move_master
 from rpiomega.commands.rebalance import rebalance
@@ -35,7 +36,7 @@ from rpiomega.commands.volume import volume
 
 # The commands by what an owner wants to do, in the order of `rpiomega --help`.
 SECTIONS: dict[str, tuple[click.Command, ...]] = {
-    "Set up": (scan, firstboot, check, bootstrap, accept, roster),
+    "Set up": (init, scan, firstboot, check, bootstrap, accept, roster),
     "Look": (status, doctor, verify),
     "Keep it going": (upgrade, maintenance, rebalance, volume, backup, restore),
     "Boards come and go": (replace, remove, move_master, reset, shutdown, save_master, restore_saved),

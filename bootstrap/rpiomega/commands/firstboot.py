@@ -9,7 +9,7 @@ import click
 
 from rpiomega.commands.options import SITE, read_site
 from rpiomega.errors import NodeError
-from rpiomega.provision.firstboot import plan, write
+from rpiomega.provision.firstboot import settings, write
 from rpiomega.remote import report
 from rpiomega.site.load import unknown_node
 
@@ -33,7 +33,7 @@ def firstboot(node: str, site_file: Path, output: Path, release: str, key: Path 
     if wrong:
         raise click.UsageError(wrong)
     try:
-        made = plan.make(site, site.nodes[node], site_file.parent, key)
+        made = settings.for_node(site, site.nodes[node], site_file.parent, key)
         done = write.write(made, release, output)
     except NodeError as error:
         click.echo(report.refused(node, error), err=True)
@@ -41,7 +41,7 @@ def firstboot(node: str, site_file: Path, output: Path, release: str, key: Path 
     _say(made, done, output)
 
 
-def _say(made: plan.Plan, done: write.Written, output: Path) -> None:
+def _say(made: settings.FirstBoot, done: write.WriteResult, output: Path) -> None:
     names = done.names
     address = f"{made.address}/{made.prefix}" if made.static else "an address by DHCP"
     login = f"{made.user}@{made.address if made.static else f'{made.name}.local'}"

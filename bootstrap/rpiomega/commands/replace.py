@@ -13,7 +13,6 @@ import click
 from omega.core import files as core_files
 from rpiomega.actions.replace import board, plan
 from rpiomega.actions.replace.run import Files, Run
-from rpiomega.backup import site_files
 from rpiomega.commands.kit import KIT
 from rpiomega.commands.on_master import reported
 from rpiomega.commands.options import answerable, over_master, read_site, ready
@@ -62,7 +61,7 @@ def replace(
     if saved and kit:
         raise click.UsageError("--saved and --kit do the same: give one of them")
     with reported():
-        missing = site_files.is_missing(site_file) if kit else not site_file.exists()
+        missing = not site_file.exists()
         if not missing:
             _refuse(read_site(site_file, files=False), name, saved or kit, new_swarm)
         answerable(yes or dry_run)

@@ -87,7 +87,7 @@ def read_backup(
     :return: the backup; the site, None if a dry run leaves the site file missing; the reader of the kit's repositories
     :raises NodeError: there is no such backup, or it is of another cluster than the site file
     """
-    site = None if site_files.is_missing(site_file) else read_site(site_file, files=False)
+    site = read_site(site_file, files=False) if site_file.exists() else None
     if site:
         master.refuse_other(site, kit)
     reader = Reader(kit, restic_program.path(click.echo))
@@ -121,7 +121,6 @@ def write_site_file(
         return None
     text = site_files.restore(text, site_file.parent, content, False, click.echo)
     site_file.parent.mkdir(parents=True, exist_ok=True)
-    site_file.unlink(missing_ok=True)  # the example, which git has
     write_new(site_file, text)
     click.echo(f"{site_file}: written from the backup")
     return read_site(site_file)

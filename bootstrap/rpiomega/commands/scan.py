@@ -12,7 +12,7 @@ from rich.table import Table
 
 from rpiomega.commands.options import SITE
 from rpiomega.errors import NodeError
-from rpiomega.provision.scan.run import Found, Login
+from rpiomega.provision.scan.run import ScannedHost, SshLogin
 from rpiomega.provision.scan.run import scan as found_on
 from rpiomega.remote import report
 from rpiomega.site import SiteError, load
@@ -32,7 +32,7 @@ def _network(_context: click.Context, _parameter: click.Parameter, values: tuple
 @click.option("--network", "networks", multiple=True, callback=_network, metavar="NET",
               help="Where to look, as 192.168.1.0/24; default: this machine's networks.")  # fmt: skip
 @click.option("--timeout", type=click.FloatRange(0.5, 60), default=3, show_default=True, help="Seconds to listen.")
-@click.option("--user", help="Login to look into boards with; default: users.admin of the site file, else pi.")
+@click.option("--user", help="SSH user for gathering facts; default: users.admin of the site file, else pi.")
 @click.option("--all", "everything", is_flag=True, help="List hosts that do not look like boards as well.")
 @click.option("--json", "as_json", is_flag=True, help="JSON on standard output.")
 def scan(
@@ -50,7 +50,7 @@ def scan(
         click.echo(f"warning: the site file has mistakes and is not used:\n{error}", err=True)
     users = site.users if site else None
     identity = (site_file.parent / Path(users.identity).expanduser()) if users and users.identity else None
-    login = Login(user or (users.admin if users else "pi"), identity, users.port if users else 22)
+    login = SshLogin(user or (users.admin if users else "pi"), identity, users.port if users else 22)
     try:
         found = found_on(networks, timeout, login, site)
     except NodeError as error:
@@ -64,11 +64,11 @@ def scan(
     sys.exit(0 if shown else 1)
 
 
-def _print(shown: list[Found], hosts: int) -> None:
+def _print(shown: list[ScannedHost], hosts: int) -> None:
     out = report.console()
     table = Table("address", "name", "board", "system", "ssh", "node", "network card", box=None)
     for item in shown:
-        board = item.model or item.maker
+        board = item.model or item.vendor
         system = f"{item.system} {item.machine}".strip() or item.banner
         ssh = f"{item.ssh}, {item.login}" if item.login else item.ssh
         table.add_row(item.address, " ".join(item.names), board, system, ssh, item.node, item.mac)

@@ -20,7 +20,7 @@ from rpiomega.remote.bulk import Bulk, Row
 from rpiomega.remote.node import Node
 from rpiomega.remote.ssh import Pool, SshError
 from rpiomega.site import Site
-from rpiomega.site.document import say_the_same
+from rpiomega.site.document import same_settings
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -67,7 +67,7 @@ def status(
             unreached = {row.name: row.error for row in bulk.failed() if row.error}
             seen = view.compose(site, facts, unreached, backups)
             served = facts.get(site.master.name, ClusterStatus()).site
-            seen.other_site = bool(served) and not say_the_same(served, site_file.read_text(encoding="utf-8"))
+            seen.other_site = bool(served) and not same_settings(served, site_file.read_text(encoding="utf-8"))
             findings = evaluate.judge(seen)
             _show(out, seen, findings, as_json, watch)
             if not watch:

@@ -34,8 +34,7 @@ def find(start: Path) -> Formula:
     try:
         root = Path(_git(start, "rev-parse", "--show-toplevel"))
         commit = head(root)
-        # The site file is sent separately.
-        dirty = bool(_git(root, "status", "--porcelain", "--untracked-files=no", "--", ".", ":!pillar/site.sls"))
+        dirty = bool(_git(root, "status", "--porcelain", "--untracked-files=no"))
         shallow = _git(root, "rev-parse", "--is-shallow-repository") == "true"
         # `git clone --filter` leaves out what older commits had.
         shallow = shallow or ".promisor=true" in _git(root, "config", "--list")

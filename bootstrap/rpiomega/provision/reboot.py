@@ -31,7 +31,7 @@ def reboot(remote: Remote, node: SiteNode, managed: bool = True, timeout: float 
         raise NodeError(f"it does not reboot: {last}", "run `sudo systemctl reboot` on the board", "reboot")
     remote.end_master()
     began = time.monotonic()
-    new = remote.moved(*([node.address] if managed else [remote.at, *node.reach]))
+    new = remote.moved(*([node.address] if managed else [remote.at, *node.destinations]))
     wait_back(new, before, timeout)
     remote.log(f"back {time.monotonic() - began:.0f} s after its reboot")
     status = ReadNetworkStatus(address=node.address, interface=node.interface)

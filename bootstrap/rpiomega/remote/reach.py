@@ -62,7 +62,7 @@ def board(
     :param any_mark: also accept a machine with the mark of another node: a copied card has it, and the bootstrap and
         the doctor judge that themselves
     """
-    found = Board(pool, node.reach, log, site=site, node=node, any_mark=any_mark)
+    found = Board(pool, node.destinations, log, site=site, node=node, any_mark=any_mark)
     pool.add(found)
     found.carry()
     return found

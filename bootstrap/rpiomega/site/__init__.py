@@ -1,4 +1,4 @@
-"""The site file: one YAML file, read by the bootstrap and by Salt's pillar alike."""
+"""The site file: the YAML description of a cluster, shared by the workstation and Salt's pillar."""
 
 from rpiomega.site.errors import Problem, SiteError
 from rpiomega.site.load import load

@@ -1,4 +1,4 @@
-"""Section of the site file about backups to Backblaze B2: what is saved, when, for how long, and with which restic."""
+"""The `backup` section of the site file."""
 
 from __future__ import annotations
 
@@ -21,84 +21,83 @@ from rpiomega.site.values import (
 
 
 class Keep(Section):
-    """How long snapshots stay. restic counts from the newest snapshot of a group, not from today."""
+    """Snapshot retention. restic counts back from the newest snapshot of a group, not from today."""
 
-    daily: int = Field(7, ge=1, le=3650, description="Days for which one snapshot a day stays.")
-    weekly: int = Field(4, ge=0, le=520, description="Weeks for which one snapshot a week stays.")
-    monthly: int = Field(6, ge=0, le=120, description="Months for which one snapshot a month stays.")
+    daily: int = Field(7, ge=1, le=3650, description="Number of days with one snapshot each.")
+    weekly: int = Field(4, ge=0, le=520, description="Number of weeks with one snapshot each.")
+    monthly: int = Field(6, ge=0, le=120, description="Number of months with one snapshot each.")
 
 
 class Drill(Section):
-    """Test restores: the newest snapshots are restored to a scratch folder and compared with what was saved."""
+    """Restore tests: the newest snapshots are restored to a scratch directory and verified."""
 
-    every: Literal["weekly", "monthly", "off"] = Field("weekly", description='How often; `"off"`: only by hand.')
+    every: Literal["weekly", "monthly", "off"] = Field("weekly", description='Schedule; `"off"`: only on demand.')
 
 
 class Restic(Section):
-    """The program that saves and restores, 0.17 or newer."""
+    """The restic installation (0.17 or newer)."""
 
     source: Literal["auto", "distribution", "vendor"] = Field(
         "auto",
-        description="`distribution`: Debian's package; `vendor`: restic's own binary in /usr/local/bin; `auto`: the "
-        "package where it is new enough, else the binary.",
+        description="`distribution`: Debian's package; `vendor`: the upstream binary in /usr/local/bin; `auto`: the "
+        "package if it is recent enough.",
     )
-    version: ResticVersion = Field("0.19.1", description="Release of the vendor's binary.")
+    version: ResticVersion = Field("0.19.1", description="Version of the upstream binary.")
     sha256: dict[Literal["amd64", "arm64", "arm"], Sha256] = Field(
         {},
-        description="SHA-256 of the vendor's `.bz2` file for each architecture, where `version` is not the default.",
+        description="SHA-256 of the upstream `.bz2` file for each architecture; required for a non-default `version`.",
     )
     mirror: Url = Field(
         "",
-        description="Where the vendor's files are, as `MIRROR/vVERSION/restic_VERSION_linux_ARCHITECTURE.bz2`; empty: "
-        "restic's releases on GitHub.",
+        description="Base URL of `vVERSION/restic_VERSION_linux_ARCHITECTURE.bz2`; empty: restic's GitHub releases.",
     )
 
 
 class NodeBackup(Section):
-    """What one node saves in addition."""
+    """Backup settings of one node."""
 
-    paths: list[SavedPath] = Field([], description="Folders of this node alone, saved besides `backup.paths`.")
+    paths: list[SavedPath] = Field([], description="Directories to back up in addition to `backup.paths`.")
 
 
 class Backup(Section):
-    """Encrypted backups of every node, one repository of restic for each, in a bucket of Backblaze B2."""
+    """Encrypted backups to a Backblaze B2 bucket, with one restic repository per node."""
 
-    bucket: BackupBucket = Field("", description="The bucket, made by `rpiomega backup init`; empty: no backups.")
-    schedule: TimeOfDay = Field("00:30", description="When a node begins each day, up to an hour later, in its zone.")
+    bucket: BackupBucket = Field("", description="Bucket that `rpiomega backup init` creates; empty: no backups.")
+    schedule: TimeOfDay = Field("00:30", description="Daily start in the node's time zone, delayed by up to an hour.")
     keep: Keep = Keep()
     paths: list[SavedPath] = Field(
         [],
-        description="Folders that every node saves besides `/home` and `/etc` (`exclude` can leave these out). "
-        "Volumes and writable bind mounts are saved without an entry.",
+        description="Directories to back up on every node, in addition to `/home`, `/etc`, volumes and writable bind "
+        "mounts.",
     )
-    exclude: list[Pattern] = Field([], description="What of the folders is left out, as patterns of restic.")
+    exclude: list[Pattern] = Field([], description="restic exclude patterns for the directories.")
     volumes: dict[VolumeName, BackupMode] = Field(
         {},
-        description="How a volume, or a bind mount (by its path), is saved: `hot` (as it is), "
-        "`pause` (its containers are paused; the default), `stop` (its services have no replicas meanwhile), "
-        '`dump` (a command of its service\'s label writes it), `"no"`. It overrules the label `rpiomega.backup`.',
+        description="Backup mode per volume name or bind mount path: `hot` (copy while in use), `pause` (pause its "
+        "containers; the default), `stop` (scale its services to 0), `dump` (run the service's dump "
+        'command) or `"no"`. Overrides the label `rpiomega.backup`.',
     )
     immutable: int = Field(
         0,
         ge=0,
         le=3000,
-        description="Days for which nobody can delete an upload, the account's owner included; 0: the keys of the "
-        "cluster cannot, the owner can.",
+        description="Days for which not even the account owner can delete an upload; 0: the owner can, the cluster's "
+        "keys cannot.",
     )
     hidden_days: int = Field(
         30,
         ge=1,
         le=3650,
-        description="Days for which the bucket keeps what was pruned, hidden or overwritten: time to notice an attack.",
+        description="Days for which the bucket retains pruned, hidden or overwritten files, to survive an attack.",
     )
     max_age: int = Field(
-        36, ge=26, le=8760, description="Hours after which a node without a new snapshot is reported as overdue."
+        36, ge=26, le=8760, description="Hours without a new snapshot after which a backup is overdue."
     )
-    upload: int = Field(0, ge=0, le=10_000_000, description="KiB a second that an upload may take; 0: no limit.")
-    download: int = Field(0, ge=0, le=10_000_000, description="KiB a second that a restore may take; 0: no limit.")
+    upload: int = Field(0, ge=0, le=10_000_000, description="Upload limit in KiB/s; 0: unlimited.")
+    download: int = Field(0, ge=0, le=10_000_000, description="Download limit in KiB/s; 0: unlimited.")
     drill: Drill = Drill()
     ping: Url = Field(
         "",
-        description="Address called after each run (`/start` before it, `/fail` after a failed one); empty: none.",
+        description="Health check URL, requested after each backup (`/start` before, `/fail` on failure); empty: none.",
     )
     restic: Restic = Restic()

@@ -1,4 +1,4 @@
-"""Sections of the site file about the boards: who they are, how they are reached, how they are set."""
+"""Sections of the site file for the boards: nodes, network, login and system settings."""
 
 from __future__ import annotations
 
@@ -27,92 +27,88 @@ from rpiomega.site.values import (
 
 
 class NodeDocker(Section):
-    """Docker on one board, where it differs from the site's."""
+    """Docker settings that override the site's on one node."""
 
-    source: Literal["site", "vendor", "distribution"] = Field("site", description="As `docker.source`.")
-    data_root: Folder = Field("", description="As `docker.data_root`; empty: the site's.")
+    source: Literal["site", "vendor", "distribution"] = Field("site", description="See `docker.source`.")
+    data_root: Folder = Field("", description="See `docker.data_root`; empty: the site's value.")
 
 
 class Node(Section):
-    """One board. Its key becomes host name, Salt minion ID, and node name in Consul and Swarm."""
+    """One board. Its key is the host name, the Salt minion ID, and the node name in Consul and Swarm."""
 
-    name: Name = ""  # from the node's key, never written below it
+    name: Name = ""  # filled from the node's key; not allowed in the file
     host: Host = Field(
-        "", description="How SSH reaches the board now, if not at its address; may be a name of your ssh_config."
+        "", description="Current SSH destination, if different from `address`; may be an ssh_config alias."
     )
-    address: Address = Field(description="The IPv4 address the node has, or will have, in the cluster.")
+    address: Address = Field(description="The node's permanent IPv4 address.")
     interface: Interface = Field(
-        "", description="The interface that gets the address; empty: that of the board's default route."
+        "", description="Interface that gets the address; empty: the interface of the default route."
     )
     roles: list[Role] = Field(
         ["worker"],
         min_length=1,
-        description="`master` runs the Salt master (exactly one node); "
-        "`manager` is a Swarm manager (1, 3 or 5 nodes), `worker` a Swarm worker: one of these two.",
+        description="Either `manager` (1, 3 or 5 nodes) or `worker` in the swarm. Exactly one node is also the Salt "
+        "`master`.",
     )
-    packages: list[Package] = Field([], description="Debian packages for this node alone.")
+    packages: list[Package] = Field([], description="Additional Debian packages for this node.")
     docker: NodeDocker = NodeDocker()
     backup: NodeBackup = NodeBackup()
 
     availability: Literal["keep", "active", "pause", "drain"] = Field(
         "keep",
-        description="Whether the swarm may give it tasks: `active` all, `pause` no new ones, `drain` none; "
-        "`keep` leaves it to you.",
+        description="Swarm availability: `active` (accept tasks), `pause` (no new tasks), `drain` (no tasks); `keep`: "
+        "unmanaged.",
     )
-    labels: dict[LabelName, str | int] = Field(
-        {}, description="Labels of the swarm's node, for the constraints of services."
-    )
+    labels: dict[LabelName, str | int] = Field({}, description="Swarm node labels, for placement constraints.")
 
     @property
-    def reach(self) -> list[str]:
+    def destinations(self) -> list[str]:
         """Return the SSH destinations to try, in order."""
         return list(dict.fromkeys(filter(None, [self.host, self.address])))
 
 
 class Wifi(Section):
-    """The wireless network, for boards without a cable."""
+    """The Wi-Fi network of wireless boards."""
 
-    ssid: Ssid = Field(description="The network's name.")
-    country: Country = Field("", description="Where the boards are: it decides which channels they may use.")
+    ssid: Ssid = Field(description="Network name.")
+    country: Country = Field("", description="Regulatory domain, which determines the permitted channels.")
     secret_file: LocalFile = Field(
         "",
-        description="A file with the network's secret, readable by its owner only; RPIOMEGA_WIFI_SECRET overrides it.",
+        description="File with the passphrase or key, mode 0600; RPIOMEGA_WIFI_SECRET overrides it.",
     )
 
 
 class Network(Section):
-    """The network all nodes are in."""
+    """The network that all nodes share."""
 
-    prefix: int = Field(24, ge=8, le=30, description="Length of the network's prefix.")
-    gateway: Address | None = Field(None, description="The router; none: the gateway the board has now.")
+    prefix: int = Field(24, ge=8, le=30, description="Prefix length.")
+    gateway: Address | None = Field(None, description="Default gateway; none: keep the board's current gateway.")
     dns: list[Address] = Field([], description="Name servers; empty: the gateway.")
-    manage: bool = Field(
-        True, description="Give each board its static address; false leaves that to a DHCP server's reservations."
-    )
-    wifi: Wifi | None = Field(None, description="The wireless network, if boards use one.")
+    manage: bool = Field(True, description="Configure static addresses; false: rely on DHCP reservations.")
+    wifi: Wifi | None = Field(None, description="Wi-Fi settings, for wireless boards.")
     rollback: int = Field(
         120,
         ge=20,
         le=900,
-        description="Seconds until a board takes its old address back if the new one was not confirmed.",
+        description="Seconds after which a board reverts an unconfirmed address change.",
     )
 
 
 class Users(Section):
-    """How the workstation logs in: with a key, and `sudo` without a password. Paths are relative to the site file."""
+    """SSH login: by key, with passwordless `sudo`. Paths are relative to the site file."""
 
-    admin: Login = Field("pi", description="The user to log in as; also gets the right to use Docker.")
-    identity: LocalFile = Field("", description="File of a private key; empty: as ssh does it.")
-    known_hosts: LocalFile = Field("", description="File of the boards' host keys; empty: as ssh does it.")
-    port: int = Field(22, ge=1, le=65535, description="The boards' SSH port.")
+    admin: Login = Field("pi", description="Login user; also gets access to Docker.")
+    identity: LocalFile = Field("", description="Private key file; empty: ssh's default.")
+    known_hosts: LocalFile = Field("", description="Known hosts file; empty: ssh's default.")
+    port: int = Field(22, ge=1, le=65535, description="SSH port.")
 
 
 class System(Section):
-    """The board's own settings; an empty text or `keep` leaves them as they are."""
+    """Operating system settings. An empty string or `keep` leaves a setting unmanaged."""
 
-    timezone: Timezone = Field("", description="The time zone.")
-    locale: Locale = Field("", description="The locale.")
+    timezone: Timezone = Field("", description="Time zone.")
+    locale: Locale = Field("", description="Default locale.")
     swap: Literal["keep", "off", "zram"] = Field(
-        "keep", description="Swap: none, or compressed memory; both reduce writes to the card."
+        "keep", description="`off`: no swap; `zram`: compressed memory. Both reduce SD card wear."
     )
-    ssh_passwords: Literal["keep", "off"] = Field("keep", description="Whether SSH allows logins with a password.")
+    ssh_passwords: Literal["keep", "off"] = Field("keep", description='`"off"` disables SSH password authentication.')

@@ -1,4 +1,4 @@
-"""What is wrong with a site file, one line per problem."""
+"""Validation errors of the site file."""
 
 from __future__ import annotations
 
@@ -14,24 +14,30 @@ KeyPath = tuple[Union[str, int], ...]
 
 @dataclass(frozen=True)
 class Problem:
-    """One defect: where it is (`key` is a path such as ``("nodes", "pi", "address")``), why, and what is allowed."""
+    """One validation error.
+
+    :param key: path of the offending key, such as ``("nodes", "pi", "address")``; empty for the file as a whole
+    :param kind: machine-readable category, such as ``unknown_key``
+    :param line: line number, starting at 1
+    """
 
     key: KeyPath
+    kind: str
     cause: str
-    allowed: str = ""
+    hint: str = ""
     line: int | None = None
 
-    def text(self, path: Path) -> str:
-        """Return the defect as one line: ``file:line: key.path: cause; what is allowed``."""
-        where = f"{path}:{self.line}" if self.line else f"{path}"
+    def format(self, path: Path) -> str:
+        """Return the problem as ``file:line: key.path: cause; hint``."""
+        location = f"{path}:{self.line}" if self.line else f"{path}"
         dotted = ".".join(mask.key(part) for part in self.key)
-        return line(self.cause, self.allowed, f"{where}: {dotted}" if dotted else where)
+        return line(self.cause, self.hint, f"{location}: {dotted}" if dotted else location)
 
 
 class SiteError(Failure):
-    """The site file cannot be used. `problems` has every defect found, in the file's order."""
+    """The site file is missing or invalid. `problems` lists all errors in file order."""
 
     def __init__(self, path: Path, problems: list[Problem]):
         self.path = path
         self.problems = sorted(problems, key=lambda problem: problem.line or 0)
-        super().__init__("\n".join(problem.text(path) for problem in self.problems))
+        super().__init__("\n".join(problem.format(path) for problem in self.problems))

@@ -1,10 +1,11 @@
-"""Site file -> Site, or one SiteError with every problem in it."""
+"""Loads and validates the site file, reporting all problems at once."""
 
 from __future__ import annotations
 
 import datetime
 import difflib
 from collections.abc import Iterable
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -17,190 +18,195 @@ from rpiomega.site.document import TOP, Document
 from rpiomega.site.errors import KeyPath, Problem, SiteError
 from rpiomega.site.schema import Site
 
-_PLAIN = {
-    "string_type": "write text here",
-    "int_type": "write a whole number",
-    "bool_type": "write true or false",
-    "list_type": "write a list: [one, two]",
-    "dict_type": "write keys with values below it",
-    "model_type": "write keys with values below it",
+# Pydantic's error type -> the expected type
+_EXPECTED = {
+    "string_type": "a string",
+    "int_type": "an integer",
+    "bool_type": "true or false",
+    "list_type": "a list, such as [one, two]",
+    "dict_type": "a mapping",
+    "model_type": "a mapping",
 }
 
 
 def load(path: Path, files: bool = True) -> Site:
-    """Given the path of a site file, return the validated Site.
+    """Read and validate a site file.
 
-    `files`: whether to check that the files it names exist; those of a site file in a backup are elsewhere.
-    Raise SiteError with all problems (file, line, key path, cause, what is allowed) if it cannot be used.
+    :param files: check that the files it refers to exist; False for a site file from a backup
+    :raises SiteError: the file is missing, unreadable or invalid
     """
     try:
         text = path.read_bytes().decode("utf-8")
+    except FileNotFoundError:
+        hint = "create it with `rpiomega init`, or select another file with --site FILE"
+        raise SiteError(path, [Problem((), "no_site_file", "no such site file", hint)]) from None
     except OSError as error:
-        hint = "run this in the checkout, or give the file with --site FILE"
-        raise SiteError(path, [Problem((), f"cannot be read: {error.strerror}", hint)]) from None
+        hint = "check its permissions, or select another file with --site FILE"
+        raise SiteError(path, [Problem((), "unreadable", f"cannot be read: {error.strerror}", hint)]) from None
     except UnicodeDecodeError as error:
         line = error.object.count(b"\n", 0, error.start) + 1
-        problem = Problem((), "cannot be read: it is not UTF-8 text", "save it as UTF-8 in your editor", line)
-        raise SiteError(path, [problem]) from None
+        raise SiteError(path, [Problem((), "encoding", "invalid UTF-8", "save the file as UTF-8", line)]) from None
+    return parse(text, path, files)
+
+
+def parse(text: str, path: Path, files: bool = True) -> Site:
+    """Validate `text` as the content of the site file `path`. `files` and errors are as for `load`."""
     document = Document(text)
-    found = list(document.problems)
+    problems = list(document.problems)
     site = None
     if document.data is not None:
-        site, more = _validate(document.data, document.plain)
-        said = {problem.key for problem in found}
-        found += [problem for problem in more if problem.key not in said]
-        # Where the schema has refused a value, its message names what the key takes: that one is enough.
-        said = {problem.key for problem in found}
-        found += [_number(problem) for problem in document.odd if _merged(problem.key) not in said]
-    if site and not found:
-        found += [_below_top(problem) for problem in checks.problems(site, path.parent if files else None)]
-    if found or site is None:
-        raise SiteError(path, [_with_line(problem, document) for problem in found])
+        # Report each key once: syntax errors first, then schema errors, which name the expected type.
+        site, schema_problems = _validate(document.data, document.unquoted)
+        reported = {problem.key for problem in problems}
+        problems += [problem for problem in schema_problems if problem.key not in reported]
+        reported = {problem.key for problem in problems}
+        problems += [_adapt_hint(problem) for problem in document.ambiguous if _merged(problem.key) not in reported]
+    if site and not problems:
+        problems += [_under_top(problem) for problem in checks.problems(site, path.parent if files else None)]
+    if problems or site is None:
+        raise SiteError(path, [_with_line(problem, document) for problem in problems])
     return site
 
 
-def _validate(data: object, plain: dict[KeyPath, str]) -> tuple[Site | None, list[Problem]]:
+def unknown_node(site: Site, names: Iterable[str]) -> str:
+    """Return an error message for the first of `names` that is not in the site, or "" if all are."""
+    for name in names:
+        if name not in site.nodes:
+            return f"{name} is not a node of this site: {_suggestion(name, list(site.nodes))}"
+    return ""
+
+
+def _validate(data: object, unquoted: dict[KeyPath, str]) -> tuple[Site | None, list[Problem]]:
     if not isinstance(data, dict) or TOP not in data:
-        return None, [Problem((), f"the top-level key `{TOP}` is missing", _top(data))]
-    extra = [Problem((str(key),), "not known here", f"all settings are below `{TOP}`") for key in data if key != TOP]
-    body, renamed = _named(data[TOP])
-    extra += renamed
+        return None, [Problem((), "missing", f"the top-level key `{TOP}` is missing", _top_level_hint(data))]
+    hint = f"put all settings under `{TOP}`"
+    problems = [Problem((str(key),), "unknown_key", "unknown top-level key", hint) for key in data if key != TOP]
+    body, name_problems = _with_node_names(data[TOP])
+    problems += name_problems
     try:
-        return Site.model_validate(body), extra
+        return Site.model_validate(body), problems
     except ValidationError as error:
-        details = _joined([{**item} for item in error.errors(include_url=False)])
-        return None, extra + [_below_top(_translate(item, plain.get((TOP, *item["loc"])))) for item in details]
+        details = _merge_union_errors([{**detail} for detail in error.errors(include_url=False)])
+        problems += [_under_top(_translate(detail, unquoted.get((TOP, *detail["loc"])))) for detail in details]
+        return None, problems
 
 
-def _number(problem: Problem) -> Problem:
-    """Return the problem; if the key takes only a number, without the advice to quote the value."""
-    if _item_at(_merged(problem.key)[1:]).get("type") != "whole number":
+def _adapt_hint(problem: Problem) -> Problem:
+    """Replace the hint to quote an ambiguous value if the key accepts only integers."""
+    if _spec_at(_merged(problem.key)[1:]).get("type") != "integer":
         return problem
-    return Problem(problem.key, problem.cause, "write the number you mean in plain digits, as 24", problem.line)
+    return replace(problem, hint="write a plain decimal number, such as 24")
 
 
 def _merged(key: KeyPath) -> KeyPath:
-    """Return the key path that a value below a merge key (`<<`) gets."""
+    """Return the key path after merge keys (`<<`) are resolved."""
     return tuple(part for part in key if part != "<<")
 
 
-def _top(data: object) -> str:
+def _top_level_hint(data: object) -> str:
     keys = [str(key) for key in data] if isinstance(data, dict) else []
     if "nodes" in keys or "cluster" in keys:
-        return f"start the file with `{TOP}:`, and indent everything below it"
+        return f"start the file with `{TOP}:` and indent the rest"
     close = difflib.get_close_matches(TOP, keys, n=1) + [key for key in keys if key.lower() == TOP]
-    return f"`{close[0]}` is none: write `{TOP}:`" if close else f"start the file with `{TOP}:`"
+    return f"replace `{close[0]}` with `{TOP}`" if close else f"start the file with `{TOP}:`"
 
 
-def _named(body: object) -> tuple[object, list[Problem]]:
-    """Return the body with each node's key copied into the node as `name`, and problems.
-
-    A body of another shape is returned as it is: the schema reports it.
-    """
+def _with_node_names(body: object) -> tuple[object, list[Problem]]:
+    """Copy each node's key to its `name` field; return the new body, and a problem for each explicit `name`."""
     nodes = body.get("nodes") if isinstance(body, dict) else None
     if not isinstance(body, dict) or not isinstance(nodes, dict):
-        return body, []
-    renamed = [
-        Problem((TOP, "nodes", key, "name"), "unknown key", f"the node's name is its key, `{key}`")
+        return body, []  # the schema reports the wrong type
+    problems = [
+        Problem((TOP, "nodes", key, "name"), "unknown_key", "unknown key", f"the node's name is its key, `{key}`")
         for key, value in nodes.items()
         if isinstance(value, dict) and "name" in value
     ]
     named = {key: {**value, "name": str(key)} if isinstance(value, dict) else value for key, value in nodes.items()}
-    return {**body, "nodes": named}, renamed
+    return {**body, "nodes": named}, problems
 
 
-def _joined(details: list[dict[str, Any]]) -> list[dict[str, Any]]:
-    """Return one error for each value: pydantic has two for a value that may be text or a number."""
-    texts = {item["loc"][:-1] for item in details if item["loc"] and item["loc"][-1] == "str"}
-    kept = [item for item in details if item["loc"][:-1] not in texts or item["loc"][-1] == "str"]
-    return [{**item, "loc": item["loc"][:-1], "either": True} if item["loc"][:-1] in texts else item for item in kept]
+def _merge_union_errors(details: list[dict[str, Any]]) -> list[dict[str, Any]]:
+    """Return one error per value: pydantic reports two for a value of type ``str | int``."""
+    unions = {detail["loc"][:-1] for detail in details if detail["loc"] and detail["loc"][-1] == "str"}
+    merged = []
+    for detail in details:
+        if detail["loc"][:-1] not in unions:
+            merged.append(detail)
+        elif detail["loc"][-1] == "str":
+            merged.append({**detail, "loc": detail["loc"][:-1], "union": True})
+    return merged
 
 
-def _below_top(problem: Problem) -> Problem:
-    return Problem((TOP, *problem.key), problem.cause, problem.allowed, problem.line)
+def _under_top(problem: Problem) -> Problem:
+    return replace(problem, key=(TOP, *problem.key))
 
 
 def _with_line(problem: Problem, document: Document) -> Problem:
     key = problem.key
-    # A node's name is its key, not a value below it.
-    if len(key) == 4 and key[1] == "nodes" and key[3] == "name" and problem.cause != "unknown key":
+    # The `name` field is not in the file: report an invalid name at the node's key.
+    if len(key) == 4 and key[1] == "nodes" and key[3] == "name" and problem.kind != "unknown_key":
         key = key[:3]
-    return Problem(key, problem.cause, problem.allowed, problem.line or document.line(key))
+    return replace(problem, key=key, line=problem.line or document.line(key))
 
 
-def _translate(item: dict[str, Any], plain: str | None) -> Problem:
-    key, kind, value = tuple(item["loc"]), item["type"], item["input"]
-    context = item.get("ctx", {})
-    if kind == "extra_forbidden":
-        word, _, joined = str(key[-1]).partition(":")
-        known = _keys_at(key[:-1])
-        if joined and word in known:
-            return Problem(key, f"no space after `{word}:`", f"write `{word}: {mask.key(joined)}`")
-        return Problem(key, "unknown key", _meant(str(key[-1]), known))
-    if kind == "missing":
-        return Problem(key, "missing", _expected(key))
-    if kind == "value_error":
-        cause, _, allowed = str(context["error"]).partition("|")
-        return Problem(key, cause, allowed)
-    if kind == "literal_error":
-        meant = _quoted(value, plain) if f"'{plain}'" in context["expected"] else ""  # YAML reads off as False
-        return Problem(key, f"{_shown(value)} is not known", f"allowed: {context['expected']}{meant}")
-    if kind in ("dict_type", "model_type") and isinstance(value, list):
-        named = "NAME: {address: ...}" if key == ("nodes",) else "KEY: VALUE"
-        return Problem(key, "a list is written here", f"write `{named}` in each line, without a hyphen or brackets")
-    if kind in ("too_short", "dict_type", "model_type") and key == ("nodes",):
-        return Problem(key, "no nodes", "name each board: its address and its roles")
-    if kind == "too_short":
-        return Problem(key, "empty", "name at least one")
-    if kind in _PLAIN:
-        allowed = "write text or a whole number" if item.get("either") else _PLAIN[kind]
-        shown = None if _item_at(key).get("hidden") else plain
-        quotes = _quoted(value, shown) if kind == "string_type" else ""
-        cause = "empty" if value is None else f"{_shown(value, key)} has the wrong type"
-        return Problem(key, cause, f"{allowed}{quotes}")
-    return Problem(key, f"{_shown(value)}: {item['msg'][0].lower()}{item['msg'][1:]}")
+def _translate(detail: dict[str, Any], unquoted: str | None) -> Problem:
+    """Convert a pydantic error to a Problem. `unquoted` is the value's source text if it has no quotes."""
+    key = tuple(part for part in detail["loc"] if part != "[key]")  # pydantic's marker for an invalid mapping key
+    error_type, value = detail["type"], detail["input"]
+    context = detail.get("ctx", {})
+    if error_type == "extra_forbidden":
+        name, _, rest = str(key[-1]).partition(":")
+        known = list(_spec_at(key[:-1])["keys"])
+        if rest and name in known:
+            return Problem(key, "missing_space", f"missing space after `{name}:`", f"write `{name}: {mask.key(rest)}`")
+        return Problem(key, "unknown_key", "unknown key", _suggestion(str(key[-1]), known))
+    if error_type == "missing":
+        return Problem(key, "missing", "missing", "add this required key")
+    if error_type == "value_error":
+        cause, _, hint = str(context["error"]).partition("|")
+        return Problem(key, "format", cause, hint)
+    if error_type == "literal_error":
+        quote = _quote_hint(value, unquoted) if f"'{unquoted}'" in context["expected"] else ""  # `off` is False
+        return Problem(key, "choice", f"{_display(value)} is not allowed", f"use {context['expected']}{quote}")
+    if error_type in ("dict_type", "model_type") and isinstance(value, list):
+        entry = "NAME: {address: ...}" if key == ("nodes",) else "KEY: VALUE"
+        return Problem(key, "type", "expected a mapping, not a list", f"write one `{entry}` per line, without hyphens")
+    if error_type in ("too_short", "dict_type", "model_type") and key == ("nodes",):
+        return Problem(key, "empty", "no nodes", "add each board with its address and roles")
+    if error_type == "too_short":
+        return Problem(key, "empty", "empty", "add at least one entry")
+    if error_type in _EXPECTED:
+        hint = "expected a string or an integer" if detail.get("union") else f"expected {_EXPECTED[error_type]}"
+        if error_type == "string_type":
+            hint += _quote_hint(value, None if _spec_at(key).get("sensitive") else unquoted)
+        return Problem(key, "type", "no value" if value is None else f"{_display(value, key)} has the wrong type", hint)
+    kind = "range" if error_type in ("greater_than_equal", "less_than_equal") else "type"
+    return Problem(key, kind, f"{_display(value)}: {detail['msg'][0].lower()}{detail['msg'][1:]}")
 
 
-def _quoted(value: object, plain: str | None) -> str:
-    """Return the advice to quote a value that YAML took for a number, a date or the like: 13:30 became 810."""
+def _quote_hint(value: object, unquoted: str | None) -> str:
+    """Return a hint to quote a scalar that YAML converted to a number, boolean or date; otherwise ""."""
     if value is None or isinstance(value, (str, list, dict)):
         return ""
-    return f'; put it in quotes: "{plain}"' if plain else "; put it in quotes as it is there"
+    return f'; quote it: "{unquoted}"' if unquoted else "; quote it"
 
 
-def _shown(value: object, key: KeyPath = ()) -> str:
-    text = value.isoformat() if isinstance(value, datetime.date) else repr(value)  # YAML reads 2026-09-12 as one
-    if _item_at(key).get("hidden") or mask.may_have_login(text):
-        return "what is written here"
+def _display(value: object, key: KeyPath = ()) -> str:
+    """Return a value for an error message: shortened, or withheld if it may contain a secret."""
+    text = value.isoformat() if isinstance(value, datetime.date) else repr(value)
+    if _spec_at(key).get("sensitive") or mask.may_have_login(text):
+        return "the value"
     return text if len(text) < 40 else text[:37] + "..."
 
 
-def _expected(key: KeyPath) -> str:
-    if key == ("cluster",):
-        return "give the cluster a short name"
-    return "every node needs an address" if key[-1] == "address" else "it has no default"
-
-
-def _meant(word: str, known: list[str]) -> str:
+def _suggestion(word: str, known: list[str]) -> str:
     close = difflib.get_close_matches(word, known, n=1, cutoff=0.6)
     return f"did you mean `{close[0]}`?" if close else f"allowed: {', '.join(known)}"
 
 
-def _item_at(path: KeyPath) -> dict[str, Any]:
-    """Return the description of what is at a path of the schema, an empty dict where it has none."""
-    item = describe(Site)
+def _spec_at(path: KeyPath) -> dict[str, Any]:
+    """Return the spec (see `describe`) of a key path, or {} if the schema has no such key."""
+    spec = describe(Site)
     for part in path:
-        item = item.get("each") or item.get("keys", {}).get(part, {})
-    return item
-
-
-def _keys_at(path: KeyPath) -> list[str]:
-    return list(_item_at(path)["keys"])
-
-
-def unknown_node(site: Site, names: Iterable[str]) -> str:
-    """Return one line naming the first of `names` that the site does not have, or an empty string."""
-    for name in names:
-        if name not in site.nodes:
-            return f"{name} is not a node of this site: {_meant(name, list(site.nodes))}"
-    return ""
+        spec = spec.get("items") or spec.get("keys", {}).get(part, {})
+    return spec

@@ -1,4 +1,4 @@
-"""The site file as a roster for salt-ssh."""
+"""Converts the site file to a salt-ssh roster."""
 
 from __future__ import annotations
 
@@ -10,12 +10,12 @@ from rpiomega.site import Site
 
 
 def roster(site: Site, base: Path) -> dict[str, dict[str, Any]]:
-    """Return node -> target, as docs.saltproject.io's "Salt rosters" has it; `base` is the site file's folder."""
+    """Return {node: target} ("Salt rosters", docs.saltproject.io); `base` is the directory of the site file."""
     users = site.users
     login: dict[str, Any] = {"user": users.admin, "port": users.port}
     if users.admin != "root":
         login["sudo"] = True
-    # Without `priv` salt-ssh creates a key. With `agent-forwarding` ssh chooses one, and forwards no agent (Salt 3008).
+    # Without `priv`, salt-ssh generates a key. `agent-forwarding` lets ssh choose one and forwards nothing (Salt 3008).
     login["priv"] = _quoted("", base / Path(users.identity).expanduser()) if users.identity else "agent-forwarding"
     if users.known_hosts:
         login["ssh_options"] = [_quoted("UserKnownHostsFile=", base / Path(users.known_hosts).expanduser())]

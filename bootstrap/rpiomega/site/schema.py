@@ -1,6 +1,6 @@
-"""Shape and defaults of the site file, the one place for both. Rules that span several keys are in `checks`.
+"""Keys, types and defaults of the site file. Rules that involve several keys are in `checks`.
 
-After a change: ``python -m rpiomega.site.reference --all``, which updates docs/site.md and the formula's copies.
+After a change, run ``python -m rpiomega.site.reference --all`` to regenerate the documentation and Salt's copies.
 """
 
 from __future__ import annotations
@@ -9,17 +9,17 @@ from pydantic import Field
 
 from rpiomega.site.backup import Backup
 from rpiomega.site.board import Network, Node, System, Users
+from rpiomega.site.maintenance import Cache, Journal, Time, Upgrades
 from rpiomega.site.software import B2, Consul, Docker, Formula, Packages, Salt, Sources, Swarm
-from rpiomega.site.upkeep import Cache, Journal, Time, Upgrades
 from rpiomega.site.values import Name, Section
 
 __all__ = ["Consul", "Node", "Site"]
 
 
 class Site(Section):
-    """The whole file below its top-level key."""
+    """The settings under the top-level key of the site file."""
 
-    cluster: Name = Field(description="Short name of the cluster.")
+    cluster: Name = Field(description="Cluster name.")
     nodes: dict[str, Node] = Field(min_length=1, description="One entry per board.")
     network: Network = Network()
     users: Users = Users()
@@ -40,10 +40,10 @@ class Site(Section):
 
     @property
     def master(self) -> Node:
-        """Return the node that carries the Salt master."""
+        """Return the node that runs the Salt master."""
         return next(node for node in self.nodes.values() if "master" in node.roles)
 
     @property
     def managers(self) -> list[Node]:
-        """Return the swarm's managers in the file's order."""
+        """Return the swarm managers in file order."""
         return [node for node in self.nodes.values() if "manager" in node.roles]

@@ -1,4 +1,4 @@
-"""Sections of the site file about the swarm's own settings and the stacks that run in it."""
+"""Sections of the site file for the swarm's spec and stacks."""
 
 from __future__ import annotations
 
@@ -10,70 +10,68 @@ from rpiomega.site.values import Duration, HttpsUrl, NoPassword, SaltFile, Secti
 
 
 class ExternalCA(Section):
-    """A signing endpoint outside of the swarm that signs the nodes' certificates."""
+    """An external CA that signs the nodes' certificates."""
 
-    url: HttpsUrl = Field(description="Where it is; https only.")
-    protocol: Literal["cfssl"] = Field("cfssl", description="Its protocol.")
-    options: dict[str, NoPassword] = Field({}, description="Options of its protocol.")
-    ca_cert: str = Field("", description="The CA certificate it signs with (PEM), where that is not the swarm's.")
+    url: HttpsUrl = Field(description="HTTPS URL of the signing endpoint.")
+    protocol: Literal["cfssl"] = Field("cfssl", description="Signing protocol.")
+    options: dict[str, NoPassword] = Field({}, description="Protocol options.")
+    ca_cert: str = Field("", description="CA certificate (PEM), if different from the swarm's.")
 
 
 class SwarmSpec(Section):
-    """The swarm's own settings. What is not set stays as it is in the swarm."""
+    """Swarm-wide settings. Omitted settings are unmanaged."""
 
     autolock: bool | None = Field(
-        None, description="Whether a manager that restarts needs the unlock key; a new swarm has it off."
+        None, description="Require the unlock key after a manager restarts; off in a new swarm."
     )
     unlock: Literal["keep", "never"] = Field(
-        "keep", description="With autolock: whether each manager keeps the key, so that it unlocks itself."
+        "keep", description="With autolock, `keep` stores the key on each manager for automatic unlocking."
     )
     task_history: int | None = Field(
-        None, ge=-1, le=10000, description="Finished tasks kept per slot of a service; -1: all."
+        None, ge=-1, le=10000, description="Finished tasks to retain per service slot; -1: all."
     )
-    heartbeat_tick: int | None = Field(None, ge=1, le=600, description="Seconds between two heartbeats of the leader.")
+    heartbeat_tick: int | None = Field(None, ge=1, le=600, description="Seconds between the leader's heartbeats.")
     election_tick: int | None = Field(
         None,
         ge=2,
         le=600,
-        description="Seconds without a heartbeat until a new leader is elected; above heartbeat_tick.",
+        description="Seconds without a heartbeat before an election; greater than `heartbeat_tick`.",
     )
-    snapshot_interval: int | None = Field(
-        None, ge=1, le=10_000_000, description="Raft log entries between two snapshots."
-    )
-    keep_old_snapshots: int | None = Field(None, ge=0, le=1000, description="Older snapshots kept.")
+    snapshot_interval: int | None = Field(None, ge=1, le=10_000_000, description="Raft log entries between snapshots.")
+    keep_old_snapshots: int | None = Field(None, ge=0, le=1000, description="Number of older Raft snapshots to retain.")
     log_entries_for_slow_followers: int | None = Field(
-        None, ge=0, le=10_000_000, description="Raft log entries kept beyond a snapshot."
+        None, ge=0, le=10_000_000, description="Raft log entries to retain after a snapshot."
     )
-    dispatcher_heartbeat: Duration | None = Field(None, description="Period of the nodes' heartbeats.")
-    cert_expiry: Duration | None = Field(None, description="Validity of the nodes' certificates, one hour at least.")
-    external_cas: list[ExternalCA] | None = Field(None, description="The complete list of external signing endpoints.")
+    dispatcher_heartbeat: Duration | None = Field(None, description="Interval of the nodes' heartbeats.")
+    cert_expiry: Duration | None = Field(None, description="Validity of node certificates; at least one hour.")
+    external_cas: list[ExternalCA] | None = Field(None, description="Complete list of external CAs.")
     ca_force_rotate: int | None = Field(
-        None, ge=0, le=1_000_000, description="Counter: each increase rotates the swarm's CA once."
+        None, ge=0, le=1_000_000, description="Increase this counter to rotate the swarm's CA."
     )
-    labels: dict[str, NoPassword] = Field({}, description="Labels of the swarm itself.")
+    labels: dict[str, NoPassword] = Field({}, description="Swarm labels.")
     labels_state: Literal["merge", "replace"] = Field(
-        "merge", description="`merge`: other labels stay; `replace`: these are all."
+        "merge", description="`merge`: keep other labels; `replace`: remove them."
     )
 
 
 class Stack(Section):
-    """A stack of services, deployed from compose files by one of the managers."""
+    """A stack that a manager deploys from Compose files."""
 
-    state: Literal["present", "absent"] = Field("present", description="Whether it runs; `absent` removes it.")
-    compose: SaltFile = Field(description="The compose file: a file in the master's /srv/rpiomega/files.")
-    overrides: list[SaltFile] = Field([], description="More compose files; each overrides those before it.")
+    state: Literal["present", "absent"] = Field("present", description="`absent` removes the stack.")
+    compose: SaltFile = Field(description="Compose file, relative to the master's /srv/rpiomega/files.")
+    overrides: list[SaltFile] = Field([], description="Additional Compose files; later files take precedence.")
     env: dict[str, NoPassword] = Field(
-        {}, description="Values for `${NAME}` in the files; nothing secret, all nodes see it."
+        {}, description="Values for `${NAME}` in the files. No secrets: every node can read them."
     )
-    prune: bool = Field(False, description="Whether services that the files do not name any more are removed.")
+    prune: bool = Field(False, description="Remove services that are no longer in the files.")
     resolve_image: Literal["always", "changed", "never"] = Field(
-        "changed", description="When the registry is asked for an image's digest; `never` where there is none."
+        "changed", description="When to resolve image digests; use `never` without a registry."
     )
     with_registry_auth: bool = Field(
-        False, description="Whether the nodes get root's registry login of the manager that deploys."
+        False, description="Send root's registry credentials from the deploying manager to the nodes."
     )
-    wait: bool = Field(True, description="Whether the state waits until all services run.")
-    timeout: int = Field(300, ge=1, le=86400, description="Seconds it waits.")
+    wait: bool = Field(True, description="Wait until all services are running.")
+    timeout: int = Field(300, ge=1, le=86400, description="Seconds to wait.")
 
 
 Stacks = dict[StackName, Stack]

@@ -1,4 +1,4 @@
-"""Types of single values in the site file: each has its pattern and the text that says what is allowed."""
+"""Scalar types of the site file, each with its pattern and the hint for an invalid value."""
 
 from __future__ import annotations
 
@@ -13,210 +13,220 @@ from omega.core import mask
 
 
 class Section(BaseModel):
-    """Base of all sections: unknown keys are errors, and no type is converted: 3008 is a number, "3008" a text."""
+    """Base class of all sections. Unknown keys are errors, and types are not coerced: 3008 is not "3008"."""
 
     model_config = ConfigDict(extra="forbid", strict=True, frozen=True)
 
 
 @dataclass(frozen=True)
-class Shape:
-    """A text that fully matches `pattern`: `what` it is ("an IPv4 address"), and how to write it.
+class StringFormat:
+    """A pydantic validator for strings that fully match `pattern`.
 
-    `hidden`: what does not match may contain a secret, so no error shows it; `max_bytes`: its length as UTF-8, 0: any;
-    `ipv6`: a text with a colon is an IPv6 address, which no pattern describes well.
+    :param expected: noun phrase for error messages, such as "an IPv4 address"
+    :param hint: how to write a valid value
+    :param sensitive: an invalid value may contain a secret, so errors never show it
+    :param max_bytes: maximum length in UTF-8; 0 for no limit
+    :param ipv6: a value with a colon must be an IPv6 address, which a pattern cannot check well
     """
 
     pattern: str
-    what: str
-    allowed: str
-    hidden: bool = False
+    expected: str
+    hint: str
+    sensitive: bool = False
     max_bytes: int = 0
     ipv6: bool = False
 
-    def fits(self, value: str) -> bool:
-        """Return whether a text is of this shape; `omega.site.check` decides the same on the master."""
+    def matches(self, value: str) -> bool:
+        """Return whether `value` is valid. `omega.site.check` applies the same rules on the master."""
         if not re.fullmatch(self.pattern, value):
             return False
         if self.max_bytes and len(value.encode("utf-8", "surrogatepass")) > self.max_bytes:
             return False
-        try:
-            return not (self.ipv6 and ":" in value and not ipaddress.IPv6Address(value.partition("%")[0]))
-        except ValueError:
-            return False
+        if self.ipv6 and ":" in value:
+            try:
+                ipaddress.IPv6Address(value.partition("%")[0])
+            except ValueError:
+                return False
+        return True
 
     def __call__(self, value: Any) -> Any:
-        if not all(map(self.fits, mask.texts_in(value))):
-            hidden = self.hidden or mask.may_have_login(str(value))
-            shown = "what is written here" if hidden else f'"{value[:40]}"'
-            raise ValueError(f"{shown} is not {self.what}|{self.allowed}")
+        if not all(map(self.matches, mask.texts_in(value))):
+            withheld = self.sensitive or mask.may_have_login(str(value))
+            shown = "the value" if withheld else repr(value[:40])
+            raise ValueError(f"{shown} is not {self.expected}|{self.hint}")
         return value
 
 
-def _text(pattern: str, what: str, allowed: str, hidden: bool = False, max_bytes: int = 0, ipv6: bool = False) -> Any:
-    # In Python \d also matches the digits of other scripts.
-    shape = Shape(pattern.replace(r"\d", "[0-9]"), what, allowed, hidden, max_bytes, ipv6)
-    return Annotated[str, AfterValidator(shape)]
+def _string(pattern: str, expected: str, hint: str, **options: Any) -> Any:
+    """Return a string type that a `StringFormat` with these arguments validates."""
+    # Python's \d also matches non-ASCII digits.
+    return Annotated[str, AfterValidator(StringFormat(pattern.replace(r"\d", "[0-9]"), expected, hint, **options))]
 
 
 _BYTE = r"(25[0-5]|2[0-4]\d|1\d\d|[1-9]?\d)"
-_LABEL = "1 to 63 small letters, digits and hyphens, no hyphen at an end"
 _OPENPGP = r"[\s\S]*-----BEGIN PGP PUBLIC KEY BLOCK-----[\s\S]*"
 _OPENSSH = r"[^\s#]+\s.*\b(ssh|sk-ssh|ecdsa)-\S+\s+AAAA[\s\S]*"
 
-Address = _text(rf"({_BYTE}\.){{3}}{_BYTE}", "an IPv4 address", "write four numbers from 0 to 255, as 192.168.1.10")
-Name = _text(r"[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?", "a host name", _LABEL)
-# A name of digits and dots alone is an address that is wrong: ssh would take 192.168.57 for 192.168.0.57.
+Address = _string(rf"({_BYTE}\.){{3}}{_BYTE}", "an IPv4 address", "example: 192.168.1.10")
+Name = _string(
+    r"[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?", "a host name", "use 1 to 63 lowercase letters, digits and inner hyphens"
+)
+# Reject names of only digits and dots: ssh would read 192.168.57 as 192.168.0.57.
 _HOST = rf"({_BYTE}\.){{3}}{_BYTE}|(?![0-9.]+$)[A-Za-z0-9]([A-Za-z0-9._-]{{0,251}}[A-Za-z0-9])?"
 _IPV6 = r"(?=[^%]*:[^%]*:)[0-9A-Fa-f:.]+"
-Host = _text(
+Host = _string(
     rf"|{_HOST}|{_IPV6}(%[A-Za-z0-9._-]+)?",
-    "a host name or address",
-    "what you would give to ssh, without user and port; a port goes into users.port or your ssh_config",
+    "a host name or IP address",
+    "omit user and port; set them in users.admin, users.port or your ssh_config",
     ipv6=True,
 )
-Interface = _text(r"[A-Za-z0-9._-]{0,15}", "an interface", "write eth0 or wlan0")
+Interface = _string(r"[A-Za-z0-9._-]{0,15}", "an interface name", "example: eth0")
 # IEEE 802.11: an SSID is 0 to 32 octets.
-Ssid = _text(r"[^\0\r\n]{1,32}", "a network's name", "1 to 32 bytes of UTF-8: ä is two, an emoji four", max_bytes=32)
-Country = _text(r"([A-Z]{2})?", "a country code", "two capitals, as GB or DE")
-Login = _text(r"[a-z_][a-z0-9_-]{0,31}", "a login name", "small letters, digits, _ and -, as in /etc/passwd")
-Timezone = _text(r"|[A-Za-z_]+(/[A-Za-z0-9_+-]+)*", "a time zone", "write Europe/Berlin")
-Locale = _text(r"|C(\.UTF-8)?|[a-z]{2,3}_[A-Z]{2}(\.[\w-]+)?(@\w+)?", "a locale", "write en_GB.UTF-8")
-Package = _text(r"[a-z0-9][a-z0-9+.-]+", "a Debian package name", "small letters, digits, + . and -")
-PackagePattern = _text(
-    r"[a-z0-9][a-z0-9+.-]+\*?", "a Debian package", "write its name, or its beginning and a star, as linux-image-*"
+Ssid = _string(r"[^\0\r\n]{1,32}", "an SSID", "use 1 to 32 bytes of UTF-8", max_bytes=32)
+Country = _string(r"([A-Z]{2})?", "a country code", "use two uppercase letters, such as GB")
+Login = _string(r"[a-z_][a-z0-9_-]{0,31}", "a user name", "use lowercase letters, digits, _ and -")
+Timezone = _string(r"|[A-Za-z_]+(/[A-Za-z0-9_+-]+)*", "a time zone", "example: Europe/Berlin")
+Locale = _string(r"|C(\.UTF-8)?|[a-z]{2,3}_[A-Z]{2}(\.[\w-]+)?(@\w+)?", "a locale", "example: en_GB.UTF-8")
+Package = _string(r"[a-z0-9][a-z0-9+.-]+", "a Debian package name", "use lowercase letters, digits, + . and -")
+PackagePattern = _string(r"[a-z0-9][a-z0-9+.-]+\*?", "a package name or prefix", "example: linux-image-*")
+Release = _string(r"|\d+(\.\d+)*", "a version number", "example: 5.0.2")
+SaltVersion = _string(r"\d{4}(\.\d+)?", "a Salt version", 'examples: "3008", "3008.3"')
+DockerVersion = _string(
+    r"|(\d+:)?\d+(\.\d+)*(-[A-Za-z0-9.+~-]+)?", "a Docker version", "use 28.5.1, or the full version that apt shows"
 )
-Release = _text(r"|\d+(\.\d+)*", "a release", "write numbers and dots, as 5.0.2")
-SaltVersion = _text(r"\d{4}(\.\d+)?", "a Salt release", 'write "3008" for its newest, or "3008.3" for one')
-DockerVersion = _text(
-    r"|(\d+:)?\d+(\.\d+)*(-[A-Za-z0-9.+~-]+)?", "a Docker release", "write 28.5.1, or the whole version as apt shows it"
+TimeServer = _string(
+    rf"{_HOST}|{_IPV6}", "a host name or IP address", "list one server per entry, without a port", ipv6=True
 )
-TimeServer = _text(rf"{_HOST}|{_IPV6}", "a host name or address", "write one server a line, without a port", ipv6=True)
-TimeOfDay = _text(
-    r"([01]\d|2[0-3]):[0-5]\d", "a time of day", 'write two digits, a colon and two digits in quotes, as "02:30"'
-)
-Size = _text(r"|[1-9]\d*[KMG]", "a size", "write 64M or 1G")
-Image = _text(
+TimeOfDay = _string(r"([01]\d|2[0-3]):[0-5]\d", "a time of day (HH:MM)", 'example, with the quotes: "02:30"')
+Size = _string(r"|[1-9]\d*[KMG]", "a size in K, M or G", "example: 64M")
+Image = _string(
     r"(?!.*//)[a-z0-9][A-Za-z0-9._:/-]*(@sha256:[0-9a-f]{64})?",
     "an image reference",
-    "write repository:tag",
-    hidden=True,
+    "use REPOSITORY:TAG",
+    sensitive=True,
 )
-Branch = _text(r"[A-Za-z0-9][\w./-]*", "a branch name", "write it as git does")
-# Every node reads the pillar. Over ssh a user alone is no secret; over http it may be a token. After the colon of an
-# address comes its port; in git's short form of ssh (git-fetch(1), "GIT URLS") there is no user with a colon.
-Remote = _text(
+Branch = _string(r"[A-Za-z0-9][\w./-]*", "a branch or tag name", "example: main")
+# Every node can read the pillar, so credentials are rejected. An SSH user name is harmless, but an HTTP user name may
+# be a token. In a URL only a port may follow the colon; scp-style user names have no colon (git-fetch(1), "GIT URLS").
+Remote = _string(
     r"(?!-)(?!.*(?i:https?)://[^/]*@)(?!.*://[^/@\[\]]*:(?!\d*(?:/|$)))(?!.*://[^/@]*%3[aA][^/@]*@)"
     r"(?![^/@:]+:[^/@:]+@[^/@:]+[:/].*[^/]).*",
-    "a git remote without a login or password",
-    "give root of the master a deploy key or a credential helper: docs/updates.md",
-    hidden=True,
+    "a git remote without credentials",
+    "give root on the master a deploy key or a credential helper (docs/updates.md)",
+    sensitive=True,
 )
-Signer = _text(
+Signer = _string(
     f"{_OPENPGP}|{_OPENSSH}",
-    "a public key of a signer",
-    "write `NAME ssh-ed25519 AAAA...` in one line, or an armored OpenPGP public key",
+    "an SSH or OpenPGP public key",
+    "use `NAME ssh-ed25519 AAAA...` on one line, or an armored OpenPGP public key",
 )
-# Every node reads the pillar, and sources of apt are files that all users read.
+# No credentials: every node can read the pillar, and apt source files are world-readable.
 _AUTHORITY = r"([A-Za-z0-9._-]+|\[[0-9A-Fa-f:.]+\])(:\d{1,5})?"
-Url = _text(
+Url = _string(
     rf"|https?://{_AUTHORITY}(/\S*)?",
-    "a web address without a login or password",
-    "write http://HOST:PORT/ or https://HOST/; logins of apt belong into /etc/apt/auth.conf.d of each node",
-    hidden=True,
+    "an HTTP(S) URL without credentials",
+    "example: http://HOST:PORT/; put apt credentials in /etc/apt/auth.conf.d on each node",
+    sensitive=True,
 )
-HttpsUrl = _text(
-    rf"https://{_AUTHORITY}(/\S*)?", "an https address without a login or password", "write https://HOST/", hidden=True
+HttpsUrl = _string(
+    rf"https://{_AUTHORITY}(/\S*)?", "an HTTPS URL without credentials", "example: https://HOST/", sensitive=True
 )
-Folder = _text(r"|(/[A-Za-z0-9._@+-]+)+", "a folder", "write its whole path, without a slash at its end")
-Fingerprint = _text(r"[0-9A-Fa-f]{40}", "a key's fingerprint", "write its 40 hexadecimal digits without spaces")
-Registry = _text(
+Folder = _string(
+    r"|(/[A-Za-z0-9._@+-]+)+", "an absolute directory path", "start with a slash and omit the trailing slash"
+)
+Fingerprint = _string(r"[0-9A-Fa-f]{40}", "an OpenPGP fingerprint", "use 40 hexadecimal digits without spaces")
+Registry = _string(
     r"[A-Za-z0-9][A-Za-z0-9.-]*(:\d{1,5})?|[0-9.]+/\d{1,2}",
-    "a registry",
-    "write HOST:PORT, or a network as 192.168.1.0/24",
-    hidden=True,
+    "a registry address",
+    "use HOST:PORT, or a network such as 192.168.1.0/24",
+    sensitive=True,
 )
-# A mirror's address has no path, because Docker appends its own (docs.docker.com/docker-hub/image-library/mirror).
-Mirror = _text(
+# No path, because Docker appends its own (docs.docker.com/docker-hub/image-library/mirror).
+Mirror = _string(
     rf"https?://{_AUTHORITY}/?",
-    "a registry mirror",
-    "write http://HOST:PORT or https://HOST, without login and path",
-    hidden=True,
+    "a registry URL",
+    "use http://HOST:PORT or https://HOST, without credentials or path",
+    sensitive=True,
 )
-# Every node reads the pillar, and each user of Docker reads labels and variables of services.
+# Every node can read the pillar, and every Docker user can read the labels and environment of services.
 _NO_PASSWORD = r"(?![\s\S]*://[^\s/@:]*:[^\s/@]*@)[\s\S]*"
-NoPassword = _text(
-    _NO_PASSWORD, "a text without a password in an address", "use a secret of Docker: docs/swarm.md", hidden=True
+NoPassword = _string(
+    _NO_PASSWORD, "a string without URL passwords", "use a Docker secret (docs/swarm.md)", sensitive=True
 )
 DaemonValue = Annotated[
     Any,
     AfterValidator(
-        Shape(
+        StringFormat(
             _NO_PASSWORD,
-            "a value without a password in an address",
-            "write that key into /etc/docker/daemon.json of each node, which is kept",
-            hidden=True,
+            "a value without URL passwords",
+            "set this key directly in /etc/docker/daemon.json on each node",
+            sensitive=True,
         )
     ),
 ]
-_NO_FOLDER = r"[A-Za-z0-9_][A-Za-z0-9._-]*"
-# Hidden in errors, because people write the file's content here by mistake: a key, a password.
-FileName = _text(_NO_FOLDER, "a bare file name", "letters, digits, . _ and -, no folder", hidden=True)
-LocalFile = _text(
+_FILE_NAME = r"[A-Za-z0-9_][A-Za-z0-9._-]*"
+# Sensitive: users sometimes paste a key or password in place of the file name.
+FileName = _string(_FILE_NAME, "a file name", "use letters, digits, . _ and -, without a directory", sensitive=True)
+LocalFile = _string(
     r"(?!.*-----BEGIN )[^\0\r\n]*",
-    "the name of a file in one line",
-    "write the file's name, not its content",
-    hidden=True,
+    "a file path",
+    "give the file's path, not its content",
+    sensitive=True,
 )
-# Hidden: an account's key that is written here by mistake must not be in an error or in the master's job cache.
-AccountFile = _text(
-    _NO_FOLDER,
-    "the name of a file among the B2 secrets of the master",
-    "letters, digits, . _ and -, no folder; an account's key stays out of the site file: docs/b2.md",
-    hidden=True,
+# Sensitive: a pasted account key must not reach error messages or the master's job cache.
+AccountFile = _string(
+    _FILE_NAME,
+    "a file name",
+    "name a file in the master's /etc/rpiomega/secrets/b2; never put the key itself here (docs/b2.md)",
+    sensitive=True,
 )
 # backblaze.com/docs/cloud-storage-buckets and -application-keys
-BucketName = _text(r"(?!b2-)[A-Za-z0-9-]{6,63}", "a bucket name", "6 to 63 letters, digits and hyphens")
-LabelName = _text(
+BucketName = _string(r"(?!b2-)[A-Za-z0-9-]{6,63}", "a bucket name", "use 6 to 63 letters, digits and hyphens")
+LabelName = _string(
     r"(?!rpiomega\.)[A-Za-z0-9]([A-Za-z0-9._/-]{0,126}[A-Za-z0-9])?",
-    "a label's name",
-    "letters, digits, . _ / and -; names that begin with rpiomega. are the cluster's own",
+    "a label name",
+    "use letters, digits, . _ / and -; the prefix `rpiomega.` is reserved",
 )
-KeyName = _text(r"[A-Za-z0-9-]{1,100}", "a key name", "1 to 100 letters, digits and hyphens")
+KeyName = _string(r"[A-Za-z0-9-]{1,100}", "a key name", "use 1 to 100 letters, digits and hyphens")
 Role = Literal["master", "manager", "worker"]
-Duration = _text(r"(?=.)(\d+d)?(\d+h)?(\d+m)?(\d+s)?", "a duration", 'write "90d", "2160h", "1h30m" or "5s"')
-SaltFile = _text(
-    r"(salt://)?[A-Za-z0-9_][\w.-]*(/[A-Za-z0-9_][\w.-]*)*", "a file of the master", "a path below its files folder"
+Duration = _string(r"(?=.)(\d+d)?(\d+h)?(\d+m)?(\d+s)?", "a duration", 'examples: "90d", "1h30m", "5s"')
+SaltFile = _string(
+    r"(salt://)?[A-Za-z0-9_][\w.-]*(/[A-Za-z0-9_][\w.-]*)*",
+    "a relative file path",
+    "use a path below the master's /srv/rpiomega/files",
 )
-# Characters: docs.docker.com/reference/cli/docker/stack/deploy. At most 63, as in a DNS label: the DNS names of the
-# stack's services begin with it.
-StackName = _text(r"[a-z0-9]([a-z0-9_-]{0,61}[a-z0-9])?", "a stack's name", "small letters, digits, - and _")
-Subnet = _text(rf"({_BYTE}\.){{3}}{_BYTE}/([89]|1\d|2\d)", "a subnet", "write 10.20.0.0/16")
-# B2's rules (BucketName), and S3's: restic refuses a name with a hyphen at an end.
-BackupBucket = _text(
+# Characters: docs.docker.com/reference/cli/docker/stack/deploy. The name prefixes the services' DNS names, so it is
+# limited to the 63 characters of a DNS label.
+StackName = _string(r"[a-z0-9]([a-z0-9_-]{0,61}[a-z0-9])?", "a stack name", "use lowercase letters, digits, - and _")
+Subnet = _string(rf"({_BYTE}\.){{3}}{_BYTE}/([89]|1\d|2\d)", "a subnet in CIDR notation", "example: 10.20.0.0/16")
+# Must satisfy both B2 (BucketName) and S3: restic rejects a leading or trailing hyphen.
+BackupBucket = _string(
     r"|(?!b2-)[A-Za-z0-9][A-Za-z0-9-]{4,61}[A-Za-z0-9]",
     "a bucket name",
-    "6 to 63 letters, digits and hyphens, none at an end, not b2- at the beginning",
+    "use 6 to 63 letters, digits and inner hyphens, not starting with b2-",
 )
-VolumeName = _text(
+VolumeName = _string(
     r"[A-Za-z0-9][A-Za-z0-9_.-]*|(/[^/\0\r\n]+)+",
-    "a volume's name",
-    "write it as `docker volume ls` does, or a bind mount's path without a slash at its end",
+    "a volume name or bind mount path",
+    "use a name from `docker volume ls`, or a path without a trailing slash",
 )
-BackupMode = _text(
+BackupMode = _string(
     r"hot|pause|stop|dump|no",
-    "how a volume can be saved",
-    'write hot, pause, stop, dump or "no"',
+    "a backup mode",
+    'use hot, pause, stop, dump or "no"',
 )
-# Parts . and .. would be another folder's name; restic expands no wildcards in what it saves.
-SavedPath = _text(
+# The components . and .. would alias other directories; restic does not expand wildcards in backup paths.
+SavedPath = _string(
     r"(/(?!\.{1,2}(/|$))[^/\0\r\n*?\[\]]+)+",
-    "a whole path",
-    "begin with a slash, end without one; wildcards go into backup.exclude",
+    "an absolute path",
+    "start with a slash and omit the trailing slash; wildcards belong in backup.exclude",
 )
-Pattern = _text(
-    r"(?=\S)[^\0\r\n]*\S", "a pattern of restic", "one line without a space at an end, as *.iso or /home/*/.cache"
+Pattern = _string(
+    r"(?=\S)[^\0\r\n]*\S",
+    "a restic pattern",
+    "use one line without surrounding spaces, such as *.iso or /home/*/.cache",
 )
-Sha256 = _text(r"[0-9a-f]{64}", "a SHA-256", "write its 64 hexadecimal digits in small letters")
-ResticVersion = _text(
-    r"(0\.(1[7-9]|[2-9]\d)|[1-9]\d*\.\d+)\.\d+", "a release of restic from 0.17.0 on", 'write "0.19.1"'
+Sha256 = _string(r"[0-9a-f]{64}", "a SHA-256 checksum", "use 64 lowercase hexadecimal digits")
+ResticVersion = _string(
+    r"(0\.(1[7-9]|[2-9]\d)|[1-9]\d*\.\d+)\.\d+", "a restic version (0.17.0 or newer)", 'example: "0.19.1"'
 )

@@ -1,1 +1,1 @@
-"""`rpiomega firstboot`: what a blank card's boot partition needs, so that the board is ready for the bootstrap."""
+"""Generates the boot partition files that make a freshly imaged board ready for the bootstrap."""

@@ -1,7 +1,7 @@
 """cloud-init (NoCloud on the boot partition): Raspberry Pi OS since trixie, Ubuntu.
 
 Sources: docs.cloud-init.io (NoCloud, network configuration version 2, module reference), netplan.readthedocs.io;
-cloudinit/sources/DataSourceNoCloud.py and cloudinit/sources/__init__.py (what the kernel's command line overrides);
+cloudinit/sources/DataSourceNoCloud.py and cloudinit/sources/__init__.py (kernel command line overrides);
 Raspberry Pi Imager (``ds=nocloud;i=`` since 2.0.10, singular ``user``).
 """
 
@@ -16,124 +16,125 @@ import yaml
 from rpiomega.node import kernel_line
 from rpiomega.node.steps.locale import built_in, gen_line
 from rpiomega.provision.firstboot import radio
-from rpiomega.provision.firstboot.plan import GROUPS, PORT, Plan
+from rpiomega.provision.firstboot.settings import GROUPS, SSHD_PORT_FILE, FirstBoot
 
-# Words of the kernel's command line that give cloud-init another data source than the boot partition.
+# Kernel parameters that select a cloud-init data source, and parameters that disable cloud-init or its networking.
 _SOURCE = re.compile(r'"?(ds|ci\.ds|ci\.datasource)=.*')
-_OFF = re.compile(r'"?(cloud-init=disabled|network-config=.*)')
-# This data source is the card's own boot partition, whose files we write.
-_HERE = re.compile(r'"?ds=nocloud(-net)?;([^"]*;)?(s|seedfrom)=(file://)?/boot(/firmware)?/?[;"]?.*')
+_DISABLED = re.compile(r'"?(cloud-init=disabled|network-config=.*)')
+# A data source that points to the card's own boot partition.
+_BOOT_PARTITION_SOURCE = re.compile(r'"?ds=nocloud(-net)?;([^"]*;)?(s|seedfrom)=(file://)?/boot(/firmware)?/?[;"]?.*')
 
 
-def files(plan: Plan) -> dict[str, str]:
+def files(settings: FirstBoot) -> dict[str, str]:
     """Return file name -> text; names are relative to the boot partition."""
-    meta = _yaml({"instance-id": instance_id(plan), "local-hostname": plan.name, "dsmode": "local"})
-    # An empty file `ssh` switches SSH on in Raspberry Pi OS; elsewhere it is on.
-    return {"user-data": _texts(plan)[0], "network-config": _texts(plan)[1], "meta-data": meta, "ssh": ""}
+    user_data, network_config = _render(settings)
+    meta = _yaml({"instance-id": instance_id(settings), "local-hostname": settings.name, "dsmode": "local"})
+    # An empty file `ssh` enables sshd on Raspberry Pi OS; other images enable it by default.
+    return {"user-data": user_data, "network-config": network_config, "meta-data": meta, "ssh": ""}
 
 
-def instance_id(plan: Plan) -> str:
-    """Return the instance-id. It changes with the settings: cloud-init then applies those of a card prepared again."""
-    return f"{plan.name}-{hashlib.sha256(''.join(_texts(plan)).encode()).hexdigest()[:12]}"
+def instance_id(settings: FirstBoot) -> str:
+    """Return the instance-id. It depends on the settings, so that cloud-init applies changed settings again."""
+    return f"{settings.name}-{hashlib.sha256(''.join(_render(settings)).encode()).hexdigest()[:12]}"
 
 
 def edit_line(line: str, identity: str) -> str:
-    """Return a kernel command line with which cloud-init applies the boot partition's files as those of a new instance.
+    """Return a kernel command line that makes cloud-init apply the boot partition's files as a new instance.
 
     An instance-id on the command line overrides the one in meta-data, and makes cloud-init trust its cached data, so
-    `identity` takes its place. Other data sources are removed, and words that switch off cloud-init or its network
-    configuration. A line without such words stays as it is: cloud-init then reads the boot partition at each boot.
+    it is replaced by `identity`. Other data sources are removed, as are parameters that disable cloud-init or its
+    network configuration. A line without such parameters is unchanged: cloud-init reads the partition at each boot.
     """
-    seed = next((found for found in map(_seed, kernel_line.words(line)) if found), "")
-    sourced = any(_SOURCE.fullmatch(word) for word in kernel_line.words(line))
-    new = f"ds=nocloud;i={identity}{seed}" if sourced else ""
-    return kernel_line.replace(line, lambda word: bool(_SOURCE.fullmatch(word) or _OFF.fullmatch(word)), new)
+    seed = next((filter(None, map(_seed, kernel_line.words(line)))), "")
+    has_source = any(_SOURCE.fullmatch(word) for word in kernel_line.words(line))
+    new = f"ds=nocloud;i={identity}{seed}" if has_source else ""
+    return kernel_line.replace(line, lambda word: bool(_SOURCE.fullmatch(word) or _DISABLED.fullmatch(word)), new)
 
 
-def overrides(line: str, name: str) -> list[str]:
-    """Return a sentence for the user about each word that `edit_line` removes from the line of file `name`."""
-    lost = [
+def removal_notes(line: str, name: str) -> list[str]:
+    """Return a note for each significant parameter that `edit_line` removes from `line`, read from the file `name`."""
+    removed = [
         word
         for word in kernel_line.words(line)
-        if _OFF.fullmatch(word)
+        if _DISABLED.fullmatch(word)
         or (_SOURCE.fullmatch(word) and not re.fullmatch(r'"?ds=nocloud(-net)?(;(i|instance-id)=[^;]*)?;?"?', word)
             and not _seed(word))
     ]  # fmt: skip
-    why = f"because cloud-init would ignore these files; a copy of {name} is kept"
-    return [f"removed {word} from {name}, {why}" for word in lost]
+    reason = f"because cloud-init would ignore the generated files; a backup of {name} is kept"
+    return [f"removed {word} from {name}, {reason}" for word in removed]
 
 
 def _seed(word: str) -> str:
-    return ";s=file:///boot/firmware/" if _HERE.fullmatch(word) else ""
+    return ";s=file:///boot/firmware/" if _BOOT_PARTITION_SOURCE.fullmatch(word) else ""
 
 
-def _texts(plan: Plan) -> tuple[str, str]:
-    return "#cloud-config\n" + _yaml(_user_data(plan)), _yaml(_network(plan))
+def _render(settings: FirstBoot) -> tuple[str, str]:
+    return "#cloud-config\n" + _yaml(_user_data(settings)), _yaml(_network(settings))
 
 
 def _yaml(data: dict[str, Any]) -> str:
     return yaml.safe_dump(data, sort_keys=False, allow_unicode=True, width=1000)
 
 
-def _user_data(plan: Plan) -> dict[str, Any]:
+def _user_data(settings: FirstBoot) -> dict[str, Any]:
     data: dict[str, Any] = {
-        "hostname": plan.name,
+        "hostname": settings.name,
         # The bootstrap writes /etc/hosts; rewriting it at each boot would undo that.
         "manage_etc_hosts": False,
         # `user`, not `users`: the image's first account keeps its groups (video, gpio, i2c...).
         "user": {
-            "name": plan.user,
+            "name": settings.user,
             "shell": "/bin/bash",
             "sudo": "ALL=(ALL) NOPASSWD:ALL",
             "lock_passwd": True,
-            "ssh_authorized_keys": plan.keys,
+            "ssh_authorized_keys": settings.keys,
         },
         "ssh_pwauth": False,
     }
-    if plan.timezone:
-        data["timezone"] = plan.timezone
-    if plan.locale:
-        data["locale"] = plan.locale
-    if plan.locale and not built_in(plan.locale):
+    if settings.timezone:
+        data["timezone"] = settings.timezone
+    if settings.locale:
+        data["locale"] = settings.locale
+    if settings.locale and not built_in(settings.locale):
         # cloud-init runs `locale-gen NAME`; Debian's takes no name and generates what this file lists.
-        line = gen_line(plan.locale)
+        line = gen_line(settings.locale)
         script = f"grep -qx '{line}' /etc/locale.gen || echo '{line}' >> /etc/locale.gen"
         data["bootcmd"] = [["cloud-init-per", "instance", "rpiomega-locale", "sh", "-c", script]]
-    hosts = f"grep -qw {plan.name} /etc/hosts || printf '127.0.1.1\\t%s\\n' {plan.name} >> /etc/hosts"
+    hosts = f"grep -qw {settings.name} /etc/hosts || printf '127.0.1.1\\t%s\\n' {settings.name} >> /etc/hosts"
     groups = (
         f"for group in {' '.join(GROUPS)}; do "
-        f"if getent group $group >/dev/null; then usermod -aG $group {plan.user}; fi; done"
+        f"if getent group $group >/dev/null; then usermod -aG $group {settings.user}; fi; done"
     )
-    # Raspberry Pi OS changes its first account by a program of its own, which writes no sudo rules.
-    rule = f"/etc/sudoers.d/010_{plan.user}-nopasswd"
-    sudo = f"umask 227; echo '{plan.user} ALL=(ALL) NOPASSWD: ALL' > {rule}"
+    # Raspberry Pi OS renames its first account with userconf, which writes no sudo rules.
+    rule = f"/etc/sudoers.d/010_{settings.user}-nopasswd"
+    sudo = f"umask 227; echo '{settings.user} ALL=(ALL) NOPASSWD: ALL' > {rule}"
     commands = [hosts, groups, sudo]
-    if plan.wifi:
-        # As early as possible, and again at the end: NetworkManager may have been starting the first time.
-        script = radio.script(plan.wifi.country)
+    if settings.wifi:
+        # As early as possible, and again at the end: NetworkManager may still be starting during bootcmd.
+        script = radio.script(settings.wifi.country)
         data.setdefault("bootcmd", []).append(["cloud-init-per", "instance", "rpiomega-radio", "sh", "-c", script])
         commands.append(script)
-    if plan.port != 22:
-        data["write_files"] = [{"path": PORT, "content": f"Port {plan.port}\n"}]
+    if settings.port != 22:
+        data["write_files"] = [{"path": SSHD_PORT_FILE, "content": f"Port {settings.port}\n"}]
         # With socket activation, systemd's generator has read the port before this file existed.
         commands.append("systemctl daemon-reload; systemctl try-restart ssh.socket ssh")
     data["runcmd"] = [["sh", "-c", command] for command in commands] + [["systemctl", "enable", "--now", "ssh"]]
     return data
 
 
-def _network(plan: Plan) -> dict[str, Any]:
-    # `optional`: a board without its cable must not wait minutes at each boot.
-    card: dict[str, Any] = {"dhcp4": not plan.static, "optional": True}
-    if plan.static:
-        card["addresses"] = [f"{plan.address}/{plan.prefix}"]
-        card["routes"] = [{"to": "default", "via": plan.gateway}]
-        card["nameservers"] = {"addresses": plan.dns}
-    if not plan.wifi:
-        return {"version": 2, "ethernets": {plan.interface: card}}
-    if plan.wifi.country:
-        card["regulatory-domain"] = plan.wifi.country
-    # `hidden`: the board asks for the network by name. It finds one that announces itself as well.
-    card["access-points"] = {plan.wifi.ssid: {"password": plan.wifi.psk, "hidden": True}}
-    # The cable works as well, in case the Wi-Fi secret is wrong.
-    spare = {"dhcp4": True, "optional": True}
-    return {"version": 2, "ethernets": {"eth0": spare}, "wifis": {plan.interface: card}}
+def _network(settings: FirstBoot) -> dict[str, Any]:
+    # `optional`: without a link, the boot must not wait for minutes.
+    device: dict[str, Any] = {"dhcp4": not settings.static, "optional": True}
+    if settings.static:
+        device["addresses"] = [f"{settings.address}/{settings.prefix}"]
+        device["routes"] = [{"to": "default", "via": settings.gateway}]
+        device["nameservers"] = {"addresses": settings.dns}
+    if not settings.wifi:
+        return {"version": 2, "ethernets": {settings.interface: device}}
+    if settings.wifi.country:
+        device["regulatory-domain"] = settings.wifi.country
+    # `hidden` enables active probing, which finds both hidden and broadcast SSIDs.
+    device["access-points"] = {settings.wifi.ssid: {"password": settings.wifi.psk, "hidden": True}}
+    # Keep Ethernet as a fallback, in case the Wi-Fi key is wrong.
+    fallback = {"dhcp4": True, "optional": True}
+    return {"version": 2, "ethernets": {"eth0": fallback}, "wifis": {settings.interface: device}}

@@ -1,4 +1,4 @@
-"""Shell commands that switch the Wi-Fi radio on, also on images that start with it off.
+"""Shell commands that enable the Wi-Fi radio, which some images block by default.
 
 Sources: pi-gen, stage2/02-net-tweaks (NetworkManager's state with WirelessEnabled=false, since 2024-10-31);
 raspi-config, do_wifi_country; systemd-rfkill(8).
@@ -10,7 +10,7 @@ STATE = "/var/lib/NetworkManager/NetworkManager.state"
 
 
 def script(country: str) -> str:
-    """Return commands for sh, one a line; `country` (two letters) may be empty. Their exit code is always 0."""
+    """Return a shell script that always exits with 0. `country` is a two-letter code, or empty."""
     lines = []
     if country:
         lines += [
@@ -21,7 +21,7 @@ def script(country: str) -> str:
     return "\n".join(
         [
             *lines,
-            # NetworkManager reads this file when it starts; if it runs already, `nmcli` below switches the radio on.
+            # NetworkManager reads this file at startup; `nmcli` below covers a running instance.
             f"if [ -e {STATE} ]; then sed -i 's/^WirelessEnabled=.*/WirelessEnabled=true/' {STATE}; fi",
             'for saved in /var/lib/systemd/rfkill/*:wlan; do if [ -e "$saved" ]; then echo 0 >"$saved"; fi; done',
             "if command -v rfkill >/dev/null; then rfkill unblock wifi; fi",

@@ -1,4 +1,4 @@
-"""Writes the files of a first boot into a folder, or directly to a mounted boot partition."""
+"""Writes the first boot files to a directory, or directly to a mounted boot partition."""
 
 from __future__ import annotations
 
@@ -13,9 +13,9 @@ from rpiomega.errors import NodeError
 from rpiomega.node import boot_files, firmware, kernel_line
 from rpiomega.node.errors import StepError
 from rpiomega.provision.firstboot import cloudinit, firstrun
-from rpiomega.provision.firstboot.plan import Plan
+from rpiomega.provision.firstboot.settings import FirstBoot
 
-# Release -> what prepares its cards, and where the running board mounts the boot partition.
+# Release -> (first boot mechanism, mount point of the boot partition on the board)
 RELEASES = {
     "trixie": ("cloud-init", "/boot/firmware"),
     "ubuntu": ("cloud-init", "/boot/firmware"),
@@ -23,76 +23,83 @@ RELEASES = {
     "bullseye": ("firstrun", "/boot"),
 }
 ADDITION = "cmdline.txt.addition"
-# Raspberry Pi OS says in config.txt where the board mounts this partition (pi-gen, stage1/00-boot-files).
+# A comment in Raspberry Pi OS's config.txt reveals the partition's mount point (pi-gen, stage1/00-boot-files).
 _MOUNT = re.compile(r"^# .*\s(/boot(?:/firmware)?)/overlays/README\s*$", re.MULTILINE)
-# Files by which other programs configure the first boot; they would contradict ours.
-RIVALS = ("rpi-preseed.toml", "custom.toml", "userconf.txt", "userconf", "wpa_supplicant.conf")
+# First boot configuration files of other tools.
+CONFLICTING_FILES = ("rpi-preseed.toml", "custom.toml", "userconf.txt", "userconf", "wpa_supplicant.conf")
 
 
 @dataclass
-class Written:
-    """Names of the files, relative to the folder; sentences for the user; whether the folder is a boot partition."""
+class WriteResult:
+    """`names`: files written, relative to the directory; `notes` for the user; `mounted`: it is a boot partition."""
 
     names: list[str]
     notes: list[str] = field(default_factory=list)
     mounted: bool = False
 
 
-def write(plan: Plan, release: str, folder: Path) -> Written:
-    """Write the files of a node's first boot. Raise NodeError if that is not possible.
+def write(settings: FirstBoot, release: str, folder: Path) -> WriteResult:
+    """Write a node's first boot files to `folder`.
 
-    If `folder` is a boot partition (it has the kernel's command line), the file with that line is edited, and a copy of
-    the old one kept beside it.
+    If `folder` is a boot partition, its kernel command line is edited too, and each changed file is backed up.
+
+    :param release: a key of RELEASES
+    :raises NodeError: the partition belongs to another release or is damaged, or writing fails
     """
-    kind, boot = RELEASES[release]
-    done = Written([])
+    mechanism, boot = RELEASES[release]
+    result = WriteResult([])
     try:
         folder.mkdir(parents=True, exist_ok=True)
         lines = firmware.command_lines(lambda name: _read(folder / name))
-        done.mounted = bool(lines)
-        mount = next(iter(_MOUNT.findall(_read(folder / firmware.CONFIG) or "")), "")
-        plain = "bullseye" if mount == "/boot" else "bookworm"
-        for name in RIVALS:
-            if done.mounted and (folder / name).exists():
-                done.notes.append(f"{name} on this card is applied at the first boot as well: delete it")
-        if kind == "firstrun":
-            if lines and (folder / "user-data").exists():
-                cause = f"{folder} is the boot partition of an image with cloud-init"
-                raise NodeError(cause, "give its release: --release trixie (or ubuntu)", "firstboot")
-            if lines and mount not in ("", boot):
-                # systemd.run= would name a file that is not there: the board would reboot for ever.
-                cause = f"{folder} is the boot partition of an image that mounts it at {mount}, {release} at {boot}"
-                raise NodeError(cause, f"give its release: --release {plain}", "firstboot")
-            wanted = firstrun.files(plan, boot, tuple(lines) or (firmware.DEFAULT,))
+        result.mounted = bool(lines)
+        if result.mounted:
+            _check_release(folder, release)
+            conflicts = [name for name in CONFLICTING_FILES if (folder / name).exists()]
+            result.notes += [f"{name} on this card also configures the first boot: delete it" for name in conflicts]
+        if mechanism == "firstrun":
+            contents = firstrun.files(settings, boot, tuple(lines) or (firmware.DEFAULT,))
             if lines:
-                wanted |= _edited(folder, lines, lambda line: firstrun.edit_line(line, boot))
+                contents |= _edited(folder, lines, lambda line: firstrun.edit_line(line, boot))
             else:
-                wanted[ADDITION] = firstrun.arguments(boot) + "\n"
+                contents[ADDITION] = firstrun.arguments(boot) + "\n"
         else:
-            if lines and not _has_cloud_init(folder):
-                cause = f"{folder} is the boot partition of an image without cloud-init"
-                raise NodeError(cause, f"give its release: --release {plain}", "firstboot")
-            wanted = cloudinit.files(plan)
-            identity = cloudinit.instance_id(plan)
+            contents = cloudinit.files(settings)
+            identity = cloudinit.instance_id(settings)
             for name in lines:
-                done.notes += cloudinit.overrides(kernel_line.split(_read(folder / name) or "")[1], name)
-            wanted |= _edited(folder, lines, lambda line: cloudinit.edit_line(line, identity))
-        for left in folder.glob(f".*{TEMPORARY}"):  # of a run that was killed; it may contain secrets
-            left.unlink()
-        for name, text in wanted.items():
-            if done.mounted:
-                _keep(folder, name)
-            _private(folder / name, text)
+                result.notes += cloudinit.removal_notes(kernel_line.split(_read(folder / name) or "")[1], name)
+            contents |= _edited(folder, lines, lambda line: cloudinit.edit_line(line, identity))
+        for leftover in folder.glob(f".*{TEMPORARY}"):  # from a killed run; may contain secrets
+            leftover.unlink()
+        for name, text in contents.items():
+            if result.mounted:
+                _back_up(folder, name)
+            _write_private(folder / name, text)
     except OSError as error:
-        hint = "check that folder and the space on its disk, or name another one with -o"
+        hint = "check permissions and free space, or select another directory with -o"
         raise NodeError(f"{error.filename or folder}: {error.strerror}", hint, "firstboot") from None
-    done.names = sorted(wanted)
-    return done
+    result.names = sorted(contents)
+    return result
+
+
+def _check_release(folder: Path, release: str) -> None:
+    """Raise NodeError if the image on the boot partition `folder` does not match `release`."""
+    mechanism, boot = RELEASES[release]
+    mount = next(iter(_MOUNT.findall(_read(folder / firmware.CONFIG) or "")), "")
+    hint = f"use --release {'bullseye' if mount == '/boot' else 'bookworm'}"
+    if mechanism == "cloud-init":
+        if not _has_cloud_init(folder):
+            raise NodeError(f"the image in {folder} does not use cloud-init", hint, "firstboot")
+    elif (folder / "user-data").exists():
+        raise NodeError(f"the image in {folder} uses cloud-init", "use --release trixie (or ubuntu)", "firstboot")
+    elif mount not in ("", boot):
+        # systemd.run= would refer to a missing file, and the board would reboot endlessly.
+        cause = f"the image in {folder} mounts its boot partition at {mount}, but {release} uses {boot}"
+        raise NodeError(cause, hint, "firstboot")
 
 
 def _edited(folder: Path, names: list[str], change: Callable[[str], str]) -> dict[str, str]:
-    """Return name -> text of the command line files that `change(line)` changes; raise NodeError for a damaged one."""
-    wanted = {}
+    """Return name -> text for each command line file that `change` modifies. Raise NodeError if one is damaged."""
+    edited = {}
     for name in names:
         old = _read(folder / name) or ""
         if not kernel_line.split(old)[1]:
@@ -103,15 +110,15 @@ def _edited(folder: Path, names: list[str], change: Callable[[str], str]) -> dic
                 raise NodeError(f"{folder / name} {error.cause}", hint, "firstboot") from None
         new = kernel_line.edit(old, change)
         if new != old:
-            wanted[name] = new
-    return wanted
+            edited[name] = new
+    return edited
 
 
-def _keep(folder: Path, name: str) -> None:
-    """Keep a copy of a file as it was before the first change."""
+def _back_up(folder: Path, name: str) -> None:
+    """Back up a file, unless a backup already exists."""
     copy, old = folder / f"{name}{KEPT}", _read(folder / name)
     if old and not copy.exists():
-        _private(copy, old)
+        _write_private(copy, old)
 
 
 def _read(path: Path) -> str | None:
@@ -126,7 +133,7 @@ def _has_cloud_init(folder: Path) -> bool:
     return any((folder / name).exists() for name in ("user-data", "meta-data", "network-config"))
 
 
-def _private(path: Path, text: str) -> None:
-    """Write a file atomically, readable by its owner alone (on FAT, which has no modes, the mount options decide)."""
+def _write_private(path: Path, text: str) -> None:
+    """Write a file atomically, with mode 0600. On FAT, the mount options determine the mode."""
     with replacing(str(path)) as stream:
         stream.write(text.encode("utf-8", "surrogateescape"))

@@ -1,1 +1,1 @@
-"""Finds boards on the local network."""
+"""Discovers boards on the local network."""

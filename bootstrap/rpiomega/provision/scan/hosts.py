@@ -1,4 +1,4 @@
-"""The local network from this machine: its interfaces, its neighbours, and who answers as an SSH server."""
+"""Probes the local network: this machine's interfaces, the ARP table and SSH banners."""
 
 from __future__ import annotations
 
@@ -11,8 +11,8 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
-# The first half of a MAC address identifies the maker (standards-oui.ieee.org).
-MAKERS = {
+# MAC address prefixes (OUIs) of board vendors, from standards-oui.ieee.org.
+VENDORS = {
     "28:cd:c1": "Raspberry Pi",
     "2c:cf:67": "Raspberry Pi",
     "88:a2:9e": "Raspberry Pi",
@@ -22,38 +22,40 @@ MAKERS = {
     "e4:5f:01": "Raspberry Pi",
     "00:1e:06": "ODROID",
 }
-# Interfaces of this machine's containers, virtual machines and VPNs: only scanned if --network names their network.
-_OWN = re.compile(r"^(lo|docker|br-|veth|virbr|vmnet|tun|tap|wg|zt|tailscale)")
-LARGEST = 2048
+# Container, virtual machine and VPN interfaces are scanned only if --network selects them.
+_VIRTUAL_INTERFACE = re.compile(r"^(lo|docker|br-|veth|virbr|vmnet|tun|tap|wg|zt|tailscale)")
+MAX_ADDRESSES = 2048
 SSH_TIMEOUT = 3.0
 
 
-def maker(mac: str) -> str:
-    """Return the maker of boards with this MAC address, "" for other machines."""
-    return MAKERS.get(mac.lower()[:8], "")
+def vendor(mac: str) -> str:
+    """Return the board vendor for a MAC address, or "" for other devices."""
+    return VENDORS.get(mac.lower()[:8], "")
 
 
-def interfaces(wanted: list[str]) -> list[tuple[str, ipaddress.IPv4Interface]]:
-    """Return (device, address with network) of this machine, only those in the networks `wanted` if any are given."""
-    found = []
+def interfaces(networks: list[str]) -> list[tuple[str, ipaddress.IPv4Interface]]:
+    """Return (device, address) for this machine's interfaces in `networks`; if it is empty, for all LAN interfaces."""
+    result = []
     for link in _ip("-4", "addr", "show"):
         for entry in link.get("addr_info", []):
             address = ipaddress.IPv4Interface(f"{entry['local']}/{entry['prefixlen']}")
-            inside = any(address.network.overlaps(ipaddress.ip_network(item, strict=False)) for item in wanted)
-            if inside or (not wanted and not _OWN.match(link["ifname"]) and entry.get("scope") == "global"):
-                found.append((link["ifname"], address))
-    return found
+            selected = any(address.network.overlaps(ipaddress.ip_network(item, strict=False)) for item in networks)
+            if selected or (
+                not networks and not _VIRTUAL_INTERFACE.match(link["ifname"]) and entry.get("scope") == "global"
+            ):
+                result.append((link["ifname"], address))
+    return result
 
 
-def wake(networks: list[ipaddress.IPv4Network]) -> None:
-    """Send a UDP packet to every address of small networks, so that the kernel asks for its MAC address (ARP)."""
-    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as channel:
+def fill_arp_table(networks: list[ipaddress.IPv4Network]) -> None:
+    """Trigger ARP by sending a UDP packet to every address. Networks above MAX_ADDRESSES are skipped."""
+    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as sock:
         for network in networks:
-            if network.num_addresses > LARGEST:
+            if network.num_addresses > MAX_ADDRESSES:
                 continue
             for number, host in enumerate(network.hosts()):
                 try:
-                    channel.sendto(b"", (str(host), 9))
+                    sock.sendto(b"", (str(host), 9))
                 except OSError:
                     continue
                 if number % 64 == 63:
@@ -61,28 +63,28 @@ def wake(networks: list[ipaddress.IPv4Network]) -> None:
 
 
 def neighbours(networks: list[ipaddress.IPv4Network]) -> dict[str, str]:
-    """Return IP address -> MAC address of the machines in the given networks that have answered."""
-    found = {}
+    """Return IP address -> MAC address for the resolved ARP entries in `networks`."""
+    result = {}
     for entry in _ip("-4", "neigh", "show"):
         states = set(entry.get("state", []))
         if "lladdr" not in entry or states & {"FAILED", "INCOMPLETE"}:
             continue
         address = ipaddress.ip_address(entry["dst"])
         if any(address in network for network in networks):
-            found[str(address)] = entry["lladdr"]
-    return found
+            result[str(address)] = entry["lladdr"]
+    return result
 
 
 def _ip(*arguments: str) -> list[dict[str, Any]]:
     try:
-        done = subprocess.run(["ip", "-j", *arguments], capture_output=True, timeout=10, check=False)
-        return json.loads(done.stdout or b"[]")
+        process = subprocess.run(["ip", "-j", *arguments], capture_output=True, timeout=10, check=False)
+        return json.loads(process.stdout or b"[]")
     except (OSError, ValueError, subprocess.TimeoutExpired):
         return []
 
 
 def banners(addresses: list[str], port: int) -> dict[str, tuple[str, str]]:
-    """Return address -> (``answers``, ``refused``, ``silent`` or ``other``; what the SSH server calls itself)."""
+    """Return address -> (state, SSH banner). The state is ``open``, ``refused``, ``timeout`` or ``not ssh``."""
     if not addresses:
         return {}
     with ThreadPoolExecutor(max_workers=min(64, len(addresses))) as pool:
@@ -91,10 +93,10 @@ def banners(addresses: list[str], port: int) -> dict[str, tuple[str, str]]:
 
 def _banner(address: str, port: int) -> tuple[str, str]:
     try:
-        with socket.create_connection((address, port), timeout=SSH_TIMEOUT) as channel:
-            line = channel.recv(255).split(b"\n")[0].decode("ascii", "replace").strip()
+        with socket.create_connection((address, port), timeout=SSH_TIMEOUT) as sock:
+            line = sock.recv(255).split(b"\n")[0].decode("ascii", "replace").strip()
     except ConnectionRefusedError:
         return "refused", ""
     except OSError:
-        return "silent", ""
-    return ("answers", line.removeprefix("SSH-2.0-")) if line.startswith("SSH-") else ("other", line[:40])
+        return "timeout", ""
+    return ("open", line.removeprefix("SSH-2.0-")) if line.startswith("SSH-") else ("not ssh", line[:40])

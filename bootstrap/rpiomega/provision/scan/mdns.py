@@ -1,10 +1,9 @@
-"""Multicast DNS (RFC 6762), as little of it as finding boards needs: ask once, listen a little, collect names.
+"""A minimal multicast DNS client (RFC 6762) that collects host names.
 
-The question goes out from an ordinary port, so the answers come straight back to it (section 6.7, legacy unicast).
+Queries are sent from an ephemeral port, so responders reply by unicast (section 6.7, legacy unicast).
 
-Why not `zeroconf`: its browser and resolver ask for services, and a scan also asks for the names of addresses (PTR) and
-for hosts by name. Its packet classes alone would spare 50 of these lines for 4.4 MB of compiled code and most of a
-second at import.
+`zeroconf` is not used: its browser and resolver query only services, while a scan also needs reverse (PTR) and host (A)
+lookups. Its packet classes would save 50 lines, at the cost of 4.4 MB of compiled code and almost a second of import.
 """
 
 from __future__ import annotations
@@ -18,84 +17,84 @@ from dataclasses import dataclass, field
 
 GROUP = ("224.0.0.251", 5353)
 PTR, A, SRV = 12, 1, 33
-# What Raspberry Pi OS, Armbian and Ubuntu announce, and the name every new Raspberry Pi has.
+# Services and default host names that Raspberry Pi OS, Armbian and Ubuntu announce.
 SERVICES = ("_ssh._tcp.local", "_sftp-ssh._tcp.local", "_workstation._tcp.local", "_device-info._tcp.local")
 NAMES = ("raspberrypi.local", "odroid.local", "armbian.local", "ubuntu.local")
 REVERSE = ".in-addr.arpa"
-_JUMPS = 16
-# So many questions fit into one packet of 1500 bytes.
-_AT_ONCE = 24
+_MAX_POINTERS = 16
+# This many questions fit into a 1500-byte packet.
+_QUESTIONS_PER_PACKET = 24
 
 
 @dataclass
 class Answers:
-    """What was heard: address -> names, without the final ``.local``."""
+    """The collected responses: address -> host names without ``.local``."""
 
     names: dict[str, set[str]] = field(default_factory=dict)
 
     def add(self, address: str, name: str) -> None:
-        """Remember a name of an address."""
+        """Record a host name for an address."""
         self.names.setdefault(address, set()).add(name.removesuffix(".local"))
 
 
 def reverse(address: str) -> str:
-    """Return the name whose PTR record names an address."""
+    """Return the reverse lookup (PTR) name of an IPv4 address."""
     return ".".join(reversed(address.split("."))) + REVERSE
 
 
-def common() -> list[tuple[str, int]]:
-    """Return the questions that ask for boards without knowing any address."""
+def discovery_questions() -> list[tuple[str, int]]:
+    """Return the (name, type) questions that discover boards."""
     return [(service, PTR) for service in SERVICES] + [(name, A) for name in NAMES]
 
 
-def ask(interfaces: list[str], timeout: float, questions: list[tuple[str, int]]) -> Answers:
-    """Ask on the given interfaces (by their addresses) and collect answers for `timeout` seconds."""
-    found = Answers()
+def lookup(interfaces: list[str], timeout: float, questions: list[tuple[str, int]]) -> Answers:
+    """Send `questions` from each local address in `interfaces` and collect responses for `timeout` seconds."""
+    answers = Answers()
     if not questions:
-        return found
-    channels = [_open(address) for address in interfaces]
+        return answers
+    sockets = [_open(address) for address in interfaces]
     try:
         deadline = time.monotonic() + timeout
-        # Twice: multicast over Wi-Fi gets lost.
+        # Send twice, because Wi-Fi often drops multicast packets.
         for pause in (timeout / 3, timeout):
-            for channel in channels:
-                for first in range(0, len(questions), _AT_ONCE):
-                    _send(channel, questions[first : first + _AT_ONCE])
-            _listen(channels, min(deadline, time.monotonic() + pause), found)
+            for sock in sockets:
+                for first in range(0, len(questions), _QUESTIONS_PER_PACKET):
+                    _send(sock, questions[first : first + _QUESTIONS_PER_PACKET])
+            _listen(sockets, min(deadline, time.monotonic() + pause), answers)
     finally:
-        for channel in channels:
-            channel.close()
-    return found
+        for sock in sockets:
+            sock.close()
+    return answers
 
 
 def _open(address: str) -> socket.socket:
-    channel = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
-    channel.setsockopt(socket.IPPROTO_IP, socket.IP_MULTICAST_IF, socket.inet_aton(address))
-    channel.setsockopt(socket.IPPROTO_IP, socket.IP_MULTICAST_TTL, 255)
-    channel.bind((address, 0))
-    return channel
+    sock = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
+    sock.setsockopt(socket.IPPROTO_IP, socket.IP_MULTICAST_IF, socket.inet_aton(address))
+    sock.setsockopt(socket.IPPROTO_IP, socket.IP_MULTICAST_TTL, 255)
+    sock.bind((address, 0))
+    return sock
 
 
-def _send(channel: socket.socket, questions: list[tuple[str, int]]) -> None:
-    # On an interface without a multicast route there is nothing to find.
+def _send(sock: socket.socket, questions: list[tuple[str, int]]) -> None:
+    # Ignore interfaces without a multicast route.
     with contextlib.suppress(OSError):
-        channel.sendto(query(questions), GROUP)
+        sock.sendto(query(questions), GROUP)
 
 
-def _listen(channels: list[socket.socket], until: float, found: Answers) -> None:
-    while (left := until - time.monotonic()) > 0:
-        for channel in select.select(channels, [], [], left)[0]:
+def _listen(sockets: list[socket.socket], deadline: float, answers: Answers) -> None:
+    while (remaining := deadline - time.monotonic()) > 0:
+        for sock in select.select(sockets, [], [], remaining)[0]:
             try:
-                packet, sender = channel.recvfrom(9000)
+                packet, sender = sock.recvfrom(9000)
             except OSError:
                 continue
             for kind, name, value in records(packet):
                 if kind == A:
-                    found.add(value, name)
+                    answers.add(value, name)
                 elif kind == SRV:
-                    found.add(sender[0], value)
+                    answers.add(sender[0], value)
                 elif name.endswith(REVERSE):
-                    found.add(".".join(reversed(name.removesuffix(REVERSE).split("."))), value)
+                    answers.add(".".join(reversed(name.removesuffix(REVERSE).split("."))), value)
 
 
 def query(questions: list[tuple[str, int]]) -> bytes:
@@ -109,7 +108,8 @@ def query(questions: list[tuple[str, int]]) -> bytes:
 
 def records(packet: bytes) -> list[tuple[int, str, str]]:
     """Return (type, name, address or target) of all A, SRV and PTR records, up to the first malformed one."""
-    found: list[tuple[int, str, str]] = []
+
+    parsed: list[tuple[int, str, str]] = []
     try:
         _, _, questions, *counts = struct.unpack_from("!6H", packet, 0)
         position = 12
@@ -120,32 +120,32 @@ def records(packet: bytes) -> list[tuple[int, str, str]]:
             kind, _, _, length = struct.unpack_from("!HHIH", packet, position)
             position += 10
             if kind == A and length == 4 and position + 4 <= len(packet):
-                found.append((A, name, socket.inet_ntoa(packet[position : position + 4])))
+                parsed.append((A, name, socket.inet_ntoa(packet[position : position + 4])))
             elif kind == SRV:
-                found.append((SRV, name, _name(packet, position + 6)[0]))
+                parsed.append((SRV, name, _name(packet, position + 6)[0]))
             elif kind == PTR:
-                found.append((PTR, name, _name(packet, position)[0]))
+                parsed.append((PTR, name, _name(packet, position)[0]))
             position += length
     except (struct.error, IndexError):
         pass
-    return found
+    return parsed
 
 
 def _name(packet: bytes, position: int) -> tuple[str, int]:
-    """Return the name at a position and where it ends; names may point into what is before (RFC 1035, 4.1.4)."""
-    labels, end, jumps = [], 0, 0
+    """Return the name at `position` and its end offset, following compression pointers (RFC 1035, 4.1.4)."""
+    labels, end, pointers = [], 0, 0
     while True:
         length = packet[position]
         if length & 0xC0 == 0xC0:
-            jumps += 1
-            if jumps > _JUMPS:
-                raise IndexError("names that point at each other")
+            pointers += 1
+            if pointers > _MAX_POINTERS:
+                raise IndexError("compression pointer loop")
             end = end or position + 2
             position = (length & 0x3F) << 8 | packet[position + 1]
         elif length:
             label = packet[position + 1 : position + 1 + length]
             if len(label) < length:
-                raise IndexError("a label beyond the end")
+                raise IndexError("truncated label")
             labels.append(label.decode("utf-8", "replace"))
             position += 1 + length
         else:

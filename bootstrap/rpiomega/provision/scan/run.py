@@ -1,4 +1,4 @@
-"""`rpiomega scan`: boards on the local network, by mDNS, neighbour table and the makers of their network cards."""
+"""Finds boards on the local network by mDNS, the ARP table and MAC address vendors."""
 
 from __future__ import annotations
 
@@ -17,10 +17,10 @@ from rpiomega.provision.scan import hosts, mdns
 from rpiomega.remote import ssh_config
 from rpiomega.site import Site
 
-_NAMES = re.compile(r"^(raspberrypi|rpi|pi\d|odroid|armbian|rock|nanopi|orangepi)", re.IGNORECASE)
-# Raspberry Pi OS and Armbian mark the packages they build.
-_BANNERS = re.compile(r"raspbian|\+rpt|\+rpi|armbian", re.IGNORECASE)
-LOOK = (
+_BOARD_NAME = re.compile(r"^(raspberrypi|rpi|pi\d|odroid|armbian|rock|nanopi|orangepi)", re.IGNORECASE)
+# Raspberry Pi OS and Armbian add a suffix to the version of their OpenSSH package.
+_BOARD_BANNER = re.compile(r"raspbian|\+rpt|\+rpi|armbian", re.IGNORECASE)
+FACTS_SCRIPT = (
     "tr -d '\\000' </proc/device-tree/model 2>/dev/null; echo; "
     "sed -n 's/^BOARD_NAME=//p' /etc/armbian-release 2>/dev/null | tr -d '\"\\n'; echo; "
     f'. /etc/os-release; echo "$PRETTY_NAME"; uname -m; hostname; {marks.SHOW}'
@@ -28,13 +28,17 @@ LOOK = (
 
 
 @dataclass
-class Found:
-    """A host on the network. `ssh`: answers, refused, silent, other; `login`: whether the owner's key gets in."""
+class ScannedHost:
+    """A discovered host.
+
+    `ssh` is a state from `hosts.banners`. `login` is "key", "key refused", "failed", "no answer", or "" if not tried.
+    `node` is the host's name in the site file, if any.
+    """
 
     address: str
     names: list[str] = field(default_factory=list)
     mac: str = ""
-    maker: str = ""
+    vendor: str = ""
     ssh: str = ""
     banner: str = ""
     login: str = ""
@@ -45,69 +49,72 @@ class Found:
 
     @property
     def board(self) -> bool:
-        """Return whether this looks like a board worth a bootstrap."""
-        named = any(_NAMES.match(name) for name in self.names)
-        return bool(self.maker or self.node or self.model or named or _BANNERS.search(self.banner))
+        """Return whether the host appears to be a single-board computer."""
+        named = any(_BOARD_NAME.match(name) for name in self.names)
+        return bool(self.vendor or self.node or self.model or named or _BOARD_BANNER.search(self.banner))
 
     def as_dict(self) -> dict[str, Any]:
-        """Return it as JSON data."""
+        """Return the host as JSON data."""
         return asdict(self) | {"board": self.board}
 
 
 @dataclass(frozen=True)
-class Login:
-    """How to log in to a board. The scan stores no host keys."""
+class SshLogin:
+    """SSH login settings. The scan stores no host keys."""
 
     user: str
     identity: Path | None = None
     port: int = 22
 
 
-def scan(networks: list[str], timeout: float, login: Login, site: Site | None) -> list[Found]:
-    """Return all hosts found, by address. Raise NodeError if there is no network to look at."""
-    cards = hosts.interfaces(networks)
-    if not cards:
+def scan(networks: list[str], timeout: float, login: SshLogin, site: Site | None) -> list[ScannedHost]:
+    """Return all discovered hosts, sorted by address.
+
+    :param networks: networks in CIDR notation; empty for all local networks
+    :param timeout: seconds to listen for mDNS responses
+    :param site: used to recognize nodes; None without a site file
+    :raises NodeError: this machine has no address in the networks
+    """
+    interfaces = [address for _, address in hosts.interfaces(networks)]
+    if not interfaces:
         cause = f"this machine has no address in {', '.join(networks)}" if networks else "no local network found"
-        raise NodeError(cause, "give one with --network, as 192.168.1.0/24", "scan")
-    nets = [card.network for _, card in cards]
-    own = {str(card.ip) for _, card in cards}
-    waking = threading.Thread(target=hosts.wake, args=(nets,), daemon=True)
-    waking.start()
-    heard = mdns.ask(sorted(own), timeout / 2, mdns.common())
-    waking.join(timeout=timeout)
-    macs = hosts.neighbours(nets)
-    inside = [address for address in heard.names if any(ipaddress.ip_address(address) in net for net in nets)]
-    addresses = sorted((set(macs) | set(inside)) - own, key=ipaddress.ip_address)
+        raise NodeError(cause, "select a local network, such as --network 192.168.1.0/24", "scan")
+    subnets = [interface.network for interface in interfaces]
+    local = sorted({str(interface.ip) for interface in interfaces})
+    arp = threading.Thread(target=hosts.fill_arp_table, args=(subnets,), daemon=True)
+    arp.start()
+    names = mdns.lookup(local, timeout / 2, mdns.discovery_questions()).names
+    arp.join(timeout=timeout)
+    macs = hosts.neighbours(subnets)
+    announced = {address for address in names if any(ipaddress.ip_address(address) in net for net in subnets)}
+    addresses = sorted((set(macs) | announced) - set(local), key=ipaddress.ip_address)
     questions = [(mdns.reverse(address), mdns.PTR) for address in addresses]
-    for address, names in mdns.ask(sorted(own), timeout / 2, questions).names.items():
-        heard.names.setdefault(address, set()).update(names)
-    # A node with a `host` is expected there: its `address` may still be another machine's. At any other address `_look`
-    # recognises it by its mark.
+    for address, reverse_names in mdns.lookup(local, timeout / 2, questions).names.items():
+        names.setdefault(address, set()).update(reverse_names)
+    # Expect a node at its `host`, because another machine may still use its `address`. `_gather_facts` recognizes a
+    # node at any other address by its mark.
     nodes = {node.host or node.address: name for name, node in site.nodes.items()} if site else {}
-    answers = hosts.banners(addresses, login.port)
-    found = [
-        Found(
+    banners = hosts.banners(addresses, login.port)
+    discovered = [
+        ScannedHost(
             address,
-            names=sorted(heard.names.get(address, ())),
+            names=sorted(names.get(address, ())),
             mac=macs.get(address, ""),
-            maker=hosts.maker(macs.get(address, "")),
-            ssh=answers[address][0],
-            banner=answers[address][1],
+            vendor=hosts.vendor(macs.get(address, "")),
+            ssh=banners[address][0],
+            banner=banners[address][1],
             node=nodes.get(address, ""),
         )
         for address in addresses
     ]
+    boards = [host for host in discovered if host.ssh == "open" and host.board]
     with ThreadPoolExecutor(max_workers=16) as pool:
-        list(
-            pool.map(
-                lambda item: _look(item, login, site), [item for item in found if item.ssh == "answers" and item.board]
-            )
-        )
-    return found
+        list(pool.map(lambda board: _gather_facts(board, login, site), boards))
+    return discovered
 
 
-def _look(item: Found, login: Login, site: Site | None = None) -> None:
-    """Log in with the owner's key; fill in model and system, and the node of this site whose mark the board has."""
+def _gather_facts(host: ScannedHost, login: SshLogin, site: Site | None = None) -> None:
+    """Log in with the owner's key and fill in the host's model, operating system and node name."""
     options = {
         **ssh_config.plain(),
         "BatchMode": "yes",
@@ -118,27 +125,27 @@ def _look(item: Found, login: Login, site: Site | None = None) -> None:
         "LogLevel": "ERROR",
         "PreferredAuthentications": "publickey",
     }
-    line = ["ssh", "-T", "-p", str(login.port), "-l", login.user]
+    command = ["ssh", "-T", "-p", str(login.port), "-l", login.user]
     for key, value in options.items():
-        line += ["-o", f"{key}={value}"]
+        command += ["-o", f"{key}={value}"]
     if login.identity:
-        line += ["-i", str(login.identity), "-o", "IdentitiesOnly=yes"]
+        command += ["-i", str(login.identity), "-o", "IdentitiesOnly=yes"]
     try:
-        done = subprocess.run(
-            [*line, "--", item.address, LOOK], env=ssh_config.environment(), capture_output=True, text=True,
+        process = subprocess.run(
+            [*command, "--", host.address, FACTS_SCRIPT], env=ssh_config.environment(), capture_output=True, text=True,
             stdin=subprocess.DEVNULL, timeout=12, check=False,
         )  # fmt: skip
     except (OSError, subprocess.TimeoutExpired):
-        item.login = "no answer"
+        host.login = "no answer"
         return
-    if done.returncode:
-        item.login = "key refused" if "Permission denied" in done.stderr else "failed"
+    if process.returncode:
+        host.login = "key refused" if "Permission denied" in process.stderr else "failed"
         return
-    item.login = "key"
-    lines = [*(line.strip() for line in done.stdout.splitlines()), "", "", "", "", ""]
+    host.login = "key"
+    lines = [*(line.strip() for line in process.stdout.splitlines()), "", "", "", "", ""]
     mark = marks.parse("\n".join(lines[5:]))
     if site and mark.node in site.nodes and mark.of(site, mark.node):
-        item.node = mark.node
-    item.model, item.system, item.machine = lines[0] or lines[1], lines[2], lines[3]
-    if lines[4] and lines[4] not in item.names:
-        item.names.append(lines[4])
+        host.node = mark.node
+    host.model, host.system, host.machine = lines[0] or lines[1], lines[2], lines[3]
+    if lines[4] and lines[4] not in host.names:
+        host.names.append(lines[4])

@@ -1,11 +1,11 @@
 #!yaml
-# The one file of a site. Salt's pillar and `rpiomega bootstrap` read the same text, so it is plain YAML: no Jinja.
-# docs/site.md explains every key, `rpiomega check` says what is wrong. Only `cluster` and `nodes` are needed; the nodes
-# and the network here are an example, everything else is the default.
+# Example site file. `rpiomega init` generates your own pillar/site.sls; alternatively, copy this file there.
+# It is plain YAML without Jinja. Only `cluster` and `nodes` are required. Apart from these and `network`, all values
+# below are the defaults. Reference: docs/site.md. Validate with `rpiomega check`.
 rpiomega:
   cluster: omega
 
-  # One entry per board; its key becomes the host name. address: the one it keeps; host: its present one, if not that.
+  # One entry per board; the key becomes its host name. address: permanent address; host: current one, if different.
   # One node is the Salt master; 1, 3 or 5 are Swarm managers, the others workers.
   nodes:
     rpiomega-master:
@@ -22,20 +22,20 @@ rpiomega:
       address: 192.168.1.13
       roles: [worker]
 
-  # `manage: false` leaves addresses to somebody else (DHCP reservations, for example).
+  # `manage: false` leaves addresses to your router's DHCP reservations.
   network:
     prefix: 24
     gateway: 192.168.1.1
     dns: [192.168.1.1]
     manage: true
 
-  # How the workstation logs in: with a key, and `sudo` without a password.
+  # SSH login: by key, with passwordless `sudo`.
   users:
     admin: pi
     identity: ""
     port: 22
 
-  # Write releases in quotes: YAML would read some of them as numbers.
+  # Quote versions, or YAML reads them as numbers.
   salt:
     version: "3008"
     source: auto

@@ -1,4 +1,4 @@
-"""The settings of a node's first boot, taken from the site file: the same for cloud-init and for the script."""
+"""A node's first boot settings, derived from the site file. Both cloud-init and firstrun.sh use them."""
 
 from __future__ import annotations
 
@@ -12,18 +12,18 @@ from rpiomega.node.network.stack import Wifi
 from rpiomega.provision.static_address import wifi_settings
 from rpiomega.site import Node, Site
 
-# Groups of Raspberry Pi OS's first account (pi-gen, stage2/01-sys-tweaks); those that an image lacks are skipped.
+# Groups of Raspberry Pi OS's first account (pi-gen, stage2/01-sys-tweaks); missing groups are skipped.
 GROUPS = ("adm", "dialout", "cdrom", "audio", "users", "sudo", "video", "games", "plugdev", "input", "gpio", "spi",
           "i2c", "netdev", "render")  # fmt: skip
 
-PORT = "/etc/ssh/sshd_config.d/20-rpiomega-port.conf"
+SSHD_PORT_FILE = "/etc/ssh/sshd_config.d/20-rpiomega-port.conf"
 
-_KEY = re.compile(r"(ssh-(ed25519|rsa)|ecdsa-sha2-\S+|sk-\S+) [A-Za-z0-9+/=]+( [^\r\n]*)?")
+_PUBLIC_KEY = re.compile(r"(ssh-(ed25519|rsa)|ecdsa-sha2-\S+|sk-\S+) [A-Za-z0-9+/=]+( [^\r\n]*)?")
 
 
 @dataclass(frozen=True)
-class Plan:
-    """A node's first boot. `wifi` has the derived key, not the passphrase; None means cable."""
+class FirstBoot:
+    """First boot settings. `wifi` holds the derived key, not the passphrase, and is None for Ethernet."""
 
     name: str
     user: str
@@ -40,25 +40,30 @@ class Plan:
 
     @property
     def static(self) -> bool:
-        """Return whether the board gets a static address, not one from DHCP."""
+        """Return whether the board gets a static address rather than a DHCP lease."""
         return bool(self.address)
 
 
-def make(site: Site, node: Node, base: Path, key_file: Path | None = None) -> Plan:
-    """Return the plan of a node; `base` is the site file's folder. Raise NodeError if a key or setting is missing."""
+def for_node(site: Site, node: Node, base: Path, key_file: Path | None = None) -> FirstBoot:
+    """Return a node's first boot settings.
+
+    :param base: directory of the site file
+    :param key_file: SSH public key to authorize; see `public_keys`
+    :raises NodeError: a key or setting is missing or unusable
+    """
     if ipaddress.ip_address(node.address).is_loopback:
-        cause = f"its address {node.address} is a loopback address"
-        raise NodeError(cause, "give it one of your network in the site file", "firstboot")
+        cause = f"{node.address} is a loopback address"
+        raise NodeError(cause, "set an address in your network in the site file", "firstboot")
     network = site.network
     interface = node.interface or ("wlan0" if network.wifi else "eth0")
     wireless = interface.startswith("wl")  # systemd.net-naming-scheme(7), and the kernel's own wlan0
     if wireless and not network.wifi:
-        cause = f"its interface {interface} is wireless, and the site file has no network.wifi"
-        raise NodeError(cause, "add network.wifi, or name the cable's `interface`", "firstboot")
+        cause = f"{interface} is wireless, but the site file has no network.wifi"
+        raise NodeError(cause, "add network.wifi, or set the node's `interface` to an Ethernet port", "firstboot")
     wifi = wifi_settings(site, base) if wireless else None
     # Without a gateway or name server a static address would cut the board off from its packages.
     static = network.manage and bool(network.gateway) and bool(network.dns)
-    return Plan(
+    return FirstBoot(
         name=node.name,
         user=site.users.admin,
         keys=public_keys(site, base, key_file),
@@ -75,7 +80,7 @@ def make(site: Site, node: Node, base: Path, key_file: Path | None = None) -> Pl
 
 
 def public_keys(site: Site, base: Path, key_file: Path | None) -> list[str]:
-    """Return the owner's public keys: `key_file`, else the one beside users.identity, else the usual ones."""
+    """Return the SSH public keys in `key_file`, in the .pub file of users.identity, or in the first default key."""
     identity = site.users.identity
     if key_file:
         candidates = [key_file]
@@ -91,13 +96,13 @@ def public_keys(site: Site, base: Path, key_file: Path | None) -> list[str]:
             continue
         except OSError as error:
             cause = f"{path} cannot be read: {error.strerror}"
-            raise NodeError(cause, "name your public key with --key FILE", "firstboot") from None
+            raise NodeError(cause, "select a public key with --key FILE", "firstboot") from None
         if "PRIVATE KEY" in text:
-            raise NodeError(f"{path} is a private key", f"give the public one: {path}.pub", "firstboot")
-        found = [line.strip() for line in text.splitlines() if _KEY.fullmatch(line.strip())]
-        if found:
-            return found
-        raise NodeError(f"{path} contains no SSH public key", "make one with `ssh-keygen -t ed25519`", "firstboot")
-    looked = ", ".join(str(path) for path in candidates)
-    raise NodeError(f"no public key (looked for {looked})", "make one with `ssh-keygen -t ed25519`, or --key FILE",
+            raise NodeError(f"{path} is a private key", f"use the public key {path}.pub", "firstboot")
+        keys = [line.strip() for line in text.splitlines() if _PUBLIC_KEY.fullmatch(line.strip())]
+        if keys:
+            return keys
+        raise NodeError(f"{path} contains no SSH public key", "generate one with `ssh-keygen -t ed25519`", "firstboot")
+    tried = ", ".join(str(path) for path in candidates)
+    raise NodeError(f"no public key (tried {tried})", "generate one with `ssh-keygen -t ed25519`, or use --key FILE",
                     "firstboot")  # fmt: skip

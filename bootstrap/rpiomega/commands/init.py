@@ -1,0 +1,136 @@
+"""`rpiomega init`."""
+
+from __future__ import annotations
+
+import sys
+from ipaddress import IPv4Address, IPv4Network
+from pathlib import Path
+
+import click
+
+from omega.core import files
+from rpiomega.commands.options import SITE, site_option
+from rpiomega.errors import NodeError
+from rpiomega.provision.scan import hosts as local_network
+from rpiomega.provision.scan.run import SshLogin, scan
+from rpiomega.remote.report import printable
+from rpiomega.site import Site, SiteError, template
+from rpiomega.site.load import parse
+
+SCAN_TIMEOUT = 3.0
+DEFAULT_PREFIX = 24
+
+
+@click.command()
+@SITE
+@click.option("--host", "hosts", multiple=True, metavar="ADDRESS", help="Current address of a board; repeatable.")
+@click.option("--scan", "use_scan", is_flag=True, help="Use all boards that a scan finds.")
+@click.option("--cluster", default="home", show_default=True, help="Cluster name.")
+@click.option("--user", default="pi", show_default=True, help="SSH user on the boards.")
+@click.option(
+    "--first-address",
+    type=IPv4Address,
+    metavar="ADDRESS",
+    help="Assign static addresses, starting with this one; default: keep the boards' DHCP addresses.",
+)
+@click.option("--network", type=IPv4Network, metavar="CIDR", help="The boards' network; default: this machine's.")
+@click.option("--gateway", type=IPv4Address, metavar="ADDRESS", help="Router and name server; default: unchanged.")
+@click.option("--force", is_flag=True, help="Overwrite an existing site file.")
+def init(
+    site_file: Path,
+    hosts: tuple[str, ...],
+    use_scan: bool,
+    cluster: str,
+    user: str,
+    first_address: IPv4Address | None,
+    network: IPv4Network | None,
+    gateway: IPv4Address | None,
+    force: bool,
+) -> None:
+    """Create the site file.
+
+    Without --host or --scan, scan the network and ask a few questions. The first board becomes the master; with three
+    or more boards, the first three become managers. No board is changed.
+    """
+    if site_file.exists() and not force:
+        raise click.UsageError(f"{site_file} already exists: edit it, or add --force to overwrite it")
+    if hosts and use_scan:
+        raise click.UsageError("--host and --scan are mutually exclusive")
+    if hosts:
+        boards = list(hosts)
+    elif use_scan:
+        boards = _discover(network, user)
+    elif _has_terminal():
+        cluster = click.prompt("Cluster name", default=cluster)
+        user = click.prompt("SSH user on the boards", default=user)
+        boards = _ask_boards(_discover(network, user))
+        first_address = first_address or _ask_first_address()
+    else:
+        raise click.UsageError("Cannot ask questions without a terminal: add --host ADDRESS for each board, or --scan")
+    if not boards:
+        raise click.ClickException("no board with SSH found: switch the boards on, or add --host ADDRESS for each")
+    prefix = network.prefixlen if network else _local_prefix(first_address or boards[0])
+    site = _write(site_file, template.render(template.NewSite(cluster, boards, user, prefix, first_address, gateway)))
+    _print_summary(site_file, site)
+
+
+def _has_terminal() -> bool:
+    return sys.stdin.isatty()
+
+
+def _discover(network: IPv4Network | None, user: str) -> list[str]:
+    """Scan the network, print the boards that accept SSH connections, and return their addresses."""
+    click.echo("Scanning for boards...")
+    try:
+        scanned = scan([str(network)] if network else [], SCAN_TIMEOUT, SshLogin(user), None)
+    except NodeError as error:
+        click.echo(f"warning: {error}", err=True)
+        return []
+    boards = [host for host in scanned if host.board and host.ssh == "open"]
+    for board in boards:
+        click.echo(printable(f"  {board.address:15}  {' '.join(board.names)}  {board.model or board.vendor}"))
+    return [board.address for board in boards]
+
+
+def _ask_boards(discovered: list[str]) -> list[str]:
+    answer = click.prompt("Current addresses of the boards, master first", default=" ".join(discovered) or None)
+    return answer.replace(",", " ").split()
+
+
+def _ask_first_address() -> IPv4Address | None:
+    if not click.confirm("Assign static addresses? Otherwise, reserve the current ones in your router", default=True):
+        return None
+    return click.prompt("First of the consecutive free addresses, outside the router's DHCP range", type=IPv4Address)
+
+
+def _local_prefix(address: IPv4Address | str) -> int:
+    """Return the prefix length of this machine's network that contains `address`, or DEFAULT_PREFIX."""
+    try:
+        interfaces = local_network.interfaces([str(address)])
+    except ValueError:  # a host name, which validation reports
+        return DEFAULT_PREFIX
+    return next((interface.network.prefixlen for _, interface in interfaces), DEFAULT_PREFIX)
+
+
+def _write(site_file: Path, text: str) -> Site:
+    """Validate `text`, then write it atomically."""
+    try:
+        site = parse(text, site_file)
+    except SiteError as error:
+        raise click.UsageError(f"{site_file} was not written, because it would be invalid:\n{error}") from None
+    try:
+        site_file.parent.mkdir(parents=True, exist_ok=True)
+        files.write(str(site_file), text, 0o644)
+    except OSError as error:
+        raise click.ClickException(f"cannot write {site_file}: {error.strerror}; select a path with --site") from None
+    return site
+
+
+def _print_summary(site_file: Path, site: Site) -> None:
+    click.echo(f"Wrote {site_file}:")
+    for node in site.nodes.values():
+        address = f"{node.host} -> {node.address}" if node.host else node.address
+        click.echo(f"  {node.name:15}  {address}  {', '.join(node.roles)}")
+    if not site.network.manage:
+        click.echo("Reserve these addresses in your router's DHCP settings: they must not change.")
+    click.echo(f"Next: review {site_file}, then run `rpiomega bootstrap{site_option(site_file)}`")

@@ -1,0 +1,45 @@
+"""Sections of the site file for node maintenance: time, journal, unattended upgrades and caches."""
+
+from __future__ import annotations
+
+from typing import Literal
+
+from pydantic import Field
+
+from rpiomega.site.values import Image, Mirror, PackagePattern, Section, Size, TimeOfDay, TimeServer
+
+
+class Time(Section):
+    """Time synchronization. The time zone is in `system`."""
+
+    servers: list[TimeServer] = Field([], description="NTP servers; empty: the distribution's.")
+
+
+class Journal(Section):
+    """The systemd journal."""
+
+    storage: Literal["keep", "volatile", "persistent"] = Field(
+        "keep", description="`volatile`: in memory, which spares the SD card but is lost on reboot; `keep`: unmanaged."
+    )
+    max_use: Size = Field("", description="Maximum size; empty: systemd's default.")
+
+
+class Upgrades(Section):
+    """Unattended upgrades, one node at a time."""
+
+    security: bool = Field(False, description="Install security updates daily, except for Docker and Salt.")
+    start: TimeOfDay = Field("02:00", description="Start time of the first node, in its time zone.")
+    gap: int = Field(30, ge=5, le=1440, description="Minutes between the start times of consecutive nodes.")
+    reboot: bool = Field(
+        False, description="Reboot when an update requires it, provided that all managers are reachable."
+    )
+    hold: list[PackagePattern] = Field([], description="Additional packages to exclude.")
+
+
+class Cache(Section):
+    """Download caches on the master. Nodes bypass them while the master is down."""
+
+    packages: bool = Field(False, description="Cache Debian packages (apt-cacher-ng, port 3142).")
+    images: bool = Field(False, description="Cache Docker Hub images (pull-through registry, port 5000).")
+    image: Image | None = Field(None, description="Run the registry from this image; none: Debian's docker-registry.")
+    upstream: Mirror = Field("https://registry-1.docker.io", description="Upstream registry.")

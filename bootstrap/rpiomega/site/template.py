@@ -1,0 +1,80 @@
+"""Generates a new site file for `rpiomega init`."""
+
+from __future__ import annotations
+
+import json
+from dataclasses import dataclass
+from ipaddress import IPv4Address
+
+import yaml
+
+MANAGERS = 3  # the smallest number that tolerates a failure
+
+_TEMPLATE = """\
+#!yaml
+# Your cluster. All keys: docs/site.md. After each edit, run `rpiomega check`.
+rpiomega:
+  cluster: {cluster}
+
+  # One entry per board; the key becomes its host name.
+  #   address: its permanent address; host: where SSH reaches it until then
+  #   roles: exactly one master; 1, 3 or 5 managers; all other nodes are workers
+  nodes:
+{nodes}
+
+  # {network_comment}
+  network: {network}
+
+  # SSH login: by key, with passwordless sudo.
+  users: {users}
+"""
+_STATIC = "The bootstrap configures static addresses. They must be outside your router's DHCP range."
+_DHCP = "The boards keep their DHCP addresses. Reserve them in your router, so that they never change."
+
+
+@dataclass(frozen=True)
+class NewSite:
+    """The settings of a new site file.
+
+    :param hosts: the boards' current addresses; the first board becomes the master. Host names need `first_address`
+    :param first_address: start of the consecutive static addresses; None keeps the current addresses
+    :param gateway: router and name server; None keeps the boards' current gateway
+    """
+
+    cluster: str
+    hosts: list[str]
+    user: str
+    prefix: int
+    first_address: IPv4Address | None = None
+    gateway: IPv4Address | None = None
+
+
+def render(site: NewSite) -> str:
+    """Return the text of the site file, which the caller must validate."""
+    network: dict[str, object] = {"prefix": site.prefix, "manage": site.first_address is not None}
+    if site.gateway:
+        network |= {"gateway": str(site.gateway), "dns": [str(site.gateway)]}
+    return _TEMPLATE.format(
+        cluster=json.dumps(site.cluster),
+        nodes="\n".join(_node(site, index) for index in range(len(site.hosts))),
+        network_comment=_STATIC if site.first_address else _DHCP,
+        network=_inline(network),
+        users=_inline({"admin": site.user}),
+    )
+
+
+def _node(site: NewSite, index: int) -> str:
+    host = site.hosts[index]
+    address = str(site.first_address + index) if site.first_address else host
+    entry: dict[str, object] = {"address": address}
+    if host != address:
+        entry["host"] = host
+    if index == 0:
+        name, roles = "rpiomega-master", ["master", "manager"]
+    else:
+        name, roles = f"rpiomega-{index + 1}", ["manager" if index < MANAGERS <= len(site.hosts) else "worker"]
+    return f"    {name}: {_inline({**entry, 'roles': roles})}"
+
+
+def _inline(mapping: dict[str, object]) -> str:
+    return yaml.safe_dump(mapping, default_flow_style=True, sort_keys=False, width=1000).strip()
