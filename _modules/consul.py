@@ -1,157 +1,490 @@
 """
-Consul: keys, transactions, sessions, locks, elections, the agent, catalog, health, ACLs, snapshots.
+Leader election, locks, sessions and the key/value store of Consul.
 
-It replaces the ``consul`` module that Salt had in core until 3007, with the same functions and arguments. The
-functions and their documentation are in ``_utils/omega/consul/exec/*.py``. This module adds the arguments that all of
-them take, with defaults from Salt's configuration:
+**How an election works.** Each candidate creates a session and tries to lock the same key with it. Consul grants the
+lock to one session, and that candidate is the leader. It stays leader until it resigns, stops renewing its session,
+or its node fails. Each leader gets a *fence*, a number higher than that of every earlier leader, with which Consul
+rejects the writes of a leader that has been replaced (developer.hashicorp.com/consul/docs/automate/session).
+
+The protocol has one implementation, ``omega.consul.lock.hold``. ``elect`` and ``lock`` below call it, and so do the
+future managers of a new cluster: they compete for the key ``rpiomega/swarm/lock``, and only the winner runs ``docker
+swarm init`` (``omega.swarm.member.bootstrap``). While it does, ``consul.leader rpiomega/swarm/lock`` names it.
+
+**Other functions.** The files ``consul_*.py`` load under the same name: ``agent_*``, ``catalog_*``, ``health_*``,
+``status_*``, ``event_*``, ``acl_*``, ``snapshot_*`` and the operations on servers. Together they replace the module
+that was part of Salt until 3007, with the same function names and argument order.
+
+**Common arguments.**
 
 consul_url
-    of the agent; default: ``consul.url`` of the minion's configuration or pillar, else http://127.0.0.1:8500
+    URL of the agent. Default: ``consul.url`` in the minion configuration or pillar, then http://127.0.0.1:8500.
 token
-    ACL token; default: ``consul.token`` of the minion's configuration or pillar, else pillar
-    ``rpiomega_secrets:consul:token``. Functions for ACLs, snapshots and servers use the management token, on the
-    node whose pillar has it. The master's job cache keeps arguments, so configure the token instead.
+    ACL token. Default: ``consul.token`` in the minion configuration or pillar, then the node's own token. On the
+    master, the functions for ACLs, snapshots and servers use the management token. Prefer these defaults: Salt's job
+    cache stores arguments.
 
-Every function returns ``{"res": bool, ...}`` with ``data`` or ``message`` (and ``kind`` where it failed:
-unreachable, no_leader, timeout, denied, not_found, conflict, lost, bad_request) within the time-out
-``consul.timeout``, 3 seconds by default. A missing argument, or text in place of a number, raises SaltInvocationError;
-only for a missing ``enable`` or ``id``, and ``node`` or ``address`` of the catalog, ``res`` is False, as in Salt.
-Reads are consistent unless ``stale=True``. No return contains a token.
+**Results.** Functions return ``{"res": True}`` with ``data`` or ``message``, or ``{"res": False, "kind", "message"}``
+where ``kind`` is unreachable, no_leader, timeout, denied, not_found, conflict, lost or bad_request. A missing or
+malformed argument raises SaltInvocationError. Requests time out after ``consul.timeout`` seconds (default 3). Reads
+are consistent unless ``stale=True``. No result contains a token.
 
-Requires py-consul.
+:depends: py-consul
 """
 
-import time
+import base64
 
 from omega.consul import client as consul_client
-from omega.consul import recover, tokens, trouble
-from omega.consul.exec import acl, agent, catalog, common, kv, servers, session, snapshot
-from omega.core import pillar as salt_pillar
-from omega.docker import containers, engine
-from omega.secrets import store
-from omega.site import nodes as site_nodes
+from omega.consul import execution
+from omega.consul import lock as consul_lock
+from omega.consul.client import ConsulError
+from omega.consul.execution import (
+    as_int,
+    as_seconds,
+    failure,
+    query,
+    read_query,
+    require,
+    result,
+    salt_function,
+    success,
+)
+from omega.consul.policies import WORKER_TOKEN
 
 __virtualname__ = "consul"
 __func_alias__ = {"list_": "list"}
 
-_SOURCES = (
-    kv,
-    session,
-    agent,
-    catalog,
-)
-_MANAGING = (acl, snapshot, servers)
+# Replaces the swarm's worker token in results: they stay in the job cache, and any machine can join with the token.
+REDACTED = "[join token]"
 
 
 def __virtual__():
-    try:
-        consul_client.load_library()
-    except consul_client.ConsulError as error:
-        return False, str(error)
-    return __virtualname__
+    return execution.virtual(__virtualname__)
 
 
-def _connect(consul_url, token):
-    client = consul_client.from_salt(__opts__, __pillar__, consul_url, token)
-    client.name = __opts__.get("id")
-    return client
+def _client(consul_url, token):
+    return consul_client.from_salt(__opts__, __pillar__, consul_url, token)
 
 
-def _manage(consul_url, token):
-    return _connect(consul_url, token or salt_pillar.management_token(__pillar__))
+# -- leader election ---------------------------------------------------------------------------------------
 
 
-for _sources, _client in ((_SOURCES, _connect), (_MANAGING, _manage)):
-    for _source in _sources:
-        for _function in _source.FUNCTIONS:
-            globals()[_function.__name__] = common.expose(_function, _client)
-
-
-def rotate_node_token(node, secrets="/etc/rpiomega/secrets"):
+@salt_function
+def elect(key, name=None, ttl=60, lock_delay=15, consul_url=None, token=None):
     """
-    Make a new Consul token for a node and revoke the old one at once. On the master only. Consul refuses the node's
-    agent until ``salt NODE state.apply consul`` has given it the new token; the swarm is not affected.
+    Run for leader, without waiting. Losing the election is not a failure: check ``elected``.
 
-    :param node: the node's name
-    :param secrets: the folder of the cluster's secrets
-    :return: ``{"res": True, "message": next step}``; no token is in it
+    The leader must call this function again within ``ttl`` seconds to stay leader, for example from Salt's scheduler.
+
+    :param key: the key that all candidates compete for
+    :param name: name of the candidate; default: the minion ID
+    :param ttl: seconds (10 to 86400) that the leadership lasts after the last call; Consul may take twice as long
+    :param lock_delay: seconds (0 to 60) in which no one is elected after a leader has failed without resigning
+    :return: ``{"res": True, "elected": bool, "leader": name or None}``; if elected, also ``session`` and ``fence``
 
     CLI Example:
 
     .. code-block:: bash
 
-        salt rpiomega-master consul.rotate_node_token rpiomega-4
+        salt '*' consul.elect service/leader
     """
-    node, site = str(node), salt_pillar.site(__pillar__)
-    if not salt_pillar.management_token(__pillar__):
-        return _no(f"{__opts__['id']} has no management token: run this on the master, {site_nodes.master(site)}")
-    if node not in site_nodes.nodes(site):
-        return _no(f"{node} is not among the site's nodes")
-    client = _manage(None, None)
-    try:
-        client.wait_ready(0)  # before the file changes: a refused call must leave everything as it was
-        token = store.Store(secrets).rotate_consul_token(node)
-        tokens.node_token(client, site, node, token)
-    except OSError as error:
-        return _no(f"{node} keeps its token, no new one could be written: {error}")
-    except consul_client.ConsulError as error:
-        return {**common.failed(error), "success": False}
-    return common.done(f"{node} has a new token; now: salt {node} state.apply consul")
+    client, name = _client(consul_url, token), name or __opts__["id"]
+    lease = consul_lock.renew(client, key, name)
+    if lease is None and consul_lock.holder(client, key) is None:
+        lease = _acquire(client, key, name, ttl, lock_delay, wait=0)
+    if lease:
+        return success(f"{name} is the leader of {key}.", elected=True, leader=name, **lease._asdict())
+    winner = consul_lock.holder(client, key)
+    message = f"{winner} is the leader of {key}." if winner else f"{key} has no leader: {consul_lock.DELAYED}."
+    return success(message, elected=False, leader=winner)
 
 
-def recover_peers(confirm=None, container="rpiomega-consul", timeout=60):
+@salt_function
+def leader(key, stale=False, consul_url=None, token=None):
     """
-    Make this node the only Consul server, with its own data, after all other servers are lost for good. Data that only
-    they had is lost. Run it on one server, the one with the newest data, and never while another server with data may
-    come back: delete that server's data first. Without ``confirm`` it only returns what it would do; it changes nothing
-    while the cluster has a leader.
+    Return the name of the current leader. For the leader of Consul's own servers, see ``consul.status_leader``.
 
-    :param confirm: this node's name
-    :param container: name of the agent's container
-    :param timeout: seconds to wait for a leader afterwards
-    :return: ``{"res": True, "message": ...}``; ``res`` False with what it would do, or with what went wrong
+    :param key: the key of the election
+    :param stale: allow a stale read, which works without a quorum
+    :return: ``{"res": True, "data": name}``; ``data`` is None if there is no leader
 
     CLI Example:
 
     .. code-block:: bash
 
-        salt-call --local consul.recover_peers confirm=rpiomega-2
+        salt pi1 consul.leader service/leader
     """
-    node, seconds = __opts__["id"], common.seconds(timeout)
+    return result(consul_lock.holder(_client(consul_url, token), key, stale))
+
+
+@salt_function
+def resign(key, name=None, consul_url=None, token=None):
+    """
+    Step down as leader. Another candidate can be elected immediately, without the lock-delay.
+
+    :param key: the key of the election
+    :param name: name of the candidate; default: the minion ID
+    :return: ``{"res": True, "message": ...}``; fails with kind ``lost`` if the candidate is not the leader
+
+    CLI Example:
+
+    .. code-block:: bash
+
+        salt pi1 consul.resign service/leader
+    """
+    name = name or __opts__["id"]
+    lease = consul_lock.lease_of(_client(consul_url, token), key, name)
+    if lease is None:
+        return failure("lost", f"{name} is not the leader of {key}.")
+    return unlock(key, lease.session, consul_url=consul_url, token=token)
+
+
+def _acquire(client, key, name, ttl, lock_delay, wait):
+    """Acquire a lock that outlives this job. Return its Lease, or None if it is not free within `wait` seconds."""
+    options = {"ttl": as_seconds(ttl), "lock_delay": as_seconds(lock_delay), "wait": as_seconds(wait)}
     try:
-        found = containers.container(engine.connect(), container)
-        if found is None:
-            return _no(f"{node} has no container {container}: recover on a node that was a Consul server")
-        folder, address = recover.place(found.attrs)
-        client = _connect(None, None)
-        recover.check_lost(client, node, lambda: time.sleep(recover.PAUSE))
-        peer = recover.peers(folder, address)
-        if str(confirm) != node:
-            text = f"would make {node} ({peer[0]['address']}, {folder}) Consul's only server and restart {container}"
-            return _no(f"{text}; to do it: confirm={node}")
-        start = f"`docker start {container}`"
-        with engine.asking(f"container {container} did not stop, so nothing was written", f"{start}, run again"):
-            found.stop(timeout=20)
-        try:
-            recover.write(folder, address)
-        finally:
-            with engine.asking(f"container {container} does not start", f"run {start}"):
-                found.start()
-        try:
-            recover.wait_leader(client, node, seconds)
-        except consul_client.ConsulError as error:
-            raise consul_client.ConsulError(error.kind, trouble.explained(error, container)) from None
-    except engine.EngineError as error:
-        return _no(str(error))
-    except OSError as error:
-        return _no(f"{node}: peers.json was not written, {container} runs with its old peers again: {error}")
-    except consul_client.ConsulError as error:
-        return {**common.failed(error), "success": False}
-    return common.done(
-        f"{node} is Consul's only server now and has kept its data. Servers without data join it automatically; "
-        "`sudo salt-call consul.wait_voters names=NODE,NODE` waits for those"
-    )
+        with consul_lock.hold(client, key, name, **options) as held:
+            return held.detach()
+    except consul_lock.LockTimeout as timeout:
+        if timeout.last_error:  # Consul is unavailable, which must not look like a lost election
+            raise timeout.last_error from None
+        return None
 
 
-def _no(message):
-    return {**common.refused(message, "bad_request"), "success": False}
+# -- locks -------------------------------------------------------------------------------------------------
+
+
+@salt_function
+def lock(key, name=None, ttl=60, lock_delay=15, wait=0, consul_url=None, token=None):
+    """
+    Acquire a lock. It is held until ``consul.unlock``, until its session expires, or until this node fails.
+
+    Extend it with ``consul.session_renew``. Consul's locks are advisory, so guard writes with the fence: see
+    ``consul.txn``.
+
+    :param key: the key to lock
+    :param name: name of the holder, shown to other callers; default: the minion ID
+    :param ttl: seconds (10 to 86400) that the session lasts after its last renewal; Consul may take twice as long
+    :param lock_delay: seconds (0 to 60) in which the key cannot be locked after the session ended without an unlock
+    :param wait: seconds to wait for the lock
+    :return: ``{"res": True, "session": ID, "fence": int}``; fails with kind ``conflict`` and ``holder`` (None during
+        a lock-delay) if the lock is not free
+
+    CLI Example:
+
+    .. code-block:: bash
+
+        salt pi1 consul.lock jobs/backup ttl=600
+    """
+    client, name = _client(consul_url, token), name or __opts__["id"]
+    lease = _acquire(client, key, name, ttl, lock_delay, wait)
+    if lease:
+        return success(f"{name} holds {key}.", **lease._asdict())
+    holder = consul_lock.holder(client, key)
+    message = f"{key} is held by {holder}." if holder else f"{key} cannot be locked yet: {consul_lock.DELAYED}."
+    return failure("conflict", message, holder=holder)
+
+
+@salt_function
+def unlock(key, session, destroy=True, consul_url=None, token=None):
+    """
+    Release a lock.
+
+    :param key: the locked key
+    :param session: the session ID that ``consul.lock`` returned
+    :param destroy: also destroy the session
+    :return: ``{"res": True, "message": ...}``; fails with kind ``lost``, and keeps the session, if the session does
+        not hold the lock
+
+    CLI Example:
+
+    .. code-block:: bash
+
+        salt pi1 consul.unlock jobs/backup c1c4d223-91cb-3d1f-1ee8-f2af9e7b6716
+    """
+    require(key=key, session=session)
+    client = _client(consul_url, token)
+    try:
+        client.txn([{"verb": "unlock", "key": key, "value": {"node": None}, "session": session}])
+    except ConsulError as error:
+        if error.kind != "conflict":
+            raise
+        return failure("lost", f"Session {session} does not hold {key}.")
+    if destroy:
+        client.session_destroy(session)
+    return success(f"Released {key}.")
+
+
+# -- sessions ----------------------------------------------------------------------------------------------
+
+
+@salt_function
+def session_create(
+    consul_url=None, token=None, name=None, node=None, checks=None, behavior="release", ttl=None, lockdelay=15
+):
+    """
+    Create a session.
+
+    :param name: human-readable name
+    :param node: the Consul node that owns the session; default: the agent's node
+    :param checks: IDs of the health checks whose failure invalidates the session; default: serfHealth
+    :param behavior: ``release`` or ``delete`` the locked keys when the session is invalidated
+    :param ttl: seconds (10 to 86400, or a string such as "60s") that it lasts without a renewal; default: no limit
+    :param lockdelay: seconds (0 to 60) in which its keys cannot be locked after it is invalidated
+    :return: ``{"res": True, "message": ..., "data": session ID}``
+
+    CLI Example:
+
+    .. code-block:: bash
+
+        salt pi1 consul.session_create name=maintenance ttl=600s
+    """
+    require(name=name)
+    if behavior not in ("release", "delete"):
+        return failure("bad_request", "consul.session_create: behavior must be delete or release")
+    ttl = int(as_seconds(ttl)) if ttl else 0
+    session = _client(consul_url, token).session_create(name, ttl, as_seconds(lockdelay), behavior, node, checks)
+    return success(f"Created session {name}.", data=session)
+
+
+@salt_function
+def session_renew(consul_url=None, token=None, session=None):
+    """
+    Restart the TTL of a session.
+
+    :param session: the session ID
+    :return: ``{"res": True, "message": ...}``; fails with kind ``lost`` if the session has ended
+
+    CLI Example:
+
+    .. code-block:: bash
+
+        salt pi1 consul.session_renew session=c1c4d223-91cb-3d1f-1ee8-f2af9e7b6716
+    """
+    require(session=session)
+    _client(consul_url, token).session_renew(session)
+    return success(f"Renewed session {session}.")
+
+
+@salt_function
+def session_destroy(consul_url=None, token=None, session=None, dc=None):
+    """
+    Destroy a session. The lock-delay applies to the keys that it still holds.
+
+    :param session: the session ID
+    :param dc: datacenter; default: the agent's
+    :return: ``{"res": True, "message": ...}``, also if the session does not exist
+
+    CLI Example:
+
+    .. code-block:: bash
+
+        salt pi1 consul.session_destroy session=c1c4d223-91cb-3d1f-1ee8-f2af9e7b6716
+    """
+    require(session=session)
+    client = _client(consul_url, token)
+    client.request("put", f"/v1/session/destroy/{session}", query(dc=dc), action="destroying the session")
+    return success(f"Destroyed session {session}.")
+
+
+@salt_function
+def session_info(consul_url=None, token=None, session=None, dc=None):
+    """
+    Return a session.
+
+    :param session: the session ID
+    :param dc: datacenter; default: the agent's
+    :return: ``{"res": True, "data": [{"ID", "Name", "Node", "TTL", ...}]}``; fails with kind ``not_found``
+
+    CLI Example:
+
+    .. code-block:: bash
+
+        salt pi1 consul.session_info session=c1c4d223-91cb-3d1f-1ee8-f2af9e7b6716
+    """
+    require(session=session)
+    client, params = _client(consul_url, token), read_query(dc, stale=False)
+    _, sessions = client.request("get", f"/v1/session/info/{session}", params, action="reading the session")
+    return result(sessions) if sessions else failure("not_found", f"Session {session} does not exist.")
+
+
+@salt_function
+def session_list(consul_url=None, token=None, return_list=False, dc=None, stale=False):
+    """
+    List the sessions that the token may read.
+
+    :param return_list: return a plain list of session IDs
+    :param dc: datacenter; default: the agent's
+    :param stale: allow a stale read, which works without a quorum
+    :return: ``{"res": True, "data": [{"ID", "Name", "Node", "TTL", ...}]}``
+
+    CLI Example:
+
+    .. code-block:: bash
+
+        salt pi1 consul.session_list
+    """
+    client = _client(consul_url, token)
+    sessions = client.request("get", "/v1/session/list", read_query(dc, stale), action="listing the sessions")[1] or []
+    return [session["ID"] for session in sessions] if return_list else result(sessions)
+
+
+# -- key/value store ---------------------------------------------------------------------------------------
+
+
+@salt_function
+def get(consul_url=None, key=None, token=None, recurse=False, decode=False, raw=False, dc=None, stale=False):
+    """
+    Read a key. The swarm's worker token is redacted.
+
+    :param key: the key, or with ``recurse`` a prefix
+    :param recurse: read all keys with this prefix
+    :param decode: return values as text instead of Base64
+    :param raw: return only the value, as text
+    :param dc: datacenter; default: the agent's
+    :param stale: allow a stale read, which works without a quorum
+    :return: ``{"res": True, "data": [{"Key", "Value", "ModifyIndex", "LockIndex", "Flags", ...}]}``; with ``raw``,
+        ``data`` is the value; fails with kind ``not_found``
+
+    CLI Example:
+
+    .. code-block:: bash
+
+        salt '*' consul.get key=rpiomega/swarm/record decode=True
+    """
+    require(key=key)
+    client, params = _client(consul_url, token), read_query(dc, stale, recurse=recurse)
+    status, items = client.request("get", f"/v1/kv/{key}", params, action=f"reading key {key}", accept=(200, 404))
+    if status == 404:
+        return failure("not_found", f"Key {key} does not exist.", data="Key not found.")
+    for item in items:
+        if item["Key"] == WORKER_TOKEN:
+            item["Value"] = base64.b64encode(REDACTED.encode()).decode()
+        if decode or raw:
+            item["Value"] = base64.b64decode(item["Value"] or "").decode("utf-8", "replace")
+    return result(items[0]["Value"] if raw else items)
+
+
+@salt_function
+def list_(consul_url=None, token=None, key=None, recurse=False, separator=None, dc=None, stale=False):
+    """
+    List the keys that the token may read.
+
+    :param key: a prefix; default: all keys
+    :param recurse: ignored, as Consul always lists the whole subtree; Salt's former module accepted it
+    :param separator: list keys only up to this character, like the entries of a directory
+    :param dc: datacenter; default: the agent's
+    :param stale: allow a stale read, which works without a quorum
+    :return: ``{"res": True, "data": [key, ...]}``; fails with kind ``not_found`` if no key matches
+
+    CLI Example:
+
+    .. code-block:: bash
+
+        salt '*' consul.list key=rpiomega/
+    """
+    client, params = _client(consul_url, token), read_query(dc, stale, separator=separator, keys=True)
+    action = f"listing {key or 'all keys'}"
+    status, keys = client.request("get", f"/v1/kv/{key or ''}", params, action=action, accept=(200, 404))
+    if status == 404:
+        message = f"No key starts with {key}." if key else "Consul has no keys that this token may read."
+        return failure("not_found", message, data="Key not found.")
+    return result(keys)
+
+
+@salt_function
+def put(consul_url=None, token=None, key=None, value=None, flags=None, cas=None, acquire=None, release=None):
+    """
+    Write a key. ``cas``, ``acquire`` and ``release`` are mutually exclusive.
+
+    :param key: the key, without a leading slash
+    :param value: a string is stored unchanged, other types as JSON
+    :param flags: an unsigned 64-bit integer to store with the key
+    :param cas: write only if the key has this ModifyIndex; 0: only if the key does not exist
+    :param acquire: write only if this session gets the lock on the key
+    :param release: write only if this session holds the lock on the key, and release the lock
+    :return: ``{"res": True, "data": message}``; fails with kind ``conflict`` if the condition is not met
+
+    CLI Example:
+
+    .. code-block:: bash
+
+        salt pi1 consul.put key=web/colour value=green cas=0
+    """
+    require(key=key)
+    if sum(option is not None for option in (cas, acquire, release)) > 1:
+        return failure("bad_request", "consul.put: cas, acquire and release are mutually exclusive")
+    client, value = _client(consul_url, token), "" if value is None else value
+    flags = None if flags is None else as_int("flags", flags)
+    if cas is None:
+        written = client.put(key, value, flags, acquire, release)
+    else:
+        written = client.put_cas(key, value, as_int("cas", cas), flags)
+    if written:
+        return result(f"Added key {key}.")
+    cause = _conflict_cause(client, key, cas, acquire, release)
+    return failure("conflict", f"Unable to add key {key}: {cause}.", data=f"Unable to add key {key}.")
+
+
+@salt_function
+def delete(consul_url=None, token=None, key=None, recurse=False, cas=None):
+    """
+    Delete a key.
+
+    :param key: the key, or with ``recurse`` a prefix
+    :param recurse: delete all keys with this prefix
+    :param cas: delete only if the key has this ModifyIndex (greater than 0)
+    :return: ``{"res": True, "message": ...}``, also if the key does not exist; fails with kind ``conflict`` if the
+        index differs
+
+    CLI Example:
+
+    .. code-block:: bash
+
+        salt pi1 consul.delete key=web/colour
+    """
+    require(key=key)
+    client, cas = _client(consul_url, token), None if cas is None else as_int("cas", cas)
+    if client.delete(key, recurse=recurse, index=cas):
+        return success(f"Deleted key {key}.")
+    return failure("conflict", f"Unable to delete key {key}: {_conflict_cause(client, key, cas)}.")
+
+
+@salt_function
+def txn(ops, consul_url=None, token=None):
+    """
+    Apply several operations atomically.
+
+    The example is a fenced write: it succeeds only while the session and fence from ``consul.lock`` or
+    ``consul.elect`` are current.
+
+    :param ops: list of ``{"verb", "key", "value", "index", "session", "flags"}``. Verbs: set, cas, lock, unlock, get,
+        get-tree, check-index, check-session, check-not-exists, delete, delete-tree, delete-cas
+    :return: ``{"res": True, "data": [{"key", "modify_index", "session", "value"}]}``; fails with kind ``conflict``,
+        naming the operation, if a condition is not met
+
+    CLI Example:
+
+    .. code-block:: bash
+
+        salt pi1 consul.txn ops='[{"verb": "check-session", "key": "job", "session": "SESSION"},
+            {"verb": "check-index", "key": "job", "index": 117}, {"verb": "set", "key": "out", "value": "x"}]'
+    """
+    require(ops=ops)
+    rows = []
+    for entry in _client(consul_url, token).txn(ops):
+        value = REDACTED if entry.key == WORKER_TOKEN else entry.text()
+        rows.append({"key": entry.key, "modify_index": entry.modify_index, "session": entry.session, "value": value})
+    return result(rows)
+
+
+def _conflict_cause(client, key, cas, acquire=None, release=None):
+    """Return why a conditional write failed. Consul itself only answers ``false``."""
+    entry = client.get(key)
+    if cas is not None:
+        actual = f"the index is {entry.modify_index}" if entry else "the key does not exist"
+        return f"expected index {cas}, but {actual}"
+    if entry and entry.session:
+        return f"session {entry.session} holds the lock"
+    if release:
+        return f"session {release} does not hold the lock"
+    return f"the lock-delay of the previous holder has not expired, or session {acquire} is invalid"

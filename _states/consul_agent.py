@@ -1,39 +1,42 @@
-"""The Consul agent of a node: its configuration folder, its container, and the moment it is ready for use.
+"""
+A node's Consul agent: its configuration, its container and its readiness.
 
-The configuration contains secrets, so it is built here from the node's own pillar and never passes through a
-rendered SLS, a file diff or a return.
+The configuration contains secrets. It is therefore built here from the node's own pillar, and never appears in a
+rendered SLS, a file diff or a state result.
 """
 
 import contextlib
 import os
 
-from omega.consul import agent, former, recover, start, trouble, versions
+from omega.consul import agent, diagnose, discovery, recover, retire, versions
 from omega.consul import client as consul_client
 from omega.consul import restart as consul_restart
-from omega.consul import retire as consul_retire
 from omega.consul import servers as consul_servers
-from omega.core import files as core_files
+from omega.core import files, quorum
 from omega.core import pillar as salt_pillar
-from omega.core import quorum
 from omega.docker import containers
 from omega.docker import engine as docker_engine
 from omega.removal import node as removal_node
 from omega.site import nodes as site_nodes
 
-# Set under test=True by `configured`, for `running`: the files it would find are not there yet.
-STALE = "rpiomega.consul_agent.stale"
+# Key in __context__. With test=True, `configured` tells `running` that the configuration would have changed.
+CONFIG_PENDING = "rpiomega.consul_agent.config_pending"
+
+
+def _client():
+    return consul_client.management(__opts__, __pillar__)
 
 
 def upgradable(name, image, allow=False):
-    """Fail if the agent that runs here must not be changed to the image's release: an older one, or one too far ahead.
+    """
+    Fail if changing the agent to this image would be a downgrade or skip too many releases. Changes nothing.
 
-    It changes nothing. It runs before the configuration is written, whose syntax depends on the release. The rules are
-    in ``_utils/omega/consul/versions.py``.
+    It must run before ``configured``, because the configuration syntax depends on the version. The rules are in
+    ``omega.consul.versions``.
 
-    :param name: the container's name
-    :param image: the image that the container gets
-    :param allow: succeed all the same
-    :return: Salt's state return
+    :param name: name of the agent's container
+    :param image: the desired image
+    :param allow: succeed even if the upgrade is unsupported
 
     .. code-block:: yaml
 
@@ -43,68 +46,72 @@ def upgradable(name, image, allow=False):
             - image: hashicorp/consul:1.22.7
     """
     ret = {"name": name, "result": True, "changes": {}, "comment": f"{name}: no agent runs here yet"}
+    may_run = not __opts__["test"]
     try:
         engine = docker_engine.connect()
     except docker_engine.EngineError as error:
         return containers.no_engine(name, error, {}, __opts__["test"])
     try:
-        present, found = containers.container(engine, name), containers.image(engine, image)
-        if present is None or containers.LABEL not in present.labels:
+        container, pulled = containers.container(engine, name), containers.image(engine, image)
+        if container is None or containers.LABEL not in container.labels:
             return ret
-        now = present.attrs["Config"]["Image"]
-        if found and found.id == present.attrs["Image"]:
+        current_image = container.attrs["Config"]["Image"]
+        if pulled and pulled.id == container.attrs["Image"]:
             return {**ret, "comment": f"{name} runs {image}"}
-        look_inside = not __opts__["test"]
-        labels = found.labels if found else None
-        wanted = versions.of_image(engine, image, found and found.id, labels, look_inside)
-        running = versions.of_image(engine, now, present.attrs["Image"], present.labels, look_inside)
+        desired = versions.from_image(engine, image, pulled and pulled.id, pulled.labels if pulled else None, may_run)
+        current = versions.from_image(engine, current_image, container.attrs["Image"], container.labels, may_run)
     except docker_engine.EngineError as error:
         return {**ret, "result": False, "comment": str(error)}
-    unknown = [of for of, release in ((now, running), (image, wanted)) if release is None]
+    unknown = [tag for tag, version in ((current_image, current), (image, desired)) if version is None]
     if unknown:
-        later = "" if look_inside else "; without test=True the image itself is asked"
-        why = f"the version of {' and '.join(unknown)} cannot be read{later}"
-        return {**ret, "comment": f"{name}: not checked whether {now} may become {image}: {why}"}
-    shown = f"{name}: Consul {versions.text(running)} may become {versions.text(wanted)}"
-    problem = versions.refusal(running, wanted)
-    servers = _servers() if problem else []
-    # A client has no data to lose. It was off while the servers took the releases between.
-    client = __opts__["id"] not in site_nodes.consul_servers(salt_pillar.site(__pillar__))
-    if not problem or (client and servers and all(release[:2] >= wanted[:2] for release in servers)):
-        return {**ret, "comment": shown}
-    if allow:
-        return {**ret, "comment": f"{shown}, by allow_unsupported_upgrade of the site file: {problem}"}
-    hint = f"or take a snapshot and write {versions.ALLOW} in the site file"
-    upgraded = sum(release[:2] == wanted[:2] for release in servers)
-    if wanted > running and quorum.has_quorum(upgraded, len(servers)):
-        # The refusal names a release between, which would be a downgrade for the other servers.
-        problem = f"Consul {versions.text(running)} was off while other servers went on to {versions.line(wanted)}"
-        hint = f"write {versions.ALLOW} in the site file until this one has followed; the others keep the data"
-    return {**ret, "result": False, "comment": f"{name}: {problem}; {hint}"}
+        comment = f"{name}: the upgrade was not checked, because the version of {' and '.join(unknown)} is unknown"
+        return {**ret, "comment": comment if may_run else f"{comment}; without test=True, the image is run to find it"}
+    result, comment = _evaluate_upgrade(current, desired, allow)
+    return {**ret, "result": result, "comment": f"{name}: {comment}"}
 
 
-def _servers():
-    """Return the releases of the servers that gossip calls alive, [] if the agent here does not answer."""
+def _evaluate_upgrade(current, desired, allow):
+    """Return (whether this node may change its Consul version, comment)."""
+    allowed = f"Consul {versions.text(current)} may be changed to {versions.text(desired)}"
+    problem = versions.upgrade_problem(current, desired)
+    if not problem:
+        return True, allowed
     try:
-        return versions.of_servers(_client())
+        servers = versions.of_servers(_client())
     except consul_client.ConsulError:
-        return []
+        servers = []
+    # A client has no data to lose, so one that was off during the intermediate upgrades may skip them.
+    is_client = __opts__["id"] not in site_nodes.consul_servers(salt_pillar.site(__pillar__))
+    if is_client and servers and all(version[:2] >= desired[:2] for version in servers):
+        return True, allowed
+    if allow:
+        return True, f"{allowed}, because the site file sets allow_unsupported_upgrade: {problem}"
+    upgraded = sum(version[:2] == desired[:2] for version in servers)
+    if desired > current and quorum.has_quorum(upgraded, len(servers)):
+        # `problem` recommends an intermediate release, which would be a downgrade for the other servers.
+        return False, (
+            f"Consul {versions.text(current)} missed the other servers' upgrade to {versions.text(desired[:2])}; "
+            f"set {versions.OVERRIDE} in the site file until this server is upgraded; the others keep the data"
+        )
+    return False, f"{problem}; or take a snapshot and set {versions.OVERRIDE} in the site file"
 
 
-@core_files.disk_errors_returned
+@files.disk_errors_returned
 def configured(name, image, marker, raft_multiplier=5):
-    """Have the agent's configuration folder as the site and this node's secrets say.
+    """
+    Ensure that the agent's configuration matches the site file and this node's secrets.
 
-    If the site file makes a server a client, the state fails and names the commands to run, unless the pillar of this
-    call has ``consul_retire: <its name>``: then the server leaves Consul's servers in good order. The state also fails
-    if the agent's configuration is of another cluster than the secrets, or if a cluster would be started while
-    another node has one (``_utils/omega/consul/start.py``).
+    The state fails without changes if:
 
-    :param name: path of the folder on the node, mode 0700, files 0600
-    :param image: the agent's container image; its version decides the syntax
-    :param marker: path of the file that says the cluster exists (see ``consul_acl.cluster_tokens``)
-    :param raft_multiplier: factor of Raft's time-outs, 1 to 10
-    :return: Salt's state return; ``changes`` names files, never their text
+    - the site file turns this server into a client. The comment lists the commands that retire it, using the pillar
+      ``consul_retire: <node>`` (``omega.consul.retire``);
+    - the agent or another server belongs to a cluster with other secrets (``omega.consul.discovery``).
+
+    :param name: the configuration directory; it gets mode 0700, its files 0600
+    :param image: the agent's image, whose version determines the syntax
+    :param marker: file that records that the cluster exists; see ``consul_acl.cluster_tokens``
+    :param raft_multiplier: scales Raft's timeouts, 1 to 10
+    :return: a state result; ``changes`` lists file names, never their content
 
     .. code-block:: yaml
 
@@ -114,97 +121,113 @@ def configured(name, image, marker, raft_multiplier=5):
             - image: hashicorp/consul:1.22.7
             - marker: /etc/rpiomega/secrets/consul/bootstrapped
     """
-    ret = {"name": name, "result": True, "changes": {}, "comment": f"{name} is as it should be"}
-    node, site = __opts__["id"], salt_pillar.site(__pillar__)
-    secrets = salt_pillar.secrets(__pillar__)
-    problem = _missing(node, site, secrets)
+    ret = {"name": name, "result": True, "changes": {}, "comment": f"{name} is up to date"}
+    node, site, secrets = __opts__["id"], salt_pillar.site(__pillar__), salt_pillar.secrets(__pillar__)
+    test = __opts__["test"]
+
+    def fail(problem):
+        return {**ret, "result": False, "changes": {}, "comment": f"{name}: {problem}"}
+
+    problem = _pillar_problem(node, site, secrets) or discovery.cluster_mismatch(name, secrets["consul"])
     if problem:
-        return {**ret, "result": False, "comment": problem}
-    config = agent.build(
-        site,
-        node,
-        image,
-        secrets["consul"],
-        secrets.get("management_token"),
-        raft_multiplier=raft_multiplier,
-        checked=_checked(),
-    )
-    problem = start.other_cluster(name, secrets["consul"])
-    if problem:
-        return {**ret, "result": False, "comment": f"{name}: {problem}"}
+        return fail(problem)
+    management_token = secrets.get("management_token")
+    config = agent.build(site, node, image, secrets["consul"], management_token, raft_multiplier, _checked_units())
+    confirmed = str(__pillar__.get(retire.PILLAR_KEY, "")) == node  # YAML parses a numeric name as an int
     try:
-        bootstrap = _may_start(name, node, site, secrets["consul"], marker)
+        desired = agent.files(config, secrets["consul"], _may_bootstrap(name, node, site, secrets["consul"], marker))
+        outdated = {file: text for file, text in desired.items() if not _is_current(os.path.join(name, file), text)}
+        retiring = not config["server"] and _is_server(name)
+        if retiring:
+            problem = retire.preflight(_client(), site, node, confirmed, 0 if test else retire.PREFLIGHT_TIMEOUT)
     except consul_client.ConsulError as error:
-        return {**ret, "result": False, "comment": f"{name}: {error}"}
-    wanted = agent.files(config, secrets["consul"], bootstrap)
-    stale = [file for file, text in wanted.items() if not _is(os.path.join(name, file), text)]
-    retired = [file for file in agent.RETIRED if os.path.exists(os.path.join(name, file))]
-    # The agent may still be a server if a retirement was interrupted after it had written the client's file.
-    shrinks = not config["server"] and (consul_retire.is_server(_text(name)) or _is_server_still())
-    if not stale and not retired and not shrinks:
+        return fail(error)
+    if problem:
+        return fail(problem)
+    if not outdated and not retiring:
         return ret
-    flag = str(__pillar__.get(consul_retire.FLAG, ""))  # a name of digits comes as a number
-    if shrinks:
-        try:
-            patience = 0 if __opts__["test"] else consul_retire.PATIENCE
-            problem = consul_retire.refusal(_client(), site, node, flag, patience)
-        except consul_client.ConsulError as error:
-            problem = str(error)
-        if problem:
-            return {**ret, "result": False, "comment": f"{name}: {problem}"}
-    ret["changes"] = {what: sorted(files) for what, files in (("files", stale), ("removed", retired)) if files}
-    done = (("write", stale), ("remove", retired))
-    said = "; ".join(f"{verb} {', '.join(sorted(files))}" for verb, files in done if files) or "restart it"
-    if __opts__["test"]:
-        __context__[STALE] = bool(stale)
-        leaves = f"{node} would leave Consul's servers and become a client; " if shrinks else ""
-        return {**ret, "result": None, "comment": f"{name}: {leaves}would {said}"}
 
-    def write():
-        before = {file: core_files.read(os.path.join(name, file)) for file in (*stale, *retired)}
-        for folder in sorted({os.path.dirname(os.path.join(name, file)) for file in wanted}):
-            os.makedirs(folder, mode=0o700, exist_ok=True)
-            os.chmod(folder, 0o700)
-        for file in stale:
-            core_files.write(os.path.join(name, file), wanted[file], 0o600)
-        for file in retired:
-            core_files.remove(os.path.join(name, file))
-        return before
-
-    def restore(before):
-        for file, text in before.items():
-            if text is not None:
-                core_files.write(os.path.join(name, file), text, 0o600)
-
-    if shrinks and flag == node:
-        try:
-            following = consul_retire.retire(_client(), site, node, write, restore)
-        except consul_client.ConsulError as error:
-            return {**ret, "result": False, "changes": {}, "comment": f"{name}: {error}"}
-        text = f"{name}: {node} has left Consul's servers and is a client now"
-        return {**ret, "comment": f"{text}; next, {following}" if following else text}
-    write()
-    return {**ret, "comment": f"{name}: did {said}"}
+    ret["changes"] = {"files": sorted(outdated)} if outdated else {}
+    listed = ", ".join(sorted(outdated)) or "no files"
+    if test:
+        __context__[CONFIG_PENDING] = bool(outdated)
+        retirement = f"{node} would leave Consul's servers and become a client; " if retiring else ""
+        return {**ret, "result": None, "comment": f"{name}: {retirement}would write {listed}"}
+    if not (retiring and confirmed):
+        _write(name, outdated)
+        return {**ret, "comment": f"{name}: wrote {listed}"}
+    try:
+        next_steps = retire.retire(_client(), site, node, lambda: _write(name, outdated), lambda old: _write(name, old))
+    except consul_client.ConsulError as error:
+        return fail(error)
+    comment = f"{name}: {node} has left Consul's servers and is a client now"
+    return {**ret, "comment": f"{comment}; next, {next_steps}" if next_steps else comment}
 
 
-def _is_server_still():
+def _pillar_problem(node, site, secrets):
+    if node not in site_nodes.nodes(site):
+        hint = f"`rpiomega remove {node}` takes it out of the cluster; to keep it, add it to the site file"
+        return f"{node} is not among the site's nodes: {hint}"
+    if site_nodes.master(site) is None:
+        return "no node has the role master: assign it in pillar/site.sls"
+    if not secrets.get("consul"):
+        return (
+            f"the pillar of {node} has no Consul secrets: check ext_pillar `rpiomega` in "
+            "/etc/salt/master.d/rpiomega.conf and restart salt-master"
+        )
+    return None
+
+
+def _checked_units():
+    """Return the units that get a health check. A masterless node runs no salt-minion."""
+    masterless = __opts__.get("file_client") == "local"
+    return [unit for unit in agent.CHECKED_UNITS if not (masterless and unit == "salt-minion")]
+
+
+def _may_bootstrap(config_dir, node, site, secrets, marker):
+    """Return whether this node may bootstrap a cluster: only the master, only once, and only if none exists."""
+    if node != site_nodes.master(site) or os.path.exists(marker):
+        return False
+    in_progress = os.path.exists(os.path.join(config_dir, agent.BOOTSTRAP))
+    return in_progress or not discovery.existing_servers(site, node, secrets)
+
+
+def _is_server(config_dir):
+    """Return whether the agent is configured as a server or, after an interrupted retirement, still runs as one."""
+    if retire.is_server_config(files.read(os.path.join(config_dir, "consul.json"))):
+        return True
     with contextlib.suppress(consul_client.ConsulError):
         return consul_servers.is_server(_client())
     return False
 
 
+def _is_current(path, text):
+    return files.read(path) == text and files.mode_of(path) == 0o600
+
+
+def _write(config_dir, contents):
+    """Write ``{file: text}`` in order, and return the previous contents of the files that existed."""
+    previous = {file: files.read(os.path.join(config_dir, file)) for file in contents}
+    for directory in sorted({os.path.dirname(os.path.join(config_dir, file)) for file in agent.FILES}):
+        os.makedirs(directory, mode=0o700, exist_ok=True)
+        os.chmod(directory, 0o700)
+    for file, text in contents.items():
+        files.write(os.path.join(config_dir, file), text, 0o600)
+    return {file: text for file, text in previous.items() if text is not None}
+
+
 def running(name, image, config_dir, volume, timeout=300):
-    """Have the agent's container running with this image and configuration, re-created when either changed.
+    """
+    Ensure that the agent's container runs, and recreate it if its image or configuration has changed.
 
-    Consul's servers are replaced one at a time, also if states are applied to all nodes at once: see
-    ``_utils/omega/consul/restart.py``. A server that cannot be spared is left running, with the reason.
+    Servers restart one at a time, even if all nodes apply this state at once (``omega.consul.restart``). If the quorum
+    depends on this server, it keeps running and the state fails.
 
-    :param name: the container's name
-    :param image: its image, present on the node
-    :param config_dir: path of the configuration folder, of ``configured``
-    :param volume: the named volume of Consul's data
-    :param timeout: seconds to wait for this server's turn, and again for its return
-    :return: Salt's state return
+    :param name: name of the container
+    :param image: the image, which must be present on the node
+    :param config_dir: the configuration directory, as in ``configured``
+    :param volume: the named volume for Consul's data
+    :param timeout: seconds to wait for the restart lock, and again for the server to return
 
     .. code-block:: yaml
 
@@ -231,34 +254,28 @@ def running(name, image, config_dir, volume, timeout=300):
     except docker_engine.EngineError as error:
         return containers.no_engine(name, error, {name: "create"}, test)
 
-    def in_turn(restart):
+    def with_lock(restart):
         try:
             client = _client()
         except consul_client.ConsulError as error:
             return f"{name} was not replaced: {error}", ""
-        return consul_restart.in_turn(
-            client,
-            __opts__["id"],
-            restart,
-            timeout,
-            ails=lambda: trouble.last_error(name, engine),
+        return consul_restart.with_lock(
+            client, __opts__["id"], restart, timeout, lambda: diagnose.last_error(name, engine)
         )
 
-    files = [os.path.join(config_dir, file) for file in agent.FILES]
-    ret = containers.running(engine, name, spec, files, test=test, around=in_turn)
-    if test and __context__.pop(STALE, False) and ret["result"] is True:
+    watched = [os.path.join(config_dir, file) for file in agent.FILES]
+    ret = containers.running(engine, name, spec, watched, test=test, around=with_lock)
+    if test and __context__.pop(CONFIG_PENDING, False) and ret["result"] is True:
         return {**ret, "result": None, "changes": {name: "replace"}, "comment": f"{name}: would replace the container"}
     return ret
 
 
 def ready(name, timeout=300):
-    """Wait until the local agent answers, its cluster has a leader and this node's token is known.
+    """
+    Wait until the local agent responds, Consul has a leader and this node's token is valid. Changes nothing.
 
-    Changes nothing. Under ``test=True`` it looks once and does not wait.
-
-    :param name: the agent's container, whose last error is named where the wait fails
-    :param timeout: seconds to wait at the most
-    :return: Salt's state return; on failure the comment has the last thing seen
+    :param name: the agent's container, whose last error is reported on failure
+    :param timeout: seconds to wait; with ``test=True`` the state does not wait
     """
     ret = {"name": name, "result": True, "changes": {}, "comment": "Consul is ready"}
     try:
@@ -266,18 +283,18 @@ def ready(name, timeout=300):
     except consul_client.ConsulError as error:
         if __opts__["test"] and error.kind != "missing":
             return {**ret, "result": None, "comment": f"would wait for Consul: {error}"}
-        return {**ret, "result": False, "comment": trouble.explained(error, name)}
+        return {**ret, "result": False, "comment": diagnose.explain(error, name)}
     return ret
 
 
 def server_data_absent(name, config_dir):
-    """Remove the Raft log of a node that was a Consul server and is a client now: it has every token of the cluster.
+    """
+    Ensure that a retired server no longer has its Raft log, which contains every token of the cluster.
 
-    It stays while the agent runs as a server, or while Consul has no leader.
+    The log is kept while the agent still runs as a server or Consul has no leader.
 
     :param name: the agent's container
-    :param config_dir: path of the configuration folder, of ``configured``
-    :return: Salt's state return
+    :param config_dir: the configuration directory, as in ``configured``
 
     .. code-block:: yaml
 
@@ -286,76 +303,35 @@ def server_data_absent(name, config_dir):
             - name: rpiomega-consul
             - config_dir: /etc/rpiomega/consul
     """
-    ret = {"name": name, "result": True, "changes": {}, "comment": "no data of a former Consul server is here"}
+    ret = {"name": name, "result": True, "changes": {}, "comment": "no Raft data of a retired server is left"}
     try:
         container = containers.container(docker_engine.connect(), name)
-        folder = container and former.data(recover.place(container.attrs)[0], config_dir)
-        if not folder:
+        raft_dir = container and retire.leftover_raft_dir(recover.data_dir_and_address(container.attrs)[0], config_dir)
+        if not raft_dir:
             return ret
-        changes = {folder: "removed"}
+        changes = {raft_dir: "removed"}
         if __opts__["test"]:
-            return {**ret, "result": None, "changes": changes, "comment": f"would remove {folder}"}
-        kept = former.remove(folder, _client())
+            return {**ret, "result": None, "changes": changes, "comment": f"would remove {raft_dir}"}
+        reason = retire.remove_raft_dir(raft_dir, _client())
     except docker_engine.EngineError as error:
         return {**ret, "result": None if __opts__["test"] else False, "comment": str(error)}
     except (consul_client.ConsulError, OSError) as error:
-        return {**ret, "result": False, "comment": f"{name}: a former server's data was not removed: {error}"}
-    if kept:
-        return {**ret, "result": False, "comment": f"{folder} stays: {kept}; see `rpiomega status`, then apply again"}
-    return {**ret, "changes": changes, "comment": f"{folder}: the data of a former Consul server was removed"}
-
-
-def _may_start(name, node, site, secrets, marker):
-    """Return whether this node may start a cluster: only the master, only once in the life of its secrets (the marker
-    is in their folder), and only if no other node has one."""
-    if node != site_nodes.master(site) or os.path.exists(marker):
-        return False
-    begun = os.path.exists(os.path.join(name, agent.BOOTSTRAP))
-    return begun or not start.cluster_of(site, node, secrets)
-
-
-def _client():
-    return consul_client.management(__opts__, __pillar__)
-
-
-def _checked():
-    """Return the units that Consul checks. Without a master no salt-minion runs: its check would stay critical."""
-    masterless = __opts__.get("file_client") == "local"
-    return [unit for unit in agent.CHECKED if not (masterless and unit == "salt-minion")]
-
-
-def _missing(node, site, secrets):
-    if node not in site_nodes.nodes(site):
-        hint = f"`rpiomega remove {node}` takes it out of the cluster; to keep it, add it to the site file"
-        return f"{node} is not among the site's nodes: {hint}"
-    if site_nodes.master(site) is None:
-        return "no node of the site has the role master: give it to one in pillar/site.sls"
-    if not secrets.get("consul"):
-        return (
-            f"the master gave {node} no Consul secrets: check ext_pillar `rpiomega` in "
-            "/etc/salt/master.d/rpiomega.conf and restart salt-master"
-        )
-    return None
-
-
-def _text(folder):
-    return core_files.read(os.path.join(folder, "consul.json"))
-
-
-def _is(path, text):
-    return core_files.read(path) == text and core_files.mode_of(path) == 0o600
+        return {**ret, "result": False, "comment": f"{name}: cannot remove the Raft data of a retired server: {error}"}
+    if reason:
+        comment = f"{raft_dir} was kept: {reason}; see `rpiomega status`, then apply again"
+        return {**ret, "result": False, "comment": comment}
+    return {**ret, "changes": changes, "comment": f"removed {raft_dir}, the Raft data of a retired server"}
 
 
 def absent(name, marker=None):
     """
-    Have no Consul agent on this node: it leaves the cluster in good order, then its container goes. Its data stays.
+    Ensure that this node runs no Consul agent: leave the cluster gracefully and remove the container, but not its data.
 
-    Refused while the node is in a swarm: without Consul it could not report that it leaves.
+    The state fails while the node is in a swarm, because leaving the swarm requires Consul.
 
-    :param name: the container's name
-    :param marker: file that says that there is a cluster. It is removed if this node is the site's only Consul server,
-        so that the next apply starts one; with other servers that could be a second one
-    :return: Salt's state return
+    :param name: name of the container
+    :param marker: file that records that the cluster exists. It is removed only if this node is the site's only
+        server, so that the next apply bootstraps a cluster; with other servers, that could create a second cluster
 
     .. code-block:: yaml
 
@@ -364,36 +340,35 @@ def absent(name, marker=None):
             - name: rpiomega-consul
             - marker: /etc/rpiomega/secrets/consul/bootstrapped
     """
-    ret = _left(name)
-    only = site_nodes.consul_servers(salt_pillar.site(__pillar__)) == [__opts__["id"]]
-    if ret["result"] is False or not (marker and only and os.path.exists(marker)):
+    ret = _remove_agent(name)
+    only_server = site_nodes.consul_servers(salt_pillar.site(__pillar__)) == [__opts__["id"]]
+    if ret["result"] is False or not (marker and only_server and os.path.exists(marker)):
         return ret
     changes = {**ret["changes"], marker: "removed"}
     if __opts__["test"]:
         return {**ret, "result": None, "changes": changes}
     try:
-        core_files.remove(marker)
+        files.remove(marker)
     except OSError as error:
         return {**ret, "result": False, "comment": f"{marker} cannot be removed: {error.strerror}"}
     return {**ret, "changes": changes}
 
 
-def _left(name):
-    """Return the Salt state return of ``absent`` for the agent alone."""
+def _remove_agent(name):
     ret = {"name": name, "result": True, "changes": {}, "comment": f"there is no {name}"}
-    # Under test=True the state before this one has only said that the node would leave.
-    leaves = __opts__["test"] and any(key.startswith("swarm_|-") for key in globals().get("__running__") or {})
+    # With test=True, an earlier swarm state has only predicted that the node leaves the swarm.
+    leaves_swarm = __opts__["test"] and any(key.startswith("swarm_|-") for key in globals().get("__running__") or {})
     try:
         if containers.container(docker_engine.connect(), name) is None:
             return ret
-        if docker_engine.info()["Swarm"]["LocalNodeState"] != "inactive" and not leaves:
+        if docker_engine.info()["Swarm"]["LocalNodeState"] != "inactive" and not leaves_swarm:
             return {**ret, "result": False, "comment": f"{__opts__['id']} is in a swarm: apply swarm.clean first"}
         ret["changes"] = {name: "left Consul, removed"}
         if __opts__["test"]:
             return {**ret, "result": None, "comment": f"{name} would leave Consul and be removed"}
         removal_node.leave_consul(removal_node.clients(__opts__, __pillar__), name)
     except docker_engine.AbsentError:
-        return {**ret, "changes": {}, "comment": f"no engine runs here, and so no {name}"}
+        return {**ret, "changes": {}, "comment": f"Docker is not running, so neither is {name}"}
     except (docker_engine.EngineError, consul_client.ConsulError) as error:
         return {**ret, "result": False, "changes": {}, "comment": f"{__opts__['id']}: {error}"}
     return {**ret, "comment": f"{name} has left Consul"}

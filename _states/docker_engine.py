@@ -8,8 +8,7 @@ import contextlib
 import json
 import os
 
-from omega.consul import client
-from omega.consul import engine_lock as turn
+from omega.consul import client, engine_lock
 from omega.core import apt, apt_rules, files
 from omega.docker import config, data
 from omega.docker import engine as docker_engine
@@ -221,4 +220,4 @@ def _answers():
 
 
 def _stopping(act, base_url=docker_engine.SOCKET):
-    return turn.in_turn(__opts__["id"], act, lambda: client.from_salt(__opts__, __pillar__), base_url)
+    return engine_lock.with_lock(__opts__["id"], act, lambda: client.from_salt(__opts__, __pillar__), base_url)

@@ -1,4 +1,4 @@
-{#- Undoes the state consul, in good order, once the node is in no swarm: docs/reset.md. -#}
+{#- Reverts the consul state gracefully. The node must have left the swarm: docs/reset.md. -#}
 {% from 'rpiomega/map.jinja' import omega with context %}
 consul.left:
   consul_agent.absent:

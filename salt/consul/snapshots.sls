@@ -18,7 +18,7 @@ consul.snapshots.timer:
     - context: {{ {'every': every} | json }}
     - mode: '0644'
 
-{#- Salt itself looks only whether the unit of a service state has changed, here the timer's. #}
+{#- Salt reloads systemd only if the unit of the service state, here the timer, has changed. #}
 consul.snapshots.loaded:
   cmd.run:
     - name: systemctl daemon-reload

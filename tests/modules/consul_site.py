@@ -136,10 +136,10 @@ class Agent:
     def wipe(self):
         shutil.rmtree(self.data, ignore_errors=True)
 
-    def in_turn(self, timeout=180.0):
+    def restart_with_lock(self, timeout=180.0):
         """Restart as state `consul_agent.running` does."""
         client = self.management() if self.name == self.site.master else self.client()
-        return consul_restart.in_turn(client, self.name, self.restart, timeout)
+        return consul_restart.with_lock(client, self.name, self.restart, timeout)
 
     def run(self, *argv):
         return _run(*self.keeper.enter("net"), *argv)
@@ -213,7 +213,7 @@ class ConsulSite:
         except consul_client.ConsulError as error:
             raise AssertionError(f"{error}\n{self.logs()}") from None
         secrets = self.store.consul_management(self.site)["node_tokens"]
-        consul_tokens.tokens(client, self.site, secrets)
+        consul_tokens.ensure_all(client, self.site, secrets)
         (self.root / "marker").touch()
         (self.agents[self.master].config / consul_agent.BOOTSTRAP).unlink(missing_ok=True)
 

@@ -45,7 +45,7 @@ def restored(node, saved, below):
 
 def test_a_run_saves_a_snapshot_of_consul_that_consul_takes_back(node, master, consul_server):
     client = consul_server.client()
-    client.request("put", "/v1/kv/kept", data=b"value", what="test")
+    client.request("put", "/v1/kv/kept", data=b"value", action="test")
     report = master["backup.run"](groups="consul")
     saved = entry(report, "consul")
     assert (report["ok"], saved["files"]) == (True, 1), report
@@ -53,9 +53,9 @@ def test_a_run_saves_a_snapshot_of_consul_that_consul_takes_back(node, master, c
     (file,) = restored(node, saved, f"{node.places.run}/consul")
     assert file.stat().st_mode & 0o777 == 0o600
     assert snapshot.inspect(str(file))["index"] > 0
-    client.request("delete", "/v1/kv/kept", what="test")
+    client.request("delete", "/v1/kv/kept", action="test")
     snapshot.restore(client, str(file))
-    assert client.request("get", "/v1/kv/kept", [("raw", "1")], what="test", raw=True)[1] == b"value"
+    assert client.request("get", "/v1/kv/kept", [("raw", "1")], action="test", raw=True)[1] == b"value"
     assert prove(node) == {"snapshots": "", "consul": "", "repository": ""}
 
 

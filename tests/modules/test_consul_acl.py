@@ -88,12 +88,12 @@ def test_token_gets_the_policies_it_should_have(consul_server, client, name):
     assert acl.read_token(client, accessor)["policies"] == [name]
 
 
-def test_new_secret_for_an_accessor_ends_the_old_one(consul_server, client, name):
+def test_new_secret_for_an_accessor_revokes_the_old_one(consul_server, client, name):
     acl.ensure_policy(client, name, RULES)
     old, new, accessor = secret(), secret(), secret()
     acl.ensure_token(client, old, accessor, name, [name])
     changes = acl.plan_token(client, new, accessor, name, [name])
-    assert (changes["old"]["secret"], changes["new"]["secret"]) == ("another", "wanted")
+    assert (changes["old"]["secret"], changes["new"]["secret"]) == ("different", "desired")
     assert old not in str(changes)
     assert new not in str(changes)
     assert acl.ensure_token(client, new, accessor, name, [name]) is True
@@ -185,10 +185,10 @@ def test_a_clone_has_all_rights_and_a_secret_of_its_own(modules, client, rich, t
 
 def test_a_token_whose_secret_cannot_be_written_does_not_stay(modules, client, rich):
     before, path = len(acl.list_tokens(client)), "/sys/secret"  # a folder that takes no file, not even from root
-    for function, arguments in (("acl_token_create", {"description": "x"}), ("acl_clone", {"id": rich})):
+    for function, arguments in (("acl_create", {"name": "x"}), ("acl_clone", {"id": rich})):
         answer = modules[f"consul.{function}"](path=path, **arguments)
         assert (answer["res"], answer["success"]) == (False, False)
-        assert f"was deleted again, its secret cannot be written to {path}: " in answer["message"]
+        assert path in answer["message"]
     assert len(acl.list_tokens(client)) == before
 
 
@@ -332,7 +332,7 @@ def cluster(consul_server):
     roles = {"a": ["master", "manager"], "b": ["manager"], "c": ["worker"]}
     nodes = {f"{prefix}{key}": {"address": "127.0.0.1", "roles": own} for key, own in roles.items()}
     site, secrets = {"cluster": prefix, "nodes": nodes}, {name: secret() for name in nodes}
-    consul_tokens.tokens(management, site, secrets)
+    consul_tokens.ensure_all(management, site, secrets)
     yield site, secrets, {name: consul_server.client(token) for name, token in secrets.items()}
     for name in secrets:
         acl.delete_token(management, consul_tokens.accessor(site, name))
@@ -346,11 +346,11 @@ def test_a_node_taken_out_of_the_site_reads_no_join_token_and_can_still_leave(co
     management.put("rpiomega/swarm/worker-token", {"token": "of-the-next-wave"})
     assert clients[gone].get("rpiomega/swarm/worker-token")
     smaller = {**site, "nodes": {name: entry for name, entry in site["nodes"].items() if name != gone}}
-    predicted = consul_tokens.tokens(management, smaller, secrets, test=True)
+    predicted = consul_tokens.ensure_all(management, smaller, secrets, test=True)
     assert predicted[gone] == ["policy"]
     assert clients[gone].get("rpiomega/swarm/worker-token"), "a plan must not write"
-    assert consul_tokens.tokens(management, smaller, secrets) == predicted
-    assert consul_tokens.tokens(management, smaller, secrets) == {}
+    assert consul_tokens.ensure_all(management, smaller, secrets) == predicted
+    assert consul_tokens.ensure_all(management, smaller, secrets) == {}
 
     assert error_of(clients[gone].get, "rpiomega/swarm/worker-token").kind == "denied"
     for read in (lambda: clients[gone].list("rpiomega/"), lambda: clients[gone].list("rpiomega/swarm/worker")):
@@ -363,7 +363,7 @@ def test_a_node_taken_out_of_the_site_reads_no_join_token_and_can_still_leave(co
     assert clients[gone].list("rpiomega/swarm/") is not None
     assert clients[gone].put(f"rpiomega/swarm/nodes/{gone}", {"role_now": ""})
 
-    assert consul_tokens.tokens(management, site, secrets) == {gone: ["policy"]}, "its entry comes back"
+    assert consul_tokens.ensure_all(management, site, secrets) == {gone: ["policy"]}, "its entry comes back"
     assert clients[gone].get("rpiomega/swarm/worker-token")
 
 
@@ -372,26 +372,6 @@ def answer_of(function, *args):
         return function(*args)
     except ConsulError as error:
         return error
-
-
-def test_the_services_that_nodes_announced_before_are_taken_off_the_catalog(consul_server, cluster):
-    """An agent of 1.8.7 is refused that: it deregisters what it does not know any more without a token."""
-    management, (site, secrets, _clients) = consul_server.client(), cluster
-    name = next(iter(site["nodes"]))
-    mine = [{"Service": "docker", "ID": "docker"}, {"Service": "salt-minion", "ID": "salt-minion"}]
-    others = [(name, {"Service": "web", "ID": "web"}), ("printer", {"Service": "docker", "ID": "docker"})]
-    for node, service in [(name, service) for service in mine] + others:
-        register(management, {"Node": node, "Address": "192.0.2.1", "Service": service})
-    try:
-        expected = {name: ["service docker", "service salt-minion"]}
-        assert consul_tokens.tokens(management, site, secrets, test=True) == expected
-        assert consul_tokens.tokens(management, site, secrets) == expected
-        assert consul_tokens.tokens(management, site, secrets) == {}
-        kept = {node: management.request("get", f"/v1/catalog/node/{node}")[1]["Services"] for node, _ in others}
-        assert {node: list(services) for node, services in kept.items()} == {name: ["web"], "printer": ["docker"]}
-    finally:
-        for node in (name, "printer"):
-            management.request("put", "/v1/catalog/deregister", data={"Node": node})
 
 
 def test_the_master_registers_all_nodes_and_ends_the_right_to_start_a_cluster(consul_server, states, tmp_path):

@@ -94,7 +94,6 @@ def test_catalog_of_a_node_without_an_agent(consul, refused, name):
     assert consul("catalog_node", node=name)["Services"]["ipp"]["Port"] == 631
     assert consul("health_node", node=name)[0]["Status"] == "warning"
     assert name in [node["Node"] for node in consul("catalog_nodes")]
-    assert name not in consul("alive")
     refused("catalog_register", node=name, address="192.0.2.9", check="x", check_status="green")
     consul("catalog_deregister", node=name, serviceid="ipp")
     assert consul("catalog_node", node=name)["Services"] == {}
@@ -107,8 +106,7 @@ def test_status_and_health(consul, refused, consul_server):
     assert consul("status_leader") == address
     assert consul("status_peers") == [address]
     assert consul("catalog_datacenters") == ["dc1"]
-    assert consul("alive") == ["server1"]
-    assert "State must be" in refused("health_state", state="sick")["message"]
+    assert refused("health_state", state="sick")["kind"] == "bad_request"
 
 
 def test_catalog_of_the_former_modules_grains(consul, name):

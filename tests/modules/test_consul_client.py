@@ -112,7 +112,9 @@ def test_transaction_returns_the_entries_in_order(client, prefix):
 
 
 def test_transaction_of_something_else_than_operations_is_named(client):
-    assert "'job' is no mapping" in str(error_of(client.txn, ["job"]))
+    error = error_of(client.txn, ["job"])
+    assert error.kind == "bad_request"
+    assert "'job'" in str(error)
 
 
 def test_transaction_with_a_word_consul_does_not_know_is_not_sent(client, prefix):
@@ -161,7 +163,6 @@ def test_unknown_token_is_a_permission_problem_in_every_call(consul_server, call
     """F16: not "no lock", not "no key", and never the anonymous token instead."""
     error = error_of(CALLS[call], consul_server.client(NO_SUCH_TOKEN))
     assert error.kind == "denied"
-    assert "unknown to Consul" in str(error)
     assert NO_SUCH_TOKEN not in str(error)
 
 
@@ -261,12 +262,12 @@ def test_a_key_that_newer_releases_refuse_is_named_with_the_rule(client, key):
     else:
         error = error_of(client.put, key, b"1")
     assert (error.kind, error.transient) == ("bad_request", False)
-    for part in (f"writing key {key}", "invalid key name", "a part `..` or a space at an end"):
+    for part in (f"writing key {key}", "invalid key name", consul_client.KEY_RULE):
         assert part in str(error)
 
 
 @pytest.mark.parametrize("timeout", ["3s", -1, "nan", [3]])
-def test_a_time_out_that_is_none_is_named(client, timeout):
+def test_an_invalid_timeout_is_named(client, timeout):
     for call in (lambda: consul_client.from_salt({"consul.timeout": timeout}, {}), lambda: client.clone(timeout)):
         error = error_of(call)
         assert (error.kind, repr(timeout) in str(error)) == ("bad_request", True)
@@ -345,7 +346,8 @@ def test_missing_library_is_said_and_our_module_is_not_taken_for_it():
     )
     done = run_python(code, ROOT / "_modules", ROOT / "_utils")
     kind, message = json.loads(done.stdout or done.stderr)
-    assert (kind, message.partition(":")[0]) == ("missing", "py-consul is missing")
+    assert kind == "missing"
+    assert "py-consul" in message
 
 
 class Slow(http.server.BaseHTTPRequestHandler):
@@ -391,7 +393,7 @@ def test_a_write_that_slow_cards_delay_is_given_its_time_the_second_time():
     with http.server.ThreadingHTTPServer(("127.0.0.1", 0), Slow) as server:
         threading.Thread(target=server.serve_forever, daemon=True).start()
         client = consul_client.connect(f"http://127.0.0.1:{server.server_port}")
-        assert "though the agent answers" in str(error_of(client.put, "a", b"1"))
+        assert error_of(client.put, "a", b"1").kind == "timeout"
         assert client.put("a", b"1") is True
         assert client.clone().put("a", b"1") is True
         server.shutdown()

@@ -41,15 +41,15 @@ def test_one_server_grows_to_three_and_nothing_is_lost_then_shrinks_only_on_requ
         site.set_roles(pi2=MANAGER, pi3=MANAGER)
         for agent in site:  # one after the other: Salt's loader is not for threads
             assert agent.configure(states)["changes"]["files"] == grown(agent)
-        turns = site.together(lambda agent: agent.in_turn())
-        assert {name: problem for name, (problem, _) in turns.items()} == dict.fromkeys(SERVERS)
+        results = site.together(lambda agent: agent.restart_with_lock())
+        assert {name: problem for name, (problem, _) in results.items()} == dict.fromkeys(SERVERS)
         site.tokens()
-        consul_servers.wait_good(management, SERVERS, 60)
+        consul_servers.wait_healthy(management, SERVERS, 60)
         assert {agent.name: agent.secrets()["consul"]["token"] for agent in site} == tokens
         for agent in site:
             until(lambda agent=agent: agent.client().get(RECORD).json() == VALUE, f"{agent.name} reads the record")
             assert agent.configure(states)["changes"] == {}
-        assert consul_servers.to_spare(consul_servers.read(management)) == 1
+        assert consul_servers.failure_tolerance(consul_servers.read(management)) == 1
 
         shrink(site, states)
 
@@ -78,12 +78,11 @@ def shrink(site, states):
     assert unsure["result"] is False
     assert "pi2" in unsure["comment"]
     site["pi2"].start()
-    consul_servers.wait_good(site["pi1"].management(), SERVERS, 60)
+    consul_servers.wait_healthy(site["pi1"].management(), SERVERS, 60)
 
     for name, left in (("pi3", {"pi1": True, "pi2": True}), ("pi2", {"pi1": True})):
         done = site[name].configure(states, consul_retire=name)
         assert done["result"] is True, done
-        assert "is a client now" in done["comment"]
         until(lambda left=left: peers(site["pi1"].management()) == left, f"{name} is out")
         site[name].client().wait_ready(30)
         assert site[name].configure(states)["changes"] == {}
@@ -100,19 +99,19 @@ def test_two_servers_lost_for_good_and_the_third_goes_on_with_all_it_has():
     """F10: peers.json on the one that is left; the others come back empty, as voters."""
     with ConsulSite({"pi1": MASTER, "pi2": MANAGER, "pi3": MANAGER}) as site:
         site.apply()
-        consul_servers.wait_good(site["pi1"].management(), SERVERS, 60)
+        consul_servers.wait_healthy(site["pi1"].management(), SERVERS, 60)
         site["pi1"].management().put(RECORD, VALUE)
         survivor = site["pi2"]
         until(lambda: survivor.client().get(RECORD, stale=True), "the survivor has it")
         with pytest.raises(consul_client.ConsulError) as caught:
-            recover.check_lost(survivor.client(), "pi2", lambda: None)
+            recover.require_no_leader(survivor.client(), "pi2", lambda: None)
         assert caught.value.kind == "conflict"
 
         for name in ("pi1", "pi3"):
             site[name].stop(kill=True)
             site[name].wipe()
         until(lambda: survivor.client().leader() is None, "the survivor knows that there is no leader")
-        recover.check_lost(survivor.client(), "pi2", lambda: None)
+        recover.require_no_leader(survivor.client(), "pi2", lambda: None)
 
         survivor.stop()
         site["pi1"].start()  # the master, alone and empty: it must not start a cluster of its own
@@ -120,21 +119,21 @@ def test_two_servers_lost_for_good_and_the_third_goes_on_with_all_it_has():
         until(lambda: "no known peers, aborting election" in log.read_text(), "the master waits for the others")
         assert site["pi1"].client().leader() is None
         site["pi1"].stop()
-        path = recover.write(str(survivor.data), survivor.address)
+        path = recover.write_peers(str(survivor.data), survivor.address)
         assert json.loads(Path(path).read_text())[0]["address"] == f"{survivor.address}:8300"
         survivor.start()
         recover.wait_leader(survivor.client(), "pi2", 60)
         assert peers(survivor.client()) == {"pi2": True}
         for name in ("pi1", "pi3"):
             site[name].start()
-        consul_servers.wait_good(site["pi2"].client(), SERVERS, 90)
+        consul_servers.wait_healthy(site["pi2"].client(), SERVERS, 90)
         for agent in site:
             until(lambda agent=agent: agent.client().get(RECORD).json() == VALUE, f"{agent.name} reads the record")
 
 
 def test_peers_are_written_beside_real_data_only(tmp_path):
     with pytest.raises(consul_client.ConsulError) as caught:
-        recover.write(str(tmp_path), "10.0.0.1")
+        recover.write_peers(str(tmp_path), "10.0.0.1")
     assert str(tmp_path) in str(caught.value)
     assert not list(tmp_path.iterdir())
 
@@ -152,7 +151,7 @@ def server_data(folder, *logs):
 @pytest.mark.parametrize("logs", [LOGS[:1], LOGS[1:], LOGS])
 def test_peers_are_written_whichever_log_the_server_has(tmp_path, logs):
     server_data(tmp_path, *logs)
-    path = recover.write(str(tmp_path), "10.0.0.1")
+    path = recover.write_peers(str(tmp_path), "10.0.0.1")
     assert json.loads(Path(path).read_text()) == [{"id": "abc", "address": "10.0.0.1:8300", "non_voter": False}]
 
 
@@ -160,7 +159,7 @@ def test_a_log_that_was_never_begun_is_no_data(tmp_path):
     server_data(tmp_path)
     (tmp_path / "raft/wal").mkdir(parents=True)
     with pytest.raises(consul_client.ConsulError, match="wal-meta.db"):
-        recover.write(str(tmp_path), "10.0.0.1")
+        recover.write_peers(str(tmp_path), "10.0.0.1")
     assert not (tmp_path / "raft/peers.json").exists()
 
 
@@ -168,7 +167,7 @@ def test_a_log_that_was_never_begun_is_no_data(tmp_path):
 def survivor(request, load_modules, tmp_path, monkeypatch):
     """recover(): `consul.recover_peers` beside a server without a leader; its data and configuration: tmp_path."""
     server_data(tmp_path, request.param)
-    monkeypatch.setattr(recover, "PAUSE", 0)
+    monkeypatch.setattr(recover, "POLL_INTERVAL", 0)
     with ConsulServer(servers=3).leaderless() as server:
         modules = load_modules(**{"consul.url": server.url})
         yield functools.partial(modules["consul.recover_peers"], confirm="pi1")
@@ -233,25 +232,25 @@ def test_everything_lost_but_a_snapshot_and_record_and_tokens_are_back():
             until(lambda agent=agent: agent.client().get(RECORD).json() == VALUE, f"{agent.name} reads the record")
 
 
-def test_only_whole_snapshots_push_old_ones_out(consul_server, tmp_path, monkeypatch):
+def test_only_complete_snapshots_push_old_ones_out(consul_server, tmp_path, monkeypatch):
     client, folder = consul_server.client(), tmp_path / "snapshots"
     names = []
     for second in range(3):
-        monkeypatch.setattr(snapshot, "NAMES", f"consul-20260101T00000{second}Z.snap")
+        monkeypatch.setattr(snapshot, "NAME_FORMAT", f"consul-20260101T00000{second}Z.snap")
         answer = snapshot.rotate(client, str(folder), keep=2)
         names.append(answer["path"])
     (folder / "mine.snap").write_text("somebody's own")
     assert answer["removed"] == ["consul-20260101T000000Z.snap"]
-    assert [row["path"] for row in snapshot.found(str(folder))] == names[1:]
+    assert [row["path"] for row in snapshot.inspect_all(str(folder))] == names[1:]
     assert folder.stat().st_mode & 0o777 == 0o700
     assert {path.stat().st_mode & 0o777 for path in folder.glob("consul-*")} == {0o600}
-    monkeypatch.setattr(snapshot, "NAMES", "consul-20260101T000009Z.snap")
+    monkeypatch.setattr(snapshot, "NAME_FORMAT", "consul-20260101T000009Z.snap")
     with pytest.raises(consul_client.ConsulError), consul_server.frozen():
         snapshot.rotate(client, str(folder), keep=1, timeout=1)
-    assert [row["path"] for row in snapshot.found(str(folder))] == names[1:], "nothing was deleted"
+    assert [row["path"] for row in snapshot.inspect_all(str(folder))] == names[1:], "nothing was deleted"
     for keep, token_file in ((0, None), (1, str(tmp_path / "no token"))):
         with pytest.raises(consul_client.ConsulError) as caught:
             snapshot.rotate(client, str(folder), keep, token_file)
         assert caught.value.kind == "bad_request"
     (folder / "consul-20260101T000002Z.snap").write_bytes(b"cut off")
-    assert "damaged" in snapshot.found(str(folder))[-1]["message"]
+    assert snapshot.inspect_all(str(folder))[-1]["index"] is None

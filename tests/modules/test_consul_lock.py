@@ -10,7 +10,7 @@ import uuid
 import pytest
 
 from omega.consul import lock as consul_lock
-from omega.consul.client import SLOW_WRITE, ConsulError, connect
+from omega.consul.client import SLOW_WRITE_TIMEOUT, ConsulError, connect
 
 TTL = 10  # Consul's minimum
 ROUNDS = 4
@@ -83,7 +83,7 @@ def test_a_waiting_contender_learns_the_holder(consul_server, client, key):
             raise AssertionError("two holders")
         assert time.monotonic() - start < 6
     assert caught.value.kind == "timeout"
-    assert "held by pi7" in str(caught.value)
+    assert "pi7" in str(caught.value)
 
 
 def test_release_hands_over_at_once_without_the_lock_delay(consul_server, client, key):
@@ -95,7 +95,7 @@ def test_release_hands_over_at_once_without_the_lock_delay(consul_server, client
     assert consul_lock.holder(client, key) is None
 
 
-def test_block_that_fails_gives_the_lock_back(client, key):
+def test_block_that_fails_releases_the_lock(client, key):
     with pytest.raises(KeyError), hold(client, key) as lock:
         raise KeyError("block")
     assert consul_lock.holder(client, key) is None
@@ -125,7 +125,7 @@ def test_a_lock_lives_as_long_as_slow_cards_need_to_renew_it(consul_server, key)
     client = consul_server.client()
     client.slow = True
     with hold(client, key) as lock:
-        assert lock.fence_after > lock._renew_every + 3 * SLOW_WRITE
+        assert lock.fence_after > lock._renew_interval + 3 * SLOW_WRITE_TIMEOUT
         assert client.session_info(lock.session)
 
 
@@ -133,18 +133,18 @@ def test_the_timeouts_of_a_lock_stay_while_it_is_held(client, key):
     """Without a leader a write is late as well: its holder has to notice that it lost the lock, and not wait on."""
     with hold(client, key) as lock:
         for one in (lock.client, lock.client.clone()):
-            one._timed_out("a write")
+            one._timeout_error("a write")
             assert not one.slow
-    client._timed_out("a write")
+    client._timeout_error("a write")
     assert client.slow
 
 
-def test_a_long_time_out_of_the_client_does_not_lose_the_lock_between_renewals(consul_server, key):
+def test_a_long_timeout_of_the_client_does_not_lose_the_lock_between_renewals(consul_server, key):
     """`consul.timeout` is the user's; the session has to live for a renewal that takes that long, and one more."""
     client = consul_server.client(timeout=9.5)
     with hold(client, key, renew=1) as lock:
-        renewed, deadline = lock._good, time.monotonic() + 20
-        while lock._good == renewed:
+        renewed, deadline = lock._renewed_at, time.monotonic() + 20
+        while lock._renewed_at == renewed:
             lock.check()
             assert time.monotonic() < deadline, "not renewed"
             time.sleep(0.05)
@@ -189,7 +189,7 @@ def test_lock_delay_is_named_and_waited_for(consul_server, client, key):
         client.session_destroy(lock.session)
         with pytest.raises(ConsulError) as caught, hold(consul_server.client(), key, "pi2", wait=0):
             raise AssertionError("lock-delay was not kept")
-        assert "Consul keeps it closed" in str(caught.value)
+        assert consul_lock.DELAYED in str(caught.value)
         with hold(consul_server.client(), key, "pi2", wait=6):
             assert consul_lock.holder(client, key) == "pi2"
 
@@ -262,7 +262,7 @@ def test_killed_holder_is_followed_after_its_ttl_and_a_living_one_stays(consul_s
 
 
 def test_the_lock_stays_closed_until_a_holder_without_contact_has_given_up(consul_server, key):
-    """Gossip may end a session before its TTL, and the user may set a long time-out."""
+    """Gossip may end a session before its TTL, and the user may set a long timeout."""
     slow = consul_server.client(timeout=25)
     with consul_lock.hold(slow, key, "pi1") as lock:
         delay = slow.session_info(lock.session)["LockDelay"]

@@ -20,7 +20,7 @@ from omega.removal import node
 def cluster():
     with ConsulCluster(3, acl=True) as cluster:
         client = cluster.leader().client()
-        servers.wait_good(client)
+        servers.wait_healthy(client)
         for server in cluster.servers:
             acl.ensure_policy(client, policies.policy_name(server.name), 'node_prefix "" { policy = "read" }')
             acl.create_token(client, f"rpiomega node {server.name}", [policies.policy_name(server.name)])

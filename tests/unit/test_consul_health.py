@@ -39,18 +39,18 @@ def clock(program, monkeypatch):
 def test_reports_wait_for_the_servers_and_go_on_when_they_are_lost(program, clock, tmp_path, monkeypatch):
     (tmp_path / "consul.json").write_text(json.dumps({"checks": [{"id": "docker", "token": "t"}]}))
     reported, lines, reached = [], [], range(7, 60)
-    monkeypatch.setattr(program, "look", lambda unit: ("passing", "well"))
-    monkeypatch.setattr(program, "tell", lambda *report: reported.append(clock.now))
-    monkeypatch.setattr(program, "refusal", lambda token: "" if int(clock.now) in reached else "no server")
+    monkeypatch.setattr(program, "probe", lambda unit: ("passing", "well"))
+    monkeypatch.setattr(program, "report", lambda *report: reported.append(clock.now))
+    monkeypatch.setattr(program, "token_problem", lambda token: "" if int(clock.now) in reached else "no server")
     monkeypatch.setattr("builtins.print", lambda line, flush: lines.append(line))
     with pytest.raises(StopIteration):
         program.main(tmp_path)
     assert reached[0] <= reported[0] <= reached[0] + 2
     assert lines == [
-        "agent: refuses the reports: no server",
+        "agent: rejects the reports: no server",
         "docker: passing, well",
-        "agent: takes the reports",
-        "agent: refuses the reports: no server",
+        "agent: accepts the reports",
+        "agent: rejects the reports: no server",
     ]
     # A check turns critical 30 s after its last report.
     assert max(after - before for before, after in itertools.pairwise([*reported, clock.now])) < 20
@@ -61,18 +61,18 @@ def test_an_agent_that_takes_one_report_of_two_is_reported_once(program, tmp_pat
     (tmp_path / "consul.json").write_text(json.dumps({"checks": checks}))
     rounds = iter(range(3))
 
-    def tell(check, token, status, output):
+    def report(check, token, status, output):
         if check == "docker":
             raise OSError("HTTP 404 Unknown check")
 
-    monkeypatch.setattr(program, "look", lambda unit: ("passing", "well"))
-    monkeypatch.setattr(program, "tell", tell)
-    monkeypatch.setattr(program, "refusal", lambda token: "")
+    monkeypatch.setattr(program, "probe", lambda unit: ("passing", "well"))
+    monkeypatch.setattr(program, "report", report)
+    monkeypatch.setattr(program, "token_problem", lambda token: "")
     monkeypatch.setattr(program.time, "sleep", lambda seconds: next(rounds))
     with pytest.raises(StopIteration):
         program.main(tmp_path)
     assert capsys.readouterr().out.splitlines() == [
         "docker: passing, well",
         "salt-minion: passing, well",
-        "agent: refuses the reports: docker: HTTP 404 Unknown check",
+        "agent: rejects the reports: docker: HTTP 404 Unknown check",
     ]

@@ -44,23 +44,27 @@ SWAP = {"m": "master manager", "a": "manager", "b": "worker", "c": "manager"}
 
 
 @pytest.mark.parametrize(
-    ("now", "bad", "said"),
+    ("now", "bad", "hint"),
     [
         ("mabc", "", None),
         ("mabc", "b", None),  # its own health does not matter to the others
-        ("mab", "", "until c joined Consul's servers: first `sudo salt c state.apply`, then again `sudo salt b"),
-        ("mabc", "a", "(a is a voter, not healthy): bring a back, then again `sudo salt b"),
-        ("mabcx", "x", "(x is a voter, not healthy): `rpiomega remove x`, then again `sudo salt b"),
+        ("mab", "", "`sudo salt c state.apply`"),
+        ("mabc", "a", "bring a back"),
+        ("mabcx", "x", "`rpiomega remove x`"),
     ],
 )
-def test_a_server_leaves_only_while_the_others_are_whole(now, bad, said):
-    problem = retire.blocked(site(**SWAP), peers(*now, bad=bad), "b")
-    assert problem is None if said is None else said in problem
+def test_a_server_leaves_only_while_the_others_are_healthy(now, bad, hint):
+    problem = retire.blocker(site(**SWAP), peers(*now, bad=bad), "b")
+    if hint is None:
+        assert problem is None
+    else:
+        assert hint in problem
+        assert gone("b") in problem
 
 
-def test_an_even_number_of_managers_is_one_clause():
-    assert retire.uneven(site(m="master manager", a="manager", b="manager")) == ""
-    assert "2 managers survive no more failures than 1" in retire.uneven(site(m="master manager", a="manager"))
+def test_an_even_number_of_managers_gets_a_warning():
+    assert retire.even_managers_warning(site(m="master manager", a="manager", b="manager")) == ""
+    assert "2 managers" in retire.even_managers_warning(site(m="master manager", a="manager"))
 
 
 def test_a_raft_peer_keeps_a_servers_rights_in_the_site_and_out_of_it():

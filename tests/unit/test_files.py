@@ -17,5 +17,5 @@ def test_line_ends_of_windows_and_bytes_that_are_no_text_are_read_and_written_ba
 
 @pytest.mark.parametrize("text", [None, "", '{"server": tr', "[]", "\udcff"])
 def test_half_a_configuration_is_no_servers(text):
-    assert retire.is_server(text) is False
-    assert retire.is_server('{"server": true}') is True
+    assert retire.is_server_config(text) is False
+    assert retire.is_server_config('{"server": true}') is True

@@ -1,4 +1,4 @@
-"""The configuration of a Consul agent, as data. Pure: site and secrets in, a dict out."""
+"""Build a Consul agent's configuration from the site file and the node's secrets. No I/O."""
 
 from __future__ import annotations
 
@@ -11,25 +11,19 @@ from omega.site import nodes
 
 CONFIG_DIR = "/etc/consul"  # inside the container
 DATA_DIR = "/var/lib/consul"
-# Consul reads the .json files of its configuration folder, reports any other as skipped at each start, and leaves
-# sub-folders alone (hashicorp/consul, agent/config/builder.go: sourcesFromPath).
+# In a subdirectory, because Consul logs a warning at each start for every file in its configuration directory that is
+# not JSON (hashicorp/consul, agent/config/builder.go: sourcesFromPath).
 CA, CERT, KEY = "tls/ca.pem", "tls/cert.pem", "tls/key.pem"
 FILES = ("consul.json", CA, CERT, KEY)
-# Where the PEM files were before. Nobody reads them once consul.json names the new places.
-RETIRED = ("ca.pem", "cert.pem", "key.pem")
 BOOTSTRAP = "bootstrap.json"
-# Units with a TTL check on every node. salt/consul/files/consul_health.py reports their state every 10 s.
-CHECKED = ("docker", "salt-minion")
+# The systemd units that have a TTL check. salt/consul/files/consul_health.py reports their status every 10 s.
+CHECKED_UNITS = ("docker", "salt-minion")
 CHECK_TTL = "30s"
-# How long an agent tries to reach a node that does not answer. After Consul's default, 72 h, it forgets the node, and
-# neither calls the other again (developer.hashicorp.com/consul/commands/force-leave). A home's network may be off for
-# longer, and so may the only server until it has a new card. `rpiomega remove` ends it for nodes that are gone.
-RECONNECT = "8760h"
-
-
-def version_of(image: str) -> versions.Release:
-    """Return the ``(major, minor)`` an image's tag names; a tag without a version counts as current."""
-    return (versions.of_name(image) or (1, 99))[:2]
+# How long agents try to reconnect to a failed node. After Consul's default of 72 h they forget each other for good
+# (developer.hashicorp.com/consul/commands/force-leave). A home network, or the only server, may be down for longer.
+# `rpiomega remove` stops the attempts for a node that is gone.
+RECONNECT_TIMEOUT = "8760h"
+LATEST = (1, 99)  # assumed for an image whose tag is not a version
 
 
 def build(
@@ -39,20 +33,20 @@ def build(
     secrets: Mapping[str, Any],
     management_token: str | None = None,
     raft_multiplier: int = 5,
-    checked: Iterable[str] = CHECKED,
+    checked_units: Iterable[str] = CHECKED_UNITS,
 ) -> dict[str, Any]:
-    """Build the agent configuration of one node.
+    """
+    Return the content of a node's ``consul.json``.
 
     :param site: the pillar's ``rpiomega``
-    :param name: this node's name
-    :param image: the container image; its tag decides the syntax
-    :param secrets: ``rpiomega_secrets:consul`` of the node
-    :param management_token: given only to the server that makes the cluster
-    :param raft_multiplier: factor of Raft's time-outs; Consul's own default is 5
-    :param checked: units that get a TTL check; a program on the node must report their state
-    :return: dict for ``consul.json``
+    :param name: name of the node
+    :param image: the container image, whose tag determines the syntax
+    :param secrets: the node's ``rpiomega_secrets:consul``
+    :param management_token: only for the server that bootstraps the cluster
+    :param raft_multiplier: scales Raft's timeouts; 5 is Consul's default
+    :param checked_units: the systemd units that get a TTL check
     """
-    version = version_of(image)
+    version = (versions.from_tag(image) or LATEST)[:2]
     servers = nodes.consul_servers(site)
     server = name in servers
     address = nodes.address(site, name)
@@ -65,32 +59,35 @@ def build(
         "client_addr": "127.0.0.1",
         "retry_join": [nodes.address(site, peer) for peer in servers if peer != name],
         "retry_interval": "5s",
-        "reconnect_timeout": RECONNECT,
+        "reconnect_timeout": RECONNECT_TIMEOUT,
         "encrypt": secrets["gossip_key"],
         "acl": _acl(version, secrets["token"], management_token if server else None),
-        # A reboot is not a removal: the node keeps its place.
+        # A node stays a member across a reboot.
         "leave_on_terminate": False,
         "skip_leave_on_interrupt": True,
         "disable_update_check": True,
         "log_level": "INFO",
-        "checks": [_check(unit, secrets["token"]) for unit in checked],
+        "checks": [_check(unit, secrets["token"]) for unit in checked_units],
     }
     config.update(_tls(version))
     if server:
-        # A dead server stays listed until somebody says it is gone: removing it must be a decision.
+        # A failed server stays a peer until the operator removes it.
         config["autopilot"] = {"cleanup_dead_servers": False, "min_quorum": len(servers)}
         config["performance"] = {"raft_multiplier": raft_multiplier}
     return config
 
 
 def _check(unit: str, token: str) -> dict[str, str]:
-    """Return the TTL check of a unit: critical until its state is reported. It belongs to the node, not to a service:
-    see `omega.consul.policies.rules`. It names a token, because Consul uses the agent's only for the agent's own work
-    (developer.hashicorp.com/consul/docs/security/acl/tokens)."""
+    """
+    Return the TTL check of a unit, which is critical until its first report.
+
+    It is a node check, not a service check (see `omega.consul.policies.rules`). It needs an explicit token, because
+    Consul uses the agent token only for internal operations (developer.hashicorp.com/consul/docs/security/acl/tokens).
+    """
     return {"id": unit, "name": f"{unit} works", "ttl": CHECK_TTL, "token": token}
 
 
-def _acl(version: versions.Release, token: str, management_token: str | None) -> dict[str, Any]:
+def _acl(version: versions.Version, token: str, management_token: str | None) -> dict[str, Any]:
     tokens = {"agent": token}
     if management_token:
         # Renamed in 1.11 (developer.hashicorp.com/consul/docs/reference/agent/configuration-file/acl).
@@ -98,7 +95,7 @@ def _acl(version: versions.Release, token: str, management_token: str | None) ->
     return {"enabled": True, "default_policy": "deny", "down_policy": "extend-cache", "tokens": tokens}
 
 
-def _tls(version: versions.Release) -> dict[str, Any]:
+def _tls(version: versions.Version) -> dict[str, Any]:
     files = {
         "ca_file": f"{CONFIG_DIR}/{CA}",
         "cert_file": f"{CONFIG_DIR}/{CERT}",
@@ -106,18 +103,20 @@ def _tls(version: versions.Release) -> dict[str, Any]:
         "verify_incoming": True,
         "verify_outgoing": True,
     }
-    # The tls stanza came with 1.12; the top-level keys went deprecated with it.
+    # Consul 1.12 introduced the tls stanza and deprecated the top-level keys.
     if version >= (1, 12):
         return {"tls": {"defaults": files, "internal_rpc": {"verify_server_hostname": True}}}
     return {**files, "verify_server_hostname": True}
 
 
 def files(config: Mapping[str, Any], secrets: Mapping[str, Any], bootstrap: bool = False) -> dict[str, str]:
-    """Return ``{path in the agent's configuration folder: text}``, in the order in which they are written: consul.json
-    names the others, and Docker may start the agent again at any moment.
+    """
+    Return ``{path in the configuration directory: content}`` in the order of writing.
 
-    :param bootstrap: let this server start a cluster alone. That is in a file of its own, removed once there is a
-        cluster: a server that lost its data would start a second one
+    consul.json comes after the files that it refers to, because Docker may restart the agent at any moment.
+
+    :param bootstrap: let this server bootstrap a cluster alone. The setting has its own file, which is removed once the
+        cluster exists; otherwise a server that lost its data would bootstrap a second cluster
     """
     texts = {
         CA: secrets["ca"],

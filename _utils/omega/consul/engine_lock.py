@@ -1,11 +1,10 @@
 """
-One manager at a time: what a manager of the swarm does around a stop of its own engine.
+Rolling restart of the managers' Docker Engines: one at a time, and only while the swarm keeps its quorum.
 
-All managers may want to restart their engines at the same moment: a new setting or release, applied everywhere at
-once. Each takes a lock in Consul, looks whether the swarm keeps its quorum meanwhile, acts, and gives the lock back
-only when the swarm calls it reachable again. A Consul server is also a container of that engine, so it takes its turn
-among the servers too (`omega.consul.restart`), and the lock's session must outlive the agent it was made through: it
-has no health check, and a TTL longer than a restart.
+A new release or setting makes all managers restart their engines in the same apply. Each manager acquires a lock in
+Consul, checks that the quorum survives without it, restarts, and releases the lock only when it is reachable again. A
+Consul server is a container on that engine, so the restart also takes Consul's restart lock (`omega.consul.restart`).
+The lock's session must outlive the local agent: it has no health check, and its TTL is longer than a restart.
 """
 
 from __future__ import annotations
@@ -18,7 +17,7 @@ from urllib.parse import urlsplit
 
 from omega.consul import client as consul_client
 from omega.consul import lock as consul_lock
-from omega.consul import restart
+from omega.consul import restart as consul_restart
 from omega.consul.client import Client, ConsulError
 from omega.consul.policies import SWARM
 from omega.core import dockerd, quorum
@@ -27,148 +26,148 @@ from omega.docker import engine, service
 
 LOCK = SWARM + "engine"
 TTL = 300
-WAIT = 1800  # seconds for one's turn: others may be upgrading from a slow card
-SPARE_TIMEOUT = 120
-BACK_TIMEOUT = 180
+LOCK_TIMEOUT = 1800  # seconds; the holder may be upgrading Docker on a slow SD card
+QUORUM_TIMEOUT = 120
+REJOIN_TIMEOUT = 180
 
-Managers = dict[str, tuple[str, bool]]  # {ID: (hostname, reachable)}
+Managers = dict[str, tuple[str, bool]]  # {NodeID: (hostname, reachable)}; a reinstalled node has two entries
+Restart = Callable[[], "str | None"]  # stops and starts the engine; returns an error message or None
+ManagerCheck = Callable[[str, Managers], "str | None"]  # takes this node's ID; returns a problem or None
 
 
-def in_turn(
-    node: str,
-    act: Callable[[], str | None],
-    consul: Callable[[], Client],
-    base_url: str = engine.SOCKET,
-    wait: float = WAIT,
+def with_lock(
+    node: str, restart: Restart, consul: Callable[[], Client], base_url: str = engine.SOCKET, wait: float = LOCK_TIMEOUT
 ) -> str | None:
     """
-    Call `act`, which stops the engine and starts it again, when the swarm can do without this node.
+    Call `restart` once the swarm and Consul can tolerate the loss of this node.
 
-    An engine that does not answer has nothing to protect: `act` is called at once. A worker, or a node in no swarm,
-    takes its turn among Consul's servers only, if it is one. salt-ssh brings neither Docker's SDK nor py-consul: there
-    such a node needs no turn if it has no Consul agent, and a manager among others is left alone.
+    An engine that is not running restarts immediately. A worker, a single manager or a node outside the swarm needs
+    only Consul's restart lock. Under salt-ssh, which has neither the Docker SDK nor py-consul, such a node restarts
+    only if it has no Consul agent, and one of several managers does not restart.
 
-    :param node: this node's name
-    :param act: called without arguments; returns what went wrong in words, or None
-    :param consul: called without arguments, gives a client of this node's agent
+    :param node: name of this node
+    :param restart: stops and starts the engine; returns an error message or None
+    :param consul: creates a client for the local agent
     :param base_url: the engine's socket
-    :param wait: seconds to wait for the turn
-    :return: what went wrong in words, or None
+    :param wait: seconds to wait for the lock
+    :return: an error message, or None
     """
+    not_restarted = f"the engine of {node} was not restarted"
     try:
-        swarm = _swarm(base_url)
+        swarm = _swarm_info(base_url)
     except engine.EngineError as error:
-        return f"the engine of {node} was left alone: {error}"
+        return f"{not_restarted}: {error}"
     if swarm is None:
-        return act()
+        return restart()
     active = dockerd.swarm_state(swarm) == "active"
-    before = True
+    restarted = False
     try:
-        if not active or not swarm.get("ControlAvailable") or _alone(swarm):
-            return _among_servers(consul, node, act, base_url)
+        if not active or not swarm.get("ControlAvailable") or _is_only_manager(swarm):
+            return _restart_with_optional_consul(consul, node, restart, base_url)
         client = consul()
-        client.wait_ready(SPARE_TIMEOUT)
+        client.wait_ready(QUORUM_TIMEOUT)
         with consul_lock.hold(client, LOCK, node, ttl=TTL, wait=wait, checks=[]) as lock:
-            problem = _spared(node, base_url)
+            problem = _poll_managers(base_url, _quorum_problem, QUORUM_TIMEOUT)
             if problem:
-                return problem
+                return f"{not_restarted}: {problem}"
             lock.verify()
-            before = False
-            problem = _restarted(client, node, act, base_url) or _back(node, base_url)
+            restarted = True
+            problem = _restart_with_consul(client, node, restart, base_url) or _wait_rejoined(node, base_url)
             if problem is None:
-                client.wait_ready(BACK_TIMEOUT)
+                client.wait_ready(REJOIN_TIMEOUT)
             return problem
     except ConsulError as error:
-        what = "was left alone, because it could not take its turn" if before else "restarted, and Consul is not back"
         hint = f"run `rpiomega bootstrap {node}`" if error.kind == "missing" else "see `docker logs rpiomega-consul`"
-        problem = f"the engine of {node} {what}: {error}; {hint}, then apply again"
-        return problem if before else _with_engine(node, base_url, problem)
+        if not restarted:
+            return f"{not_restarted}, because the restart lock is unavailable: {error}; {hint}, then apply again"
+        problem = f"the engine of {node} restarted, but Consul is not back: {error}; {hint}, then apply again"
+        return _add_engine_error(node, base_url, problem)
     except engine.SdkError as error:
-        return f"the engine of {node} was left alone: {error}, then apply again"
-
-
-def _alone(swarm: Mapping[str, Any]) -> bool:
-    """Return whether a manager is the only one. Without a leader /info counts no managers; it still lists them."""
-    return (swarm.get("Managers") or len(swarm.get("RemoteManagers") or ()) or 1) == 1
+        return f"{not_restarted}: {error}, then apply again"
 
 
 def restart_unhealthy(node: str, consul: Callable[[], Client], base_url: str = engine.SOCKET) -> str | None:
     """
-    Restart this host's engine if it is no working member of the swarm (any more). The swarm's quorum does not need it
-    then, but Consul's may. Returns what went wrong in words, or None.
+    Restart the local engine when it is not a working swarm member. Only Consul's quorum needs protection then.
 
-    :param consul: as for `in_turn`
+    :param consul: creates a client for the local agent
+    :return: an error message, or None
     """
     try:
         name = engine.info(base_url, timeout=30).get("Name")
         if name != os.uname().nodename:
-            return f"the engine at {base_url} is that of {name}"
-        problem = _among_servers(consul, node, service.Service().restart, base_url)
+            return f"the engine at {base_url} belongs to another host, {name}"
+        problem = _restart_with_optional_consul(consul, node, service.Service().restart, base_url)
         if problem is None:
-            consul().wait_ready(BACK_TIMEOUT)
+            consul().wait_ready(REJOIN_TIMEOUT)
         return problem
     except (ConsulError, engine.EngineError) as error:
         return str(error)
 
 
-def _restarted(client: Client, node: str, act: Callable[[], str | None], base_url: str) -> str | None:
-    """Call `act` in this node's turn among Consul's servers; return what went wrong, or None."""
-    results = []
-
-    def watched() -> str | None:
-        results.append(act())
-        return results[-1]
-
-    problem = restart.in_turn(client, node, watched)[0]
-    # Consul's server is a container of this engine: if the server is not back, the engine may be the cause.
-    return _with_engine(node, base_url, problem) if problem and results == [None] else problem
-
-
-def _with_engine(node: str, base_url: str, problem: str) -> str:
-    """Return the text of a problem after a restart; if the engine reports an error, with that error before it."""
-    try:
-        error = engine.info(base_url, timeout=30)["Swarm"].get("Error")
-        cause = f"says of its swarm: {error}" if error else ""
-    except engine.AbsentError:
-        cause = f"does not answer ({service.Service().last_error() or 'its log names no error'})"
-    except engine.EngineError as error:
-        cause = f"is not well: {error}"
-    if not cause:
-        return problem
-    return f"the Docker Engine of {node} {cause}; see `journalctl -u docker` on {node}. So {problem}"
-
-
-def _among_servers(consul: Callable[[], Client], node: str, act: Callable[[], str | None], base_url: str) -> str | None:
-    """Call `act` in this node's turn among Consul's servers, or at once if there is no Consul."""
+def _restart_with_optional_consul(
+    consul: Callable[[], Client], node: str, restart: Restart, base_url: str
+) -> str | None:
+    """Call `restart` under Consul's restart lock, or immediately if this node runs no Consul agent."""
     client = None
     try:
         client = consul()
         client.leader()
     except ConsulError as error:
-        # salt-ssh brings no py-consul, and sets up boards that have no Consul.
-        if error.kind == "unreachable" or (error.kind == "missing" and not _agent_listens()):
-            return act()
+        # salt-ssh has no py-consul, and provisions boards that have no Consul.
+        if error.kind == "unreachable" or (error.kind == "missing" and not _agent_port_open()):
+            return restart()
         if client is None or error.kind == "missing":
             raise
-    return _restarted(client, node, act, base_url)
+    return _restart_with_consul(client, node, restart, base_url)
 
 
-def _agent_listens() -> bool:
-    """Tell whether anything takes connections where this node's Consul agent would."""
+def _restart_with_consul(client: Client, node: str, restart: Restart, base_url: str) -> str | None:
+    """Call `restart` under Consul's restart lock; return an error message or None."""
+    succeeded = False
+
+    def restart_and_record() -> str | None:
+        nonlocal succeeded
+        problem = restart()
+        succeeded = problem is None
+        return problem
+
+    problem, _ = consul_restart.with_lock(client, node, restart_and_record)
+    # The Consul server is a container on this engine: if the server does not return, the engine may be the cause.
+    return _add_engine_error(node, base_url, problem) if problem and succeeded else problem
+
+
+def _add_engine_error(node: str, base_url: str, problem: str) -> str:
+    """Prefix `problem` with the engine's own error, if it has one."""
+    try:
+        swarm_error = engine.info(base_url, timeout=30)["Swarm"].get("Error")
+        cause = f"reports a swarm error: {swarm_error}" if swarm_error else ""
+    except engine.AbsentError:
+        cause = f"does not respond ({service.Service().last_error() or 'no error in its log'})"
+    except engine.EngineError as error:
+        cause = f"is unhealthy: {error}"
+    if not cause:
+        return problem
+    return f"the Docker Engine of {node} {cause}; see `journalctl -u docker` on {node}. As a result, {problem}"
+
+
+def _agent_port_open() -> bool:
+    """Return whether something may be listening on the Consul agent's HTTP port."""
     agent = urlsplit(consul_client.DEFAULT_URL)
     try:
         socket.create_connection((agent.hostname, agent.port), consul_client.CONNECT_TIMEOUT).close()
     except ConnectionRefusedError:
         return False
     except OSError:
-        return True  # a frozen agent may be there
+        return True  # possibly a frozen agent
     return True
 
 
-def _swarm(base_url: str) -> dict[str, Any] | None:
-    """Return what the engine says of its swarm; None if no engine answers.
+def _swarm_info(base_url: str) -> dict[str, Any] | None:
+    """
+    Return the `Swarm` section of the engine's /info, or None if no engine is running.
 
-    :raises omega.docker.engine.EngineError: it is unknown whether this node is a manager
+    :raises omega.docker.engine.EngineError: the engine runs but fails, so this node may be a manager
     """
     try:
         return engine.info(base_url)["Swarm"]
@@ -176,62 +175,62 @@ def _swarm(base_url: str) -> dict[str, Any] | None:
         return None
 
 
-def _spared(node: str, base_url: str) -> str | None:
-    """Wait until the other managers are a quorum without this one; return what went wrong, or None."""
-    return _wait(SPARE_TIMEOUT, base_url, _can_be_spared, f"the engine of {node} was left alone: {{}}")
+def _is_only_manager(swarm: Mapping[str, Any]) -> bool:
+    """Return whether the swarm has a single manager. Without a leader, /info counts 0 managers but still lists them."""
+    return (swarm.get("Managers") or len(swarm.get("RemoteManagers") or ()) or 1) == 1
 
 
-def _back(node: str, base_url: str) -> str | None:
-    """Wait until the swarm reaches this manager again; return what went wrong, or None."""
-    text = f"{node} restarted its engine, but does not work as a manager again yet: {{}}"
-    problem = _wait(BACK_TIMEOUT, base_url, _is_back, text)
-    return problem and _with_engine(node, base_url, problem)
-
-
-def _can_be_spared(me: str, managers: Managers) -> str | None:
-    """Return why the swarm cannot do without the manager `me`, or None.
-
-    :param me: this node's ID in the swarm
-    :param managers: ``{ID: (hostname, reachable)}``; a node that was reinstalled is there twice under one hostname
-    """
-    lost = [node for node, (_, reachable) in managers.items() if not reachable]
-    left = len(managers) - len(lost) - (me not in lost)
-    # Two managers have no quorum without each other. While both are up, a restart is only a short outage.
-    if quorum.has_quorum(left, len(managers)) or (len(managers) == 2 and not lost):
+def _wait_rejoined(node: str, base_url: str) -> str | None:
+    """Wait until this manager is reachable again; return an error message or None."""
+    problem = _poll_managers(base_url, _reachability_problem, REJOIN_TIMEOUT)
+    if not problem:
         return None
-    names = ", ".join(sorted(managers[node][0] for node in lost))
-    return f"the swarm would lose its quorum, because {names} cannot be reached; bring it back, apply again"
+    return _add_engine_error(
+        node, base_url, f"{node} restarted its engine, but is not a working manager yet: {problem}"
+    )
 
 
-def _is_back(me: str, managers: Managers) -> str | None:
-    reached = managers.get(me, ("", False))[1]
-    return None if reached else "the others do not reach it; see `docker node ls`, `journalctl -u docker`"
+def _quorum_problem(node_id: str, managers: Managers) -> str | None:
+    """Return why the swarm cannot tolerate the loss of the manager `node_id`, or None."""
+    unreachable = [manager for manager, (_, reachable) in managers.items() if not reachable]
+    remaining = len(managers) - len({node_id, *unreachable})
+    # Two managers have no quorum without each other. While both are up, a restart is only a short outage.
+    if quorum.has_quorum(remaining, len(managers)) or (len(managers) == 2 and not unreachable):
+        return None
+    names = ", ".join(sorted(managers[manager][0] for manager in unreachable))
+    return f"the swarm would lose its quorum, because {names} cannot be reached; bring it back and apply again"
 
 
-def _wait(timeout: float, base_url: str, judge: Callable[[str, Managers], str | None], text: str) -> str | None:
-    problem = until_clear(lambda: _ask(base_url, judge), timeout)
-    return text.format(f"{problem} (waited {timeout} s)") if problem else None
+def _reachability_problem(node_id: str, managers: Managers) -> str | None:
+    _, reachable = managers.get(node_id, ("", False))
+    return None if reachable else "the other managers cannot reach it; see `docker node ls`, `journalctl -u docker`"
 
 
-def _ask(base_url: str, judge: Callable[[str, Managers], str | None]) -> str | None:
-    try:
-        client = engine.connect(base_url, timeout=30)
-        with engine.asking("the engine does not say who manages the swarm"):
-            me = client.info()["Swarm"]["NodeID"]
-            nodes = [node.attrs for node in client.nodes.list(filters={"role": "manager"})]
-    except engine.SdkError:
-        raise
-    except engine.EngineError as error:
-        return str(error)
-    return judge(me, {node["ID"]: (_hostname(node), _reachable(node)) for node in nodes})
+def _poll_managers(base_url: str, check: ManagerCheck, timeout: float) -> str | None:
+    """Poll the swarm's managers until `check` finds no problem; return the problem that remains after `timeout`."""
+
+    def probe() -> str | None:
+        try:
+            client = engine.connect(base_url, timeout=30)
+            with engine.asking("cannot list the swarm's managers"):
+                node_id = client.info()["Swarm"]["NodeID"]
+                nodes = [node.attrs for node in client.nodes.list(filters={"role": "manager"})]
+        except engine.SdkError:
+            raise
+        except engine.EngineError as error:
+            return str(error)
+        return check(node_id, {node["ID"]: (_hostname(node), _reachable(node)) for node in nodes})
+
+    problem = until_clear(probe, timeout)
+    return f"{problem} (waited {timeout} s)" if problem else None
 
 
 def _hostname(node: Mapping[str, Any]) -> str:
-    # A node that has joined and not yet reported has no description.
+    # A node has no description until its first report after joining.
     return (node.get("Description") or {}).get("Hostname") or node["ID"]
 
 
 def _reachable(node: Mapping[str, Any]) -> bool:
-    # The stale entry of a reinstalled node stays "reachable", because its address answers; its state is "down".
+    # The stale entry of a reinstalled node stays "reachable", because its address responds, but its state is "down".
     status = node.get("ManagerStatus") or {}
     return status.get("Reachability") == "reachable" and node["Status"]["State"] == "ready"

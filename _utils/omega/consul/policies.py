@@ -1,4 +1,4 @@
-"""The least a node's Consul token must be allowed, as ACL rules. Pure."""
+"""The least-privilege ACL rules of each node, and the keys that they refer to. No I/O."""
 
 from __future__ import annotations
 
@@ -10,43 +10,45 @@ from omega.site import nodes as site_nodes
 PREFIX = "rpiomega/"
 SWARM = PREFIX + "swarm/"
 WORKER_TOKEN = SWARM + "worker-token"
-# Below STOP each node asks the managers to stop services for its backup, below STOPPED they answer
+# A node requests under STOP that services be stopped for its backup, and the managers respond under STOPPED
 # (omega.backup.stopping).
 STOPPING = SWARM + "stopping/"
 STOP, STOPPED = STOPPING + "asked/", STOPPING + "answered/"
 RESTART_LOCK = PREFIX + "consul/restart"
 NODE = "rpiomega-node-"
-# For requests without a token, as those by DNS: they may read nodes and services, nothing else.
+# Requests without a token, such as DNS queries, may read only nodes and services.
 ANONYMOUS = "rpiomega-anonymous"
 ANONYMOUS_RULES = 'node_prefix "" { policy = "read" }\nservice_prefix "" { policy = "read" }\n'
 
 
 def policy_name(name: str) -> str:
-    """Return the name of the policy of node ``name``."""
+    """Return the name of the policy of node `name`."""
     return NODE + name
 
 
 def departed(site: dict[str, Any], names: Iterable[str]) -> list[str]:
-    """Return, sorted, the nodes of the policies called ``names`` that the site does not have (any more)."""
+    """Return, sorted, the nodes that have one of the policies `names` but are no longer in the site file."""
     nodes = {name[len(NODE) :] for name in names if name.startswith(NODE)}
     return sorted(nodes - set(site_nodes.nodes(site)))
 
 
 def rules(site: dict[str, Any], name: str, peer: bool = False) -> str:
-    """Return the ACL rules (HCL) of node ``name``.
+    """
+    Return the ACL rules (HCL) of node `name`.
 
-    :param peer: whether the node is a Raft peer now. Until it has left it keeps a server's rights, whatever the site
-        file says: with them it sees its peers and takes its turn
+    Every node may register itself and its checks, hold its own sessions, read the cluster's keys, and write its
+    membership entry and its backup's stop requests. Only managers may write the swarm's keys, and only Consul's servers
+    the restart lock. Only the management token may change ACLs.
 
-    Every node registers itself and its checks, holds sessions of its own, reads the cluster's keys and writes the key
-    that describes it and the two by which its backup has services stopped. Only managers write the election's keys,
-    only Consul's servers the key by which they take turns; nobody but the master's management token edits ACLs. No node
-    may write a service, whatever its name: with that right Consul lets it overwrite any check of any node, also
-    serfHealth, as a check of that service, and so end that node's sessions (agent/consul/catalog_endpoint.go,
-    vetRegisterWithACL; done on 1.8.7 and 1.13.9).
+    No node may write any service. That permission would let it overwrite any check of any node, including serfHealth,
+    as a check of that service, and so invalidate that node's sessions (agent/consul/catalog_endpoint.go,
+    vetRegisterWithACL; reproduced on 1.8.7 and 1.13.9).
 
-    A node that the site does not have keeps what it needs to leave the swarm and Consul, and no longer reads how to
-    join; `rpiomega remove` ends its token and deletes the policy.
+    A node that is no longer in the site file may still leave the swarm and Consul, but cannot read the join token.
+    `rpiomega remove` revokes its token and deletes its policy.
+
+    :param peer: whether the node is currently a Raft peer. A peer keeps a server's permissions regardless of the site
+        file, because it needs them to retire
     """
     lines = [
         f'node "{name}" {{ policy = "write" }}',

@@ -1,9 +1,9 @@
 """
-Recovers Consul after two of three servers are lost for good: the third continues alone, with its data.
+Outage recovery: after two of three servers are permanently lost, the third continues alone with its data.
 
-Raft's peers.json (Consul documentation "Outage recovery", "Manual recovery using peers.json"): a server that finds
-DATA/raft/peers.json at its start takes the peers from there, whatever its log says, and deletes the file. Written on
-one server only, or two clusters grow from the same data. Entries that only the lost servers had are lost.
+A server that finds DATA/raft/peers.json at startup replaces its Raft configuration with that file and deletes it
+(Consul documentation, "Outage recovery", "Manual recovery using peers.json"). The file must be written on one server
+only, or the same data becomes two clusters. Log entries that only the lost servers had are lost.
 """
 
 from __future__ import annotations
@@ -19,70 +19,65 @@ from omega.core import files
 from omega.core.polling import until
 
 PORT = 8300
-# A server's log below its data folder. Consul opens raft.db where there is one, else raft/wal, with which new servers
-# begin today (hashicorp/consul, agent/consul/server.go: setupRaft); a log there has wal-meta.db (hashicorp/raft-wal).
-LOGS = ("raft/raft.db", "raft/wal/wal-meta.db")
-LEADER_CHECKS = 3
-PAUSE = 5.0
+# The Raft log in the data directory. Consul uses raft.db if it exists, and otherwise raft/wal, the default for new
+# servers (hashicorp/consul, agent/consul/server.go: setupRaft), which contains wal-meta.db (hashicorp/raft-wal).
+RAFT_LOGS = ("raft/raft.db", "raft/wal/wal-meta.db")
+LEADER_POLLS = 3
+POLL_INTERVAL = 5.0
 
 
-def check_lost(client: Client, node: str, pause: Callable[[], object]) -> None:
+def require_no_leader(client: Client, node: str, pause: Callable[[], object]) -> None:
     """
-    Raise ConsulError if Consul has a leader. It is asked several times: during an election there is none either.
+    Check that Consul has no leader. It polls several times, because there is also no leader during an election.
 
-    :param pause: called between two requests
-    :raises ConsulError: "conflict" if there is a leader; what the agent answers if it does not
+    :param pause: called between two polls
+    :raises ConsulError: "conflict" if there is a leader; other kinds if the agent is unavailable
     """
-    for look in range(LEADER_CHECKS):
-        if look:
+    for attempt in range(LEADER_POLLS):
+        if attempt:
             pause()
         leader = client.leader()
         if leader:
-            text = f"{node}: Consul has a leader ({leader}), so there is nothing to recover; nothing was changed"
-            raise ConsulError("conflict", text)
+            message = f"{node}: Consul has a leader ({leader}), so there is nothing to recover; nothing was changed"
+            raise ConsulError("conflict", message)
 
 
-def place(container: Mapping[str, Any]) -> tuple[str, str]:
+def data_dir_and_address(container: Mapping[str, Any]) -> tuple[str, str]:
     """
-    Return (data folder on the host, this node's address) of the agent's container.
+    Return the agent's data directory on the host and its bind address.
 
-    :param container: the answer of Docker's inspect
-    :raises ConsulError: it is not one of ours
+    :param container: the result of `docker inspect` for the agent's container
+    :raises ConsulError: the container is not an agent that rpiomega manages
     """
     mounts = {mount.get("Destination"): mount.get("Source") for mount in container.get("Mounts") or []}
-    folder, config = mounts.get(agent.DATA_DIR), mounts.get(agent.CONFIG_DIR)
-    text = config and files.read(os.path.join(config, "consul.json"))
-    if not folder or not text:
-        raise ConsulError("bad_request", f"container {container.get('Name')} is not an agent that rpiomega runs")
-    return folder, json.loads(text)["bind_addr"]
+    data_dir, config_dir = mounts.get(agent.DATA_DIR), mounts.get(agent.CONFIG_DIR)
+    config = config_dir and files.read(os.path.join(config_dir, "consul.json"))
+    if not data_dir or not config:
+        raise ConsulError("bad_request", f"container {container.get('Name')} is not an agent that rpiomega manages")
+    return data_dir, json.loads(config)["bind_addr"]
 
 
 def peers(data_dir: str, address: str) -> list[dict[str, Any]]:
     """
-    Return the content for peers.json: this server alone.
+    Return the content of a peers.json that lists only this server.
 
-    :param data_dir: Consul's data folder
-    :param address: this node's address
-    :raises ConsulError: the folder is not that of a server with data
+    :raises ConsulError: `data_dir` does not contain a server's data
     """
-    identity = (files.read(os.path.join(data_dir, "node-id")) or "").strip()
-    if not identity or not any(os.path.exists(os.path.join(data_dir, log)) for log in LOGS):
-        raise ConsulError(
-            "bad_request",
-            f"{data_dir} is not the data of a Consul server: node-id, and {' or '.join(LOGS)} must be there; "
-            "recover on a node that was a server",
-        )
-    return [{"id": identity, "address": f"{address}:{PORT}", "non_voter": False}]
+    node_id = (files.read(os.path.join(data_dir, "node-id")) or "").strip()
+    if not node_id or not any(os.path.exists(os.path.join(data_dir, log)) for log in RAFT_LOGS):
+        cause = f"{data_dir} has no Consul server data: expected node-id and {' or '.join(RAFT_LOGS)}"
+        raise ConsulError("bad_request", cause, "run this on a node that was a server")
+    return [{"id": node_id, "address": f"{address}:{PORT}", "non_voter": False}]
 
 
-def write(data_dir: str, address: str) -> str:
-    """Write peers.json for the next start of the server, which must be stopped; return its path."""
+def write_peers(data_dir: str, address: str) -> str:
+    """Write peers.json and return its path. The server must be stopped."""
     path = os.path.join(data_dir, "raft", "peers.json")
     files.write(path, json.dumps(peers(data_dir, address)) + "\n", 0o600)
     return path
 
 
 def wait_leader(client: Client, node: str, timeout: float) -> None:
-    """Wait until Consul has a leader again; ConsulError("timeout") with the last thing seen."""
-    late = ConsulError("timeout", f"{node} has no leader {timeout:g} s after its recovery")
-    until(client.leader, timeout, retry_on=ConsulError, pause=1, failure=late)
+    """Wait until Consul has a leader; raise ConsulError("timeout") after `timeout` seconds."""
+    failure = ConsulError("timeout", f"{node} has no leader {timeout:g} s after its recovery")
+    until(client.leader, timeout, retry_on=ConsulError, pause=1, failure=failure)

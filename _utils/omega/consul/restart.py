@@ -1,10 +1,10 @@
 """
-One Consul server at a time: what a server does around its own restart, so that the cluster keeps its quorum.
+Rolling restart of Consul's servers: one at a time, and only while the others keep the quorum.
 
-All servers may want to restart at the same moment (a new image or setting, applied everywhere at once). Each takes a
-lock in Consul, looks whether the others can do without it, restarts, and gives the lock back only when Raft calls
-it a voter again and it has caught up. The lock's session has no health check: it must outlive the agent it was
-made through, which a session tied to serfHealth does not; its TTL frees the lock of a node that never comes back.
+A new image or setting makes all servers restart in the same apply. Each server acquires a lock in Consul, checks that
+the quorum survives without it, restarts, and releases the lock only when it is a voter again and has caught up. The
+lock's session has no health check, because it must outlive the agent that created it. Its TTL frees the lock if the
+server never returns.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING
 
 from omega.consul import lock
 from omega.consul import servers as consul_servers
-from omega.consul.client import Client, ConsulError, denied, unsettled
+from omega.consul.client import Client, ConsulError, denied, transient_or_denied
 from omega.consul.policies import RESTART_LOCK
 from omega.core import quorum
 from omega.core.polling import NotYet, TimedOut, until
@@ -25,109 +25,111 @@ if TYPE_CHECKING:
     from omega.consul.servers import Server
 
 TTL = 120
-LEADER_TIMEOUT = 45.0  # an election after a leader's restart takes up to 18 s (measured, raft_multiplier 5)
+LEADER_TIMEOUT = 45.0  # the election after a leader's restart takes up to 18 s (measured with raft_multiplier 5)
 AGENT_TIMEOUT = 10.0
 
 
-def in_turn(
+def with_lock(
     client: Client,
     node: str,
     restart: Callable[[], str | None],
     timeout: float = 300.0,
-    ails: Callable[[], str] | None = None,
+    last_error: Callable[[], str] | None = None,
 ) -> tuple[str | None, str]:
     """
-    Call `restart` when the cluster can do without this server for a moment, and wait until it is back.
+    Call `restart` under the restart lock, and wait until the server is a healthy voter again.
 
-    :param client: of this node's agent, with `operator` read
-    :param node: this node's name
-    :param restart: called without arguments; returns what went wrong in words, or None
-    :param timeout: seconds to wait for the turn, and again for the return
-    :param ails: called without arguments; returns the error that the restarted program reports, or ""
-    :return: (what went wrong or None, a remark worth showing or "")
+    Client agents, non-voters and a single server restart immediately.
+
+    :param client: for the local agent, with `operator` read permission
+    :param node: name of this node
+    :param restart: restarts the agent; returns an error message or None
+    :param timeout: seconds to wait for the lock, for the quorum, and for the server to return
+    :param last_error: returns the agent's last error, or "", for the message if the server does not return
+    :return: (error message or None, note for the state's comment or "")
     """
     try:
-        servers, remark = _look(client, timeout)
+        servers, note = _probe_servers(client, timeout)
     except ConsulError as error:
         return f"{node} was not restarted: {error}", ""
-    me = consul_servers.find(servers, node)
-    if not me or not me.voter or sum(server.voter for server in servers) == 1:
-        return restart(), remark
+    local = consul_servers.find(servers, node)
+    if not local or not local.voter or sum(server.voter for server in servers) == 1:
+        return restart(), note
     try:
-        with _turn(client, node, timeout):
-            seen = _spared(client, node, timeout)
+        with _restart_lock(client, node, timeout):
+            servers = _wait_safe_to_stop(client, node, timeout)
             problem = restart()
             if problem is None:
-                _returned(client, node, max(server.last_index for server in seen), timeout, ails)
-            return problem, f"restarted while {len(seen) - 1} other servers kept the quorum"
+                _wait_rejoined(client, node, max(server.last_index for server in servers), timeout, last_error)
+            return problem, f"restarted while {len(servers) - 1} other servers kept the quorum"
     except ConsulError as error:
         return str(error), ""
 
 
 @contextlib.contextmanager
-def _turn(client: Client, node: str, timeout: float) -> Iterator[None]:
-    """Hold the lock. The token may lack the right to it until the master, in the same apply, has granted it."""
+def _restart_lock(client: Client, node: str, timeout: float) -> Iterator[None]:
+    """Hold the restart lock. "denied" is retried, because the master may grant the permission in the same apply."""
     with contextlib.ExitStack() as stack:
 
-        def held() -> lock.Lock:
+        def acquire() -> lock.Lock:
             return stack.enter_context(lock.hold(client, RESTART_LOCK, node, ttl=TTL, wait=timeout, checks=[]))
 
-        until(held, timeout, retry_on=denied, failure=lambda late: late.error)
+        until(acquire, timeout, retry_on=denied, failure=lambda timed_out: timed_out.error)
         yield
 
 
-def _look(client: Client, timeout: float) -> tuple[list[Server], str]:
-    """Return (servers, remark); the list is empty if this node is no server, or without a quorum: see the remark."""
-    began = time.monotonic()
+def _probe_servers(client: Client, timeout: float) -> tuple[list[Server], str]:
+    """Return (servers, note). The list is empty if this node is a client, or if there is no quorum to protect."""
+    start = time.monotonic()
     limits = {"no_leader": LEADER_TIMEOUT, "unreachable": AGENT_TIMEOUT, "timeout": timeout, "denied": timeout}
 
-    def passing(error: BaseException) -> bool:
-        return isinstance(error, ConsulError) and time.monotonic() - began < min(limits.get(error.kind, 0), timeout)
+    def retry_on(error: BaseException) -> bool:
+        return isinstance(error, ConsulError) and time.monotonic() - start < min(limits.get(error.kind, 0), timeout)
 
-    def looked() -> tuple[list[Server], str]:
+    def probe() -> tuple[list[Server], str]:
         return (consul_servers.read(client), "") if consul_servers.is_server(client) else ([], "")
 
     try:
-        return until(looked, timeout, retry_on=passing, failure=lambda late: late.error)
+        return until(probe, timeout, retry_on=retry_on, failure=lambda timed_out: timed_out.error)
     except ConsulError as error:
-        # "denied": a token that the master has still not registered is a mistake.
-        # "timeout": a slow agent does not prove that there is no quorum, and all may be slow at the same moment.
+        # "denied" for this long is a configuration error. "timeout" does not prove that the quorum is lost: all agents
+        # may be slow at the same time.
         if error.kind not in ("no_leader", "unreachable"):
             raise
-        return [], f"restarted without waiting for its turn, because Consul has no quorum to protect ({error})"
+        return [], f"restarted without the restart lock, because Consul has no quorum to protect ({error})"
 
 
-def _spared(client: Client, node: str, timeout: float) -> list[Server]:
-    """Wait until the cluster keeps its quorum without this server; return the servers."""
+def _wait_safe_to_stop(client: Client, node: str, timeout: float) -> list[Server]:
+    """Wait until the cluster keeps its quorum without this server, and return the servers."""
 
-    def spared() -> list[Server]:
+    def probe() -> list[Server]:
         servers = consul_servers.read(client)
         others = [server for server in servers if server.voter and server.name != node]
-        bad = [server for server in others if not server.healthy]
+        unhealthy = [server for server in others if not server.healthy]
         # Two voters have no quorum without each other. While both are healthy, a restart is only a short outage.
-        if bad and not quorum.has_quorum(len(others) - len(bad), len(others) + 1):
-            raise NotYet("; ".join(map(str, bad)))
+        if unhealthy and not quorum.has_quorum(len(others) - len(unhealthy), len(others) + 1):
+            raise NotYet("; ".join(map(str, unhealthy)))
         return servers
 
-    cause, hint = f"{node} was not restarted: Consul would lose its quorum", "bring that server back, apply again"
-    return until(spared, timeout, failure=ConsulError("conflict", cause, hint))
+    cause, hint = f"{node} was not restarted: Consul would lose its quorum", "bring that server back and apply again"
+    return until(probe, timeout, failure=ConsulError("conflict", cause, hint))
 
 
-def _returned(client: Client, node: str, index: int, timeout: float, ails: Callable[[], str] | None) -> None:
-    """Wait until this server votes, is healthy and has applied what the cluster had when it left."""
+def _wait_rejoined(client: Client, node: str, index: int, timeout: float, last_error: Callable[[], str] | None) -> None:
+    """Wait until this server is a healthy voter and has applied the Raft log up to `index`."""
 
-    def returned() -> bool:
-        me = consul_servers.find(consul_servers.read(client), node)
+    def probe() -> bool:
+        local = consul_servers.find(consul_servers.read(client), node)
         applied = consul_servers.applied_index(client)
-        if not me or not me.good or applied < index:
-            raise NotYet(f"{me or 'it is no Raft peer'}, applied entry {applied} of {index}")
+        if not local or not local.healthy_voter or applied < index:
+            raise NotYet(f"{local or 'not a Raft peer'}, applied entry {applied} of {index}")
         return True
 
-    def failure(late: TimedOut) -> ConsulError:
-        seen = "; ".join(filter(None, [late.seen, ails() if ails else ""]))
-        cause = f"{node} was restarted and is not back as a healthy voter after {timeout:g} s ({seen})"
-        hint = "no other server restarts until it is: see `docker logs rpiomega-consul` on it"
+    def failure(timed_out: TimedOut) -> ConsulError:
+        status = "; ".join(filter(None, [timed_out.seen, last_error() if last_error else ""]))
+        cause = f"{node} was restarted and is not back as a healthy voter after {timeout:g} s ({status})"
+        hint = f"no other server restarts until then: see `docker logs rpiomega-consul` on {node}"
         return ConsulError("timeout", cause, hint)
 
-    # A server that has just started has no token until it has read its log (measured on 1.8.7).
-    until(returned, timeout, retry_on=unsettled, failure=failure)
+    # A server that has just started rejects all tokens until it has replayed its log (measured on 1.8.7).
+    until(probe, timeout, retry_on=transient_or_denied, failure=failure)

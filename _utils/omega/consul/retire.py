@@ -1,189 +1,229 @@
 """
-Consul servers that the site file no longer wants: each becomes a client, one after the other, on explicit request.
+Retire Consul servers that the site file has turned into clients: one at a time, and only on explicit request.
 
-The commands are a pure function of the site file and of the Raft peers, so every node prints the same ones. New
-servers come first; a surplus server leaves only while every other peer is a healthy voter.
+The commands for the operator are a pure function of the site file and the Raft peers, so every node prints the same
+ones. New servers join first. A surplus server leaves only while all other peers are healthy voters.
 """
 
 from __future__ import annotations
 
 import contextlib
 import json
+import os
+import shutil
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from omega.consul import lock
 from omega.consul import servers as consul_servers
-from omega.consul.client import Client, ConsulError, unsettled
+from omega.consul.client import Client, ConsulError, transient_or_denied
 from omega.consul.policies import RESTART_LOCK
 from omega.consul.restart import TTL
+from omega.core import files
 from omega.core.polling import NotYet, TimedOut, until
 from omega.site import nodes as site_nodes
 
 if TYPE_CHECKING:
     from omega.consul.servers import Server
 
-FLAG = "consul_retire"
-# Seconds: an election, the restart of the master's server, a new server's way to its vote (10 s), and the time in
-# which the master, in the same apply, grants a right.
-PATIENCE = 60.0
+PILLAR_KEY = "consul_retire"
+# Seconds. Covers an election, a restart of the master's server, the promotion of a new server to voter (10 s), and a
+# permission that the master grants in the same apply.
+PREFLIGHT_TIMEOUT = 60.0
 
-Before = TypeVar("Before")
+Backup = TypeVar("Backup")
 
 
-def is_server(text: str | None) -> bool:
-    """Return whether the text of a consul.json is that of a server; False for None and for half a file."""
+def is_server_config(text: str | None) -> bool:
+    """Return whether the content of a consul.json configures a server; False for None or a truncated file."""
     with contextlib.suppress(TypeError, ValueError, AttributeError):
         return bool(json.loads(text or "").get("server"))
     return False
 
 
-# -- decisions: pure ------------------------------------------------------------------------------------------
+# -- decisions ---------------------------------------------------------------------------------------------
 
 
 def command(node: str) -> str:
-    """Return the command that retires the server `node`. The same run demotes it if it shall be a worker."""
-    return f"sudo salt {node} state.apply pillar='{{{FLAG}: {node}}}'"
+    """Return the command that retires the server `node`. The same apply demotes it if it is now a worker."""
+    return f"sudo salt {node} state.apply pillar='{{{PILLAR_KEY}: {node}}}'"
 
 
 def surplus(site: dict[str, Any], servers: Sequence[Server]) -> list[str]:
-    """Return the names of the site's nodes that are Raft peers and shall be clients, in the order of leaving."""
-    peers, wanted = {server.name for server in servers}, site_nodes.consul_servers(site)
-    return [name for name in reversed(list(site_nodes.nodes(site))) if name in peers and name not in wanted]
+    """Return the Raft peers that the site file defines as clients, in the order in which they leave."""
+    peers, desired = {server.name for server in servers}, site_nodes.consul_servers(site)
+    return [name for name in reversed(list(site_nodes.nodes(site))) if name in peers and name not in desired]
 
 
 def missing(site: dict[str, Any], servers: Sequence[Server]) -> list[str]:
-    """Return the names of the site's servers that are no Raft peers yet."""
+    """Return the site's servers that are not Raft peers yet."""
     peers = {server.name for server in servers}
     return [name for name in site_nodes.consul_servers(site) if name not in peers]
 
 
 def commands(site: dict[str, Any], servers: Sequence[Server]) -> list[str]:
-    """Return the commands, in their order, that make Consul's servers those of the site file; [] if they are."""
+    """Return the commands, in order, that make the Raft peers match the site file; [] if they match."""
     steps = [f"sudo salt {name} state.apply" for name in missing(site, servers)]
     steps += [command(name) for name in surplus(site, servers)]
-    # The master takes the rights of a server from those that have left.
+    # The last apply revokes the server permissions of the retired nodes.
     return [*steps, "sudo salt '*' state.apply"] if steps else []
 
 
-def following(site: dict[str, Any], servers: Sequence[Server]) -> str:
-    """Return the clause that names the commands still to be run; "" if there are none."""
+def next_steps(site: dict[str, Any], servers: Sequence[Server]) -> str:
+    """Format `commands` for a message; "" if there are none."""
     steps = [f"`{step}`" for step in commands(site, servers)]
-    if not steps:
-        return ""
-    order = "on the master, one after the other" if len(steps) > 1 else "on the master"
-    return f"{order}: {', '.join(steps)}"
+    return f"run on the master, in this order: {', '.join(steps)}" if steps else ""
 
 
-def uneven(site: dict[str, Any]) -> str:
-    """Return the clause that warns of an even number of managers; "" where the number is odd."""
+def even_managers_warning(site: dict[str, Any]) -> str:
+    """Return a warning if the site has an even number of managers, else ""."""
     count = len(site_nodes.with_role(site, "manager"))
     if count % 2:
         return ""
-    return f"the site file has {count} managers: {count} managers survive no more failures than {count - 1}"
+    return f"the site file has {count} managers, which tolerate no more failures than {count - 1}"
 
 
-def blocked(site: dict[str, Any], servers: Sequence[Server], node: str) -> str | None:
-    """Return why the server `node` may not leave now, with what to do, or None. All other peers must be good."""
-    others = [server for server in servers if server.name != node]
-    bad, again = [server for server in others if not server.good], f"then again `{command(node)}`"
+def blocker(site: dict[str, Any], servers: Sequence[Server], node: str) -> str | None:
+    """Return why the server `node` must not leave yet and what to do about it, or None."""
+    retry = f"then repeat `{command(node)}`"
     absent = missing(site, servers)
     if absent:
         first = " and ".join(f"`sudo salt {name} state.apply`" for name in absent)
-        return f"{node} stays a Consul server until {', '.join(absent)} joined Consul's servers: first {first}, {again}"
-    if bad:
+        return f"{node} stays a Consul server until {', '.join(absent)} joined as a server: run {first}, {retry}"
+    unhealthy = [server for server in servers if server.name != node and not server.healthy_voter]
+    if unhealthy:
         known = site_nodes.nodes(site)
-        hints = [f"bring {peer.name} back" if peer.name in known else f"`rpiomega remove {peer.name}`" for peer in bad]
-        why = f"{node} stays a Consul server, without it the quorum would not be safe ({'; '.join(map(str, bad))})"
-        return f"{why}: {', '.join(hints)}, {again}"
+        names = [server.name for server in unhealthy]
+        hints = [f"bring {name} back" if name in known else f"`rpiomega remove {name}`" for name in names]
+        cause = f"{node} stays a Consul server to protect the quorum ({'; '.join(map(str, unhealthy))})"
+        return f"{cause}: {', '.join(hints)}, {retry}"
     return None
 
 
-# -- asking and acting ----------------------------------------------------------------------------------------
+# -- actions -----------------------------------------------------------------------------------------------
 
 
-def refusal(client: Client, site: dict[str, Any], node: str, flag: object, patience: float = PATIENCE) -> str | None:
+def preflight(
+    client: Client, site: dict[str, Any], node: str, confirmed: bool, timeout: float = PREFLIGHT_TIMEOUT
+) -> str | None:
     """
-    Why this server does not become a client in this run, with the commands that do it; None if it may.
+    Return why this server must not become a client in this run, with the commands to run; None if it may.
 
     :param site: the pillar's `rpiomega`
-    :param flag: the pillar's `consul_retire`: the node's name where the operator wants it
-    :param patience: seconds to ask again while Consul gives no answer, or (with the flag) while a peer is not good
+    :param confirmed: whether the operator named this node in the pillar key `consul_retire`
+    :param timeout: seconds to retry while Consul is unavailable or, if confirmed, while there is a `blocker`
     """
 
-    def decided() -> tuple[str | None]:
+    def probe() -> tuple[str | None]:  # a tuple, because `until` retries on None
         servers = consul_servers.read(client)
         if consul_servers.find(servers, node) is None:
             return (None,)
-        if flag != node:
-            return (_proposal(site, servers, node),)
-        problem = blocked(site, servers, node)
+        if not confirmed:
+            return (_unconfirmed_message(site, servers, node),)
+        problem = blocker(site, servers, node)
         if problem:
             raise NotYet(problem)
         return (None,)
 
     try:
-        return until(decided, patience, retry_on=unsettled)[0]
-    except TimedOut as late:
-        return _unknown(site, node, late.error) if isinstance(late.error, ConsulError) else late.seen
+        return until(probe, timeout, retry_on=transient_or_denied)[0]
+    except TimedOut as timed_out:
+        if isinstance(timed_out.error, ConsulError):
+            return _unavailable_message(site, node, timed_out.error)
+        return timed_out.seen
 
 
-def _proposal(site: dict[str, Any], servers: Sequence[Server], node: str) -> str:
-    text = f"{node} is one of {len(servers)} Consul servers, and by the site file it would be a client"
-    parts = [f"{text}. Nothing was changed on it. To retire it, {following(site, servers)}"]
-    return "; ".join([*parts, *filter(None, [uneven(site)]), "or undo the change of roles in the site file"])
+def _unconfirmed_message(site: dict[str, Any], servers: Sequence[Server], node: str) -> str:
+    cause = f"{node} is one of {len(servers)} Consul servers, but the site file makes it a client"
+    parts = [
+        f"{cause}. Nothing was changed. To retire it, {next_steps(site, servers)}",
+        even_managers_warning(site),
+        "or undo the change of roles in the site file",
+    ]
+    return "; ".join(filter(None, parts))
 
 
-def _unknown(site: dict[str, Any], node: str, error: ConsulError) -> str:
-    text = f"{node} is a Consul server and shall become a client, but its peers cannot be asked: {error}"
+def _unavailable_message(site: dict[str, Any], node: str, error: ConsulError) -> str:
+    cause = f"{node} is a Consul server that must become a client, but the Raft peers cannot be read: {error}"
     if error.kind == "denied":
         master = f"`sudo salt {site_nodes.master(site)} state.apply`"
-        return f"{text}; on the master: {master}, then `sudo salt {node} state.apply`"
-    first = "if its address has changed as well, apply that first, with its old role"
-    return f"{text}; see `rpiomega status`, then apply again; {first}"
+        return f"{cause}; on the master: {master}, then `sudo salt {node} state.apply`"
+    moved = "if its address has changed too, apply that change first, with its old role"
+    return f"{cause}; see `rpiomega status`, then apply again; {moved}"
 
 
 def retire(
     client: Client,
     site: dict[str, Any],
     node: str,
-    write: Callable[[], Before],
-    restore: Callable[[Before], object],
+    write: Callable[[], Backup],
+    restore: Callable[[Backup], object],
     timeout: float = 120.0,
 ) -> str:
     """
-    Leave the Raft peers in good order and come back as a client; return the clause with the commands still to be run.
+    Leave the Raft peers gracefully. The agent then exits, and Docker's restart policy starts it as a client.
 
-    :param write: called without arguments before the agent leaves; writes the client's configuration and returns what
-        was there. The agent ends when it has left, and Docker's restart policy starts it again
-    :param restore: called with what `write` returned if Consul refuses to let the server go
-    :param timeout: seconds to wait for the turn, and again for the return
-    :raises omega.consul.client.ConsulError: nothing was written, or the agent did not come back
+    :param write: writes the client configuration and returns the previous one; called before the agent leaves
+    :param restore: called with the result of `write` if Consul rejects the leave
+    :param timeout: seconds to wait for the restart lock, and again for the agent to return
+    :return: the `next_steps`
+    :raises omega.consul.client.ConsulError: the configuration is unchanged, or the agent did not return
     """
     with lock.hold(client, RESTART_LOCK, node, ttl=TTL, wait=timeout, checks=[]):
-        problem = refusal(client, site, node, node)
+        problem = preflight(client, site, node, confirmed=True)
         if problem:
             raise ConsulError("conflict", problem)
-        before = write()
+        backup = write()
         try:
-            client.clone(timeout=30).request("put", "/v1/agent/leave", what=f"taking {node} out of the servers")
+            client.clone(timeout=30).request("put", "/v1/agent/leave", action=f"retiring the server {node}")
         except ConsulError as error:
-            # Without an answer it may be leaving. If refused, it stays: it must not restart as a client with a vote.
+            # After a transient error it may be leaving anyway. After a rejection it is still a voter, and must not
+            # restart as a client.
             if not error.transient:
-                restore(before)
+                restore(backup)
                 raise
-        return following(site, _gone(client, node, timeout))
+        return next_steps(site, _wait_left(client, node, timeout))
 
 
-def _gone(client: Client, node: str, timeout: float) -> list[Server]:
-    """Wait until `node` is no Raft peer; return the Servers that are left."""
+def _wait_left(client: Client, node: str, timeout: float) -> list[Server]:
+    """Wait until `node` is no longer a Raft peer, and return the remaining servers."""
 
-    def left() -> list[Server]:
+    def probe() -> list[Server]:
         servers = consul_servers.read(client)
         if consul_servers.find(servers, node):
             raise NotYet("it is still a Raft peer")
         return servers
 
-    hint = f"see `docker logs rpiomega-consul` on it, then `sudo salt {node} state.apply`"
-    late = ConsulError("timeout", f"{node} left Consul's servers and is not back after {timeout:g} s", hint)
-    return until(left, timeout, failure=late)
+    cause = f"{node} left Consul's servers and is not back as a client after {timeout:g} s"
+    hint = f"see `docker logs rpiomega-consul` on {node}, then `sudo salt {node} state.apply`"
+    return until(probe, timeout, failure=ConsulError("timeout", cause, hint))
+
+
+def leftover_raft_dir(data_dir: str, config_dir: str) -> str:
+    """
+    Return the Raft directory that a retired server has left behind, or "".
+
+    It contains every token of the cluster, which root on a worker must not be able to read.
+
+    :param data_dir: Consul's data directory on the host
+    :param config_dir: the agent's configuration directory
+    """
+    raft_dir = os.path.join(data_dir, "raft")
+    config = files.read(os.path.join(config_dir, "consul.json"))
+    return raft_dir if config and not is_server_config(config) and os.path.isdir(raft_dir) else ""
+
+
+def remove_raft_dir(raft_dir: str, client: Client) -> str:
+    """
+    Remove a `leftover_raft_dir` if that is safe. Return why it was kept, or "".
+
+    :param client: for the local agent
+    :raises omega.consul.client.ConsulError: the agent is unavailable
+    :raises OSError: the directory cannot be removed
+    """
+    if consul_servers.is_server(client):
+        return "the agent still runs as a server"
+    if not client.leader():
+        return "Consul has no leader, and this may be the last copy of its data"
+    shutil.rmtree(raft_dir)
+    return ""

@@ -1,8 +1,8 @@
 """
-Consul's servers, as Raft and autopilot see them: who votes, who leads, who is healthy.
+The status of Consul's servers according to Raft and autopilot.
 
-`members` and autopilot's Healthy are not enough to judge a server by: one that has just come back is "alive" and
-may be healthy long before it votes (measured on 1.8.7: 15 s without min_quorum). `voter` comes from Raft itself.
+Gossip and autopilot alone are not sufficient: a restarted server is alive, and may be healthy, long before it votes
+(15 s without min_quorum, measured on 1.8.7). `Server.voter` therefore comes from the Raft configuration.
 """
 
 from __future__ import annotations
@@ -16,117 +16,121 @@ from omega.core.polling import NotYet, until
 
 
 class Server(NamedTuple):
-    """One Raft peer; last_index is the newest log entry that autopilot (every 2 s) has seen on it."""
+    """A Raft peer."""
 
     name: str
     address: str
     voter: bool
     leader: bool
-    healthy: bool
-    last_index: int
+    healthy: bool  # according to autopilot
+    last_index: int  # its newest log entry; autopilot refreshes this every 2 s
 
     @property
-    def good(self) -> bool:
-        """True for a voter that autopilot calls healthy."""
+    def healthy_voter(self) -> bool:
+        """Whether the server counts towards the quorum."""
         return self.voter and self.healthy
 
     def __str__(self) -> str:
-        return f"{self.name} is {'a voter' if self.voter else 'no voter yet'}, {'' if self.healthy else 'not '}healthy"
+        health = "a healthy" if self.healthy else "an unhealthy"
+        return f"{self.name} is {health} {'voter' if self.voter else 'non-voter'}"
 
 
 def read(client: Client) -> list[Server]:
     """
-    Return the list of Servers, in Raft's order; needs `operator` read.
+    Return the servers in the order of the Raft configuration. Requires `operator` read permission.
 
     :raises omega.consul.client.ConsulError: "no_leader" without a quorum
     """
-    raft = _raft(client)
-    # 429 says "not all are healthy" and carries the same body.
-    path, what = "/v1/operator/autopilot/health", "reading the health of the servers"
-    health = client.request("get", path, what=what, accept=(200, 429))[1]
-    known = {server["ID"]: server for server in health.get("Servers") or []}
-    found = []
-    for peer in raft:
-        seen = known.get(peer["ID"], {})
-        name = seen.get("Name") or peer["Node"]
-        healthy, index = bool(seen.get("Healthy")), seen.get("LastIndex", 0)
-        found.append(Server(name, peer["Address"], peer["Voter"], peer["Leader"], healthy, index))
-    return found
+    raft_peers = _raft_peers(client)
+    # Autopilot answers 429, with the same body, if a server is unhealthy.
+    path, action = "/v1/operator/autopilot/health", "reading the health of the servers"
+    _, report = client.request("get", path, action=action, accept=(200, 429))
+    health_by_id = {server["ID"]: server for server in report.get("Servers") or []}
+    servers = []
+    for peer in raft_peers:
+        health = health_by_id.get(peer["ID"], {})
+        name = health.get("Name") or peer["Node"]
+        healthy, index = bool(health.get("Healthy")), health.get("LastIndex", 0)
+        servers.append(Server(name, peer["Address"], peer["Voter"], peer["Leader"], healthy, index))
+    return servers
 
 
 def peers(client: Client) -> set[str]:
     """
-    Return the set of the names of the Raft peers; needs `operator` read. A peer that gossip has forgotten has no name
-    (agent/consul/operator_raft_endpoint.go) and is not in it.
+    Return the names of the Raft peers. Requires `operator` read permission.
+
+    A peer that gossip has forgotten has no name (agent/consul/operator_raft_endpoint.go).
     """
-    return {peer["Node"] for peer in _raft(client)}
+    return {peer["Node"] for peer in _raft_peers(client)}
 
 
-def votes_of_clients(client: Client, drop: bool = False) -> list[str]:
+def stale_voters(client: Client, remove: bool = False) -> list[str]:
     """
-    Return the names of Raft peers whose agents are clients now, as after a power cut during a retirement. Such a
-    peer never votes, `consul force-leave` does not remove it, and it counts for the quorum.
+    Return the Raft peers whose agents now run as clients, as after a power cut during a retirement.
 
-    :param drop: remove them from Raft; needs `operator` write
+    Such a peer counts towards the quorum but never votes, and `consul force-leave` does not remove it.
+
+    :param remove: remove them from Raft; requires `operator` write permission
     """
-    members = client.request("get", "/v1/agent/members", what="reading the members")[1] or []
+    members = client.request("get", "/v1/agent/members", action="listing the members")[1] or []
     clients = {
         member["Tags"]["id"]: member["Name"]
         for member in members
         if member["Status"] == MEMBER_ALIVE and member["Tags"].get("role") == "node" and member["Tags"].get("id")
     }
-    found = [peer["ID"] for peer in _raft(client) if peer["ID"] in clients]
-    for identity in found if drop else ():
-        what = f"taking {clients[identity]} out of the Raft peers"
-        client.request("delete", "/v1/operator/raft/peer", [("id", identity)], what=what)
-    return sorted(clients[identity] for identity in found)
+    stale = [peer["ID"] for peer in _raft_peers(client) if peer["ID"] in clients]
+    if remove:
+        for peer_id in stale:
+            action = f"removing {clients[peer_id]} from the Raft peers"
+            client.request("delete", "/v1/operator/raft/peer", [("id", peer_id)], action=action)
+    return sorted(clients[peer_id] for peer_id in stale)
 
 
-def _raft(client: Client) -> list[dict[str, Any]]:
-    path, what = "/v1/operator/raft/configuration", "reading the Raft peers"
-    return client.request("get", path, what=what)[1]["Servers"]
+def _raft_peers(client: Client) -> list[dict[str, Any]]:
+    return client.request("get", "/v1/operator/raft/configuration", action="reading the Raft peers")[1]["Servers"]
 
 
 def find(servers: Iterable[Server], name: str) -> Server | None:
-    """The Server called `name`, or None."""
+    """Return the server called `name`, or None."""
     return next((server for server in servers if server.name == name), None)
 
 
-def to_spare(servers: Iterable[Server]) -> int:
-    """How many of the healthy voters may fail before the quorum is lost; negative without one."""
+def failure_tolerance(servers: Iterable[Server]) -> int:
+    """Return how many more voters can fail before the quorum is lost; negative if it is lost already."""
     voters = [server for server in servers if server.voter]
     return quorum.failure_tolerance(sum(server.healthy for server in voters), len(voters))
 
 
-def wait_good(client: Client, names: Collection[str] = (), timeout: float = 120.0) -> list[Server]:
+def wait_healthy(client: Client, names: Collection[str] = (), timeout: float = 120.0) -> list[Server]:
     """
-    Wait until every Raft peer is a healthy voter, and `names` are among them; return the Servers.
+    Wait until all Raft peers are healthy voters and include `names`. Return the servers.
 
-    :raises omega.consul.client.ConsulError: "timeout" with what was seen last, "denied"
+    :raises omega.consul.client.ConsulError: "timeout" with the last status; "denied"
     """
 
-    def good() -> list[Server]:
+    def probe() -> list[Server]:
         servers = read(client)
         missing = set(names) - {server.name for server in servers}
-        bad = [str(server) for server in servers if not server.good]
-        if missing or bad:
-            raise NotYet("; ".join(bad + [f"{name} is no Raft peer" for name in sorted(missing)]))
+        problems = [str(server) for server in servers if not server.healthy_voter]
+        problems += [f"{name} is not a Raft peer" for name in sorted(missing)]
+        if problems:
+            raise NotYet("; ".join(problems))
         return servers
 
-    late = ConsulError("timeout", f"Consul's servers are not all healthy voters after {timeout:g} s")
-    return until(good, timeout, failure=late)
+    failure = ConsulError("timeout", f"Consul's servers are not all healthy voters after {timeout:g} s")
+    return until(probe, timeout, failure=failure)
 
 
 def is_server(client: Client) -> bool:
-    """Whether the agent asked is a server, not a client; needs `agent` read on itself."""
-    return bool(_self(client)["Config"].get("Server"))
+    """Return whether the agent runs as a server. Requires `agent` read permission."""
+    return bool(_agent_self(client)["Config"].get("Server"))
 
 
 def applied_index(client: Client) -> int:
-    """The newest log entry that this agent's own server has applied; 0 for a client agent."""
-    stats = _self(client).get("Stats") or {}
+    """Return the newest Raft log entry that the agent has applied; 0 for a client agent."""
+    stats = _agent_self(client).get("Stats") or {}
     return int((stats.get("raft") or {}).get("applied_index", 0))
 
 
-def _self(client: Client) -> dict[str, Any]:
-    return client.request("get", "/v1/agent/self", what="reading this agent's state")[1]
+def _agent_self(client: Client) -> dict[str, Any]:
+    return client.request("get", "/v1/agent/self", action="reading the agent's status")[1]

@@ -1,4 +1,4 @@
-"""Consul's snapshots: a gzipped tar of meta.json, state.bin and SHA256SUMS (read off 1.8.7)."""
+"""Save, verify and restore Consul snapshots: gzipped tars of meta.json, state.bin and SHA256SUMS (as of 1.8.7)."""
 
 from __future__ import annotations
 
@@ -14,20 +14,20 @@ from typing import IO, Any
 
 from omega.consul.client import Client, ConsulError
 
-NAMES = "consul-%Y%m%dT%H%M%SZ.snap"
-NAME = re.compile(r"consul-\d{8}T\d{6}Z\.snap")
+NAME_FORMAT = "consul-%Y%m%dT%H%M%SZ.snap"
+NAME_PATTERN = re.compile(r"consul-\d{8}T\d{6}Z\.snap")
 
 
 def save(client: Client, path: str, stale: bool = False, partial: str | None = None) -> dict[str, Any]:
     """
-    Write a snapshot to `path` (root-only, replaced as a whole) and return what `inspect` says of it.
+    Atomically write a snapshot to `path` with mode 0600, and return its `inspect`.
 
-    :param client: with a time-out long enough for the whole state
-    :param partial: path on the same file system of the file while it is written; default: beside it
-    :raises ConsulError: also if the snapshot does not match its own checksums
+    :param client: with a timeout that is long enough to transfer the whole state
+    :param partial: temporary file on the same file system; default: next to `path`
+    :raises ConsulError: the request or the write failed, or the checksums do not match
     """
     params = [("stale", "1")] if stale else []
-    content = client.request("get", "/v1/snapshot", params, what="saving a snapshot", raw=True)[1] or b""
+    content = client.request("get", "/v1/snapshot", params, action="saving a snapshot", raw=True)[1] or b""
     partial = partial or f"{path}.partial"
     try:
         write_private(partial, content)
@@ -42,18 +42,19 @@ def save(client: Client, path: str, stale: bool = False, partial: str | None = N
 
 
 def rotate(
-    client: Client, folder: str, keep: int, token_file: str | None = None, timeout: float = 60.0
+    client: Client, directory: str, keep: int, token_file: str | None = None, timeout: float = 60.0
 ) -> dict[str, Any]:
     """
-    Write a snapshot named after the time into `folder`, made with mode 0700 if it is missing, and delete the oldest of
-    these names beyond `keep`.
+    Save a snapshot under a timestamped name, then delete all but the newest `keep`.
 
-    :param token_file: path of a file with the token to use instead of the client's
-    :return: what `save` does, and "removed", the names that went
-    :raises ConsulError: nothing was deleted then
+    :param directory: created with mode 0700 if it is missing
+    :param token_file: file with a token that replaces the client's
+    :param timeout: seconds to wait for Consul, and again for the snapshot
+    :return: the result of `save`, plus "removed", the names of the deleted files
+    :raises ConsulError: nothing was deleted
     """
     if keep < 1:
-        raise ConsulError("bad_request", f"Consul snapshots in {folder}: keep is {keep}, must be at least 1")
+        raise ConsulError("bad_request", f"Consul snapshots in {directory}: keep is {keep}, must be at least 1")
     token = None
     if token_file:
         try:
@@ -64,25 +65,25 @@ def rotate(
     client = client.clone(timeout, token)
     client.wait_ready(timeout)
     try:
-        os.makedirs(folder, mode=0o700, exist_ok=True)
+        os.makedirs(directory, mode=0o700, exist_ok=True)
     except OSError as error:
-        raise ConsulError("bad_request", f"Consul snapshots in {folder}: {error.strerror}") from None
-    # Always the same name: runs that a power cut ended leave one file in all, not one each.
-    partial = os.path.join(folder, "consul.partial")
-    info = save(client, os.path.join(folder, time.strftime(NAMES, time.gmtime())), partial=partial)
+        raise ConsulError("bad_request", f"Consul snapshots in {directory}: {error.strerror}") from None
+    # A fixed name, so that interrupted runs leave at most one partial file.
+    partial = os.path.join(directory, "consul.partial")
+    info = save(client, os.path.join(directory, time.strftime(NAME_FORMAT, time.gmtime())), partial=partial)
     newest = os.path.basename(info["path"])
-    # Names later than the new one: the clock was ahead then, or is behind now. Both ways these snapshots are older.
-    removed = sorted(_names(folder), key=lambda name: (name <= newest, name))[:-keep]
+    # A name that sorts after the new one comes from a wrong clock, then or now. Either way that snapshot is older.
+    removed = sorted(_names(directory), key=lambda name: (name <= newest, name))[:-keep]
     for name in removed:
-        os.unlink(os.path.join(folder, name))
+        os.unlink(os.path.join(directory, name))
     return {**info, "removed": removed}
 
 
-def found(folder: str) -> list[dict[str, Any]]:
-    """`inspect` of every snapshot that `rotate` left in `folder`, oldest first; a damaged one has "message"."""
+def inspect_all(directory: str) -> list[dict[str, Any]]:
+    """Return the `inspect` of each snapshot that `rotate` saved, oldest first. A corrupt one has a "message"."""
     rows = []
-    for name in _names(folder):
-        path = os.path.join(folder, name)
+    for name in _names(directory):
+        path = os.path.join(directory, name)
         try:
             rows.append(inspect(path))
         except ConsulError as error:
@@ -90,15 +91,15 @@ def found(folder: str) -> list[dict[str, Any]]:
     return rows
 
 
-def _names(folder: str) -> list[str]:
+def _names(directory: str) -> list[str]:
     try:
-        return sorted(name for name in os.listdir(folder) if NAME.fullmatch(name))
+        return sorted(name for name in os.listdir(directory) if NAME_PATTERN.fullmatch(name))
     except OSError as error:
-        raise ConsulError("not_found", f"Consul snapshots in {folder}: {error.strerror}") from None
+        raise ConsulError("not_found", f"Consul snapshots in {directory}: {error.strerror}") from None
 
 
 def write_private(path: str, content: bytes) -> None:
-    """Write a file that only its owner may read, from its first byte on."""
+    """Write a file that has mode 0600 from its creation."""
     with contextlib.suppress(FileNotFoundError):
         os.unlink(path)
     descriptor = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
@@ -109,7 +110,7 @@ def write_private(path: str, content: bytes) -> None:
 
 
 def inspect(path: str) -> dict[str, Any]:
-    """{"path", "size", "index", "version"} of a snapshot whose checksums hold, ConsulError otherwise."""
+    """Verify a snapshot and return {"path", "size", "index", "version"}. Raise ConsulError if it is invalid."""
     try:
         with tarfile.open(path, "r:gz") as archive:
             sums = {}
@@ -123,7 +124,7 @@ def inspect(path: str) -> dict[str, Any]:
     except FileNotFoundError:
         raise ConsulError("not_found", f"Consul snapshot {path}: no such file") from None
     except (tarfile.TarError, KeyError, EOFError, zlib.error, ValueError, OSError) as error:
-        raise ConsulError("bad_request", f"Consul snapshot {path}: damaged or none ({error})") from None
+        raise ConsulError("bad_request", f"Consul snapshot {path}: damaged or not a snapshot ({error})") from None
     return {
         "path": path,
         "size": os.path.getsize(path),
@@ -133,9 +134,9 @@ def inspect(path: str) -> dict[str, Any]:
 
 
 def _member(archive: tarfile.TarFile, name: str) -> IO[bytes]:
-    """Return a file of an archive, open for reading; raise KeyError if it has no such file."""
+    """Open a file in an archive; raise KeyError if there is no such file."""
     file = archive.extractfile(name)
-    if file is None:  # a folder, for instance
+    if file is None:  # a directory, for instance
         raise KeyError(f"{name} is not a file")
     return file
 
@@ -148,7 +149,7 @@ def _digest(file: IO[bytes]) -> str:
 
 
 def restore(client: Client, path: str) -> None:
-    """Replace all of Consul's state, in the whole cluster, by the snapshot in `path`."""
+    """Replace the whole cluster's state with the snapshot in `path`."""
     inspect(path)
     with open(path, "rb") as file:
-        client.request("put", "/v1/snapshot", data=file.read(), what="restoring a snapshot")
+        client.request("put", "/v1/snapshot", data=file.read(), action="restoring a snapshot")

@@ -1,9 +1,9 @@
-"""Which release of Consul may follow which, and which release an image has.
+"""
+Consul's supported upgrade paths, and the version of an image.
 
-HashiCorp's rules, read in 2026-11 at developer.hashicorp.com/consul/docs/upgrade/instructions (its table of dedicated
-instructions, and the page on 2.0): an upgrade goes two release lines ahead at the most, some lines have a route of
-their own, and 2.0 follows 1.21 or 1.22. There is no way back: an older server ends in a panic, again and again, at
-entries of Raft's log that it does not know.
+HashiCorp's rules (developer.hashicorp.com/consul/docs/upgrade/instructions and its page on 2.0, read in 2026-11): an
+upgrade advances at most two release lines, 1.8 and 1.9 must go through 1.10, and 2.0 requires 1.21 or 1.22. There is
+no downgrade: an older server panics at every start on Raft log entries that it does not know.
 """
 
 from __future__ import annotations
@@ -18,118 +18,102 @@ from omega.docker import engine as docker_engine
 if TYPE_CHECKING:
     from docker import DockerClient
 
-Release = tuple[int, ...]  # (1, 8, 7), or only its line: (1, 8)
+Version = tuple[int, ...]  # (1, 8, 7), or only the release line: (1, 8)
 
-STEPS = 2  # lines in one upgrade
-# (from this line, before this line): the newest line that is reached in one step.
-ROUTES = {
-    ((0, 8), (1, 2)): (1, 2),
-    ((1, 2), (1, 6)): (1, 6),
-    ((1, 6), (1, 8)): (1, 8),
-    ((1, 8), (1, 10)): (1, 10),
-}
-TO_2_0 = (1, 21)  # the oldest line that 2.0 may follow
+MAX_STEP = 2  # release lines in one upgrade
+OLDEST_SUPPORTED = (1, 8)
+OLDEST_BEFORE_2_0 = (1, 21)
 INSTRUCTIONS = "developer.hashicorp.com/consul/docs/upgrade/instructions"
-ALLOW = "`consul: {allow_unsupported_upgrade: true}`"
+OVERRIDE = "`consul: {allow_unsupported_upgrade: true}`"
 
 
-def refusal(running: Release, wanted: Release) -> str:
-    """Return why Consul of release `running` must not become `wanted`, "" if it may.
-
-    :param running: release as numbers, (1, 8, 7)
-    :param wanted: likewise; another patch of the same line is always allowed
-    """
-    if wanted[:2] < running[:2]:
+def upgrade_problem(running: Version, desired: Version) -> str:
+    """Return why Consul must not go from `running` to `desired`, or "". Any patch of the same line is allowed."""
+    if desired[:2] < running[:2]:
         return (
-            f"Consul {text(wanted)} is older than {text(running)}, which runs here, and may not read its data: "
-            f"the server would crash at every start. Set consul.image to release {line(running)} or newer"
+            f"Consul {text(desired)} is older than {text(running)}, which runs here, and cannot read its data: "
+            f"the server would crash at every start. Set consul.image to release {text(running[:2])} or newer"
         )
-    reached = reach(running[:2], wanted[:2])
-    if reached is None:
-        return f"no route from Consul {text(running)} to {text(wanted)} is known: read {INSTRUCTIONS}"
-    if wanted[:2] > reached:
+    limit = upgrade_limit(running[:2], desired[:2])
+    if limit is None:
+        return f"no upgrade path from Consul {text(running)} to {text(desired)} is known: read {INSTRUCTIONS}"
+    if desired[:2] > limit:
         return (
-            f"Consul {text(running)} must not become {text(wanted)} in one step: name a release of {line(reached)} in "
-            f"consul.image first, and apply it on all nodes ({INSTRUCTIONS})"
+            f"Consul {text(running)} cannot be upgraded to {text(desired)} in one step: set consul.image to release "
+            f"{text(limit)} first, and apply it on all nodes ({INSTRUCTIONS})"
         )
     return ""
 
 
-def reach(running: Release, wanted: Release) -> Release | None:
-    """Return the newest line that one upgrade on the way to `wanted` may reach, None if no rule is known.
-
-    :param running: line, (1, 8)
-    :param wanted: line
-    """
-    for (first, end), target in ROUTES.items():
-        if first <= running < end:
-            return target
-    if running < (0, 8) or wanted[0] > 2:
+def upgrade_limit(running: Version, desired: Version) -> Version | None:
+    """Return the newest release line that one upgrade from `running` towards `desired` may reach; None if unknown."""
+    if running < OLDEST_SUPPORTED or desired[0] > 2:
         return None
-    if running[0] == wanted[0]:
-        return (running[0], running[1] + STEPS)
-    return (2, 0) if running >= TO_2_0 else (1, min(running[1] + STEPS, TO_2_0[1]))
+    if running < (1, 10):
+        return (1, 10)
+    if running[0] == desired[0]:
+        return (running[0], running[1] + MAX_STEP)
+    if running >= OLDEST_BEFORE_2_0:
+        return (2, 0)
+    return min((1, running[1] + MAX_STEP), OLDEST_BEFORE_2_0)
 
 
-def of_name(image: str) -> Release | None:
-    """Return the release that an image's tag says, (1, 22, 7) or (1, 22); None if it says none."""
-    # A tag such as 2026.11 is a date.
-    return _numbers(re.search(r":v?(\d{1,2})\.(\d+)(?:\.(\d+))?", image.partition("@")[0].rpartition("/")[2]))
+def from_tag(image: str) -> Version | None:
+    """Return the version in an image's tag, such as (1, 22, 7) or (1, 22); None if the tag is not a version."""
+    # At most two digits: a tag such as 2026.11 is a date.
+    return _parse(re.search(r":v?(\d{1,2})\.(\d+)(?:\.(\d+))?", image.partition("@")[0].rpartition("/")[2]))
 
 
-def of_image(
-    engine: DockerClient, name: str, identity: str | None, labels: Mapping[str, str] | None, look_inside: bool = True
-) -> Release | None:
-    """Return the release of an image on this node as numbers, None if it cannot be found out.
+def from_image(
+    engine: DockerClient, name: str, image_id: str | None, labels: Mapping[str, str] | None, may_run: bool = True
+) -> Version | None:
+    """
+    Return the Consul version of an image from its labels, its tag or `consul version`; None if it is unknown.
 
-    :param name: the image's name, with a tag or not
-    :param identity: its ID, None if it is not there yet
-    :param labels: its labels; HashiCorp's images say their release there, and images made of them inherit that
-    :param look_inside: whether a container may be started to ask the program, where nothing else tells
-    :raises omega.docker.engine.EngineError: the engine does not start it
+    :param name: name of the image, with or without a tag
+    :param image_id: None if the image has not been pulled
+    :param labels: HashiCorp's images have the version in a label, which derived images inherit
+    :param may_run: whether to start a container if neither labels nor tag have the version
+    :raises omega.docker.engine.EngineError: the container cannot be started
     """
     labels = labels or {}
-    # Other base images use the same label for a release of their own.
+    # Other base images use the same label for their own version.
     if labels.get("org.opencontainers.image.title") == "consul":
-        found = _numbers(re.match(r"v?(\d+)\.(\d+)(?:\.(\d+))?", labels.get("org.opencontainers.image.version", "")))
-        if found:
-            return found
-    if of_name(name) or not identity or not look_inside:
-        return of_name(name)
-    with docker_engine.asking(f"image {name}: the engine does not run `consul version` in it"):
-        # The SDK's `run` would leave a container that cannot be started.
-        asked = engine.containers.create(identity, ["version"], entrypoint=["consul"], network_mode="none")
+        version = _parse(re.match(r"v?(\d+)\.(\d+)(?:\.(\d+))?", labels.get("org.opencontainers.image.version", "")))
+        if version:
+            return version
+    if from_tag(name) or not image_id or not may_run:
+        return from_tag(name)
+    with docker_engine.asking(f"cannot run `consul version` in image {name}"):
+        # The SDK's `run` would leave the container behind if it cannot be started.
+        container = engine.containers.create(image_id, ["version"], entrypoint=["consul"], network_mode="none")
         try:
-            asked.start()
-            asked.wait()
-            said = asked.logs()
+            container.start()
+            container.wait()
+            output = container.logs()
         finally:
-            asked.remove(force=True, v=True)
-    return _numbers(re.search(r"^Consul v(\d+)\.(\d+)(?:\.(\d+))?", said.decode(errors="replace"), re.MULTILINE))
+            container.remove(force=True, v=True)
+    return _parse(re.search(r"^Consul v(\d+)\.(\d+)(?:\.(\d+))?", output.decode(errors="replace"), re.MULTILINE))
 
 
-def of_servers(client: consul_client.Client) -> list[Release]:
-    """Return the releases of Consul's servers that gossip calls alive, as a list of numbers.
-
-    :param client: of the local agent
-    :raises omega.consul.client.ConsulError: it does not answer
+def of_servers(client: consul_client.Client) -> list[Version]:
     """
-    members = client.request("get", "/v1/agent/members", what="reading the servers' releases")[1] or []
-    # Tags of a member: hashicorp/consul, agent/metadata/server.go.
-    tags = [member["Tags"] for member in members if member["Status"] == consul_client.MEMBER_ALIVE]
-    found = [re.match(r"(\d+)\.(\d+)(?:\.(\d+))?", tag.get("build", "")) for tag in tags if tag.get("role") == "consul"]
-    return [release for release in map(_numbers, found) if release]
+    Return the versions of the servers that gossip reports as alive.
+
+    :raises omega.consul.client.ConsulError: the agent is unavailable
+    """
+    members = client.request("get", "/v1/agent/members", action="reading the servers' versions")[1] or []
+    # The tags are defined in hashicorp/consul, agent/metadata/server.go.
+    alive = [member["Tags"] for member in members if member["Status"] == consul_client.MEMBER_ALIVE]
+    builds = [tags.get("build", "") for tags in alive if tags.get("role") == "consul"]
+    parsed = [_parse(re.match(r"(\d+)\.(\d+)(?:\.(\d+))?", build)) for build in builds]
+    return [version for version in parsed if version]
 
 
-def text(version: Release) -> str:
-    """Return numbers as text: 1.22.7."""
+def text(version: Version) -> str:
+    """Format a version, such as "1.22.7"."""
     return ".".join(map(str, version))
 
 
-def line(version: Release) -> str:
-    """Return the release line of a version as text: 1.22."""
-    return text(version[:2])
-
-
-def _numbers(found: re.Match[str] | None) -> Release | None:
-    return tuple(int(part) for part in found.groups() if part is not None) if found else None
+def _parse(match: re.Match[str] | None) -> Version | None:
+    return tuple(int(part) for part in match.groups() if part is not None) if match else None

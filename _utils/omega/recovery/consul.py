@@ -36,7 +36,7 @@ def restore(repository: Repository, client: Client, node: str, wanted: Wanted, p
     :raises ConsulError: Consul does not answer, or refuses
     """
     client.wait_ready()
-    keys = client.request("get", "/v1/kv/", [("keys", "")], what="listing the keys", accept=(200, 404))[1] or []
+    keys = client.request("get", "/v1/kv/", [("keys", "")], action="listing the keys", accept=(200, 404))[1] or []
     if keys and not wanted.force:
         done = source.report("Consul", wanted)
         done["actions"].append("leave Consul: it has data already")
@@ -87,7 +87,7 @@ def _emptied(client: Client, node: str) -> list[str]:
     names = sorted(client_nodes(client), key=lambda name: name == node)  # `_cut_off` looks for the last one
     for name in names:
         what = f"taking {name} out of the catalog"
-        client.request("put", "/v1/catalog/deregister", data={"Node": name}, what=what)
+        client.request("put", "/v1/catalog/deregister", data={"Node": name}, action=what)
     return names
 
 

@@ -77,7 +77,7 @@ def _node(name: object) -> str:
 
 def state(client: Client, name: str) -> str:
     """Return a member's state as this agent sees it, "absent" if it does not know it."""
-    members = client.request("get", "/v1/agent/members", what="listing the members")[1] or []
+    members = client.request("get", "/v1/agent/members", action="listing the members")[1] or []
     return next((STATES.get(member["Status"], "unknown") for member in members if member["Name"] == name), "absent")
 
 
@@ -90,8 +90,8 @@ def refused(peers: list[servers.Server], name: str) -> str:
     if servers.find(peers, name) is None:
         return ""
     others = [peer for peer in peers if peer.name != name]
-    good = sum(peer.good for peer in others)
-    writable = quorum.has_quorum(sum(peer.good for peer in peers), len(peers))
+    good = sum(peer.healthy_voter for peer in others)
+    writable = quorum.has_quorum(sum(peer.healthy_voter for peer in peers), len(peers))
     if writable and quorum.has_quorum(good, len(others)):
         return ""
     return (
@@ -125,7 +125,7 @@ def forget(client: Client, name: str, secrets: str = SECRETS) -> list[str]:
     if now != "absent":
         # It answers once the others have heard of it, which takes seconds on a busy board.
         patient, path = client.clone(timeout=30), f"/v1/agent/force-leave/{name}"
-        patient.request("put", path, [("prune", "1")], what=f"taking {name} out of Consul")
+        patient.request("put", path, [("prune", "1")], action=f"taking {name} out of Consul")
         done.append(f"taken out of Consul, where it was {now}")
     _until_no_peer(client, name)
     for accessor in tokens(client, name):
@@ -212,7 +212,7 @@ def _leave(client: Client, agent: Container, timeout: float) -> None:
 
     agent.update(restart_policy={"Name": "no"})
     try:
-        client.clone(timeout=30).request("put", "/v1/agent/leave", what="leaving Consul")
+        client.clone(timeout=30).request("put", "/v1/agent/leave", action="leaving Consul")
     except ConsulError:
         # It stays in the cluster, so it has to be there after a reboot.
         agent.update(restart_policy={"Name": "always"})

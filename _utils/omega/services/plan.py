@@ -134,7 +134,7 @@ def consul_problem(servers: Iterable[Any], name: str, absent: Iterable[str]) -> 
     servers, absent = list(servers), set(absent)
     if len(servers) < 3 or name not in [one.name for one in servers]:
         return ""
-    left = [one for one in servers if one.good and one.name not in absent | {name}]
+    left = [one for one in servers if one.healthy_voter and one.name not in absent | {name}]
     return _majority("Consul servers", len(left), len(servers), [one.name for one in servers if one.name in absent])
 
 

@@ -196,7 +196,7 @@ class Store:
             return snapshot_of(self.client.list(PREFIX, stale=True), stale=True)
 
     def hold(self, wait: float = consul_lock.WAIT) -> AbstractContextManager[Lock]:
-        """Context manager: the election lock; `wait`: seconds to contend for it."""
+        """Win the swarm's election, by the same protocol as `consul.elect`; `wait`: seconds to wait for the lock."""
         return consul_lock.hold(self.client, LOCK, self.node, wait=wait)
 
     def hold_rotation(self) -> AbstractContextManager[Lock]:

@@ -74,7 +74,9 @@ def unhealthy(engine: Engine, client: Client, name: str, swarm: bool) -> str:
             return "its Consul agent knows no leader yet"
         if servers.is_server(client):
             me = servers.find(servers.read(client), name)
-            return "" if me and me.good else f"its Consul server is no healthy voter yet ({me or 'no Raft peer'})"
+            return (
+                "" if me and me.healthy_voter else f"its Consul server is no healthy voter yet ({me or 'no Raft peer'})"
+            )
     except ConsulError as error:
         return str(error)
     return ""

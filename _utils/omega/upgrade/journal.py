@@ -15,7 +15,7 @@ from collections.abc import Iterator
 from typing import Any
 
 from omega.consul import lock as consul_lock
-from omega.consul.client import Client, ConsulError, unsettled
+from omega.consul.client import Client, ConsulError, transient_or_denied
 from omega.consul.policies import PREFIX
 from omega.core import files
 from omega.core.errors import Failure
@@ -54,7 +54,7 @@ class Journal:
         # An agent that has just been replaced has no token until it has read its log.
         late = ConsulError("timeout", f"{RUN} cannot be written", "see `docker logs rpiomega-consul` on the master")
         self._index = until(
-            lambda: self._lock.write(RUN, value, self._index), BACK_TIMEOUT, retry_on=unsettled, failure=late
+            lambda: self._lock.write(RUN, value, self._index), BACK_TIMEOUT, retry_on=transient_or_denied, failure=late
         )
 
     def node(self, name: str, **changes: Any) -> None:
@@ -116,7 +116,7 @@ def _release_dead(client: Client, node: str) -> None:
     entry = client.get(LOCK)
     if entry is None or not entry.session:
         return
-    holder = consul_lock.node_of(client, entry)
+    holder = consul_lock.holder_name(client, entry)
     if holder != node and holder in client.alive():
         return
     client.put(LOCK, {"node": holder}, release=entry.session)

@@ -8,7 +8,7 @@ from dataclasses import dataclass, field, replace
 from typing import Any
 
 from omega.consul import servers as consul_servers
-from omega.consul.client import Client, ConsulError, unsettled
+from omega.consul.client import Client, ConsulError, transient_or_denied
 from omega.core.errors import Failure
 from omega.core.polling import TimedOut, until, until_clear
 from omega.site import nodes as site_nodes
@@ -339,7 +339,8 @@ class Upgrade:
             if node["manager"]
         ]
         voters = [
-            preflight.Seen(server.name, "" if server.good else "is no healthy voter") for server in self._consul()
+            preflight.Seen(server.name, "" if server.healthy_voter else "is no healthy voter")
+            for server in self._consul()
         ]
         members = [preflight.Seen(node["name"], _ill(node)) for node in swarm["nodes"]]
         self._services = swarm["services"]
@@ -448,7 +449,9 @@ def _broken(name: str, cause: str) -> UpgradeError:
 
 def _passing(error: BaseException) -> bool:
     """Return whether an error passes while a node restarts: a manager or Consul without a leader, a silent minion."""
-    return unsettled(error) if isinstance(error, ConsulError) else isinstance(error, (UpgradeError, MinionError))
+    return (
+        transient_or_denied(error) if isinstance(error, ConsulError) else isinstance(error, (UpgradeError, MinionError))
+    )
 
 
 def _ill(node: dict[str, Any]) -> str:

@@ -1,11 +1,12 @@
 #!/usr/bin/env python3
-"""Tell this node's Consul agent every few seconds whether dockerd and salt-minion work.
+"""
+Report the health of dockerd and salt-minion to the local Consul agent.
 
-The agent runs in a container and may run no scripts, so its checks are TTL checks: they wait for reports, and turn
-critical 30 s after the last one. The unit is asked before the socket, because a connection to docker.sock would
-start a dockerd that somebody has stopped. Standard library only.
+The agent runs in a container and may not run scripts, so it has TTL checks, which become critical 30 s after the last
+report. systemd is queried before docker.sock, because a connection to the socket would start a stopped dockerd.
+Standard library only.
 
-Usage: consul_health.py CONFIG_DIR  (the folder with the agent's consul.json)
+Usage: consul_health.py CONFIG_DIR  (the directory with the agent's consul.json)
 """
 
 import http.client
@@ -16,89 +17,91 @@ import subprocess
 import sys
 import time
 
-EVERY = 10.0
-RETRY = 2.0
-# Seconds after the last accepted report, half of the checks' TTL: then reports are sent although Consul's servers do
-# not answer, so that the agent's checks stay right without a leader.
-HOLD = 15.0
-PATIENCE = 3.0
+INTERVAL = 10.0
+RETRY_INTERVAL = 2.0
+# Seconds after the last accepted report, half of the checks' TTL. After that, reports are sent without validating the
+# token with the servers, so that the checks stay current while Consul has no leader.
+VALIDATION_WINDOW = 15.0
+TIMEOUT = 3.0
 DOCKER_SOCKET = "/var/run/docker.sock"
-# A critical check removes all services of the node from DNS, which is right only if it cannot run containers.
-FAILING = {"docker": "critical", "salt-minion": "warning"}
+# A critical check removes all services of the node from DNS, which is appropriate only if Docker is down.
+FAILURE_STATUS = {"docker": "critical", "salt-minion": "warning"}
 
 
 def unit_state(unit):
-    """Return what systemd calls a unit: active, inactive, failed, activating..."""
-    done = subprocess.run(
-        ["systemctl", "is-active", unit], stdout=subprocess.PIPE, text=True, timeout=PATIENCE, check=False
+    """Return a unit's systemd state: active, inactive, failed, activating, ..."""
+    process = subprocess.run(
+        ["systemctl", "is-active", unit], stdout=subprocess.PIPE, text=True, timeout=TIMEOUT, check=False
     )
-    return done.stdout.strip() or "unknown"
+    return process.stdout.strip() or "unknown"
 
 
-def docker_answers():
-    """Return what is wrong with the engine's API, or an empty string."""
-    connection = http.client.HTTPConnection("localhost", timeout=PATIENCE)
+def ping_docker():
+    """Ping the Docker Engine's API; return an error message or an empty string."""
+    connection = http.client.HTTPConnection("localhost", timeout=TIMEOUT)
     connection.sock = socket.socket(socket.AF_UNIX)
-    connection.sock.settimeout(PATIENCE)
+    connection.sock.settimeout(TIMEOUT)
     try:
         connection.sock.connect(DOCKER_SOCKET)
         connection.request("GET", "/_ping")
         status = connection.getresponse().status
-        return "" if status == http.client.OK else f"answers HTTP {status}"
+        return "" if status == http.client.OK else f"returns HTTP {status}"
     except (OSError, http.client.HTTPException) as error:
-        return f"no answer at {DOCKER_SOCKET}: {error}"
+        return f"no response at {DOCKER_SOCKET}: {error}"
     finally:
         connection.close()
 
 
-def look(unit):
-    """Return (Consul's status, why) of a unit; its check in Consul has its name."""
+def probe(unit):
+    """Return (Consul check status, output) for a unit. The check has the name of the unit."""
     try:
         state = unit_state(unit)
     except (OSError, subprocess.SubprocessError) as error:
-        return FAILING[unit], f"systemd cannot be asked: {error}"
+        return FAILURE_STATUS[unit], f"cannot query systemd: {error}"
     if state != "active":
-        return FAILING[unit], f"{unit}.service is {state}"
-    problem = docker_answers() if unit == "docker" else ""
-    return (FAILING[unit], problem) if problem else ("passing", f"{unit}.service is active")
+        return FAILURE_STATUS[unit], f"{unit}.service is {state}"
+    problem = ping_docker() if unit == "docker" else ""
+    return (FAILURE_STATUS[unit], problem) if problem else ("passing", f"{unit}.service is active")
 
 
-def ask(method, path, token, body=None):
-    """Send a request to the agent on this node; any answer but 200 is an OSError."""
-    agent = http.client.HTTPConnection("127.0.0.1", 8500, timeout=PATIENCE)
+def request(method, path, token, body=None):
+    """Send a request to the local agent; raise OSError unless the status is 200."""
+    agent = http.client.HTTPConnection("127.0.0.1", 8500, timeout=TIMEOUT)
     try:
         agent.request(method, path, body, {"X-Consul-Token": token})
-        answer = agent.getresponse()
-        if answer.status != http.client.OK:
-            raise OSError(f"HTTP {answer.status} {answer.read().decode('utf-8', 'replace').strip()}")
+        response = agent.getresponse()
+        if response.status != http.client.OK:
+            raise OSError(f"HTTP {response.status} {response.read().decode('utf-8', 'replace').strip()}")
     finally:
         agent.close()
 
 
-def tell(check, token, status, output):
-    """Report a check to the agent."""
-    ask("PUT", f"/v1/agent/check/update/{check}", token, json.dumps({"Status": status, "Output": output}))
+def report(check, token, status, output):
+    """Update a TTL check."""
+    request("PUT", f"/v1/agent/check/update/{check}", token, json.dumps({"Status": status, "Output": output}))
 
 
-def refusal(token):
+def token_problem(token):
     """
-    Return why Consul's servers do not know `token` yet, or an empty string. An agent that is asked to use it before
-    that refuses it, and goes on to for up to 30 s (hashicorp/consul, agent/consul/acl.go: resolveIdentityFromToken).
+    Return why Consul's servers do not accept `token` yet, or an empty string.
+
+    An agent that is given the token too early caches the rejection for up to 30 s (hashicorp/consul,
+    agent/consul/acl.go: resolveIdentityFromToken).
     """
     try:
-        ask("GET", "/v1/acl/token/self", token)
+        request("GET", "/v1/acl/token/self", token)
     except (OSError, http.client.HTTPException) as error:
         return str(error)
     return ""
 
 
 def main(config_dir):
-    """Look at the units and report them for ever; print each change once."""
-    config, said, taken = pathlib.Path(config_dir) / "consul.json", {}, None
+    """Probe the units and report their status forever. Log only changes."""
+    config, logged, last_accepted = pathlib.Path(config_dir) / "consul.json", {}, None
 
-    def say(name, text):
-        if said.get(name) != text:
-            said[name] = text
+    def log_change(name, text):
+        if logged.get(name) != text:
+            logged[name] = text
             print(f"{name}: {text}", flush=True)
 
     while True:
@@ -106,21 +109,21 @@ def main(config_dir):
         try:
             checks = json.loads(config.read_text(encoding="utf-8")).get("checks", [])
         except (OSError, ValueError) as error:
-            say("configuration", str(error))
+            log_change("configuration", str(error))
             checks = []
-        asked = taken is None or started - taken < HOLD
-        refused = refusal(checks[0]["token"]) if asked and checks else ""
-        for check in [] if refused else checks:
-            status, output = look(check["id"])
-            say(check["id"], f"{status}, {output}")
+        validate = last_accepted is None or started - last_accepted < VALIDATION_WINDOW
+        problem = token_problem(checks[0]["token"]) if validate and checks else ""
+        for check in [] if problem else checks:
+            status, output = probe(check["id"])
+            log_change(check["id"], f"{status}, {output}")
             try:
-                tell(check["id"], check["token"], status, output)
+                report(check["id"], check["token"], status, output)
             except (OSError, http.client.HTTPException) as error:
-                refused = refused or f"{check['id']}: {error}"
-        if checks and (refused or asked):
-            say("agent", f"refuses the reports: {refused}" if refused else "takes the reports")
-        taken = started if checks and not refused else taken
-        time.sleep(max(0.0, (RETRY if refused else EVERY) - (time.monotonic() - started)))
+                problem = problem or f"{check['id']}: {error}"
+        if checks and (problem or validate):
+            log_change("agent", f"rejects the reports: {problem}" if problem else "accepts the reports")
+        last_accepted = started if checks and not problem else last_accepted
+        time.sleep(max(0.0, (RETRY_INTERVAL if problem else INTERVAL) - (time.monotonic() - started)))
 
 
 if __name__ == "__main__":

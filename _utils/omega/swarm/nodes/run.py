@@ -127,7 +127,7 @@ class Reconciler:
         """{name: address} of the nodes that Consul sees alive."""
         names, client = self.store.client.alive(), self.store.client
         what = "listing the nodes of the catalog"
-        nodes = client.request("get", "/v1/catalog/nodes", [("consistent", "1")], what=what)[1]
+        nodes = client.request("get", "/v1/catalog/nodes", [("consistent", "1")], action=what)[1]
         return {node["Node"]: node["Address"] for node in nodes or [] if node["Node"] in names}
 
     def predict(self) -> tuple[bool | None, str]:

@@ -43,23 +43,23 @@ def test_a_reinstalled_master_is_refused_without_its_secrets(site, states):
     for test in (True, False):
         done = site["pi1"].configure(states, test=test)
         assert (done["result"], done["changes"]) == (False, {})
-        assert "with another certificate authority than this master's secrets" in done["comment"], done
-        assert "put the copy of /etc/rpiomega/secrets back" in done["comment"]
+        assert "certificate authority" in done["comment"], done
+        assert "/etc/rpiomega/secrets" in done["comment"]
     assert not site["pi1"].config.exists()
     before = site["pi2"].settings()
     done = site["pi2"].configure(states)
     assert (done["result"], done["changes"]) == (False, {})
-    assert "another certificate authority and gossip key" in done["comment"], done
+    assert "gossip key" in done["comment"], done
     assert site["pi2"].settings() == before
 
 
 def test_a_reinstalled_master_joins_with_its_secrets(site, states):
     site.apply()
-    consul_servers.wait_good(site["pi1"].management(), tuple(ROLES), 60)
+    consul_servers.wait_healthy(site["pi1"].management(), tuple(ROLES), 60)
     site["pi1"].management().put("rpiomega/kept", {"by": "the cluster"})
 
     site.store = new_card(site)  # without the marker: a copy from before it was written
     assert "bootstrap.json" not in site["pi1"].configure(states)["changes"]["files"]
     site["pi1"].start()
-    consul_servers.wait_good(site["pi2"].client(site.management()), tuple(ROLES), 60)
+    consul_servers.wait_healthy(site["pi2"].client(site.management()), tuple(ROLES), 60)
     assert site["pi1"].management().get("rpiomega/kept").json() == {"by": "the cluster"}

@@ -1,0 +1,144 @@
+"""Argument handling and result format of the execution module `consul` (_modules/consul*.py)."""
+
+from __future__ import annotations
+
+import functools
+import inspect
+from collections.abc import Callable, Iterable
+from typing import Any
+
+from salt.exceptions import SaltInvocationError
+
+from omega.consul import client as consul_client
+from omega.consul.client import ConsulError
+from omega.core import plain_yaml
+
+
+def virtual(name: str) -> str | tuple[bool, str]:
+    """Return the value for a module's `__virtual__`: `name`, or (False, reason) if py-consul is not installed."""
+    try:
+        consul_client.load_library()
+    except ConsulError as error:
+        return False, str(error)
+    return name
+
+
+def salt_function(function: Callable[..., Any]) -> Callable[..., Any]:
+    """
+    Decorate a public function of the module so that it returns a `failure` instead of raising ConsulError.
+
+    Boolean arguments are converted first: a template passes the string "False", which is true in Python and would
+    make ``consul.delete recurse=False`` delete a whole subtree. Salt's own `__pub_*` arguments are dropped.
+    """
+    signature = inspect.signature(function)
+    booleans = {name for name, parameter in signature.parameters.items() if isinstance(parameter.default, bool)}
+
+    @functools.wraps(function)
+    def wrapper(*args: Any, **kwargs: Any) -> Any:
+        call = signature.bind(*args, **{name: value for name, value in kwargs.items() if not name.startswith("__")})
+        for name in booleans & call.arguments.keys():
+            call.arguments[name] = as_bool(call.arguments[name])
+        try:
+            return function(*call.args, **call.kwargs)
+        except ConsulError as error:
+            return failure(error.kind, str(error))
+
+    return wrapper
+
+
+# -- results -----------------------------------------------------------------------------------------------
+
+
+def result(data: object) -> dict[str, Any]:
+    """Return the result of a successful read."""
+    return {"res": True, "data": data}
+
+
+def success(message: str, **extra: object) -> dict[str, Any]:
+    """Return the result of a successful write."""
+    return {"res": True, "message": message, **extra}
+
+
+def failure(kind: str, message: str, **extra: object) -> dict[str, Any]:
+    """Return the result of a failed call. `kind` is as in ConsulError; Salt derives its exit code from `success`."""
+    return {"res": False, "success": False, "kind": kind, "message": message, **extra}
+
+
+# -- arguments ---------------------------------------------------------------------------------------------
+
+
+def require(**arguments: object) -> None:
+    """Raise SaltInvocationError if one of the arguments is None or empty."""
+    for name, value in arguments.items():
+        if value is None or value == "":
+            raise SaltInvocationError(f'Required argument "{name}" is missing.')
+
+
+def require_or_fail(**arguments: object) -> None:
+    """Like `require`, but raise ConsulError: for arguments where Salt's former module returned ``res`` False."""
+    try:
+        require(**arguments)
+    except SaltInvocationError as error:
+        raise ConsulError("bad_request", str(error)) from None
+
+
+def reject_unknown(subject: str, given: Iterable[str], allowed: Iterable[str]) -> None:
+    """Raise ConsulError("bad_request") if `given` has argument names that are not in `allowed`."""
+    unknown = sorted(set(given) - set(allowed))
+    if unknown:
+        hint = f"valid arguments: {', '.join(sorted(allowed))}"
+        raise ConsulError("bad_request", f"unknown argument {', '.join(unknown)}", hint, subject)
+
+
+def as_bool(value: object) -> bool:
+    """Convert True, "true", "False", 1 and the like to a bool."""
+    return str(value).strip().lower() in ("true", "1", "yes", "on")
+
+
+def as_int(name: str, value: object) -> int:
+    """Convert 15 or "15" to an int; raise SaltInvocationError, naming the argument `name`, for anything else."""
+    try:
+        return int(str(value))
+    except ValueError:
+        raise SaltInvocationError(f"{name}: {value!r} is not an integer") from None
+
+
+def as_seconds(value: object) -> float:
+    """Convert 15, "15" or "15s" to seconds; raise SaltInvocationError for anything else."""
+    try:
+        return float(str(value).strip().removesuffix("s"))
+    except ValueError:
+        raise SaltInvocationError(f"{value!r} is not a number of seconds") from None
+
+
+def as_strings(value: object) -> list[str] | None:
+    """Convert one name or a list of names to a list of strings. Salt's command line parses some names as numbers."""
+    if value is None:
+        return None
+    items = value if isinstance(value, (list, tuple)) else [value]
+    return [str(item) for item in items]
+
+
+def as_string_map(mapping: Any) -> Any:
+    """Convert the keys and values of a mapping to strings, as Consul requires for metadata."""
+    if not isinstance(mapping, dict):
+        return mapping
+    return {str(key): plain_yaml.text(value) for key, value in mapping.items()}
+
+
+# -- requests ----------------------------------------------------------------------------------------------
+
+
+def query(**parameters: object) -> list[tuple[str, Any]]:
+    """Return query parameters: True becomes "1"; None, False and "" are omitted."""
+    return [(name, "1" if value is True else value) for name, value in parameters.items() if value]
+
+
+def read_query(dc: str | None, stale: bool, **parameters: object) -> list[tuple[str, Any]]:
+    """Return the `query` of a read that is consistent unless `stale` is set."""
+    return query(dc=dc, stale=stale, consistent=not stale, **parameters)
+
+
+def without_none(**fields: object) -> dict[str, Any]:
+    """Return a request body with the fields that are not None."""
+    return {name: value for name, value in fields.items() if value is not None}
