@@ -94,7 +94,7 @@ def test_without_its_secrets_no_second_cluster_begins(cluster):
     assert cluster.rpiomega("bootstrap", "--new-master", timeout=600).returncode == 0
     assert cluster.rpiomega("accept").returncode == 0
     said = failed(cluster.apply())
-    assert "no Consul cluster is started here" in " ".join(said.pop(cluster.master))
+    assert "certificate authority" in " ".join(said.pop(cluster.master))
     assert len(said) == 2
     assert all("belongs to a Consul cluster with another" in " ".join(comments) for comments in said.values()), said
     assert cluster.on_master("sudo docker ps -aq") == ""

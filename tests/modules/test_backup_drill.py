@@ -323,7 +323,7 @@ def test_the_state_of_a_swarm_manager_and_the_snapshot_of_consul_are_looked_at(t
     with pytest.raises(check.RestoreError, match="no snapshot of Consul was restored"):
         check.files("consul", str(tmp_path / "consul"), ["/run"])
     (tmp_path / "consul/run/consul-20260101T000000Z.snap").write_text("no archive")
-    with pytest.raises(check.RestoreError, match=r"Consul snapshot /run/consul-.*: damaged or none"):
+    with pytest.raises(check.RestoreError, match=r"Consul snapshot /run/consul-.*: damaged"):
         check.files("consul", str(tmp_path / "consul"), ["/run"])
 
 

@@ -117,7 +117,7 @@ def test_transaction_of_something_else_than_operations_is_named(client):
     assert "'job'" in str(error)
 
 
-def test_transaction_with_a_word_consul_does_not_know_is_not_sent(client, prefix):
+def test_transaction_with_an_unknown_field_is_rejected(client, prefix):
     assert error_of(client.txn, [{"verb": "set", "key": prefix, "valeu": b""}]).kind == "bad_request"
 
 
@@ -231,12 +231,12 @@ def test_an_agent_at_an_ipv6_address_is_asked_there():
         server.shutdown()
 
 
-def test_too_many_requests_at_once_are_worth_another_try(client):
+def test_a_rate_limit_is_transient(client):
     assert client.failure("reading", 429, "Your IP is issuing too many concurrent connections").transient
 
 
 @pytest.mark.parametrize("key", ["test/a/../b", "test/a//b", "test/./b", "test/..", "../agent/leave", "../kv/test/x"])
-def test_a_key_that_is_another_address_reaches_nobody(client, key):
+def test_a_key_that_normalization_would_change_is_rejected(client, key):
     """What requests and Consul make of it is another key, or none: it was written as `test/b`."""
     before = [entry.key for entry in client.list("")]
     for call in (client.get, client.delete, client.list, lambda key: client.put(key, b"1")):
@@ -246,7 +246,7 @@ def test_a_key_that_is_another_address_reaches_nobody(client, key):
     assert [entry.key for entry in client.list("")] == before
 
 
-def test_a_name_in_an_address_stays_in_its_place(client):
+def test_path_traversal_in_a_name_is_rejected(client):
     error = error_of(client.request, "put", "/v1/agent/service/deregister/../../leave")
     assert error.kind == "bad_request"
     client.wait_ready(10)
@@ -388,7 +388,7 @@ def test_a_lock_is_taken_where_slow_cards_delay_its_write_alone(monkeypatch):
         server.shutdown()
 
 
-def test_a_write_that_slow_cards_delay_is_given_its_time_the_second_time():
+def test_a_slow_write_gets_a_longer_timeout_on_the_second_attempt():
     """Each retry was a new write that was given up as well: with cards that take 500 ms nobody got a lock."""
     with http.server.ThreadingHTTPServer(("127.0.0.1", 0), Slow) as server:
         threading.Thread(target=server.serve_forever, daemon=True).start()

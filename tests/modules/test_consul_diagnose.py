@@ -87,7 +87,7 @@ def test_an_agent_without_a_container_is_called_so():
         ("", True, ""),
     ],
 )  # fmt: skip
-def test_the_line_that_tells_most_is_shown(log, ended, found):
+def test_the_most_relevant_log_line_is_shown(log, ended, found):
     assert diagnose.most_relevant_line(log.splitlines(), ended) == found
 
 

@@ -55,7 +55,7 @@ def increment(url, token, key, node):
     return fences
 
 
-def test_processes_that_contend_hold_it_one_after_the_other(consul_server, client, key):
+def test_contending_processes_are_mutually_exclusive(consul_server, client, key):
     context = multiprocessing.get_context("spawn")
     with concurrent.futures.ProcessPoolExecutor(3, mp_context=context) as pool:
         arguments = (consul_server.url, consul_server.token, key)

@@ -49,7 +49,7 @@ OURS = names(
 # -- shape -------------------------------------------------------------------------------------------------
 
 
-def test_every_function_people_know_is_there_and_documented(salt):
+def test_all_former_and_own_functions_are_loaded_and_documented(salt):
     loaded = {name.partition(".")[2] for name in salt if name.startswith("consul.")}
     assert loaded == FORMER | OURS
     for name in loaded:
@@ -81,7 +81,7 @@ FORMERLY_ANSWERED = {
 
 
 @pytest.mark.parametrize("name", FORMERLY_ANSWERED)
-def test_missing_argument_is_an_answer_where_the_former_module_gave_one(refused, name):
+def test_missing_argument_is_a_failed_result_where_the_former_module_returned_one(refused, name):
     arguments, missing = FORMERLY_ANSWERED[name]
     answer = refused(name, **arguments)
     assert answer["kind"] == "bad_request"
@@ -97,7 +97,7 @@ UNKNOWN = {
 
 
 @pytest.mark.parametrize("call", UNKNOWN)
-def test_an_argument_that_there_is_not_is_refused_and_nothing_registered(refused, consul, call):
+def test_an_unknown_argument_is_rejected_and_nothing_is_registered(refused, consul, call):
     answer = refused(call.split()[0], **UNKNOWN[call])
     assert answer["kind"] == "bad_request"
     assert "colour" in answer["message"]
@@ -105,7 +105,7 @@ def test_an_argument_that_there_is_not_is_refused_and_nothing_registered(refused
     assert consul("catalog_node", node="x") is None
 
 
-def test_half_a_registration_is_refused(refused, consul, name):
+def test_an_incomplete_registration_is_rejected(refused, consul, name):
     for more in ({"check_status": "passing"}, {"service_port": 80}):
         answer = refused("catalog_register", node=name, address="192.0.2.1", **more)
         assert answer["kind"] == "bad_request"
@@ -115,7 +115,7 @@ def test_half_a_registration_is_refused(refused, consul, name):
     assert name not in consul("agent_services")
 
 
-def test_what_salt_adds_to_a_call_is_no_argument_of_it(consul, name):
+def test_salts_pub_arguments_are_ignored(consul, name):
     consul("agent_check_register", name=name, ttl="30s", __pub_jid="20260101000000000000", __pub_user="root")
     consul("agent_check_deregister", checkid=name)
 
@@ -136,7 +136,7 @@ NUMBERS = {
 
 
 @pytest.mark.parametrize("call", NUMBERS)
-def test_an_argument_that_is_no_number_is_an_invocation_error(salt, call):
+def test_a_non_numeric_argument_is_an_invocation_error(salt, call):
     with pytest.raises(SaltInvocationError, match="'abc'"):
         salt[f"consul.{call.split()[0]}"](**NUMBERS[call])
 
@@ -168,7 +168,7 @@ def test_without_the_library_the_module_says_what_to_install(load_modules, confi
 # -- keys --------------------------------------------------------------------------------------------------
 
 
-def test_a_switch_may_be_text_as_templates_give_it(consul, refused, name):
+def test_a_boolean_may_be_a_string_from_a_template(consul, refused, name):
     """ "False" is true for Python: `delete` took the whole subtree with it."""
     for key in (name, f"{name}/below"):
         consul("put", key=key, value="v")
@@ -313,7 +313,7 @@ def test_lock_waits_within_its_timeout(consul, refused, name):
 
 
 @pytest.mark.cluster
-def test_a_lock_that_was_waited_for_has_its_whole_time(consul, name):
+def test_a_lock_acquired_after_waiting_has_its_full_ttl(consul, name):
     """Its session began before the waiting, and ended seconds after: then two had the lock."""
     held = consul("lock", key=name, ttl=10, lock_delay=0)
     timer = threading.Timer(12, consul, ("unlock",), {"key": name, "session": held["session"]})
@@ -328,7 +328,7 @@ def test_a_lock_that_was_waited_for_has_its_whole_time(consul, name):
     consul("unlock", key=name, session=second["session"])
 
 
-def test_values_of_the_command_line_are_taken_as_what_they_are_meant_as(consul, refused, name):
+def test_numbers_and_mappings_from_the_command_line_are_converted_to_strings(consul, refused, name):
     """Salt makes numbers and mappings of texts that look like them."""
     consul("put", key=2024, value="x")
     assert consul("get", key=2024, raw=True) == "x"
@@ -344,7 +344,7 @@ def test_values_of_the_command_line_are_taken_as_what_they_are_meant_as(consul, 
     consul("agent_service_deregister", serviceid=1)
 
 
-def test_a_token_is_not_called_gone_because_the_caller_is_unknown(consul, refused, name):
+def test_an_unknown_caller_is_denied_instead_of_told_that_the_token_is_missing(consul, refused, name):
     accessor = consul("acl_create", name=name)["ID"]
     for function in ("acl_delete", "acl_info"):
         assert refused(function, id=accessor, token=str(uuid.uuid4()))["kind"] == "denied"
@@ -432,7 +432,7 @@ def test_a_secret_is_written_only_to_a_new_private_file(consul, refused, name, t
     assert len(consul("acl_list")) == before, "a token was created although its secret cannot be saved"
 
 
-def test_snapshots_go_into_a_folder_of_somebody_else_and_leave_it_open(consul, tmp_path):
+def test_snapshot_rotation_keeps_the_mode_of_an_existing_directory(consul, tmp_path):
     tmp_path.chmod(0o755)
     (tmp_path / "consul.partial").write_text("what a power cut left of an earlier one")
     info = consul("snapshot_rotate", path=str(tmp_path))

@@ -57,7 +57,7 @@ def upgradable(engine, states):
 
 
 @pytest.mark.parametrize("test", [False, True])
-def test_a_jump_and_a_way_back_are_refused_and_predicted(place, upgradable, test):
+def test_skipped_releases_and_downgrades_are_rejected(place, upgradable, test):
     now = place("1.20.6")
     jump = upgradable(now, place("1.23.0"), test)
     assert (jump["result"], jump["changes"]) == (False, {})
@@ -92,7 +92,7 @@ def consul_root():
     return tiny_image.root(usr_bin_consul=consul_server.binary())
 
 
-def test_the_program_is_asked_where_nothing_else_tells(engine, place, upgradable):
+def test_the_image_is_run_if_neither_tag_nor_label_has_a_version(engine, place, upgradable):
     """And a label that belongs to another base image is not taken for Consul's."""
     asked, now = place("edge", root=consul_root, title="ubuntu", version="24.04"), place("3.0.0")
     before = {container.id for container in engine.containers.list(all=True, filters={"ancestor": asked})}

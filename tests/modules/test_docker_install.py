@@ -235,7 +235,7 @@ def test_what_did_not_happen_is_no_change(repository, install):
     with ailing_engine.serve() as url:
         answer = install(engine=url)
     assert (answer["result"], answer["changes"]) == (False, {}), answer
-    assert "was left alone" in answer["comment"]
+    assert "not restarted" in answer["comment"]
     # apt comes as far as it can: one package does not let itself be configured.
     script = "#!/bin/sh\nexit 1\n"
     repository.offer(NEW, scripts={"containerd.io": script})

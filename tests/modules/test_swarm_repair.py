@@ -139,7 +139,7 @@ def test_f31_the_address_of_a_worker_changed(formed, kv):
     said = (f"the site says {old}", "no interface of it has that address", f"it has {new}")
     refused(formed, "pi4", *said)
     formed.ask_consul_at("http://127.0.0.1:1", "pi4")  # its agent, bound to the old address, cannot start
-    refused(formed, "pi4", *said, "no agent answers")
+    refused(formed, "pi4", *said, "docker logs rpiomega-consul")
     formed.ask_consul_at(formed.consul_url, "pi4")
     formed.set_node("pi4", address=new)
     refused(formed, "pi4", f"knows pi4 at {old}", f"say {new}", "readdress=True")

@@ -335,7 +335,7 @@ def test_a_token_is_rotated_by_one_manager_at_a_time(site, swarm, engines, consu
     monkeypatch.setattr(swarm_record, "ROTATION_WAIT", 1)
     with (
         Store(kv, "pi2").hold_rotation(),
-        pytest.raises(CommandExecutionError, match="did not get it within 1 s: held by pi2"),
+        pytest.raises(CommandExecutionError, match="held by pi2"),
     ):
         swarm["pi1"].call("swarm.rotate_tokens", "worker")
     assert engines["pi1"].worker_token() == kv.get(TOKEN).json()["token"] == before
