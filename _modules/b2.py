@@ -1,10 +1,10 @@
-"""Buckets and application keys of Backblaze B2.
+"""
+Manage Backblaze B2 buckets and application keys.
 
-The account is the one that the site file gives this node under ``b2.credentials``; it comes from the node's own pillar.
-No function takes or returns a secret, so none can reach an argument list, a log or the job cache. Errors are
-``CommandExecutionError`` with one line that names the bucket or key, the cause and the next step.
+The credentials come from the node's pillar (``b2.credentials`` in the site file). No function takes or returns a
+secret, so none can reach an argument list, a log or the job cache. Errors are raised as ``CommandExecutionError``.
 
-Terms and limits are those of Backblaze's documentation (backblaze.com/docs/cloud-storage, backblaze.com/apidocs).
+Terms and limits follow Backblaze's documentation (backblaze.com/docs/cloud-storage, backblaze.com/apidocs).
 """
 
 import os
@@ -12,6 +12,7 @@ import os
 from salt.exceptions import CommandExecutionError
 
 from omega.b2 import client, files
+from omega.core import execution
 
 __virtualname__ = "b2"
 
@@ -20,19 +21,18 @@ def __virtual__():
     return __virtualname__
 
 
-def _ask(call, subject="B2", **arguments):
-    try:
-        return client.ask(client.account(__pillar__), call, subject, **arguments)
-    except client.B2Error as error:
-        raise CommandExecutionError(str(error)) from None
+@execution.errors
+def _call(call, subject="B2", **arguments):
+    return client.ask(client.account(__pillar__), call, subject, **arguments)
 
 
 def account():
-    """Return this node's account at B2, and the ID and the rights of its application key.
+    """
+    Return this node's B2 account, and the ID and capabilities of its application key.
 
     :return: dict with ``account_id``, ``key_id``, ``capabilities`` (list), ``buckets`` (names the key is restricted to;
         empty: all), ``name_prefix`` and ``s3_endpoint``
-    :raises CommandExecutionError: no credentials, no b2 command, B2 refuses or does not answer
+    :raises CommandExecutionError: the credentials or the b2 command are missing, or the request failed
 
     CLI Example:
 
@@ -40,7 +40,7 @@ def account():
 
         salt-call b2.account
     """
-    return _ask("whoami")
+    return _call("whoami")
 
 
 def buckets():
@@ -56,7 +56,7 @@ def buckets():
 
         salt-call b2.buckets
     """
-    return {found.pop("name"): found for found in _ask("buckets")}
+    return {result.pop("name"): result for result in _call("buckets")}
 
 
 def bucket(name):
@@ -71,20 +71,21 @@ def bucket(name):
 
         salt-call b2.bucket omega-backup
     """
-    found = _ask("buckets", f"bucket {name}", name=name)
-    return {key: value for key, value in found[0].items() if key != "name"} if found else None
+    result = _call("buckets", f"bucket {name}", name=name)
+    return {key: value for key, value in result[0].items() if key != "name"} if result else None
 
 
 def bucket_create(name, type="allPrivate", lifecycle_rules=None, encryption=None, info=None, file_lock=None):
-    """Create a bucket.
+    """
+    Create a bucket.
 
-    :param name: 6 to 63 letters, digits and hyphens; unique over all accounts of B2
+    :param name: 6 to 63 letters, digits and hyphens; globally unique
     :param type: ``allPrivate`` or ``allPublic``
     :param lifecycle_rules: list of dicts with the keys of B2's API: ``fileNamePrefix``, ``daysFromHidingToDeleting``,
         ``daysFromUploadingToHiding``, ``daysFromStartingToCancelingUnfinishedLargeFiles``
     :param encryption: ``SSE-B2``, or None for the service's default
-    :param info: dict of texts to keep with the bucket
-    :param file_lock: True: the bucket can have locked files (Object Lock); B2 cannot switch this off again
+    :param info: string metadata to store with the bucket
+    :param file_lock: enable Object Lock; it cannot be disabled later
     :return: the new bucket, as `bucket`
     :raises CommandExecutionError: as `account`; the name is taken; a value is not allowed
 
@@ -95,22 +96,23 @@ def bucket_create(name, type="allPrivate", lifecycle_rules=None, encryption=None
         salt-call b2.bucket_create omega-backup
     """
     options = {"lifecycle_rules": lifecycle_rules, "encryption": encryption, "info": info, "file_lock": file_lock}
-    made = _ask("create_bucket", f"bucket {name}", name=name, type=type, **options)
-    return {key: value for key, value in made.items() if key != "name"}
+    result = _call("create_bucket", f"bucket {name}", name=name, type=type, **options)
+    return {key: value for key, value in result.items() if key != "name"}
 
 
 def bucket_update(name, revision=None, type=None, lifecycle_rules=None, encryption=None, info=None, file_lock=None):
-    """Change settings of a bucket; those not given stay.
+    """
+    Update a bucket. Settings that are None are left unchanged.
 
     :param name: the bucket
-    :param revision: change it only if this is still its revision
+    :param revision: update only if this is still the bucket's revision
     :param type: ``allPrivate`` or ``allPublic``
     :param lifecycle_rules: as in `bucket_create`; an empty list removes all rules
     :param encryption: ``SSE-B2``
-    :param info: dict of texts to keep with the bucket, in place of those it has
-    :param file_lock: True: the bucket can have locked files (Object Lock); B2 cannot switch this off again
-    :return: the bucket as it is now, as `bucket`
-    :raises CommandExecutionError: as `account`; no such bucket; changed by somebody else meanwhile
+    :param info: string metadata that replaces the bucket's
+    :param file_lock: enable Object Lock; it cannot be disabled later
+    :return: the updated bucket, as `bucket`
+    :raises CommandExecutionError: as `account`; no such bucket; the revision does not match
 
     CLI Example:
 
@@ -119,8 +121,8 @@ def bucket_update(name, revision=None, type=None, lifecycle_rules=None, encrypti
         salt-call b2.bucket_update omega-backup type=allPrivate
     """
     options = {"lifecycle_rules": lifecycle_rules, "encryption": encryption, "info": info, "file_lock": file_lock}
-    made = _ask("update_bucket", f"bucket {name}", name=name, revision=revision, type=type, **options)
-    return {key: value for key, value in made.items() if key != "name"}
+    result = _call("update_bucket", f"bucket {name}", name=name, revision=revision, type=type, **options)
+    return {key: value for key, value in result.items() if key != "name"}
 
 
 def bucket_empty(name):
@@ -136,15 +138,16 @@ def bucket_empty(name):
 
         salt-call b2.bucket_empty omega-backup
     """
-    return _ask("is_empty", f"bucket {name}", name=name)
+    return _call("is_empty", f"bucket {name}", name=name)
 
 
 def bucket_delete(name, purge=False):
-    """Delete a bucket. B2 refuses it while the bucket contains anything.
+    """
+    Delete a bucket. B2 deletes only empty buckets.
 
     :param name: the bucket
-    :param purge: first delete every version of every file in it, for good
-    :return: how many file versions were deleted
+    :param purge: first delete all file versions, permanently
+    :return: the number of deleted file versions
     :raises CommandExecutionError: as `account`; no such bucket; not empty
 
     CLI Example:
@@ -153,14 +156,15 @@ def bucket_delete(name, purge=False):
 
         salt-call b2.bucket_delete omega-scratch
     """
-    seconds = client.PURGE_SECONDS if purge else client.SECONDS
-    return _ask("delete_bucket", f"bucket {name}", seconds=seconds, name=name, purge=purge)
+    timeout = client.PURGE_TIMEOUT if purge else client.TIMEOUT
+    return _call("delete_bucket", f"bucket {name}", timeout=timeout, name=name, purge=purge)
 
 
 def keys(name=None):
-    """Return the account's application keys, without their secrets.
+    """
+    Return the account's application keys, without their secrets.
 
-    :param name: only those of this name; B2 lets several keys have the same one
+    :param name: return only keys of this name; names are not unique in B2
     :return: list of ``{name, key_id, capabilities, bucket_ids, name_prefix, expires}``; no bucket_ids: all buckets
     :raises CommandExecutionError: as `account`; the node's own key lacks ``listKeys``
 
@@ -170,14 +174,15 @@ def keys(name=None):
 
         salt-call b2.keys
     """
-    return _ask("keys", "application keys", name=name)
+    return _call("keys", "application keys", name=name)
 
 
 def key_create(name, capabilities, secret_file, bucket_id=None, name_prefix=None):
-    """Create an application key and write its secret to a file that only its owner can read.
+    """
+    Create an application key, and write its secret to a file that only its owner can read.
 
-    B2 shows a secret once. If the file cannot be written, the key is deleted again. A file that has the secret of a
-    key of another name is not overwritten.
+    B2 shows a secret only once, so the key is deleted if the file cannot be written. A file that contains the secret of
+    a key with another name is not overwritten.
 
     :param name: up to 100 letters, digits and hyphens
     :param capabilities: list of B2's capabilities, such as ``listFiles``
@@ -185,8 +190,8 @@ def key_create(name, capabilities, secret_file, bucket_id=None, name_prefix=None
     :param bucket_id: restrict the key to this bucket; None: all buckets
     :param name_prefix: restrict the key to files whose names begin with this
     :return: ``{"key_id": ..., "secret_file": ...}``
-    :raises CommandExecutionError: as `account`; a value is not allowed; the file has another key's secret, or cannot
-        be written
+    :raises CommandExecutionError: as `account`; a value is not allowed; the file has another key's secret, or cannot be
+        written
 
     CLI Example:
 
@@ -197,26 +202,28 @@ def key_create(name, capabilities, secret_file, bucket_id=None, name_prefix=None
     subject = f"application key {name}"
     ids = [bucket_id] if bucket_id else None
     if os.path.isfile(secret_file):
-        foreign = files.foreign(secret_file, [key["key_id"] for key in keys(name)])
-        if foreign:
-            raise CommandExecutionError(f"{subject}: {foreign}")
-    made = _ask(
+        conflict = files.overwrite_conflict(secret_file, [key["key_id"] for key in keys(name)])
+        if conflict:
+            raise CommandExecutionError(f"{subject}: {conflict}")
+    result = _call(
         "create_key", subject, name=name, capabilities=list(capabilities), bucket_ids=ids, name_prefix=name_prefix
     )
     try:
-        files.write(secret_file, made["key_id"], made.pop("key"))
+        files.write(secret_file, result["key_id"], result.pop("key"))
     except OSError as error:
-        _ask("delete_key", subject, key_id=made["key_id"])
-        cause = f"its secret cannot be written to {secret_file} ({error.strerror}), so the key was deleted again"
-        raise CommandExecutionError(f"{subject}: {cause}; give a secret_file that can be written") from None
-    return {"key_id": made["key_id"], "secret_file": os.path.abspath(secret_file)}
+        _call("delete_key", subject, key_id=result["key_id"])
+        cause = f"its secret cannot be written to {secret_file} ({error.strerror}), so the key was deleted"
+        raise CommandExecutionError(f"{subject}: {cause}; use a writable secret_file") from None
+    return {"key_id": result["key_id"], "secret_file": os.path.abspath(secret_file)}
 
 
+@execution.errors
 def key_delete(key_id):
-    """Delete an application key. From then on B2 refuses requests with it.
+    """
+    Delete an application key. B2 rejects it immediately.
 
-    :param key_id: as `keys` shows it
-    :raises CommandExecutionError: as `account`; no such key; it is the key this node uses itself
+    :param key_id: from `keys`
+    :raises CommandExecutionError: as `account`; no such key; the node itself uses this key
 
     CLI Example:
 
@@ -225,19 +232,16 @@ def key_delete(key_id):
         salt-call b2.key_delete 0014a48fe8875c60000000003
     """
     subject = f"application key {key_id}"
-    try:
-        own = client.account(__pillar__)["key_id"]
-    except client.B2Error as error:
-        raise CommandExecutionError(str(error)) from None
-    if key_id == own:
+    if key_id == client.account(__pillar__)["key_id"]:
         raise CommandExecutionError(f"{subject}: this node itself uses it; give the node another key first")
-    _ask("delete_key", subject, key_id=key_id)
+    _call("delete_key", subject, key_id=key_id)
 
 
 def remembered(user):
-    """Return whether a user's ``b2`` command uses this node's account, by the user's account file. Calls no server.
+    """
+    Return whether a user's ``b2`` command is authorized with this node's account. No request is sent.
 
-    :param user: the system's user
+    :param user: the system user
     :raises CommandExecutionError: no credentials, no b2 command, no such user
 
     CLI Example:
@@ -246,13 +250,14 @@ def remembered(user):
 
         salt-call b2.remembered pi
     """
-    return _ask("remembered", f"user {user}", user=user)
+    return _call("remembered", f"user {user}", user=user)
 
 
 def remember(user):
-    """Let the ``b2`` command of a user work with this node's account, through the user's own account file.
+    """
+    Authorize a user's ``b2`` command with this node's account.
 
-    :param user: the system's user; the file is written as this user, for this user alone
+    :param user: the system user; the account file is written as this user, with mode 0600
     :return: path of the file
     :raises CommandExecutionError: as `account`; no such user
 
@@ -262,4 +267,4 @@ def remember(user):
 
         salt-call b2.remember pi
     """
-    return _ask("remember", f"user {user}", user=user)
+    return _call("remember", f"user {user}", user=user)

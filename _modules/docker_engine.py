@@ -1,4 +1,4 @@
-"""Upkeep of this node's Docker Engine."""
+"""Maintain this node's Docker Engine."""
 
 from omega.core import execution
 from omega.docker import engine, unused
@@ -11,14 +11,16 @@ def __virtual__():
 @execution.errors
 def prune_images(days=30, test=False, base_url=engine.SOCKET):
     """
-    Remove the images that no container of this node has used for some days. Images that their registry no longer has,
-    and images that were built or loaded here, stay. The minion's schedule calls this twice a day.
+    Remove images that no container on this node has used for some days.
 
-    :param days: days without use after which an image is removed; 0: all that are unused now
-    :param test: True: only return what would be removed
+    Images that cannot be pulled again are kept. The minion's schedule calls this function twice a day.
+
+    :param days: days without use after which an image is removed; 0 removes all unused images
+    :param test: only report what would be removed
     :param base_url: the engine's socket
-    :return: dict: removed (names), mb (their size), kept (name: why), unused (number of images that are not old enough)
-    :raises CommandExecutionError: no engine answers
+    :return: dict: removed (names), mb (their size), kept ({name: reason}), unused (number of unused images that are too
+        recent)
+    :raises CommandExecutionError: the engine is unreachable
 
     CLI Example:
 

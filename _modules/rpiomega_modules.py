@@ -1,13 +1,13 @@
-"""Which of the formula's modules this node has."""
+"""Identify the version of the formula's modules on this node."""
 
 from omega.core import modules
 
 
 def digest():
     """
-    Return a digest of the modules that this node has, to compare with ``rpiomega_modules`` of its pillar.
+    Return a digest of this node's synced modules, for comparison with the pillar key ``rpiomega_modules``.
 
-    :return: hexadecimal string; it equals the pillar's if nothing has to be synced
+    :return: a hexadecimal string that equals the pillar's if the modules are up to date
 
     CLI Example:
 

@@ -12,7 +12,6 @@ from omega.backup import install, repositories, restic
 from omega.backup.stopping import managers, talk
 from omega.core import apt, pillar, restic_release
 from omega.core import files as core_files
-from omega.docker import packages
 
 FOLDER = restic.FOLDER
 
@@ -72,7 +71,7 @@ def restic_installed(
         if __opts__["test"]:
             return _would(ret, f"would install restic: {', '.join(made.changes.values())}")
         install.carry_out(made, program, stamp)
-    except (install.InstallError, apt.AptError, packages.PackageError) as error:
+    except (install.InstallError, apt.AptError) as error:
         return _failed(ret, f"restic: {error}")
     return {**ret, "comment": f"restic: {', '.join(made.changes.values())}"}
 

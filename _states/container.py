@@ -1,6 +1,7 @@
-"""Images and containers of a node, through the Docker Engine's API.
+"""
+Manage a node's images and containers through the Docker Engine API.
 
-Salt 3008 has no Docker states of its own, and the former ones could not say under ``test=True`` what they would do.
+Salt 3008 has no Docker states, and those of earlier releases could not predict their changes with ``test=True``.
 """
 
 import os
@@ -9,11 +10,12 @@ from omega.docker import containers, engine
 
 
 def image_present(name, archive=None):
-    """Have an image on the node, from an archive or a registry.
+    """
+    Ensure that an image is present, by loading an archive or pulling from a registry.
 
     :param name: the image's name with its tag
     :param archive: source of a ``docker save`` tarball (``salt://…``); without it the image is pulled
-    :return: Salt's state return
+    :return: a state result
 
     .. code-block:: yaml
 
@@ -26,19 +28,19 @@ def image_present(name, archive=None):
         client = engine.connect(timeout=600)
     except engine.EngineError as error:
         return containers.no_engine(name, error, {name: "load" if archive else "pull"}, __opts__["test"])
-    how = "loaded" if archive else "pulled"
+    action = "loaded" if archive else "pulled"
     try:
         if containers.image(client, name):
             return ret
         if __opts__["test"]:
-            comment = f"{name} would be {how}" + (f" from {archive}" if archive else "")
-            return {**ret, "result": None, "changes": {name: how}, "comment": comment}
+            comment = f"{name} would be {action}" + (f" from {archive}" if archive else "")
+            return {**ret, "result": None, "changes": {name: action}, "comment": comment}
         problem = _load(client, name, archive) if archive else _pull(client, name)
     except engine.EngineError as error:
         problem = str(error)
     if problem:
         return {**ret, "result": False, "comment": problem}
-    return {**ret, "changes": {name: how}, "comment": f"{name} {how}"}
+    return {**ret, "changes": {name: action}, "comment": f"{name} {action}"}
 
 
 def running(
@@ -54,22 +56,23 @@ def running(
     config=None,
     stop_timeout=20,
 ):
-    """Have one container running with exactly these settings; it is re-created when any of them changed.
+    """
+    Ensure that a container runs with these settings. It is recreated when they change.
 
-    Named volumes and bind mounts stay. If others made a container of that name, it stays and the state fails.
+    Named volumes and bind mounts are kept. The state fails if an unmanaged container has the same name.
 
     :param name: the container's name
-    :param image: its image, present on the node
+    :param image: the image, which must be present on the node
     :param command: list of arguments
-    :param entrypoint: list; the program
+    :param entrypoint: list; overrides the image's entrypoint
     :param network_mode: ``bridge``, ``host`` or a network's name
     :param user: user inside the container
-    :param cap_drop: capabilities to take away
+    :param cap_drop: capabilities to drop
     :param volumes: list of ``source:target[:ro]``; a source without a slash is a named volume
     :param restart: restart policy
-    :param config: files or folders read only at start: a change there makes a new container
-    :param stop_timeout: seconds a container may take to end before it is killed and replaced
-    :return: Salt's state return
+    :param config: files or directories that are read only at startup; the container is recreated when they change
+    :param stop_timeout: seconds to wait for the old container to stop before it is killed
+    :return: a state result
     """
     spec = containers.spec_of(image, entrypoint, command, network_mode, user, cap_drop or [], volumes or [], restart)
     try:
@@ -80,11 +83,12 @@ def running(
 
 
 def absent(name, stop_timeout=20):
-    """Have no container of this name that `running` made. Another one of that name, and named volumes, stay.
+    """
+    Ensure that a container created by `running` is absent. Unmanaged containers and named volumes are kept.
 
     :param name: the container's name
-    :param stop_timeout: seconds it may take to end before it is killed
-    :return: Salt's state return
+    :param stop_timeout: seconds to wait for the container to stop before it is killed
+    :return: a state result
 
     .. code-block:: yaml
 
@@ -102,8 +106,8 @@ def absent(name, stop_timeout=20):
 def _load(client, name, archive):
     path = __salt__["cp.cache_file"](archive)
     if not path or not os.path.exists(path):
-        return f"{name}: {archive} is not among the master's files: run `rpiomega bootstrap` for the master again"
-    hint = "make that archive again with `docker save`, and see `df` on this node"
+        return f"{name}: {archive} was not found on the master: run `rpiomega bootstrap` for the master again"
+    hint = "recreate the archive with `docker save`, and check `df` on this node"
     with engine.asking(f"{name}: {archive} cannot be loaded", hint), open(path, "rb") as file:
         client.images.load(file)
     if not containers.image(client, name):
@@ -114,9 +118,9 @@ def _load(client, name, archive):
 def _pull(client, name):
     import docker
 
-    hint = "check this node's DNS, clock and disk (`df`), or give the site file an image archive"
+    hint = "check this node's DNS, clock and disk (`df`), or set an image archive in the site file"
     with engine.asking(f"{name} cannot be pulled", hint):
-        # `images.pull` of the SDK skips an error after the download has begun, and reports only that there is no image.
+        # The SDK's `images.pull` ignores errors in the stream, and then reports only that the image is missing.
         for line in client.api.pull(name, stream=True, decode=True):
             if "error" in line:
                 raise docker.errors.DockerException(line["error"])

@@ -1,7 +1,8 @@
-"""Docker Engine on a node: where its packages come from, and how it is set.
+"""
+Install and configure the Docker Engine.
 
-A change that stops the engine waits until the swarm can spare this node, and the next manager begins only when this one
-is reachable again. So managers restart one at a time, also if states are applied to all nodes at once.
+A change that stops the engine takes a cluster-wide lock and waits until the swarm can spare the node. Managers
+therefore restart one at a time, even if states are applied to all nodes at once.
 """
 
 import contextlib
@@ -17,7 +18,7 @@ from omega.docker import settings as docker_settings
 from omega.docker.service import Service
 
 HELD = "/var/lib/rpiomega/docker-held.json"
-ANSWER_TIMEOUT = 120
+STARTUP_TIMEOUT = 120
 
 
 def __virtual__():
@@ -26,19 +27,20 @@ def __virtual__():
 
 @files.disk_errors_returned
 def installed(name, packages, conflicting, version="", allow_downgrade=False, runtime=()):
-    """Have Docker's packages of one source, and none of the other's.
+    """
+    Ensure that Docker's packages from one source are installed, and that those of the other source are not.
 
-    Everything is fetched before the engine stops; then one transaction of apt replaces the packages. Data, containers
-    and membership of a swarm stay. With a version, the packages are held at it; another version moves the hold.
-    The packages of `runtime` are upgraded together with the engine, and at other times only within their major version.
+    Packages are downloaded before the engine stops, and replaced in one apt transaction. Data, containers and swarm
+    membership are kept. If `version` is set, the packages are put on hold.
 
-    :param name: a label, for the reader
-    :param packages: list of names; the first is the engine
-    :param conflicting: list of names that cannot stay beside them
-    :param version: ``28.5.1``, ``28`` for the newest of 28, the whole version as apt shows it, or empty: any, not held
-    :param allow_downgrade: whether an older engine may replace a newer one
-    :param runtime: list of names that have releases of their own, such as containerd.io
-    :return: Salt's state return
+    :param name: a label; not used
+    :param packages: package names; the first is the engine
+    :param conflicting: packages to remove
+    :param version: ``28.5.1``, ``28`` for the newest 28.x, or a full apt version; empty: any version, without a hold
+    :param allow_downgrade: allow an older engine to replace a newer one
+    :param runtime: packages such as containerd.io, which are upgraded with the engine, and otherwise only within their
+        major version
+    :return: a state result; ``changes`` maps packages to ``{old, new}``
 
     .. code-block:: yaml
 
@@ -50,44 +52,43 @@ def installed(name, packages, conflicting, version="", allow_downgrade=False, ru
             - version: '28.5'
     """
     ret = {"name": name, "result": True, "changes": {}, "comment": "Docker is installed"}
-    own = _held()
+    own_holds = _held()
     names = list(dict.fromkeys([*packages, *conflicting, *runtime]))
     try:
-        state = docker_packages.look(names)
-        if not docker_packages.known(packages[0], version, state):
+        state = docker_packages.query(names)
+        if not docker_packages.is_available(packages[0], version, state):
             # The package lists may be older than the repository, or this run has only just added it.
             if __opts__["test"]:
-                comment = "Docker's packages would change if the repository offers this version; the package lists are "
-                comment += "fetched first"
-                changes = _hoped(packages, conflicting, version, state["installed"])
+                comment = "Docker's packages would change if the updated package lists offer this version"
+                changes = _predicted_changes(packages, conflicting, version, state["installed"])
                 return {**ret, "result": None, "changes": changes, "comment": comment}
             problem = _refresh()
-            state = docker_packages.look(names)
-            if problem and not docker_packages.known(packages[0], version, state):
-                raise docker_packages.PackageError(problem)
-        first = not any(engine in state["installed"] for engine in docker_packages.ENGINES)
-        docker_packages.offered(packages[0], state, __grains__["oscodename"], __grains__["osarch"])
-        made = docker_packages.plan(packages, conflicting, version, state, allow_downgrade, own, runtime)
-        if made.touches and not first or made.remove:
-            docker_packages.predict(made)
-        ret["changes"] = made.changes
-        if __opts__["test"] or not made.changes:
-            return {**ret, "result": None, "comment": "Docker's packages would change"} if made.changes else ret
-        if made.touches:
-            _fetch(made)
+            state = docker_packages.query(names)
+            if problem and not docker_packages.is_available(packages[0], version, state):
+                raise apt.AptError(problem)
+        first_install = not any(engine in state["installed"] for engine in docker_packages.ENGINES)
+        docker_packages.check_offered(packages[0], state, __grains__["oscodename"], __grains__["osarch"])
+        plan = docker_packages.plan(packages, conflicting, version, state, allow_downgrade, own_holds, runtime)
+        if plan.changes_packages and not first_install or plan.remove:
+            docker_packages.simulate(plan)
+        ret["changes"] = plan.changes
+        if __opts__["test"] or not plan.changes:
+            return {**ret, "result": None, "comment": "Docker's packages would change"} if plan.changes else ret
+        if plan.changes_packages:
+            _download(plan)
     except apt.AptError as error:
         return {**ret, "result": False, "changes": {}, "comment": str(error)}
-    problem = _stopping(lambda: _install(made)) if made.touches else None
-    problem = problem or docker_packages.mark(made)
+    problem = _with_engine_lock(lambda: _install(plan)) if plan.changes_packages else None
+    problem = problem or docker_packages.apply_holds(plan)
     if problem:
-        changes = _happened(names, state["installed"])
+        changes = _actual_changes(names, state["installed"])
         return {**ret, "result": False, "changes": changes, "comment": problem}
     files.write(HELD, json.dumps(sorted(packages) if version else []) + "\n")
-    return {**ret, "comment": "Docker's packages are as the site wants them"}
+    return {**ret, "comment": "Docker's packages were updated"}
 
 
 def _held():
-    """Return the packages that this state has held, [] if a worn card has damaged the record."""
+    """Return the packages that this state has put on hold; [] if the record is corrupt."""
     with contextlib.suppress(ValueError):
         return list(json.loads(files.read(HELD) or "[]"))
     return []
@@ -105,62 +106,60 @@ def configured(
     swarm=None,
     base_url=docker_engine.SOCKET,
 ):
-    """Have the engine run with these settings, beside those that its owner wrote into its file.
+    """
+    Ensure that the engine runs with these settings, merged with the owner's own.
 
-    The site's settings come first, then the owner's in that file and in the unit's command line, then the defaults.
-    Settings that depend on each other, such as log driver and log options, are decided together. The engine itself
-    judges the merged settings first; nothing is replaced or restarted if it refuses them. It is
-    restarted only for settings that it cannot reload, and gets the former ones back if it does not start.
+    Precedence: these settings, then daemon.json and the unit's flags, then `defaults`. dockerd validates the result
+    before anything is written. The engine is restarted only if a reload is not enough, and the settings are rolled back
+    if it does not start.
 
     :param name: path of daemon.json
-    :param settings: mapping; mappings in it are merged with those in the file, other values replace the file's; null:
-        keep the file's
+    :param settings: mappings are merged with those in the file, other values replace the file's; null keeps the file's
     :param mirrors: list of registry mirrors
     :param insecure_registries: list of registries without a trusted certificate
-    :param data_root: folder on a disk of its own; empty: as the file says, or /var/lib/docker
-    :param move_data: whether the data of a former data root is copied there; without it that is an error
-    :param defaults: mapping; settings for where neither site nor owner names a key or one that it depends on
-    :param swarm: whether this node is to be in a swarm: settings that exclude it are refused. None: nothing is refused
+    :param data_root: a directory on a separate disk; empty: the file's value, or /var/lib/docker
+    :param move_data: copy existing data to a changed data root; if False, the state fails instead
+    :param defaults: settings that apply unless the site or the owner sets the key or a coupled key
+    :param swarm: whether the node joins a swarm, for the compatibility check; None skips that check
     :param base_url: the engine's socket
-    :return: Salt's state return
+    :return: a state result; ``changes`` maps settings to ``{old, new}``, and ``engine`` to "restart" or "reload"
     """
     ret = {"name": name, "result": True, "changes": {}, "comment": "the engine runs with these settings"}
-    ours = dict(settings or {})
-    ours.update({"registry-mirrors": mirrors} if mirrors else {})
-    ours.update({"insecure-registries": insecure_registries} if insecure_registries else {})
-    ours.update({"data-root": data_root} if data_root else {})
+    site = dict(settings or {})
+    shortcuts = {"registry-mirrors": mirrors, "insecure-registries": insecure_registries, "data-root": data_root}
+    site.update({key: value for key, value in shortcuts.items() if value})
     try:
         info = _info(base_url) if data_root else None
-        wanted = docker_settings.Settings(name, ours, Service(), move_data, defaults=defaults, swarm=swarm, info=info)
-        if __opts__["test"] and wanted.program is None:
+        change = docker_settings.Settings(name, site, Service(), move_data, defaults=defaults, swarm=swarm, info=info)
+        if __opts__["test"] and change.program is None:
             return {
                 **ret,
                 "result": None,
-                "changes": wanted.changes,
+                "changes": change.changes,
                 "comment": "would be written once Docker is installed",
             }
-        due = wanted.check()
+        has_work = change.check()
     except (config.ConfigError, data.DataError) as error:
         return {**ret, "result": False, "comment": str(error)}
     ret["changes"] = {
-        **wanted.changes,
-        **({"engine": wanted.pending} if wanted.pending and wanted.service.active() else {}),
+        **change.changes,
+        **({"engine": change.pending} if change.pending and change.service.active() else {}),
     }
-    ret["comment"] += wanted.remark
-    if not due:
+    ret["comment"] += change.remark
+    if not has_work:
         return ret
     if __opts__["test"]:
         return {**ret, "result": None, "comment": "the settings would change"} if ret["changes"] else ret
     try:
-        if wanted.pending == "restart" and (wanted.service.active() or wanted.copies):
-            problem = _stopping(lambda: wanted.write() and wanted.restart(base_url), base_url)
+        if change.pending == "restart" and (change.service.active() or change.copies):
+            problem = _with_engine_lock(lambda: change.write() and change.restart(base_url), base_url)
         else:
-            problem = wanted.reload(base_url) if wanted.write() else None
+            problem = change.reload(base_url) if change.write() else None
     except config.ConfigError as error:
         problem = str(error)
     if problem:
         return {**ret, "result": False, "changes": {}, "comment": problem}
-    return {**ret, "comment": f"the engine runs with the new settings{wanted.remark}"} if ret["changes"] else ret
+    return {**ret, "comment": f"the engine runs with the new settings{change.remark}"} if ret["changes"] else ret
 
 
 def _info(base_url):
@@ -171,53 +170,49 @@ def _info(base_url):
         return None
 
 
-def _hoped(packages, conflicting, version, installed):
-    """Return the expected changes; they are certain only once the package lists are fetched."""
+def _predicted_changes(packages, conflicting, version, installed):
+    """Predict the changes for test=True when the package lists are out of date."""
     new = [name for name in packages if name not in installed or name.startswith(packages[0])]
-    gone = [name for name in conflicting if name in installed]
-    changes = {name: {"old": installed.get(name, ""), "new": version or "the newest"} for name in new}
-    return {**changes, **{name: {"old": installed[name], "new": ""} for name in gone}}
+    removed = [name for name in conflicting if name in installed]
+    changes = {name: {"old": installed.get(name, ""), "new": version or "latest"} for name in new}
+    return {**changes, **{name: {"old": installed[name], "new": ""} for name in removed}}
 
 
-def _happened(names, before):
-    """Return which of these packages have changed, also if apt failed halfway."""
+def _actual_changes(names, before):
+    """Return the packages that changed, even if apt failed halfway."""
     try:
-        now = docker_packages.look(names)["installed"]
+        now = docker_packages.query(names)["installed"]
     except apt.AptError:
         return {}
     pairs = {name: {"old": before.get(name, ""), "new": now.get(name, "")} for name in names}
     return {name: pair for name, pair in pairs.items() if pair["old"] != pair["new"]}
 
 
-def _fetch(made):
+def _download(plan):
     try:
-        docker_packages.fetch(made)
+        docker_packages.download(plan)
     except apt.AptError:
         # The package lists may be older than the mirror.
         _refresh()
-        docker_packages.fetch(made)
+        docker_packages.download(plan)
 
 
 def _refresh():
-    """Fetch the package lists; return what went wrong in words, or None."""
+    """Update the package lists. Return an error message, or None."""
     try:
         output = apt.update()
     except apt.AptError as error:
         return f"the package lists cannot be fetched: {error}"
-    if not output:
-        return None
-    known = apt_rules.explain(output)
-    cause = "; ".join(known) if known else f"{apt_rules.errors(output)[0]}; see `apt-get update`"
-    return f"the package lists cannot be fetched: {cause}"
+    return f"the package lists cannot be fetched: {apt_rules.summary(output)}" if output else None
 
 
-def _install(made):
-    return docker_packages.carry_out(made) or docker_engine.wait(_answers, ANSWER_TIMEOUT)
+def _install(plan):
+    return docker_packages.execute(plan) or docker_engine.wait(_probe_engine, STARTUP_TIMEOUT)
 
 
-def _answers():
+def _probe_engine():
     docker_engine.info()
 
 
-def _stopping(act, base_url=docker_engine.SOCKET):
-    return engine_lock.with_lock(__opts__["id"], act, lambda: client.from_salt(__opts__, __pillar__), base_url)
+def _with_engine_lock(action, base_url=docker_engine.SOCKET):
+    return engine_lock.with_lock(__opts__["id"], action, lambda: client.from_salt(__opts__, __pillar__), base_url)

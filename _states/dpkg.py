@@ -1,4 +1,4 @@
-"""Repair of dpkg after a power cut in the middle of an installation."""
+"""Repair dpkg after an interrupted installation."""
 
 import os
 
@@ -12,10 +12,10 @@ def __virtual__():
 @files.disk_errors_returned
 def configured(name):
     """
-    Finish what an interrupted dpkg has left: until then apt refuses all work, and every ``pkg`` state fails.
+    Finish an interrupted dpkg run. Until then apt refuses to work, and every ``pkg`` state fails.
 
-    :param name: a label only
-    :return: Salt's state return; False with the package that cannot be configured and the next step
+    :param name: a label; not used
+    :return: a state result; on failure the comment names the package that cannot be configured
 
     .. code-block:: yaml
 
@@ -26,13 +26,18 @@ def configured(name):
     if not apt_rules.interrupted():
         return ret
     if __opts__["test"] and apt_rules.in_use():
-        return {**ret, "comment": "another dpkg is at work (`pgrep -a dpkg`, `pgrep -a apt`): would wait for it"}
+        return {**ret, "comment": "another dpkg is running (`pgrep -a dpkg`, `pgrep -a apt`): would wait for it"}
     changes = {"dpkg": {"old": "interrupted", "new": "configured"}}
     if __opts__["test"]:
-        return {**ret, "result": None, "changes": changes, "comment": "dpkg was interrupted: would finish its work"}
+        return {
+            **ret,
+            "result": None,
+            "changes": changes,
+            "comment": "dpkg was interrupted: would run `dpkg --configure -a`",
+        }
     try:
         if not apt.repair():
-            return {**ret, "comment": "another dpkg was at work, and has ended"}
+            return {**ret, "comment": "another dpkg was running and has finished"}
     except apt.AptError as error:
         return {**ret, "result": False, "comment": f"{__opts__['id']}: {error}"}
-    return {**ret, "changes": changes, "comment": "dpkg was interrupted, its work is finished"}
+    return {**ret, "changes": changes, "comment": "finished the interrupted dpkg run"}

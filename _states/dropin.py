@@ -1,4 +1,4 @@
-"""Whether the settings of a drop-in that another state wrote are in force, as the program that uses them reads them."""
+"""Verify that the settings of a drop-in file are in effect."""
 
 import os
 import subprocess
@@ -10,10 +10,10 @@ TIMEOUT = 60
 
 def in_force(name):
     """
-    Check that no other file overrules a drop-in. Changes nothing, neither with test=True nor without.
+    Check that no other file overrides a drop-in. This state never changes anything.
 
-    :param name: path of the drop-in: of journald, timesyncd, resolved, apt, chrony or a systemd unit
-    :return: Salt's state return; False with the setting that is not in force, the file that sets it and what to do
+    :param name: path of a drop-in for journald, timesyncd, resolved, apt, chrony or a systemd unit
+    :return: a state result; on failure the comment names the setting and the file that overrides it
 
     .. code-block:: yaml
 
@@ -27,18 +27,18 @@ def in_force(name):
     if not os.path.exists(name):
         return {**ret, "comment": f"{name} does not exist: nothing to check"}
     try:
-        lost = dropin.lost(name, _run)
+        overrides = dropin.overrides(name, _run)
     except (OSError, ValueError) as error:
         comment = f"{__opts__['id']}: the settings of {name} cannot be read back: {error}"
         return {**ret, "result": False, "comment": comment}
-    if lost:
-        comment = f"{__opts__['id']}: {lost[0].cause(name)}: {lost[0].hint(name)}, then apply again"
+    if overrides:
+        comment = f"{__opts__['id']}: {overrides[0].cause(name)}: {overrides[0].hint(name)}, then apply again"
         return {**ret, "result": False, "comment": comment}
     return ret
 
 
 def _run(argv, env):
-    done = subprocess.run(
+    result = subprocess.run(
         argv,
         env={**os.environ, "LC_ALL": "C.UTF-8", **env},
         stdin=subprocess.DEVNULL,
@@ -47,4 +47,4 @@ def _run(argv, env):
         timeout=TIMEOUT,
         check=False,
     )
-    return done.returncode, done.stdout if done.returncode == 0 else f"{done.stdout}\n{done.stderr}"
+    return result.returncode, result.stdout if result.returncode == 0 else f"{result.stdout}\n{result.stderr}"

@@ -1,4 +1,4 @@
-"""A command-line tool in a virtual environment of its own, linked onto the PATH."""
+"""Install a command-line tool in its own virtual environment, and link it into the PATH."""
 
 import glob
 import json
@@ -13,24 +13,24 @@ from omega.core import files
 STAMP = "rpiomega.json"
 CURRENT = "current"
 SLOTS = ("a", "b")
-PIP_SECONDS = 900
-VENV_STEP = "install the packages python3 and python3-venv, and see that the disk is not full"
+PIP_TIMEOUT = 900
+VENV_HINT = "install the packages python3 and python3-venv, and check the free disk space"
 
 
 @files.disk_errors_returned
 def installed(name, requirement, links=None, python="/usr/bin/python3"):
-    """Have a tool installed in its own virtual environment.
+    """
+    Ensure that a tool is installed in its own virtual environment.
 
-    A new environment is made beside the one in use, so the tool works all the time and stays if the new one cannot be
-    made. The link `current` in the folder leads to the environment in use, ``a`` or ``b``; all else there is removed
-    after the switch. A stamp is written last: an environment that an interrupted run left behind, or that belongs to a
-    Python the system no longer has, is re-created.
+    A new environment is built next to the active one, so the tool keeps working during the build and after a failure.
+    The symlink `current` points to the active environment, ``a`` or ``b``; everything else in the directory is removed.
+    An environment is rebuilt if its build was interrupted or the system's Python has changed.
 
-    :param name: path of a folder for the environments and nothing else
-    :param requirement: what pip shall install, such as ``b2>=4``
+    :param name: a directory that is used only for these environments
+    :param requirement: a pip requirement, such as ``b2>=4``
     :param links: ``{link path: path inside the environment}``
-    :param python: the interpreter to build on
-    :return: Salt's state return; ``changes`` has the tool's name with its ``old`` version and the ``new`` one
+    :param python: the base interpreter
+    :return: a state result; ``changes`` maps the tool's name to its ``old`` and ``new`` version
 
     .. code-block:: yaml
 
@@ -48,9 +48,9 @@ def installed(name, requirement, links=None, python="/usr/bin/python3"):
     stale = [] if build else _stale(name)
     if not build and not relink and not stale:
         return ret
-    wanted = Requirement(requirement)
-    version = {"old": _version(current, wanted.name), "new": str(wanted.specifier).removeprefix("==")}
-    ret["changes"] = {**({wanted.name: version} if build else {}), **{link: links[link] for link in relink}}
+    parsed = Requirement(requirement)
+    version = {"old": _version(current, parsed.name), "new": str(parsed.specifier).removeprefix("==")}
+    ret["changes"] = {**({parsed.name: version} if build else {}), **{link: links[link] for link in relink}}
     ret["changes"].update(dict.fromkeys(stale, "removed"))
     if __opts__["test"]:
         return {**ret, "result": None, "comment": f"would install {requirement} in {name}"}
@@ -63,22 +63,15 @@ def installed(name, requirement, links=None, python="/usr/bin/python3"):
     for link in relink:
         files.link(link, links[link])
     for path in _stale(name):
-        _remove(path)
+        files.remove_tree(path)
     return {**ret, "comment": f"installed {requirement} in {name}"}
 
 
 def _stale(name):
-    """Return what is in the folder beside the environment in use: a former one, or what an interrupted run left."""
+    """Return all entries of the directory except the active environment and its symlink."""
     current = os.path.join(name, CURRENT)
     used = {CURRENT, os.readlink(current)}
     return [os.path.join(name, entry) for entry in sorted(os.listdir(name)) if entry not in used]
-
-
-def _remove(path):
-    if os.path.isdir(path) and not os.path.islink(path):
-        shutil.rmtree(path)
-    else:
-        os.unlink(path)
 
 
 def _built(path, requirement):
@@ -95,8 +88,8 @@ def _built(path, requirement):
 
 
 def _satisfies(path, version, requirement):
-    wanted = Requirement(requirement)
-    return version is not None and version in wanted.specifier and version == _version(path, wanted.name)
+    parsed = Requirement(requirement)
+    return version is not None and version in parsed.specifier and version == _version(path, parsed.name)
 
 
 def _version(path, distribution):
@@ -109,34 +102,34 @@ def _version(path, distribution):
 
 
 def _build(path, requirement, python):
-    """Make the environment. Return None, or what went wrong; then nothing of it is left."""
+    """Build the environment. Return None, or an error message after removing the partial build."""
     shutil.rmtree(path, ignore_errors=True)
-    problem = _make(path, requirement, python)
+    problem = _create(path, requirement, python)
     if problem:
         shutil.rmtree(path, ignore_errors=True)
     return problem
 
 
-def _make(path, requirement, python):
+def _create(path, requirement, python):
     pip = [os.path.join(path, "bin/pip"), "--disable-pip-version-check", "install", "--quiet", requirement]
     version = os.path.basename(os.path.realpath(python))
-    # If a release needs another Python, pip only reports that there is no such release.
-    pip_step = f"see that there is such a release for {version}, and that this node reaches pip's package index"
-    for command, step in (([python, "-m", "venv", path], VENV_STEP), (pip, pip_step)):
+    # If a release requires another Python version, pip only reports that the release does not exist.
+    pip_hint = f"check that this release exists for {version}, and that this node can reach the package index"
+    for command, hint in (([python, "-m", "venv", path], VENV_HINT), (pip, pip_hint)):
         try:
-            subprocess.run(command, check=True, capture_output=True, text=True, timeout=PIP_SECONDS)
+            subprocess.run(command, check=True, capture_output=True, text=True, timeout=PIP_TIMEOUT)
         except OSError as error:
-            return f"{path}: {command[0]} does not run: {error}; {step}"
+            return f"{path}: {command[0]} cannot be run: {error}; {hint}"
         except subprocess.TimeoutExpired:
-            return f"{path}: `{' '.join(command)}` took more than {PIP_SECONDS} s; {step}"
+            return f"{path}: `{' '.join(command)}` timed out after {PIP_TIMEOUT} s; {hint}"
         except subprocess.CalledProcessError as error:
             last = (error.stderr or error.stdout).strip().splitlines()[-1:] or ["no output"]
-            return f"{path}: `{' '.join(command)}` failed: {last[0]}; {step}"
+            return f"{path}: `{' '.join(command)}` failed: {last[0]}; {hint}"
     stamp = {
         "python": os.path.realpath(os.path.join(path, "bin/python")),
         "version": _version(path, Requirement(requirement).name),
     }
-    os.sync()  # before the stamp: after a power cut no environment with empty files has one
+    os.sync()  # the stamp is written last, so that it never marks truncated files after a power failure
     with open(os.path.join(path, STAMP), "w", encoding="utf-8") as file:
         json.dump(stamp, file)
     return None

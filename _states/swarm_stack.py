@@ -1,6 +1,4 @@
-"""
-Stacks of the cluster's Docker Swarm: a part of the module `swarm`, see swarm.py.
-"""
+"""States for Docker Swarm stacks. They are part of the state module `swarm`: see swarm.py."""
 
 from omega.services import pinning
 from omega.swarm import minion, returns
@@ -27,29 +25,30 @@ def stack(
     base_url=None,
 ):
     """
-    Make sure that a stack runs as its compose files say. To be applied to managers: a lock in Consul lets one of them
-    deploy, and only what would change something. Manual changes of what the files define are undone.
+    Ensure that a stack runs as its compose files specify. Apply this state to managers.
 
-    A service with a local volume or a writable bind mount is pinned to the node that has this data (docs/data.md). A
-    service with `restart_policy: on-failure` that was stopped is started again.
+    A lock in Consul lets one manager deploy, and only if something would change. Manual changes to settings that the
+    files define are reverted.
 
-    :param name: the stack's name: small letters, digits, - and _
-    :param compose: a compose file, or a list of them, each merged over the ones before: a path on the manager, a file
-        of the master (`salt://a/b.yml` or `a/b.yml`), or the content itself as a mapping. Relative paths start from the
-        first file's folder, for content from the root of the master's files; files there come along. A host path that
-        the nodes do not have (`./html:/x`) is refused
-    :param env: mapping of values for `${NAME}` in the files; hidden in what is returned
-    :param prune: True: services that the files do not name any more are removed
-    :param resolve_image: when the registry is asked for an image's digest: `always`, `changed` (when the image's name
-        does) or `never`
-    :param with_registry_auth: True: the nodes get the registry login of `home`
-    :param wait: True: until all services run, judged by their tasks; an update that the engine rolls back is a failure
+    A service with a local volume or a writable bind mount is pinned to the node that has its data (docs/data.md). A
+    stopped service with `restart_policy: on-failure` is restarted.
+
+    :param name: the stack's name: lower-case letters, digits, - and _
+    :param compose: a compose file, or a list in which later files override earlier ones. Each is a path on the manager,
+        a file on the master (`salt://a/b.yml` or `a/b.yml`), or inline content as a mapping. Relative paths start at
+        the first file's directory (for inline content, at the file server's root), and referenced files are fetched.
+        Relative bind mounts (`./html:/x`) are rejected
+    :param env: values for `${NAME}` in the files; redacted in the result
+    :param prune: remove services that are no longer in the files
+    :param resolve_image: when to resolve an image's digest at the registry: `always`, `changed` or `never`
+    :param with_registry_auth: send the registry credentials of `home` to the nodes
+    :param wait: wait until all services are running; an update that the engine rolls back is a failure
     :param timeout: seconds to wait for other managers, and for the services
-    :param docker: the docker command
-    :param home: folder whose .docker/config.json has registry logins
+    :param docker: name or path of the Docker CLI
+    :param home: the directory whose .docker/config.json has the registry credentials
     :param base_url: the engine's UNIX socket, as for `swarm.member`
-    :return: Salt's state return; changes maps each service, network, config or secret to {old, new}, or a service to
-        its fields; after a failure what was done before it
+    :return: a state result. ``changes`` maps each service, network, config or secret to {old, new}, or an updated
+        service to its changed fields. After a failure it lists the changes that were applied
 
     .. code-block:: yaml
 
@@ -61,32 +60,35 @@ def stack(
     options = {"prune": prune, "resolve_image": resolve_image, "with_registry_auth": with_registry_auth}
     options.update(env=env, wait=wait, timeout=timeout, docker=docker, home=home)
 
-    def make():
+    def create_operation():
         engine, store = _engine(base_url), _store()
         placement = pinning.Pinning(engine, store, pinning.Peers.of_minion(globals(), store))
-        return stack_run.Present(engine, store, name, compose, _fetch, placement, **options)
+        return stack_run.StackDeployment(engine, store, name, compose, _fetch, placement, **options)
 
-    return returns.carried_out(__opts__, name, make)
+    return returns.carried_out(__opts__, name, create_operation)
 
 
 def stack_absent(name, timeout=300, base_url=None):
     """
-    Remove a stack: its services, then its secrets, configs and networks, and wait until its last task has ended.
-    Volumes stay, as with `docker stack rm`. To be applied to managers.
+    Ensure that a stack is absent, and wait until its last task has stopped. Apply this state to managers.
+
+    Services, secrets, configs and networks are removed. Volumes are kept, as with `docker stack rm`.
 
     :param name: the stack's name
-    :param timeout: seconds to wait for other managers, and until all is gone
+    :param timeout: seconds to wait for other managers, and for the removal
     :param base_url: the engine's socket, as for `swarm.member`
-    :return: Salt's state return; changes maps what is removed to {old, new}
+    :return: a state result; ``changes`` maps each removed resource to {old, new}
 
     .. code-block:: yaml
 
         web:
           swarm.stack_absent: []
     """
-    return returns.carried_out(__opts__, name, lambda: stack_run.Absent(_engine(base_url), _store(), name, timeout))
+    return returns.carried_out(
+        __opts__, name, lambda: stack_run.StackRemoval(_engine(base_url), _store(), name, timeout)
+    )
 
 
 def _fetch(source, path):
-    """Copy a file of the master; return a path of it, or "" if the master has no such file."""
+    """Copy a file from the master. Return its path, or "" if the master has no such file."""
     return __salt__["cp.get_file"](source, path, makedirs=True)

@@ -1,4 +1,4 @@
-{#- What each node gets, in order. Roles come from the pillar, never from grains: a node may not choose its own. -#}
+{#- The states of each node, in order. Roles come from the pillar, never from grains, which a node can forge. -#}
 {% from 'rpiomega/map.jinja' import omega, roles with context %}
 base:
   '*':

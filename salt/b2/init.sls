@@ -1,9 +1,9 @@
 {% from 'rpiomega/map.jinja' import omega, roles with context %}
 
-{#- The master's ext_pillar says which node has an account. A run without it (salt-ssh) leaves account, buckets and
-    keys as they are. -#}
+{#- The master's ext_pillar assigns the accounts. A run without it (salt-ssh) leaves the account, buckets and keys
+    unchanged. -#}
 {% set has_secrets = 'rpiomega_secrets' in pillar %}
-{% set given = omega.b2.enabled and pillar.get('rpiomega_secrets', {}).get('b2') %}
+{% set has_account = omega.b2.enabled and pillar.get('rpiomega_secrets', {}).get('b2') %}
 
 include:
   - packages
@@ -19,8 +19,8 @@ b2.cli:
       - pkg: packages.development
 {% endif %}
 
-{#- The account itself stays in the pillar: the states read it there. -#}
-{% if given %}
+{#- The states read the credentials from the pillar, so they never appear in this file. -#}
+{% if has_account %}
 b2.account:
   b2.authorized:
     - name: {{ omega.users.admin | json }}

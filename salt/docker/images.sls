@@ -1,5 +1,5 @@
 {% from 'rpiomega/map.jinja' import docker with context %}
-{#- Only a minion that runs has a schedule, not salt-ssh or a node without a master. -#}
+{#- Schedules need a running minion, so salt-ssh and masterless nodes get none. -#}
 {% if docker.unused_images and opts.file_client != 'local' %}
 docker.images:
   schedule.present:

@@ -1,6 +1,6 @@
 {% from 'rpiomega/map.jinja' import docker with context %}
 {% set packages = docker.packages[docker.source] %}
-{% set more = docker.packages.distribution_cli.get(grains['oscodename'], []) if docker.source == 'distribution' else [] %}
+{% set cli = docker.packages.distribution_cli.get(grains['oscodename'], []) if docker.source == 'distribution' else [] %}
 
 include:
   - packages.dpkg
@@ -8,7 +8,7 @@ include:
 docker.install:
   docker_engine.installed:
     - name: {{ docker.source }}
-    - packages: {{ (packages + more) | json }}
+    - packages: {{ (packages + cli) | json }}
     - conflicting: {{ docker.packages.conflicting[docker.source] | json }}
     - runtime: {{ docker.packages.runtime[docker.source] | json }}
     {% if docker.source == 'vendor' %}

@@ -1,6 +1,6 @@
 {% from 'rpiomega/map.jinja' import docker with context %}
-{% set own = {'Debian': 'debian', 'Ubuntu': 'ubuntu'} %}
-{% set distribution = own.get(grains['os'], docker.repository_of.get(grains['oscodename'])) %}
+{% set known = {'Debian': 'debian', 'Ubuntu': 'ubuntu'} %}
+{% set distribution = known.get(grains['os'], docker.repository_of.get(grains['oscodename'])) %}
 
 docker.repository:
   {% if docker.source != 'vendor' %}
@@ -11,8 +11,8 @@ docker.repository:
   {% elif grains['os'] == 'Raspbian' %}
   test.fail_without_changes:
     - name: >-
-        {{ grains['id'] }}: Docker's repository has packages for 32-bit Raspberry Pi OS up to release 28 only: write
-        `docker: {source: distribution}` at nodes.{{ grains['id'] }} of the site file, or put the 64-bit system on its card
+        {{ grains['id'] }}: Docker's repository has packages for 32-bit Raspberry Pi OS up to release 28 only: set
+        `docker: {source: distribution}` at nodes.{{ grains['id'] }} of the site file, or install the 64-bit OS
     - comment: Docker is not installed
     - require_in:
       - docker_engine: docker.install
@@ -20,7 +20,7 @@ docker.repository:
   test.fail_without_changes:
     - name: >-
         {{ grains['id'] }}: this formula does not know whether Docker's packages for Debian or for Ubuntu fit
-        {{ grains['os'] }} {{ grains['oscodename'] }}: write `docker: {source: distribution}` at
+        {{ grains['os'] }} {{ grains['oscodename'] }}: set `docker: {source: distribution}` at
         nodes.{{ grains['id'] }} of the site file
     - comment: Docker is not installed
     - require_in:

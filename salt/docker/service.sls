@@ -1,5 +1,5 @@
-{#- A board without a clock battery starts with the time of its last shutdown. If its swarm certificate is not valid yet
-    at that time, the engine does not try again: so it starts after the clock is set. salt/time limits the wait. -#}
+{#- A board without a real-time clock boots with the time of its last shutdown. If its swarm certificate is not yet
+    valid then, the engine never retries, so start it after time synchronisation. salt/time limits the wait. -#}
 docker.clock:
   file.managed:
     - name: /etc/systemd/system/docker.service.d/rpiomega-clock.conf

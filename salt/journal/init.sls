@@ -1,6 +1,6 @@
 {% from 'rpiomega/map.jinja' import omega with context %}
 {% set journal = omega.journal %}
-{#- The last file by name wins; those of other packages begin with digits. -#}
+{#- Drop-ins are read in name order and the last wins; those of other packages start with digits. -#}
 {% set config = '/etc/systemd/journald.conf.d/zz-rpiomega.conf' %}
 
 {% if journal.storage != 'keep' or journal.max_use %}

@@ -1,6 +1,5 @@
-{#- Upgrades the whole cluster, one node after the other: `salt-run state.orch orch.upgrade` on the master. `upgrade` of
-    the pillar has the arguments of upgrade.run, such as `what: docker`. This does not reboot the master: the answer
-    says what is left to do (docs/life.md). -#}
+{#- Upgrade the cluster one node at a time: run `salt-run state.orch orch.upgrade` on the master. The pillar key
+    `upgrade` holds the arguments of upgrade.run. The master is not rebooted; the result lists the remaining steps. -#}
 {% from 'rpiomega/map.jinja' import master_name, omega with context %}
 
 upgrade.modules:

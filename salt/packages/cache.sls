@@ -12,7 +12,7 @@ packages.cache.config:
     - contents: |
         # Written by rpiomega from `cache` of the site file.
         Port: {{ omega.cache.packages_port }}
-        # No page from which anybody could empty the cache.
+        # Disable the report page, which lets anyone empty the cache.
         ReportPage:
         {%- if omega.sources.apt_proxy %}
         Proxy: {{ omega.sources.apt_proxy }}

@@ -1,4 +1,4 @@
-{#- Runs before all states that install packages: after a power cut during an installation apt refuses all work. -#}
+{#- Runs before any package is installed: apt refuses to work after an interrupted installation. -#}
 packages.dpkg:
   dpkg.configured:
     - order: first

@@ -1,7 +1,7 @@
-{#- A pull-through registry on the master: docs/software.md. Docker asks it as a mirror (rpiomega/map.jinja). -#}
+{#- A pull-through cache on the master, which rpiomega/map.jinja adds to Docker's mirrors. -#}
 {% from 'rpiomega/map.jinja' import omega with context %}
 {% set registry = omega.cache.registry %}
-{% set way = 'none' if not omega.cache.images else 'container' if omega.cache.image else 'package' %}
+{% set method = 'none' if not omega.cache.images else 'container' if omega.cache.image else 'package' %}
 {% set drop_in = '/etc/systemd/system/docker-registry.service.d/rpiomega.conf' %}
 {% set has_config = salt['file.file_exists'](registry.config) %}
 
@@ -9,8 +9,8 @@ include:
   - docker
   - packages.dpkg
 
-{#- First remove the registry that runs the other way (container or package): both use the same port. -#}
-{% if way != 'package' and salt['file.file_exists'](drop_in) %}
+{#- The container and the package use the same port, so first remove the one that is not selected. -#}
+{% if method != 'package' and salt['file.file_exists'](drop_in) %}
 registry.service.stopped:
   service.dead:
     - name: docker-registry
@@ -23,7 +23,7 @@ registry.service.removed:
       - service: registry.service.stopped
 {% endif %}
 
-{% if way != 'container' and has_config %}
+{% if method != 'container' and has_config %}
 registry.container.removed:
   container.absent:
     - name: {{ registry.container }}
@@ -31,13 +31,13 @@ registry.container.removed:
       - service: docker.service
 {% endif %}
 
-{% if way == 'none' and has_config %}
+{% if method == 'none' and has_config %}
 registry.config:
   file.absent:
     - name: {{ registry.config }}
     - require:
       - container: registry.container.removed
-{% elif way != 'none' %}
+{% elif method != 'none' %}
 registry.config:
   file.serialize:
     - name: {{ registry.config }}
@@ -52,7 +52,7 @@ registry.config:
         proxy: {remoteurl: '{{ omega.cache.upstream }}'}
 {% endif %}
 
-{% if way == 'container' %}
+{% if method == 'container' %}
 registry.image:
   container.image_present:
     - name: {{ omega.cache.image | json }}
@@ -77,7 +77,7 @@ registry.container:
       - file: registry.config
 {% endif %}
 
-{% if way == 'package' %}
+{% if method == 'package' %}
 registry.unit:
   file.managed:
     - name: {{ drop_in }}

@@ -1,7 +1,7 @@
-# The formula's own settings. The site file's defaults are in site.yaml, which is made from the schema in
-# bootstrap/rpiomega/site/: the workstation needs them without this folder, and the nodes have no pydantic.
+# Internal settings of the formula. The site file's defaults are in site.yaml, which is generated from the schema in
+# bootstrap/rpiomega/site/: the workstation needs them without this directory, and the nodes have no pydantic.
 packages:
-  # What a development and home-server node wants to have at hand.
+  # Build tools, installed on every node.
   development:
     - build-essential
     - git
@@ -11,11 +11,11 @@ packages:
     - python3-venv
 
 docker:
-  # For daemon.json, if neither the site file nor the node's own file sets them: logs without a limit fill the card.
+  # Defaults for daemon.json: without rotation, container logs fill the SD card.
   daemon_defaults:
     log-driver: json-file
     log-opts: {max-size: 10m, max-file: '3'}
-  # The part of Docker's repository for systems that call themselves neither Debian nor Ubuntu, by their code name.
+  # {code name: directory in Docker's repository}, for derivatives of Debian and Ubuntu.
   repository_of:
     bookworm: debian
     trixie: debian
@@ -25,14 +25,14 @@ docker:
     plucky: ubuntu
     questing: ubuntu
     resolute: ubuntu
-  # Present and former addresses of the vendor's packages: source entries for them in other files are retired.
+  # Current and former locations of the vendor's packages. Other source entries for them are removed.
   vendor_places: [download.docker.com/linux, apt.dockerproject.org]
   packages:
     vendor: [docker-ce, docker-ce-cli, containerd.io]
     distribution: [docker.io]
-    # Releases of the distribution that have the docker command in a package of its own.
+    # Distribution releases that ship the Docker CLI as a separate package.
     distribution_cli: {trixie: [docker-cli], forky: [docker-cli]}
-    # The packages below the engine, which have their own releases.
+    # The container runtime, which is versioned separately from the engine.
     runtime: {vendor: [containerd.io], distribution: [containerd, runc]}
     # Packages that conflict with those of a source.
     conflicting:
@@ -66,8 +66,8 @@ cache:
 
 upgrades:
   config: /etc/apt/apt.conf.d/60rpiomega-upgrades
-  # Origins-Pattern of unattended-upgrades. Raspberry Pi's archives have no part for security updates alone, and they
-  # are the only source of kernel and firmware.
+  # Origins-Pattern of unattended-upgrades. Raspberry Pi's archives have no separate security suite, and they are the
+  # only source of the kernel and firmware.
   origins:
     - origin=Debian,codename=${distro_codename}-security,label=Debian-Security
     - origin=Raspbian,codename=${distro_codename},label=Raspbian
@@ -78,4 +78,4 @@ upgrades:
 
 swap:
   config: /etc/systemd/zram-generator.conf
-  size: min(ram / 2, 4096)    # of memory that zram may hold, in MB; zram-generator.conf(5)
+  size: min(ram / 2, 4096)    # uncompressed size in MB; zram-generator.conf(5)

@@ -1,14 +1,14 @@
-{#- Syncs the node's modules from the master before anything uses them, if they differ. Salt's own way, which the
-    bootstrap switches off (autoload_dynamic_modules), asks the master for each file at every apply: that takes longer
-    than all states. The sync runs while this file is rendered, because a state would do nothing under test=True. If
-    rpiomega_modules.py is damaged, as after a power cut, there is no digest, and the node syncs, too. -#}
+{#- Sync the node's modules before anything uses them, but only if their digest differs from the master's. The bootstrap
+    disables Salt's autoload_dynamic_modules, which requests every file on every apply and takes longer than all states
+    together. The sync runs at render time, because a state would do nothing with test=True. If rpiomega_modules.py is
+    damaged there is no digest, which also triggers a sync. -#}
 {% if not opts.get('autoload_dynamic_modules', True) %}
 {% set served = pillar.get('rpiomega_modules') %}
-{% set there = salt['file.file_exists'](opts.extension_modules ~ '/modules/rpiomega_modules.py') %}
-{% set digest = salt.get('rpiomega_modules.digest') if there else none %}
+{% set installed = salt['file.file_exists'](opts.extension_modules ~ '/modules/rpiomega_modules.py') %}
+{% set digest = salt.get('rpiomega_modules.digest') if installed else none %}
 {% if not served or not digest or digest() != served %}
 {% do salt['saltutil.sync_all'](saltenv='base', refresh=False) %}
-{#- The running minion has to know the new names: to find an unknown one it would load all modules (rpiomega_job). #}
+{#- Refresh the running minion too: to find an unknown name it would load every module (see rpiomega_job). #}
 {% do salt['saltutil.refresh_modules']() %}
 
 rpiomega.modules:

@@ -1,11 +1,11 @@
-{#- For boards whose system has no swap tool of its own; on others the bootstrap sets `system.swap` (docs/boards.md). -#}
+{#- For systems without their own swap tool. On the others the bootstrap applies `system.swap`. -#}
 {% from 'rpiomega/map.jinja' import omega with context %}
 {% set config = omega.swap.config %}
 {% set head = '# Written by rpiomega from `system.swap` of the site file.' %}
-{% set own = salt['file.file_exists']('/etc/rpi/swap.conf')
+{% set has_swap_tool = salt['file.file_exists']('/etc/rpi/swap.conf')
     or salt['file.file_exists']('/etc/default/armbian-zram-config') %}
 
-{% if omega.system.swap == 'zram' and not own %}
+{% if omega.system.swap == 'zram' and not has_swap_tool %}
 include:
   - packages.dpkg
 
@@ -33,7 +33,7 @@ swap.in_force:
       - file: swap.config
 
 {% if grains.get('virtual') != 'container' %}{# swap belongs to the host of a container #}
-{# systemd makes the unit from the file when it reloads, which the package of Debian 12 does not trigger. #}
+{# The unit is generated on daemon-reload, which Debian 12's package does not trigger. #}
 swap.units:
   cmd.run:
     - name: systemctl daemon-reload
@@ -50,7 +50,7 @@ swap.service:
       - file: swap.config
 {% endif %}
 {% elif salt['file.file_exists'](config) and head in salt['file.read'](config) %}
-{# Switched off: the content of the swap moves back to memory. A file that somebody else wrote stays. #}
+{# Stopping the unit moves swapped pages back to memory. A file that rpiomega did not write is kept. #}
 {% if grains.get('virtual') != 'container' %}
 swap.service:
   service.dead:
@@ -61,7 +61,7 @@ swap.service:
 
 swap.config:
 {% if salt['file.file_exists']('/usr/lib/systemd/zram-generator.conf') %}
-{# The package of Debian 13 has a default of its own, which this file replaces. #}
+{# Debian 13's package enables zram by default; an empty file overrides that. #}
   file.managed:
     - name: {{ config }}
     - contents: '# Empty, for rpiomega: without this file the package makes compressed swap.'
@@ -70,7 +70,7 @@ swap.config:
     - name: {{ config }}
 {% endif %}
 
-{# systemd makes the unit from the file. #}
+{# The unit is generated on daemon-reload. #}
 swap.units:
   cmd.run:
     - name: systemctl daemon-reload

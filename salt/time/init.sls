@@ -1,18 +1,19 @@
-{#- Uses the time client that the system has. In a container the host keeps the clock, and systemd starts no client. -#}
+{#- Configure the NTP client that is installed. A container uses the host's clock, and systemd starts no client
+    there. -#}
 {% from 'rpiomega/map.jinja' import omega with context %}
 {% set servers = omega.time.servers %}
 {% set chrony = salt['file.file_exists']('/usr/sbin/chronyd') %}
-{% set other = not chrony and (salt['file.file_exists']('/usr/sbin/ntpd') or salt['file.file_exists']('/usr/sbin/openntpd')) %}
+{% set ntpd = not chrony and (salt['file.file_exists']('/usr/sbin/ntpd') or salt['file.file_exists']('/usr/sbin/openntpd')) %}
 {% set client = 'chrony' if chrony else 'systemd-timesyncd' %}
 {% set path = '/etc/chrony/sources.d/rpiomega.sources' if chrony else '/etc/systemd/timesyncd.conf.d/zz-rpiomega.conf' %}
 
-{% if other and servers %}
+{% if ntpd and servers %}
 time.servers:
   test.fail_without_changes:
     - name: >-
         {{ grains['id'] }} keeps its clock with ntpd, whose servers this formula does not set:
         remove that package (systemd-timesyncd takes over), or leave time.servers empty
-{% elif not other %}
+{% elif not ntpd %}
 {% if not chrony %}
 include:
   - packages.dpkg
@@ -66,13 +67,13 @@ time.service:
       - file: time.servers
   {% endif %}
 
-{#- Docker starts after time-sync.target, which is reached when this unit ends: when the clock is synchronised, or after
-    90 s, so that a node also boots if no time server answers. The limit is written first: systemd's unit has none. -#}
-{% set waits = 'chrony-wait' if chrony else 'systemd-time-wait-sync' %}
+{#- Docker starts after time-sync.target, which waits for this unit. The unit has no timeout by default, so set 90 s
+    before enabling it: a node must boot even if no time server responds. -#}
+{% set wait_unit = 'chrony-wait' if chrony else 'systemd-time-wait-sync' %}
 {% if not chrony or salt['file.file_exists']('/usr/lib/systemd/system/chrony-wait.service') %}
 time.wait.timeout:
   file.managed:
-    - name: /etc/systemd/system/{{ waits }}.service.d/rpiomega.conf
+    - name: /etc/systemd/system/{{ wait_unit }}.service.d/rpiomega.conf
     - makedirs: True
     - contents: |
         # Written by rpiomega.
@@ -83,7 +84,7 @@ time.wait.timeout:
 
 time.wait:
   service.enabled:
-    - name: {{ waits }}
+    - name: {{ wait_unit }}
     - require:
       - file: time.wait.timeout
 {% endif %}

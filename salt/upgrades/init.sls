@@ -1,11 +1,12 @@
-{#- One node after the other: each has a time of day of its own, by its place in the site file. -#}
+{#- Nodes upgrade one at a time: each gets its own time of day, from its position in the site file. -#}
 {% from 'rpiomega/map.jinja' import omega with context %}
 {% set upgrades = omega.upgrades %}
 {% set names = omega.get('nodes', {}).keys() | list %}
-{% set before = names.index(grains['id']) if grains['id'] in names else 0 %}
-{% set begins = upgrades.start[:2] | int * 60 + upgrades.start[3:] | int + before * upgrades.gap %}
+{% set position = names.index(grains['id']) if grains['id'] in names else 0 %}
+{% set begins = upgrades.start[:2] | int * 60 + upgrades.start[3:] | int + position * upgrades.gap %}
 {% macro time_of_day(minute) %}{{ '%02d:%02d' | format(minute // 60 % 24, minute % 60) }}{% endmacro %}
-{#- Was unattended-upgrades here before this formula? Our file records it as soon as it sets the updates on or off. -#}
+{#- Whether unattended-upgrades was installed before rpiomega. The config file records this once it sets
+    APT::Periodic. -#}
 {% set known = salt['file.read'](upgrades.config) if salt['file.file_exists'](upgrades.config) else '' %}
 {% set decided = 'APT::Periodic' in known %}
 {% set present = 'was there before' in known if decided else salt['file.file_exists']('/usr/bin/unattended-upgrade') %}
@@ -14,15 +15,15 @@
 include:
   - packages.dpkg
 
-{#- Another time of day can make the updates overdue, and systemd would begin them at once, beside this apply. So the
-    timer is stopped, and its stamp set to now: the updates count as just done (systemd.timer, `Persistent=`). #}
+{#- A new time of day can make the timer overdue, and systemd would start the upgrade during this apply. Stop the timer
+    and touch its stamp, so that it counts as just triggered (systemd.timer(5), `Persistent=`). #}
 {% set updates = 'apt-daily-upgrade.timer' %}
 {% set stop = 'systemctl stop ' ~ updates ~ '; touch /var/lib/systemd/timers/stamp-' ~ updates %}
 {% set conffiles = '/usr/local/lib/rpiomega/unattended-apt.conf' %}
 {% set unit = '/etc/systemd/system/apt-daily-upgrade.service.d/rpiomega.conf' %}
 {% set reboot = {'at': time_of_day(begins + upgrades.gap // 2), 'probe': '/usr/local/lib/rpiomega/can-reboot'} %}
 
-{#- Before the package is installed: already its first run has to leave out the held packages. -#}
+{#- Written before the package is installed, because its first run must already skip the held packages. -#}
 upgrades.config:
   file.managed:
     - name: {{ upgrades.config }}
@@ -62,8 +63,8 @@ upgrades.overdue:
     - onchanges:
       - file: upgrades.time
 
-{#- Without these options unattended-upgrades skips a package, also a security fix, if the owner has edited its
-    configuration file. They are for this unit alone: apt in a terminal still asks. #}
+{#- Without these options unattended-upgrades skips any package whose conffile was edited, even a security fix. They
+    apply to this unit only: interactive apt still prompts. #}
 upgrades.conffiles:
   file.managed:
     - name: {{ conffiles }}
@@ -153,7 +154,7 @@ upgrades.reboot.{{ unit }}:
       - service: upgrades.reboot
 {% endfor %}
 
-{#- Salt itself looks only whether the unit of a service state has changed, here the timer's. #}
+{#- Salt reloads systemd only if the state's own unit has changed, which here is the timer. #}
 upgrades.reboot.loaded:
   cmd.run:
     - name: systemctl daemon-reload

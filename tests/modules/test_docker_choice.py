@@ -5,10 +5,10 @@ import json
 import pytest
 
 from omega.core.engine_fit import problems
-from omega.docker.choice import ChoiceError, lost, settle
+from omega.docker.choice import overridden, resolve
 from omega.docker.config import ConfigError, parse
 from omega.docker.flags import settings as of_flags
-from omega.docker.service import assigned, expanded
+from omega.docker.service import expand_variables, parse_assignments
 
 DEFAULTS = {"log-driver": "json-file", "log-opts": {"max-size": "10m", "max-file": "3"}}
 LOKI = {"log-driver": "loki", "log-opts": {"loki-url": "http://nas:3100/loki/api/v1/push"}}
@@ -17,10 +17,10 @@ PATH = "/etc/docker/daemon.json"
 
 def choose(owner=None, site=None, flags=()):
     """The settings after one run, which another run leaves as they are."""
-    ours, wanted = settle(owner or {}, site or {}, DEFAULTS, {}, of_flags(flags), PATH)
-    again, same = settle(wanted, site or {}, DEFAULTS, ours, of_flags(flags), PATH)
-    assert (again, same) == (ours, wanted), "the second run decides otherwise"
-    return wanted
+    managed, desired = resolve(owner or {}, site or {}, DEFAULTS, {}, of_flags(flags), PATH)
+    again, same = resolve(desired, site or {}, DEFAULTS, managed, of_flags(flags), PATH)
+    assert (again, same) == (managed, desired), "the second run decides otherwise"
+    return desired
 
 
 @pytest.mark.parametrize(
@@ -44,7 +44,7 @@ def test_a_default_leaves_what_the_units_command_line_decides(flags):
 
 
 @pytest.mark.parametrize(
-    ("owner", "site", "wanted"),
+    ("owner", "site", "desired"),
     [
         ({}, {}, DEFAULTS),
         ({}, {"log-driver": "journald"}, {"log-driver": "journald"}),
@@ -78,20 +78,22 @@ def test_a_default_leaves_what_the_units_command_line_decides(flags):
     ],
     ids=lambda value: json.dumps(value)[:60],
 )
-def test_log_driver_and_options_are_decided_together(owner, site, wanted):
-    assert choose(owner, site) == wanted
+def test_log_driver_and_options_are_decided_together(owner, site, desired):
+    assert choose(owner, site) == desired
 
 
 def test_options_that_are_none_of_the_owners_driver_are_refused_with_both_places_named():
-    with pytest.raises(ChoiceError) as refused:
+    with pytest.raises(ConfigError) as refused:
         choose({"log-driver": "journald"}, {"log-opts": {"max-size": "5m"}})
     for words in ("docker.daemon.log-opts of the site file", "max-size", "journald", PATH, "write log-driver"):
         assert words in str(refused.value)
 
 
 def test_an_owner_who_changes_the_driver_later_takes_the_defaults_options_away_with_it():
-    ours, wanted = settle({}, {}, DEFAULTS, {}, {}, PATH)
-    assert settle({**wanted, "log-driver": "journald"}, {}, DEFAULTS, ours, {}, PATH)[1] == {"log-driver": "journald"}
+    managed, desired = resolve({}, {}, DEFAULTS, {}, {}, PATH)
+    assert resolve({**desired, "log-driver": "journald"}, {}, DEFAULTS, managed, {}, PATH)[1] == {
+        "log-driver": "journald"
+    }
 
 
 def test_another_storage_driver_takes_the_owners_options_away():
@@ -110,9 +112,9 @@ def test_limits_and_runtimes_are_replaced_whole_and_others_stay():
 
 
 def test_what_goes_of_the_owners_is_known():
-    assert lost(LOKI, choose(LOKI, {"log-driver": "journald"}), {}) == ["log-driver", "log-opts"]
-    assert lost({"debug": True}, choose({"debug": True}), {}) == []
-    assert lost(DEFAULTS, {}, DEFAULTS) == [], "it is the site's"
+    assert overridden(LOKI, choose(LOKI, {"log-driver": "journald"}), {}) == ["log-driver", "log-opts"]
+    assert overridden({"debug": True}, choose({"debug": True}), {}) == []
+    assert overridden(DEFAULTS, {}, DEFAULTS) == [], "it is the site's"
 
 
 # -- daemon.json as owners have it ---------------------------------------------------------------------------
@@ -183,9 +185,9 @@ DOCKER_OPTS="--log-driver=journald --live-restore"
 BROKEN="x
 """
     words = ["-H", "fd://", "--containerd=/run/containerd/containerd.sock", "$DOCKER_OPTS", "$NONE"]
-    flags = of_flags(expanded(words, assigned(text.splitlines())))
+    flags = of_flags(expand_variables(words, parse_assignments(text.splitlines())))
     assert (flags["log-driver"], flags["live-restore"], flags["hosts"]) == ("journald", True, ["fd://"])
-    assert settle({}, {}, DEFAULTS, {}, flags, PATH)[1] == {}
+    assert resolve({}, {}, DEFAULTS, {}, flags, PATH)[1] == {}
     assert [key for key, _, _ in problems(flags)] == ["live-restore"]
 
 
@@ -238,7 +240,7 @@ def test_without_a_swarm_only_what_consul_needs_is_looked_at():
 
 def test_the_former_name_of_the_data_root_goes_when_the_site_names_one():
     """An engine of 20.10 takes `graph`, and refuses both."""
-    ours, wanted = settle({"graph": "/mnt/old"}, {"data-root": "/mnt/new"}, {}, {}, {}, "/d")
-    assert wanted == {"data-root": "/mnt/new"}
-    assert lost({"graph": "/mnt/old"}, wanted, {}) == ["graph"]
-    assert settle({"graph": "/mnt/old"}, {}, {}, {}, {}, "/d")[1] == {"graph": "/mnt/old"}
+    managed, desired = resolve({"graph": "/mnt/old"}, {"data-root": "/mnt/new"}, {}, {}, {}, "/d")
+    assert desired == {"data-root": "/mnt/new"}
+    assert overridden({"graph": "/mnt/old"}, desired, {}) == ["graph"]
+    assert resolve({"graph": "/mnt/old"}, {}, {}, {}, {}, "/d")[1] == {"graph": "/mnt/old"}

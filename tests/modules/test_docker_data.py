@@ -39,7 +39,7 @@ def test_a_data_root_is_copied_whole(roots):
     assert data.incomplete(new), "nothing names it yet: a power cut now must not leave two roots"
     assert data.complete(new) is True
     assert sorted(os.listdir(new)) == ["volumes"]
-    assert data.holds(new) == ["volumes"]
+    assert data.contents(new) == ["volumes"]
 
 
 @pytest.mark.usefixtures("hanging")
@@ -52,22 +52,22 @@ def test_a_copy_that_does_not_end_is_given_up_and_leaves_nothing(roots):
 
 def test_what_an_interrupted_copy_left_counts_as_free(roots, monkeypatch):
     old, new = roots
-    monkeypatch.setattr(data, "check_place", lambda path: None)
-    monkeypatch.setattr(data, "_free", lambda path: 1)
+    monkeypatch.setattr(data, "check_mounted", lambda path: None)
+    monkeypatch.setattr(data, "_free_mb", lambda path: 1)
     os.makedirs(f"{new}/volumes")
     for folder, size in ((old, 3), (new, 2)):
         with open(f"{folder}/volumes/data", "wb") as file:
             file.write(bytes(size << 20))
     with open(os.path.join(new, data.COPYING), "wb"):
         pass
-    assert data.plan(old, new, move=True) is True
+    assert data.needs_copy(old, new, move=True) is True
 
 
 @pytest.mark.usefixtures("hanging")
 def test_a_disk_that_cannot_be_measured_is_named(roots, monkeypatch):
-    monkeypatch.setattr(data, "check_place", lambda path: None)
+    monkeypatch.setattr(data, "check_mounted", lambda path: None)
     with pytest.raises(data.DataError, match=f"how much {roots[0]} contains is unknown: `du` did not end"):
-        data.plan(*roots, move=True)
+        data.needs_copy(*roots, move=True)
 
 
 class Systemd(docker_service.Service):
@@ -88,10 +88,10 @@ class Systemd(docker_service.Service):
     def restart(self):
         self.started_on.append(json.loads(self.path.read_text()).get("data-root"))
 
-    def dependence(self):
+    def mount_dropin(self):
         return self.text
 
-    def depend_on(self, text):
+    def set_mount_dropin(self, text):
         self.text = text
 
 
@@ -101,7 +101,7 @@ def test_a_power_cut_while_data_is_copied_leaves_the_engine_its_old_data_root(ro
     path = tmp_path / "daemon.json"
     path.write_text(json.dumps({"data-root": old}))
     service = Systemd(path)
-    monkeypatch.setattr(data, "check_place", lambda path: None)
+    monkeypatch.setattr(data, "check_mounted", lambda path: None)
 
     def run():
         found = settings.Settings(
@@ -149,7 +149,7 @@ def test_an_engine_whose_data_could_not_be_copied_runs_again_with_its_old_data_r
     path = tmp_path / "daemon.json"
     path.write_text(json.dumps({"data-root": old}))
     service = Systemd(path)
-    monkeypatch.setattr(data, "check_place", lambda path: None)
+    monkeypatch.setattr(data, "check_mounted", lambda path: None)
     found = settings.Settings(str(path), {"data-root": new}, service, move_data=True, record=str(tmp_path / "record"))
     assert found.check() is True
     assert found.write() == "restart"
@@ -174,7 +174,7 @@ def test_no_container_goes_on_in_the_old_data_root(roots, tmp_path, monkeypatch)
         def stop(self):
             steps.append((running["LiveRestoreEnabled"], path.read_text() == text))
 
-    monkeypatch.setattr(data, "check_place", lambda path: None)
+    monkeypatch.setattr(data, "check_mounted", lambda path: None)
     monkeypatch.setattr(settings.engine, "info", lambda base_url: running)
     found = settings.Settings(
         str(path), {"data-root": new}, Live(path), move_data=True, record=str(tmp_path / "record"), info=dict(running)
@@ -205,11 +205,11 @@ def test_an_entry_that_the_owner_had_before_the_site_named_it_stays(tmp_path):
 
 def test_a_data_root_that_the_link_at_the_old_place_leads_to_is_where_the_data_is(tmp_path, monkeypatch):
     """As a guide for a Pi with an SSD has it: `ln -s /mnt/ssd/docker /var/lib/docker`."""
-    monkeypatch.setattr(data, "check_place", lambda path: None)
+    monkeypatch.setattr(data, "check_mounted", lambda path: None)
     (tmp_path / "ssd/docker/volumes/own").mkdir(parents=True)
     (tmp_path / "docker").symlink_to(tmp_path / "ssd/docker")
     for old in (tmp_path / "docker", f"{tmp_path}/ssd/docker/", f"{tmp_path}/ssd/../ssd/docker"):
         for move in (False, True):
-            assert data.plan(str(old), f"{tmp_path}/ssd/docker", move) is False
+            assert data.needs_copy(str(old), f"{tmp_path}/ssd/docker", move) is False
     with pytest.raises(data.DataError, match="is inside of"):
-        data.plan(f"{tmp_path}/ssd/docker", f"{tmp_path}/ssd/docker/data", True)
+        data.needs_copy(f"{tmp_path}/ssd/docker", f"{tmp_path}/ssd/docker/data", True)

@@ -42,10 +42,10 @@ class Service(service.Service):
     def reload(self):
         self.daemon.send_signal(signal.SIGHUP)
 
-    def dependence(self):
+    def mount_dropin(self):
         return self.text
 
-    def depend_on(self, text):
+    def set_mount_dropin(self, text):
         self.text = text
 
 
@@ -419,7 +419,7 @@ def test_the_sites_word_against_the_owners_live_restore_lets_the_engine_join(con
 def test_a_live_restore_that_the_engine_did_not_take_over_is_named(configured, daemon, monkeypatch):
     (daemon.root / "daemon.json").write_text('{"live-restore": true}')
     daemon.restart()
-    monkeypatch.setattr(docker_settings, "SEEN_TIMEOUT", 0)
+    monkeypatch.setattr(docker_settings, "RELOAD_TIMEOUT", 0)
     monkeypatch.setattr(Service, "reload", lambda self: None)
     answer = configured(settings={"live-restore": False}, swarm=True)
     assert answer["result"] is False, answer
@@ -466,11 +466,11 @@ def with_data_root(tmp_path, monkeypatch):
 
 def test_with_a_data_root_images_are_below_it(with_data_root):
     first = with_data_root({"features": {"buildkit": True}})
-    assert first.wanted["features"] == {"buildkit": True, "containerd-snapshotter": False}
+    assert first.desired["features"] == {"buildkit": True, "containerd-snapshotter": False}
     # Once so it stays so, whatever containerd is used for besides.
-    again = with_data_root({}, first.wanted, ["0f"], {"ours": first.ours})
-    assert again.wanted["features"] == {"containerd-snapshotter": False}
-    assert with_data_root(None, first.wanted, known={"ours": first.ours}, root="").wanted == {}
+    again = with_data_root({}, first.desired, ["0f"], {"managed": first.managed})
+    assert again.desired["features"] == {"containerd-snapshotter": False}
+    assert with_data_root(None, first.desired, known={"managed": first.managed}, root="").desired == {}
 
 
 def test_where_images_are_stays_as_somebody_chose_and_where_there_are_some(with_data_root):
@@ -478,11 +478,11 @@ def test_where_images_are_stays_as_somebody_chose_and_where_there_are_some(with_
         ({"features": {"containerd-snapshotter": True}}, {}),
         ({}, {"features": {"containerd-snapshotter": True}}),
     ):
-        assert with_data_root(ours, found).wanted["features"] == {"containerd-snapshotter": True}
-    assert "features" not in with_data_root({"storage-driver": "overlayfs"}).wanted
-    assert "features" not in with_data_root(root="").wanted
-    assert with_data_root({"features": ["buildkit"]}).wanted["features"] == ["buildkit"], "for the engine to refuse"
-    assert "features" not in with_data_root(images=["0f"]).wanted
+        assert with_data_root(ours, found).desired["features"] == {"containerd-snapshotter": True}
+    assert "features" not in with_data_root({"storage-driver": "overlayfs"}).desired
+    assert "features" not in with_data_root(root="").desired
+    assert with_data_root({"features": ["buildkit"]}).desired["features"] == ["buildkit"], "for the engine to refuse"
+    assert "features" not in with_data_root(images=["0f"]).desired
 
 
 @pytest.mark.parametrize(
@@ -532,7 +532,7 @@ def test_a_restart_that_was_interrupted_is_made_up_for(configured, daemon, tmp_p
 
 
 def test_an_engine_that_does_not_tell_its_settings_after_a_reload_is_named(tmp_path, monkeypatch):
-    monkeypatch.setattr(docker_settings, "SEEN_TIMEOUT", 0)
+    monkeypatch.setattr(docker_settings, "RELOAD_TIMEOUT", 0)
     wanted = docker_settings.Settings(str(tmp_path / "a.json"), {}, None, record=str(tmp_path / "record"))
     with ailing_engine.serve() as url:
         reported = wanted._not_reloaded(url)

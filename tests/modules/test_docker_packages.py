@@ -5,9 +5,10 @@ import os
 import pytest
 
 from omega.core import apt
+from omega.core.apt import AptError
 from omega.docker import data, packages
 from omega.docker import service as docker_service
-from omega.docker.packages import PackageError, Plan, choose, fits, plan
+from omega.docker.packages import PackagePlan, choose_version, matches, plan
 
 VENDOR = ["docker-ce", "docker-ce-cli", "containerd.io"]
 DEBIAN = ["docker.io", "docker-cli"]
@@ -24,16 +25,16 @@ def vendor(version=NEW):
     return {"docker-ce": version, "docker-ce-cli": version, "containerd.io": "1.7.28-1"}
 
 
-@pytest.mark.parametrize("wanted", [NEW, "28", "28.5", "28.5.2"])
+@pytest.apply_holds.parametrize("wanted", [NEW, "28", "28.5", "28.5.2"])
 def test_a_release_is_named_by_its_first_numbers_or_in_full(wanted):
-    assert choose(wanted, [NEW, OLD], None) == NEW
-    assert fits(NEW, wanted)
+    assert choose_version(wanted, [NEW, OLD], None) == NEW
+    assert matches(NEW, wanted)
 
 
-@pytest.mark.parametrize("wanted", ["2", "28.5.20", "28.50", "29", NEW[:-1]])
+@pytest.apply_holds.parametrize("wanted", ["2", "28.5.20", "28.50", "29", NEW[:-1]])
 def test_numbers_that_only_begin_alike_are_another_release(wanted):
-    with pytest.raises(PackageError, match=f"docker.version {wanted}.*{NEW}, {OLD}"):
-        choose(wanted, [NEW, OLD], None)
+    with pytest.raises(AptError, match=f"docker.version {wanted}.*{NEW}, {OLD}"):
+        choose_version(wanted, [NEW, OLD], None)
 
 
 def test_a_fitting_engine_stays_when_a_newer_one_is_out():
@@ -54,7 +55,7 @@ def test_another_version_brings_engine_and_command_line_there_and_the_hold_along
 def test_a_version_that_is_no_longer_wanted_frees_what_was_held_for_it_only():
     made = plan(VENDOR, DEBIAN, "", state(vendor(), [*VENDOR, "docker-cli"]), own_holds=VENDOR)
     assert made.unhold == sorted(VENDOR)
-    assert not made.touches
+    assert not made.changes_packages
 
 
 def newer(version, installed=None, held=()):
@@ -73,7 +74,7 @@ def test_another_engine_brings_the_runtime_along_whatever_its_release_and_whoeve
         assert "containerd.io" in made.hold
 
 
-@pytest.mark.parametrize("wanted", ["28.4", ""])
+@pytest.apply_holds.parametrize("wanted", ["28.4", ""])
 def test_between_engines_the_runtime_follows_its_major_version_only(wanted):
     held = VENDOR if wanted else []
     assert runtime(wanted, newer("1.7.29-1", held=held)) == {"containerd.io": "1.7.29-1"}
@@ -100,10 +101,10 @@ def test_the_other_source_goes_in_the_same_transaction():
 
 
 def test_an_older_engine_is_refused_unless_asked_for():
-    with pytest.raises(PackageError, match="docker.io 26.* older than the engine that is there .*allow_downgrade"):
+    with pytest.raises(AptError, match="docker.io 26.* older than the engine that is there .*allow_downgrade"):
         plan(DEBIAN, VENDOR, "", state(vendor()))
     assert plan(DEBIAN, VENDOR, "", state(vendor()), allow_downgrade=True).remove == VENDOR
-    with pytest.raises(PackageError, match="older"):
+    with pytest.raises(AptError, match="older"):
         plan(VENDOR, DEBIAN, "28.4", state(vendor()))
 
 
@@ -123,14 +124,14 @@ def hanging(tmp_path, monkeypatch):
         monkeypatch.setattr(module, "TIMEOUT", 0.2)
 
 
-@pytest.mark.usefixtures("hanging")
+@pytest.apply_holds.usefixtures("hanging")
 def test_a_program_that_does_not_end_is_named():
     with pytest.raises(apt.AptError, match="`dpkg-query` did not end within 0.2 s"):
-        packages.look(["docker-ce"])
+        packages.query(["docker-ce"])
     with pytest.raises(apt.AptError, match="`apt-get` did not end within 0.2 s"):
-        packages.fetch(Plan({"docker-ce": ""}))
-    assert "Docker may be off: `apt-get` did not end" in packages.carry_out(Plan({"docker-ce": ""}))
-    assert "`apt-mark` did not end" in packages.mark(Plan(hold=["docker-ce"]))
+        packages.download(PackagePlan({"docker-ce": ""}))
+    assert "Docker may be off: `apt-get` did not end" in packages.execute(PackagePlan({"docker-ce": ""}))
+    assert "`apt-mark` did not end" in packages.apply_holds(PackagePlan(hold=["docker-ce"]))
     service = docker_service.Service()
     assert "`systemctl restart docker.service` did not end within 0.2 s" in service.restart()
     assert service.active() is False

@@ -92,13 +92,13 @@ class Systemd(docker_service.Service):
         refuses, self.refuses = self.refuses, ""
         return refuses or None
 
-    def dependence(self):
+    def mount_dropin(self):
         return self.texts.get("docker")
 
-    def depend_on(self, text):
+    def set_mount_dropin(self, text):
         self.texts["docker"] = text
 
-    def containerd_depends_on(self, text):
+    def set_containerd_mount_dropin(self, text):
         self.texts["containerd"] = text
 
     def stop_containerd(self):
@@ -115,7 +115,7 @@ def containerd(short_folder, monkeypatch):
     config = short_folder / "config.toml"
     config.write_text(f'root = "{short_folder}/old"\n{DEBIANS}')
     monkeypatch.setattr(store, "CONFIG", str(config))
-    monkeypatch.setattr(data, "check_place", lambda path: None)
+    monkeypatch.setattr(data, "check_mounted", lambda path: None)
     made = Containerd(short_folder, config)
     made.start()
     client = docker.from_env()
@@ -206,7 +206,7 @@ def test_a_power_cut_leaves_containerd_its_old_folder(settings, containerd, shor
         raise KeyboardInterrupt
 
     with monkeypatch.context() as once:
-        once.setattr(store.Move, at, power_cut)
+        once.setattr(store.ImageMove, at, power_cut)
         with pytest.raises(KeyboardInterrupt):
             carried_out(settings())
     assert json.loads((short_folder / "daemon.json").read_text())["data-root"] == f"{short_folder}/docker"

@@ -107,4 +107,4 @@ def test_a_clock_that_is_not_set_yet_and_a_damaged_record_remove_nothing(client,
     monkeypatch.setattr(clock, "synchronised", lambda: False)
     assert unused.prune(client, 1, record=str(record))["removed"] == []
     later = {"x": time.time() + DAY}
-    assert unused.since(["x"], later, 5.0) == {"x": 5.0}, "a clock that was ahead once"
+    assert unused.unused_since(["x"], later, 5.0) == {"x": 5.0}, "a clock that was ahead once"

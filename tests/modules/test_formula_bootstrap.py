@@ -194,7 +194,7 @@ def test_a_commit_that_the_bootstrap_brought_is_nobodys_work(bootstrap, person, 
     bootstrap()
     person.git("commit", "-q", "--amend", "-m", "other")
     with monkeypatch.context() as full:
-        full.setattr(step.releases, "place", lambda *_: (_ for _ in ()).throw(StepError("no space", "")))
+        full.setattr(step.releases, "worktree_path", lambda *_: (_ for _ in ()).throw(StepError("no space", "")))
         with pytest.raises(StepError, match="no space"):
             bootstrap()
     assert bootstrap() == head(srv / "formula")

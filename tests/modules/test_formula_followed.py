@@ -369,7 +369,7 @@ def test_two_runs_at_once_do_not_meet(follow, remote, tree, monkeypatch):
     from omega.formula import release as formula_release
 
     remote.commit({"salt/new.txt": "new"})
-    monkeypatch.setattr(formula_release, "LOCK_SECONDS", 0.3)
+    monkeypatch.setattr(formula_release, "LOCK_TIMEOUT", 0.3)
     with formula_release.Releases(str(tree)).locked():
         refused(follow(), "another run")
     assert follow()["result"] is True

@@ -12,7 +12,7 @@ from stack_site import IMAGE, JUDGE, SLEEP, deploy
 from swarm_site import until
 
 from omega.swarm.api import SwarmError
-from omega.swarm.stack.tasks import Judge, restart_stopped
+from omega.swarm.stack.tasks import Convergence, restart_stopped
 
 pytestmark = [pytest.mark.cluster, pytest.mark.skipif(bool(missing()), reason=missing() or "runs")]
 
@@ -111,7 +111,7 @@ def test_each_way_to_fail_is_named_with_its_node_and_the_next_step(minion, engin
     lacks = dict(BAD)
 
     def all_named():
-        found = dict(clause.split(": ", 1) for clause in Judge(engine, "web", True).unfinished())
+        found = dict(clause.split(": ", 1) for clause in Convergence(engine, "web", True).unfinished())
         for name in [name for name in lacks if re.match(lacks[name][1], found.get(f"web_{name}", ""))]:
             del lacks[name]
         print({name: found.get(f"web_{name}") for name in lacks})
@@ -120,7 +120,7 @@ def test_each_way_to_fail_is_named_with_its_node_and_the_next_step(minion, engin
     until(all_named, 180, "each failure to be named")
     # One that lives for seconds is seen as one that fails again and again also where nothing is deployed again.
     for _ in range(5):
-        found = "; ".join(Judge(engine, "web", False).unfinished())
+        found = "; ".join(Convergence(engine, "web", False).unfinished())
         assert all(f"web_{name}: 0 of" in found for name in ("gcrash", "once", "gonce", "thrice", "image", "mount"))
     failed = deploy(minion, "web", compose=compose(**{name: service for name, (service, _) in BAD.items()}), timeout=8)
     assert failed["result"] is False
@@ -189,10 +189,12 @@ def test_a_node_that_is_drained_or_paused_is_not_waited_for(site, minion, engine
         done = deploy(minion, "web", compose=compose(**services), timeout=120)
         assert done["result"] is True, done["comment"]
         engine.update_node(node, lambda spec: {**spec, "Availability": "pause"})
-        assert Judge(engine, "web", False).unfinished() == []
+        assert Convergence(engine, "web", False).unfinished() == []
     finally:
         engine.update_node(node, lambda spec: {**spec, "Availability": "active"})
-    until(lambda: not Judge(engine, "web", False).unfinished() and len(_on("pi2", engine)) == 1, 60, "a task on pi2")
+    until(
+        lambda: not Convergence(engine, "web", False).unfinished() and len(_on("pi2", engine)) == 1, 60, "a task on pi2"
+    )
 
 
 def _on(name, engine):
@@ -223,4 +225,4 @@ def test_an_update_that_the_engine_stops_names_its_cause(minion, engine, gone):
     assert "docker service logs web_app" in failed["comment"]
     assert failed["changes"], "what was sent is listed"
     with pytest.raises(SwarmError, match="paused"):
-        Judge(engine, "web", False).unfinished()
+        Convergence(engine, "web", False).unfinished()

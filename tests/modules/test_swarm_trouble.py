@@ -170,7 +170,7 @@ def test_waits_go_on_while_the_engine_restarts(site, tmp_path):
 
     template = {"ContainerSpec": {"Image": "none:1"}, "RestartPolicy": {"Condition": "none"}}
     settled.api.create_service(template, name="web_app", labels={STACK_NAME: "web"})
-    made(stack_run.Absent(Restarting(pi1, "listing the tasks"), store, "web", 30))
+    made(stack_run.StackRemoval(Restarting(pi1, "listing the tasks"), store, "web", 30))
 
     wanted = {**dict.fromkeys(spec.NAMES), "labels_state": "merge", "task_history": 3}
     engine, keyring = Restarting(pi1, "inspecting the swarm"), Keyring(str(tmp_path / "key"))

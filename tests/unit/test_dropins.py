@@ -181,7 +181,7 @@ def test_a_unit_and_links_of_salt_from_pip_go_when_the_packages_come(board):
 
 def lost(board, path):
     """Give (key, value in force, file that sets it) of what a file of ours lacks."""
-    return [(item.key, item.value, item.file) for item in dropin.lost(path, board.ask, board.root)]
+    return [(item.key, item.value, item.file) for item in dropin.overrides(path, board.ask, board.root)]
 
 
 @pytest.mark.parametrize("path", ["/etc/apt/apt.conf", "/etc/apt/apt.conf.d/99proxy", "/etc/apt/apt.conf.d/90a.conf"])

@@ -50,9 +50,9 @@ UNLOCK_KEY = "SWMKEY-1-i93nQVF2nxaXVcaRkKM6psFIERi/WpkoVBVf97fqDm8"
 
 def test_a_secretbox_is_opened_by_its_key_alone():
     key, nonce, box = map(bytes.fromhex, (KEY, NONCE, BOX))
-    assert secretbox.opened(key, nonce, box).hex() == TEXT
-    assert secretbox.opened(key[::-1], nonce, box) is None
-    assert secretbox.opened(key, nonce, box[:-1] + b"x") is None
+    assert secretbox.decrypt(key, nonce, box).hex() == TEXT
+    assert secretbox.decrypt(key[::-1], nonce, box) is None
+    assert secretbox.decrypt(key, nonce, box[:-1] + b"x") is None
 
 
 def test_the_key_of_a_locked_manager_is_decrypted_by_the_unlock_key():

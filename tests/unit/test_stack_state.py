@@ -11,8 +11,8 @@ from omega.swarm import maintenance
 from omega.swarm.api import Node, SwarmError
 from omega.swarm.stack import diff
 from omega.swarm.stack.command import Command
-from omega.swarm.stack.run import Present
-from omega.swarm.stack.tasks import Judge
+from omega.swarm.stack.run import StackDeployment
+from omega.swarm.stack.tasks import Convergence
 
 NODE = {
     "ID": "n1",
@@ -111,19 +111,19 @@ def test_a_task_goes_on_where_only_the_placement_has_changed():
     """So the engine has it, and the state waited for another task at every apply."""
     one = {"Replicated": {"Replicas": 1}}
     engine = Engine(spec({"Constraints": ["node.role==manager"]}, one), spec(mode=one))
-    assert Judge(engine, "web", False).unfinished() == []
+    assert Convergence(engine, "web", False).unfinished() == []
 
 
 def test_a_service_that_waits_for_a_node_in_maintenance_is_reported_and_not_deployed():
     engine = Engine(HELD["maintenance"](spec()), spec(), "shutdown")
-    judge = Judge(engine, "web", False)
-    assert judge.unfinished() == []
-    assert judge.remarks == ["service web_db waits for pi3, which is in maintenance"]
-    stack = Present(engine, SimpleNamespace(node="pi1"), "web", [], None, None)
+    convergence = Convergence(engine, "web", False)
+    assert convergence.unfinished() == []
+    assert convergence.warnings == ["service web_db waits for pi3, which is in maintenance"]
+    stack = StackDeployment(engine, SimpleNamespace(node="pi1"), "web", [], None, None)
     with pytest.raises(SwarmError, match="rpiomega maintenance pi3 --end"):
-        stack._held()
+        stack._blocked_services()
     engine.now["Spec"] = HELD["backup"](spec())
-    assert stack._held() == ["service web_db is stopped for a backup"]
+    assert stack._blocked_services() == ["service web_db is stopped for a backup"]
 
 
 @pytest.mark.parametrize(
@@ -131,5 +131,5 @@ def test_a_service_that_waits_for_a_node_in_maintenance_is_reported_and_not_depl
     [(8080, "8080"), (30000, "30000"), (True, "true"), (123456, "[hidden]"), ("s3cret", "[hidden]")],
 )
 def test_a_port_in_env_is_in_the_message_about_it_and_a_password_is_not(value, shown):
-    said = Command("web", env={"X": value}).hidden(f"port {str(value).lower()}/tcp is published by service old_web")
+    said = Command("web", env={"X": value}).redact(f"port {str(value).lower()}/tcp is published by service old_web")
     assert said == f"port {shown}/tcp is published by service old_web"

@@ -1,8 +1,9 @@
-"""Calls to Backblaze B2 through b2sdk, which is installed only in the environment of the `b2` command.
+"""
+Call Backblaze B2 through b2sdk, which is installed only in the virtual environment of the `b2` command.
 
-b2sdk needs Python 3.10, and libraries put beside Salt are lost when a package of Salt brings another Python
-(saltstack/salt#70513). So each call is one short run of `omega.b2.worker` by that environment's Python, the credentials
-on its standard input. The environment is found by the command on the PATH.
+b2sdk requires Python 3.10, and libraries in Salt's environment are lost when a Salt upgrade changes its Python version
+(saltstack/salt#70513). Each call therefore runs `omega.b2.worker` with that environment's interpreter, passing the
+credentials on standard input. The environment is located through the `b2` command on the PATH.
 """
 
 from __future__ import annotations
@@ -19,52 +20,52 @@ from omega.core.errors import KindOfFailure
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
-# The longest call empties a bucket; one request to B2 has timeouts of its own.
-SECONDS, PURGE_SECONDS = 150, 3600
-NEXT = {
+# Seconds per call. Purging a bucket is the slowest call; the worker also has a timeout per HTTP request.
+TIMEOUT, PURGE_TIMEOUT = 150, 3600
+HINTS = {
     "missing": "run `salt-call state.apply b2`; it needs Python 3.10 and b2 4.5 or newer",
-    "no_credentials": "name them under b2.credentials in the site file, see docs/b2.md",
-    "bad_file": "once that is right, apply the state b2 again (docs/b2.md)",
+    "no_credentials": "set them under b2.credentials in the site file, see docs/b2.md",
+    "bad_file": "correct the file, then apply the state b2 again (docs/b2.md)",
     "denied": "check key_id and key in the master's secrets/b2 folder",
-    "not_allowed": "use a key with the capability this needs (`salt-call b2.account` shows what this one has)",
-    "not_found": "check the name, and that the key's account is the one that has it",
-    "taken": "bucket names are unique over all accounts: choose another",
-    "conflict": "somebody changed it at the same time: run it again",
+    "not_allowed": "use a key with the required capability (`salt-call b2.account` lists this key's capabilities)",
+    "not_found": "check the name, and that it belongs to the key's account",
+    "taken": "bucket names are globally unique: choose another",
+    "conflict": "it was modified concurrently: retry",
     "capped": "raise the account's caps in Backblaze's web console",
     "clock": "set this node's clock",
-    "unreachable": "check DNS, proxy and the way to the internet of this node",
-    "bad_request": "check the values given",
+    "unreachable": "check this node's DNS, proxy and internet connection",
+    "bad_request": "check the arguments",
 }
 
 
 class B2Error(KindOfFailure):
-    """A call that failed. ``kind`` is a key of ``NEXT``; the text is one line and contains no key."""
+    """A failed call. ``kind`` is a key of HINTS. The message never contains an application key."""
 
     def __init__(self, kind: str, cause: str, subject: str = "B2") -> None:
-        super().__init__(kind, cause, NEXT[kind], subject)
+        super().__init__(kind, cause, HINTS[kind], subject)
 
 
 def account(pillar: Mapping[str, Any]) -> dict[str, str]:
-    """Return ``{key_id, key, endpoint}`` of this node from its pillar; B2Error if the site gives it none."""
-    found = salt_pillar.secrets(pillar).get("b2") or {}
-    if found.get("problem"):
-        raise B2Error("bad_file", found["problem"])
-    if not found.get("key_id") or not found.get("key"):
+    """Return this node's ``{key_id, key, endpoint}`` from its pillar. Raise B2Error if it has no valid credentials."""
+    credentials = salt_pillar.secrets(pillar).get("b2") or {}
+    if credentials.get("problem"):
+        raise B2Error("bad_file", credentials["problem"])
+    if not credentials.get("key_id") or not credentials.get("key"):
         raise B2Error("no_credentials", "this node has no credentials")
     endpoint = (salt_pillar.site(pillar).get("b2") or {}).get("endpoint", "")
-    return {"key_id": found["key_id"], "key": found["key"], "endpoint": endpoint}
+    return {"key_id": credentials["key_id"], "key": credentials["key"], "endpoint": endpoint}
 
 
 def python() -> str:
-    """Return the Python of the b2 command's environment; B2Error if there is no such command."""
+    """Return the interpreter of the b2 command's environment. Raise B2Error if there is none."""
     path = os.pathsep.join([os.environ.get("PATH", os.defpath), "/usr/local/bin"])
     command = shutil.which("b2", path=path)
     if command is None:
-        raise B2Error("missing", "there is no b2 command here")
-    found = os.path.join(os.path.dirname(os.path.realpath(command)), "python")
-    if not os.access(found, os.X_OK):
-        raise B2Error("missing", f"{command} is not in a Python environment of its own")
-    return found
+        raise B2Error("missing", "the b2 command is not installed")
+    interpreter = os.path.join(os.path.dirname(os.path.realpath(command)), "python")
+    if not os.access(interpreter, os.X_OK):
+        raise B2Error("missing", f"{command} is not in a virtual environment")
+    return interpreter
 
 
 def ask(
@@ -72,45 +73,46 @@ def ask(
     call: str,
     subject: str = "B2",
     user: str | None = None,
-    seconds: float = SECONDS,
+    timeout: float = TIMEOUT,
     **arguments: Any,
 ) -> Any:
-    """Make one call and return what b2sdk answers.
+    """
+    Run one worker call and return its result.
 
-    :param credentials: what `account` returns
-    :param call: a name of ``omega.b2.worker.CALLS`` or ``ACCOUNT_FILE_CALLS``
-    :param subject: what an error names first: ``bucket NAME``
-    :param user: the system's user to make the call as
-    :param seconds: timeout of the whole call
-    :return: JSON data
-    :raises B2Error: with cause and next step
+    :param credentials: from `account`
+    :param call: a key of ``omega.b2.worker.CALLS`` or ``ACCOUNT_FILE_CALLS``
+    :param subject: the start of an error message, such as ``bucket NAME``
+    :param user: the system user to run as
+    :param timeout: seconds
+    :return: decoded JSON
+    :raises B2Error: the call failed
     """
     worker = os.path.join(os.path.dirname(os.path.abspath(__file__)), "worker.py")
     request = {"account": credentials, "call": call, "arguments": arguments, "user": user}
     try:
-        done = subprocess.run(
+        result = subprocess.run(
             [python(), "-I", worker],
             input=json.dumps(request),
             capture_output=True,
             text=True,
-            timeout=seconds,
+            timeout=timeout,
             env=_environment(),
             cwd="/",
             check=False,
         )
-        answer = json.loads(done.stdout)
+        response = json.loads(result.stdout)
     except subprocess.TimeoutExpired:
-        raise B2Error("unreachable", f"no answer to {call} within {seconds} s", subject) from None
+        raise B2Error("unreachable", f"{call} timed out after {timeout} s", subject) from None
     except ValueError:
-        last = (done.stderr.strip().splitlines() or ["it said nothing"])[-1]
-        raise B2Error("missing", _scrub(f"{python()} does not run b2sdk: {last}", credentials), subject) from None
-    if "error" in answer:
-        raise B2Error(answer["error"]["kind"], _scrub(answer["error"]["message"], credentials), subject)
-    return answer["result"]
+        last = (result.stderr.strip().splitlines() or ["no output"])[-1]
+        raise B2Error("missing", _scrub(f"{python()} cannot run b2sdk: {last}", credentials), subject) from None
+    if "error" in response:
+        raise B2Error(response["error"]["kind"], _scrub(response["error"]["message"], credentials), subject)
+    return response["result"]
 
 
 def _environment() -> dict[str, str]:
-    """Leave out what would choose another account, library or Python; keep proxies and certificates."""
+    """Return the environment without variables that select another account, library or Python."""
     return {
         name: value
         for name, value in os.environ.items()

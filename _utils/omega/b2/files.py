@@ -1,7 +1,8 @@
-"""Files with an application key of B2, which only their owner may read.
+"""
+Read and write B2 key files, which only their owner may read.
 
-A secret file is YAML with the keys ``key_id`` and ``key``: `b2.application_key_present` writes such files, and
-the master's folder secrets/b2 contains them.
+A key file is YAML with the keys ``key_id`` and ``key``. `b2.application_key_present` writes such files, and the master
+keeps them in secrets/b2.
 """
 
 from __future__ import annotations
@@ -16,57 +17,59 @@ from omega.core.errors import Failure
 
 
 class KeyFileError(Failure):
-    """The file is missing, open to others, or contains something else. The text names it and never quotes it."""
+    """A key file is missing, invalid or readable by others. The message never quotes its content."""
 
 
 def read(path: str) -> dict[str, str]:
-    """Return ``{key_id, key}`` of a secret file; KeyFileError if it is not one."""
+    """Return ``{key_id, key}`` from a key file. Raise KeyFileError if it cannot be used."""
     try:
         with open(path, encoding="utf-8") as file:
             mode = os.fstat(file.fileno()).st_mode & 0o777
-            content = yaml.load(file, yaml.BaseLoader)  # all is text: an ID may look like a number
+            content = yaml.load(file, yaml.BaseLoader)  # no type conversion: an ID may look like a number
     except FileNotFoundError:
-        raise KeyFileError(f"there is no file {path}: write the two lines `key_id: ...` and `key: ...` to it") from None
+        raise KeyFileError(f"{path} does not exist: write the two lines `key_id: ...` and `key: ...` to it") from None
     except OSError as error:
         raise KeyFileError(f"{path} cannot be read ({error.strerror}): see `ls -l {path}`") from None
     except (yaml.YAMLError, UnicodeDecodeError):
         raise KeyFileError(f"{path} is not YAML: write two lines, `key_id: ...` and `key: ...`") from None
     if mode & 0o077:
-        raise KeyFileError(f"{path} is open to others (mode {mode:04o}): `chmod 600` it, and replace the key")
-    found = content if isinstance(content, dict) else {}
-    missing = [key for key in ("key_id", "key") if not found.get(key) or not isinstance(found[key], str)]
+        raise KeyFileError(
+            f"{path} is accessible to other users (mode {mode:04o}): `chmod 600` it, and replace the key"
+        )
+    fields = content if isinstance(content, dict) else {}
+    missing = [key for key in ("key_id", "key") if not fields.get(key) or not isinstance(fields[key], str)]
     if missing:
         raise KeyFileError(f"{path} lacks {' and '.join(missing)}: write two lines, `key_id: ...` and `key: ...`")
     return {"key_id": content["key_id"], "key": content["key"]}
 
 
 def key_id(path: str) -> str | None:
-    """Return the key_id in a secret file, or None."""
+    """Return the key_id in a key file, or None if the file cannot be used."""
     try:
         return read(path)["key_id"]
     except KeyFileError:
         return None
 
 
-def foreign(path: str, key_ids: list[str]) -> str | None:
-    """Return why a key's secret must not be written to ``path``: it has another key's, which B2 does not show again.
+def overwrite_conflict(path: str, key_ids: list[str]) -> str | None:
+    """
+    Return why ``path`` must not be overwritten, or None. B2 shows a key's secret only once.
 
-    :param key_ids: the keys whose secret may be there
-    :return: one line with the next step; None if there is no such file, or it has one of ``key_ids``
+    :param key_ids: the keys whose secret may be overwritten
     """
     if not os.path.isfile(path):
         return None
     try:
-        found = read(path)["key_id"]
+        existing = read(path)["key_id"]
     except KeyFileError as error:
-        return f"{error}; it is not overwritten: set it right, move it away, or give another file"
-    if found in key_ids:
+        return f"{error}; it was not overwritten: correct it, move it away, or use another file"
+    if existing in key_ids:
         return None
-    return f"{path} has the secret of another key, {found}; give another file, or move that one away"
+    return f"{path} contains the secret of another key, {existing}; move it away, or use another file"
 
 
 def write(path: str, key_id: str, key: str) -> None:
-    """Write a secret file with mode 0600 and the owner of its folder. A new folder gets that of the one above it."""
+    """Write a key file with mode 0600 and the owner of its directory. A new directory inherits its parent's owner."""
     folder = os.path.dirname(os.path.abspath(path))
     if not os.path.isdir(folder):
         os.makedirs(folder, mode=0o700)
@@ -75,7 +78,7 @@ def write(path: str, key_id: str, key: str) -> None:
 
 
 def environment(account: dict[str, str]) -> str:
-    """Return the text of an environment file that the b2 command understands."""
+    """Return the content of an environment file for the b2 command."""
     lines = [f"B2_APPLICATION_KEY_ID={account['key_id']}", f"B2_APPLICATION_KEY={account['key']}"]
     if account["endpoint"]:
         lines.append(f"B2_ENVIRONMENT={account['endpoint']}")
@@ -83,10 +86,10 @@ def environment(account: dict[str, str]) -> str:
 
 
 def read_environment(path: str) -> dict[str, str] | None:
-    """Return the account in an environment file of `environment`, or None."""
+    """Return the account from a file that `environment` generated, or None."""
     text = files.read(path)
-    found = dict(line.split("=", 1) for line in (text or "").splitlines() if "=" in line)
-    if not found.get("B2_APPLICATION_KEY_ID") or not found.get("B2_APPLICATION_KEY"):
+    variables = dict(line.split("=", 1) for line in (text or "").splitlines() if "=" in line)
+    if not variables.get("B2_APPLICATION_KEY_ID") or not variables.get("B2_APPLICATION_KEY"):
         return None
     names = {"key_id": "B2_APPLICATION_KEY_ID", "key": "B2_APPLICATION_KEY", "endpoint": "B2_ENVIRONMENT"}
-    return {ours: found.get(theirs, "") for ours, theirs in names.items()}
+    return {field: variables.get(variable, "") for field, variable in names.items()}

@@ -1,7 +1,8 @@
-"""One call to Backblaze B2, made by the Python of the b2 command's own environment.
+"""
+Make one call to Backblaze B2, in the virtual environment of the b2 command.
 
-Run as a script: a JSON request on standard input, a JSON answer on standard output. Salt's Python needs no b2sdk this
-way, command and states use one version of it, and the credentials are in no argument list and no environment.
+The script reads a JSON request from standard input and writes a JSON response to standard output. This way Salt's
+Python does not need b2sdk, and the credentials appear in neither the arguments nor the environment.
 """
 
 from __future__ import annotations
@@ -21,8 +22,8 @@ if TYPE_CHECKING:
 
     from b2sdk.v3 import AbstractAccountInfo, B2Api, Bucket, BucketRetentionSetting
 
-CONNECT_SECONDS, READ_SECONDS = 10, 60
-KINDS = (  # the first that fits; names of b2sdk.v3.exception
+CONNECT_TIMEOUT, READ_TIMEOUT = 10, 60
+KINDS = (  # (kind, class names in b2sdk.v3.exception); the first match wins
     ("denied", ("InvalidAuthToken",)),
     ("not_allowed", ("Unauthorized", "RestrictedBucket", "NotAllowedByAppKeyError", "AccessDenied")),
     ("not_found", ("NonExistentBucket", "BucketIdNotFound", "FileOrBucketNotFound")),
@@ -36,16 +37,17 @@ KINDS = (  # the first that fits; names of b2sdk.v3.exception
 
 
 def main() -> None:
-    """Answer the request on standard input."""
+    """Handle the request on standard input."""
     json.dump(respond(json.load(sys.stdin)), sys.stdout)
 
 
 def respond(request: dict[str, Any]) -> dict[str, Any]:
-    """Make one call and return the answer.
+    """
+    Make one call and return the response.
 
-    :param request: account (key_id, key, endpoint), call (a name of CALLS or ACCOUNT_FILE_CALLS), arguments,
-        user (None: this one)
-    :return: ``{"result": ...}``, or ``{"error": {"kind", "message"}}`` with a kind of `omega.b2.client.NEXT`
+    :param request: account (key_id, key, endpoint), call (a key of CALLS or ACCOUNT_FILE_CALLS), arguments, and user
+        (None for the current user)
+    :return: ``{"result": ...}``, or ``{"error": {"kind", "message"}}`` with a kind from `omega.b2.client.HINTS`
     """
     try:
         import b2sdk.v3
@@ -53,11 +55,11 @@ def respond(request: dict[str, Any]) -> dict[str, Any]:
 
         if request.get("user"):
             _become(request["user"])
-        return {"result": _answer(b2sdk.v3, request)}
+        return {"result": _dispatch(b2sdk.v3, request)}
     except ImportError as error:
         return {"error": {"kind": "missing", "message": str(error)}}
-    except Exception as error:  # noqa: BLE001 - whatever b2sdk raises becomes one line for the caller
-        return {"error": {"kind": _kind(error), "message": _text(error)}}
+    except Exception as error:  # noqa: BLE001 - every error is reported to the caller as data
+        return {"error": {"kind": _kind(error), "message": _message(error)}}
 
 
 def _become(user: str) -> None:
@@ -71,8 +73,8 @@ def _become(user: str) -> None:
     os.umask(0o077)
 
 
-def _answer(sdk: ModuleType, request: dict[str, Any]) -> Any:
-    # At level DEBUG, b2sdk writes the secret of each key that it makes.
+def _dispatch(sdk: ModuleType, request: dict[str, Any]) -> Any:
+    # At level DEBUG, b2sdk logs the secret of each key that it creates.
     logging.getLogger("b2sdk").setLevel(logging.CRITICAL)
     logging.getLogger().addHandler(logging.NullHandler())
     call, arguments, account = request["call"], request.get("arguments") or {}, request["account"]
@@ -85,17 +87,17 @@ def _answer(sdk: ModuleType, request: dict[str, Any]) -> Any:
 def _login(sdk: ModuleType, info: AbstractAccountInfo, account: dict[str, str]) -> B2Api:
     import requests
 
-    class Bounded(requests.Session):
+    class SessionWithTimeout(requests.Session):
         def request(self, *args: Any, **kwargs: Any) -> requests.Response:
-            return super().request(*args, **{**kwargs, "timeout": (CONNECT_SECONDS, READ_SECONDS)})
+            return super().request(*args, **{**kwargs, "timeout": (CONNECT_TIMEOUT, READ_TIMEOUT)})
 
-    api = sdk.B2Api(info, api_config=sdk.B2HttpApiConfig(http_session_factory=Bounded))
+    api = sdk.B2Api(info, api_config=sdk.B2HttpApiConfig(http_session_factory=SessionWithTimeout))
     api.authorize_account(account["key_id"], account["key"], account.get("endpoint") or "production")
     return api
 
 
 def _account_file(sdk: ModuleType) -> str:
-    # The environment of the caller must not choose the file: the user's own shell has to find it.
+    # Ignore the caller's environment: the file must be where the user's own shell finds it.
     for name in ("B2_ACCOUNT_INFO", "XDG_CONFIG_HOME"):
         os.environ.pop(name, None)
     old = os.path.expanduser("~/.b2_account_info")
@@ -103,33 +105,33 @@ def _account_file(sdk: ModuleType) -> str:
 
 
 def _remembered(sdk: ModuleType, account: dict[str, str]) -> bool:
-    """Return whether the user's b2 command has exactly this account. Writes nothing."""
+    """Return whether the user's account file contains exactly this account. Nothing is written."""
     path = _account_file(sdk)
     if not os.path.exists(path) or os.stat(path).st_mode & 0o077:
         return False
     try:
         info = sdk.SqliteAccountInfo(file_name=path)
         realm = info.get_realm()
-        found = (info.get_application_key_id(), info.get_application_key(), sdk.REALM_URLS.get(realm, realm))
+        stored = (info.get_application_key_id(), info.get_application_key(), sdk.REALM_URLS.get(realm, realm))
     except (sdk.exception.MissingAccountData, sdk.exception.CorruptAccountInfo):
         return False
-    wanted = account.get("endpoint") or "production"
-    return found == (account["key_id"], account["key"], sdk.REALM_URLS.get(wanted, wanted))
+    endpoint = account.get("endpoint") or "production"
+    return stored == (account["key_id"], account["key"], sdk.REALM_URLS.get(endpoint, endpoint))
 
 
 def _remember(sdk: ModuleType, account: dict[str, str]) -> str:
     path = _account_file(sdk)
-    fresh = f"{path}.rpiomega"
+    temporary = f"{path}.rpiomega"
     os.makedirs(os.path.dirname(path), mode=0o700, exist_ok=True)
     with contextlib.suppress(FileNotFoundError):
-        os.unlink(fresh)
+        os.unlink(temporary)
     try:
-        _login(sdk, sdk.SqliteAccountInfo(file_name=fresh), account)
-        os.chmod(fresh, 0o600)
-        os.replace(fresh, path)
+        _login(sdk, sdk.SqliteAccountInfo(file_name=temporary), account)
+        os.chmod(temporary, 0o600)
+        os.replace(temporary, path)
     finally:
         with contextlib.suppress(FileNotFoundError):
-            os.unlink(fresh)
+            os.unlink(temporary)
     return path
 
 
@@ -165,9 +167,10 @@ def _bucket_dict(bucket: Bucket) -> dict[str, Any]:
 
 
 def _retention(setting: BucketRetentionSetting | None) -> dict[str, Any]:
-    """Return ``{"mode", "days"}`` of a bucket's default retention; mode "none", or "unknown" to a key that may not ask.
+    """
+    Return a bucket's default retention as ``{"mode", "days"}``, counting a year as 365 days.
 
-    One year counts as 365 days.
+    The mode is "none" without a retention, and "unknown" if the key may not read it.
     """
     if setting is None:
         return {"mode": "unknown", "days": 0}
@@ -181,29 +184,29 @@ def _buckets(sdk: ModuleType, api: B2Api, name: str | None = None) -> list[dict[
 
 
 def _find(sdk: ModuleType, api: B2Api, name: str) -> Bucket:
-    # get_bucket_by_name answers from a cache when the key is restricted to a bucket, and then knows only its name.
-    found = api.list_buckets(bucket_name=name)
-    if not found:
+    # With a bucket-restricted key, get_bucket_by_name returns a cached object that has only the name.
+    buckets = api.list_buckets(bucket_name=name)
+    if not buckets:
         raise sdk.exception.NonExistentBucket(name)
-    return found[0]
+    return buckets[0]
 
 
 def _options(sdk: ModuleType, options: dict[str, Any]) -> dict[str, Any]:
     """Return the keyword arguments of B2Api.create_bucket and Bucket.update."""
-    made = {}
+    arguments = {}
     names = {"info": "bucket_info", "lifecycle_rules": "lifecycle_rules", "file_lock": "is_file_lock_enabled"}
-    for ours, theirs in names.items():
-        if options.get(ours) is not None:
-            made[theirs] = options[ours]
+    for option, argument in names.items():
+        if options.get(option) is not None:
+            arguments[argument] = options[option]
     if options.get("encryption") is not None:
-        made["default_server_side_encryption"] = sdk.EncryptionSetting(
+        arguments["default_server_side_encryption"] = sdk.EncryptionSetting(
             mode=sdk.EncryptionMode(options["encryption"]), algorithm=sdk.EncryptionAlgorithm.AES256
         )
-    kept = options.get("retention")
-    if kept is not None:
-        period = sdk.RetentionPeriod(days=kept["days"]) if kept["days"] else None
-        made["default_retention"] = sdk.BucketRetentionSetting(sdk.RetentionMode(kept["mode"]), period)
-    return made
+    retention = options.get("retention")
+    if retention is not None:
+        period = sdk.RetentionPeriod(days=retention["days"]) if retention["days"] else None
+        arguments["default_retention"] = sdk.BucketRetentionSetting(sdk.RetentionMode(retention["mode"]), period)
+    return arguments
 
 
 def _create_bucket(
@@ -217,7 +220,7 @@ def _update_bucket(
 ) -> dict[str, Any]:
     bucket = _find(sdk, api, name)
     changes = _options(sdk, options)
-    # B2 wants at least one setting, and an empty list of rules does not count for all its servers.
+    # B2 requires at least one setting, and not all of its servers count an empty list of rules.
     changes["bucket_type"] = type or bucket.type_
     return _bucket_dict(bucket.update(if_revision_is=revision, **changes))
 
@@ -242,39 +245,40 @@ def _delete_bucket(sdk: ModuleType, api: B2Api, name: str, purge: bool = False) 
 
 
 def _fetch_at(sdk: ModuleType, api: B2Api, name: str, prefix: str, at: float, folder: str) -> dict[str, int]:
-    """Copy the files below `prefix` as they were at `at` (seconds since 1970) into a folder.
+    """
+    Download the files below `prefix` as they were at Unix time `at`.
 
-    Files that were hidden or overwritten later are read from their older versions; the key needs only the rights to
-    list and read. Files that the folder has with the right size are skipped, so an interrupted run is resumed.
+    Files that were hidden or overwritten later are read from their older versions, so the key needs only list and read
+    capabilities. Existing files of the right size are skipped, which resumes an interrupted download.
     """
     bucket = _find(sdk, api, name)
-    done = {"files": 0, "bytes": 0, "later": 0}
+    counts = {"files": 0, "bytes": 0, "later": 0}
     seen = set()
-    for version, _ in bucket.ls(prefix, latest_only=False, recursive=True):  # of each name the newest first
+    for version, _ in bucket.ls(prefix, latest_only=False, recursive=True):  # newest version first
         if version.upload_timestamp > at * 1000 or version.file_name in seen:
-            done["later"] += version.upload_timestamp > at * 1000
+            counts["later"] += version.upload_timestamp > at * 1000
             continue
         seen.add(version.file_name)
         if version.action != "upload":
             continue
         target = os.path.normpath(os.path.join(folder, version.file_name[len(prefix) :]))
         if not target.startswith(os.path.join(os.path.normpath(folder), "")):
-            raise ValueError(f"the bucket has a file {version.file_name}, which would leave the folder {folder}")
+            raise ValueError(f"the bucket's file {version.file_name} would be written outside {folder}")
         if not (os.path.isfile(target) and os.path.getsize(target) == version.size):
             os.makedirs(os.path.dirname(target), mode=0o700, exist_ok=True)
-            # b2sdk compares the SHA-1 of what it received.
+            # b2sdk verifies the SHA-1 of the download.
             api.download_file_by_id(version.id_).save_to(f"{target}.part")
             os.replace(f"{target}.part", target)
-        done["files"] += 1
-        done["bytes"] += version.size
-    return done
+        counts["files"] += 1
+        counts["bytes"] += version.size
+    return counts
 
 
 def _keys(sdk: ModuleType, api: B2Api, name: str | None = None) -> list[dict[str, Any]]:
-    found = []
+    keys = []
     for key in api.list_keys():
         if name in (None, key.key_name):
-            found.append(
+            keys.append(
                 {
                     "name": key.key_name,
                     "key_id": key.id_,
@@ -284,7 +288,7 @@ def _keys(sdk: ModuleType, api: B2Api, name: str | None = None) -> list[dict[str
                     "expires": key.expiration_timestamp_millis and key.expiration_timestamp_millis // 1000,
                 }
             )
-    return found
+    return keys
 
 
 def _create_key(
@@ -298,15 +302,15 @@ def _create_key(
     unknown = sorted(set(capabilities) - set(sdk.ALL_CAPABILITIES))
     if unknown:
         raise ValueError(f"B2 has no capability {', '.join(unknown)}")
-    made = api.create_key(capabilities, name, bucket_ids=bucket_ids or None, name_prefix=name_prefix or None)
-    return {"key_id": made.id_, "key": made.application_key}
+    key = api.create_key(capabilities, name, bucket_ids=bucket_ids or None, name_prefix=name_prefix or None)
+    return {"key_id": key.id_, "key": key.application_key}
 
 
 def _delete_key(sdk: ModuleType, api: B2Api, key_id: str) -> None:
     api.delete_key_by_id(key_id)
 
 
-# Calls about the account file of the user's b2 command: they get the account, and no login is made for them.
+# Calls that manage the account file of the user's b2 command. They receive the account instead of a session.
 ACCOUNT_FILE_CALLS: dict[str, Callable[[ModuleType, dict[str, str]], bool | str | None]] = {
     "remembered": _remembered,
     "remember": _remember,
@@ -327,14 +331,14 @@ CALLS: dict[str, Callable[..., Any]] = {
 
 
 def _kind(error: Exception) -> str:
-    names = {each.__name__ for each in type(error).__mro__}
+    names = {base.__name__ for base in type(error).__mro__}
     return next((kind for kind, classes in KINDS if names & set(classes)), "bad_request")
 
 
-def _text(error: Exception) -> str:
+def _message(error: Exception) -> str:
     cause = re.search(r"\[Errno -?\d+\] ([^\"')]+)", str(error))
     if cause and _kind(error) == "unreachable":
-        return f"no connection to B2 ({cause[1]})"  # the cause, out of a long text by several libraries
+        return f"no connection to B2 ({cause[1]})"  # extracted from the nested errors of several libraries
     return " ".join(str(error).split()) or type(error).__name__
 
 

@@ -99,7 +99,7 @@ def look(program: str = PROGRAM, stamp: str = STAMP, distribution: bool = True) 
 
     :param distribution: whether its packages matter; apt takes seconds to look
     """
-    state = packages.look(["restic"]) if distribution else {"installed": {}, "offered": {}}
+    state = packages.query(["restic"]) if distribution else {"installed": {}, "offered": {}}
     release = files.read("/etc/os-release") or ""
     suite = re.search(r'^VERSION_CODENAME="?([a-z]+)', release, re.MULTILINE)
     return Facts(

@@ -9,7 +9,7 @@ import time
 from typing import Any
 
 from omega.core import files
-from omega.core.backup_state import misshapen
+from omega.core.backup_state import invalid_keys
 
 VERSION = 1
 INTERRUPTED = "interrupted: the run was ended before it could report"
@@ -33,7 +33,7 @@ def _content(text: str | None) -> dict[str, Any] | None:
         return None
     if not isinstance(found, dict):
         return None
-    wrong = misshapen(found)
+    wrong = invalid_keys(found)
     return {key: value for key, value in found.items() if key not in wrong}
 
 

@@ -1,4 +1,4 @@
-"""Calls of apt and dpkg for the states: without questions, and only when no other program has their locks."""
+"""Run apt and dpkg non-interactively, waiting for their locks."""
 
 from __future__ import annotations
 
@@ -9,77 +9,81 @@ from omega.core import apt_rules as rules
 from omega.core.errors import Failure
 from omega.core.polling import until_clear
 
-TIMEOUT = 1800  # seconds: packages of some hundred MB on a slow card
+TIMEOUT = 1800  # seconds; enough for several hundred MB of packages on a slow SD card
 LOCK_TIMEOUT = 120
-Done = subprocess.CompletedProcess[str]
+Result = subprocess.CompletedProcess[str]
 
 
 class AptError(Failure):
-    """apt or dpkg did not end in time, or an interrupted dpkg cannot finish; the text says what to do next."""
+    """An apt or dpkg operation failed or timed out."""
 
 
-def get(*arguments: str) -> Done:
-    """Run apt-get when no other package manager runs; before an installation, finish an interrupted dpkg.
+def get(*arguments: str) -> Result:
+    """
+    Run apt-get once its locks are free. Before an installation, finish an interrupted dpkg run.
 
-    :param arguments: what follows the common options
+    :param arguments: appended to the common options
     :return: the finished process, output as text
-    :raises AptError: it did not end in time, or dpkg cannot be repaired
+    :raises AptError: apt-get timed out, or dpkg cannot be repaired
     """
     if "install" in arguments and "--simulate" not in arguments:
         repair()
     # apt-get itself waits only for dpkg's lock, not for the locks of the lists and the downloads.
-    done = []
+    attempts = []
 
     def locked() -> bool:
-        done.append(run(*rules.APT, *arguments))
-        return rules.LOCKED in done[-1].stderr
+        attempts.append(run(*rules.APT, *arguments))
+        return rules.LOCKED in attempts[-1].stderr
 
     until_clear(locked, LOCK_TIMEOUT, pause=1)
-    return done[-1]
+    return attempts[-1]
 
 
 def update() -> str:
-    """Fetch the package lists; return apt's output if it refuses or cannot reach a source, else "".
-
-    :raises AptError: it did not end in time
     """
-    done = get("update")
-    return done.stdout + done.stderr if done.returncode else ""
+    Update the package lists. Return apt's output on failure, otherwise "".
+
+    :raises AptError: apt-get timed out
+    """
+    result = get("update")
+    return result.stdout + result.stderr if result.returncode else ""
 
 
 def repair() -> bool:
-    """Finish an interrupted run of dpkg, when no other dpkg runs; return True if there was one.
-
-    :raises AptError: a package cannot be configured, or another dpkg does not end
-    :raises OSError: dpkg's folder cannot be read
     """
-    done: list[Done] = []
+    Finish an interrupted dpkg run. Return whether there was one.
+
+    :raises AptError: a package cannot be configured, or another dpkg does not release its lock
+    :raises OSError: dpkg's database directory cannot be read
+    """
+    attempts: list[Result] = []
 
     def in_use() -> bool:
-        # While another dpkg runs, its folder looks like after an interruption.
-        done[:] = [run(*rules.DPKG, "--configure", "-a")] if rules.interrupted() else []
-        return bool(done) and rules.refused_in_use(done[0].stderr)
+        # A running dpkg leaves the same traces as an interrupted one.
+        attempts[:] = [run(*rules.DPKG, "--configure", "-a")] if rules.interrupted() else []
+        return bool(attempts) and rules.refused_in_use(attempts[0].stderr)
 
     if until_clear(in_use, LOCK_TIMEOUT, pause=1):
-        raise AptError(f"{problem(done[0])} ({LOCK_TIMEOUT} s have passed)")
-    if done and done[0].returncode:
-        raise AptError(f"dpkg was interrupted before, and cannot finish: {problem(done[0])}")
-    return bool(done)
+        raise AptError(f"{problem(attempts[0])} ({LOCK_TIMEOUT} s have passed)")
+    if attempts and attempts[0].returncode:
+        raise AptError(f"dpkg was interrupted and cannot finish: {problem(attempts[0])}")
+    return bool(attempts)
 
 
-def problem(done: Done) -> str:
-    """Return in one line what a finished process says is wrong, and the next step if it is known."""
-    known = rules.explain(done.stdout + done.stderr)
+def problem(result: Result) -> str:
+    """Return a one-line error message for a failed process, with a hint if the error is known."""
+    known = rules.explain(result.stdout + result.stderr)
     if known:
         return "; ".join(known)
-    lines = rules.errors(done.stderr) or rules.errors(done.stdout)
-    return lines[0] if lines else f"exit code {done.returncode}"
+    lines = rules.errors(result.stderr) or rules.errors(result.stdout)
+    return lines[0] if lines else f"exit code {result.returncode}"
 
 
-def run(*command: str) -> Done:
-    """Run a program of apt's or dpkg's without a terminal; return the finished process, output as text.
+def run(*command: str) -> Result:
+    """
+    Run an apt or dpkg command non-interactively, and return the completed process with text output.
 
-    :raises AptError: it did not end within TIMEOUT seconds
+    :raises AptError: the command exceeded TIMEOUT
     """
     try:
         return subprocess.run(
@@ -93,5 +97,5 @@ def run(*command: str) -> Done:
             env={**os.environ, **rules.ENVIRONMENT},
         )
     except subprocess.TimeoutExpired:
-        cause = f"`{command[0]}` did not end within {TIMEOUT} s"
+        cause = f"`{command[0]}` timed out after {TIMEOUT} s"
         raise AptError(cause, "see `pgrep -a apt`, `pgrep -a dpkg`") from None

@@ -1,4 +1,4 @@
-"""How this project calls apt and dpkg, and what their errors mean. Standard library only: states and board share it."""
+"""Options for apt and dpkg, and explanations of their errors. Standard library only: also used on blank boards."""
 
 from __future__ import annotations
 
@@ -18,12 +18,12 @@ APT = (
     "-q",
     *(word for option in CONFFILES for word in ("-o", f"Dpkg::Options::={option}")),
     "-o",
-    "APT::Keep-Downloaded-Packages=false",  # as `apt` does: a release of Docker takes 100 MB on the card
+    "APT::Keep-Downloaded-Packages=false",  # like `apt`: each Docker release takes 100 MB
     "-o",
     "DPkg::Lock::Timeout=120",  # seconds
     "-o",
     "Acquire::Retries=2",
-    # A source that cannot be fetched is an error, and not a warning (apt 2.1 and newer know the option).
+    # Make a source that cannot be fetched an error instead of a warning (apt 2.1 and later).
     "-o",
     "APT::Update::Error-Mode=any",
 )
@@ -35,23 +35,23 @@ ENVIRONMENT = {
     "LC_ALL": "C.UTF-8",
 }
 
-_KEY = "compare the fingerprint in the site file with the vendor's install guide"
+_KEY_HINT = "compare the fingerprint in the site file with the vendor's install guide"
 # The messages of apt 2 (gpgv) and apt 3 (sqv).
 _SIGNATURE = r"(?:GPG error|OpenPGP signature verification failed): (\S+) [^\n]*?"
-# Pattern, cause, next step. The first match counts; `{0}`, `{1}`... are the pattern's groups.
+# (pattern, cause, hint). The first match wins; `{0}`, `{1}`... are the pattern's groups.
 _CAUSES = [
     (
         r"No space left on device|not have enough free space|You don't have enough free space",
         "no space is left",
-        "free some (`df -h`, `apt-get clean`)",
+        "free up disk space (`df -h`, `apt-get clean`)",
     ),
-    (r"Read-only file system", "the file system is read-only", "look for errors of the card with `dmesg`"),
+    (r"Read-only file system", "the file system is read-only", "check `dmesg` for SD card errors"),
     (
         r"Could not get lock (\S+?)\. It is held by (process [^\n]*)",
         "another package manager holds {0} ({1})",
-        "wait for it to end (`pgrep -a apt`, `pgrep -a dpkg`)",
+        "wait for it to finish (`pgrep -a apt`, `pgrep -a dpkg`)",
     ),
-    (_IN_USE, "process {1} holds the {0}", "wait for it to end (`ps -p {1}`)"),
+    (_IN_USE, "process {1} holds the {0}", "wait for it to finish (`ps -p {1}`)"),
     (r"Could not get lock (\S+)", "{0} is locked", "wait for the other package manager (`pgrep -a apt`)"),
     (
         r"Conflicting values set for option ([\w-]+) regarding source (\S+) (\S+): (\S*) != (\S*)",
@@ -70,8 +70,8 @@ _CAUSES = [
     ),
     (
         r"(?:Unable to parse package file |Problem with MergeList |dpkg: error: parsing file ')(/[^\s']*/status)",
-        "{0} is damaged, as after a power cut or by a worn card",
-        "keep a copy of it, put the newest that is whole in its place (/var/backups/dpkg.status.0, then "
+        "{0} is damaged, possibly by a power failure or a worn SD card",
+        "keep a copy, replace it with the newest intact backup (/var/backups/dpkg.status.0, then "
         "dpkg.status.1.gz), and see `sudo dpkg --audit`",
     ),
     (
@@ -93,17 +93,17 @@ _CAUSES = [
     (
         r"Repository '(\S+) [^']*' changed its '([^']+)' value from '([^']*)' to '([^']*)'",
         "{0} has changed its {1} from '{2}' to '{3}'",
-        "if you expect that, as at a new release of the system: `sudo apt-get update --allow-releaseinfo-change` there",
+        "if this is expected, as after a new OS release, run `sudo apt-get update --allow-releaseinfo-change`",
     ),
     (
         r"Failed to fetch (\S+)\s+(40[137]\s[^\[\n]*\w)",
         "the package source {0} refuses this node ({1})",
-        "check its address, the login that it may want (`man apt_auth.conf`), and sources.apt_proxy of the site file",
+        "check its address, its credentials (`man apt_auth.conf`), and sources.apt_proxy in the site file",
     ),
     (
         r"Failed to fetch (\S+)\s+(?:Clears|S)igned file isn't valid",
-        "{0}: something else answers than a package source",
-        "look for the login page of a captive portal in this network, then check sources.apt_proxy of the site file",
+        "{0}: the response is not from a package repository",
+        "check for a captive portal in this network, then check sources.apt_proxy in the site file",
     ),
     (
         r"Release file for (\S+) is not valid yet",
@@ -118,31 +118,31 @@ _CAUSES = [
     (
         rf"{_SIGNATURE}(?:EXPKEYSIG|EXPSIG|is not live)[^\n]*",
         "the signing key of {0} has expired",
-        "the vendor may have extended it: remove its file in /etc/apt/keyrings and run the same again, which fetches "
-        f"the key; else {_KEY}",
+        "the vendor may have extended it: remove its file in /etc/apt/keyrings and retry, which fetches "
+        f"the key; else {_KEY_HINT}",
     ),
     (
         rf"{_SIGNATURE}(?:REVKEYSIG|is revoked)[^\n]*",
         "the signing key of {0} was revoked",
-        f"the vendor uses another one now: {_KEY}",
+        f"the vendor has a new key: {_KEY_HINT}",
     ),
     (
         rf"{_SIGNATURE}(?:BADSIG|manipulated)[^\n]*",
-        "the signature of {0} does not fit: a proxy has changed the file, or the mirror is being updated",
-        "try again later, then check sources.apt_proxy of the site file",
+        "the signature of {0} is invalid: a proxy has changed the file, or the mirror is being updated",
+        "try again later, then check sources.apt_proxy in the site file",
     ),
     (
         rf"{_SIGNATURE}(?:NO_PUBKEY|Missing key) (\w+)",
         "{0} is signed by key {1}, which its entry does not trust",
-        _KEY,
+        _KEY_HINT,
     ),
     (
         rf"{_SIGNATURE}: (?:Clears|S)igned file isn't valid",
-        "{0}: something else answers than a package source",
-        "look for the login page of a captive portal in this network, then check sources.apt_proxy of the site file",
+        "{0}: the response is not from a package repository",
+        "check for a captive portal in this network, then check sources.apt_proxy in the site file",
     ),
-    (rf"{_SIGNATURE}: ([^\n]+)", "the signature of {0} is not accepted ({1})", _KEY),
-    (r"The repository '(\S+) [^']*' is not signed", "{0} is not signed by a key that its entry trusts", _KEY),
+    (rf"{_SIGNATURE}: ([^\n]+)", "the signature of {0} is not accepted ({1})", _KEY_HINT),
+    (r"The repository '(\S+) [^']*' is not signed", "{0} is not signed by a key that its entry trusts", _KEY_HINT),
     (
         r"The repository '(\S+) (\S+) [^']*' does not have a Release file",
         "{0} has no suite {1}",
@@ -151,23 +151,23 @@ _CAUSES = [
     (
         r"Certificate verification failed: ([^\n]*?)\.? *(?:\[|$|Could not)",
         "the certificate of a package source is not trusted ({0})",
-        "check the clock, and sources.ca_bundle of the site file",
+        "check the clock, and sources.ca_bundle in the site file",
     ),
     (
         r"Failed to fetch (\S+)\s+(?:Hash Sum mismatch|File has unexpected size)",
-        "{0} is not what its index says: the mirror is being updated, or a proxy gives an old copy",
-        "try again later, then check sources.apt_proxy of the site file",
+        "{0} does not match its index: the mirror is being updated, or a proxy serves a stale copy",
+        "try again later, then check sources.apt_proxy in the site file",
     ),
     (
         r"Failed to fetch (\S+)\s+([^\n]+)",
         "the package source {0} does not answer ({1})",
-        "check the network, and sources.apt_proxy of the site file",
+        "check the network, and sources.apt_proxy in the site file",
     ),
     (r"Could not (?:resolve|connect)[^\n]*", "a package source does not answer", "check DNS and network"),
     (r"Unable to locate package (\S+)", "no package source has {0}", "check the sources with `apt-get update`"),
     (r"Version '(\S+)' for '(\S+)' was not found", "no package source has {1} {0}", "see `apt-cache policy {1}`"),
     (r"Package '?(\S+?)'? has no installation candidate", "no package source has {0}", "see `apt-cache policy {0}`"),
-    (r"has no installation candidate", "no package source has it", "check the sources with `apt-get update`"),
+    (r"has no installation candidate", "no package source has the package", "check the sources with `apt-get update`"),
     (
         r"unmet dependencies:\s*\n\s*(\S+) : (?:Pre)?-?Depends: ([^\n]+)",
         "{0} needs {1}",
@@ -185,23 +185,30 @@ _CAUSES = [
     ),
     (
         r"dpkg was interrupted",
-        "an installation was interrupted before",
+        "a previous installation was interrupted",
         "on this node: `sudo dpkg --force-confdef --force-confold --configure -a`",
     ),
 ]
 
 
 def explain(output: str) -> tuple[str, str] | None:
-    """Return (cause, next step) of the first known error in apt's or dpkg's output, None if there is none.
+    """
+    Return (cause, hint) for the first known error in the output of apt or dpkg, or None.
 
-    :param output: what apt-get or dpkg printed in the locale C
+    :param output: produced with the C locale
     """
     for pattern, cause, hint in _CAUSES:
-        found = re.search(pattern, output)
-        if found:
-            groups = [group or "?" for group in found.groups()]
+        match = re.search(pattern, output)
+        if match:
+            groups = [group or "?" for group in match.groups()]
             return _one_line(cause.format(*groups)), hint.format(*groups)
     return None
+
+
+def summary(output: str) -> str:
+    """Return a one-line message with a hint for the output of a failed `apt-get update`."""
+    known = explain(output)
+    return "; ".join(known) if known else f"{errors(output)[0]}; see `apt-get update`"
 
 
 def errors(output: str) -> list[str]:
@@ -211,11 +218,12 @@ def errors(output: str) -> list[str]:
 
 
 def interrupted() -> bool:
-    """Tell whether dpkg was interrupted: apt then refuses all work until ``dpkg --configure -a`` (dpkg(1)).
+    """
+    Return whether dpkg was interrupted. apt then refuses to work until ``dpkg --configure -a`` (dpkg(1)).
 
-    This is True as well while another dpkg runs: see `in_use`.
+    The result is also True while another dpkg is running: see `in_use`.
 
-    :raises OSError: dpkg's folder cannot be read
+    :raises OSError: dpkg's database directory cannot be read
     """
     try:
         return any(name.isdigit() for name in os.listdir(f"{_folder()}/updates"))
@@ -224,7 +232,7 @@ def interrupted() -> bool:
 
 
 def in_use() -> bool:
-    """Return whether a process has one of the locks of dpkg's database now (proc(5), "/proc/locks")."""
+    """Return whether a process holds one of dpkg's database locks (proc_locks(5))."""
     inodes = set()
     for name in ("lock-frontend", "lock"):
         with contextlib.suppress(FileNotFoundError):
@@ -234,7 +242,7 @@ def in_use() -> bool:
 
 
 def refused_in_use(output: str) -> bool:
-    """Return whether dpkg has refused to work because of another process that works with its database."""
+    """Return whether dpkg's output says that another process holds its lock."""
     return re.search(_IN_USE, output) is not None
 
 

@@ -1,48 +1,54 @@
-"""Checks the types of the values in state.json, the record of a node's backups."""
+"""Validate the types in state.json, the record of a node's backups."""
 
 from __future__ import annotations
 
 from typing import Any
 
 
-def misshapen(state: dict[str, Any]) -> list[str]:
-    """Return the keys whose value has a wrong type. Keys that only a newer release knows are not checked."""
-    return [key for key, value in state.items() if key in _SHAPES and not _SHAPES[key](value)]
+def invalid_keys(state: dict[str, Any]) -> list[str]:
+    """Return the keys whose value has the wrong type. Unknown keys are ignored."""
+    return [key for key, value in state.items() if key in _VALIDATORS and not _VALIDATORS[key](value)]
 
 
-def _time(value: Any) -> bool:
+def _is_time(value: Any) -> bool:
     return value is None or isinstance(value, (int, float)) and not isinstance(value, bool)
 
 
-def _result(value: Any) -> bool:
+def _is_result(value: Any) -> bool:
     rows = [(value or {}).get(key) or [] for key in ("groups", "checks")] if isinstance(value or {}, dict) else [None]
-    return all(isinstance(each, list) and all(isinstance(one, dict) and "name" in one for one in each) for each in rows)
+    return all(isinstance(row, list) and all(isinstance(item, dict) and "name" in item for item in row) for row in rows)
 
 
-def _begun(value: Any) -> bool:
-    return not value or isinstance(value, dict) and "id" in value and _time(value.get("started"))
+def _is_current_run(value: Any) -> bool:
+    return not value or isinstance(value, dict) and "id" in value and _is_time(value.get("started"))
 
 
-def _counts(value: Any) -> bool:
-    return isinstance(value, dict) and all(isinstance(one, int) for one in value.values())
+def _is_int_mapping(value: Any) -> bool:
+    return isinstance(value, dict) and all(isinstance(item, int) for item in value.values())
 
 
-def _texts(value: Any) -> bool:
-    return isinstance(value, dict) and all(isinstance(one, str) for one in value.values())
+def _is_str_mapping(value: Any) -> bool:
+    return isinstance(value, dict) and all(isinstance(item, str) for item in value.values())
 
 
-def _stored(value: Any) -> bool:
+def _is_storage_report(value: Any) -> bool:
     if value is None:
         return True
     nodes = value.get("nodes", {}) if isinstance(value, dict) else None
-    return isinstance(nodes, dict) and all(isinstance(one, dict) and _numbers(one) for one in nodes.values())
+    return isinstance(nodes, dict) and all(isinstance(item, dict) and _is_node_totals(item) for item in nodes.values())
 
 
-def _numbers(sums: dict[str, Any]) -> bool:
-    return all(isinstance(one, str if key == "key" else int) for key, one in sums.items())
+def _is_node_totals(totals: dict[str, Any]) -> bool:
+    return all(isinstance(item, str if key == "key" else int) for key, item in totals.items())
 
 
-_SHAPES = {
-    "last": _result, "drill": _result, "success": _time, "proven": _time, "current": _begun, "files": _counts,
-    "stored": _stored, "binds": _texts,
-}  # fmt: skip
+_VALIDATORS = {
+    "last": _is_result,
+    "drill": _is_result,
+    "success": _is_time,
+    "proven": _is_time,
+    "current": _is_current_run,
+    "files": _is_int_mapping,
+    "stored": _is_storage_report,
+    "binds": _is_str_mapping,
+}

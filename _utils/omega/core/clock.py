@@ -1,4 +1,4 @@
-"""Whether the system calls this node's clock synchronised."""
+"""Check whether the system clock is synchronised."""
 
 from __future__ import annotations
 
@@ -9,15 +9,12 @@ TIMEOUT = 10  # seconds; systemd may have to start timedated first
 
 
 def synchronised() -> bool | None:
-    """
-    Return whether the system calls this clock synchronised, by any time client; None if it cannot tell, as in a
-    container, which has its host's clock.
-    """
+    """Return systemd's NTPSynchronized flag; None if it is unknown, as in a container, which uses the host's clock."""
     if os.path.exists("/run/systemd/container") or os.path.exists("/.dockerenv"):
         return None
     command = ("timedatectl", "show", "--property=NTPSynchronized", "--value")
     try:
-        done = subprocess.run(command, capture_output=True, text=True, timeout=TIMEOUT, check=False)
+        result = subprocess.run(command, capture_output=True, text=True, timeout=TIMEOUT, check=False)
     except (OSError, subprocess.TimeoutExpired):
         return None
-    return {"yes": True, "no": False}.get(done.stdout.strip())
+    return {"yes": True, "no": False}.get(result.stdout.strip())

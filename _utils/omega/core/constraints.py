@@ -1,4 +1,4 @@
-"""Placement constraints of a service, as the swarm's scheduler judges them (swarmkit, manager/constraint). Pure."""
+"""Evaluate placement constraints as the swarm scheduler does (swarmkit, manager/constraint). All functions are pure."""
 
 from __future__ import annotations
 
@@ -11,51 +11,53 @@ _CONSTRAINT = re.compile(r"^\s*([^!=\s]+)\s*(==|!=)\s*(.*?)\s*$")
 _IDENTITY = ("node.id", "node.hostname", "node.ip")
 
 
-def _value(key: str, raw: Mapping[str, Any]) -> str:
-    """Return what a node has for the key of a constraint."""
-    description = raw.get("Description") or {}
-    spec, platform = raw.get("Spec") or {}, description.get("Platform") or {}
-    small = key.casefold()
-    for prefix, found in (
+def _value(key: str, node: Mapping[str, Any]) -> str:
+    """Return a node's value for the key of a constraint."""
+    description = node.get("Description") or {}
+    spec, platform = node.get("Spec") or {}, description.get("Platform") or {}
+    folded = key.casefold()
+    for prefix, labels in (
         ("node.labels.", spec.get("Labels")),
         ("engine.labels.", (description.get("Engine") or {}).get("Labels")),
     ):
-        if small.startswith(prefix):
-            return str((found or {}).get(key[len(prefix) :], ""))
+        if folded.startswith(prefix):
+            return str((labels or {}).get(key[len(prefix) :], ""))
     return {
-        "node.id": raw["ID"],
+        "node.id": node["ID"],
         "node.hostname": description.get("Hostname", ""),
         "node.role": spec.get("Role", ""),
         "node.platform.os": platform.get("OS", ""),
         "node.platform.arch": platform.get("Architecture", ""),
-    }.get(small, "")
+    }.get(folded, "")
 
 
-def meets(constraint: str, raw: Mapping[str, Any]) -> bool:
-    """Return whether a node (decoded, as the engine describes it) meets a placement constraint."""
+def meets(constraint: str, node: Mapping[str, Any]) -> bool:
+    """Return whether a node, as returned by the Engine API, satisfies a placement constraint."""
     parsed = _CONSTRAINT.match(constraint)
     if not parsed:
         return False
-    key, operator, wanted = parsed.groups()
+    key, operator, expected = parsed.groups()
     if key.casefold() == "node.ip":
-        same = _inside((raw.get("Status") or {}).get("Addr", ""), wanted)
+        equal = _in_network((node.get("Status") or {}).get("Addr", ""), expected)
     else:
-        same = _value(key, raw).casefold() == wanted.casefold()
-    return same == (operator == "==")
+        equal = _value(key, node).casefold() == expected.casefold()
+    return equal == (operator == "==")
 
 
-def _inside(address: str, wanted: str) -> bool:
+def _in_network(address: str, expected: str) -> bool:
     try:
-        return ipaddress.ip_address(address) in ipaddress.ip_network(wanted, strict=False)
+        return ipaddress.ip_address(address) in ipaddress.ip_network(expected, strict=False)
     except ValueError:
         return False
 
 
-def names(constraint: str, raw: Mapping[str, Any]) -> str:
-    """Return the key (node.id, node.hostname, node.ip) by which a constraint names this very node, "" if by none."""
+def names(constraint: str, node: Mapping[str, Any]) -> str:
+    """
+    Return the key (node.id, node.hostname or node.ip) if a constraint selects this node by identity, otherwise "".
+    """
     parsed = _CONSTRAINT.match(constraint)
-    found = parsed and parsed[1].casefold() in _IDENTITY and parsed[2] == "==" and meets(constraint, raw)
-    return parsed[1].casefold() if parsed and found else ""
+    matched = parsed and parsed[1].casefold() in _IDENTITY and parsed[2] == "==" and meets(constraint, node)
+    return parsed[1].casefold() if parsed and matched else ""
 
 
 def constraints_of(spec: Mapping[str, Any]) -> list[str]:
@@ -65,15 +67,17 @@ def constraints_of(spec: Mapping[str, Any]) -> list[str]:
 
 def owners_pin(spec: Mapping[str, Any], nodes: Iterable[Mapping[str, Any]]) -> bool:
     """
-    Return whether the owner has constrained a service to one node: by its name, ID or address, or by a label that
-    exactly one node has. A role does not count: more nodes may get it.
+    Return whether the owner has pinned a service to one node.
 
-    :param nodes: decoded, all of the swarm
+    That is the case for a constraint on the node's name, ID or address, or on labels that exactly one node has. A role
+    does not count, because more nodes may get it.
+
+    :param nodes: all nodes of the swarm, as returned by the Engine API
     """
     parsed = [match for match in map(_CONSTRAINT.match, constraints_of(spec)) if match and match[2] == "=="]
     if any(match[1].casefold() in _IDENTITY and "/" not in match[3] for match in parsed):
         return True
     labels = [match[0] for match in parsed if ".labels." in match[1] and ".labels.rpiomega." not in match[1]]
-    # By hostname: a node that has joined again has two entries for a while.
-    fitting = {_value("node.hostname", raw) for raw in nodes if all(meets(one, raw) for one in labels)}
-    return bool(labels) and len(fitting) == 1
+    # Count hostnames: a node that has rejoined temporarily has two entries.
+    matching = {_value("node.hostname", node) for node in nodes if all(meets(label, node) for label in labels)}
+    return bool(labels) and len(matching) == 1

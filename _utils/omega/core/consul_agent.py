@@ -1,4 +1,4 @@
-"""Reads the configuration of the node's Consul agent, for programs that have no pillar."""
+"""Read the local Consul agent's configuration, for programs that have no pillar."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ CONFIG = "/etc/rpiomega/consul/consul.json"
 
 
 def own_token(path: str = CONFIG) -> str:
-    """Return the node's token, "" if there is no such file or it does not have one."""
+    """Return the node's agent token, or "" if the file or the token is missing."""
     try:
         return json.loads(files.read(path) or "{}")["acl"]["tokens"]["agent"]
     except (ValueError, LookupError, TypeError):

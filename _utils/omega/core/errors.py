@@ -1,33 +1,35 @@
-"""The base classes of the product's errors, and the format of their text."""
+"""The base classes of rpiomega's errors, and the format of their messages."""
 
 from __future__ import annotations
 
 from collections.abc import Iterable
 
-MOST = 3  # next steps that one line names
+MAX_HINTS = 3
 
 
 def line(cause: str, hint: str = "", subject: str = "") -> str:
     """
-    Return ``subject: cause; hint``.
+    Format an error as ``subject: cause; hint``.
 
     :param cause: what is wrong, and why
-    :param hint: what to do or to type next; "" if the cause says it
+    :param hint: what to do next; may be empty
     :param subject: the node, key or file; "" if the cause names it
     """
-    return f"{subject}: " * bool(subject) + cause + f"; {hint}" * bool(hint)
+    message = f"{subject}: {cause}" if subject else cause
+    return f"{message}; {hint}" if hint else message
 
 
 def steps(hints: Iterable[str], rest: str) -> str:
     """
-    Return the next steps of several failures in one line: each once, MOST of them at most, then how many more.
+    Join the hints of several failures into one line, without duplicates and limited to MAX_HINTS.
 
-    :param hints: in the order of the failures; "" for one that has none
-    :param rest: the command that shows all of them
+    :param hints: empty hints are skipped
+    :param rest: the command that shows all hints
     """
-    different = list(dict.fromkeys(hint for hint in hints if hint))
-    more = len(different) - MOST
-    return "; ".join(different[:MOST] + [f"{more} more in `{rest}`"] * (more > 0))
+    unique = list(dict.fromkeys(hint for hint in hints if hint))
+    more = len(unique) - MAX_HINTS
+    shown = "; ".join(unique[:MAX_HINTS])
+    return f"{shown}; {more} more in `{rest}`" if more > 0 else shown
 
 
 class Failure(Exception):

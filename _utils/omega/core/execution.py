@@ -1,4 +1,4 @@
-"""Turns the project's errors into Salt's, for execution modules: the CLI shows those in one line, without traceback."""
+"""Translate Failure to Salt's CommandExecutionError, which the CLI prints without a traceback."""
 
 from __future__ import annotations
 
@@ -14,12 +14,12 @@ Function = TypeVar("Function", bound=Callable[..., Any])
 
 
 def errors(function: Function) -> Function:
-    """Decorate a function of an execution module: it raises CommandExecutionError instead of a Failure."""
+    """Decorate an execution function so that it raises CommandExecutionError instead of Failure."""
     return _translated(function, str)
 
 
 def errors_of_node(function: Function) -> Function:
-    """As `errors`; the text begins with the minion's ID."""
+    """Like `errors`, but prefix the message with the minion's ID."""
     return _translated(function, lambda error: f"{function.__globals__['__opts__']['id']}: {error}")
 
 

@@ -1,4 +1,4 @@
-"""Whole-file writes: a reader sees the old text or the new one, never half of it."""
+"""Atomic file writes, file locks, and related helpers."""
 
 from __future__ import annotations
 
@@ -19,15 +19,15 @@ from omega.core.polling import TimedOut, until
 if TYPE_CHECKING:
     from omega.core.errors import Failure
 
-TEMPORARY = ".rpiomega"  # ends the name of a file until it replaces another
+TEMPORARY = ".rpiomega"  # suffix of a file that is about to replace another
 State = TypeVar("State", bound=Callable[..., dict[str, Any]])
 
 
 def read(path: str) -> str | None:
-    """Return the text of ``path``, or None if there is no such file.
+    """
+    Return the text of ``path``, or None if the file does not exist.
 
-    Line ends of Windows, and bytes that are not UTF-8, as from a worn card, are kept: `write` writes them back as they
-    were.
+    CRLF line endings and invalid UTF-8 are preserved, so `write` restores them byte for byte.
     """
     try:
         with open(path, encoding="utf-8", errors="surrogateescape", newline="") as file:
@@ -45,13 +45,13 @@ def mode_of(path: str) -> int | None:
 
 
 def remove(path: str) -> None:
-    """Remove ``path``, if there is such a file."""
+    """Remove the file ``path`` if it exists."""
     with contextlib.suppress(FileNotFoundError):
         os.unlink(path)
 
 
 def remove_tree(path: str) -> None:
-    """Remove a file, a link or a folder with its content, if there is one."""
+    """Remove a file, a symlink or a directory tree if it exists."""
     if os.path.isdir(path) and not os.path.islink(path):
         shutil.rmtree(path)
     else:
@@ -60,11 +60,12 @@ def remove_tree(path: str) -> None:
 
 @contextlib.contextmanager
 def replacing(path: str, rename: Callable[[str, str], None] | None = None) -> Iterator[IO[bytes]]:
-    """Yield a new file of mode 0600 beside ``path``. After the block it is synced and replaces ``path`` in one step.
+    """
+    Context manager that yields a temporary file of mode 0600, which then atomically replaces ``path``.
 
-    After an error or an interrupt ``path`` is unchanged, and the new file is removed.
+    On an exception ``path`` is unchanged, and the temporary file is removed.
 
-    :param rename: called with the new file's path and ``path``, instead of os.replace
+    :param rename: replaces os.replace
     """
     handle, temporary = tempfile.mkstemp(prefix=".", suffix=TEMPORARY, dir=os.path.dirname(path))
     try:
@@ -78,9 +79,11 @@ def replacing(path: str, rename: Callable[[str, str], None] | None = None) -> It
 
 
 def write(path: str, text: str, mode: int = 0o644, owner: str | os.PathLike[str] | None = None) -> None:
-    """Replace ``path`` by ``text`` with permission bits ``mode``, surviving a power cut at any moment.
+    """
+    Atomically and durably replace ``path`` with ``text``, creating missing directories.
 
-    :param owner: path of a folder whose owner the file gets; None: this process's user
+    :param owner: a directory whose owner the file gets; None for the current user
+    :param mode: permission bits
     """
     folder = os.path.dirname(path)
     os.makedirs(folder, exist_ok=True)
@@ -95,9 +98,10 @@ def write(path: str, text: str, mode: int = 0o644, owner: str | os.PathLike[str]
 
 
 def give(path: str | os.PathLike[str] | int, folder: str | os.PathLike[str]) -> None:
-    """Give a file (path or descriptor) the owner of ``folder``, if this process is root's.
+    """
+    Set the owner of a file (path or descriptor) to that of ``folder``. Does nothing unless running as root.
 
-    Salt's packages run the master as the user `salt`, who has to read what the minion, as root, writes.
+    Salt's packages run the master as the user `salt`, who must be able to read what the minion writes as root.
     """
     if os.geteuid() == 0:
         owner = os.stat(folder)
@@ -105,7 +109,7 @@ def give(path: str | os.PathLike[str] | int, folder: str | os.PathLike[str]) -> 
 
 
 def link(path: str, target: str) -> None:
-    """Make ``path`` a symbolic link to ``target``. A link or a file that was there is replaced in one step."""
+    """Atomically create or replace ``path`` as a symlink to ``target``."""
     temporary = f"{path}{TEMPORARY}"
     remove(temporary)
     os.symlink(target, temporary)
@@ -113,7 +117,7 @@ def link(path: str, target: str) -> None:
 
 
 def sha256(path: str) -> str:
-    """Return the SHA-256 of a file's content, in hexadecimal digits."""
+    """Return the hexadecimal SHA-256 of a file's content."""
     digest = hashlib.sha256()
     with open(path, "rb") as file:
         while block := file.read(1 << 20):
@@ -122,7 +126,7 @@ def sha256(path: str) -> str:
 
 
 def free_name(path: str, end: str = "", exists: Callable[[str], bool] = os.path.lexists) -> str:
-    """Return ``path`` with `end`, or the first of ``path-2``, ``path-3``... with `end` if there is something."""
+    """Return the first of ``path``, ``path-2``, ``path-3``... that does not exist, each with the suffix `end`."""
     name, number = f"{path}{end}", 1
     while exists(name):
         number += 1
@@ -134,11 +138,11 @@ def lock(
     file: IO[Any], timeout: float, failure: Failure | Callable[[TimedOut], BaseException | None] | None = None
 ) -> None:
     """
-    Lock an open file against other processes until it is closed (flock(2)); wait while another process has the lock.
+    Take an exclusive lock (flock(2)) on an open file. Closing the file releases it.
 
     :param timeout: seconds to wait
-    :param failure: as of `omega.core.polling.until`
-    :raises TimedOut: another process has held it all the time
+    :param failure: as for `omega.core.polling.until`
+    :raises TimedOut: another process did not release the lock
     """
 
     def locked() -> bool:
@@ -151,25 +155,25 @@ def lock(
 
 
 def locked(path: str) -> bool:
-    """Return whether a process has the lock of a file. This does not try to take it: another process could fail."""
+    """Return whether a file is locked. The lock is not taken, because that could make another process fail."""
     return holder(path) is not None
 
 
 def holder(path: str) -> int | None:
-    """Return the ID of the process that has the lock of a file, None if none has it."""
+    """Return the ID of the process that holds a file's lock, or None."""
     try:
-        found = os.stat(path)
+        status = os.stat(path)
     except OSError:
         return None
     # proc_locks(5): the process ID, the device in hexadecimal, then the inode.
-    at = f"{os.major(found.st_dev):02x}:{os.minor(found.st_dev):02x}:{found.st_ino}"
+    file_id = f"{os.major(status.st_dev):02x}:{os.minor(status.st_dev):02x}:{status.st_ino}"
     with open("/proc/locks", encoding="ascii") as locks:
         lines = [line.split() for line in locks]
-    return next((int(line[4]) for line in lines if line[1] == "FLOCK" and at in line), None)
+    return next((int(line[4]) for line in lines if line[1] == "FLOCK" and file_id in line), None)
 
 
 def sync_folder(path: str) -> None:
-    """Write the names in the folder ``path`` to the disk, so that a renamed file keeps its name after a power cut."""
+    """Flush a directory's entries to disk, so that a rename survives a power failure."""
     handle = os.open(path, os.O_RDONLY)
     try:
         os.fsync(handle)
@@ -178,7 +182,7 @@ def sync_folder(path: str) -> None:
 
 
 def disk_errors_returned(state: State) -> State:
-    """Decorate a state function: on a card that is full, read-only or worn it fails in one line, not in a traceback."""
+    """Decorate a state function so that disk errors (full, read-only, I/O) fail the state instead of raising."""
 
     @functools.wraps(state)
     def wrapper(name: str, *args: Any, **kwargs: Any) -> dict[str, Any]:
@@ -188,17 +192,17 @@ def disk_errors_returned(state: State) -> State:
             if error.errno is None:  # not from a system call
                 raise
             where = f" {error.filename}" if error.filename else ""
-            problem = f"{name}: {error.strerror}{where}{_why(error)}"
+            problem = f"{name}: {error.strerror}{where}{_explain(error)}"
             comment = f"{problem}; see `df` and `dmesg` on this node, then apply again"
             return {"name": name, "result": False, "changes": {}, "comment": comment}
 
     return cast(State, wrapper)
 
 
-def _why(error: OSError) -> str:
-    """Return, in brackets, what a system error means for the owner of the card; "" if nothing is known."""
+def _explain(error: OSError) -> str:
+    """Return an explanation of a disk error in parentheses, or ""."""
     if error.errno == errno.EROFS:
-        return " (the kernel makes a failing card read-only: replace it if `dmesg` has errors of it)"
+        return " (the kernel remounts a failing SD card read-only: replace the card if `dmesg` shows I/O errors)"
     if error.errno == errno.ENOSPC:
         return " (or no inode is free: `df -i`)"
     return ""

@@ -1,4 +1,4 @@
-"""Calls of git with a time limit and without questions, and the check of signatures; for the board and for states."""
+"""Run git non-interactively with a timeout, and verify commit signatures. Standard library only."""
 
 from __future__ import annotations
 
@@ -10,26 +10,24 @@ from collections.abc import Iterable, Mapping
 
 from omega.core.errors import Failure
 
-ASK_SECONDS = 40
+TIMEOUT = 40
 PGP = "-----BEGIN PGP PUBLIC KEY BLOCK-----"
 
 
 class FormulaError(Failure):
-    """One line: what is wrong, and what to do next."""
+    """The formula cannot be fetched, verified or updated."""
 
 
 class GitFailed(Exception):
-    """A git command that failed; the text is the line that says why, ``hint`` the command that git advises, or ""."""
+    """A git command failed. The message is git's error line; ``hint`` is the command that git suggests, or ""."""
 
     def __init__(self, cause: str, hint: str = "") -> None:
         super().__init__(cause)
         self.hint = hint
 
 
-def run(
-    folder: str, *arguments: str, seconds: float = ASK_SECONDS, environment: Mapping[str, str] | None = None
-) -> str:
-    """Return what `git -C folder arguments` prints; GitFailed if it fails or takes longer than ``seconds``."""
+def run(folder: str, *arguments: str, timeout: float = TIMEOUT, environment: Mapping[str, str] | None = None) -> str:
+    """Run `git -C folder arguments` and return its output. Raise GitFailed on failure or after ``timeout`` seconds."""
     try:
         process = subprocess.Popen(
             ["git", "-C", folder, *arguments],
@@ -46,17 +44,17 @@ def run(
     # Kill the whole process group: git reads from the remote in a child, which would keep the output open.
     with process:
         try:
-            out, err = process.communicate(timeout=seconds)
+            out, err = process.communicate(timeout=timeout)
         except subprocess.TimeoutExpired:
             os.killpg(process.pid, signal.SIGKILL)
             process.communicate()
-            raise GitFailed(f"no answer within {seconds} s") from None
+            raise GitFailed(f"timed out after {timeout} s") from None
     if process.returncode:
         lines = [line.strip() for line in err.splitlines() if line.strip() and not line.startswith("hint:")]
-        telling = [line for line in lines if line.startswith(("fatal:", "error:", "ssh:"))]
+        errors = [line for line in lines if line.startswith(("fatal:", "error:", "ssh:"))]
         # If the checkout belongs to another user, git's last line is the command to run.
         hint = lines[-1] if lines and lines[-1].startswith("git config") else ""
-        raise GitFailed((telling or lines or [f"exit code {process.returncode}"])[0], hint)
+        raise GitFailed((errors or lines or [f"exit code {process.returncode}"])[0], hint)
     return out.strip()
 
 
@@ -72,13 +70,13 @@ def _environment() -> dict[str, str]:
 
 
 def check_signature(folder: str, commit: str, signers: Iterable[str]) -> None:
-    """Raise FormulaError unless ``commit`` has a good signature of one of ``signers``.
-
-    :param signers: lines of an allowed-signers file (ssh-keygen(1): ``NAME ssh-ed25519 AAAA...``) and armored OpenPGP
-        public keys, in any mixture
     """
-    cause = f"commit {commit[:12]} has no signature of an allowed signer"
-    step = "sign it, or put its signer's public key under formula.signers of the site file"
+    Raise FormulaError unless ``commit`` has a valid signature from one of ``signers``.
+
+    :param signers: allowed-signers lines (ssh-keygen(1): ``NAME ssh-ed25519 AAAA...``) or armored OpenPGP public keys
+    """
+    cause = f"commit {commit[:12]} is not signed by an allowed signer"
+    hint = "sign it, or add the signer's public key to formula.signers in the site file"
     with tempfile.TemporaryDirectory(prefix="rpiomega-signers-") as home:
         allowed = os.path.join(home, "allowed_signers")
         with open(allowed, "w", encoding="utf-8") as file:
@@ -86,10 +84,10 @@ def check_signature(folder: str, commit: str, signers: Iterable[str]) -> None:
         environment = {"GNUPGHOME": home}
         _import_keys(home, [key for key in signers if PGP in key])
         try:
-            # gpg.minTrustLevel stays at its default: every key of this home is one the site trusts.
+            # gpg.minTrustLevel keeps its default: this GNUPGHOME contains only keys that the site trusts.
             run(folder, "-c", f"gpg.ssh.allowedSignersFile={allowed}", "verify-commit", commit, environment=environment)
         except GitFailed as error:
-            raise FormulaError(f"{cause} ({error})", step) from None
+            raise FormulaError(f"{cause} ({error})", hint) from None
 
 
 def _import_keys(home: str, keys: Iterable[str]) -> None:

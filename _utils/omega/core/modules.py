@@ -1,7 +1,7 @@
-"""Digests of Salt modules: a node has the modules that its master serves if both digests are the same.
+"""
+Digests of Salt modules. A node's modules are up to date if its digest equals the master's.
 
-This file imports nothing of this project: a node uses it before it syncs its modules, and Python would go on with the
-old ones that were imported by then.
+This module must not import other omega modules: it runs before a sync, and Python would keep using the old versions.
 """
 
 from __future__ import annotations
@@ -10,23 +10,25 @@ import hashlib
 import os
 from collections.abc import Iterable, Iterator
 
-# What `saltutil.sync_all` takes (salt/utils/extmods.py).
+# The files that `saltutil.sync_all` copies (salt/utils/extmods.py).
 SUFFIXES = (".py", ".pyx", ".so", ".zip")
 
 
 def served(roots: list[str]) -> str:
-    """Return the digest of the modules that a file server has for minions.
+    """
+    Return the digest of the modules on the master's file server.
 
-    :param roots: its folders, ``file_roots`` of one environment; as there, the first that has a file wins
-    :return: hexadecimal string; empty if a file cannot be read, or is replaced at this moment
+    :param roots: the ``file_roots`` of one environment; as in Salt, the first root that has a file wins
+    :return: a hexadecimal string; empty if a file cannot be read or is being replaced
     """
     return _digest((name[1:], path) for root in roots for name, path in _folders(root) if name.startswith("_"))
 
 
 def synced(folder: str) -> str:
-    """Return the digest of the modules that a minion has.
+    """
+    Return the digest of a minion's synced modules.
 
-    :param folder: its option ``extension_modules``
+    :param folder: the minion's ``extension_modules`` option
     :return: hexadecimal string, the same as `served` for the same modules; empty if a file cannot be read
     """
     return _digest(_folders(folder))
@@ -38,7 +40,7 @@ def _folders(path: str) -> Iterator[tuple[str, str]]:
 
 
 def _digest(folders: Iterable[tuple[str, str]]) -> str:
-    whole, files = hashlib.sha256(), dict[tuple[str, str], str]()
+    digest, files = hashlib.sha256(), dict[tuple[str, str], str]()
     try:
         for kind, folder in folders:
             for parent, _, names in os.walk(folder, followlinks=True):
@@ -49,7 +51,7 @@ def _digest(folders: Iterable[tuple[str, str]]) -> str:
         for kind, name in sorted(files):
             with open(files[kind, name], "rb") as file:
                 content = file.read()
-            whole.update(f"{kind}/{name}\0{len(content)}\0".encode() + content)
+            digest.update(f"{kind}/{name}\0{len(content)}\0".encode() + content)
     except OSError:
         return ""
-    return whole.hexdigest()
+    return digest.hexdigest()

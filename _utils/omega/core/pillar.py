@@ -1,4 +1,4 @@
-"""Reads the site and the node's secrets from a minion's pillar, in the same way for all callers."""
+"""Read the site and the node's secrets from a minion's pillar."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from typing import Any
 
 
 def site(pillar: Mapping[str, Any] | None) -> dict[str, Any]:
-    """Return the site file's content as the pillar has it, {} without one."""
+    """Return the site file's content, or {} if the pillar lacks it."""
     return (pillar or {}).get("rpiomega") or {}
 
 

@@ -1,4 +1,4 @@
-"""X.509 for the cluster: one certificate authority, one certificate per node. Pure: bytes in, bytes out."""
+"""X.509 for the cluster: one certificate authority, and one certificate per node. No file is read or written."""
 
 from __future__ import annotations
 
@@ -36,25 +36,26 @@ def _pem_key(key: ec.EllipticCurvePrivateKey) -> bytes:
 
 
 def new_ca(cluster: str) -> tuple[bytes, bytes]:
-    """Make a certificate authority for ``cluster`` (a name). Return ``(certificate, key)`` as PEM bytes."""
+    """Create a certificate authority for the named cluster. Return ``(certificate, key)`` as PEM bytes."""
     key = ec.generate_private_key(ec.SECP256R1())
     return _authority(_name(f"rpiomega CA {cluster}"), key), _pem_key(key)
 
 
 def renewed_ca(ca_pem: bytes, ca_key_pem: bytes) -> bytes:
     """
-    Return the authority's certificate: a new one if the present one would expire before a node's certificate that is
-    signed now. Its key and name stay, so certificates that were signed before are valid with both.
+    Return the CA's certificate, renewed if it would expire before a node certificate that is issued now.
+
+    The key and the subject do not change, so existing node certificates stay valid.
     """
     ca = x509.load_pem_x509_certificate(ca_pem)
-    if _begun(ca) and _expiry(ca) - _utcnow() > datetime.timedelta(days=NODE_DAYS):
+    if _has_started(ca) and _expiry(ca) - _utcnow() > datetime.timedelta(days=NODE_DAYS):
         return ca_pem
     key = cast(ec.EllipticCurvePrivateKey, serialization.load_pem_private_key(ca_key_pem, password=None))
     return _authority(ca.subject, key)
 
 
 def same_authority(one: str, other: str) -> bool:
-    """Return whether two certificates (PEM) are of one authority: they have the same public key."""
+    """Return whether two CA certificates (PEM) have the same public key."""
     keys = [x509.load_pem_x509_certificate(text.encode()).public_key() for text in (one, other)]
     encoded = [
         key.public_bytes(serialization.Encoding.DER, serialization.PublicFormat.SubjectPublicKeyInfo) for key in keys
@@ -94,7 +95,8 @@ def _authority(subject: x509.Name, key: ec.EllipticCurvePrivateKey) -> bytes:
 def new_certificate(
     ca_pem: bytes, ca_key_pem: bytes, common_name: str, dns_names: list[str], addresses: list[str]
 ) -> tuple[bytes, bytes]:
-    """Make a certificate signed by the CA, good for TLS servers and clients.
+    """
+    Issue a certificate for TLS server and client authentication.
 
     :param ca_pem: the authority's certificate, PEM bytes
     :param ca_key_pem: the authority's private key, PEM bytes
@@ -129,30 +131,31 @@ def new_certificate(
     return certificate.public_bytes(serialization.Encoding.PEM), _pem_key(key)
 
 
-def still_good(certificate_pem: bytes, ca_pem: bytes, dns_names: list[str], addresses: list[str]) -> bool:
-    """Return whether a certificate is readable, of this CA, for exactly these names, and valid for RENEW_DAYS more."""
+def is_current(certificate_pem: bytes, ca_pem: bytes, dns_names: list[str], addresses: list[str]) -> bool:
+    """Return whether a certificate was issued by this CA for exactly these names, and is valid for RENEW_DAYS more."""
     ca = x509.load_pem_x509_certificate(ca_pem)
-    ours = x509.AuthorityKeyIdentifier.from_issuer_public_key(cast(ec.EllipticCurvePublicKey, ca.public_key()))
+    ca_identifier = x509.AuthorityKeyIdentifier.from_issuer_public_key(cast(ec.EllipticCurvePublicKey, ca.public_key()))
     try:
         certificate = x509.load_pem_x509_certificate(certificate_pem)
         issuer = certificate.extensions.get_extension_for_class(x509.AuthorityKeyIdentifier).value
         names = certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
     except (ValueError, x509.ExtensionNotFound):
         return False
-    left = _expiry(certificate) - _utcnow()
+    remaining = _expiry(certificate) - _utcnow()
     return (
-        issuer.key_identifier == ours.key_identifier
+        issuer.key_identifier == ca_identifier.key_identifier
         and set(names.get_values_for_type(x509.DNSName)) == set(dns_names)
         and {str(address) for address in names.get_values_for_type(x509.IPAddress)} == set(addresses)
-        and left > datetime.timedelta(days=RENEW_DAYS)
-        and _begun(certificate)
+        and remaining > datetime.timedelta(days=RENEW_DAYS)
+        and _has_started(certificate)
     )
 
 
-def _begun(certificate: x509.Certificate) -> bool:
-    """Return whether a certificate is valid already; if not, it was made while the clock was ahead.
+def _has_started(certificate: x509.Certificate) -> bool:
+    """
+    Return whether a certificate's validity period has started. If not, it was issued while the clock was ahead.
 
-    While the clock is not synchronised this cannot be judged, and the answer is True.
+    While the clock is not synchronised the result is always True.
     """
     return _date(certificate, "not_valid_before") <= _utcnow() or clock.synchronised() is False
 

@@ -1,4 +1,4 @@
-"""What a YAML file for the bootstrap and for Salt may contain. Standard library only: it looks at PyYAML's nodes."""
+"""The subset of YAML that the bootstrap and Salt both read. Standard library only: it inspects PyYAML's nodes."""
 
 from __future__ import annotations
 
@@ -14,23 +14,23 @@ JINJA = re.compile(r"\{\{|\{%|\{#")
 
 def jinja(text: str) -> int | None:
     """
-    Return the number (from 1) of the first line with Jinja; None if there is none. In a file that begins with `#!yaml`
-    comments do not count; in any other file Salt renders the Jinja in comments, too.
+    Return the number of the first line that contains Jinja, counted from 1, or None.
+
+    Comments are ignored only if the file starts with `#!yaml`; otherwise Salt renders Jinja in comments too.
     """
     plain, lines = text.startswith("#!yaml"), enumerate(text.splitlines(), 1)
-    return next((at for at, line in lines if not (plain and line.lstrip()[:1] == "#") and JINJA.search(line)), None)
+    return next(
+        (number for number, line in lines if not (plain and line.lstrip()[:1] == "#") and JINJA.search(line)), None
+    )
 
 
 def text(value: Any) -> str:
-    """Return a value as text; a bool as it is written in YAML, `true`, and not as Python's `True`."""
+    """Convert a value to a string, with booleans spelled as in YAML: `true`, not `True`."""
     return str(value).lower() if isinstance(value, bool) else str(value)
 
 
 def unusable(node: Any) -> tuple[str, str] | None:
-    """Return (cause, hint) for a value that is of no type JSON has, or no text in UTF-8; None if it is usable.
-
-    :param node: a node of PyYAML's
-    """
+    """Return (cause, hint) if a PyYAML node is not a JSON type or not valid Unicode, otherwise None."""
     kind = node.tag.rpartition(":")[2]
     if node.tag != f"tag:yaml.org,2002:{kind}" or kind not in _TAGS:
         if isinstance(node.value, str) and kind in ("value", "merge"):
@@ -43,9 +43,10 @@ def unusable(node: Any) -> tuple[str, str] | None:
 
 
 def shared(node: Any) -> list[str]:
-    """Return, sorted, the keys that more than one of the mappings merged by `<<` has, and the mapping itself has not.
+    """
+    Return the sorted keys that several mappings merged by `<<` define, and that the mapping does not override.
 
-    :param node: a mapping of PyYAML's
+    :param node: a PyYAML mapping node
     """
     names = _merged(node)
     return sorted({name for name in names if names.count(name) > 1})
@@ -53,9 +54,9 @@ def shared(node: Any) -> list[str]:
 
 def _merged(node: Any) -> list[str]:
     """Return the keys that `<<` adds to a mapping, each once for every merged mapping that has it."""
-    own, found = {key.value for key, _ in node.value}, list[str]()
+    own, merged = {key.value for key, _ in node.value}, list[str]()
     for value in (value for key, value in node.value if key.tag == MERGE):
-        for each in value.value if value.id == "sequence" else [value]:
-            if each.id == "mapping":
-                found += {key.value for key, _ in each.value} | {*_merged(each)}
-    return [name for name in found if name not in own]
+        for mapping in value.value if value.id == "sequence" else [value]:
+            if mapping.id == "mapping":
+                merged += {key.value for key, _ in mapping.value} | {*_merged(mapping)}
+    return [name for name in merged if name not in own]

@@ -1,7 +1,7 @@
 """
-Reads the content of the recovery kit from the master's secrets, and tells whether it has changed since the last check.
+Build the recovery kit's content from the master's secrets, and detect changes since its last verification.
 
-kit.json has "hash", the `digest` of the kit that was read back last, and "checked", the time of that.
+kit.json stores "hash", the `digest` of the last verified kit, and "checked", the time of that verification.
 """
 
 from __future__ import annotations
@@ -21,20 +21,21 @@ FIELDS = ("cluster", "bucket", "endpoint", "region", "key_id", "key", "recovery"
 
 
 def digest(fields: dict[str, Any]) -> str:
-    """Return the SHA-256 of a kit's FIELDS. Key and passphrase are in it, so it changes with each of them."""
-    wanted = {name: sorted(fields[name]) if name == "nodes" else fields[name] for name in FIELDS}
-    return hashlib.sha256(json.dumps(wanted, sort_keys=True).encode()).hexdigest()
+    """Return the SHA-256 of a kit's FIELDS, which include the key and the passphrase."""
+    content = {name: sorted(fields[name]) if name == "nodes" else fields[name] for name in FIELDS}
+    return hashlib.sha256(json.dumps(content, sort_keys=True).encode()).hexdigest()
 
 
 def key_file(text: str | None) -> dict[str, str]:
-    """Return key_id and key of a key file (see omega.b2.files); without those that are missing.
-
-    :raises ValueError: a quoted value is no text of JSON
     """
-    found = {}
+    Return key_id and key from a key file (see omega.b2.files). Missing fields are omitted.
+
+    :raises ValueError: a quoted value is not a JSON string
+    """
+    values = {}
     for name, value in re.findall(r"^(key_id|key):[ \t]*(\S+)[ \t]*$", text or "", re.MULTILINE):
-        found[name] = json.loads(value) if value.startswith('"') else value.strip("'")
-    return found
+        values[name] = json.loads(value) if value.startswith('"') else value.strip("'")
+    return values
 
 
 def fields(folder: str = FOLDER) -> dict[str, Any]:
@@ -45,33 +46,35 @@ def fields(folder: str = FOLDER) -> dict[str, Any]:
     hint = "run `rpiomega backup init` on the workstation"
     try:
         bucket = json.loads(_read(folder, "bucket.json"))
-        found = {name: bucket[name] for name in ("cluster", "bucket", "endpoint", "region")}
+        kit = {name: bucket[name] for name in ("cluster", "bucket", "endpoint", "region")}
         reader = key_file(_read(folder, "reader"))
-        found.update(key_id=reader["key_id"], key=reader["key"], recovery=_read(folder, "recovery").strip())
+        kit.update(key_id=reader["key_id"], key=reader["key"], recovery=_read(folder, "recovery").strip())
     except (OSError, ValueError, KeyError, TypeError):
         raise Failure(
             "bucket.json, or the key or the passphrase of the kit, is missing or damaged", hint, folder
         ) from None
-    if not found["recovery"]:
+    if not kit["recovery"]:
         raise Failure("the passphrase of the kit is empty", hint, folder)
     nodes = os.path.join(folder, "nodes")
     names = os.listdir(nodes) if os.path.isdir(nodes) else []
-    found["nodes"] = sorted(name for name in names if os.path.exists(os.path.join(nodes, name, "key")))
-    return found
+    kit["nodes"] = sorted(name for name in names if os.path.exists(os.path.join(nodes, name, "key")))
+    return kit
 
 
 def mark(folder: str = FOLDER) -> dict[str, Any]:
-    """Return {"hash", "checked", "stale"}: digest and time of the last check ("" and 0 if there was none), and whether
-    the secrets have changed since.
+    """
+    Return ``{"hash", "checked", "stale"}`` for the last verification of the kit.
+
+    "hash" and "checked" are "" and 0 if there was none. "stale" is whether the secrets have changed since.
 
     :raises Failure: as `fields`
     """
-    found: Any = {}
+    record: Any = {}
     with contextlib.suppress(OSError, ValueError):
-        found = json.loads(_read(folder, MARK))
-    found = found if isinstance(found, dict) else {}
-    last = str(found.get("hash") or "")
-    return {"hash": last, "checked": found.get("checked") or 0, "stale": last != digest(fields(folder))}
+        record = json.loads(_read(folder, MARK))
+    record = record if isinstance(record, dict) else {}
+    last = str(record.get("hash") or "")
+    return {"hash": last, "checked": record.get("checked") or 0, "stale": last != digest(fields(folder))}
 
 
 def _read(folder: str, name: str) -> str:

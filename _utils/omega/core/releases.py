@@ -1,12 +1,13 @@
-"""Revisions of the formula side by side, and a link that names the one in use. The bootstrap and the state share it.
+"""
+The layout of the formula's revisions, and the atomic switch between them. Used by the bootstrap and by Salt.
 
-Beside the tree `/srv/rpiomega/formula` is the folder `/srv/rpiomega/formula.releases`::
+The formula `/srv/rpiomega/formula` is a symlink into `/srv/rpiomega/formula.releases`::
 
-    store.git        what was fetched
-    0123456789ab     a git worktree of each revision: the one in use, and the one before
+      store.git        the bare repository
+      0123456789ab     one git worktree each for the active and the previous revision
 
-The tree is a symbolic link to a worktree. A worktree is complete and on the disk before the link is renamed into place,
-and rename(2) is atomic: whenever the power goes, the link names a whole revision, the old or the new one.
+A worktree is synced to disk before the symlink is replaced with rename(2), so after a power failure the symlink points
+to a complete revision.
 """
 
 from __future__ import annotations
@@ -16,41 +17,41 @@ import time
 
 from omega.core import files
 
-# Where the store remembers the commit of the last switch, and the branch or tag it was taken from.
+# The ref of the last activated commit, and the git config key of its branch or tag.
 REF, CONFIG = "refs/rpiomega/applied", "rpiomega.rev"
-# For people, too: `git fetch` in the tree does what it does in any clone.
+# The standard refspec, so that a manual `git fetch` in the worktree behaves as in any clone.
 REFSPEC = "+refs/heads/*:refs/remotes/origin/*"
-# Options of git before `fetch`: all that is new comes in one pack, which git writes to the disk at once. Objects in
-# files of their own may be empty after a power cut (git-config(1), core.fsync), and git then refuses every later fetch.
+# Always fetch into a pack, which git syncs to disk. Loose objects may be empty after a power failure (git-config(1),
+# core.fsync), and every later fetch would then fail.
 PACKED = ("-c", "fetch.unpackLimit=1")
-KILLED = 3600.0  # seconds after which a lock is of a git that was killed
+STALE_LOCK_AGE = 3600.0  # seconds; an older lock file belongs to a killed git process
 
 
 def folder(tree: str) -> str:
-    """Return the folder of the revisions that belong to ``tree``."""
+    """Return the releases directory of the formula at ``tree``."""
     return f"{tree.rstrip('/')}.releases"
 
 
 def store(home: str) -> str:
-    """Return the repository in the folder ``home`` of revisions."""
+    """Return the bare repository in the releases directory ``home``."""
     return os.path.join(home, "store.git")
 
 
 def repair(repository: str) -> None:
-    """Remove from a bare repository what git refuses every later fetch for: refs that a power cut has emptied, and the
-    locks of a git that was killed. The next fetch writes the refs again.
     """
-    tops = [entry.path for entry in os.scandir(repository) if entry.is_file()] if os.path.isdir(repository) else []
+    Remove empty refs (left by a power failure) and stale locks from a bare repository. Both make every fetch fail.
+    """
+    top_level = [entry.path for entry in os.scandir(repository) if entry.is_file()] if os.path.isdir(repository) else []
     refs = [os.path.join(top, name) for top, _, names in os.walk(os.path.join(repository, "refs")) for name in names]
-    for path in [*tops, *refs]:
-        there = os.stat(path)
-        left = path.endswith(".lock") and time.time() - there.st_mtime > KILLED
-        if left or (path in refs and not there.st_size):
+    for path in [*top_level, *refs]:
+        status = os.stat(path)
+        stale_lock = path.endswith(".lock") and time.time() - status.st_mtime > STALE_LOCK_AGE
+        if stale_lock or (path in refs and not status.st_size):
             os.unlink(path)
 
 
-def place(tree: str, home: str, commit: str) -> str:
-    """Return the path in ``home`` for a worktree of ``commit``; never the one in use."""
+def worktree_path(tree: str, home: str, commit: str) -> str:
+    """Return a path in ``home`` for a worktree of ``commit`` that differs from the active worktree."""
     path = os.path.join(home, commit[:12])
     return f"{path}.again" if os.path.realpath(tree) == os.path.realpath(path) else path
 
@@ -61,7 +62,7 @@ def switch(tree: str, path: str) -> str | None:
     :return: the new path of a folder that was in the link's place, such as a checkout cloned by hand; else None.
         After a power cut between the two renames `rpiomega bootstrap` makes the link
     """
-    os.sync()  # files first, the name after them
+    os.sync()  # the worktree must be on disk before the symlink
     link, kept = f"{tree}.next", None
     files.remove(link)
     os.symlink(os.path.relpath(path, os.path.dirname(tree)), link)

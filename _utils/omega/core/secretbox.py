@@ -1,6 +1,7 @@
-"""Decrypts NaCl's secretbox (XSalsa20 and Poly1305) in plain Python, for short texts: boards have no library for it.
+"""
+Decrypt NaCl's secretbox (XSalsa20 and Poly1305) in pure Python, because boards have no library for it.
 
-Source: D. J. Bernstein, "Extending the Salsa20 nonce"; RFC 8439, 2.5 (Poly1305).
+Suitable for short messages only. Sources: D. J. Bernstein, "Extending the Salsa20 nonce"; RFC 8439, 2.5 (Poly1305).
 """
 
 from __future__ import annotations
@@ -22,12 +23,13 @@ _ROUND = (
 )  # fmt: skip
 
 
-def opened(key: bytes, nonce: bytes, box: bytes) -> bytes | None:
-    """Return the decrypted text of a box, None if the key is wrong or the box was changed.
+def decrypt(key: bytes, nonce: bytes, box: bytes) -> bytes | None:
+    """
+    Return the plaintext of a box, or None if authentication fails.
 
     :param key: 32 bytes
     :param nonce: 24 bytes
-    :param box: 16 bytes of authentication, then the encrypted text
+    :param box: the 16-byte tag, followed by the ciphertext
     """
     tag, text = box[:16], box[16:]
     inner = _core(_state(key, nonce[:16]))
@@ -35,27 +37,27 @@ def opened(key: bytes, nonce: bytes, box: bytes) -> bytes | None:
     stream = b"".join(_block(subkey, nonce[16:24], number) for number in range((len(text) + 32) // 64 + 1))
     if not hmac.compare_digest(tag, _poly1305(stream[:32], text)):
         return None
-    return bytes(one ^ other for one, other in zip(text, stream[32:]))
+    return bytes(first ^ second for first, second in zip(text, stream[32:]))
 
 
 def _state(key: bytes, middle: bytes) -> list[int]:
-    words, other = struct.unpack("<8I", key), struct.unpack("<4I", middle)
-    return [_SIGMA[0], *words[:4], _SIGMA[1], *other, _SIGMA[2], *words[4:], _SIGMA[3]]
+    words, second = struct.unpack("<8I", key), struct.unpack("<4I", middle)
+    return [_SIGMA[0], *words[:4], _SIGMA[1], *second, _SIGMA[2], *words[4:], _SIGMA[3]]
 
 
 def _core(state: list[int]) -> list[int]:
-    """Return the state after 20 rounds, without the addition at their end."""
-    now = list(state)
+    """Return the state after 20 rounds, without the final addition."""
+    words = list(state)
     for _ in range(10):
-        for target, one, other, shift in _ROUND:
-            total = (now[one] + now[other]) & _MASK
-            now[target] ^= ((total << shift) | (total >> (32 - shift))) & _MASK
-    return now
+        for target, first, second, shift in _ROUND:
+            total = (words[first] + words[second]) & _MASK
+            words[target] ^= ((total << shift) | (total >> (32 - shift))) & _MASK
+    return words
 
 
 def _block(key: bytes, nonce: bytes, number: int) -> bytes:
     state = _state(key, nonce + struct.pack("<Q", number))
-    return struct.pack("<16I", *((one + other) & _MASK for one, other in zip(_core(state), state)))
+    return struct.pack("<16I", *((first + second) & _MASK for first, second in zip(_core(state), state)))
 
 
 def _poly1305(key: bytes, text: bytes) -> bytes:

@@ -1,9 +1,9 @@
 """
-What a service's data is: the one definition for deploy, drain, rebalance, upgrade, backup, restore, remove and status.
+The definition of a service's data, shared by deploy, drain, rebalance, upgrade, backup, restore, remove and status.
 
-Data is node-local: a volume of the driver `local`, an anonymous volume, or a writable bind mount. Swarm does not take
-it into account, and starts a task on any node, with a new empty volume. So each piece of data has a node label, which
-only managers can set, and its services have a placement constraint on that label.
+Data is node-local: a volume of the `local` driver, an anonymous volume, or a writable bind mount. Swarm ignores this
+and starts a task on any node, with a new empty volume. Each piece of data therefore has a node label, which only
+managers can set, and its services have a placement constraint on that label.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ HERE, MISSING = "here", "missing"
 
 NETWORK_FILE_SYSTEMS = ("nfs", "nfs4", "cifs", "smb3", "9p", "ceph", "glusterfs", "sshfs", "davfs")
 MEMORY_FILE_SYSTEMS = ("tmpfs", "ramfs")
-# What every node has of its own. Of the first list only these very folders: /etc/pihole or /var/www is data.
+# Paths that belong to each node's system. _SYSTEM_FOLDERS match exactly: /etc/pihole and /var/www are data.
 _SYSTEM_FOLDERS = ("/", "/etc", "/var", "/var/lib", "/var/log")
 _SYSTEM_TREES = (
     *("/proc", "/sys", "/dev", "/run", "/var/run", "/tmp", "/boot", "/bin", "/sbin", "/lib", "/usr/bin", "/usr/lib"),
@@ -37,17 +37,18 @@ _SYSTEM_TREES = (
     *("/etc/passwd", "/etc/group", "/etc/os-release"),
 )
 _GENERATED_NAME = re.compile(r"[0-9a-f]{64}")
-_PLAIN_NAME = re.compile(r"[\w.-]+", re.ASCII)  # what the key of a constraint may contain (swarmkit, constraint.go)
+_PLAIN_NAME = re.compile(r"[\w.-]+", re.ASCII)  # valid in a constraint's key (swarmkit, constraint.go)
 
 
 @dataclass(frozen=True)
 class Data:
-    """One mount of a service whose content is on a single node.
+    """
+    One mount of a service whose content is on a single node.
 
     :param kind: VOLUME, ANONYMOUS or BIND
     :param source: the volume's name or the path on the node; "" for an anonymous volume
     :param target: the path in the container
-    :param device: the folder of the node that a volume with `o: bind` stands for
+    :param device: the host directory behind a volume with `o: bind`
     """
 
     kind: str
@@ -63,12 +64,12 @@ class Data:
 
     @property
     def path(self) -> str:
-        """The folder or file of the node that has the data; "" if Docker manages it."""
+        """The host path of the data; "" if Docker manages it."""
         return self.source if self.kind == BIND else self.device
 
     @property
     def label(self) -> str:
-        """The key of its node label. An anonymous volume has none: it ends with its task."""
+        """The key of the data's node label. Not defined for an anonymous volume, which is removed with its task."""
         name = self.source
         if not _PLAIN_NAME.fullmatch(name):
             name = f"{slug(name)[-40:]}-{hashlib.sha256(name.encode()).hexdigest()[:6]}"
@@ -87,29 +88,30 @@ class Data:
 
 
 def of_service(spec: Mapping[str, Any]) -> list[Data]:
-    """Return the data of a service, given its decoded spec. A bind mount that it only reads is no data of its own."""
-    return [one for one in local_mounts(spec) if not (one.kind == BIND and one.read_only)]
+    """Return the data in a service spec. Read-only bind mounts are not the service's data."""
+    return [mount for mount in local_mounts(spec) if not (mount.kind == BIND and mount.read_only)]
 
 
 def local_mounts(spec: Mapping[str, Any]) -> list[Data]:
-    """Return the data of a service, and the bind mounts that it only reads.
+    """
+    Return a service's data and its read-only bind mounts.
 
-    Left out: network volumes, tmpfs, system paths, and what the owner has labelled as disposable or shared.
+    Network volumes, tmpfs, system paths, and mounts labelled as disposable or shared are excluded.
     """
     container = (spec.get("TaskTemplate") or {}).get("ContainerSpec") or {}
-    labels, found = owner_labels(spec), []
+    labels, mounts = owner_labels(spec), []
     for mount in container.get("Mounts") or []:
         source, target, read_only = mount.get("Source") or "", mount.get("Target") or "", bool(mount.get("ReadOnly"))
         if exemption(labels, source, target):
             continue
         if mount.get("Type") == "bind" and not is_system_path(source):
-            found.append(Data(BIND, posixpath.normpath(source), target, read_only))
+            mounts.append(Data(BIND, posixpath.normpath(source), target, read_only))
         elif mount.get("Type") == "volume":
             driver = (mount.get("VolumeOptions") or {}).get("DriverConfig") or {}
             options = driver.get("Options") or {}
             if is_local_volume(driver.get("Name"), options) and (source or not read_only):
-                found.append(Data(VOLUME if source else ANONYMOUS, source, target, read_only, bound_folder(options)))
-    return found
+                mounts.append(Data(VOLUME if source else ANONYMOUS, source, target, read_only, bound_folder(options)))
+    return mounts
 
 
 def owner_labels(spec: Mapping[str, Any]) -> dict[str, str]:
@@ -119,7 +121,8 @@ def owner_labels(spec: Mapping[str, Any]) -> dict[str, str]:
 
 
 def exemption(labels: Mapping[str, str], source: str, target: str) -> str:
-    """Return DISPOSABLE or SHARED if the owner's label says so of a mount, else "".
+    """
+    Return DISPOSABLE or SHARED if the owner's label exempts a mount, otherwise "".
 
     :param labels: of the service or container
     :param source: the volume's name, or the path on the node
@@ -142,20 +145,20 @@ def is_local_volume(driver: str | None, options: Mapping[str, str]) -> bool:
 
 
 def bound_folder(options: Mapping[str, str]) -> str:
-    """Return the folder of the node that a volume stands for by its `driver_opts`, "" if they name none."""
+    """Return the host directory that a volume binds through its `driver_opts`, or ""."""
     device = options.get("device") or ""
     is_bind = {"bind", "rbind"} & {*(options.get("o") or "").split(",")}
     return posixpath.normpath(device) if is_bind and device.startswith("/") else ""
 
 
 def is_system_path(path: str) -> bool:
-    """Return whether a path is part of every node's system, such as the Docker socket, and so no service's data."""
+    """Return whether a path belongs to every node's system, like the Docker socket, and so is not service data."""
     path = posixpath.normpath(path)
     return path in _SYSTEM_FOLDERS or any(within(path, tree) for tree in _SYSTEM_TREES)
 
 
 def is_global(spec: Mapping[str, Any]) -> bool:
-    """Return whether a service has a task on each node, each with data of its own."""
+    """Return whether a service is global: each node runs a task with its own data."""
     return any(mode.startswith("Global") for mode in spec["Mode"])
 
 
@@ -165,23 +168,23 @@ def is_anonymous(volume: str) -> bool:
 
 
 def is_node_label(key: str) -> bool:
-    """Return whether the key of a node label is that of some data."""
+    """Return whether a node label's key is a data label."""
     return key.startswith(tuple(PREFIXES.values()))
 
 
 def pinned_labels(spec: Mapping[str, Any]) -> list[str]:
-    """Return the keys of the node labels of data to which a service is constrained."""
+    """Return the keys of the data labels in a service's placement constraints."""
     return [key for key in map(label_of, constraints_of(spec)) if key]
 
 
 def label_of(constraint: str) -> str:
-    """Return the key of the node label in a constraint as `Data.constraint` has it, "" for any other constraint."""
+    """Return the data label in a constraint of the form `Data.constraint`; "" for any other constraint."""
     key, _, value = constraint.replace(" ", "").removeprefix("node.labels.").partition("==")
     return key if value == HERE and is_node_label(key) else ""
 
 
 def has_content(path: str) -> bool:
-    """Return whether a file, or a folder with entries, is at a path of this node. `lost+found` is a new disk's."""
+    """Return whether `path` is a file or a non-empty directory, ignoring `lost+found`."""
     try:
         with os.scandir(path) as entries:
             return any(entry.name != "lost+found" for entry in entries)
@@ -190,7 +193,7 @@ def has_content(path: str) -> bool:
 
 
 def missing_hint(data: Data, node: str) -> str:
-    """Return the next steps for data that is not on its node."""
+    """Return the hint for data that is missing on its node."""
     create = f"mkdir -p {data.path}" if data.path else f"docker volume create {data.source}"
     return (
         f"`rpiomega restore volume {data.source} --node {node}`, or to start empty, on {node}: `sudo {create}`; its "

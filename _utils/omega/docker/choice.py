@@ -1,6 +1,8 @@
-"""Merge an engine's settings: first the site's, then those of the owner's file and the unit's flags, then the defaults.
+"""
+Merge the Docker Engine's settings. Precedence: the site file, then daemon.json and the unit's flags, then the defaults.
 
-Keys that depend on each other, such as log-driver and log-opts, are decided together. No file is read or written.
+"Managed" settings are those that rpiomega writes; "unmanaged" settings were written by the owner. Keys that depend on
+each other, such as log-driver and log-opts, are resolved together. All functions are pure.
 """
 
 from __future__ import annotations
@@ -8,164 +10,173 @@ from __future__ import annotations
 from typing import Any
 
 from omega.core import plain_yaml
-from omega.core.errors import Failure
 from omega.docker import logs
+from omega.docker.config import ConfigError
 
-# A key that names a driver, and the one with options for that driver.
+# {driver key: the key with that driver's options}
 COUPLED = {"log-driver": "log-opts", "storage-driver": "storage-opts"}
-# Mappings whose entries are replaced as a whole: a limit or a runtime made of parts of both sides would be wrong.
-WHOLE = ("default-ulimits", "runtimes")
+# The entries of these mappings are replaced, not merged: half of a ulimit or a runtime would be invalid.
+ATOMIC = ("default-ulimits", "runtimes")
 
 
-class ChoiceError(Failure):
-    """The site's log options do not fit the owner's log driver; the text names both and the next step."""
-
-
-def merge(found: dict[str, Any], ours: dict[str, Any], before: dict[str, Any], deep: bool = True) -> dict[str, Any]:
-    """Return the settings of the file with the site's merged in.
-
-    :param found: what the file contains now
-    :param ours: what the site wants; mappings are merged with those in the file, other values replace them
-    :param before: what the site wanted last time; what it no longer wants is removed, unless somebody has changed it
-    :param deep: whether mappings inside these mappings are merged as well
+def merge(
+    current: dict[str, Any], managed: dict[str, Any], previous: dict[str, Any], deep: bool = True
+) -> dict[str, Any]:
     """
-    merged = dict(found)
-    for key, value in before.items():
-        if key in ours and not (isinstance(ours[key], dict) and isinstance(value, dict)):
+    Return the content of daemon.json with the managed settings merged in.
+
+    :param current: the file's present content
+    :param managed: mappings are merged into those of the file; other values replace the file's
+    :param previous: the managed settings of the last run; those that were dropped since are removed unless edited
+    :param deep: merge nested mappings too
+    """
+    merged = dict(current)
+    for key, value in previous.items():
+        if key in managed and not (isinstance(managed[key], dict) and isinstance(value, dict)):
             continue
         if deep and isinstance(value, dict) and isinstance(merged.get(key), dict):
-            merged[key] = merge(merged[key], ours.get(key, {}), value, key not in WHOLE)
+            merged[key] = merge(merged[key], managed.get(key, {}), value, key not in ATOMIC)
             if not merged[key]:
                 del merged[key]
-        elif key not in ours and merged.get(key) == value:
+        elif key not in managed and merged.get(key) == value:
             del merged[key]
-    for key, value in ours.items():
-        both = deep and isinstance(value, dict) and isinstance(merged.get(key), dict)
-        merged[key] = merge(merged[key], value, {}, key not in WHOLE) if both else value
+    for key, value in managed.items():
+        nested = deep and isinstance(value, dict) and isinstance(merged.get(key), dict)
+        merged[key] = merge(merged[key], value, {}, key not in ATOMIC) if nested else value
     return merged
 
 
-def settle(
-    found: dict[str, Any],
+def resolve(
+    current: dict[str, Any],
     site: dict[str, Any],
     defaults: dict[str, Any],
-    before: dict[str, Any],
+    previous: dict[str, Any],
     flags: dict[str, Any],
     path: str,
 ) -> tuple[dict[str, Any], dict[str, Any]]:
-    """Return ``(ours, wanted)``: what the site puts into daemon.json, defaults included, and all settings of that file.
-
-    A key that the site sets to null is left to the owner's file, or to the engine.
-
-    :param found: what the file contains now
-    :param site: ``docker.daemon`` of the site file, and settings that have their own key there, such as ``mirrors``
-    :param defaults: settings; each applies if neither site, file nor flags name its key or one coupled with it
-    :param before: what the site put there last time, as this function returned it
-    :param flags: the settings that the unit's command line gives, as `omega.docker.flags.settings` returns them
-    :param path: the file's path, for the messages
-    :raises ChoiceError: the log driver that the owner chose does not take the site's log options
     """
-    theirs = merge(found, {}, before)
-    ours = {key: _texts(value) if key == "log-opts" else value for key, value in site.items() if value is not None}
+    Return ``(managed, desired)``: the managed settings including defaults, and the complete new content of daemon.json.
+
+    A key that the site sets to null keeps the value from the file, or the engine's default.
+
+    :param current: the file's present content
+    :param site: ``docker.daemon`` of the site file, plus settings with a site key of their own, such as ``mirrors``
+    :param defaults: each applies unless the site, the file or the flags set its key or a coupled key
+    :param previous: `managed` of the last run
+    :param flags: the unit's command line, from `omega.docker.flags.settings`
+    :param path: of daemon.json, for error messages
+    :raises ConfigError: the owner's log driver does not accept the site's log options
+    """
+    unmanaged = merge(current, {}, previous)
+    managed = {
+        key: _stringify(value) if key == "log-opts" else value for key, value in site.items() if value is not None
+    }
     for driver, options in COUPLED.items():
-        if driver in ours:
-            theirs.pop(driver, None)
-            # The options in the file are those of the driver in the file.
-            if (found.get(driver) or _implied(driver)) != ours[driver]:
-                theirs.pop(options, None)
-        elif driver == "log-driver" and options in ours:
-            _fits(ours[options], {**theirs, **flags}.get(driver), path)
-    if "data-root" in ours:
-        theirs.pop("graph", None)  # its name until Docker 17.05; an engine refuses to have both
+        if driver in managed:
+            unmanaged.pop(driver, None)
+            # The file's options belong to the file's driver.
+            if (current.get(driver) or _default_driver(driver)) != managed[driver]:
+                unmanaged.pop(options, None)
+        elif driver == "log-driver" and options in managed:
+            _check_log_options(managed[options], {**unmanaged, **flags}.get(driver), path)
+    if "data-root" in managed:
+        unmanaged.pop("graph", None)  # the name of data-root until Docker 17.05; dockerd rejects both together
     for key, value in defaults.items():
-        group = _group(key)
-        # A key that the site names as well does not count as the owner's choice.
-        chosen = {name for name in theirs if name not in ours} | set(flags)
+        group = _coupled_keys(key)
+        # A key that the site also sets does not count as the owner's choice.
+        chosen = {name for name in unmanaged if name not in managed} | set(flags)
         if not any(name in chosen or site.get(name, 0) is None for name in group):
             if isinstance(value, dict):
-                value = {name: one for name, one in value.items() if name not in _entries(theirs, key)}
-            ours = _fill(ours, key, value, defaults, group)
-    return ours, merge(theirs, ours, {})
+                value = {name: entry for name, entry in value.items() if name not in _mapping_at(unmanaged, key)}
+            managed = _with_default(managed, key, value, defaults, group)
+    return managed, merge(unmanaged, managed, {})
 
 
-def both(ours: dict[str, Any], found: dict[str, Any], former: dict[str, Any], shared: dict[str, Any]) -> dict[str, Any]:
-    """Return those settings of `ours` that the owner's file already had when the site first named them.
-
-    They stay in the file when the site no longer names them. Entries of mappings are compared one by one.
-
-    :param ours: what the site wants
-    :param found: what the file contains now
-    :param former: what the site wanted last time
-    :param shared: what this function returned then
+def preexisting(
+    managed: dict[str, Any], current: dict[str, Any], previous: dict[str, Any], shared: dict[str, Any]
+) -> dict[str, Any]:
     """
-    same: dict[str, Any] = {}
-    for key, value in ours.items():
-        if isinstance(value, dict) and key not in WHOLE:
-            below = [_entries(one, key) for one in (found, former, shared)]
-            same.update({key: inner} if (inner := both(value, *below)) else {})
-        elif key in found and found[key] == value and (key in shared or key not in former):
-            same[key] = value
-    return same
+    Return the managed settings that daemon.json already had when the site first set them.
+
+    These settings stay in the file when the site drops them. Mappings are compared entry by entry.
+
+    :param managed: the managed settings of this run
+    :param current: the file's present content
+    :param previous: the managed settings of the last run
+    :param shared: this function's result in the last run
+    """
+    result: dict[str, Any] = {}
+    for key, value in managed.items():
+        if isinstance(value, dict) and key not in ATOMIC:
+            nested = [_mapping_at(settings, key) for settings in (current, previous, shared)]
+            if inner := preexisting(value, *nested):
+                result[key] = inner
+        elif key in current and current[key] == value and (key in shared or key not in previous):
+            result[key] = value
+    return result
 
 
-def _entries(settings: dict[str, Any], key: str) -> dict[str, Any]:
+def _mapping_at(settings: dict[str, Any], key: str) -> dict[str, Any]:
     """Return a key's value if that is a mapping, else {}."""
     return value if isinstance(value := settings.get(key), dict) else {}
 
 
 def without(settings: dict[str, Any], shared: dict[str, Any]) -> dict[str, Any]:
-    """Return settings without those of `shared`, as `both` returns them."""
-    left: dict[str, Any] = {}
+    """Return `settings` without the entries of `shared`, a result of `preexisting`."""
+    result: dict[str, Any] = {}
     for key, value in settings.items():
-        if isinstance(value, dict) and isinstance(shared.get(key), dict) and key not in WHOLE:
-            left.update({key: inner} if (inner := without(value, shared[key])) else {})
+        if isinstance(value, dict) and isinstance(shared.get(key), dict) and key not in ATOMIC:
+            if inner := without(value, shared[key]):
+                result[key] = inner
         elif key not in shared:
-            left[key] = value
-    return left
+            result[key] = value
+    return result
 
 
-def lost(found: dict[str, Any], wanted: dict[str, Any], before: dict[str, Any]) -> list[str]:
-    """Return the owner's keys in `found` that `wanted` lacks or has with another value, sorted."""
-    theirs = merge(found, {}, before)
-    return sorted(key for key, value in theirs.items() if not _within(value, wanted.get(key)))
+def overridden(current: dict[str, Any], desired: dict[str, Any], previous: dict[str, Any]) -> list[str]:
+    """Return the sorted unmanaged keys of `current` that `desired` removes or changes."""
+    unmanaged = merge(current, {}, previous)
+    return sorted(key for key, value in unmanaged.items() if not _is_subset(value, desired.get(key)))
 
 
-def _within(value: object, now: object) -> bool:
-    if isinstance(value, dict) and isinstance(now, dict):
-        return all(_within(one, now.get(key)) for key, one in value.items())
-    return value == now
+def _is_subset(value: object, other: object) -> bool:
+    if isinstance(value, dict) and isinstance(other, dict):
+        return all(_is_subset(item, other.get(key)) for key, item in value.items())
+    return value == other
 
 
-def _group(key: str) -> set[str]:
+def _coupled_keys(key: str) -> set[str]:
     return next(({driver, options} for driver, options in COUPLED.items() if key in (driver, options)), {key})
 
 
-def _implied(driver: str) -> str | None:
+def _default_driver(driver: str) -> str | None:
     return logs.DEFAULT if driver == "log-driver" else None
 
 
-def _fill(ours: dict[str, Any], key: str, value: object, defaults: dict[str, Any], group: set[str]) -> dict[str, Any]:
-    """Return `ours` with a default added, unless the default is for another driver than the site's."""
-    others = [name for name in group - {key} if name in ours]
-    if any(name in COUPLED and ours[name] != defaults.get(name) for name in others):
-        return ours  # options of another driver
-    if isinstance(value, dict) and isinstance(ours.get(key, {}), dict):
-        return {**ours, key: {**value, **ours.get(key, {})}}
-    return {key: value, **ours}
+def _with_default(
+    managed: dict[str, Any], key: str, value: object, defaults: dict[str, Any], group: set[str]
+) -> dict[str, Any]:
+    """Return `managed` with a default added, unless the default belongs to a different driver."""
+    others = [name for name in group - {key} if name in managed]
+    if any(name in COUPLED and managed[name] != defaults.get(name) for name in others):
+        return managed  # options of another driver
+    if isinstance(value, dict) and isinstance(managed.get(key, {}), dict):
+        return {**managed, key: {**value, **managed.get(key, {})}}
+    return {key: value, **managed}
 
 
-def _texts(options: object) -> object:
-    """Return log options with every value as text: the engine takes nothing else, and YAML makes numbers of some."""
+def _stringify(options: object) -> object:
+    """Convert log options to strings: dockerd accepts no other type, and YAML parses some values as numbers."""
     if not isinstance(options, dict):
-        return options  # for the engine to refuse
+        return options  # dockerd reports the error
     return {key: plain_yaml.text(value) if isinstance(value, (bool, int)) else value for key, value in options.items()}
 
 
-def _fits(options: object, driver: str | None, path: str) -> None:
-    wrong = logs.unknown(driver or logs.DEFAULT, options) if isinstance(options, dict) else []
-    if wrong and driver:
-        raise ChoiceError(
-            f"docker.daemon.log-opts of the site file: {', '.join(wrong)}: no option of log driver {driver}, which "
-            f"{path} or the unit of Docker names on this node: write log-driver beside log-opts in the site file, or "
-            "remove it there"
+def _check_log_options(options: object, driver: str | None, path: str) -> None:
+    unknown = logs.unknown(driver or logs.DEFAULT, options) if isinstance(options, dict) else []
+    if unknown and driver:
+        raise ConfigError(
+            f"docker.daemon.log-opts in the site file: log driver {driver} does not support {', '.join(unknown)}",
+            f"this node sets the driver in {path} or in docker.service: set docker.daemon.log-driver too, or remove "
+            "the option",
         )

@@ -1,4 +1,4 @@
-"""Containers that are re-created when their settings change: a label of each has the hash of its settings."""
+"""Manage containers that are recreated when their settings change. A label stores the hash of the settings."""
 
 from __future__ import annotations
 
@@ -16,15 +16,17 @@ if TYPE_CHECKING:
     from docker.models.images import Image, ImageCollection
 
 LABEL = "rpiomega.spec"
+_PAST = {"create": "created", "replace": "replaced", "start": "started"}
 Around = Callable[[Callable[[], Optional[str]]], tuple[Optional[str], str]]  # see `running`
 
 
 def fingerprint(spec: dict[str, Any], image_id: str, config: Sequence[str]) -> str:
-    """Return a hash of everything whose change requires a new container.
+    """
+    Return a hash of everything that requires a new container when it changes.
 
-    :param spec: dict of the container's settings
-    :param image_id: the ID of the image it shall run
-    :param config: paths of files or folders it reads only at its start
+    :param spec: the container's settings
+    :param image_id: the ID of its image
+    :param config: files or directories that the container reads only at startup
     """
     digest = hashlib.sha256()
     digest.update(json.dumps([spec, image_id], sort_keys=True).encode())
@@ -53,7 +55,7 @@ def spec_of(
     volumes: list[str],
     restart: str,
 ) -> dict[str, Any]:
-    """Return the SDK's arguments of a container, all but its name and labels."""
+    """Return the SDK's arguments for a container, except its name and labels."""
     return {
         "image": image,
         "entrypoint": entrypoint,
@@ -75,16 +77,17 @@ def running(
     test: bool = False,
     around: Around | None = None,
 ) -> dict[str, Any]:
-    """Make sure that one container runs with exactly these settings; return Salt's state return.
+    """
+    Ensure that a container runs with these settings, and return a Salt state result.
 
-    A container of that name without LABEL, which this project did not make, stays as it is: the result is then False.
+    If a container of that name lacks LABEL, rpiomega did not create it: it is left alone and the state fails.
 
-    :param spec: as `spec_of` returns it
-    :param config: paths whose change makes a new container
-    :param stop_timeout: seconds the old one may take to end
-    :param test: say what would be done, do nothing
-    :param around: takes a function that replaces the running container, calls it when that is allowed, and returns
-        (what went wrong or None, a remark)
+    :param spec: from `spec_of`
+    :param config: the container is recreated when these files or directories change
+    :param stop_timeout: seconds to wait for the old container to stop
+    :param test: only report the changes
+    :param around: wraps the replacement of a running container, for example in a lock. It receives the function that
+        replaces the container, and returns (error message or None, note)
     """
     ret = {"name": name, "result": True, "changes": {}, "comment": f"{name} is running"}
     try:
@@ -103,88 +106,92 @@ def _running(
     around: Around | None,
 ) -> dict[str, Any]:
     name = ret["name"]
-    found, present = image(client, spec["image"]), container(client, name)
-    if present is not None and LABEL not in present.labels:
+    local_image, existing = image(client, spec["image"]), container(client, name)
+    if existing is not None and LABEL not in existing.labels:
         hint = f"remove or rename it (`docker rename {name} {name}-old`), then apply again"
-        cause = "a container of that name exists that rpiomega did not make"
+        cause = "a container of that name exists and is not managed by rpiomega"
         return {**ret, "result": False, "comment": f"{name}: {cause}; {hint}"}
-    if not found:
+    if not local_image:
         if test:
-            act = "replace" if present else "create"
-            changes = {name: _change(act, present, spec)}
-            return {**ret, "result": None, "changes": changes, "comment": f"{name}: would {act} the container"}
+            action = "replace" if existing else "create"
+            changes = {name: _change(action, existing, spec)}
+            return {**ret, "result": None, "changes": changes, "comment": f"{name}: would {action} the container"}
         return {**ret, "result": False, "comment": f"{name}: image {spec['image']} is not on this node"}
-    wanted = fingerprint(spec, found.id, config)
-    same = present is not None and present.labels.get(LABEL) == wanted
-    if same and present and present.status == "running":
+    spec_hash = fingerprint(spec, local_image.id, config)
+    up_to_date = existing is not None and existing.labels.get(LABEL) == spec_hash
+    if up_to_date and existing and existing.status == "running":
         return ret
-    act = "start" if same else "replace" if present else "create"
-    ret = {**ret, "changes": {name: _change(act, present, spec)}}
+    action = "start" if up_to_date else "replace" if existing else "create"
+    ret = {**ret, "changes": {name: _change(action, existing, spec)}}
     if test:
-        return {**ret, "result": None, "comment": f"{name}: would {act} the container"}
+        return {**ret, "result": None, "comment": f"{name}: would {action} the container"}
 
     def perform() -> str | None:
-        return _act(client, act, name, spec, wanted, present, stop_timeout)
+        return _perform(client, action, name, spec, spec_hash, existing, stop_timeout)
 
-    guarded = present and act == "replace" and present.status == "running"
+    guarded = existing and action == "replace" and existing.status == "running"
     problem, remark = around(perform) if around and guarded else (perform(), "")
     if problem:
         return {**ret, "result": False, "changes": {}, "comment": problem}
-    return {**ret, "comment": f"{name}: did {act} the container" + (f"; {remark}" if remark else "")}
+    return {**ret, "comment": f"container {name} {_PAST[action]}" + (f"; {remark}" if remark else "")}
 
 
-def _change(act: str, present: Container | None, spec: dict[str, Any]) -> str | dict[str, str]:
-    """Return a container's entry in the state's changes: old and new image if they differ, else `act`."""
-    old = present.attrs["Config"]["Image"] if present and act == "replace" else spec["image"]
-    return act if old == spec["image"] else {"old": old, "new": spec["image"]}
+def _change(action: str, existing: Container | None, spec: dict[str, Any]) -> str | dict[str, str]:
+    """Return a container's entry in the state's changes: old and new image if they differ, else `action`."""
+    old = existing.attrs["Config"]["Image"] if existing and action == "replace" else spec["image"]
+    return action if old == spec["image"] else {"old": old, "new": spec["image"]}
 
 
-def _act(
+def _perform(
     client: DockerClient,
-    act: str,
+    action: str,
     name: str,
     spec: dict[str, Any],
-    wanted: str,
-    present: Container | None,
+    spec_hash: str,
+    existing: Container | None,
     stop_timeout: int,
 ) -> str | None:
     try:
-        with engine.asking(f"{name}: the engine did not {act} the container"):
-            if present and act == "start":
-                # While a container ends again and again, the engine takes it for started and `start` does nothing.
-                present.restart(timeout=stop_timeout) if present.status == "restarting" else present.start()
+        with engine.asking(f"{name}: cannot {action} the container"):
+            if existing and action == "start":
+                # A container in a restart loop counts as started, so `start` would do nothing.
+                if existing.status == "restarting":
+                    existing.restart(timeout=stop_timeout)
+                else:
+                    existing.start()
                 return None
-            if present:
-                present.stop(timeout=stop_timeout)
-                present.remove(v=True)  # with the volumes that have no name
-            client.containers.run(name=name, detach=True, labels={LABEL: wanted}, **spec)
+            if existing:
+                existing.stop(timeout=stop_timeout)
+                existing.remove(v=True)  # with its anonymous volumes
+            client.containers.run(name=name, detach=True, labels={LABEL: spec_hash}, **spec)
     except engine.EngineError as error:
         return str(error)
     return None
 
 
 def absent(client: DockerClient, name: str, stop_timeout: int = 20, test: bool = False) -> dict[str, Any]:
-    """Remove the container of this name if `running` made it; return Salt's state return.
-
-    :param stop_timeout: seconds it may take to end
-    :param test: say what would be done, do nothing
     """
-    ret = {"name": name, "result": True, "changes": {}, "comment": f"there is no container {name}"}
+    Remove a container that `running` created, and return a Salt state result.
+
+    :param stop_timeout: seconds to wait for the container to stop
+    :param test: only report the changes
+    """
+    ret = {"name": name, "result": True, "changes": {}, "comment": f"container {name} is absent"}
     try:
-        present = container(client, name)
-        if present is None:
+        existing = container(client, name)
+        if existing is None:
             return ret
-        if LABEL not in present.labels:
-            return {**ret, "comment": f"the container {name} was not made by these states and stays"}
+        if LABEL not in existing.labels:
+            return {**ret, "comment": f"container {name} is not managed by rpiomega and was kept"}
         if test:
             comment = f"{name}: would remove the container"
             return {**ret, "result": None, "changes": {name: "remove"}, "comment": comment}
-        with engine.asking(f"{name}: the engine did not remove the container"):
-            present.stop(timeout=stop_timeout)
-            present.remove(v=True)
+        with engine.asking(f"{name}: cannot remove the container"):
+            existing.stop(timeout=stop_timeout)
+            existing.remove(v=True)
     except engine.EngineError as error:
         return {**ret, "result": False, "comment": str(error)}
-    return {**ret, "changes": {name: "remove"}, "comment": f"{name}: did remove the container"}
+    return {**ret, "changes": {name: "remove"}, "comment": f"container {name} removed"}
 
 
 def image(client: DockerClient, name: str) -> Image | None:
@@ -203,24 +210,25 @@ def container(client: DockerClient, name: str) -> Container | None:
     return _get(client.containers, f"container {name}", name)
 
 
-def _get(collection: ContainerCollection | ImageCollection, what: str, name: str) -> Any:
+def _get(collection: ContainerCollection | ImageCollection, subject: str, name: str) -> Any:
     import docker
 
-    with engine.asking(f"{what}: the Docker Engine cannot look it up"):
+    with engine.asking(f"{subject} cannot be inspected"):
         try:
             return collection.get(name)
         except docker.errors.NotFound:
             return None
 
 
-def no_engine(name: str, error: engine.EngineError, would: dict[str, str], test: bool) -> dict[str, Any]:
-    """Return the state return of a node whose engine does not answer.
+def no_engine(name: str, error: engine.EngineError, changes: dict[str, str], test: bool) -> dict[str, Any]:
+    """
+    Return the state result for a node whose engine is unreachable.
 
-    Before the first run Docker is not installed yet, so with ``test=True`` the changes are all that would be done.
+    With ``test=True`` this is not a failure: Docker is not installed before the first apply.
 
-    :param would: the changes to return with ``test=True``
+    :param changes: the changes to predict with ``test=True``
     """
     ret = {"name": name, "result": True, "changes": {}, "comment": ""}
     if test:
-        return {**ret, "result": None, "changes": would, "comment": f"would be done once Docker runs ({error})"}
+        return {**ret, "result": None, "changes": changes, "comment": f"would be done once Docker runs ({error})"}
     return {**ret, "result": False, "comment": str(error)}

@@ -1,4 +1,4 @@
-"""Docker's data root: check that its disk is mounted, and copy its content completely or not at all."""
+"""Docker's data root: check that its disk is mounted, and copy its content atomically."""
 
 from __future__ import annotations
 
@@ -10,36 +10,38 @@ from omega.core import files
 from omega.core.errors import Failure
 
 DEFAULT = "/var/lib/docker"
-# {what: folders below the data root that contain something only once the engine has been used}
-_SIGNS = {
+# {kind of content: directories below the data root that are empty in an unused engine}
+_CONTENT_DIRECTORIES = {
     "containers": ("containers",),
     "volumes": ("volumes",),
     "images": ("image/overlay2/imagedb/content/sha256", "image/vfs/imagedb/content/sha256"),
     "a swarm": ("swarm",),
 }
-# This file is in a data root while the copy into it is not complete.
+# Marks a data root whose copy is incomplete.
 COPYING = ".rpiomega-copying"
 COPY_TIMEOUT = 6 * 3600  # seconds; 100 GB at 5 MB/s
 MEASURE_TIMEOUT = 900
-_OWN = {"metadata.db", "backingFsBlockDev"}
+_ALWAYS_PRESENT = {"metadata.db", "backingFsBlockDev"}
 
 
 class DataError(Failure):
-    """The data root cannot be used; the text says what to do next."""
+    """The data root cannot be used or moved."""
 
 
 def mount_of(path: str) -> str:
-    """Return the mount point of the file system that `path` is on, or would be."""
+    """Return the mount point of the file system that contains `path`, which need not exist."""
     path = os.path.realpath(path)
     while not os.path.ismount(path):
         path = os.path.dirname(path)
     return path
 
 
-def dependence(path: str) -> str | None:
-    """Return a drop-in's text with which a unit does not start without the disk of `path`; None if none is needed.
+def mount_dropin(path: str) -> str | None:
+    """
+    Return a systemd drop-in that keeps a unit from starting without the disk of `path`; None for the default root.
 
-    AssertPathIsMountPoint is for a disk that was mounted by hand: RequiresMountsFor finds no unit for it after a boot.
+    AssertPathIsMountPoint covers a disk that was mounted by hand: after a reboot RequiresMountsFor finds no unit for
+    it.
     """
     if path == DEFAULT:
         return None
@@ -49,10 +51,11 @@ def dependence(path: str) -> str | None:
     )
 
 
-def check_place(path: str) -> None:
-    """Check that `path` is the default, or on another disk than the system.
+def check_mounted(path: str) -> None:
+    """
+    Check that `path` is the default data root, or is on a separate disk.
 
-    :raises DataError: it is on the root file system, and Docker would fill the card
+    :raises DataError: `path` is on the root file system, where Docker would fill the SD card
     """
     if path != DEFAULT and mount_of(path) == "/":
         raise DataError(
@@ -61,84 +64,92 @@ def check_place(path: str) -> None:
         )
 
 
-def holds(path: str) -> list[str]:
-    """Return what a data root contains, such as ["images", "volumes"]; empty if nothing there would be missed."""
-    return [what for what, folders in _SIGNS.items() if any(_used(os.path.join(path, name)) for name in folders)]
+def contents(path: str) -> list[str]:
+    """Return the kinds of content in a data root, such as ["images", "volumes"]; [] if it is unused."""
+    return [
+        kind
+        for kind, folders in _CONTENT_DIRECTORIES.items()
+        if any(_has_content(os.path.join(path, name)) for name in folders)
+    ]
 
 
-def _used(folder: str) -> bool:
+def _has_content(folder: str) -> bool:
     try:
-        return bool(set(os.listdir(folder)) - _OWN)
+        return bool(set(os.listdir(folder)) - _ALWAYS_PRESENT)
     except (FileNotFoundError, NotADirectoryError):
         return False
 
 
-def plan(old: str, new: str, move: bool) -> bool:
-    """Return whether the data of `old` has to be copied to `new`.
-
-    :param move: whether that is allowed
-    :raises DataError: it is not allowed, both contain data, or it does not fit
+def needs_copy(old: str, new: str, move: bool) -> bool:
     """
-    check_place(new)
-    have = holds(old)
-    # The same folder by another name, as where the owner has made /var/lib/docker a link to the disk.
-    if not have or os.path.realpath(old) == os.path.realpath(new):
+    Return whether the data root `old` must be copied to `new`.
+
+    :param move: whether the site file allows the copy
+    :raises DataError: the copy is needed but not allowed, both roots contain data, or `new` lacks space
+    """
+    check_mounted(new)
+    source_content = contents(old)
+    # Both may be the same directory, for example if /var/lib/docker is a symlink to the disk.
+    if not source_content or os.path.realpath(old) == os.path.realpath(new):
         return False
     if os.path.realpath(new).startswith(f"{os.path.realpath(old)}/"):
-        raise DataError(f"docker.data_root: {new} is inside of {old}, whose data would move; choose another folder")
-    interrupted = COPYING in _entries(new)
-    there = [] if interrupted else holds(new)
-    if there:
-        cause = f"docker.data_root: both {old} and {new} contain data ({', '.join(there)})"
-        raise DataError(f"{cause}: rename the folder that you do not need")
+        raise DataError(f"docker.data_root: {new} is inside the current data root {old}; choose another directory")
+    interrupted = COPYING in entries(new)
+    target_content = [] if interrupted else contents(new)
+    if target_content:
+        cause = f"docker.data_root: both {old} and {new} contain data ({', '.join(target_content)})"
+        raise DataError(f"{cause}: rename the directory that you do not need")
     if not move:
         raise DataError(
-            f"docker.data_root: {old} contains {', '.join(have)}. Write `move_data: true` beside it, or on this node: "
+            f"docker.data_root: {old} contains {', '.join(source_content)}. Set `docker.move_data: true`, or run "
+            "on this node: "
             f"`systemctl stop docker.socket docker && mkdir -p {new} && cp -a {old}/. {new}/ && mv {old} {old}.old`; "
             "then apply again"
         )
-    if _entries(new) and not interrupted:
-        raise DataError(f"docker.data_root: {new} is not empty, so nothing is copied there; choose a folder of its own")
-    fits(old, new)
+    if entries(new) and not interrupted:
+        raise DataError(f"docker.data_root: {new} is not empty; choose a new or empty directory")
+    check_space(old, new)
     return True
 
 
-def fits(old: str, new: str, besides: int = 0) -> None:
-    """Check that the content of `old` fits on the disk of `new`.
+def check_space(old: str, new: str, extra_mb: int = 0) -> None:
+    """
+    Check that the content of `old` fits on the disk of `new`.
 
-    :param besides: MB that are needed there as well
-    :raises DataError: it does not fit
+    :param extra_mb: additional space that is needed on that disk
+    :raises DataError: there is not enough space
     """
     # `copy` first removes what an interrupted copy has left.
-    need, free = megabytes(old) + besides, _free(new) + (megabytes(new) if COPYING in _entries(new) else 0)
+    need, free = megabytes(old) + extra_mb, _free_mb(new) + (megabytes(new) if COPYING in entries(new) else 0)
     if need > free:
         raise DataError(f"docker.data_root: {old} needs {need} MB and {mount_of(new)} has {free} MB free")
 
 
 def copy(old: str, new: str) -> None:
-    """Copy a folder of data whole, while no engine uses it; the old one stays.
-
-    The copy counts as incomplete until `complete` is called: after a power cut the next one begins again.
-
-    :raises DataError: it could not be copied within COPY_TIMEOUT, and `new` is empty again
     """
-    _clear(new)
+    Copy a data directory while the engine is stopped. The source is kept.
+
+    The copy is marked as incomplete until `complete` is called, so after a power failure the next run starts over.
+
+    :raises DataError: the copy failed or exceeded COPY_TIMEOUT; `new` has been emptied
+    """
+    _clear_incomplete(new)
     os.makedirs(new, mode=0o710, exist_ok=True)
     with open(os.path.join(new, COPYING), "w", encoding="utf-8"):
         pass
     try:
-        done = _run(COPY_TIMEOUT, "cp", "-a", f"{old}/.", new)
-        if done.returncode:
-            raise DataError((done.stderr.strip() or f"`cp` ended with exit code {done.returncode}").splitlines()[-1])
+        result = _run(COPY_TIMEOUT, "cp", "-a", f"{old}/.", new)
+        if result.returncode:
+            raise DataError((result.stderr.strip() or f"`cp` exited with code {result.returncode}").splitlines()[-1])
     except DataError as error:
-        _clear(new)
+        _clear_incomplete(new)
         raise DataError(f"docker.data_root: {old} was not copied to {new}: {error}") from None
     os.sync()
 
 
 def complete(folder: str) -> bool:
-    """Mark a copy as complete, once the engine's settings name it; return whether it was not marked before."""
-    if COPYING not in _entries(folder):
+    """Mark a copy as complete once daemon.json refers to it. Return whether it was marked as incomplete."""
+    if COPYING not in entries(folder):
         return False
     os.unlink(os.path.join(folder, COPYING))
     files.sync_folder(folder)
@@ -146,44 +157,45 @@ def complete(folder: str) -> bool:
 
 
 def incomplete(folder: str) -> bool:
-    """Whether a copy into this folder has begun and not been completed."""
-    return COPYING in _entries(folder)
+    """Return whether `folder` contains an incomplete copy."""
+    return COPYING in entries(folder)
 
 
-def _entries(folder: str) -> set[str]:
+def entries(folder: str) -> set[str]:
+    """Return the names in a directory, except lost+found; an empty set if it does not exist."""
     try:
         return set(os.listdir(folder)) - {"lost+found"}
     except FileNotFoundError:
         return set()
 
 
-def _clear(folder: str) -> None:
-    """Remove what an interrupted copy left, and nothing else."""
-    if COPYING not in _entries(folder):
+def _clear_incomplete(folder: str) -> None:
+    """Empty `folder` if it contains an incomplete copy."""
+    if COPYING not in entries(folder):
         return
-    for name in _entries(folder) - {COPYING}:
+    for name in entries(folder) - {COPYING}:
         files.remove_tree(os.path.join(folder, name))
     os.unlink(os.path.join(folder, COPYING))
 
 
 def megabytes(path: str) -> int:
-    """Return how many MB a folder takes, without what is mounted below it."""
+    """Return the disk usage of a directory in MB, excluding mounts below it."""
     try:
-        # Its exit code is ignored: the engine still runs, and a file may disappear meanwhile.
-        shown = _run(MEASURE_TIMEOUT, "du", "-smx", path).stdout
+        # Ignore the exit code: the engine is still running, so files may vanish.
+        output = _run(MEASURE_TIMEOUT, "du", "-smx", path).stdout
     except DataError as error:
-        raise DataError(f"docker.data_root: how much {path} contains is unknown: {error}") from None
-    return int(shown.split()[0]) if shown else 0
+        raise DataError(f"docker.data_root: cannot determine the size of {path}: {error}") from None
+    return int(output.split()[0]) if output else 0
 
 
 def _run(timeout: float, *command: str) -> subprocess.CompletedProcess[str]:
     try:
         return subprocess.run(command, capture_output=True, text=True, timeout=timeout, check=False)
     except subprocess.TimeoutExpired:
-        raise DataError(f"`{command[0]}` did not end within {timeout} s; see `dmesg` for errors of the disk") from None
+        raise DataError(f"`{command[0]}` timed out after {timeout} s; check `dmesg` for disk errors") from None
 
 
-def _free(path: str) -> int:
+def _free_mb(path: str) -> int:
     while not os.path.exists(path):
         path = os.path.dirname(path)
     return shutil.disk_usage(path).free >> 20

@@ -1,4 +1,4 @@
-"""Connect to this node's Docker Engine, and raise its errors with the next step."""
+"""Connect to this node's Docker Engine, and translate its errors."""
 
 from __future__ import annotations
 
@@ -18,11 +18,11 @@ SOCKET = "unix:///var/run/docker.sock"
 
 
 class EngineError(Failure):
-    """The engine refused or did not answer; the text says what to do next."""
+    """The engine rejected a request or did not respond."""
 
 
 class AbsentError(EngineError):
-    """No engine answers, so nothing runs that a restart could disturb."""
+    """No engine is running, so a restart cannot disturb any container."""
 
 
 class SdkError(EngineError):
@@ -30,32 +30,34 @@ class SdkError(EngineError):
 
 
 def connect(base_url: str = SOCKET, timeout: float = 60) -> DockerClient:
-    """Return a Docker SDK client.
+    """
+    Return a Docker SDK client.
 
-    :param base_url: the engine's socket; without one SDK 7.2 would use the docker command's context
-    :param timeout: seconds one request may take
+    :param base_url: the engine's socket; without it SDK 7.2 would use the CLI's current context
+    :param timeout: seconds per request
     :raises SdkError: the SDK is missing
-    :raises EngineError: no engine answers
+    :raises EngineError: the engine is unreachable
     """
     try:
         import docker
     except ImportError as error:
         raise SdkError(
-            "the Python package `docker` is missing beside Salt: run `rpiomega bootstrap` for this node"
+            "the Python package `docker` is missing from Salt's environment: run `rpiomega bootstrap` for this node"
         ) from error
     try:
         oldest = docker.constants.MINIMUM_DOCKER_API_VERSION
         client = docker.DockerClient(base_url=base_url, version=oldest, timeout=timeout)
-        _speak(client.api)
+        _negotiate_version(client.api)
     except (docker.errors.DockerException, OSError) as error:
         raise EngineError(f"no Docker Engine answers at {base_url}: see `journalctl -u docker` ({error})") from error
     return client
 
 
-def _speak(api: APIClient) -> None:
+def _negotiate_version(api: APIClient) -> None:
     """
-    Use the engine's newest API version, which it names with its answer to a ping. The SDK would ask /version, for
-    which the engine starts other programs (runc, docker-init).
+    Use the engine's newest API version, taken from the response to a ping.
+
+    The SDK would request /version, which is slow: the engine runs runc and docker-init for it.
     """
     answer = api._get(f"{api.base_url}/_ping")
     api._raise_for_status(answer)
@@ -63,14 +65,15 @@ def _speak(api: APIClient) -> None:
 
 
 def info(base_url: str = SOCKET, timeout: float = 60) -> dict[str, Any]:
-    """Return the engine's decoded /info (docs.docker.com/reference/api/engine).
+    """
+    Return the engine's decoded /info (docs.docker.com/reference/api/engine).
 
-    It works without the Docker SDK, which a board does not have while salt-ssh installs its engine.
+    This does not use the Docker SDK, which is missing while salt-ssh installs the engine.
 
     :param base_url: the engine's Unix socket
     :param timeout: seconds for each of the two requests
-    :raises AbsentError: no engine answers
-    :raises EngineError: the engine answers a ping, but not this request
+    :raises AbsentError: the engine is unreachable
+    :raises EngineError: the engine responds to a ping, but not to this request
     """
     path = base_url.partition("://")[2]
     try:
@@ -79,21 +82,24 @@ def info(base_url: str = SOCKET, timeout: float = 60) -> dict[str, Any]:
         raise AbsentError(f"no Docker Engine answers at {base_url}: see `journalctl -u docker` ({error})") from error
     try:
         status, answer = dockerd.ask("GET", "/info", timeout, path)
-        said = "" if status == http.client.OK and answer else (answer or {}).get("message", f"status {status}")
+        message = "" if status == http.client.OK and answer else (answer or {}).get("message", f"status {status}")
     except (OSError, http.client.HTTPException) as error:
-        said = str(error) or type(error).__name__
-    if said:
-        raise EngineError(f"the Docker Engine at {base_url} does not answer /info: {said}; see `journalctl -u docker`")
+        message = str(error) or type(error).__name__
+    if message:
+        raise EngineError(
+            f"the Docker Engine at {base_url} does not answer /info: {message}; see `journalctl -u docker`"
+        )
     return answer
 
 
 @contextlib.contextmanager
-def asking(what: str, hint: str = "see `journalctl -u docker`") -> Iterator[None]:
-    """Context manager: raise the SDK's errors in the block as EngineError.
+def asking(subject: str, hint: str = "see `journalctl -u docker`") -> Iterator[None]:
+    """
+    Context manager that translates the SDK's errors to EngineError.
 
-    :param what: the beginning of the error's text, such as ``NAME cannot be pulled``
-    :param hint: its end: the next step
-    :raises EngineError: the engine refused, does not answer, or its answer broke off
+    :param subject: the start of the error message, such as ``NAME cannot be pulled``
+    :param hint: the next step for the user
+    :raises EngineError: the engine rejected a request, is unreachable, or dropped the connection
     """
     import docker
     import urllib3
@@ -102,13 +108,10 @@ def asking(what: str, hint: str = "see `journalctl -u docker`") -> Iterator[None
     try:
         yield
     except (docker.errors.DockerException, OSError, *broken) as error:
-        said = " ".join(str(getattr(error, "explanation", None) or error).split())
-        raise EngineError(said, hint, what) from error
+        message = " ".join(str(getattr(error, "explanation", None) or error).split())
+        raise EngineError(message, hint, subject) from error
 
 
-def wait(look: Callable[[], str | None], timeout: float) -> str | None:
-    """Call `look` until it returns None; return None, or after `timeout` seconds the problem it returned last.
-
-    An engine that does not answer yet is waited for, too.
-    """
-    return until_clear(look, timeout, EngineError, 0.25)
+def wait(probe: Callable[[], str | None], timeout: float) -> str | None:
+    """Poll until `probe` returns None, retrying on EngineError. After `timeout` seconds return the last problem."""
+    return until_clear(probe, timeout, EngineError, 0.25)

@@ -7,7 +7,7 @@ from typing import Any
 
 from omega.docker import logs
 
-# The flags that a daemon.json knows by another name.
+# Flags whose key in daemon.json has a different name or type.
 _LISTS = {
     "host": "hosts",
     "label": "labels",
@@ -46,20 +46,21 @@ _BOOLEANS = {
 
 
 def settings(flags: Iterable[str]) -> dict[str, Any]:
-    """Return ``{key of daemon.json: value}`` of a command line; flags that may be repeated become lists or mappings.
-
-    :param flags: list of arguments, without the program's name
     """
-    found: dict[str, Any] = {}
+    Return ``{daemon.json key: value}`` for a command line. Repeatable flags become lists or mappings.
+
+    :param flags: the arguments, without the executable
+    """
+    result: dict[str, Any] = {}
     for name, value in _pairs(list(flags)):
         if name in _LISTS:
-            found.setdefault(_LISTS[name], []).append(value)
+            result.setdefault(_LISTS[name], []).append(value)
         elif name in _MAPS:
             key, _, text = value.partition("=")
-            found.setdefault(_MAPS[name], {})[key] = _boolean(text or "true") if name == "feature" else text
+            result.setdefault(_MAPS[name], {})[key] = _boolean(text or "true") if name == "feature" else text
         else:
-            found[name] = _boolean(value) if name in _BOOLEANS else value
-    return found
+            result[name] = _boolean(value) if name in _BOOLEANS else value
+    return result
 
 
 def _pairs(words: list[str]) -> Iterator[tuple[str, str]]:

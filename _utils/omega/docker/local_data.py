@@ -1,4 +1,4 @@
-"""Which data of services this node has, and how it makes room for new data. The managers ask for both."""
+"""Report and create the node-local data of services. Managers call both functions through Salt's peer interface."""
 
 from __future__ import annotations
 
@@ -19,31 +19,36 @@ DATA, EMPTY = "data", "empty"
 
 def find(client: DockerClient, items: Iterable[Mapping[str, str]]) -> dict[str, Any]:
     """
-    Return {"found": {label: DATA or EMPTY} of the items that exist here, "free": bytes on the engine's disk}.
+    Report which volumes and bind mounts exist on this node.
 
     :param items: each has `label`, and `path` or `volume`. With `service` and `target`, the anonymous volume of that
-        service's container counts, too
-    :raises EngineError: the engine does not answer
+        service's container counts too
+    :return: ``{"found": {label: DATA or EMPTY}, "free": free bytes in the data root}``; missing items are omitted
+    :raises EngineError: the engine is unreachable
     """
-    with asking("the engine does not say which volumes it has"):
+    with asking("volumes cannot be listed"):
         volumes = _volumes(client)
         paths = {
             item["label"]: item.get("path") or volumes.get(item["volume"]) or _anonymous(client, item) for item in items
         }
         free = shutil.disk_usage(client.info()["DockerRootDir"]).free
     found = {
-        label: DATA if service_data.has_content(at) else EMPTY for label, at in paths.items() if os.path.exists(at)
+        label: DATA if service_data.has_content(path) else EMPTY
+        for label, path in paths.items()
+        if os.path.exists(path)
     }
     return {"found": found, "free": free}
 
 
 def create(client: DockerClient, items: Iterable[Mapping[str, str]]) -> list[str]:
     """
-    Create missing folders of bind mounts, as `docker compose` does and Swarm does not, and move the content of
-    anonymous volumes into the named volumes that replace them. Return the labels of all items.
+    Create missing bind mount sources, and move anonymous volumes into the named volumes that replace them.
 
-    :param items: as of `find`
-    :raises Failure: a folder cannot be created or moved; the engine does not answer
+    `docker compose` creates missing bind mount sources; Swarm does not.
+
+    :param items: as for `find`
+    :return: the labels of all items
+    :raises Failure: a directory cannot be created or moved, or the engine is unreachable
     """
     items = list(items)
     for item in items:
@@ -61,15 +66,17 @@ def create(client: DockerClient, items: Iterable[Mapping[str, str]]) -> list[str
 def _adopt(client: DockerClient, item: Mapping[str, str]) -> None:
     old = _anonymous(client, item)
     if old and item["volume"] not in _volumes(client):
-        # A mount follows its folder: the running container goes on writing to the same files.
+        # A bind mount follows a renamed directory, so the running container keeps writing to the same files.
         os.rename(old, client.api.create_volume(item["volume"])["Mountpoint"])
         os.mkdir(old)
 
 
 def _volumes(client: DockerClient) -> dict[str, str]:
-    """Return {name: folder with its data} of this node's volumes."""
+    """Return {name: data directory} for this node's volumes."""
     listed = client.api.volumes()["Volumes"] or []
-    return {one["Name"]: service_data.bound_folder(one.get("Options") or {}) or one["Mountpoint"] for one in listed}
+    return {
+        entry["Name"]: service_data.bound_folder(entry.get("Options") or {}) or entry["Mountpoint"] for entry in listed
+    }
 
 
 def _anonymous(client: DockerClient, item: Mapping[str, str]) -> str:
@@ -77,7 +84,7 @@ def _anonymous(client: DockerClient, item: Mapping[str, str]) -> str:
     if not item.get("service"):
         return ""
     containers = client.api.containers(all=True, filters={"label": f"{dockerd.SERVICE_NAME}={item['service']}"})
-    for container in [one for one in containers if one["State"] != "created"][:1]:  # the newest comes first
+    for container in [entry for entry in containers if entry["State"] != "created"][:1]:  # the newest comes first
         for mount in container["Mounts"]:
             if mount["Destination"] == item["target"] and service_data.is_anonymous(mount.get("Name") or ""):
                 return str(mount["Source"] or _volumes(client).get(mount["Name"], ""))

@@ -1,6 +1,7 @@
 """
-Labels of a service whose spec this project has changed for a limited time. While one of WHY is there, the service's
-stack is not deployed: that would, for example, start a database in the middle of its copy.
+Labels that mark a service whose spec rpiomega has changed temporarily.
+
+While a service has a label of WHY, its stack is not deployed: that could start a database while its volume is copied.
 """
 
 BACKUP = "rpiomega.backup.stopped"

@@ -1,4 +1,4 @@
-"""Docker's packages: decide what apt has to install and remove, and do that in one transaction."""
+"""Plan the installation of Docker's packages, and execute it in one apt transaction."""
 
 from __future__ import annotations
 
@@ -9,21 +9,19 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from omega.core import apt, files
+from omega.core.apt import AptError
 from omega.docker import data
 
 ENGINES = ("docker-ce", "docker.io")
-# A script that Debian's docker.io leaves in the data root when it is removed. Purging docker.io runs it: it deletes all
-# data.
+# Removing Debian's docker.io leaves this script in the data root. A later purge runs it and deletes all data.
 NUKE = "nuke-graph-directory.sh"
 
 
-class PackageError(apt.AptError):
-    """Docker cannot be installed as the site wants it; the text says what to do next."""
-
-
 @dataclass
-class Plan:
-    """What apt has to do. install: ``{name: version, or "" for the newest}``; remove, hold, unhold: lists of names."""
+class PackagePlan:
+    """
+    The work for apt. `install` maps a package to its version ("" for the newest); `changes` is the state's result.
+    """
 
     install: dict[str, str] = field(default_factory=dict)
     remove: list[str] = field(default_factory=list)
@@ -32,150 +30,159 @@ class Plan:
     changes: dict[str, dict[str, Any]] = field(default_factory=dict)
 
     @property
-    def touches(self) -> bool:
-        """True if packages are installed or removed; a change of holds alone does not stop the engine."""
+    def changes_packages(self) -> bool:
+        """Whether packages are installed or removed. Changing only holds does not stop the engine."""
         return bool(self.install or self.remove)
 
 
 def upstream(version: str) -> tuple[int, ...]:
-    """Return the release in a package's version as numbers: ``5:28.5.1-1~debian.13~trixie`` is (28, 5, 1)."""
+    """Return the upstream part of a package version: ``5:28.5.1-1~debian.13~trixie`` gives (28, 5, 1)."""
     return tuple(int(part) for part in re.findall(r"^(?:\d+:)?([\d.]*\d)", version)[0].split("."))
 
 
-def fits(version: str, wanted: str) -> bool:
-    """Tell whether a package's version is the one wanted: the whole of it, or the first numbers of its release."""
-    if version == wanted:
+def matches(version: str, requested: str) -> bool:
+    """Return whether a package version equals `requested`, or its upstream version starts with `requested`."""
+    if version == requested:
         return True
-    if not re.fullmatch(r"[\d.]+", wanted):
+    if not re.fullmatch(r"[\d.]+", requested):
         return False
-    numbers = upstream(wanted)
+    numbers = upstream(requested)
     return upstream(version)[: len(numbers)] == numbers
 
 
-def choose(wanted: str, offered: list[str], installed: str | None) -> str:
-    """Return which version of the engine to have.
-
-    :param wanted: the site's, not empty
-    :param offered: what the repository has, the newest first
-    :param installed: the present one, or None; it stays if it fits
-    :raises PackageError: nothing that is offered fits
+def choose_version(requested: str, offered: list[str], installed: str | None) -> str:
     """
-    if installed and fits(installed, wanted):
+    Return the engine version to install.
+
+    :param requested: docker.version of the site file, not empty
+    :param offered: the repository's versions, newest first
+    :param installed: the installed version or None; it is kept if it matches
+    :raises AptError: no version matches
+    """
+    if installed and matches(installed, requested):
         return installed
     for version in offered:
-        if fits(version, wanted):
+        if matches(version, requested):
             return version
-    known = ", ".join(offered[:5]) or "no version at all"
-    raise PackageError(f"docker.version {wanted}: the repository offers {known}; choose one of them")
+    newest = ", ".join(offered[:5]) or "no versions"
+    raise AptError(f"docker.version {requested}: the repository offers {newest}; choose one of them")
 
 
-def known(engine: str, wanted: str, state: dict[str, Any]) -> bool:
-    """Return whether the installed version, or one that is offered, fits the wanted one.
+def is_available(engine: str, requested: str, state: dict[str, Any]) -> bool:
+    """
+    Return whether a matching version of the engine is installed or offered.
 
-    :param engine: name of its package
-    :param wanted: the site's version, or an empty text: any
-    :param state: as `look` returns it
+    :param engine: the package name
+    :param requested: docker.version of the site file; "" matches any version
+    :param state: from `query`
     """
     versions = [state["installed"].get(engine), *state["offered"].get(engine, [])]
-    return any(version and (not wanted or fits(version, wanted)) for version in versions)
+    return any(version and (not requested or matches(version, requested)) for version in versions)
 
 
-def offered(engine: str, state: dict[str, Any], suite: str, architecture: str) -> None:
-    """Check that the engine is installed, or that a package source offers it.
+def check_offered(engine: str, state: dict[str, Any], suite: str, architecture: str) -> None:
+    """
+    Check that the engine is installed, or that a package source offers it.
 
-    :param engine: name of its package
-    :param state: as `look` returns it
-    :param suite: the system's code name
-    :param architecture: of its packages
-    :raises PackageError: naming where apt looked, and the next step
+    :param engine: the package name
+    :param state: from `query`
+    :param suite: the distribution's code name
+    :param architecture: dpkg's architecture
+    :raises AptError: no source offers the engine
     """
     if engine in state["installed"] or state["offered"].get(engine):
         return
     where, other = ("docker.sources", "distribution") if engine == ENGINES[0] else ("*", "vendor")
-    raise PackageError(
-        f"no package source offers {engine} for {suite} on {architecture}, by /etc/apt/sources.list.d/{where}: see "
-        f"`apt-get update` and `apt-cache policy {engine}`, or write `docker: {{source: {other}}}` in the site file"
+    raise AptError(
+        f"no package source offers {engine} for {suite} on {architecture} (/etc/apt/sources.list.d/{where}): see "
+        f"`apt-get update` and `apt-cache policy {engine}`, or set `docker: {{source: {other}}}` in the site file"
     )
 
 
 def plan(
     packages: Sequence[str],
     conflicting: Sequence[str],
-    wanted: str,
+    requested: str,
     state: dict[str, Any],
     allow_downgrade: bool = False,
     own_holds: Sequence[str] = (),
     runtime: Sequence[str] = (),
-) -> Plan:
-    """Return the Plan that brings a node's Docker to `packages`.
-
-    The runtime below the engine (containerd, runc) has releases of its own. It is upgraded with the engine, which may
-    need a newer one. While the engine stays, it is upgraded within its major version, for security fixes, unless the
-    owner holds it.
-
-    :param packages: names; the first is the engine
-    :param conflicting: names of the other source's packages, which are removed
-    :param wanted: the site's version, or an empty text
-    :param state: mapping with ``installed`` {name: version}, ``offered`` {name: [versions]}, ``newer`` {name: version
-        to which apt would upgrade}, ``held`` names
-    :param allow_downgrade: whether an older engine may replace a newer one
-    :param own_holds: names that this project has held before
-    :param runtime: names of the packages below the engine, such as containerd.io
-    :raises PackageError: the version is not offered, or is older than what is there
+) -> PackagePlan:
     """
-    installed, engine, made = state["installed"], packages[0], Plan()
-    made.remove = [name for name in conflicting if name in installed]
-    version = choose(wanted, state["offered"].get(engine, []), installed.get(engine)) if wanted else ""
-    same = [name for name in packages if version and version in state["offered"].get(name, [])]
+    Return the PackagePlan that installs `packages` and removes `conflicting`.
+
+    The container runtime (containerd, runc) is versioned separately. It is upgraded together with the engine, which may
+    require that. Otherwise it only gets updates within its major version, and none if the owner holds it.
+
+    :param packages: package names; the first is the engine
+    :param conflicting: the packages of the other source
+    :param requested: docker.version of the site file; "" for any version
+    :param state: from `query`
+    :param allow_downgrade: allow an older engine to replace a newer one
+    :param own_holds: the packages that rpiomega has put on hold
+    :param runtime: the runtime's packages, such as containerd.io
+    :raises AptError: the version is not offered, or would be a downgrade
+    """
+    installed, engine, changeset = state["installed"], packages[0], PackagePlan()
+    changeset.remove = [name for name in conflicting if name in installed]
+    version = choose_version(requested, state["offered"].get(engine, []), installed.get(engine)) if requested else ""
+    versioned = [name for name in packages if version and version in state["offered"].get(name, [])]
     for name in packages:
-        target = version if name == engine or name in same else ""
+        target = version if name == engine or name in versioned else ""
         if name not in installed or (target and installed[name] != target):
-            made.install[name] = target
+            changeset.install[name] = target
     for name in runtime:
         newer = state.get("newer", {}).get(name)
-        if newer and engine not in made.install:
+        if newer and engine not in changeset.install:
             held = name in state["held"] and name not in own_holds
             newer = None if held else _same_major(installed[name], newer, state["offered"].get(name, []))
         if newer:
-            made.install[name] = newer
-    _refuse_downgrade(made, engine, state, allow_downgrade)
-    before, keep = set(state["held"]), set(packages) if wanted else set()
-    # A held package is held again if apt changes it: that may lift the hold.
-    made.hold = sorted(keep - before | (keep & set(made.install)))
-    made.unhold = sorted((set(own_holds) & before) - keep - set(made.remove))
-    for name, target in made.install.items():
-        made.changes[name] = {"old": installed.get(name, ""), "new": target or "the newest"}
-    made.changes.update({name: {"old": installed[name], "new": ""} for name in made.remove})
-    made.changes.update({f"{name} hold": {"old": False, "new": True} for name in made.hold if name not in before})
-    made.changes.update({f"{name} hold": {"old": True, "new": False} for name in made.unhold})
-    return made
+            changeset.install[name] = newer
+    _refuse_downgrade(changeset, engine, state, allow_downgrade)
+    already_held, to_hold = set(state["held"]), set(packages) if requested else set()
+    # Installing a held package may release its hold, so set it again.
+    changeset.hold = sorted(to_hold - already_held | (to_hold & set(changeset.install)))
+    changeset.unhold = sorted((set(own_holds) & already_held) - to_hold - set(changeset.remove))
+    for name, target in changeset.install.items():
+        changeset.changes[name] = {"old": installed.get(name, ""), "new": target or "latest"}
+    changeset.changes.update({name: {"old": installed[name], "new": ""} for name in changeset.remove})
+    changeset.changes.update(
+        {f"{name} hold": {"old": False, "new": True} for name in changeset.hold if name not in already_held}
+    )
+    changeset.changes.update({f"{name} hold": {"old": True, "new": False} for name in changeset.unhold})
+    return changeset
 
 
-def _same_major(now: str, newer: str, offered: list[str]) -> str | None:
-    """Return `newer` if it has the major version of `now`, else the newest one offered that has it, or None."""
-    if upstream(newer)[0] == upstream(now)[0]:
+def _same_major(current: str, newer: str, offered: list[str]) -> str | None:
+    """Return `newer` if it has the major version of `current`, else the newest one offered that has it, or None."""
+    if upstream(newer)[0] == upstream(current)[0]:
         return newer
-    later = offered[: offered.index(now)] if now in offered else []
-    return next((version for version in later if upstream(version)[0] == upstream(now)[0]), None)
+    later = offered[: offered.index(current)] if current in offered else []
+    return next((version for version in later if upstream(version)[0] == upstream(current)[0]), None)
 
 
-def _refuse_downgrade(made: Plan, engine: str, state: dict[str, Any], allowed: bool) -> None:
-    now = next((state["installed"][name] for name in ENGINES if name in state["installed"]), None)
+def _refuse_downgrade(changeset: PackagePlan, engine: str, state: dict[str, Any], allowed: bool) -> None:
+    current = next((state["installed"][name] for name in ENGINES if name in state["installed"]), None)
     offered = state["offered"].get(engine, [])
-    then = made.install.get(engine) or (offered[0] if engine in made.install and offered else None)
-    # An earlier patch of the same release is allowed: the way back from a bad one.
-    if now and then and upstream(then)[:2] < upstream(now)[:2] and not allowed:
-        raise PackageError(
-            f"{engine} {then} is older than the engine that is there ({now}), which may not read its data. Choose "
-            "another docker.version or docker.source, or back up the volumes and write `allow_downgrade: true`"
+    target = changeset.install.get(engine) or (offered[0] if engine in changeset.install and offered else None)
+    # An earlier patch release is allowed, so that a bad update can be reverted.
+    if current and target and upstream(target)[:2] < upstream(current)[:2] and not allowed:
+        raise AptError(
+            f"{engine} {target} is older than the installed engine ({current}) and may not read its data. Choose "
+            "another docker.version or docker.source, or back up the volumes and set `allow_downgrade: true`"
         )
 
 
-def look(names: Sequence[str]) -> dict[str, Any]:
-    """Return what dpkg and apt know of these packages: the `state` for `plan`."""
+def query(names: Sequence[str]) -> dict[str, Any]:
+    """
+    Query dpkg and apt about packages.
+
+    :return: ``{"installed": {name: version}, "offered": {name: [versions]}, "newer": {name: upgrade candidate}, "held":
+        [names]}``
+    """
     row = "${Package}\t${db:Status-Want}\t${db:Status-Status}\t${Version}\n"
-    shown = apt.run("dpkg-query", "-W", "-f", row, *names).stdout
-    rows = [line.split("\t") for line in shown.splitlines()]
+    output = apt.run("dpkg-query", "-W", "-f", row, *names).stdout
+    rows = [line.split("\t") for line in output.splitlines()]
     offered: dict[str, list[str]] = {}
     for line in apt.run("apt-cache", "madison", *names).stdout.splitlines():
         name, version, source = (part.strip() for part in line.split("|"))
@@ -192,8 +199,8 @@ def look(names: Sequence[str]) -> dict[str, Any]:
 
 def _newer(installed: dict[str, str]) -> dict[str, str]:
     """Return {name: version} of those installed packages that apt would upgrade."""
-    shown = apt.run("apt-cache", "policy", *installed).stdout if installed else ""
-    candidates = dict(re.findall(r"^(\S+):\n\s+Installed: \S+\n\s+Candidate: (\S+)$", shown, re.MULTILINE))
+    output = apt.run("apt-cache", "policy", *installed).stdout if installed else ""
+    candidates = dict(re.findall(r"^(\S+):\n\s+Installed: \S+\n\s+Candidate: (\S+)$", output, re.MULTILINE))
     return {
         name: version
         for name, version in candidates.items()
@@ -202,63 +209,65 @@ def _newer(installed: dict[str, str]) -> dict[str, str]:
     }
 
 
-def arguments(made: Plan) -> list[str]:
+def arguments(changeset: PackagePlan) -> list[str]:
     """Return apt-get's arguments for a plan: installations and removals in one transaction."""
     # `plan` has decided about holds and downgrades.
     options = ["--no-install-recommends", "--allow-change-held-packages", "--allow-downgrades"]
-    wanted = [f"{name}={version}" if version else name for name, version in made.install.items()]
-    return ["install", *options, *wanted, *(f"{name}-" for name in made.remove)]
+    install = [f"{name}={version}" if version else name for name, version in changeset.install.items()]
+    return ["install", *options, *install, *(f"{name}-" for name in changeset.remove)]
 
 
-def predict(made: Plan) -> None:
-    """Let apt simulate the plan.
-
-    :raises PackageError: apt refuses it, or would remove other packages as well
+def simulate(changeset: PackagePlan) -> None:
     """
-    done = apt.get("--simulate", *arguments(made))
-    if done.returncode:
-        names = " ".join(made.install)
-        raise PackageError(f"apt cannot install Docker: {apt.problem(done)}; see `apt-cache policy {names}`")
-    gone = set(re.findall(r"^Remv (\S+)", done.stdout, re.MULTILINE)) - set(made.remove)
-    others = sorted(name for name in gone if not name.startswith("docker-ce"))
+    Simulate the plan with apt.
+
+    :raises AptError: apt rejects the plan, or would remove unrelated packages
+    """
+    result = apt.get("--simulate", *arguments(changeset))
+    if result.returncode:
+        names = " ".join(changeset.install)
+        raise AptError(f"apt cannot install Docker: {apt.problem(result)}; see `apt-cache policy {names}`")
+    removed = set(re.findall(r"^Remv (\S+)", result.stdout, re.MULTILINE)) - set(changeset.remove)
+    others = sorted(name for name in removed if not name.startswith("docker-ce"))
     if others:
         names = ", ".join(others)
         hint = f"remove {names} yourself first if you do not need it"
-        raise PackageError(f"installing Docker would remove {names} from this node: {hint}")
+        raise AptError(f"installing Docker would remove {names} from this node: {hint}")
 
 
-def fetch(made: Plan) -> None:
-    """Download what the plan needs, while the engine still runs.
-
-    :raises PackageError: a package source does not answer, or another apt does not end
+def download(changeset: PackagePlan) -> None:
     """
-    done = apt.get("--download-only", *arguments(made))
-    if done.returncode:
-        raise PackageError(f"Docker's packages cannot be fetched: {apt.problem(done)}")
+    Download the packages while the engine is still running.
+
+    :raises AptError: a package source is unreachable, or apt's lock is not released
+    """
+    result = apt.get("--download-only", *arguments(changeset))
+    if result.returncode:
+        raise AptError(f"Docker's packages cannot be downloaded: {apt.problem(result)}")
 
 
-def carry_out(made: Plan) -> str | None:
-    """Install and remove; return what went wrong in words, or None."""
+def execute(changeset: PackagePlan) -> str | None:
+    """Install and remove the packages. Return an error message, or None."""
     try:
-        done = apt.get(*arguments(made))
-    except apt.AptError as error:
-        return f"apt could not finish, and Docker may be off: {error}, then `dpkg --configure -a`"
+        result = apt.get(*arguments(changeset))
+    except AptError as error:
+        return f"apt failed, and Docker may be stopped: {error}, then `dpkg --configure -a`"
     finally:
         files.remove(os.path.join(data.DEFAULT, NUKE))
-    if done.returncode:
-        what = apt.problem(done)
-        return f"apt could not finish, and Docker may be off: {what}; see `dpkg --audit`, /var/log/apt/term.log"
+    if result.returncode:
+        problem = apt.problem(result)
+        return f"apt failed, and Docker may be stopped: {problem}; see `dpkg --audit`, /var/log/apt/term.log"
     return None
 
 
-def mark(made: Plan) -> str | None:
-    """Set and lift holds; return what went wrong in words, or None."""
-    for verb, names in (("hold", made.hold), ("unhold", made.unhold)):
+def apply_holds(changeset: PackagePlan) -> str | None:
+    """Set and release holds. Return an error message, or None."""
+    for verb, names in (("hold", changeset.hold), ("unhold", changeset.unhold)):
         if names:
             try:
-                done = apt.run("apt-mark", verb, *names)
-            except apt.AptError as error:
+                result = apt.run("apt-mark", verb, *names)
+            except AptError as error:
                 return str(error)
-            if done.returncode:
-                return f"`apt-mark {verb} {' '.join(names)}` failed: {apt.problem(done)}"
+            if result.returncode:
+                return f"`apt-mark {verb} {' '.join(names)}` failed: {apt.problem(result)}"
     return None

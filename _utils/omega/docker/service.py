@@ -1,4 +1,4 @@
-"""Docker's systemd unit: its program and flags, and how it starts, stops and rereads its settings."""
+"""Control Docker's systemd unit, and read its command line."""
 
 from __future__ import annotations
 
@@ -16,122 +16,122 @@ UNIT = "docker.service"
 CONTAINERD = "containerd.service"
 DROP_IN = f"/etc/systemd/system/{UNIT}.d/rpiomega-data-root.conf"
 TIMEOUT = 180
-ABSENT = 127  # a shell's exit code for a program that does not exist
-LATE = 124  # exit code of `timeout` for a program that did not end
+NOT_FOUND = 127  # a shell's exit code for a missing command
+TIMED_OUT = 124  # the exit code of timeout(1)
 
 
 class Service:
-    """Docker's systemd unit. Methods that start or stop something return what went wrong in words, or None."""
+    """Docker's systemd unit. Methods that start, stop or reload return an error message, or None on success."""
 
     def __init__(self) -> None:
-        self.patience = float(TIMEOUT)  # seconds that `active` may still wait
+        self._startup_budget = float(TIMEOUT)  # seconds that all calls of `active` together may still wait
 
     def program(self) -> tuple[str | None, list[str]]:
-        """Return ``(path, flags)`` of the unit's command; path None if there is no such unit."""
-        shown = _systemctl("show", UNIT, "--property=ExecStart", "--value").stdout
-        found = re.search(r"path=(\S+) ; argv\[\]=\S+ ?(.*?) ; ignore_errors", shown)
-        if not found:
+        """Return ``(executable, flags)`` of the unit's ExecStart; ``(None, [])`` if the unit does not exist."""
+        output = _systemctl("show", UNIT, "--property=ExecStart", "--value").stdout
+        match = re.search(r"path=(\S+) ; argv\[\]=\S+ ?(.*?) ; ignore_errors", output)
+        if not match:
             return None, []
-        words = found[2].split()
-        return found[1], expanded(words, _variables()) if any(word.startswith("$") for word in words) else words
+        words = match[2].split()
+        return match[1], expand_variables(words, _variables()) if any(word.startswith("$") for word in words) else words
 
     def active(self) -> bool:
-        """Tell whether the engine runs. If it is starting, wait for that: it may have read its settings already."""
+        """Return whether the engine is running. Wait if it is starting: it may already have read its settings."""
 
         def starting() -> bool:
             return _systemctl("is-active", UNIT).stdout.strip() == "activating"
 
-        began = time.monotonic()
-        still = until_clear(starting, self.patience)
-        self.patience = max(0, self.patience - (time.monotonic() - began))
-        return still or _systemctl("is-active", "--quiet", UNIT).returncode == 0
+        started = time.monotonic()
+        still_starting = until_clear(starting, self._startup_budget)
+        self._startup_budget = max(0, self._startup_budget - (time.monotonic() - started))
+        return still_starting or _systemctl("is-active", "--quiet", UNIT).returncode == 0
 
     def restart(self) -> str | None:
         """Restart the engine, and wait until it reports that it is ready."""
         _systemctl("reset-failed", UNIT, "docker.socket")
-        return self._do("restart")
+        return self._control("restart")
 
     def reload(self) -> str | None:
-        """Make the engine read its settings again."""
-        return self._do("reload")
+        """Reload the engine's settings."""
+        return self._control("reload")
 
     def stop(self) -> str | None:
         """Stop the engine, and the socket unit that would start it again."""
-        return self._do("stop", "docker.socket")
+        return self._control("stop", "docker.socket")
 
-    def depend_on(self, text: str | None) -> bool:
-        """Write `text` to the unit's drop-in; None: remove it. Return whether anything changed."""
-        return _drop_in(DROP_IN, text)
+    def set_mount_dropin(self, text: str | None) -> bool:
+        """Write the unit's drop-in, or remove it if `text` is None. Return whether it changed."""
+        return _write_dropin(DROP_IN, text)
 
-    def containerd_depends_on(self, text: str | None) -> bool:
-        """As `depend_on`, of containerd's unit."""
-        return _drop_in(DROP_IN.replace(UNIT, CONTAINERD), text)
+    def set_containerd_mount_dropin(self, text: str | None) -> bool:
+        """Like `set_mount_dropin`, for containerd's unit."""
+        return _write_dropin(DROP_IN.replace(UNIT, CONTAINERD), text)
 
     def stop_containerd(self) -> str | None:
-        """Stop containerd, which no engine uses at the moment; return what went wrong, or None."""
-        done = _systemctl("stop", CONTAINERD)
-        return done.stderr.strip() if done.returncode else None
+        """Stop containerd. The engine must already be stopped."""
+        result = _systemctl("stop", CONTAINERD)
+        return result.stderr.strip() if result.returncode else None
 
     def start_containerd(self) -> str | None:
-        """Start containerd; return what went wrong, or None."""
-        done = _systemctl("restart", CONTAINERD)
-        said = f"`systemctl restart containerd`: {done.stderr.strip()}; see `journalctl -u containerd`"
-        return said if done.returncode else None
+        """Start or restart containerd."""
+        result = _systemctl("restart", CONTAINERD)
+        message = f"`systemctl restart containerd`: {result.stderr.strip()}; see `journalctl -u containerd`"
+        return message if result.returncode else None
 
-    def dependence(self) -> str | None:
+    def mount_dropin(self) -> str | None:
         """Return the text of the unit's drop-in, or None."""
         return core_files.read(DROP_IN)
 
     def last_error(self) -> str:
-        """Return the last line of the engine's log that names an error, or an empty text."""
+        """Return the last error in the engine's journal, or ""."""
         log = _run("journalctl", "--unit", UNIT, "--lines", "40", "--output", "cat", "--no-pager").stdout.splitlines()
-        said = [line for line in log if re.search(r"failed|unable|invalid|error", line, re.IGNORECASE)]
+        errors = [line for line in log if re.search(r"failed|unable|invalid|error", line, re.IGNORECASE)]
         # systemd's own lines say only that it failed.
-        said = [line for line in said if not line.startswith((UNIT, "Failed to start"))] or said
-        return said[-1] if said else ""
+        errors = [line for line in errors if not line.startswith((UNIT, "Failed to start"))] or errors
+        return errors[-1] if errors else ""
 
-    def _do(self, verb: str, *more: str) -> str | None:
-        done = _systemctl(verb, *more, UNIT)
-        if not done.returncode:
+    def _control(self, verb: str, *units: str) -> str | None:
+        result = _systemctl(verb, *units, UNIT)
+        if not result.returncode:
             return None
-        if done.returncode in (ABSENT, LATE):
-            return done.stderr
-        return f"`systemctl {verb} docker`: {self.last_error() or done.stderr.strip()}"
+        if result.returncode in (NOT_FOUND, TIMED_OUT):
+            return result.stderr
+        return f"`systemctl {verb} docker`: {self.last_error() or result.stderr.strip()}"
 
 
-def expanded(words: list[str], variables: dict[str, str]) -> list[str]:
-    """Return a unit's arguments with variables replaced: $NAME is split into words, ${NAME} not (systemd.service)."""
-    made = []
+def expand_variables(words: list[str], variables: dict[str, str]) -> list[str]:
+    """Expand variables in a unit's arguments: $NAME is split into words, ${NAME} is not (systemd.service(5))."""
+    result = []
     for word in words:
         name = word.strip("${}")
         if not word.startswith("$"):
-            made.append(word)
+            result.append(word)
         elif word.startswith("${"):
-            made.append(variables.get(name, ""))
+            result.append(variables.get(name, ""))
         else:
-            made += variables.get(name, "").split()
-    return made
+            result += variables.get(name, "").split()
+    return result
 
 
 def _variables() -> dict[str, str]:
     """Return the variables that the unit's command may use, such as DOCKER_OPTS of Debian's /etc/default/docker."""
-    shown = _systemctl("show", UNIT, "--property=EnvironmentFiles", "--property=Environment").stdout
-    files = re.findall(r"^EnvironmentFiles=(\S+)", shown, re.MULTILINE)
+    output = _systemctl("show", UNIT, "--property=EnvironmentFiles", "--property=Environment").stdout
+    files = re.findall(r"^EnvironmentFiles=(\S+)", output, re.MULTILINE)
     lines = [line for path in files for line in (core_files.read(path) or "").splitlines()]
-    return assigned(lines + re.findall(r"^Environment=(.*)$", shown, re.MULTILINE))
+    return parse_assignments(lines + re.findall(r"^Environment=(.*)$", output, re.MULTILINE))
 
 
-def assigned(lines: Iterable[str]) -> dict[str, str]:
+def parse_assignments(lines: Iterable[str]) -> dict[str, str]:
     """Return ``{name: value}`` of the assignments in lines of an environment file, without comments."""
-    found = {}
+    variables = {}
     for line in lines:
-        with contextlib.suppress(ValueError):  # a quote that is not closed: systemd skips such a line
+        with contextlib.suppress(ValueError):  # systemd skips a line with an unclosed quote
             pairs = (word.partition("=") for word in shlex.split(line, comments=True))
-            found.update({name: value for name, equals, value in pairs if equals})
-    return found
+            variables.update({name: value for name, equals, value in pairs if equals})
+    return variables
 
 
-def _drop_in(path: str, text: str | None) -> bool:
+def _write_dropin(path: str, text: str | None) -> bool:
     if core_files.read(path) == text:
         return False
     if text is None:
@@ -151,8 +151,8 @@ def _run(*command: str) -> subprocess.CompletedProcess[str]:
         return subprocess.run(command, capture_output=True, text=True, timeout=TIMEOUT, check=False)
     except subprocess.TimeoutExpired:
         hint = "see `systemctl status docker`, `journalctl -u docker`"
-        late = f"`{' '.join(command)}` did not end within {TIMEOUT} s; {hint}"
-        return subprocess.CompletedProcess(command, LATE, "", late)
+        message = f"`{' '.join(command)}` timed out after {TIMEOUT} s; {hint}"
+        return subprocess.CompletedProcess(command, TIMED_OUT, "", message)
     except FileNotFoundError:
         # For example in a container in which a state runs with test=True.
-        return subprocess.CompletedProcess(command, ABSENT, "", f"no systemd runs here: there is no {command[0]}")
+        return subprocess.CompletedProcess(command, NOT_FOUND, "", f"systemd is not available: {command[0]} not found")

@@ -1,7 +1,8 @@
-"""Containerd's own folder, where engines since Docker 29 keep images: find it, and move it with the data root.
+"""
+Locate containerd's root, where Docker 29 and later keep images, and move it with the data root.
 
-`data-root` alone does not move it (docs.docker.com/engine/storage/containerd). Which store an engine uses does not
-follow from its release, because an upgraded engine keeps the former one; its /info names the store.
+`data-root` does not move it (docs.docker.com/engine/storage/containerd). The image store cannot be derived from the
+engine's version, because an upgraded engine keeps its old store; /info reports it.
 """
 
 from __future__ import annotations
@@ -18,139 +19,144 @@ from omega.docker import data
 
 CONFIG = "/etc/containerd/config.toml"
 DEFAULT = "/var/lib/containerd"
-BELOW = "containerd-images"  # folder below a data root; dockerd itself uses `containerd` there
+SUBDIRECTORY = "containerd-images"  # of the data root; dockerd itself uses the name `containerd` there
 _BLOBS = "io.containerd.content.v1.content/blobs/sha256"
 TIMEOUT = 30
 
 
 def used(info: dict[str, Any]) -> bool:
-    """Whether an engine keeps its images in containerd.
+    """
+    Return whether the engine uses the containerd image store.
 
-    :param info: decoded /info; the key is moby's (daemon/containerd/service.go, DriverStatus)
+    :param info: the engine's /info (moby daemon/containerd/service.go, DriverStatus)
     """
     return ["driver-type", "io.containerd.snapshotter.v1"] in [list(pair) for pair in info.get("DriverStatus") or []]
 
 
 def root(config: str | None = None) -> str:
-    """Return the folder that containerd uses with this configuration, as `containerd config dump` shows it.
+    """
+    Return containerd's root directory, as reported by `containerd config dump`.
 
     :param config: path of config.toml
     """
     config = config or CONFIG
     try:
-        return _dumped(config, os.stat(config).st_mtime_ns)
+        return _configured_root(config, os.stat(config).st_mtime_ns)
     except FileNotFoundError:
-        return _dumped("", 0)
+        return _configured_root("", 0)
 
 
 @functools.lru_cache(maxsize=4)
-def _dumped(config: str, _changed: int) -> str:
+def _configured_root(config: str, _mtime: int) -> str:
     try:
         command = ["containerd", *(["--config", config] if config else []), "config", "dump"]
-        shown = subprocess.run(command, capture_output=True, text=True, timeout=TIMEOUT, check=False).stdout
+        output = subprocess.run(command, capture_output=True, text=True, timeout=TIMEOUT, check=False).stdout
     except (OSError, subprocess.TimeoutExpired):
-        shown = ""
-    found = re.search(r"""^root = (["'])(.+)\1$""", shown.partition("\n[")[0], re.MULTILINE)
-    return found[2] if found else DEFAULT
+        output = ""
+    match = re.search(r"""^root = (["'])(.+)\1$""", output.partition("\n[")[0], re.MULTILINE)
+    return match[2] if match else DEFAULT
 
 
 def holds_images(folder: str) -> bool:
-    """Return whether a folder of containerd's contains images."""
-    return bool(data._entries(os.path.join(folder, _BLOBS)))
+    """Return whether a containerd root contains images."""
+    return bool(data.entries(os.path.join(folder, _BLOBS)))
 
 
 def image_root(info: dict[str, Any]) -> str:
-    """Return the folder with an engine's images if its data root does not contain them, else an empty text."""
+    """Return containerd's root if the engine keeps its images there, otherwise ""."""
     return root() if used(info) else ""
 
 
-def with_root(text: str | None, folder: str, path: str | None = None) -> str:
-    """Return config.toml with another root; everything else in it stays as it is.
+def with_root(text: str | None, folder: str) -> str:
+    """
+    Return the content of config.toml with `root` set to `folder`.
 
-    :param text: the file's text, or None
-    :param folder: the root
-    :param path: the file's path, for the message
-    :raises omega.docker.data.DataError: containerd refuses the file, or an imported file names another root
+    :param text: the present content, or None if there is no file
+    :raises omega.docker.data.DataError: containerd rejects the file, or an imported file overrides the root
     """
     lines, end = (text or "version = 2\n").splitlines(keepends=True), 0
     while end < len(lines) and not re.match(r"\s*\[", lines[end]):
         end += 1
-    own = [line for line in lines[:end] if not re.match(r"""\s*["']?root["']?\s*=""", line)]
-    made = f'root = "{folder}"\n' + "".join(own + lines[end:])
+    kept = [line for line in lines[:end] if not re.match(r"""\s*["']?root["']?\s*=""", line)]
+    new_config = f'root = "{folder}"\n' + "".join(kept + lines[end:])
     with tempfile.TemporaryDirectory(prefix="rpiomega-") as scratch:
         trial = os.path.join(scratch, "config.toml")
-        files.write(trial, made)
-        if (now := root(trial)) != folder:
+        files.write(trial, new_config)
+        if (current := root(trial)) != folder:
             raise data.DataError(
-                f"docker.data_root: with root = {folder} in {path or CONFIG} containerd uses {now}: one of the files "
-                "that it imports names another; see `containerd config dump`, and correct that file"
+                f"docker.data_root: with root = {folder} in {CONFIG} containerd uses {current}: an imported file "
+                "overrides it; see `containerd config dump`, and correct that file"
             )
-    return made
+    return new_config
 
 
-class Move:
-    """The move of an engine's images from one folder of containerd's to another."""
+class ImageMove:
+    """
+    Moves the engine's images from one containerd root to another.
 
-    def __init__(self, old: str, new: str, along: bool) -> None:
-        """
-        :param along: True: they are below the data root, and are copied with it
-        """
-        self.old, self.new, self.along = old, new, along
+    :param with_data_root: the images are below the data root, and are copied as part of it
+    """
+
+    def __init__(self, old: str, new: str, with_data_root: bool) -> None:
+        self.old, self.new, self.with_data_root = old, new, with_data_root
         self.text = files.read(CONFIG)
-        self.made = with_root(self.text, new)
+        self.new_config = with_root(self.text, new)
 
-    def plan(self, allowed: bool, besides: int = 0) -> None:
-        """Check that the move is allowed and that the images fit.
-
-        :param allowed: whether data may be copied
-        :param besides: MB that the data root takes on the same disk
-        :raises omega.docker.data.DataError: it is not allowed, or does not fit
+    def check(self, allowed: bool, extra_mb: int = 0) -> None:
         """
-        if self.along:
+        Check that the move is allowed and that the images fit.
+
+        :param allowed: whether the site file allows the copy
+        :param extra_mb: space that the data root needs on the same disk
+        :raises omega.docker.data.DataError: the copy is not allowed, or there is not enough space
+        """
+        if self.with_data_root:
             return
         if not allowed:
             raise data.DataError(
-                f"docker.data_root: this engine keeps its images in containerd, below {self.old}, which data_root has "
-                "to move as well. Write `move_data: true` beside it, then apply again"
+                f"docker.data_root: this engine keeps its images in containerd, below {self.old} and they must move "
+                "too. Set `docker.move_data: true`, then apply again"
             )
-        data.fits(self.old, self.new, besides)
+        data.check_space(self.old, self.new, extra_mb)
 
     def copy(self) -> None:
-        """Copy the images; the old ones stay.
-
-        :raises omega.docker.data.DataError: they could not be copied
         """
-        if not self.along:
+        Copy the images. The source is kept.
+
+        :raises omega.docker.data.DataError: the copy failed
+        """
+        if not self.with_data_root:
             data.copy(self.old, self.new)
 
-    def place(self) -> None:
-        """Write the new folder into containerd's configuration, for its next start."""
-        files.write(CONFIG, self.made, files.mode_of(CONFIG) or 0o644)
+    def write_config(self) -> None:
+        """Write the new root to containerd's configuration. It takes effect at the next start."""
+        files.write(CONFIG, self.new_config, files.mode_of(CONFIG) or 0o644)
 
-    def back(self) -> None:
-        """Put containerd's former configuration back."""
+    def restore_config(self) -> None:
+        """Restore containerd's previous configuration."""
         if self.text is None:
             files.remove(CONFIG)
         else:
             files.write(CONFIG, self.text, files.mode_of(CONFIG) or 0o644)
 
 
-def move(old_root: str, new_root: str, site: bool, info: dict[str, Any] | None) -> Move | None:
-    """Return the Move that a new data root requires, or None if the images are where they should be.
+def plan_move(old_root: str, new_root: str, site: bool, info: dict[str, Any] | None) -> ImageMove | None:
+    """
+    Return the ImageMove that a data root requires, or None if the images are already in place.
 
-    :param old_root: the data root until now
-    :param new_root: the data root from now on
-    :param site: whether the site file names the data root
-    :param info: decoded /info of the engine as it runs; None: none answers
+    :param old_root: the current data root
+    :param new_root: the desired data root
+    :param site: whether the site file sets the data root
+    :param info: the engine's /info; None if it is unreachable
     """
     if not site and old_root == new_root:
         return None
-    now = root()
-    below = os.path.join(old_root, BELOW)
-    if now == below and old_root != new_root:
-        return Move(now, os.path.join(new_root, BELOW), along=True)
-    if not site or now == os.path.join(new_root, BELOW) or not holds_images(now):
+    current = root()
+    below = os.path.join(old_root, SUBDIRECTORY)
+    if current == below and old_root != new_root:
+        return ImageMove(current, os.path.join(new_root, SUBDIRECTORY), with_data_root=True)
+    if not site or current == os.path.join(new_root, SUBDIRECTORY) or not holds_images(current):
         return None
-    # If the engine does not answer: images below its data root show that it does not keep them in containerd.
-    in_use = used(info) if info is not None else "images" not in data.holds(old_root)
-    return Move(now, os.path.join(new_root, BELOW), along=False) if in_use else None
+    # Without /info: images below the data root mean that the containerd image store is not in use.
+    in_use = used(info) if info is not None else "images" not in data.contents(old_root)
+    return ImageMove(current, os.path.join(new_root, SUBDIRECTORY), with_data_root=False) if in_use else None

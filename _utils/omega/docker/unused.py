@@ -1,9 +1,8 @@
 """
-Remove images that no container of this node has used for days: each new release of a service leaves its old image on
-the card.
+Remove images that have been unused for days. Each update of a service leaves its old image on the SD card.
 
-The engine does not record when an image was last used, so RECORD does. Only images that their registry still has are
-removed: what was built or loaded here has no other copy.
+The engine does not record when an image was last used, so RECORD does. Only images that are still in their registry are
+removed: an image that was built or loaded on the node has no other copy.
 """
 
 from __future__ import annotations
@@ -24,54 +23,56 @@ RECORD = "/var/lib/rpiomega/docker-unused.json"
 DAY = 24 * 3600
 
 
-def since(unused: Iterable[str], before: dict[str, float], now: float) -> dict[str, float]:
-    """Return {image ID: when it was first seen unused}, in seconds since 1970.
-
-    :param unused: IDs of the images that no container has now
-    :param before: what this function returned last time
+def unused_since(unused: Iterable[str], previous: dict[str, float], now: float) -> dict[str, float]:
     """
-    return {image: min(before.get(image, now), now) for image in unused}
+    Return {image ID: Unix time at which the image was first seen unused}.
+
+    :param unused: IDs of the images that no container uses now
+    :param previous: the result of the last run
+    """
+    return {image: min(previous.get(image, now), now) for image in unused}
 
 
 def prune(client: DockerClient, days: float, test: bool = False, record: str = RECORD) -> dict[str, Any]:
-    """Remove the images that no container has used for `days` days and that their registry still has.
+    """
+    Remove the images that no container has used for `days` days and that can be pulled again.
 
-    :param days: 0: all that are unused now
-    :param test: say what would be removed, remove nothing
-    :return: {"removed": [names], "mb": their size, "kept": {name: why}, "unused": how many are not old enough}, and
-        "comment" if nothing was done: why
-    :raises EngineError: the engine does not answer
+    :param days: 0 removes all images that are unused now
+    :param test: only report what would be removed
+    :return: ``{"removed": [names], "mb": their size, "kept": {name: reason}, "unused": number of unused images that are
+        too recent}``, plus "comment" if the run was skipped
+    :raises EngineError: the engine is unreachable
     """
     if clock.synchronised() is False:
         return {"removed": [], "mb": 0, "kept": {}, "unused": 0, "comment": "the clock is not synchronised yet"}
     with engine.asking("images cannot be listed"):
-        used = {one["ImageID"] for one in client.api.containers(all=True)}
-        images = {one["Id"]: one for one in client.api.images() if one["Id"] not in used}
+        used = {item["ImageID"] for item in client.api.containers(all=True)}
+        images = {item["Id"]: item for item in client.api.images() if item["Id"] not in used}
     now = time.time()
-    noted = since(images, _read(record), now)
-    due = [image for image, first in noted.items() if now - first >= days * DAY]
+    first_unused = unused_since(images, _read(record), now)
+    expired = [image for image, first in first_unused.items() if now - first >= days * DAY]
     removed, kept = [], {}
-    for image in due:
+    for image in expired:
         name = _names(images[image])[0]
-        why = _only_here(client, images[image]) or ("" if test else _remove(client, images[image]))
-        if why:
-            kept[name] = why
+        reason = _not_pullable(client, images[image]) or ("" if test else _remove(client, images[image]))
+        if reason:
+            kept[name] = reason
         else:
             removed.append(image)
     if not test:
-        files.write(record, json.dumps({image: first for image, first in noted.items() if image not in removed}))
+        files.write(record, json.dumps({image: first for image, first in first_unused.items() if image not in removed}))
     return {
         "removed": [_names(images[image])[0] for image in removed],
         "mb": sum(images[image]["Size"] for image in removed) // 10**6,
         "kept": kept,
-        "unused": len(images) - len(due),
+        "unused": len(images) - len(expired),
     }
 
 
 def _read(record: str) -> dict[str, float]:
     with contextlib.suppress(ValueError, AttributeError):
         return {image: float(first) for image, first in json.loads(files.read(record) or "{}").items()}
-    return {}  # a file that a worn card has damaged: the count of days begins again
+    return {}  # corrupt record: start counting again
 
 
 def _names(image: dict[str, Any]) -> list[str]:
@@ -80,13 +81,13 @@ def _names(image: dict[str, Any]) -> list[str]:
     return [name for name in names if "<none>" not in name] or [image["Id"]]
 
 
-def _only_here(client: DockerClient, image: dict[str, Any]) -> str:
+def _not_pullable(client: DockerClient, image: dict[str, Any]) -> str:
     """Return why an image could not be pulled again, "" if it could."""
     digests = [name for name in image["RepoDigests"] or [] if "<none>" not in name]
     if not digests:
         return "built or loaded on this node"
     try:
-        with engine.asking("its registry does not offer it"):
+        with engine.asking("not available from its registry"):
             client.api.inspect_distribution(digests[0])
     except engine.EngineError as error:
         return str(error)
@@ -94,13 +95,13 @@ def _only_here(client: DockerClient, image: dict[str, Any]) -> str:
 
 
 def _remove(client: DockerClient, image: dict[str, Any]) -> str:
-    """Remove all names of an image, and with the last name the image; return why it stays, "" if it was removed."""
+    """Remove an image by removing all its names. Return the error message, or "" on success."""
     import docker
 
     try:
-        with engine.asking("it stays", "it is tried again tomorrow"):
+        with engine.asking("cannot be removed", "the next run will retry"):
             for name in _names(image):
-                # The digests of a repository go with its last tag.
+                # Removing a repository's last tag also removes its digests.
                 with contextlib.suppress(docker.errors.NotFound):
                     client.api.remove_image(name)
     except engine.EngineError as error:

@@ -1,11 +1,11 @@
-"""Finish an update of the formula once no job runs: minions sync their modules, the Salt master is restarted.
+"""
+Finish a formula update once no job is running: sync the minions' modules, and restart the Salt master.
 
-It waits for the jobs, because `salt` reports a job as lost if the master restarts meanwhile, and because an apply must
-not find half of its modules replaced. `state.apply NAME` syncs nothing, so without this script a node would run old
-modules with new states. The state starts the script in its own unit (systemd-run(1)) and ends; the output is in that
-unit's journal.
+The script waits because `salt` reports a job as lost if the master restarts, and because modules must not be replaced
+during an apply. `state.apply NAME` does not sync, so without this script a node would run new states with old modules.
+`formula.followed` starts it in a transient unit (systemd-run(1)), whose journal has the output::
 
-    python -I omega/formula/finish.py MASTER_CONFIG [SERVICE]
+      python -I omega/formula/finish.py MASTER_CONFIG [SERVICE]
 """
 
 from __future__ import annotations
@@ -14,43 +14,43 @@ import os
 import sys
 import time
 
-TIMEOUT_SECONDS = 1800  # as long as a first `state.apply` of slow boards may take
-PAUSE_SECONDS = 3
-SYNC_SECONDS = 60
+IDLE_TIMEOUT = 1800  # seconds; the first `state.apply` on slow boards can take this long
+POLL_INTERVAL = 3
+SYNC_TIMEOUT = 60
 
 
 def main(master_config: str, service: str = "") -> None:
-    """Wait until no job runs, twice in a row; have the minions sync; then run `systemctl restart SERVICE`."""
-    deadline, quiet = time.monotonic() + TIMEOUT_SECONDS, 0
-    while quiet < 2:
-        running = active(master_config)
-        quiet = 0 if running else quiet + 1
+    """Wait until two consecutive polls find no running job, sync the minions, then restart `service` if given."""
+    deadline, idle_polls = time.monotonic() + IDLE_TIMEOUT, 0
+    while idle_polls < 2:
+        running = active_jobs(master_config)
+        idle_polls = 0 if running else idle_polls + 1
         if time.monotonic() > deadline:
-            print(f"jobs still run after {TIMEOUT_SECONDS} s: {running}; going on all the same")
+            print(f"jobs are still running after {IDLE_TIMEOUT} s: {running}; continuing anyway")
             break
         print(f"waiting until no job runs: {running or 'none'}", flush=True)
-        time.sleep(PAUSE_SECONDS)
-    print(f"modules synced on: {', '.join(synced(master_config)) or 'no minion'}", flush=True)
+        time.sleep(POLL_INTERVAL)
+    print(f"modules synced on: {', '.join(sync_minions(master_config)) or 'no minion'}", flush=True)
     if service:
         os.execvp("systemctl", ["systemctl", "restart", service])
 
 
-def active(master_config: str) -> dict[str, str]:
+def active_jobs(master_config: str) -> dict[str, str]:
     """Return ``{job ID: function}`` of the jobs that run on minions."""
     import salt.config
     import salt.runner
 
     opts = salt.config.master_config(master_config)
-    found = salt.runner.RunnerClient(opts).cmd("jobs.active", [], print_event=False)
-    return {jid: job.get("Function", "") for jid, job in found.items()}
+    jobs = salt.runner.RunnerClient(opts).cmd("jobs.active", [], print_event=False)
+    return {jid: job.get("Function", "") for jid, job in jobs.items()}
 
 
-def synced(master_config: str) -> list[str]:
-    """Have all minions sync modules, states and utils; return the names of those that answered."""
+def sync_minions(master_config: str) -> list[str]:
+    """Run `saltutil.sync_all` on all minions, and return the names of those that responded."""
     import salt.client
 
     with salt.client.LocalClient(master_config) as client:
-        answers = client.cmd("*", "saltutil.sync_all", timeout=SYNC_SECONDS)
+        answers = client.cmd("*", "saltutil.sync_all", timeout=SYNC_TIMEOUT)
     return sorted(name for name, answer in answers.items() if isinstance(answer, dict))
 
 

@@ -1,8 +1,9 @@
-"""Render a revision of the formula for every node of the site, as their minions would.
+"""
+Render a revision of the formula for every node of the site, as the node's minion would.
 
-Run as a script by Salt's Python, so that nothing of the revision in use is loaded: a JSON request on standard input
-(``tree``, ``candidate``, ``master_config``), a JSON list of problems on standard output. The secrets for the states
-are made in a temporary folder; the cluster's own are neither read nor written.
+This runs as a script, so that no module of the active revision is loaded. It reads a JSON request (``tree``,
+``candidate``, ``master_config``) from standard input and writes a JSON list of errors to standard output. Secrets are
+generated in a temporary directory; the cluster's real secrets are not touched.
 """
 
 from __future__ import annotations
@@ -25,80 +26,80 @@ if TYPE_CHECKING:
     from salt.state import HighState
 
 MODULE_FOLDERS = ("_modules", "_states", "_utils", "_pillar", "_runners", "_grains")
-# Not rendered as states: the top file, and what only the master renders, a reactor's files with the data of an event.
+# The top file, and SLS files that only the master renders.
 NOT_FOR_MINIONS = ("reactor", "orch", "top")
 REQUISITES = [*("require", "require_any", "watch", "watch_any", "onchanges", "onchanges_any", "onfail", "onfail_any")]
 REQUISITES += ["prereq", "listen"]
 
 
 def main() -> None:
-    """Answer the request on standard input."""
+    """Handle the request on standard input."""
     request = json.load(sys.stdin)
     logging.disable(logging.CRITICAL)
     os.nice(10)
     out, sys.stdout = sys.stdout, sys.stderr
-    found = problems(request["tree"], request["candidate"], request["master_config"])
-    json.dump(found, out)
+    errors = problems(request["tree"], request["candidate"], request["master_config"])
+    json.dump(errors, out)
 
 
 def problems(tree: str, candidate: str, master_config: str) -> list[str]:
-    """Return one line for each thing that does not render; nodes in the order of the site file."""
+    """Return one message per rendering error, in the order of the nodes in the site file."""
     import salt.config
 
-    found = _syntax(candidate)
-    if found:
-        return found
+    errors = _syntax_errors(candidate)
+    if errors:
+        return errors
     path = list(sys.path)
     master = salt.config.master_config(master_config)
     with tempfile.TemporaryDirectory(prefix="rpiomega-render-") as scratch:
         opts = _options(master, tree, candidate, scratch)
-        # Salt puts the folders of what it synced on the path as it reads a configuration.
+        # Reading a configuration adds Salt's synced module directories to sys.path; undo that.
         sys.path[:] = [os.path.join(candidate, "_utils"), *path]
-        found = _imports(candidate)
-        if found:
-            return found
-        names, found = _nodes(opts)
+        errors = _import_errors(candidate)
+        if errors:
+            return errors
+        names, errors = _nodes(opts)
         for name in names:
-            found += [f"{name}: {problem}" for problem in _render(opts, master, name, candidate)]
-    return found
+            errors += [f"{name}: {problem}" for problem in _render(opts, master, name, candidate)]
+    return errors
 
 
-def _syntax(candidate: str) -> list[str]:
-    found = []
+def _syntax_errors(candidate: str) -> list[str]:
+    errors = []
     for folder in MODULE_FOLDERS:
         for path in sorted(pathlib.Path(candidate, folder).rglob("*.py")):
             try:
                 ast.parse(path.read_text(encoding="utf-8"))
             except (SyntaxError, ValueError) as error:
-                found.append(f"{path.relative_to(candidate)}: {error}")
-    return found
+                errors.append(f"{path.relative_to(candidate)}: {error}")
+    return errors
 
 
-def _imports(candidate: str) -> list[str]:
+def _import_errors(candidate: str) -> list[str]:
     """Return the minions' modules that cannot be imported. Salt would skip them, and backups would stop unnoticed."""
-    found = []
+    errors = []
     for folder in ("_modules", "_states"):
         for path in sorted(pathlib.Path(candidate, folder).glob("*.py")):
             loader = importlib.machinery.SourceFileLoader(f"candidate{folder}_{path.stem}", str(path))
             try:
                 loader.exec_module(types.ModuleType(loader.name))
             except Exception as error:  # noqa: BLE001 - a module of the revision may raise anything
-                # A package that this machine lacks is no mistake of the revision.
+                # A third-party package that is missing here is not the revision's fault.
                 if not (isinstance(error, ModuleNotFoundError) and str(error.name).partition(".")[0] != "omega"):
-                    found.append(f"{path.relative_to(candidate)}: {type(error).__name__}: {error}")
-    return found
+                    errors.append(f"{path.relative_to(candidate)}: {type(error).__name__}: {error}")
+    return errors
 
 
 def _options(master: dict[str, Any], tree: str, candidate: str, scratch: str) -> dict[str, Any]:
-    """Return a minion's options with the master's paths, those below ``tree`` moved to ``candidate``."""
+    """Return minion options with the master's paths, rebased from ``tree`` to ``candidate``."""
     import salt.config
 
     opts = salt.config.minion_config(None)
     for key in ("file_roots", "pillar_roots", "module_dirs", "pillar_dirs", "ext_pillar", "renderer", "state_top"):
         if key in master:
-            opts[key] = _moved(copy.deepcopy(master[key]), tree.rstrip("/"), candidate)
+            opts[key] = _rebase_paths(copy.deepcopy(master[key]), tree.rstrip("/"), candidate)
     if not any(str(path).startswith(candidate) for path in opts["file_roots"].get("base", [])):
-        sys.exit(f"the master's file_roots name nothing below {tree}")
+        sys.exit(f"the master's file_roots have no path below {tree}")
     opts["ext_pillar"] = [_without_secrets(entry, scratch) for entry in opts.get("ext_pillar") or []]
     opts.update(
         root_dir=scratch,
@@ -114,11 +115,11 @@ def _options(master: dict[str, Any], tree: str, candidate: str, scratch: str) ->
     return opts
 
 
-def _moved(value: Any, tree: str, candidate: str) -> Any:
+def _rebase_paths(value: Any, tree: str, candidate: str) -> Any:
     if isinstance(value, dict):
-        return {key: _moved(each, tree, candidate) for key, each in value.items()}
+        return {key: _rebase_paths(item, tree, candidate) for key, item in value.items()}
     if isinstance(value, (list, tuple)):
-        return [_moved(each, tree, candidate) for each in value]
+        return [_rebase_paths(item, tree, candidate) for item in value]
     if isinstance(value, str) and (value == tree or value.startswith(f"{tree}/")):
         return candidate + value[len(tree) :]
     return value
@@ -151,15 +152,15 @@ def _grains(opts: dict[str, Any], master: dict[str, Any], name: str) -> dict[str
     from salt.exceptions import SaltCacheError
 
     cache = salt.cache.factory(master)
-    # 3008 keeps grains in a bank of their own, older ones in the minion's data.
+    # Salt 3008 caches grains in their own bank; older releases cache them in the minion's data.
     for bank, key in (("grains", name), (f"minions/{name}", "data")):
         try:
-            found = cache.fetch(bank, key) or {}
+            cached = cache.fetch(bank, key) or {}
         except SaltCacheError:
             continue
-        found = found.get("grains", found)
-        if found.get("id") == name:
-            return found
+        cached = cached.get("grains", cached)
+        if cached.get("id") == name:
+            return cached
     return {**opts["grains"], "id": name, "host": name, "nodename": name, "localhost": name, "fqdn": name}
 
 
@@ -176,12 +177,12 @@ def _render(opts: dict[str, Any], master: dict[str, Any], name: str, candidate: 
         errors += [error for error in chunks if isinstance(error, str)]
         chunks = [chunk for chunk in chunks if isinstance(chunk, dict)]
         if not chunks and not errors:
-            errors.append("the top file gives it no state")
+            errors.append("the top file assigns no states to this node")
         errors += _unknown_functions(high.state.states, chunks, candidate)
         errors += [] if errors else _missing_requisites(chunks)
-        rest = sorted(set(_all_states(high)) - {chunk["__sls__"] for chunk in chunks})
-        for sls in rest:
-            # Without this an ID counts as used twice: once in the highstate, once here.
+        unused = sorted(set(_all_states(high)) - {chunk["__sls__"] for chunk in chunks})
+        for sls in unused:
+            # Otherwise Salt reports duplicate IDs: once from the highstate, once from this SLS.
             high.building_highstate = type(high.building_highstate)()
             errors += high.render_highstate({"base": [sls]})[1]
     except SaltException as error:
@@ -196,15 +197,18 @@ def _missing_requisites(chunks: list[dict[str, Any]]) -> list[str]:
     known = {(chunk["state"], chunk[key]) for chunk in chunks for key in ("__id__", "name")}
     known |= {("sls", chunk["__sls__"]) for chunk in chunks}
     known |= {("id", name) for _, name in known}
-    found = []
+    errors = []
     for chunk in chunks:
         for kind in REQUISITES:
-            wanted = chunk.get(kind) or []
-            for each in wanted if isinstance(wanted, list) else [wanted]:
-                state, name = next(iter(each.items())) if isinstance(each, dict) else ("id", each)
-                if not any(state == a and fnmatch.fnmatchcase(str(b), str(name)) for a, b in known):
-                    found.append(f"{chunk['__sls__']}: {chunk['__id__']}: {kind}: there is no {state}: {name}")
-    return found
+            requisites = chunk.get(kind) or []
+            for item in requisites if isinstance(requisites, list) else [requisites]:
+                state, name = next(iter(item.items())) if isinstance(item, dict) else ("id", item)
+                if not any(
+                    state == known_state and fnmatch.fnmatchcase(str(known_name), str(name))
+                    for known_state, known_name in known
+                ):
+                    errors.append(f"{chunk['__sls__']}: {chunk['__id__']}: {kind}: there is no {state}: {name}")
+    return errors
 
 
 def _all_states(high: HighState) -> list[str]:
@@ -214,11 +218,11 @@ def _all_states(high: HighState) -> list[str]:
 
 def _unknown_functions(states: LazyLoader, chunks: list[dict[str, Any]], candidate: str) -> list[str]:
     folder = os.path.join(candidate, "_states")
-    ours = {name[:-3] for name in os.listdir(folder) if name.endswith(".py")} if os.path.isdir(folder) else set()
-    wanted = sorted(
-        {(f"{chunk['state']}.{chunk['fun']}", chunk["__sls__"]) for chunk in chunks if chunk["state"] in ours}
+    custom = {name[:-3] for name in os.listdir(folder) if name.endswith(".py")} if os.path.isdir(folder) else set()
+    called = sorted(
+        {(f"{chunk['state']}.{chunk['fun']}", chunk["__sls__"]) for chunk in chunks if chunk["state"] in custom}
     )
-    return [f"{sls}: {states.missing_fun_string(fun)}" for fun, sls in wanted if fun not in states]
+    return [f"{sls}: {states.missing_fun_string(fun)}" for fun, sls in called if fun not in states]
 
 
 if __name__ == "__main__":

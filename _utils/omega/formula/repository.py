@@ -1,4 +1,4 @@
-"""Calls of git for a checkout that follows its remote: each with a time limit and without questions."""
+"""Git operations for a checkout that follows its remote."""
 
 from __future__ import annotations
 
@@ -6,11 +6,11 @@ from omega.core.git import FormulaError, GitFailed, check_signature, run
 from omega.core.releases import PACKED, repair
 
 __all__ = ["FormulaError", "GitFailed", "check_signature", "descends", "edits", "fetch", "head", "run", "tip"]
-FETCH_SECONDS = 600
+FETCH_TIMEOUT = 600
 
 
 def head(folder: str) -> str | None:
-    """Return the commit a checkout is at, or None if there is no checkout."""
+    """Return the checkout's commit, or None if `folder` is not a checkout."""
     try:
         return run(folder, "rev-parse", "--verify", "--quiet", "HEAD^{commit}")
     except GitFailed:
@@ -18,40 +18,45 @@ def head(folder: str) -> str | None:
 
 
 def edits(folder: str) -> list[str]:
-    """Return the paths of a checkout that differ from its commit; new ones count unless git ignores them."""
+    """Return the modified and untracked paths of a checkout, except ignored files."""
     lines = run(folder, "status", "--porcelain", "--untracked-files=all", "--no-renames").splitlines()
     return [line.split(maxsplit=1)[1] for line in lines]
 
 
 def tip(folder: str, remote: str, rev: str) -> tuple[str, str]:
-    """Return ``(commit, ref)`` a branch or tag of a remote is at.
+    """
+    Return ``(commit, ref)`` of a remote branch or tag.
 
-    :param folder: any folder; only the remote is asked
-    :raises FormulaError: it cannot be reached, has no such branch or tag, or has both
+    :param folder: the working directory for git; its content is not used
+    :raises FormulaError: the remote is unreachable, or `rev` is missing or ambiguous
     """
     try:
-        out = run(folder, "ls-remote", "--", remote, f"refs/heads/{rev}", f"refs/tags/{rev}", f"refs/tags/{rev}^{{}}")
+        output = run(
+            folder, "ls-remote", "--", remote, f"refs/heads/{rev}", f"refs/tags/{rev}", f"refs/tags/{rev}^{{}}"
+        )
     except GitFailed as error:
-        raise FormulaError(f"{remote} cannot be reached ({error})", "check network, address and key of it") from None
-    found = {ref: commit for commit, ref in (line.split() for line in out.splitlines())}
+        raise FormulaError(
+            f"{remote} cannot be reached ({error})", "check the network, the URL and the SSH key"
+        ) from None
+    commits = {ref: commit for commit, ref in (line.split() for line in output.splitlines())}
     branch, tag = f"refs/heads/{rev}", f"refs/tags/{rev}"
-    if branch in found and tag in found:
+    if branch in commits and tag in commits:
         raise FormulaError(f"{remote} has both a branch and a tag {rev}", "rename one of them")
-    if branch not in found and tag not in found:
-        raise FormulaError(f"{remote} has no branch or tag {rev}", "check formula.branch of the site file")
-    ref = branch if branch in found else tag
-    return found.get(f"{ref}^{{}}") or found[ref], ref
+    if branch not in commits and tag not in commits:
+        raise FormulaError(f"{remote} has no branch or tag {rev}", "check formula.branch in the site file")
+    ref = branch if branch in commits else tag
+    return commits.get(f"{ref}^{{}}") or commits[ref], ref
 
 
 def fetch(store: str, remote: str, ref: str) -> str:
-    """Bring a branch or tag into the bare repository ``store``; return its commit."""
+    """Fetch a branch or tag into the bare repository ``store``, and return its commit."""
     local = ref.replace("refs/heads/", "refs/remotes/origin/")
     repair(store)
     try:
         options = (*PACKED, "fetch", "--quiet", "--no-tags")
-        run(store, *options, "--", remote, f"+{ref}:{local}", seconds=FETCH_SECONDS)
+        run(store, *options, "--", remote, f"+{ref}:{local}", timeout=FETCH_TIMEOUT)
     except GitFailed as error:
-        raise FormulaError(f"{remote} stopped answering ({error})", "check the network, then run it again") from None
+        raise FormulaError(f"fetching from {remote} failed ({error})", "check the network, then retry") from None
     return run(store, "rev-parse", f"{local}^{{commit}}")
 
 

@@ -1,7 +1,8 @@
-"""The secrets of backups in the master's folder ``backup``, as a node's pillar gets them.
+"""
+Read the backup secrets on the master for a node's pillar.
 
-`rpiomega backup init` delivers ``bucket.json``, ``nodes/NODE/key``, ``maintenance``, ``reader`` and ``recovery``. The
-password of each node's repository is made here, once.
+`rpiomega backup init` writes ``bucket.json``, ``nodes/NODE/key``, ``maintenance``, ``reader`` and ``recovery``. The
+password of each node's repository is generated here on first use.
 """
 
 from __future__ import annotations
@@ -18,47 +19,52 @@ from omega.b2 import files
 from omega.core.errors import Failure
 from omega.site import nodes as site_nodes
 
-INIT = "run `rpiomega backup init` on the workstation"
+INIT_HINT = "run `rpiomega backup init` on the workstation"
 FOLDER = "hosts"  # each node's repository is hosts/NODE in the bucket; the keys are restricted to these prefixes
 
 
 class BackupSecretsError(Failure):
-    """A file of the folder is missing or bad. The text names it and never quotes it."""
+    """A secret file is missing or invalid. The message names the file, and never quotes its content."""
 
 
 def read(
-    root: str | pathlib.Path, site: dict[str, Any], name: str, once: Callable[[str, Callable[[], bytes]], bytes]
+    root: str | pathlib.Path,
+    site: dict[str, Any],
+    name: str,
+    read_or_create: Callable[[str, Callable[[], bytes]], bytes],
 ) -> dict[str, Any]:
-    """Return the secrets with which node ``name`` saves, and on the master those that maintain all repositories.
+    """
+    Return a node's backup secrets. The master also gets the secrets for maintaining all repositories.
 
-    :param root: the master's folder of secrets
+    :param root: the master's secrets directory
     :param site: the site file's content
-    :param once: takes a file's name below ``root`` and a function that makes its content; creates the file if it is
-        missing, and returns its content
-    :return: dict: repository, region, password, key_id, key; for the master also maintenance ({key_id, key}),
-        recovery (the passphrase), passwords ({node: password}), urls ({node: repository})
-    :raises BackupSecretsError: a file is missing, open to others or bad, or belongs to another cluster or bucket
+    :param read_or_create: returns the content of a file below ``root``, generating it first if it is missing
+    :return: dict: repository, region, password, key_id, key; for the master also maintenance ({key_id, key}), recovery
+        (the passphrase), passwords ({node: password}), urls ({node: repository})
+    :raises BackupSecretsError: a file is missing, invalid or readable by others, or belongs to another cluster or
+        bucket
     """
     folder = pathlib.Path(root) / "backup"
     bucket = _bucket(folder / "bucket.json", site)
     account = _key(folder / "nodes" / name / "key")
-    found: dict[str, Any] = {
+    secrets: dict[str, Any] = {
         "repository": url(bucket, name),
         "region": bucket["region"],
-        "password": _password(once, name),
+        "password": _password(read_or_create, name),
         **account,
     }
     if site_nodes.master(site) == name:
         names = list(site_nodes.nodes(site))
-        found["maintenance"] = _key(folder / "maintenance")
-        found["recovery"] = _recovery(folder / "recovery")
-        found["passwords"] = {node: _password(once, node) for node in names}
-        found["urls"] = {node: url(bucket, node) for node in names}
-    return found
+        secrets["maintenance"] = _key(folder / "maintenance")
+        secrets["recovery"] = _recovery(folder / "recovery")
+        secrets["passwords"] = {node: _password(read_or_create, node) for node in names}
+        secrets["urls"] = {node: url(bucket, node) for node in names}
+    return secrets
 
 
 def url(bucket: dict[str, Any], name: str) -> str:
-    """Return the address of a node's repository, as restic takes it.
+    """
+    Return the restic URL of a node's repository.
 
     :param bucket: dict with endpoint and bucket
     """
@@ -68,25 +74,25 @@ def url(bucket: dict[str, Any], name: str) -> str:
 def _bucket(path: pathlib.Path, site: dict[str, Any]) -> dict[str, Any]:
     text = _text(path)
     try:
-        found = json.loads(text)
-        wrong = [key for key in ("cluster", "bucket", "endpoint", "region") if not isinstance(found[key], str)]
+        bucket = json.loads(text)
+        invalid = [key for key in ("cluster", "bucket", "endpoint", "region") if not isinstance(bucket[key], str)]
     except (ValueError, KeyError, TypeError):
-        raise BackupSecretsError(f"on the master, {path} is not what init writes", INIT) from None
-    if wrong or not re.fullmatch(r"https?://[^\s/@]+/?", found["endpoint"]):
-        raise BackupSecretsError(f"on the master, {path} is not what init writes ({(wrong or ['endpoint'])[0]})", INIT)
-    wanted = site["backup"]["bucket"]
-    if found["bucket"] != wanted:
-        cause = f"on the master, {path} is of the bucket {found['bucket']}, and backup.bucket is {wanted}"
-        raise BackupSecretsError(cause, f"{INIT}, or set backup.bucket back")
-    if found["cluster"] != site.get("cluster"):
-        cause = f"on the master, {path} is of the cluster {found['cluster']}, and this one is {site.get('cluster')}"
-        raise BackupSecretsError(cause, f"{INIT} with a bucket of this cluster")
-    return found
+        raise BackupSecretsError(f"on the master, {path} is invalid", INIT_HINT) from None
+    if invalid or not re.fullmatch(r"https?://[^\s/@]+/?", bucket["endpoint"]):
+        raise BackupSecretsError(f"on the master, {path} is invalid ({(invalid or ['endpoint'])[0]})", INIT_HINT)
+    configured = site["backup"]["bucket"]
+    if bucket["bucket"] != configured:
+        cause = f"on the master, {path} belongs to bucket {bucket['bucket']}, but backup.bucket is {configured}"
+        raise BackupSecretsError(cause, f"{INIT_HINT}, or set backup.bucket back")
+    if bucket["cluster"] != site.get("cluster"):
+        cause = f"on the master, {path} belongs to cluster {bucket['cluster']}, not to {site.get('cluster')}"
+        raise BackupSecretsError(cause, f"{INIT_HINT} with a bucket of this cluster")
+    return bucket
 
 
 def _key(path: pathlib.Path) -> dict[str, str]:
     if not path.is_file():
-        raise BackupSecretsError(f"on the master, there is no file {path}", INIT)
+        raise BackupSecretsError(f"on the master, {path} does not exist", INIT_HINT)
     try:
         return files.read(str(path))
     except files.KeyFileError as error:
@@ -96,7 +102,9 @@ def _key(path: pathlib.Path) -> dict[str, str]:
 def _recovery(path: pathlib.Path) -> str:
     lines = _text(path).split("\n")
     if len([line for line in lines if line.strip()]) != 1:
-        raise BackupSecretsError(f"on the master, {path} is not one line", "put it back from the recovery kit")
+        raise BackupSecretsError(
+            f"on the master, {path} must contain exactly one line", "restore it from the recovery kit"
+        )
     return lines[0].strip()
 
 
@@ -106,20 +114,22 @@ def _text(path: pathlib.Path) -> str:
             mode = os.fstat(file.fileno()).st_mode & 0o777
             text = file.read()
     except FileNotFoundError:
-        raise BackupSecretsError(f"on the master, there is no file {path}", INIT) from None
+        raise BackupSecretsError(f"on the master, {path} does not exist", INIT_HINT) from None
     except UnicodeDecodeError:
-        raise BackupSecretsError(f"on the master, {path} is not text", INIT) from None
+        raise BackupSecretsError(f"on the master, {path} is not UTF-8 text", INIT_HINT) from None
     except OSError as error:
         cause = f"on the master, {path} cannot be read ({error.strerror})"
         raise BackupSecretsError(cause, f"see `ls -l {path}`") from None
     if mode & 0o077:
-        raise BackupSecretsError(f"on the master, {path} is open to others (mode {mode:04o})", f"`chmod 600 {path}`")
+        raise BackupSecretsError(
+            f"on the master, {path} is accessible to other users (mode {mode:04o})", f"`chmod 600 {path}`"
+        )
     return text
 
 
-def _password(once: Callable[[str, Callable[[], bytes]], bytes], name: str) -> str:
-    # Made before the repository, and never again: a repository opens with the password it was made with.
-    return once(f"backup/nodes/{name}/password", _new_password).decode()
+def _password(read_or_create: Callable[[str, Callable[[], bytes]], bytes], name: str) -> str:
+    # Never regenerated: a repository opens only with the password it was initialised with.
+    return read_or_create(f"backup/nodes/{name}/password", _new_password).decode()
 
 
 def _new_password() -> bytes:

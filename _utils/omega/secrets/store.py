@@ -1,13 +1,14 @@
-"""The cluster's secrets on the master: made once, in files that only their owner can read.
+"""
+The cluster's secrets on the master: generated on first use, in files that only their owner can read.
 
-One folder, by default ``/etc/rpiomega/secrets``::
+The directory is ``/etc/rpiomega/secrets`` by default::
 
-    consul/gossip.key  ca.pem  ca-key.pem  management.token
-    consul/nodes/<name>/token  cert.pem  key.pem
-    b2/<file>                  made by the owner, or by `b2.application_key_present`
-    backup/                    delivered by `rpiomega backup init`: omega.secrets.backup
+      consul/gossip.key  ca.pem  ca-key.pem  management.token
+      consul/nodes/<name>/token  cert.pem  key.pem
+      b2/<file>                  written by the owner, or by `b2.application_key_present`
+      backup/                    written by `rpiomega backup init`; see omega.secrets.backup
 
-Who has this folder controls the cluster: back it up with the site file.
+Whoever has this directory controls the cluster. Back it up together with the site file.
 """
 
 from __future__ import annotations
@@ -30,13 +31,14 @@ from omega.site import nodes as site_nodes
 if TYPE_CHECKING:
     from omega.core.polling import TimedOut
 
-LOCK_TIMEOUT = 60.0  # seconds; the longest work under the lock is to make a few keys
+LOCK_TIMEOUT = 60.0  # seconds; the lock is held only while a few keys are generated
 
 
 class Store:
-    """The folder of secrets. Every ``*_for`` call makes what is missing, under one lock.
+    """
+    The secrets directory. Missing secrets are generated on access, under a lock.
 
-    :param root: path of the folder; made with mode 0700
+    :param root: path of the directory; created with mode 0700
     """
 
     def __init__(self, root: str | pathlib.Path) -> None:
@@ -45,23 +47,24 @@ class Store:
     @contextlib.contextmanager
     def locked(self) -> Iterator[None]:
         """
-        Hold the folder's lock: the master renders the pillar of many minions at the same time.
+        Context manager that locks the directory: the master renders many minions' pillars concurrently.
 
-        :raises TimeoutError: another process has held it for LOCK_TIMEOUT seconds
+        :raises TimeoutError: the lock was not released within LOCK_TIMEOUT seconds
         """
-        _folder(self.root)
+        _make_directory(self.root)
         os.chmod(self.root, 0o700)
         path = self.root / ".lock"
         with open(path, "w", encoding="utf-8", opener=functools.partial(os.open, mode=0o600)) as lock:
             core_files.give(lock.fileno(), self.root)
-            core_files.lock(lock, LOCK_TIMEOUT, _held)
+            core_files.lock(lock, LOCK_TIMEOUT, _lock_timeout)
             yield
 
     def consul_for(self, site: dict[str, Any], name: str) -> dict[str, str]:
-        """Return the Consul secrets of node ``name`` of ``site`` (the pillar's ``rpiomega``).
+        """
+        Return the Consul secrets of node ``name`` of ``site`` (the pillar's ``rpiomega``).
 
         :return: dict of str: gossip_key, ca, cert, key (PEM), token (SecretID of the node's ACL token)
-        :raises FileNotFoundError: a part of the certificate authority is gone, and nodes have certificates of it
+        :raises FileNotFoundError: the CA's certificate or key is missing although it has issued certificates
         """
         cluster = site.get("cluster", "omega")
         with self.locked():
@@ -69,37 +72,40 @@ class Store:
             names, addresses = self._subject(site, name, cluster)
             cert, key = self._certificate(f"consul/nodes/{name}", ca, ca_key, name, names, addresses)
             return {
-                "gossip_key": self._once("consul/gossip.key", _gossip_key).decode(),
+                "gossip_key": self._read_or_create("consul/gossip.key", _gossip_key).decode(),
                 "ca": ca.decode(),
                 "cert": cert.decode(),
                 "key": key.decode(),
-                "token": self._once(f"consul/nodes/{name}/token", _uuid).decode(),
+                "token": self._read_or_create(f"consul/nodes/{name}/token", _uuid).decode(),
             }
 
     def consul_management(self, site: dict[str, Any]) -> dict[str, Any]:
-        """Return what only the master may know: the management token and every node's token."""
+        """Return the secrets that only the master gets: the management token and every node's token."""
         with self.locked():
             return {
-                "management_token": self._once("consul/management.token", _uuid).decode(),
+                "management_token": self._read_or_create("consul/management.token", _uuid).decode(),
                 "node_tokens": {
-                    name: self._once(f"consul/nodes/{name}/token", _uuid).decode() for name in site_nodes.nodes(site)
+                    name: self._read_or_create(f"consul/nodes/{name}/token", _uuid).decode()
+                    for name in site_nodes.nodes(site)
                 },
             }
 
     def rotate_consul_token(self, name: str) -> str:
-        """Make a new token for node ``name`` in place of the old one, and return its SecretID."""
+        """Replace the token of node ``name``, and return the new SecretID."""
         with self.locked():
             path = self.root / f"consul/nodes/{name}/token"
             _write(path, _uuid())
             return path.read_bytes().decode()
 
     def b2_for(self, site: dict[str, Any], name: str) -> dict[str, str] | None:
-        """Return the B2 account the site gives node ``name``.
+        """
+        Return the B2 credentials of node ``name``.
 
-        ``b2.credentials`` of the site maps a node, or ``*`` for all others, to a file of the folder ``b2``.
+        ``b2.credentials`` in the site file maps a node, or ``*`` for all other nodes, to a file in the directory
+        ``b2``.
 
-        :return: ``{key_id, key}``; ``{"problem": ...}`` if the file is no good, so that only state `b2` fails for it;
-            None if the site gives the node none, or has ``b2.enabled: false``
+        :return: ``{key_id, key}``; ``{"problem": ...}`` if the file is invalid, so that only the state `b2` fails; None
+            if the node has no credentials or B2 is disabled
         """
         b2 = site.get("b2") or {}
         credentials = (b2.get("credentials") or {}) if b2.get("enabled", True) else {}
@@ -107,37 +113,40 @@ class Store:
         if not file:
             return None
         if file != os.path.basename(file) or file.startswith("."):
-            return {"problem": f"b2.credentials names {file!r}: write the bare name of a file in {self.root / 'b2'}"}
+            return {"problem": f"b2.credentials names {file!r}: use the base name of a file in {self.root / 'b2'}"}
         try:
             return files.read(str(self.root / "b2" / file))
         except files.KeyFileError as error:
             return {"problem": f"on the master, {error}"}
 
     def backup_for(self, site: dict[str, Any], name: str) -> dict[str, Any] | None:
-        """Return what node ``name`` needs for its backups; the master also gets what maintains all repositories.
+        """
+        Return the backup secrets of node ``name``.
 
-        :return: as `omega.secrets.backup.read`; ``{"problem": ...}`` if a file is missing or bad, so that only state
-            `backup` fails for it; None if the site has no ``backup.bucket``
+        :return: the result of `omega.secrets.backup.read`; ``{"problem": ...}`` if a file is missing or invalid, so
+            that only the state `backup` fails; None if ``backup.bucket`` is not set
         """
         if not (site.get("backup") or {}).get("bucket"):
             return None
         with self.locked():
             try:
-                return backup_secrets.read(self.root, site, name, self._once)
+                return backup_secrets.read(self.root, site, name, self._read_or_create)
             except backup_secrets.BackupSecretsError as error:
                 return {"problem": str(error)}
 
     def _authority(self, cluster: str) -> tuple[bytes, bytes]:
-        """Return the cluster's CA, (certificate, key). It is never replaced: nodes of two CAs cannot connect."""
+        """Return the CA's (certificate, key). The key is never replaced: nodes with different CAs cannot connect."""
         names = ("consul/ca.pem", "consul/ca-key.pem")
         missing = [name for name in names if not (self.root / name).exists()]
         if missing and (self.root / "consul/nodes").exists():
-            cause = f"{self.root / missing[0]} is missing, and nodes have certificates of that authority"
-            raise FileNotFoundError(f"{cause}: put it back from the copy of {self.root} (docs/operations.md)")
+            cause = f"{self.root / missing[0]} is missing, but this CA has issued node certificates"
+            raise FileNotFoundError(f"{cause}: restore it from a backup of {self.root} (docs/operations.md)")
         certificate, key = self._pair(*names, lambda: pki.new_ca(cluster))
         renewed = pki.renewed_ca(certificate, key)
         if renewed != certificate:
-            self._once("consul/ca-first.pem", lambda: certificate)  # identifies the cluster of a saved master's file
+            self._read_or_create(
+                "consul/ca-first.pem", lambda: certificate
+            )  # identifies the cluster of a saved master's file
             _write(self.root / names[0], renewed)
         return renewed, key
 
@@ -153,7 +162,7 @@ class Store:
         self, folder: str, ca: bytes, ca_key: bytes, name: str, dns_names: list[str], addresses: list[str]
     ) -> tuple[bytes, bytes]:
         path = self.root / folder / "cert.pem"
-        if path.exists() and not pki.still_good(path.read_bytes(), ca, dns_names, addresses):
+        if path.exists() and not pki.is_current(path.read_bytes(), ca, dns_names, addresses):
             path.unlink()
         return self._pair(
             f"{folder}/cert.pem",
@@ -161,19 +170,19 @@ class Store:
             lambda: pki.new_certificate(ca, ca_key, name, dns_names, addresses),
         )
 
-    def _pair(self, public: str, private: str, make: Callable[[], tuple[bytes, bytes]]) -> tuple[bytes, bytes]:
-        """Read a certificate and its key; make both if either is missing. The key is written first."""
+    def _pair(self, public: str, private: str, generate: Callable[[], tuple[bytes, bytes]]) -> tuple[bytes, bytes]:
+        """Read a certificate and its key; generate both if either is missing. The key is written first."""
         public_path, private_path = self.root / public, self.root / private
         if not (public_path.exists() and private_path.exists()):
-            certificate, key = make()
+            certificate, key = generate()
             _write(private_path, key)
             _write(public_path, certificate)
         return public_path.read_bytes(), private_path.read_bytes()
 
-    def _once(self, name: str, make: Callable[[], bytes]) -> bytes:
+    def _read_or_create(self, name: str, generate: Callable[[], bytes]) -> bytes:
         path = self.root / name
         if not path.exists():
-            _write(path, make())
+            _write(path, generate())
         return path.read_bytes().strip()
 
 
@@ -187,19 +196,19 @@ def _uuid() -> bytes:
 
 
 def _write(path: pathlib.Path, content: bytes) -> None:
-    """Write ``content`` to ``path`` with mode 0600 and the owner of its folder, completely or not at all."""
-    _folder(path.parent)
+    """Write a file atomically, with mode 0600 and the owner of its directory."""
+    _make_directory(path.parent)
     core_files.write(str(path), content.decode(), 0o600, path.parent)
 
 
-def _folder(path: pathlib.Path) -> None:
-    """Make the folder ``path`` with mode 0700, and those above it, unless they exist."""
+def _make_directory(path: pathlib.Path) -> None:
+    """Create a directory and its missing parents with mode 0700."""
     if not path.is_dir():
-        _folder(path.parent)
+        _make_directory(path.parent)
         path.mkdir(mode=0o700, exist_ok=True)
         core_files.give(path, path.parent)
 
 
-def _held(late: TimedOut) -> TimeoutError:
-    cause = f"another process has held {late.description} for {late.timeout:g} s"
-    return TimeoutError(f"{cause}: find it with `lslocks`, end it, then run again")
+def _lock_timeout(timed_out: TimedOut) -> TimeoutError:
+    cause = f"another process has held {timed_out.description} for {timed_out.timeout:g} s"
+    return TimeoutError(f"{cause}: find it with `lslocks`, stop it, then retry")

@@ -80,16 +80,18 @@ class Pinning:
     def __init__(self, engine: Engine, store: Store, peers: Peers) -> None:
         self.engine, self.store, self.peers = engine, store, peers
         self.warnings: list[str] = []
+        self._view: View  # set by `plan`
+        self._unsettled: list[Group] = []
         self._pins: dict[str, list[Data]] = {}
         self._labels: dict[str, dict[str, str]] = {}  # {NodeID: the labels that it gets}
         self._create: dict[str, list[dict[str, str]]] = {}  # {name of a node: items}
 
-    def plan(self, specs: Sequence[Spec]) -> dict[str, dict[str, Any]]:
+    def plan(self, specs: Sequence[Spec]) -> None:
         """
-        Decide where the services run; return what `prepare` would change, {data: {"old": node, "new": node}}.
+        Determine the constraints for `pinned`, without contacting other nodes.
 
-        :param specs: of the services, as the docker command sends them
-        :raises SwarmError: "refused" with the next step, if it is not certain which node has some data
+        :param specs: of the services, as the Docker CLI sends them
+        :raises SwarmError: "refused" for an invalid data label or constraint
         """
         view, specs = views.look(self.engine), [placement.with_named_volumes(spec) for spec in specs]
         for spec in specs:
@@ -102,10 +104,19 @@ class Pinning:
         ]
         self._pins = {name: data for group in groups for name, data in group.pins.items()}
         self._labels, self._create = {}, {}
-        groups = [group for group in groups if not placement.settled(group, view)]
+        self._view, self._unsettled = view, [group for group in groups if not placement.settled(group, view)]
+
+    def locate(self) -> dict[str, dict[str, Any]]:
+        """
+        Choose a node for the data of the last `plan`. The nodes are surveyed only if some data is not settled.
+
+        :return: the changes that `prepare` would make, {data: {"old": node, "new": node}}
+        :raises SwarmError: "refused" if it is not certain which node has some data
+        """
+        groups = self._unsettled
         if not groups:
             return {}
-        view, survey, names = self._survey(groups, view)
+        view, survey, names = self._survey(groups, self._view)
         located = [(group, placement.locate(group, view, survey)) for group in groups]
         taken = [(group, node_id) for group, node_id in located if node_id]
         for group in (group for group, node_id in located if not node_id):

@@ -90,7 +90,7 @@ def _judge(
     elif service.update in STOPPED:
         # Any change of its spec would resume that update.
         found.pauses[name] = (
-            f"the engine stopped its last update ({service.said}): it is stopped here, then started again"
+            f"the engine stopped its last update ({service.update_message}): it is stopped here, then started again"
         )
     elif data:
         found.pauses[name] = f"its task starts elsewhere without the data that it has here: {data}"

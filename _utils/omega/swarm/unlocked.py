@@ -19,7 +19,7 @@ from collections.abc import Iterable
 from typing import Any
 
 from omega.core import files
-from omega.core.secretbox import opened
+from omega.core.secretbox import decrypt
 from omega.swarm.certificate import autolocked
 
 PREFIX = "SWMKEY-1-"  # swarmkit manager/encryption/encryption.go: HumanReadableKey
@@ -59,7 +59,7 @@ def decrypted(text: str, key: str) -> str:
     for name in RAFT_KEYS:
         if name in headers:
             record = _record(_bytes(headers[name]))
-            dek = opened(secret, record.get(3, b""), record.get(2, b"")) if record.get(1) == SECRETBOX else None
+            dek = decrypt(secret, record.get(3, b""), record.get(2, b"")) if record.get(1) == SECRETBOX else None
             if not dek:
                 return ""
             # An unencrypted record has the algorithm 0, which protobuf leaves out.

@@ -67,7 +67,7 @@ def pins(patterns: list[str], owners: str = "") -> str:
     return "\n".join(([owners.rstrip("\n") + "\n"] if owners.strip() else []) + made)
 
 
-def _upgrade(*options: str) -> apt.Done:
+def _upgrade(*options: str) -> apt.Result:
     held = [
         line.partition(" ")[2].strip('";')
         for line in apt.run("apt-config", "dump").stdout.splitlines()

@@ -95,7 +95,7 @@ def source(remote: str = "", branch: str = "", checkout: Path = Path(__file__).p
 
     def git(*arguments: str) -> str:
         with contextlib.suppress(GitFailed):
-            return run(str(checkout), *arguments, seconds=60)
+            return run(str(checkout), *arguments, timeout=60)
         return ""
 
     commit, names = git("rev-parse", "HEAD"), git("remote").split()

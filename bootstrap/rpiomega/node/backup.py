@@ -13,7 +13,7 @@ from dataclasses import dataclass, field
 from typing import Any, Optional
 
 from omega.core import files
-from omega.core.backup_state import misshapen
+from omega.core.backup_state import invalid_keys
 from rpiomega.node import backup_kit, mark
 from rpiomega.node.board import Board
 from rpiomega.node.errors import StepError
@@ -64,7 +64,7 @@ def read(board: Board) -> BackupState:
     state, problem = document(board, STATE)
     progress, other = document(board, PROGRESS)
     problem = problem or other
-    wrong = misshapen(state)
+    wrong = invalid_keys(state)
     if wrong:
         state, problem = {}, problem or f"{STATE} is damaged: `{wrong[0]}` has another type"
     units = {f"{unit}.{kind}": show(board, f"{unit}.{kind}") for unit in UNITS.values() for kind in KINDS}

@@ -84,7 +84,7 @@ class Board:
         `hint`: what else the user can do, after "or".
         """
         try:
-            lost = dropin.lost(path, self.ask, self.root)
+            lost = dropin.overrides(path, self.ask, self.root)
         except ValueError as error:
             raise StepError(f"the settings of {path} cannot be read back: {error}", "see this node's log") from None
         if lost:

@@ -7,7 +7,7 @@ import os
 from typing import Any
 
 from omega.core import files
-from omega.core.dropin import Lost
+from omega.core.dropin import Override
 from omega.core.edited import KEPT
 from rpiomega.node import salt_onedir, salt_pip
 from rpiomega.node.board import Board
@@ -105,7 +105,7 @@ def read(board: Board, program: str, role: str, ours: str, text: str | None, key
     return found
 
 
-def lost(found: dict[str, Any], keys: list[str], ours: str) -> list[Lost]:
+def lost(found: dict[str, Any], keys: list[str], ours: str) -> list[Override]:
     """Return those of `keys` that our file sets and that are not in force, each with the last file that sets it."""
     wanted: dict[str, Any] = next((values for path, _, values in found["files"] if path == ours), {})
     lacking = []
@@ -114,11 +114,11 @@ def lost(found: dict[str, Any], keys: list[str], ours: str) -> list[Lost]:
         if key in wanted and not _has(now, wanted[key]):
             # Lists of several files are put together, so it may be a file before ours.
             by = [path for path, _, values in found["files"] if key in values and path != ours]
-            lacking.append(Lost(key, _shown(wanted[key]), _shown(now), by[-1] if by else ""))
+            lacking.append(Override(key, _shown(wanted[key]), _shown(now), by[-1] if by else ""))
     return lacking
 
 
-def leftovers(found: dict[str, Any], lacking: list[Lost], ours: str) -> list[str]:
+def leftovers(found: dict[str, Any], lacking: list[Override], ours: str) -> list[str]:
     """Return the files read after ours that set a key of `lacking` and have no other keys than those of LEFTOVER.
 
     The minion's main file is never one of them.
@@ -133,7 +133,7 @@ def leftovers(found: dict[str, Any], lacking: list[Lost], ours: str) -> list[str
     ]
 
 
-def refusal(item: Lost, ours: str) -> StepError:
+def refusal(item: Override, ours: str) -> StepError:
     """Return the error for a setting that is not in force."""
     return StepError(item.cause(ours), f"{item.hint(ours)}, then run the bootstrap again")
 

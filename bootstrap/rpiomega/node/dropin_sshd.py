@@ -17,7 +17,7 @@ import shlex
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 
-from omega.core.dropin import Lost
+from omega.core.dropin import Override
 
 FOLDER = "/etc/ssh"
 _ALIASES = {
@@ -83,7 +83,7 @@ def includes(path: str, folder: str) -> bool:
 
 def lost(
     main: str, ours: str, run: Callable[[list[str], dict[str, str]], tuple[int, str]], user: str, wanted: dict[str, str]
-) -> list[Lost]:
+) -> list[Override]:
     """Return the settings of our file that are not in force for every connection.
 
     :param main: sshd's configuration file; `ours`: our file
@@ -97,7 +97,7 @@ def lost(
     tries = [(block, found) for block in sorted(blocks) for found in [_of(block, user)] if found]
     # These are last: if a Match block fits them, too, the loop below has reported it already.
     tries += [("", _connection(user=user)), ("", _connection(user="root"))]
-    lacking: dict[tuple[str, str], Lost] = {}
+    lacking: dict[tuple[str, str], Override] = {}
     for block, connection in tries:
         code, output = run(["sshd", "-T", "-f", main, "-C", connection], {})
         if code:
@@ -109,7 +109,7 @@ def lost(
                 by = _winner(every, keyword, block, ours)
                 if not by and any(named == key for named, _ in lacking):
                     continue
-                lacking.setdefault((key, by), Lost(key, wanted[key], now or "", by))
+                lacking.setdefault((key, by), Override(key, wanted[key], now or "", by))
     return list(lacking.values())
 
 

@@ -79,6 +79,6 @@ def _without_past(root: Path, bare: Path) -> str:
 
 def _git(folder: Path, *arguments: str, environment: dict[str, str] | None = None) -> str:
     try:
-        return run(str(folder), *arguments, seconds=120, environment=environment)
+        return run(str(folder), *arguments, timeout=120, environment=environment)
     except GitFailed as error:
         raise NodeError(f"`git {arguments[0]}`: {error}", error.hint or "see what git says there", "formula") from None

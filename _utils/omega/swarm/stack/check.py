@@ -1,9 +1,8 @@
 """
-Find what cannot work in a stack before it is deployed. Pure.
+Validate a stack before it is deployed. All functions are pure.
 
-The docker command accepts these mistakes; the engine refuses them in the middle of a deployment, or each task fails on
-its node.
-Limits are those of swarmkit (manager/controlapi/service.go, config.go, secret.go); texts were read on engine 20.10.
+The Docker CLI accepts these mistakes; the engine then rejects them halfway through the deployment, or every task fails.
+The limits are swarmkit's (manager/controlapi/service.go, config.go, secret.go), checked against engine 20.10.
 """
 
 from __future__ import annotations
@@ -17,12 +16,12 @@ from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
     from omega.swarm.stack.files import Files
-    from omega.swarm.stack.proxy import Noted
+    from omega.swarm.stack.proxy import Mutation
 
 MAX_NAME = 63
-MAX_DATA = {"config": 1024000, "secret": 512000}  # bytes, each less than this
-# Below these swarmkit refuses limits and reservations (manager/controlapi/service.go, validateResources).
-LEAST = {"MemoryBytes": (4 << 20, "4M of memory"), "NanoCPUs": (1000000, "0.001 of cpus")}
+MAX_DATA = {"config": 1024000, "secret": 512000}  # bytes, exclusive
+# The smallest limits and reservations that swarmkit accepts (manager/controlapi/service.go, validateResources).
+MINIMUM = {"MemoryBytes": (4 << 20, "4M of memory"), "NanoCPUs": (1000000, "0.001 of cpus")}
 LOCAL_DRIVERS = ("bridge", "host", "ipvlan", "macvlan", "none", "null")
 MODES = ("ingress", "host")
 # moby daemon/cluster/convert/service.go
@@ -33,36 +32,38 @@ _PATH = re.compile(r"[a-z0-9]+((\.|_|__|-+)[a-z0-9]+)*")
 _HOST = re.compile(r"[a-zA-Z0-9.\[\]:-]+")
 
 
-def problems(noted: list[Noted], services: list[dict[str, Any]], files: Files) -> list[str]:
+def problems(mutations: list[Mutation], services: list[dict[str, Any]], files: Files) -> list[str]:
     """
-    Return one clause, with the next step, for each thing that cannot work; empty if all can.
+    Return one message with a hint for each problem.
 
-    :param noted: what the docker command would send
-    :param services: decoded services that the swarm has
-    :param files: for the folders of the stack
+    :param mutations: the requests that the Docker CLI would send
+    :param services: the swarm's current services
+    :param files: the stack's files
     """
-    found: list[str] = []
-    local = {item.body.get("Name"): item.body["Driver"] for item in noted if item.body.get("Driver") in LOCAL_DRIVERS}
-    for item in noted:
+    messages: list[str] = []
+    local = {
+        item.body.get("Name"): item.body["Driver"] for item in mutations if item.body.get("Driver") in LOCAL_DRIVERS
+    }
+    for item in mutations:
         if item.verb == "remove":
             continue
         if item.kind == "services":
-            found += _service(item.body, files)
-            found += _spec(item.body, local)
+            messages += _service_problems(item.body, files)
+            messages += _spec_problems(item.body, local)
         elif item.kind in ("configs", "secrets"):
-            found += _data(item.kind[:-1], item.body)
-        found += _left(item.kind[:-1], item.body, files)
-    return list(dict.fromkeys(found + _ports(noted, services)))
+            messages += _size_problems(item.kind[:-1], item.body)
+        messages += _temporary_path_problems(item.kind[:-1], item.body, files)
+    return list(dict.fromkeys(messages + _port_conflicts(mutations, services)))
 
 
-def _service(body: dict[str, Any], files: Files) -> Iterator[str]:
+def _service_problems(body: dict[str, Any], files: Files) -> Iterator[str]:
     name = body.get("Name") or "?"
     container = (body.get("TaskTemplate") or {}).get("ContainerSpec") or {}
     image = container.get("Image") or ""
     if len(name) > MAX_NAME or not _SERVICE.fullmatch(name):
         yield (
-            f"service {name}: with the stack's name before it a name has letters, digits, - and _, {MAX_NAME} at most; "
-            "rename it"
+            f"service {name}: a name may have letters, digits, - and _, and at most {MAX_NAME} characters including "
+            "the stack's name; rename the service"
         )
     if not image:
         yield (
@@ -70,45 +71,49 @@ def _service(body: dict[str, Any], files: Files) -> Iterator[str]:
             "and name it with `image:`"
         )
     elif not image_is_valid(image):
-        yield f"service {name}: {image!r} is no valid name of an image; write NAME:TAG, and set the variables in it"
+        yield f"service {name}: {image!r} is not a valid image name; use NAME:TAG, and set the variables in it"
     seen = set()
     for mount in container.get("Mounts") or []:
         target = mount.get("Target") or ""
         if target in seen:
-            yield f"service {name}: two volumes have the path {target} in the container; take one of them out"
+            yield f"service {name}: two volumes have the path {target} in the container; remove one"
         seen.add(target)
-        yield from _mount(f"service {name}: volume {_inside(mount, files)}:{target}", mount, files)
+        yield from _mount_problems(f"service {name}: volume {_display_source(mount, files)}:{target}", mount, files)
 
 
-def _spec(body: dict[str, Any], local: dict[str | None, str]) -> Iterator[str]:
-    """What swarmkit and the engine refuse of a service; `local`: {network that the stack makes: its driver}."""
+def _spec_problems(body: dict[str, Any], local: dict[str | None, str]) -> Iterator[str]:
+    """
+    Yield the values in a service spec that swarmkit or the engine rejects.
+
+    :param local: {name: driver} of the node-local networks that the stack creates
+    """
     name, task, endpoint = body.get("Name") or "?", body.get("TaskTemplate") or {}, body.get("EndpointSpec") or {}
     for target in sorted({item.get("Target") for item in task.get("Networks") or []} & set(local)):
         yield (
-            f"service {name}: network {target} has the driver {local[target]}, which is one node's alone; write "
-            "`driver: overlay`, or leave the driver out"
+            f"service {name}: network {target} has the driver {local[target]}, which is local to one node; use "
+            "`driver: overlay`, or omit the driver"
         )
     for port in endpoint.get("Ports") or []:
         where, mode = f"service {name}: port {port.get('TargetPort')}", port.get("PublishMode") or "ingress"
         if mode not in MODES:
-            yield f"{where}: mode {mode}; write `mode: ingress` or `mode: host`"
+            yield f"{where}: mode {mode}; use `mode: ingress` or `mode: host`"
         elif mode == "ingress" and endpoint.get("Mode") == "dnsrr":
             yield f"{where}: a service with `endpoint_mode: dnsrr` can publish it with `mode: host` only"
-    for kind, given in (task.get("Resources") or {}).items():
-        for key, least in LEAST.items():
-            if 0 < ((given or {}).get(key) or 0) < least[0]:
-                yield f"service {name}: {kind.lower()}: less than a container can have; write {least[1]} or more"
-    for where, given, allowed in (
+    for kind, value in (task.get("Resources") or {}).items():
+        for key, minimum in MINIMUM.items():
+            if 0 < ((value or {}).get(key) or 0) < minimum[0]:
+                yield f"service {name}: {kind.lower()}: below the minimum; use at least {minimum[1]}"
+    for where, value, allowed in (
         ("restart_policy.condition", (task.get("RestartPolicy") or {}).get("Condition"), CONDITIONS),
         ("update_config.failure_action", (body.get("UpdateConfig") or {}).get("FailureAction"), ACTIONS),
         ("rollback_config.failure_action", (body.get("RollbackConfig") or {}).get("FailureAction"), ACTIONS[:2]),
     ):
-        if given and given not in allowed:
-            yield f"service {name}: {where} {given}; write one of {', '.join(allowed)}"
+        if value and value not in allowed:
+            yield f"service {name}: {where} {value}; use one of {', '.join(allowed)}"
 
 
-def _inside(mount: dict[str, Any], files: Files) -> str:
-    """Return the source of a mount, about as the owner wrote it."""
+def _display_source(mount: dict[str, Any], files: Files) -> str:
+    """Return a mount's source approximately as it appears in the compose file."""
     source = mount.get("Source") or ""
     if source == files.working:
         return "."
@@ -117,55 +122,55 @@ def _inside(mount: dict[str, Any], files: Files) -> str:
     return os.path.join(".", os.path.relpath(source, files.working)) if source.startswith(files.folder) else source
 
 
-def _mount(where: str, mount: dict[str, Any], files: Files) -> Iterator[str]:
+def _mount_problems(where: str, mount: dict[str, Any], files: Files) -> Iterator[str]:
     kind, source, target = mount.get("Type"), mount.get("Source") or "", mount.get("Target") or ""
     if kind == "bind":
-        yield from _host_path(where, source, files)
+        yield from _host_path_problems(where, source, files)
     options = ((mount.get("VolumeOptions") or {}).get("DriverConfig") or {}).get("Options") or {}
     if {"bind", "rbind"} & set(str(options.get("o") or "").split(",")):
-        yield from _host_path(
-            f"{where}: device {_inside({'Source': options.get('device')}, files)}", options.get("device"), files
+        yield from _host_path_problems(
+            f"{where}: device {_display_source({'Source': options.get('device')}, files)}", options.get("device"), files
         )
     if re.match("[a-zA-Z]:/", target) and not source:
-        yield f"{where}: docker takes `{target[0]}:` for a drive of Windows; give the volume a longer name"
+        yield f"{where}: Docker reads `{target[0]}:` as a Windows drive; give the volume a longer name"
     elif target and not target.startswith("/"):
         yield f"{where}: the path in the container must begin with /"
 
 
-def _host_path(where: str, path: str | None, files: Files) -> Iterator[str]:
+def _host_path_problems(where: str, path: str | None, files: Files) -> Iterator[str]:
     path = path or ""
     if path.startswith(files.home):
         yield (
-            f"{where}: `~` and ${{HOME}} are root's home folder where Salt deploys; write the path out, as it is on "
-            "the nodes"
+            f"{where}: `~` and ${{HOME}} refer to root's home on the deploying manager; use the absolute path "
+            "on the nodes"
         )
     elif path.startswith(files.folder):
         yield (
-            f"{where}: this path is relative to {files.shown[0]}, and the nodes have no such folder; write an absolute "
-            "path that is on each node that may run the service, or make single files `configs:`"
+            f"{where}: this path is relative to {files.shown[0]}, and does not exist on the nodes; use an absolute "
+            "path that exists on every node that may run the service, or use `configs:` for single files"
         )
     elif not path.startswith("/"):
-        yield f"{where}: no absolute path of a Linux node; write one that begins with /"
+        yield f"{where}: not an absolute Linux path; it must begin with /"
 
 
-def _left(kind: str, body: dict[str, Any], files: Files) -> Iterator[str]:
-    """Yield a clause if ${PWD}, `.` or ${HOME} is in another value: these folders exist only during a deployment."""
+def _temporary_path_problems(kind: str, body: dict[str, Any], files: Files) -> Iterator[str]:
+    """Yield a message if another value uses ${PWD}, ${HOME} or a relative path. These directories are temporary."""
     text = json.dumps({key: value for key, value in body.items() if key != "Data"}, ensure_ascii=False)
     container = (body.get("TaskTemplate") or {}).get("ContainerSpec") or {}
-    for mount in container.get("Mounts") or []:  # has been judged
+    for mount in container.get("Mounts") or []:  # already checked
         text = text.replace(json.dumps(mount, ensure_ascii=False), "")
     if files.folder in text:
         yield (
-            f"{kind} {body.get('Name') or '?'}: it uses ${{PWD}}, ${{HOME}} or a relative path, which mean nothing "
-            "where Salt deploys; write the path out, or give PWD or HOME in `env`"
+            f"{kind} {body.get('Name') or '?'}: it uses ${{PWD}}, ${{HOME}} or a relative path, which refer to a "
+            "temporary directory when Salt deploys; use an absolute path, or set PWD or HOME in `env`"
         )
 
 
-def _data(kind: str, body: dict[str, Any]) -> Iterator[str]:
+def _size_problems(kind: str, body: dict[str, Any]) -> Iterator[str]:
     size = len(base64.b64decode(body.get("Data") or ""))
     if not body.get("Driver") and not 0 < size < MAX_DATA[kind]:
         yield (
-            f"{kind} {body.get('Name') or '?'}: its file has {size} bytes, and the swarm takes 1 to "
+            f"{kind} {body.get('Name') or '?'}: its file has {size} bytes, but Swarm accepts 1 to "
             f"{MAX_DATA[kind] - 1}; correct the file"
         )
 
@@ -187,22 +192,22 @@ def image_is_valid(image: str) -> bool:
     return all(_PATH.fullmatch(part) for part in parts)
 
 
-def moved_ports(noted: list[Noted], services: list[dict[str, Any]]) -> dict[str, list[dict[str, Any]]]:
+def moved_ports(mutations: list[Mutation], services: list[dict[str, Any]]) -> dict[str, list[dict[str, Any]]]:
     """
-    Return {ID of a service: ports that it publishes now and that another service of the stack is to publish}.
+    Return {service ID: its published ports that move to another service of the stack}.
 
-    The docker command sends services in any order, and the swarm refuses a port that another service still publishes.
+    The Docker CLI updates services in any order, and Swarm rejects a port that another service still publishes.
     """
-    sent = [item for item in noted if item.kind == "services" and item.verb != "remove"]
-    wanted = {item.target: {_key(port) for port in _published(item.body)} for item in sent if item.verb == "update"}
-    all_wanted = {_key(port) for item in sent for port in _published(item.body)}
-    found: dict[str, list[dict[str, Any]]] = {}
+    sent = [item for item in mutations if item.kind == "services" and item.verb != "remove"]
+    desired = {item.target: {_key(port) for port in _published(item.body)} for item in sent if item.verb == "update"}
+    all_desired = {_key(port) for item in sent for port in _published(item.body)}
+    moved: dict[str, list[dict[str, Any]]] = {}
     for item in services:
-        leaving = all_wanted - wanted.get(item["ID"], all_wanted)
+        leaving = all_desired - desired.get(item["ID"], all_desired)
         ports = [port for port in _published(item["Spec"]) if _key(port) in leaving]
         if ports:
-            found[item["ID"]] = ports
-    return found
+            moved[item["ID"]] = ports
+    return moved
 
 
 def _published(spec: dict[str, Any]) -> list[dict[str, Any]]:
@@ -213,23 +218,23 @@ def _key(port: dict[str, Any]) -> tuple[int, str]:
     return port["PublishedPort"], port.get("Protocol") or "tcp"
 
 
-def _ports(noted: list[Noted], services: list[dict[str, Any]]) -> list[str]:
-    """Published ports that two services of the swarm would have once all is deployed."""
-    gone = {item.target for item in noted if item.kind == "services" and item.verb != "create"}
-    after = [item["Spec"] for item in services if item["ID"] not in gone]
-    after += [item.body for item in noted if item.kind == "services" and item.verb != "remove"]
-    mine = {item.body.get("Name") for item in noted if item.kind == "services"}
-    found, held = [], dict[tuple[int, str], list[tuple[str, str]]]()
+def _port_conflicts(mutations: list[Mutation], services: list[dict[str, Any]]) -> list[str]:
+    """Return a message for each port that two services would publish after the deployment."""
+    replaced = {item.target for item in mutations if item.kind == "services" and item.verb != "create"}
+    after = [item["Spec"] for item in services if item["ID"] not in replaced]
+    after += [item.body for item in mutations if item.kind == "services" and item.verb != "remove"]
+    in_stack = {item.body.get("Name") for item in mutations if item.kind == "services"}
+    conflicts, publishers = [], dict[tuple[int, str], list[tuple[str, str]]]()
     for spec in after:
         for port in _published(spec):
             number, protocol = _key(port)
             mode, name = port.get("PublishMode") or "ingress", spec.get("Name") or "?"
-            for other, others_mode in held.get((number, protocol), []):
-                # The engine lets two services have one port of the nodes; the scheduler keeps them apart.
-                if {mode, others_mode} != {"host"} and {other, name} & mine:
-                    found.append(
+            for other, others_mode in publishers.get((number, protocol), []):
+                # Two services may publish the same port in host mode; the scheduler keeps them on different nodes.
+                if {mode, others_mode} != {"host"} and {other, name} & in_stack:
+                    conflicts.append(
                         f"service {name}: port {number}/{protocol} is published by service {other}, too; publish "
                         "another"
                     )
-            held.setdefault((number, protocol), []).append((name, mode))
-    return found
+            publishers.setdefault((number, protocol), []).append((name, mode))
+    return conflicts

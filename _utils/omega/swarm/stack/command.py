@@ -1,4 +1,4 @@
-"""The docker command of one stack: what it would do, and its failures in one line with the next step."""
+"""Run `docker stack deploy` for one stack, as a dry run or for real, and translate its errors."""
 
 from __future__ import annotations
 
@@ -14,11 +14,11 @@ from omega.core.mask import HIDDEN
 from omega.swarm.api import Change, Engine, SwarmError
 from omega.swarm.stack import check, hints
 from omega.swarm.stack.files import Compose, Files
-from omega.swarm.stack.proxy import Noted, rehearsal, rewriting
+from omega.swarm.stack.proxy import Mutation, recording, rewriting
 
-TIMEOUT = 300  # seconds; asking a registry for digests may take long
+TIMEOUT = 300  # seconds; resolving digests at a registry can be slow
 RESOLVE = ("always", "changed", "never")
-# Values of `env` that are shown: such as a port or a number of replicas. A longer number may be a PIN or a key.
+# Values of `env` that are not redacted, such as a port or a replica count. A longer number may be a PIN or a key.
 _PLAIN = re.compile(r"(?is).{0,3}|true|false|\d{4,5}")
 
 
@@ -27,12 +27,12 @@ class Command:
     `docker stack deploy` of one stack.
 
     :param name: the stack's name
-    :param env: mapping of values for `${NAME}`; they go by the command's environment, which only root can read
-    :param prune: True: services that the files do not name are removed
+    :param env: values for `${NAME}`, passed in the process environment, which only root can read
+    :param prune: remove services that are no longer in the files
     :param resolve_image: one of RESOLVE
-    :param with_registry_auth: True: the nodes get the registry login of `home`
-    :param docker: the docker command, a name or a path
-    :param home: folder with .docker/config.json
+    :param with_registry_auth: send the registry credentials of `home` to the nodes
+    :param docker: name or path of the Docker CLI
+    :param home: the directory that contains .docker/config.json
     :raises SwarmError: "refused" for an unknown `resolve_image`
     """
 
@@ -50,69 +50,70 @@ class Command:
             raise SwarmError("refused", f"resolve_image {resolve_image!r}: must be one of {', '.join(RESOLVE)}")
         self.name, self.binary, self.home = name, docker, home
         self.files: Files  # set by `lay_out`
-        self.env = {str(key): _text(value) for key, value in (env or {}).items()}
+        self.env = {str(key): _env_value(value) for key, value in (env or {}).items()}
         self._options = ["--resolve-image", resolve_image]
         self._options += ["--prune"] if prune else []
         self._options += ["--with-registry-auth"] if with_registry_auth else []
 
-    def lay_out(self, compose: Compose, folder: str, fetch: Callable[[str, str], str]) -> None:
-        """Make private copies of the compose files; arguments as of omega.swarm.stack.files.Files."""
+    def prepare_files(self, compose: Compose, folder: str, fetch: Callable[[str, str], str]) -> None:
+        """Create private copies of the compose files. The arguments are those of `omega.swarm.stack.files.Files`."""
         self.files = Files(compose, folder, fetch, self.home)
 
-    def rehearse(self, engine: Engine) -> tuple[list[Noted], Iterator[str]]:
+    def dry_run(self, engine: Engine) -> tuple[list[Mutation], Iterator[str]]:
         """
-        Return (list of Noted that the command would send, iterator of warnings).
+        Return (the mutations that a deployment would send, warnings).
 
-        :raises SwarmError: "refused" for what the command refuses or what cannot work in this swarm, with the next step
+        :raises SwarmError: "refused" if the CLI rejects the files, or the stack cannot work in this swarm
         """
         while True:
-            with rehearsal(engine.base_url) as (address, noted, unknown):
-                code, said = self._run(address)
+            with recording(engine.base_url) as (address, mutations, unknown):
+                code, output = self._run(address)
             if not code:
                 break
             if unknown:
-                cause = f"this docker command sends {', '.join(unknown)}, which cannot be rehearsed"
-                raise self._refused(f"{cause}; use another release of it")
-            if not self.files.fetch_missing(said):
-                raise self._failed(said)
-        found = check.problems(noted, engine.services(), self.files)
-        if found:
-            raise self._refused(self.hidden("; ".join(found)))
-        return noted, self._warnings(noted, said)
+                cause = f"this Docker CLI sends {', '.join(unknown)}, which the dry run does not support"
+                raise self._refused(f"{cause}; use another version")
+            if not self.files.fetch_missing(output):
+                raise self._failed(output)
+        problems = check.problems(mutations, engine.services(), self.files)
+        if problems:
+            raise self._refused(self.redact("; ".join(problems)))
+        return mutations, self._warnings(mutations, output)
 
     def deploy(self, address: str, rewrite: Change) -> None:
         """
-        Deploy.
+        Deploy the stack.
 
-        :param address: the engine's, for DOCKER_HOST
-        :param rewrite: takes the decoded spec of each service, returns the one that the engine gets
-        :raises SwarmError: "refused" if the command fails, which may have done a part; "timeout"
+        :param address: the engine's socket
+        :param rewrite: transforms each service spec before the engine receives it
+        :raises SwarmError: "refused" if the CLI fails, possibly after partial changes; "timeout"
         """
-        with rewriting(address, rewrite, TIMEOUT) as through:
-            code, said = self._run(through)
+        with rewriting(address, rewrite, TIMEOUT) as proxy:
+            code, output = self._run(proxy)
         if code:
-            raise self._failed(said)
+            raise self._failed(output)
 
-    def _warnings(self, noted: list[Noted], said: str) -> Iterator[str]:
-        names = hints.remarks(said)
+    def _warnings(self, mutations: list[Mutation], output: str) -> Iterator[str]:
+        names = hints.unsupported_options(output)
         if names:
-            yield f"stack {self.name}: docker leaves out what it does not support in a stack: {', '.join(names)}"
-        for warning in hints.warnings(said):
-            yield f"stack {self.name}: docker: {self.hidden(self.files.readable(warning))}"
-        for secret in self.files.secrets_of_master(noted):
+            yield f"stack {self.name}: Docker ignores these unsupported options: {', '.join(names)}"
+        for warning in hints.warnings(output):
+            yield f"stack {self.name}: docker: {self.redact(self.files.restore_paths(warning))}"
+        for secret in self.files.secrets_from_master(mutations):
             yield (
-                f"stack {self.name}: secret {secret} is a file of the master, which every node can read; make it with "
-                "`docker secret create` and write `external: true`, or give an absolute path on the managers"
+                f"stack {self.name}: secret {secret} is on the master's file server, which every node can read; "
+                "create it with "
+                "`docker secret create` and set `external: true`, or use an absolute path on the managers"
             )
 
-    def _refused(self, said: str) -> SwarmError:
-        return SwarmError("refused", f"stack {self.name}: {said}")
+    def _refused(self, message: str) -> SwarmError:
+        return SwarmError("refused", f"stack {self.name}: {message}")
 
-    def _failed(self, said: str) -> SwarmError:
-        line = hints.failure(said)
-        shown = self.hidden(self.files.readable(line))
+    def _failed(self, output: str) -> SwarmError:
+        line = hints.failure(output)
+        shown = self.redact(self.files.restore_paths(line))
         named = ", ".join(self.files.shown)
-        return self._refused(f"docker stack deploy: {shown}; {hints.of_deployment(line)} ({named})")
+        return self._refused(f"docker stack deploy: {shown}; {hints.for_deployment(line)} ({named})")
 
     def _run(self, address: str) -> tuple[int, str]:
         """Run the command; return (exit code, its warnings or errors)."""
@@ -122,17 +123,18 @@ class Command:
         argv = [binary, "stack", "deploy", *self._options]
         for path in self.files.paths:
             argv += ["--compose-file", path]
-        # A shell has these variables. `env` may replace them; if not, omega.swarm.stack.check finds their values.
+        # Compose files may use these variables. `env` can override them; otherwise omega.swarm.stack.check detects
+        # their use.
         shell = {"HOME": self.files.home, "PWD": self.files.working}
-        own = {
+        fixed = {
             "PATH": os.environ.get("PATH", os.defpath),
             "DOCKER_HOST": address,
             "DOCKER_CONFIG": os.path.join(self.home, ".docker"),
         }
         try:
-            done = subprocess.run(
+            result = subprocess.run(
                 [*argv, self.name],
-                env={**shell, **self.env, **own},
+                env={**shell, **self.env, **fixed},
                 cwd=self.files.working,
                 capture_output=True,
                 text=True,
@@ -142,17 +144,17 @@ class Command:
                 stdin=subprocess.DEVNULL,
             )
         except subprocess.TimeoutExpired:
-            hint = "see whether its registries answer, or set `resolve_image: never`"
-            cause = f"docker stack deploy took over {TIMEOUT} s"
+            hint = "check that the registries are reachable, or set `resolve_image: never`"
+            cause = f"docker stack deploy timed out after {TIMEOUT} s"
             raise SwarmError("timeout", cause, hint, f"stack {self.name}") from None
-        return done.returncode, done.stderr or (done.stdout if done.returncode else "")
+        return result.returncode, result.stderr or (result.stdout if result.returncode else "")
 
-    def hidden(self, value: Any) -> Any:
-        """`value`, a text or what JSON has, without the values of `env` that may be secret."""
+    def redact(self, value: Any) -> Any:
+        """Return a string or decoded JSON with the potentially secret values of `env` replaced."""
         if isinstance(value, dict):
-            return {key: self.hidden(item) for key, item in value.items()}
+            return {key: self.redact(item) for key, item in value.items()}
         if isinstance(value, list):
-            return [self.hidden(item) for item in value]
+            return [self.redact(item) for item in value]
         if not isinstance(value, str):
             return value
         for secret in sorted(self.env.values(), key=len, reverse=True):
@@ -161,5 +163,5 @@ class Command:
         return value
 
 
-def _text(value: object) -> str:
+def _env_value(value: object) -> str:
     return "" if value is None else plain_yaml.text(value)

@@ -1,4 +1,4 @@
-"""Where services may run according to the compose files of the site's stacks."""
+"""Read the placement constraints that the compose files of the site's stacks declare."""
 
 from __future__ import annotations
 
@@ -14,12 +14,12 @@ if TYPE_CHECKING:
     from omega.swarm.api import Engine
     from omega.swarm.stack.files import Files
 
-FILES = "/srv/rpiomega/files/"  # `salt://` of the master for files of the owner
+FILES = "/srv/rpiomega/files/"  # the file_roots directory for the owner's files
 
 
 @dataclass(frozen=True)
 class Declared:
-    """The placement constraints of a service; `lines`: (FILE:LINE, text) of its files that name a node."""
+    """A service's declared placement constraints. `lines` has (FILE:LINE, text) for each line that names a node."""
 
     file: str
     constraints: tuple[str, ...] = ()
@@ -30,36 +30,36 @@ def declared(
     engine: Engine, services: Iterable[Mapping[str, Any]], stacks: Mapping[str, Any], fetch: Callable[[str, str], str]
 ) -> dict[str, Declared]:
     """
-    Return {name: Declared} of those services that belong to stacks of the site.
+    Return {name: Declared} for the services that belong to a stack of the site file.
 
-    :param services: decoded
+    :param services: as returned by the Engine API
     :param stacks: the site's `swarm.stacks`
-    :param fetch: as of omega.swarm.stack.files.Files
-    :raises SwarmError: a compose file is missing or refused
+    :param fetch: as for `omega.swarm.stack.files.Files`
+    :raises SwarmError: a compose file is missing or invalid
     """
-    found: dict[str, Declared] = {}
-    for name in sorted({(one["Spec"].get("Labels") or {}).get(STACK_NAME, "") for one in services} & {*stacks}):
+    result: dict[str, Declared] = {}
+    for name in sorted({(service["Spec"].get("Labels") or {}).get(STACK_NAME, "") for service in services} & {*stacks}):
         stack = stacks[name]
         command = Command(name, env=stack.get("env"), resolve_image="never")
         with tempfile.TemporaryDirectory(prefix="rpiomega-") as folder:  # mode 0700
-            command.lay_out([stack["compose"], *(stack.get("overrides") or [])], folder, fetch)
-            noted = command.rehearse(engine)[0]
-            lines = tuple(_lines(command.files))
-        for item in noted:
+            command.prepare_files([stack["compose"], *(stack.get("overrides") or [])], folder, fetch)
+            mutations = command.dry_run(engine)[0]
+            lines = tuple(_node_lines(command.files))
+        for item in mutations:
             if item.kind == "services" and item.verb != "remove":
                 placement = item.body["TaskTemplate"].get("Placement") or {}
-                file = _shown(command.files.shown[0])
-                found[item.body["Name"]] = Declared(file, tuple(placement.get("Constraints") or ()), lines)
-    return found
+                file = _path_on_master(command.files.shown[0])
+                result[item.body["Name"]] = Declared(file, tuple(placement.get("Constraints") or ()), lines)
+    return result
 
 
-def _lines(files: Files) -> Iterable[tuple[str, str]]:
+def _node_lines(files: Files) -> Iterable[tuple[str, str]]:
     for path, shown in zip(files.paths, files.shown):
         with open(path, encoding="utf-8", errors="replace") as file:
             for number, text in enumerate(file, 1):
                 if "node.hostname" in text or "node.id" in text:
-                    yield f"{_shown(shown)}:{number}", text
+                    yield f"{_path_on_master(shown)}:{number}", text
 
 
-def _shown(name: str) -> str:
+def _path_on_master(name: str) -> str:
     return name.replace("salt://", FILES)

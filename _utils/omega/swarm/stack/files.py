@@ -1,8 +1,8 @@
 """
-The files of a stack: where they come from, and which files they refer to.
+Collect a stack's compose files and the files that they reference.
 
-The docker command itself says what a compose file refers to: it is run on private copies, and each file that it does
-not find beside them is fetched from the master's file server. So its own rules for YAML, `${NAME}` and merging decide.
+References are discovered by running the Docker CLI on private copies: each file that it reports as missing is fetched
+from the master's file server. The CLI's own rules for YAML, `${NAME}` and merging therefore apply.
 """
 
 from __future__ import annotations
@@ -18,40 +18,42 @@ from typing import TYPE_CHECKING, Any, Union
 from omega.swarm.api import SwarmError
 
 if TYPE_CHECKING:
-    from omega.swarm.stack.proxy import Noted
+    from omega.swarm.stack.proxy import Mutation
 
 Compose = Union[str, dict[str, Any], list[Union[str, dict[str, Any]]]]  # see `Files`
 
 SALT = "salt://"
-# What stacks are called: also the first part of each service's name, which is a DNS name.
+# A stack's name prefixes its service names, which are DNS names.
 _NAME = re.compile(r"[a-z0-9]([a-z0-9_-]{0,61}[a-z0-9])?")
-# What Go's os package says of a file that is not there, in every release of the docker command.
+# The error of Go's os package for a missing file; the same in every CLI release.
 _MISSING = re.compile(r"(?:open|stat|lstat) (/.+?): no such file or directory")
 
 
 def check_name(name: str) -> None:
-    """:raises SwarmError: "refused" if a stack cannot be called so"""
+    """
+    Raise SwarmError ("refused") if `name` is not a valid stack name.
+
+    :raises SwarmError: "refused" if a stack cannot be called so
+    """
     if not _NAME.fullmatch(str(name)):
-        raise SwarmError("refused", f"stack {name!r}: its name must be small letters, digits, - and _, up to 63")
+        raise SwarmError("refused", f"stack {name!r}: a name may have up to 63 lower-case letters, digits, - and _")
 
 
 class Files:
     """
     Private copies of a stack's compose files.
 
-    :param compose: list; each a mapping (the content itself), an absolute path on this node, or a file of the master:
-        `salt://a/b.yml` or `a/b.yml`
-    :param folder: an empty folder that only root can read
-    :param fetch: function (salt:// address, destination) that copies a file of the master and returns a path of it, or
-        "" if there is no such file
-    :param home: root's home folder
-    :raises SwarmError: "refused" naming the file
-
-    `paths`: for the docker command, in order. `shown`: their names for messages. `working`: the folder that relative
-    paths start from, which is the first file's. `root`: the copy of the file server's root, somewhere in `folder`.
-    `home`: a link to root's home folder, so that `~` and `${HOME}` can be recognised in what the docker command makes
-    of them.
-    """
+    :param compose: one item or a list; each is a mapping (inline content), an absolute path on this node, or a file on
+        the master: `salt://a/b.yml` or `a/b.yml`
+    :param folder: an empty directory that only root can read
+    :param fetch: copies a `salt://` URL to a destination; returns the path, or "" if the master has no such file
+    :param home: root's home directory
+    :raises SwarmError: "refused" if a file is missing or unreadable
+    :ivar paths: the files to pass to the Docker CLI, in order
+    :ivar shown: their names for messages
+    :ivar working: the base of relative paths, which is the first file's directory
+    :ivar root: the local mirror of the file server's root
+    :ivar home: a symlink to root's home directory, which makes `~` and `${HOME}` recognisable in the specs"""
 
     def __init__(self, compose: Compose, folder: str, fetch: Callable[[str, str], str], home: str = "/root") -> None:
         items = compose if isinstance(compose, (list, tuple)) else [compose]
@@ -59,21 +61,21 @@ class Files:
             raise SwarmError("refused", "compose: name a compose file, or give its content")
         self._fetch, self._environment = fetch, ""
         self._fetched: list[str] = []
-        self._asked: set[str] = set()
+        self._requested: set[str] = set()
         self.folder = os.path.realpath(folder)
-        # Deep in it, so that `../../x` still leads into the folder, and is recognised.
+        # Nest the root deeply, so that `../../x` still resolves inside the directory and can be detected.
         self.root, self.home = os.path.join(self.folder, *"_____", "files"), os.path.join(self.folder, "home")
         os.makedirs(self.root, 0o700)
         os.symlink(home, self.home)
         self.shown = [_shown(item) for item in items]
-        self.paths = [self._one(item, number) for number, item in enumerate(items)]
+        self.paths = [self._prepare(item, number) for number, item in enumerate(items)]
         self.working = os.path.dirname(self.paths[0])
 
-    def _one(self, item: str | dict[str, Any], number: int) -> str:
+    def _prepare(self, item: str | dict[str, Any], number: int) -> str:
         if isinstance(item, dict):
             path = os.path.join(self.root, f".compose-{number}.yml")
             with open(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "w", encoding="utf-8") as file:
-                # As JSON, which is YAML whose strings every reader takes for strings: `1e3`, `on`, `22:22`.
+                # JSON is valid YAML, and keeps `1e3`, `on` and `22:22` as strings in every parser.
                 json.dump(_plain(item), file, ensure_ascii=False, default=str)
             return path
         if item.startswith("/"):
@@ -81,56 +83,58 @@ class Files:
             return item
         source, mark, environment = self.shown[number].partition("?")
         self._environment = self._environment or mark + environment
-        return self._copied(source, mark + environment, "compose file")
+        return self._download(source, mark + environment, "compose file")
 
-    def _copied(self, source: str, environment: str, what: str) -> str:
+    def _download(self, source: str, environment: str, role: str) -> str:
         """Copy a file of the master to its place below `root`; return the path."""
         path = os.path.join(self.root, os.path.normpath(source[len(SALT) :]))
         os.makedirs(os.path.dirname(path), 0o700, exist_ok=True)
-        found = self._fetch(source + environment, path)
-        if not found:
+        fetched = self._fetch(source + environment, path)
+        if not fetched:
             raise SwarmError(
-                "refused", f"{source} ({what}): the master has no such file; put it into /srv/rpiomega/files"
+                "refused", f"{source} ({role}): the master has no such file; put it into /srv/rpiomega/files"
             )
-        if os.path.realpath(found) != path:  # Salt before 3007 without a master gives the file itself
-            shutil.copyfile(found, path)
+        if os.path.realpath(fetched) != path:  # masterless Salt before 3007 returns the source path
+            shutil.copyfile(fetched, path)
         return path
 
-    def fetch_missing(self, said: str) -> bool:
+    def fetch_missing(self, output: str) -> bool:
         """
-        Fetch the file that the docker command did not find; True if it shall look again.
+        Fetch the file that the Docker CLI reported as missing. Return whether the CLI should be run again.
 
-        :param said: what the docker command said when it failed
+        :param output: the CLI's error output
         :raises SwarmError: "refused" if the master does not have the file
         """
-        missing = _MISSING.search(said)
+        missing = _MISSING.search(output)
         path = os.path.normpath(missing[1]) if missing else ""
-        if not path or path in self._asked:
+        if not path or path in self._requested:
             return False
         if not path.startswith(self.root + os.sep):
             if path.startswith(self.folder + os.sep) and not path.startswith(self.home + os.sep):
                 where = os.path.relpath(path, self.working)
-                raise SwarmError("refused", f"{where} (named in {self._named()}): it is outside of the master's files")
+                raise SwarmError(
+                    "refused", f"{where} (named in {self._display_names()}): it is outside the master's file roots"
+                )
             return False
-        self._asked.add(path)
+        self._requested.add(path)
         source = SALT + os.path.relpath(path, self.root)
-        self._fetched.append(self._copied(source, self._environment, f"named in {self._named()}"))
+        self._fetched.append(self._download(source, self._environment, f"named in {self._display_names()}"))
         return True
 
-    def _named(self) -> str:
+    def _display_names(self) -> str:
         return ", ".join(self.shown)
 
-    def secrets_of_master(self, noted: list[Noted]) -> list[str]:
-        """Names of the secrets whose content came from a file of the master, which every node can read."""
+    def secrets_from_master(self, mutations: list[Mutation]) -> list[str]:
+        """Return the names of the secrets that came from the master's file server, which every node can read."""
         contents = set()
         for path in self._fetched:
             with open(path, "rb") as file:
                 contents.add(base64.b64encode(file.read()).decode())
-        made = [item.body for item in noted if item.kind == "secrets" and item.verb != "remove"]
-        return sorted(body.get("Name") or "?" for body in made if body.get("Data") in contents)
+        secrets = [item.body for item in mutations if item.kind == "secrets" and item.verb != "remove"]
+        return sorted(body.get("Name") or "?" for body in secrets if body.get("Data") in contents)
 
-    def readable(self, text: str) -> str:
-        """`text` with the names of the files as the owner knows them in place of those of the copies."""
+    def restore_paths(self, text: str) -> str:
+        """Replace the paths of the private copies in `text` with the names that the owner knows."""
         for number, path in enumerate(self.paths):
             text = text.replace(path, self.shown[number])
         return text.replace(self.root + os.sep, SALT).replace(self.home, "~")
@@ -138,7 +142,7 @@ class Files:
 
 def _shown(item: object) -> str:
     if isinstance(item, dict):
-        return "the given content"
+        return "inline compose content"
     if not isinstance(item, str):
         raise SwarmError("refused", f"compose {item!r}: must be a file or a mapping")
     return item if item.startswith(("/", SALT)) else SALT + item
@@ -153,7 +157,7 @@ def _check_readable(path: str) -> None:
 
 
 def _plain(value: object) -> object:
-    """Return a value with plain types for JSON: Salt passes types of its own, and YAML has keys that are no text."""
+    """Convert a value to plain JSON types: Salt passes its own types, and YAML keys need not be strings."""
     if isinstance(value, dict):
         return {str(key): _plain(item) for key, item in value.items()}
     return [_plain(item) for item in value] if isinstance(value, (list, tuple)) else value

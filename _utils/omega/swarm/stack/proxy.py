@@ -1,11 +1,11 @@
 """
-A socket for a dry run of the docker command: it passes on what the command reads, and only notes what it would change.
+A proxy between the Docker CLI and the engine, for dry runs and for adding placement constraints.
 
-Only `docker stack deploy` turns compose files into specs, no API does. Through this socket it sends the same requests
-as in a deployment, so the changes are known before, exactly as the installed docker command would make them.
+Only `docker stack deploy` can turn compose files into service specs; there is no API for it. In a dry run the proxy
+forwards reads and records mutations, which shows exactly what the installed CLI would change.
 
-A deployment goes through such a socket, too, which adds the constraints of the services' data to their specs. An
-override file cannot do that: how compose files are merged differs between releases of the docker command.
+In a real deployment the proxy adds the constraints for the services' data to their specs. An override file cannot do
+that, because CLI releases merge compose files differently.
 """
 
 from __future__ import annotations
@@ -33,13 +33,13 @@ _VERSION = re.compile(r"^/v\d+\.\d+(?=/)")
 _CREATE = re.compile(r"^/(services|networks|secrets|configs)/create$")
 _UPDATE = re.compile(r"^/(services|secrets|configs)/([^/]+)/update$")
 _REMOVE = re.compile(r"^/(services)/([^/]+)$")
-_OF_CONNECTION = ("host", "connection", "content-length", "transfer-encoding")
+_HOP_BY_HOP_HEADERS = ("host", "connection", "content-length", "transfer-encoding")
 _KEPT_HEADERS = ("Api-Version", "Content-Type", "Docker-Experimental", "Ostype", "Server", "Builder-Version", "Swarm")
 
 
 @dataclass
-class Noted:
-    """One request that would change something. verb: create, update or remove; kind: services, networks, ..."""
+class Mutation:
+    """A recorded request. `verb` is create, update or remove; `kind` is services, networks, secrets or configs."""
 
     verb: str
     kind: str
@@ -64,33 +64,33 @@ class _Handler(http.server.BaseHTTPRequestHandler):
         self._forward()
 
     def do_POST(self) -> None:
-        self._note("POST")
+        self._mutate("POST")
 
     def do_DELETE(self) -> None:
-        self._note("DELETE")
+        self._mutate("DELETE")
 
     def do_PUT(self) -> None:
-        self._note("PUT")
+        self._mutate("PUT")
 
     def _forward(self, sent: bytes | None = None) -> None:
-        upstream = dockerd.Connection(self.server.engine_path, self.server.timeout_upstream)
+        upstream = dockerd.Connection(self.server.engine_path, self.server.upstream_timeout)
         try:
-            headers = {key: value for key, value in self.headers.items() if key.lower() not in _OF_CONNECTION}
+            headers = {key: value for key, value in self.headers.items() if key.lower() not in _HOP_BY_HOP_HEADERS}
             upstream.request(self.command, self.path, sent, headers)
-            answer = upstream.getresponse()
-            body = answer.read()
+            response = upstream.getresponse()
+            body = response.read()
         except OSError as error:
             self._answer(503, {"message": f"the engine does not answer: {error}"})
             return
         finally:
             upstream.close()
-        kept = {name: answer.headers[name] for name in _KEPT_HEADERS if answer.headers[name]}
+        kept = {name: response.headers[name] for name in _KEPT_HEADERS if response.headers[name]}
         kind = _VERSION.sub("", urllib.parse.urlsplit(self.path).path).strip("/")
-        if answer.status == 200 and kind in ("secrets", "configs"):
-            body = json.dumps((json.loads(body) or []) + self.server.made(kind)).encode()
-        self._send(answer.status, kept, body)
+        if response.status == 200 and kind in ("secrets", "configs"):
+            body = json.dumps((json.loads(body) or []) + self.server.created(kind)).encode()
+        self._send(response.status, kept, body)
 
-    def _note(self, method: str) -> None:
+    def _mutate(self, method: str) -> None:
         size = int(self.headers.get("Content-Length") or 0)
         raw = self._chunks() if "chunked" in (self.headers.get("Transfer-Encoding") or "") else self.rfile.read(size)
         path = _VERSION.sub("", urllib.parse.urlsplit(self.path).path)
@@ -102,20 +102,20 @@ class _Handler(http.server.BaseHTTPRequestHandler):
             is_service = body and path.startswith("/services/")
             self._forward(json.dumps(self.server.rewrite(body)).encode() if is_service else raw)
             return
-        made = self.server.note(method, path, body)
-        if made is None:
-            self._answer(501, {"message": f"not rehearsed: {method} {path}"})
+        response = self.server.record(method, path, body)
+        if response is None:
+            self._answer(501, {"message": f"not supported in a dry run: {method} {path}"})
         else:
-            self._answer(201 if made else 200, made or {"Warnings": None})
+            self._answer(201 if response else 200, response or {"Warnings": None})
 
     def _chunks(self) -> bytes:
-        whole = b""
+        body = b""
         while True:
             size = int(self.rfile.readline().split(b";")[0], 16)
-            whole += self.rfile.read(size)
+            body += self.rfile.read(size)
             self.rfile.readline()
             if not size:
-                return whole
+                return body
 
     def _answer(self, status: int, value: dict[str, Any]) -> None:
         self._send(status, {"Content-Type": "application/json"}, json.dumps(value).encode())
@@ -135,8 +135,8 @@ class _Server(socketserver.ThreadingMixIn, socketserver.UnixStreamServer):
 
     def __init__(self, path: str, engine_path: str, timeout: float, rewrite: Change | None) -> None:
         super().__init__(path, _Handler)
-        self.engine_path, self.timeout_upstream, self.rewrite = engine_path, timeout, rewrite
-        self.noted: list[Noted] = []
+        self.engine_path, self.upstream_timeout, self.rewrite = engine_path, timeout, rewrite
+        self.mutations: list[Mutation] = []
         self.unknown: list[str] = []
         self._lock = threading.Lock()
 
@@ -145,50 +145,52 @@ class _Server(socketserver.ThreadingMixIn, socketserver.UnixStreamServer):
         return request, ("cli", 0)
 
     def handle_error(self, request: object, client_address: object) -> None:
-        """Ignore errors: the docker command leaves connections open when it ends."""
+        """Ignore errors: the Docker CLI exits without closing its connections."""
 
-    def note(self, method: str, path: str, body: dict[str, Any]) -> dict[str, str] | None:
-        """Keep a request; return what to answer, None if it is of no known kind."""
+    def record(self, method: str, path: str, body: dict[str, Any]) -> dict[str, str] | None:
+        """Record a request, and return the response body; None if the request is not recognised."""
         with self._lock:
             create, update, remove = _CREATE.match(path), _UPDATE.match(path), _REMOVE.match(path)
             if method == "POST" and create:
-                self.noted.append(Noted("create", create[1], body=body))
-                made = f"rehearsed{len(self.noted)}"
-                return {"ID": made, "Id": made}
+                self.mutations.append(Mutation("create", create[1], body=body))
+                identity = f"dryrun{len(self.mutations)}"
+                return {"ID": identity, "Id": identity}
             if method == "POST" and update:
-                self.noted.append(Noted("update", update[1], urllib.parse.unquote(update[2]), body))
+                self.mutations.append(Mutation("update", update[1], urllib.parse.unquote(update[2]), body))
                 return {}
             if method == "DELETE" and remove:
-                self.noted.append(Noted("remove", remove[1], urllib.parse.unquote(remove[2])))
+                self.mutations.append(Mutation("remove", remove[1], urllib.parse.unquote(remove[2])))
                 return {}
             self.unknown.append(f"{method} {path}")
             return None
 
-    def made(self, kind: str) -> list[dict[str, Any]]:
+    def created(self, kind: str) -> list[dict[str, Any]]:
         """Return the secrets or configs that the dry run has created, as the engine would list them."""
         with self._lock:
-            noted = list(enumerate(self.noted, 1))
+            mutations = list(enumerate(self.mutations, 1))
         return [
-            {"ID": f"rehearsed{number}", "Version": {"Index": 1}, "Spec": {**item.body, "Data": None}}
-            for number, item in noted
+            {"ID": f"dryrun{number}", "Version": {"Index": 1}, "Spec": {**item.body, "Data": None}}
+            for number, item in mutations
             if item.verb == "create" and item.kind == kind
         ]
 
 
 @contextlib.contextmanager
-def rehearsal(base_url: str, timeout: float = 60) -> Iterator[tuple[str, list[Noted], list[str]]]:
+def recording(base_url: str, timeout: float = 60) -> Iterator[tuple[str, list[Mutation], list[str]]]:
     """
-    Context manager: (address for DOCKER_HOST, list of Noted that grows, list of requests of no known kind).
+    Context manager for a dry run. Yields (DOCKER_HOST, recorded mutations, unrecognised requests).
+
+    Both lists grow while the CLI runs.
 
     :raises SwarmError: "refused" if the engine is not behind a UNIX socket
     """
     with _serving(base_url, timeout) as server:
-        yield f"unix://{server.server_address!s}", server.noted, server.unknown
+        yield f"unix://{server.server_address!s}", server.mutations, server.unknown
 
 
 @contextlib.contextmanager
 def rewriting(base_url: str, rewrite: Change, timeout: float) -> Iterator[str]:
-    """Context manager: an address for DOCKER_HOST that passes all requests on, the specs of services rewritten."""
+    """Context manager that yields a DOCKER_HOST which forwards all requests, with service specs rewritten."""
     with _serving(base_url, timeout, rewrite) as server:
         yield f"unix://{server.server_address!s}"
 

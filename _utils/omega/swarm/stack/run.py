@@ -1,14 +1,14 @@
 """
-Stacks: deployed from compose files by the docker CLI, by one manager at a time, and only where something would change.
+Deploy and remove stacks with the Docker CLI, on one manager at a time and only if something would change.
 
-A dry run (omega.swarm.stack.proxy) shows what would change: so changes by hand are found, and test=True is exact.
+A dry run (omega.swarm.stack.proxy) determines the changes, so manual changes are detected and test=True is exact.
 """
 
 from __future__ import annotations
 
 import tempfile
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from typing import TYPE_CHECKING, Any, Protocol
 
 from omega.consul import lock as consul_lock
@@ -20,20 +20,20 @@ from omega.swarm.api import Change, Engine, SwarmError, describe
 from omega.swarm.record import PREFIX, Store
 from omega.swarm.stack import check, diff, files
 from omega.swarm.stack.command import Command
-from omega.swarm.stack.tasks import Judge, restart_stopped
+from omega.swarm.stack.tasks import Convergence, restart_stopped
 from omega.swarm.waits import retried, wait
 
 if TYPE_CHECKING:
     from contextlib import AbstractContextManager
 
-    from omega.swarm.stack.proxy import Noted
+    from omega.swarm.stack.proxy import Mutation
 
-_GONE = {"old": "present", "new": "absent"}
+_REMOVED = {"old": "present", "new": "absent"}
 RUNNING = ("pending", "assigned", "accepted", "preparing", "ready", "starting", "running")
 
 
-def without(ports: list[dict[str, Any]]) -> Change:
-    """Return what takes published ports out of a service's spec."""
+def without_ports(ports: list[dict[str, Any]]) -> Change:
+    """Return a function that removes published ports from a service spec."""
 
     def change(spec: dict[str, Any]) -> dict[str, Any]:
         spec["EndpointSpec"]["Ports"] = [port for port in spec["EndpointSpec"]["Ports"] if port not in ports]
@@ -47,14 +47,17 @@ class Placement(Protocol):
 
     warnings: list[str]
 
-    def plan(self, specs: Sequence[dict[str, Any]]) -> dict[str, dict[str, Any]]: ...
+    def plan(self, specs: Sequence[dict[str, Any]]) -> None: ...
+    def locate(self) -> dict[str, dict[str, Any]]: ...
     def pinned(self, spec: dict[str, Any]) -> dict[str, Any]: ...
     def prepare(self) -> None: ...
 
 
-class Stack:
+class StackOperation:
     """
-    :param store: for the lock in Consul
+    The base class of the operations on one stack.
+
+    :param store: provides the stack's lock in Consul
     :param name: the stack's name
     """
 
@@ -63,13 +66,13 @@ class Stack:
         self.engine, self.store, self.name, self.timeout = engine, store, name, timeout
         self.changes: dict[str, dict[str, Any]] = {}
         self.warnings: list[str] = []
-        self._end = time.monotonic() + timeout
+        self._deadline = time.monotonic() + timeout
 
-    def _refused(self, test: bool) -> tuple[bool | None, str] | None:
-        """(result, why this node cannot act), None if it can."""
-        return retried(lambda: self._problem(test), self.engine, test)
+    def _preflight(self, test: bool) -> tuple[bool | None, str] | None:
+        """Return (result, comment) if this node cannot manage stacks, otherwise None."""
+        return retried(lambda: self._check_manager(test), self.engine, test)
 
-    def _problem(self, test: bool) -> tuple[bool | None, str] | None:
+    def _check_manager(self, test: bool) -> tuple[bool | None, str] | None:
         local = self.engine.local()
         if local.leaderless:
             raise SwarmError("no_leader", describe(local))
@@ -82,14 +85,14 @@ class Stack:
     def _lock(self) -> AbstractContextManager[consul_lock.Lock]:
         return consul_lock.hold(self.store.client, f"{PREFIX}stacks/{self.name}", self.store.node, wait=self.timeout)
 
-    def _until(self, look: Callable[[], list[str]], what: str) -> None:
-        """Wait until `look()` returns an empty list of clauses."""
-        left = wait(lambda: "; ".join(look()), self._end - time.monotonic(), self.engine)
-        if left:
-            raise SwarmError("refused", f"stack {self.name}: {what} after {self.timeout:g} s: {left}")
+    def _wait_until_clear(self, probe: Callable[[], list[str]], failure: str) -> None:
+        """Poll until `probe` returns no problems. At the deadline, raise SwarmError with `failure`."""
+        remaining = wait(lambda: "; ".join(probe()), self._deadline - time.monotonic(), self.engine)
+        if remaining:
+            raise SwarmError("refused", f"stack {self.name}: {failure} after {self.timeout:g} s: {remaining}")
 
 
-class Present(Stack):
+class StackDeployment(StackOperation):
     """One run of `swarm.stack`."""
 
     def __init__(
@@ -105,12 +108,12 @@ class Present(Stack):
         super().__init__(engine, store, name, options.pop("timeout", 300))
         self.compose, self.fetch, self.wait = compose, fetch, options.pop("wait", True)
         self._command, self._placement = Command(name, **options), placement
-        self._noted: list[Noted] = []
+        self._mutations: list[Mutation] = []
         self._idle: list[str] = []
-        self._began = time.time()
+        self._started = time.time()
 
     def run(self, test: bool = False) -> tuple[bool | None, str]:
-        """(result, comment); what was changed, or with `test` would be, is in `changes`."""
+        """Deploy the stack if needed, and return (result, comment). `changes` has the actual or predicted changes."""
         try:
             with tempfile.TemporaryDirectory(prefix="rpiomega-") as folder:  # mode 0700
                 return self._run(folder, test)
@@ -118,50 +121,55 @@ class Present(Stack):
             self.engine.close()
 
     def _run(self, folder: str, test: bool) -> tuple[bool | None, str]:
-        refused = self._refused(test)
-        if refused:
-            return refused
-        self._command.lay_out(self.compose, folder, self.fetch)
-        planned = self._planned()
+        refusal = self._preflight(test)
+        if refusal:
+            return refusal
+        self._command.prepare_files(self.compose, folder, self.fetch)
         if test:
-            self.changes = planned or self._restarts(test)
-            return (None, f"stack {self.name} would be deployed") if self.changes else (True, self._as_wanted(test))
-        if planned:
+            self.changes = self._planned() or self._restart_stopped(test)
+            if self.changes:
+                return None, f"stack {self.name} would be deployed"
+            return True, self._unchanged_comment(test)
+        # Locating data surveys all nodes, which is slow. If the specs change, do it only once, under the lock.
+        if self._spec_changes() or self._data_changes():
             with self._lock() as lock:
-                self._until(self._held, "services cannot be deployed")
-                self._end = time.monotonic() + self.timeout  # for the services: a backup may have taken all of it
+                self._wait_until_clear(self._blocked_services, "services cannot be deployed")
+                self._deadline = time.monotonic() + self.timeout  # waiting for a backup may have used up the timeout
                 planned = self._planned()  # another manager may have been faster
                 if planned:
                     lock.check()
                     self._deploy(planned)
-                    self._look_again()
-        self.changes.update(self._restarts(test))
+                    self._verify_idempotent()
+        self.changes.update(self._restart_stopped(test))
         if self.wait:
             self._wait(bool(self.changes))
-        return True, f"stack {self.name} was deployed{self._and_runs()}" if self.changes else self._as_wanted(test)
+        return (
+            True,
+            f"stack {self.name} was deployed{self._running_note()}" if self.changes else self._unchanged_comment(test),
+        )
 
-    def _restarts(self, test: bool) -> dict[str, dict[str, Any]]:
-        """Start the services again that were stopped and that Swarm takes for finished; return the changes."""
+    def _restart_stopped(self, test: bool) -> dict[str, dict[str, Any]]:
+        """Restart stopped services that Swarm considers complete, and return the changes."""
         names = retried(
-            lambda: restart_stopped(self.engine, self.name, dockerd.ONE_SHOT, self._began, test), self.engine
+            lambda: restart_stopped(self.engine, self.name, dockerd.ONE_SHOT, self._started, test), self.engine
         )
         self.warnings += [
-            f"service {name} had ended with exit code 0, and `on-failure` does not start it then; if it is meant to "
-            "end, write `restart_policy: {condition: none}`"
+            f"service {name} had exited with code 0, so `on-failure` did not restart it; if it is meant to "
+            "exit, set `restart_policy: {condition: none}`"
             for name in names
         ]
         return {f"task of {name}": {"old": "ended", "new": "started"} for name in names}
 
-    def _held(self) -> list[str]:
+    def _blocked_services(self) -> list[str]:
         """
-        Return a clause for each service that is held back for a while: a deployment sends all services of the stack.
+        Return a message for each temporarily stopped service. A deployment would start it, so it must wait.
 
-        :raises SwarmError: "refused" if one waits for a node in maintenance, which may take days
+        :raises SwarmError: "refused" if a service waits for a node in maintenance, which may take days
         """
-        found, nodes = [], {node.id: node for node in self.engine.nodes()}
+        blocked, nodes = [], {node.id: node for node in self.engine.nodes()}
         resting = maintenance.resting(nodes.values())
         for service in self.engine.listed("services", {"label": f"{STACK_NAME}={self.name}"}):
-            name, why = service["Spec"]["Name"], diff.held(service["Spec"])
+            name, reason = service["Spec"]["Name"], diff.hold_reason(service["Spec"])
             node_id = maintenance.awaited(constraints_of(service["Spec"]), resting)
             if node_id:
                 node = nodes[node_id].hostname or node_id
@@ -171,111 +179,128 @@ class Present(Stack):
                     "deployment would start it on another node, without its data; run `rpiomega maintenance "
                     f"{node} --end`, then apply again",
                 )
-            found += [f"service {name} {why}"] if why else []
-        return found
+            blocked += [f"service {name} {reason}"] if reason else []
+        return blocked
 
     def _deploy(self, planned: dict[str, dict[str, Any]]) -> None:
         try:
-            for identity, ports in check.moved_ports(self._noted, self.engine.services()).items():
-                self.engine.update_service(identity, without(ports))
+            for identity, ports in check.moved_ports(self._mutations, self.engine.services()).items():
+                self.engine.update_service(identity, without_ports(ports))
             self._placement.prepare()
             self._command.deploy(self.engine.base_url, self._placement.pinned)
         except SwarmError as error:
-            self.changes = self._done(planned)
-            went_on = f" (done before: {', '.join(sorted(self.changes))}; it stays)" if self.changes else ""
-            raise SwarmError(error.kind, f"{error}{went_on}") from None
+            self.changes = self._partial_changes(planned)
+            partial = f" (already applied and kept: {', '.join(sorted(self.changes))})" if self.changes else ""
+            raise SwarmError(error.kind, f"{error}{partial}") from None
         self.changes = planned
 
-    def _done(self, planned: dict[str, dict[str, Any]]) -> dict[str, dict[str, Any]]:
-        """Return what a failed deployment has changed: the planned changes that are no longer left to do."""
+    def _partial_changes(self, planned: dict[str, dict[str, Any]]) -> dict[str, dict[str, Any]]:
+        """Return the changes that a failed deployment applied: those that were planned and are no longer pending."""
         try:
-            left = retried(self._planned, self.engine)
+            remaining = retried(self._planned, self.engine)
         except SwarmError as error:
-            self.warnings.append(f"stack {self.name}: what was done before the failure cannot be read: {error}")
+            self.warnings.append(f"stack {self.name}: cannot determine which changes were applied: {error}")
             return {}
-        return {name: change for name, change in planned.items() if left.get(name) != change}
+        return {name: change for name, change in planned.items() if remaining.get(name) != change}
 
     def _wait(self, deployed: bool) -> None:
-        judge = Judge(self.engine, self.name, deployed)
-        self._until(judge.unfinished, "not all services run")
-        self.warnings += judge.remarks
-        self._idle = judge.idle
+        convergence = Convergence(self.engine, self.name, deployed)
+        self._wait_until_clear(convergence.unfinished, "not all services run")
+        self.warnings += convergence.warnings
+        self._idle = convergence.idle
 
-    def _and_runs(self) -> str:
-        but = f" except {', '.join(self._idle)}" if self._idle else ""
-        return f", all its services run{but}" if self.wait else ""
+    def _running_note(self) -> str:
+        exceptions = f" except {', '.join(self._idle)}" if self._idle else ""
+        return f", all its services run{exceptions}" if self.wait else ""
 
-    def _as_wanted(self, test: bool) -> str:
+    def _unchanged_comment(self, test: bool) -> str:
         if not test:
-            return f"stack {self.name} is as wanted{self._and_runs()}"
-        judge = Judge(self.engine, self.name, False)
-        left = judge.unfinished()
-        self.warnings += judge.remarks
-        return f"stack {self.name} is as wanted" + (f", but: {'; '.join(left)}" if left else "")
+            return f"stack {self.name} is up to date{self._running_note()}"
+        convergence = Convergence(self.engine, self.name, False)
+        remaining = convergence.unfinished()
+        self.warnings += convergence.warnings
+        return f"stack {self.name} is up to date" + (f", but: {'; '.join(remaining)}" if remaining else "")
 
     def _planned(self) -> dict[str, dict[str, Any]]:
-        self._noted, warnings = self._command.rehearse(self.engine)
-        services = [item for item in self._noted if item.kind == "services" and item.verb != "remove"]
-        data = self._placement.plan([item.body for item in services])
+        """Return all changes that a deployment would make."""
+        specs = self._spec_changes()
+        return {**self._data_changes(), **specs}
+
+    def _spec_changes(self) -> dict[str, dict[str, Any]]:
+        """Do a dry run, and return the changes to services, networks, configs and secrets."""
+        self._mutations, warnings = self._command.dry_run(self.engine)
+        services = [item for item in self._mutations if item.kind == "services" and item.verb != "remove"]
+        self._placement.plan([item.body for item in services])
         for item in services:
             item.body = self._placement.pinned(item.body)
-        self.warnings += [clause for clause in (*warnings, *self._placement.warnings) if clause not in self.warnings]
-        return self._command.hidden({**data, **diff.planned(self._noted, self.engine)})
+        self._warn(warnings)
+        return self._command.redact(diff.planned(self._mutations, self.engine))
 
-    def _look_again(self) -> None:
-        left = self._planned()
-        if left:
-            fields = sorted({f"{name}: {field}" for name, changed in left.items() for field in changed})
+    def _data_changes(self) -> dict[str, dict[str, Any]]:
+        """Return where the data of the last dry run's services would be placed."""
+        changes = self._placement.locate()
+        self._warn(self._placement.warnings)
+        return self._command.redact(changes)
+
+    def _warn(self, messages: Iterable[str]) -> None:
+        self.warnings += [message for message in messages if message not in self.warnings]
+
+    def _verify_idempotent(self) -> None:
+        remaining = self._planned()
+        if remaining:
+            fields = sorted({f"{name}: {field}" for name, changed in remaining.items() for field in changed})
             self.warnings.append(
-                f"stack {self.name}: the engine shows other values than were sent, so each run deploys again: "
+                f"stack {self.name}: the engine stores different values than were sent, so every apply redeploys: "
                 + "; ".join(fields)
             )
 
 
-class Absent(Stack):
-    """One run of `swarm.stack_absent`: services first, then what they used, then until no task is left."""
+class StackRemoval(StackOperation):
+    """One run of `swarm.stack_absent`: remove the services, then their resources, and wait for the tasks to stop."""
 
     def run(self, test: bool = False) -> tuple[bool | None, str]:
-        """(result, comment); what was removed, or with `test` would be, is in `changes`."""
+        """Remove the stack, and return (result, comment). `changes` has the actual or predicted changes."""
         try:
             return self._run(test)
         finally:
             self.engine.close()
 
     def _run(self, test: bool) -> tuple[bool | None, str]:
-        refused = self._refused(test)
-        if refused:
-            return refused
-        there = self._there()
-        if not there:
-            return True, f"there is no stack {self.name}"
+        refusal = self._preflight(test)
+        if refusal:
+            return refusal
+        resources = self._resources()
+        if not resources:
+            return True, f"stack {self.name} is absent"
         if test:
-            self.changes = dict.fromkeys(there, _GONE)
+            self.changes = dict.fromkeys(resources, _REMOVED)
             return None, f"stack {self.name} would be removed"
         with self._lock():
-            self._until(self._remove, "still there")
+            self._wait_until_clear(self._remove, "not removed")
         return True, f"stack {self.name} was removed"
 
-    def _there(self) -> dict[str, tuple[str, str]]:
-        """{"service web_app": (kind, ID)} of all that carries the stack's label."""
-        found = {}
+    def _resources(self) -> dict[str, tuple[str, str]]:
+        """Return {"service web_app": (kind, ID)} for everything that has the stack's label."""
+        resources = {}
         for kind in ("services", "secrets", "configs", "networks"):
             for item in self.engine.listed(kind, {"label": f"{STACK_NAME}={self.name}"}):
                 name = item.get("Name") or item["Spec"]["Name"]
-                found[f"{kind[:-1]} {name}"] = (kind, item.get("ID") or item["Id"])
-        return found
+                resources[f"{kind[:-1]} {name}"] = (kind, item.get("ID") or item["Id"])
+        return resources
 
     def _remove(self) -> list[str]:
-        """Remove what is left; return clauses on what is there still. A network goes when its last task has."""
-        left = []
-        for name, (kind, identity) in self._there().items():
+        """
+        Remove the remaining resources, and return a message for each that is left. A network needs its tasks gone.
+        """
+        remaining = []
+        for name, (kind, identity) in self._resources().items():
             try:
                 self.engine.remove(kind, identity)
-                self.changes[name] = _GONE
+                self.changes[name] = _REMOVED
             except SwarmError as error:
                 if error.kind != "not_found":
-                    left.append(f"{name} ({error})")
+                    remaining.append(f"{name} ({error})")
         tasks = self.engine.listed("tasks", {"label": f"{STACK_NAME}={self.name}"})
-        # The engine lets the task of a job go on to its end (measured on 20.10).
+        # The engine lets a job's task run to completion (measured on 20.10).
         running = [task for task in tasks if task["Status"]["State"] in RUNNING and task["DesiredState"] != "complete"]
-        return left + ([f"{len(running)} of its tasks have not ended"] if running else [])
+        return remaining + ([f"{len(running)} of its tasks are still running"] if running else [])

@@ -1,8 +1,8 @@
 """
-Whether the services of a stack run as their specs say, judged by their tasks.
+Determine from their tasks whether the services of a stack have converged.
 
-The engine's own count (`docker service ls`) is of no use for a global service: it counts the tasks that are to run at
-this moment, which are none while all of them wait to be started again, so it says 0/0 (measured on 20.10).
+The engine's own count (`docker service ls`) is useless for a global service: while all its tasks wait to be restarted,
+it reports 0/0 (measured on 20.10).
 """
 
 from __future__ import annotations
@@ -19,46 +19,46 @@ from omega.swarm import maintenance
 from omega.swarm.api import Engine, Node, SwarmError
 from omega.swarm.stack import hints
 
-YOUNG = 10  # seconds in which a global service without any task may still get some
-SETTLE = 5  # seconds that a task of a new deployment has to run; `docker service create` watches as long
-HORIZON = 60  # seconds; a task that failed after a longer life is no sign of a service that fails again and again
+SCHEDULING_GRACE = 10  # seconds in which a global service without tasks may still get some
+MIN_UPTIME = 5  # seconds that a newly deployed task must run; `docker service create` waits as long
+CRASH_LOOP_WINDOW = 60  # seconds; a task that ran longer before it failed does not indicate a crash loop
 UPDATING = ("updating", "rollback_started")
 STOPPED = ("paused", "rollback_paused")
 LIVE = ("new", "pending", "assigned", "accepted", "preparing", "ready", "starting", "running")
 FAILED = ("failed", "rejected")
 
 
-class Judge:
+class Convergence:
     """
-    :param engine: that of a manager
-    :param stack: the stack's name
-    :param deployed: True: this run has deployed the stack. Then a rollback is a failure of this deployment, and a task
-        counts only after SETTLE seconds
+    Checks whether a stack's services run as specified.
 
-    `remarks`: what the last look found that is no failure, a clause each. `idle`: names of the services that it
-    found not running for a good reason.
-    """
+    :param engine: a manager's engine
+    :param stack: the stack's name
+    :param deployed: whether this run has deployed the stack. If so, a rollback is a failure, and a task counts only
+        after MIN_UPTIME seconds
+    :ivar warnings: non-fatal findings of the last check
+    :ivar idle: the services that were not running for a valid reason in the last check"""
 
     def __init__(self, engine: Engine, stack: str, deployed: bool) -> None:
         self._engine, self._stack, self._deployed = engine, stack, deployed
-        self._since: dict[str, float] = {}  # task ID: when this object saw it run first
-        self.remarks: list[str] = []
+        self._first_seen: dict[str, float] = {}  # {task ID: when it was first seen running}
+        self.warnings: list[str] = []
         self.idle: list[str] = []
 
     def unfinished(self) -> list[str]:
         """
-        Return one clause for each service that does not run as its spec says.
+        Return one message for each service that has not converged.
 
         :raises SwarmError: "refused" if the engine stopped an update or rolled it back
         """
-        self.remarks, self.idle = [], []
-        return [clause for service in _services(self._engine, self._stack) for clause in self._judge(service)]
+        self.warnings, self.idle = [], []
+        return [message for service in _services(self._engine, self._stack) for message in self._check(service)]
 
-    def _judge(self, service: Service) -> Iterator[str]:
+    def _check(self, service: Service) -> Iterator[str]:
         state = service.update
-        node = service.awaited()
+        node = service.awaited_node()
         if node:
-            self.remarks.append(f"service {service.name} waits for {node}, which is in maintenance")
+            self.warnings.append(f"service {service.name} waits for {node}, which is in maintenance")
             self.idle.append(f"{service.name} (waits for {node})")
             return
         if service.one_shot:
@@ -67,7 +67,7 @@ class Judge:
         if state in STOPPED or (self._deployed and state == "rollback_completed"):
             raise SwarmError(
                 "refused",
-                f"service {service.name}: the engine reports its update as {state}: {service.said or '?'}"
+                f"service {service.name}: the engine reports its update as {state}: {service.update_message or '?'}"
                 f"{service.why()}",
             )
         count = {
@@ -76,88 +76,87 @@ class Judge:
             "replicatedjob": self._replicated_job,
             "globaljob": self._global_job,
         }[service.mode]
-        runs, wanted, starting = count(service)
-        if runs < wanted or state in UPDATING or starting:
-            yield f"{service.name}: {runs} of {wanted} tasks run{service.stranded() or service.why()}"
+        running, desired, starting = count(service)
+        if running < desired or state in UPDATING or starting:
+            yield f"{service.name}: {running} of {desired} tasks run{service.data_problem() or service.why()}"
         elif service.ended():
             self.idle.append(f"{service.name} (ended with exit code 0)")
 
     def _replicated(self, service: Service) -> tuple[int, int, bool]:
-        return self._count(service.places().values(), service), service.replicas, False
+        return self._count(service.slots().values(), service), service.replicas, False
 
     def _global(self, service: Service) -> tuple[int, int, bool]:
-        places = service.places()
-        wanted = [tasks for node, tasks in places.items() if service.wants(node, tasks)]
-        made = any(service.current(task) for tasks in places.values() for task in tasks)
-        starting = not made and service.age() < YOUNG
-        if not wanted and not starting and not any(self._fine(tasks, service) for tasks in places.values()):
+        slots = service.slots()
+        desired = [tasks for node, tasks in slots.items() if service.should_run_on(node, tasks)]
+        has_tasks = any(service.current(task) for tasks in slots.values() for task in tasks)
+        starting = not has_tasks and service.age() < SCHEDULING_GRACE
+        if not desired and not starting and not any(self._is_healthy(tasks, service) for tasks in slots.values()):
             meets = f" and meets its constraints ({', '.join(service.constraints)})" if service.constraints else ""
-            self.remarks.append(
+            self.warnings.append(
                 f"service {service.name} runs on no node: none is ready and active{meets}; see `docker node ls`"
             )
-        return self._count(wanted, service), len(wanted), starting
+        return self._count(desired, service), len(desired), starting
 
     def _replicated_job(self, service: Service) -> tuple[int, int, bool]:
         total = service.detail.get("TotalCompletions") or 1
-        places = service.places()
-        bad = [tasks for tasks in places.values() if not self._fine(tasks, service)]
-        # Only some runs of a job go on at the same time, and the engine may have deleted the tasks of those that ended.
-        fine = min(total, service.completed + len(places) - len(bad))
-        return (fine, total, False) if bad or not fine else (total, total, False)
+        slots = service.slots()
+        unhealthy = [tasks for tasks in slots.values() if not self._is_healthy(tasks, service)]
+        # Only some of a job's tasks run concurrently, and the engine may have pruned completed tasks.
+        healthy = min(total, service.completed + len(slots) - len(unhealthy))
+        return (healthy, total, False) if unhealthy or not healthy else (total, total, False)
 
     def _global_job(self, service: Service) -> tuple[int, int, bool]:
-        places = [tasks for node, tasks in service.places().items() if service.answers(node)]
-        return self._count(places, service), len(places), not places and service.age() < YOUNG
+        slots = [tasks for node, tasks in service.slots().items() if service.node_ready(node)]
+        return self._count(slots, service), len(slots), not slots and service.age() < SCHEDULING_GRACE
 
-    def _count(self, places: Iterable[list[dict[str, Any]]], service: Service) -> int:
-        return len([tasks for tasks in places if self._fine(tasks, service)])
+    def _count(self, slots: Iterable[list[dict[str, Any]]], service: Service) -> int:
+        return len([tasks for tasks in slots if self._is_healthy(tasks, service)])
 
-    def _fine(self, tasks: list[dict[str, Any]], service: Service) -> bool:
-        """Return whether one of a place's tasks runs and stays up, or the last one is complete and was to end."""
+    def _is_healthy(self, tasks: list[dict[str, Any]], service: Service) -> bool:
+        """Return whether a slot has a stable running task, or its last task completed as expected."""
         live = [task for task in tasks if service.current(task) and task["DesiredState"] in ("running", "complete")]
-        if any(self._goes_on(task, tasks, service) for task in live if task["Status"]["State"] == "running"):
+        if any(self._is_stable(task, tasks, service) for task in live if task["Status"]["State"] == "running"):
             return True
         last = max(tasks, key=_created)
         return service.current(last) and last["Status"]["State"] == "complete" and service.ends(tasks)
 
-    def _goes_on(self, task: dict[str, Any], tasks: list[dict[str, Any]], service: Service) -> bool:
+    def _is_stable(self, task: dict[str, Any], tasks: list[dict[str, Any]], service: Service) -> bool:
         """
-        Return whether a running task is old enough to count as stable: twice the age at which those before it failed,
-        because starts differ in length.
+        Return whether a running task has outlived its failed predecessors, by a factor of two because start times vary.
         """
-        watched = time.monotonic() - self._since.setdefault(task["ID"], time.monotonic())
-        if self._deployed and watched < SETTLE and not service.is_job:
+        watched = time.monotonic() - self._first_seen.setdefault(task["ID"], time.monotonic())
+        if self._deployed and watched < MIN_UPTIME and not service.is_job:
             return False
-        lives = [dockerd.lifetime(other) for other in tasks if service.current(other) and service.failed(other)]
-        longest = max([life for life in lives if life < HORIZON], default=None)
-        need = 0 if longest is None else min(HORIZON, 2 * longest + SETTLE)
-        return max(watched, _seconds_since(task["CreatedAt"])) >= need
+        lifetimes = [dockerd.lifetime(other) for other in tasks if service.current(other) and service.failed(other)]
+        longest = max([lifetime for lifetime in lifetimes if lifetime < CRASH_LOOP_WINDOW], default=None)
+        required = 0 if longest is None else min(CRASH_LOOP_WINDOW, 2 * longest + MIN_UPTIME)
+        return max(watched, _seconds_since(task["CreatedAt"])) >= required
 
 
 def restart_stopped(
     engine: Engine, stack: str, lifetime: float, before: float = math.inf, test: bool = False
 ) -> list[str]:
     """
-    Start the services of a stack again that have `restart_policy: on-failure` and were stopped; return their names.
+    Restart the stack's services that have `restart_policy: on-failure` and were stopped. Return their names.
 
-    Most servers end with exit code 0 at SIGTERM. So after a reboot or a restart of the engine Swarm takes such a task
-    for finished, and never replaces it (swarmkit, orchestrator/restart: shouldRestart).
+    Most servers exit with code 0 on SIGTERM. After a reboot or an engine restart, Swarm therefore considers the task
+    complete and never replaces it (swarmkit, orchestrator/restart: shouldRestart).
 
-    :param lifetime: seconds; a task that ended sooner is taken for one that is meant to end
-    :param before: seconds since 1970; a task that ended later has ended by itself, while the caller was watching
+    :param lifetime: seconds; a task that exited sooner is considered a one-shot task
+    :param before: Unix time; a task that exited later did so by itself, while the caller was watching
     :param test: only return the names
     """
-    found = [
-        one
-        for one in _services(engine, stack)
-        if one.restarts_on_failure and one.ended(lifetime, before) and not one.one_shot
+    stopped = [
+        service
+        for service in _services(engine, stack)
+        if service.restarts_on_failure and service.ended(lifetime, before) and not service.one_shot
     ]
-    for service in () if test else found:
-        # From the count that was read: managers that do this at the same time start it once.
+    for service in () if test else stopped:
+        # Derive the counter from the spec that was read, so that concurrent managers cause only one restart.
         count = service.spec["TaskTemplate"].get("ForceUpdate", 0) + 1
         with maintenance.unless_removed():
             engine.update_service(service.id, functools.partial(_forced, count=count))
-    return sorted(one.name for one in found)
+    return sorted(service.name for service in stopped)
 
 
 def _forced(spec: dict[str, Any], count: int) -> dict[str, Any]:
@@ -174,13 +173,13 @@ def _services(engine: Engine, stack: str) -> list[Service]:
 
 
 class Service:
-    """A service (decoded, as the engine describes it) with its decoded tasks. nodes: {NodeID: Node} of the swarm."""
+    """A service and its tasks, as returned by the Engine API. `nodes` is {NodeID: Node} for the whole swarm."""
 
     def __init__(self, attrs: dict[str, Any], tasks: list[dict[str, Any]], nodes: dict[str, Node]) -> None:
         spec, update = attrs["Spec"], attrs.get("UpdateStatus") or {}
         self.id, self.spec, self.name = attrs["ID"], spec, spec["Name"]
         self._attrs, self.tasks, self._nodes = attrs, tasks, nodes
-        self.update, self.said = update.get("State") or "", update.get("Message")
+        self.update, self.update_message = update.get("State") or "", update.get("Message")
         mode = next(iter(spec.get("Mode") or {"Replicated": {}}))
         self.mode, self.detail = mode.lower(), (spec.get("Mode") or {}).get(mode) or {}
         self.replicas = dockerd.replicas(spec)
@@ -190,44 +189,46 @@ class Service:
         self.constraints = (spec["TaskTemplate"].get("Placement") or {}).get("Constraints") or []
         self._restart = spec["TaskTemplate"].get("RestartPolicy") or {}
 
-    def places(self) -> dict[Any, list[dict[str, Any]]]:
-        """Return {slot, or NodeID for a global service: its tasks}; for a job only the tasks of its last start."""
-        found: dict[Any, list[dict[str, Any]]] = {}
+    def slots(self) -> dict[Any, list[dict[str, Any]]]:
+        """Return {slot: tasks}, keyed by NodeID for a global service. For a job, only the last iteration counts."""
+        by_slot: dict[Any, list[dict[str, Any]]] = {}
         start = _index((self._attrs.get("JobStatus") or {}).get("JobIteration"))
         for task in self.tasks:
             if self.is_job and _index(task.get("JobIteration")) != start:
                 continue
             key = task.get("NodeID") if self.mode.startswith("global") else task.get("Slot") or 0
-            found.setdefault(key, []).append(task)
-        return found
+            by_slot.setdefault(key, []).append(task)
+        return by_slot
 
     def current(self, task: dict[str, Any]) -> bool:
         """
-        Whether a task was made of the spec that the service has now. The engine keeps a task whose node still fits if
-        only the placement has changed (swarmkit, manager/orchestrator/task.go: IsTaskDirty).
+        Return whether a task has the service's current spec, ignoring placement.
+
+        If only the placement changes, the engine keeps a task whose node still fits (swarmkit,
+        manager/orchestrator/task.go: IsTaskDirty).
         """
         return _without(task["Spec"], "Runtime", "Placement") == _without(self._template, "Placement")
 
-    def wants(self, node_id: str, tasks: list[dict[str, Any]]) -> bool:
-        """Whether this service, which is global, is to run on a node: by what the engine has made of it there."""
+    def should_run_on(self, node_id: str, tasks: list[dict[str, Any]]) -> bool:
+        """Return whether this global service should run on a node, inferred from its tasks there."""
         node = self._nodes.get(node_id)
-        if node is None or not self.answers(node_id) or node.availability == "drain":
+        if node is None or not self.node_ready(node_id) or node.availability == "drain":
             return False
         if any(map(_is_live, tasks)):
             return True
         last = max(tasks, key=_created)
         state = last["Status"]["State"]
-        # A paused node gets no new tasks; where a constraint took the node away the last task was shut down.
+        # A paused node gets no new tasks. If a constraint excludes the node, its last task was shut down.
         same = _without(last["Spec"], "Runtime") == self._template
         return node.availability == "active" and same and (state in FAILED or state == "complete")
 
-    def awaited(self) -> str:
+    def awaited_node(self) -> str:
         """Return the node in maintenance for which this service waits, by its hostname; "" if it does not wait."""
         resting = maintenance.resting(self._nodes.values())
-        found = maintenance.awaited(self.constraints, resting)
-        return self._nodes[found].hostname or found if found else ""
+        node_id = maintenance.awaited(self.constraints, resting)
+        return self._nodes[node_id].hostname or node_id if node_id else ""
 
-    def answers(self, node_id: str) -> bool:
+    def node_ready(self, node_id: str) -> bool:
         """Whether a node is in the swarm and ready."""
         node = self._nodes.get(node_id)
         return node is not None and node.ready
@@ -244,38 +245,38 @@ class Service:
 
     @property
     def one_shot(self) -> bool:
-        """Whether its task may end, and is known to do so by itself."""
+        """Whether the service's task may exit, and is known to exit by itself."""
         return self.may_end and dockerd.ends_at_once(self._attrs, self.tasks)
 
     def ended(self, lifetime: float = 0, before: float = math.inf) -> bool:
         """
-        Whether a task has ended with exit code 0, and none has its place.
+        Return whether a task has exited with code 0 and was not replaced.
 
-        :param lifetime: after at least so many seconds
-        :param before: before this time, in seconds since 1970
+        :param lifetime: count only tasks that ran at least this many seconds
+        :param before: count only tasks that exited before this Unix time
         """
-        last = [max(tasks, key=_created) for tasks in self.places().values() if self.ends(tasks)]
+        last = [max(tasks, key=_created) for tasks in self.slots().values() if self.ends(tasks)]
         done = [task for task in last if self.current(task) and task["Status"]["State"] == "complete"]
         done = [task for task in done if rfc3339.seconds(task["Status"]["Timestamp"]) < before]
         return not self.is_job and any(
             task["DesiredState"] != "remove" and dockerd.lifetime(task) >= lifetime for task in done
         )
 
-    def stranded(self) -> str:
-        """Return why the node of this service's data runs no task of it, as a clause to append; "" if it could."""
+    def data_problem(self) -> str:
+        """Return a message suffix if the node with the service's data is offline or lacks the data, otherwise ""."""
         for label in service_data.pinned_labels(self.spec):
-            nodes = sorted((node for node in self._nodes.values() if label in node.labels), key=lambda one: one.ready)
+            nodes = sorted((node for node in self._nodes.values() if label in node.labels), key=lambda node: node.ready)
             if nodes and not (nodes[-1].ready and nodes[-1].labels[label] == service_data.HERE):
                 state = "missing there" if nodes[-1].ready else "offline"
                 return f": its data is on {nodes[-1].hostname}, and {state} (see `rpiomega status`)"
         return ""
 
     def ends(self, tasks: list[dict[str, Any]]) -> bool:
-        """Whether a task of this service may end, and no other was made in its place."""
+        """Return whether the service's tasks may exit, and none of `tasks` is live."""
         return self.may_end and not any(map(_is_live, tasks))
 
     def failed(self, task: dict[str, Any]) -> bool:
-        """Whether a task ended and should not have. One that was shut down was asked to."""
+        """Return whether a task exited unexpectedly. A task that was shut down has not failed."""
         state = task["Status"]["State"]
         return state in FAILED or (state == "complete" and not self.may_end)
 
@@ -284,27 +285,27 @@ class Service:
         return _seconds_since(self._attrs.get("UpdatedAt") or self._attrs["CreatedAt"])
 
     def why(self) -> str:
-        """The last error of the service's tasks with the next step, as a clause to append."""
+        """Return a message suffix with the last task error and a hint; "" if there is no error."""
         ended = [task for task in self.tasks if task["Status"].get("Err") or self.failed(task)]
-        now = [task for task in ended if self.current(task)] or ended
-        if not now:
+        relevant = [task for task in ended if self.current(task)] or ended
+        if not relevant:
             return ""
-        last = max(now, key=lambda task: task["Status"].get("Timestamp") or "")
+        last = max(relevant, key=lambda task: task["Status"].get("Timestamp") or "")
         error = " ".join((last["Status"].get("Err") or "").split())
         node = self._nodes.get(last.get("NodeID", ""))
         where = f" on {node.hostname or node.id}" if node else ""
         if not error:
-            step = "correct `command` so that it goes on, or set `restart_policy: {condition: none}`"
-            return f", the last task{where} ended with exit code 0 ({step})"
-        hint = hints.of_task(error, (node.hostname or node.id) if node else "", self.name)
-        gone = "" if any(map(_is_live, self.tasks)) else ", and none is started again"
-        return f", last error{where}: {error}{gone} ({hint})"
+            hint = "correct `command` so that it keeps running, or set `restart_policy: {condition: none}`"
+            return f", the last task{where} ended with exit code 0 ({hint})"
+        hint = hints.for_task(error, (node.hostname or node.id) if node else "", self.name)
+        no_restart = "" if any(map(_is_live, self.tasks)) else ", and no task is restarted"
+        return f", last error{where}: {error}{no_restart} ({hint})"
 
 
 def _is_live(task: dict[str, Any]) -> bool:
-    """Whether the managers want a task to run, or have yet to see that it ended."""
-    wanted = task["DesiredState"]
-    return wanted in LIVE or (wanted == "complete" and task["Status"]["State"] != "complete")
+    """Return whether a task's desired state is running, or it is a job's task that has not completed yet."""
+    desired = task["DesiredState"]
+    return desired in LIVE or (desired == "complete" and task["Status"]["State"] != "complete")
 
 
 def _without(template: dict[str, Any], *keys: str) -> dict[str, Any]:

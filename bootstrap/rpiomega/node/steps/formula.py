@@ -70,7 +70,7 @@ class Formula(Step[None]):
         if not head or head != self._wanted(head):
             self._refuse_loss(head)
             self._switch()
-            served.forget(MASTER_CACHE)
+            served.clear_cache(MASTER_CACHE)
         os.makedirs(os.path.dirname(SITE), exist_ok=True)
         _site_file(self.site).apply(self.board)
         for path, text in self._stale_copies().items():
@@ -154,7 +154,7 @@ class Formula(Step[None]):
                 check_signature(store, wanted, self.signers)
             except FormulaError as error:
                 raise StepError(error.cause, error.hint) from None
-        path = releases.place(TREE, home, wanted)
+        path = releases.worktree_path(TREE, home, wanted)
         shutil.rmtree(path, ignore_errors=True)
         self._git("worktree", "prune")
         self._git("worktree", "add", "--quiet", "--detach", path, wanted)

@@ -26,7 +26,7 @@ def settings(host):
 def written(host):
     """What the last apply put into daemon.json: the site's settings, and the defaults for what nobody decided."""
     file = host.file(RECORD)
-    return json.loads(file.content_string).get("ours") or {} if file.exists else {}
+    return json.loads(file.content_string).get("managed") or {} if file.exists else {}
 
 
 def missing(wanted, found, where=""):
