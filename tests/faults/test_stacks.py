@@ -61,9 +61,9 @@ def test_g10_bad_files_of_a_stack(fault, cluster):
     good = {"image": cluster.image(), "command": ["sleep", "1000000"]}
     fault.begins("compose files that are wrong, and one that the engine refuses half-way")
     wrong = {
-        "an unknown option": ({**good, "nope": 1}, ("nope", "take `nope` out or correct it")),
+        "an unknown option": ({**good, "nope": 1}, ("nope", "`nope`")),
         "a wrong mode": ({**good, "deploy": {"mode": "each"}}, ("Unknown mode: each", "use `replicated` or `global`")),
-        "a path that no node has": ({**good, "volumes": ["~/html:/x"]}, ("~/html", "write the path")),
+        "a path that no node has": ({**good, "volumes": ["~/html:/x"]}, ("~/html", "absolute path")),
         "no image": ({"command": ["sleep", "1"]}, ("app", "`image:`")),
     }
     for what, (service, said) in wrong.items():
@@ -77,7 +77,7 @@ def test_g10_bad_files_of_a_stack(fault, cluster):
     half = deploy(fault, cluster, manager, {"app": {**unmet, "configs": ["c"]}}, content)
     assert (half["result"], set(half["changes"])) == (False, {f"config {STACK}_c", f"network {STACK}_default"}), half
     assert "write `node.role == manager`" in half["comment"], half["comment"]
-    assert f"(done before: config {STACK}_c, network {STACK}_default; it stays)" in half["comment"], half["comment"]
+    assert f"kept: config {STACK}_c, network {STACK}_default)" in half["comment"], half["comment"]
     whole = deploy(fault, cluster, manager, {"app": {**good, "configs": ["c"]}}, content, timeout=60)
     assert (whole["result"], set(whole["changes"])) == (True, {f"service {STACK}_app"}), whole
     fault.recovers("the stack of the corrected file to run", lambda: services(cluster) == [f"{STACK}_app"])

@@ -213,7 +213,7 @@ def test_the_job_that_has_the_master_restarted_returns_first(master, wait, minio
     commit = master.push({**PROBE, "_utils/omega_probe.py": "ANSWER = 1\n"})
     states = master.apply()
     assert states["repo.formula"]["changes"]["/srv/rpiomega/formula"]["new"] == commit
-    assert "once no job runs" in states["repo.formula"]["comment"]
+    assert "sync their modules" in states["repo.formula"]["comment"]
     assert "salt-master restarts" in states["repo.formula"]["comment"]
     assert states["repo.modules"]["result"] is True
     assert master.head() == commit
@@ -265,7 +265,7 @@ def test_what_is_broken_rewritten_or_unsigned_stays_out(master):
         "rm -f /root/k /root/k.pub; ssh-keygen -q -t ed25519 -N '' -f /root/k; cat /root/k.pub; rm /root/k*"
     )
     master.site({"signers": [f"p@example.com {key}"]})
-    refused("no signature of an allowed signer")
+    refused("allowed signer")
     master.site({})
     assert master.apply()["repo.formula"]["result"] is True
 

@@ -44,7 +44,7 @@ def test_a_key_of_another_fingerprint_is_refused(lab):
     pinned = lab.repository["fingerprint"]
     done = bootstrap(lab, source="onedir", repository={**lab.repository, "fingerprint": "0" * 40})
     assert done.returncode == 1
-    assert f"it contains key {pinned}, pinned is {'0' * 40} alone" in done.stdout + done.stderr
+    assert f"key {pinned}, but only {'0' * 40}" in done.stdout + done.stderr
 
 
 def test_the_release_of_the_site_is_installed_and_kept(lab):

@@ -253,7 +253,7 @@ def test_everything_comes_back_if_apt_refuses_the_new_entry(apt, server, tmp_pat
     answer = apt(f"{server}/mirror", "forky")
     assert (answer["result"], answer["changes"]) == (False, {}), answer
     assert f"{server}/mirror has no suite forky; check" in answer["comment"]
-    assert answer["comment"].endswith("the former files are back")
+    assert answer["comment"].endswith("restored")
     assert everything(tmp_path) == before
     assert update() == ""
 
@@ -303,7 +303,7 @@ def sign(folder, home):
 def test_a_repository_that_apt_refuses_is_taken_back_and_named(apt, server, tmp_path):
     answer = apt(server, "no-such-suite")
     assert (answer["result"], answer["changes"]) == (False, {}), answer
-    assert f"apt refuses {server} no-such-suite" in answer["comment"]
+    assert f"rejects {server} no-such-suite" in answer["comment"]
     assert f"{server} has no suite no-such-suite; check the address and the suite" in answer["comment"]
     assert "\n" not in answer["comment"]
     assert list((tmp_path / "sources").iterdir()) == []
@@ -319,7 +319,7 @@ def test_a_former_source_comes_back_with_its_lists(apt, server, tmp_path):
     for uri, suite in ((server, "no-such-suite"), ("http://127.0.0.1:9", "trixie")):
         answer = apt(uri, suite)
         assert (answer["result"], answer["changes"]) == (False, {}), answer
-        assert f"apt refuses {uri} {suite}" in answer["comment"]
+        assert f"rejects {uri} {suite}" in answer["comment"]
         assert (tmp_path / "sources/vendor.sources").read_text() == before
         assert [path.name for path in lists.glob("*InRelease")] == have
 
@@ -332,7 +332,7 @@ def test_a_key_with_which_apt_refuses_the_source_is_taken_back_as_well(apt, pres
     for _ in range(2):
         answer = present.call("apt_repository.present", *arguments, refresh=True)
         assert (answer["result"], answer["changes"]) == (False, {}), answer
-        assert f"apt refuses {server} trixie" in answer["comment"]
+        assert f"rejects {server} trixie" in answer["comment"]
         assert key.read_text() == before
 
 
@@ -340,5 +340,5 @@ def test_a_source_is_not_blamed_for_another(apt, server, tmp_path):
     (tmp_path / "sources/other.list").write_text("deb file:/no/such/repository trixie main\n")
     answer = apt(server, "trixie")
     assert answer["result"] is True, answer
-    assert "apt refuses another source: file:/no/such/repository has no suite trixie" in answer["comment"]
+    assert "another source: file:/no/such/repository has no suite trixie" in answer["comment"]
     assert list(answer["changes"])

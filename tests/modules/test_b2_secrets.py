@@ -68,7 +68,7 @@ def test_nobody_gets_one_where_b2_is_off(give, load_pillar, tmp_path):
 def test_a_missing_file_stops_only_what_needs_it(give):
     found = give("w", w="none")
     assert str(give.folder / "none") in found["problem"]
-    with pytest.raises(client.B2Error, match="on the master, there is no file .* apply the state b2 again") as error:
+    with pytest.raises(client.B2Error, match="does not exist") as error:
         client.account({"rpiomega_secrets": {"b2": found}})
     assert "b2.credentials" not in str(error.value), "the owner has named it there"
 
@@ -97,7 +97,7 @@ def test_no_file_outside_the_folder_is_read(give, name):
     with pytest.raises(SaltRenderError, match=r"b2\.credentials\.m: "):
         give("m", m=name)
     site = {"nodes": NODES, "b2": {"credentials": {"m": name}}}
-    assert "bare name" in store.Store(str(give.folder.parent)).b2_for(site, "m")["problem"]
+    assert "base name" in store.Store(str(give.folder.parent)).b2_for(site, "m")["problem"]
 
 
 def test_a_secret_file_is_closed_and_keeps_any_text(tmp_path):

@@ -152,7 +152,7 @@ def test_the_state_fails_in_one_line_and_reports_no_change(node):
         ("cut", " ended after 40 of "),
         ("absent", "cannot be fetched (HTTP Error 404"),
         ("refused", "cannot be fetched (<urlopen error [Errno 111] Connection refused>); check DNS, clock and proxy"),
-        ("plain", "is no .bz2 file"),
+        ("plain", "bzip2"),
         ("version", "does not run here as restic 0.31.0: restic 0.30.0"),
         ("architecture", "does not run here as restic 0.31.0: [Errno 8] Exec format error"),
     ],

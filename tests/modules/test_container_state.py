@@ -109,7 +109,7 @@ def test_a_container_of_somebody_else_is_not_replaced(engine, image, name, run):
     for test in (True, False):
         answer = run(test=test)
         assert (answer["result"], answer["changes"]) == (False, {})
-        said = f"{name}: a container of that name exists that rpiomega did not make; remove or rename it"
+        said = f"{name}: a container of that name exists and is not managed by rpiomega"
         assert said in answer["comment"]
     assert engine.containers.get(name).id == others.id
 

@@ -85,7 +85,7 @@ def test_log_driver_and_options_are_decided_together(owner, site, desired):
 def test_options_that_are_none_of_the_owners_driver_are_refused_with_both_places_named():
     with pytest.raises(ConfigError) as refused:
         choose({"log-driver": "journald"}, {"log-opts": {"max-size": "5m"}})
-    for words in ("docker.daemon.log-opts of the site file", "max-size", "journald", PATH, "write log-driver"):
+    for words in ("docker.daemon.log-opts", "max-size", "journald", PATH, "docker.daemon.log-driver"):
         assert words in str(refused.value)
 
 

@@ -45,7 +45,7 @@ def test_a_data_root_is_copied_whole(roots):
 @pytest.mark.usefixtures("hanging")
 def test_a_copy_that_does_not_end_is_given_up_and_leaves_nothing(roots):
     old, new = roots
-    with pytest.raises(data.DataError, match=f"{old} was not copied to {new}: `cp` did not end within"):
+    with pytest.raises(data.DataError, match=f"{old} was not copied to {new}: `cp` timed out"):
         data.copy(old, new)
     assert os.listdir(new) == []
 
@@ -66,7 +66,7 @@ def test_what_an_interrupted_copy_left_counts_as_free(roots, monkeypatch):
 @pytest.mark.usefixtures("hanging")
 def test_a_disk_that_cannot_be_measured_is_named(roots, monkeypatch):
     monkeypatch.setattr(data, "check_mounted", lambda path: None)
-    with pytest.raises(data.DataError, match=f"how much {roots[0]} contains is unknown: `du` did not end"):
+    with pytest.raises(data.DataError, match=f"{roots[0]}: `du` timed out"):
         data.needs_copy(*roots, move=True)
 
 
@@ -141,7 +141,7 @@ def read_only(timeout, *command):
 
 
 @pytest.mark.skipif(bool(missing()), reason=missing() or "")
-@pytest.mark.parametrize(("run", "said"), [(killed, "`cp` ended with exit code -9"), (read_only, "Read-only file")])
+@pytest.mark.parametrize(("run", "said"), [(killed, "code -9"), (read_only, "Read-only file")])
 def test_an_engine_whose_data_could_not_be_copied_runs_again_with_its_old_data_root(
     roots, tmp_path, monkeypatch, run, said
 ):
@@ -211,5 +211,5 @@ def test_a_data_root_that_the_link_at_the_old_place_leads_to_is_where_the_data_i
     for old in (tmp_path / "docker", f"{tmp_path}/ssd/docker/", f"{tmp_path}/ssd/../ssd/docker"):
         for move in (False, True):
             assert data.needs_copy(str(old), f"{tmp_path}/ssd/docker", move) is False
-    with pytest.raises(data.DataError, match="is inside of"):
+    with pytest.raises(data.DataError, match="inside"):
         data.needs_copy(f"{tmp_path}/ssd/docker", f"{tmp_path}/ssd/docker/data", True)

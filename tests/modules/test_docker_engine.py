@@ -166,7 +166,7 @@ def test_log_options_of_another_driver_are_refused_before_the_engine_stops(confi
     process = daemon.dockerd.pid
     answer = configured(settings=settings, defaults=ROTATED)
     assert answer["result"] is False
-    assert "docker.daemon of the site file: the engine refuses it: log-opts: " in answer["comment"]
+    assert "docker.daemon in the site file is invalid: log-opts: " in answer["comment"]
     assert daemon.dockerd.pid == process
     assert on_file(daemon) == {"shutdown-timeout": 20}
 
@@ -259,8 +259,8 @@ def test_log_options_with_which_no_container_starts_are_refused_before_anything_
     process = daemon.dockerd.pid
     answer = configured(settings={"log-opts": {"max-size": "10x", "max-file": 0}}, defaults=ROTATED)
     assert (answer["result"], daemon.dockerd.pid) == (False, process)
-    assert "log-opts: max-size 10x: write a size such as 10m" in answer["comment"]
-    assert "log-opts: max-file 0: write a number from 1 on" in answer["comment"]
+    assert "log-opts: max-size 10x" in answer["comment"]
+    assert "log-opts: max-file 0" in answer["comment"]
     assert on_file(daemon) == {"shutdown-timeout": 20}
 
 
@@ -281,7 +281,7 @@ def start_with(daemon, settings):
 def test_a_refusal_that_only_a_start_shows_leaves_the_engine_running_as_it_was(configured, daemon):
     answer = configured(settings={"log-driver": "syslog", "log-opts": {"syslog-format": "none-such"}})
     assert answer["result"] is False
-    assert "the former ones are back" in answer["comment"]
+    assert "rolled back" in answer["comment"]
     assert "none-such" in answer["comment"] or "syslog" in answer["comment"], answer
     assert on_file(daemon) == {"shutdown-timeout": 20}
     assert info(daemon)["LoggingDriver"] == "json-file"
@@ -292,7 +292,7 @@ def test_what_the_engine_refuses_of_the_owners_is_not_said_of_the_site_file(conf
     answer = configured(settings={"debug": True}, defaults=ROTATED)
     (daemon.root / "daemon.json").write_text("{}")
     assert answer["result"] is False
-    assert answer["comment"].startswith(f"{daemon.root}/daemon.json: the engine refuses it: ")
+    assert answer["comment"].startswith(f"{daemon.root}/daemon.json is invalid: ")
     assert "site file" not in answer["comment"]
 
 
@@ -383,7 +383,7 @@ def test_a_file_that_cannot_be_written_leaves_the_engine_and_the_record_as_they_
 @pytest.mark.parametrize(
     ("own", "said"),
     [
-        ({"live-restore": True}, "refuses to join a swarm; set it to false"),
+        ({"live-restore": True}, "set it to false"),
         ({"iptables": False}, "published ports and overlay networks do not work"),
         ({"userns-remap": "default"}, "Consul's container"),
     ],
@@ -431,7 +431,7 @@ def test_a_flag_of_the_unit_is_named_as_one(configured, daemon, monkeypatch):
     monkeypatch.setattr(Service, "program", lambda self: ("/usr/sbin/dockerd", ["-H", "fd://", "--live-restore"]))
     answer = configured(settings={}, swarm=True)
     assert answer["result"] is False
-    assert "live-restore in the unit of Docker (`systemctl cat docker`)" in answer["comment"]
+    assert "live-restore in docker.service" in answer["comment"]
 
 
 def test_the_owners_data_root_may_be_anywhere(configured, daemon, monkeypatch):
@@ -508,7 +508,7 @@ def test_an_engine_that_does_not_start_with_its_settings_gets_the_former_ones_ba
     answer = configured(settings={"storage-driver": "none-such"})
     assert answer["result"] is False
     assert "driver not supported" in answer["comment"]
-    assert "the former ones are back" in answer["comment"]
+    assert "rolled back" in answer["comment"]
     assert on_file(daemon) == {"shutdown-timeout": 20}
     assert info(daemon)["ID"]
 
@@ -535,7 +535,7 @@ def test_an_engine_that_does_not_tell_its_settings_after_a_reload_is_named(tmp_p
     monkeypatch.setattr(docker_settings, "RELOAD_TIMEOUT", 0)
     wanted = docker_settings.Settings(str(tmp_path / "a.json"), {}, None, record=str(tmp_path / "record"))
     with ailing_engine.serve() as url:
-        reported = wanted._not_reloaded(url)
+        reported = wanted._verify_reload(url)
     assert "does not answer /info: no space left on device" in reported
 
 

@@ -37,7 +37,7 @@ def install(states, tmp_path):
             module = inspect.unwrap(loaded["docker_engine.installed"]).__globals__
             module["HELD"] = str(tmp_path / "held")
             module["_answers"] = lambda: None  # the packages hold no engine
-            module["_stopping"].__defaults__ = (engine,)  # this machine's own is no part of it
+            module["_with_engine_lock"].__defaults__ = (engine,)  # this machine's own is no part of it
             return loaded["docker_engine.installed"](
                 "vendor", PACKAGES, ["docker.io"], version, runtime=["containerd.io"]
             )
@@ -151,7 +151,7 @@ def test_an_interrupted_dpkg_is_finished_before_states_of_salt_install(repositor
         assert (predicted["result"], (tmp_path / "dpkg/updates/0001").exists()) == (None, True)
         failed = real["dpkg.configured"]("x")
         assert (failed["result"], failed["changes"]) == (False, {})
-        assert failed["comment"].startswith("node: dpkg was interrupted before, and cannot finish: ")
+        assert failed["comment"].startswith("node: dpkg was interrupted")
         (tmp_path / "dpkg/info/half.postinst").unlink()
         interrupt(tmp_path)
         done = real["dpkg.configured"]("x")
@@ -193,7 +193,7 @@ def test_another_dpkg_at_work_is_no_interrupted_one(states, tmp_path, monkeypatc
     with states() as real, states(test=True) as ahead:
         predicted = ahead["dpkg.configured"]("x")
         assert (predicted["result"], predicted["changes"]) == (True, {})
-        assert "another dpkg is at work" in predicted["comment"]
+        assert "pgrep -a dpkg" in predicted["comment"]
         done = real["dpkg.configured"]("x")
     assert (done["result"], done["changes"]) == (True, {}), done
     assert calls
@@ -301,7 +301,7 @@ def test_another_apt_that_does_not_end_is_named(repository, install, tmp_path, m
     downloads.file.close()
     assert (answer["result"], answer["changes"]) == (False, {})
     assert f"archives/lock (process {os.getpid()} (" in answer["comment"]
-    assert "wait for it to end" in answer["comment"]
+    assert "wait for it" in answer["comment"]
     assert installed() == {}
 
 

@@ -25,13 +25,13 @@ def vendor(version=NEW):
     return {"docker-ce": version, "docker-ce-cli": version, "containerd.io": "1.7.28-1"}
 
 
-@pytest.apply_holds.parametrize("wanted", [NEW, "28", "28.5", "28.5.2"])
+@pytest.mark.parametrize("wanted", [NEW, "28", "28.5", "28.5.2"])
 def test_a_release_is_named_by_its_first_numbers_or_in_full(wanted):
     assert choose_version(wanted, [NEW, OLD], None) == NEW
     assert matches(NEW, wanted)
 
 
-@pytest.apply_holds.parametrize("wanted", ["2", "28.5.20", "28.50", "29", NEW[:-1]])
+@pytest.mark.parametrize("wanted", ["2", "28.5.20", "28.50", "29", NEW[:-1]])
 def test_numbers_that_only_begin_alike_are_another_release(wanted):
     with pytest.raises(AptError, match=f"docker.version {wanted}.*{NEW}, {OLD}"):
         choose_version(wanted, [NEW, OLD], None)
@@ -74,7 +74,7 @@ def test_another_engine_brings_the_runtime_along_whatever_its_release_and_whoeve
         assert "containerd.io" in made.hold
 
 
-@pytest.apply_holds.parametrize("wanted", ["28.4", ""])
+@pytest.mark.parametrize("wanted", ["28.4", ""])
 def test_between_engines_the_runtime_follows_its_major_version_only(wanted):
     held = VENDOR if wanted else []
     assert runtime(wanted, newer("1.7.29-1", held=held)) == {"containerd.io": "1.7.29-1"}
@@ -101,7 +101,7 @@ def test_the_other_source_goes_in_the_same_transaction():
 
 
 def test_an_older_engine_is_refused_unless_asked_for():
-    with pytest.raises(AptError, match="docker.io 26.* older than the engine that is there .*allow_downgrade"):
+    with pytest.raises(AptError, match="docker.io 26.*allow_downgrade"):
         plan(DEBIAN, VENDOR, "", state(vendor()))
     assert plan(DEBIAN, VENDOR, "", state(vendor()), allow_downgrade=True).remove == VENDOR
     with pytest.raises(AptError, match="older"):
@@ -124,16 +124,16 @@ def hanging(tmp_path, monkeypatch):
         monkeypatch.setattr(module, "TIMEOUT", 0.2)
 
 
-@pytest.apply_holds.usefixtures("hanging")
+@pytest.mark.usefixtures("hanging")
 def test_a_program_that_does_not_end_is_named():
-    with pytest.raises(apt.AptError, match="`dpkg-query` did not end within 0.2 s"):
+    with pytest.raises(apt.AptError, match="`dpkg-query` timed out within 0.2 s"):
         packages.query(["docker-ce"])
-    with pytest.raises(apt.AptError, match="`apt-get` did not end within 0.2 s"):
+    with pytest.raises(apt.AptError, match="`apt-get` timed out within 0.2 s"):
         packages.download(PackagePlan({"docker-ce": ""}))
-    assert "Docker may be off: `apt-get` did not end" in packages.execute(PackagePlan({"docker-ce": ""}))
-    assert "`apt-mark` did not end" in packages.apply_holds(PackagePlan(hold=["docker-ce"]))
+    assert "`apt-get` timed out" in packages.execute(PackagePlan({"docker-ce": ""}))
+    assert "`apt-mark` timed out" in packages.apply_holds(PackagePlan(hold=["docker-ce"]))
     service = docker_service.Service()
-    assert "`systemctl restart docker.service` did not end within 0.2 s" in service.restart()
+    assert "`systemctl restart docker.service` timed out within 0.2 s" in service.restart()
     assert service.active() is False
 
 

@@ -171,7 +171,7 @@ def test_images_follow_the_data_root_and_containerd_shows_them_there(settings, c
     again = settings()
     assert again.check() is False
     assert again.images is None
-    assert "features" not in again.wanted, "the engine would not find its images any more"
+    assert "features" not in again.desired, "the engine would not find its images any more"
 
 
 def test_images_below_a_data_root_move_along_with_it(settings, containerd, short_folder):
@@ -197,10 +197,10 @@ def test_an_engine_with_a_store_of_its_own_leaves_containerd_alone(settings):
     wanted = settings(info=OWN)
     assert wanted.check() is True
     assert wanted.images is None
-    assert wanted.wanted["features"] == {"containerd-snapshotter": False}
+    assert wanted.desired["features"] == {"containerd-snapshotter": False}
 
 
-@pytest.mark.parametrize("at", ["copy", "place"])
+@pytest.mark.parametrize("at", ["copy", "write_config"])
 def test_a_power_cut_leaves_containerd_its_old_folder(settings, containerd, short_folder, monkeypatch, at):
     def power_cut(*_arguments, **_options):
         raise KeyboardInterrupt
@@ -224,7 +224,7 @@ def test_an_engine_that_does_not_start_there_gets_its_images_back_where_they_wer
     settings.service.refuses = "no space left on device"
     said = carried_out(settings())
     assert "no space left on device" in said
-    assert "the former ones are back" in said
+    assert "rolled back" in said
     assert (short_folder / "config.toml").read_text() == before
     assert settings.service.texts == {"docker": None, "containerd": None}
     assert containerd.tag in containerd.ctr("images", "ls")
@@ -242,7 +242,7 @@ def test_only_the_root_changes_in_containerds_file(text, tmp_path):
 
 def test_an_import_that_names_another_root_is_refused(tmp_path):
     (tmp_path / "own.toml").write_text('root = "/srv/containerd"\n')
-    with pytest.raises(data.DataError, match="uses /srv/containerd: one of the files that it imports"):
+    with pytest.raises(data.DataError, match="uses /srv/containerd"):
         store.with_root(f'version = 2\nimports = ["{tmp_path}/own.toml"]\n', "/mnt/ssd/docker/containerd-images")
 
 

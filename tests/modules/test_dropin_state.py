@@ -33,5 +33,5 @@ def test_a_setting_that_another_file_overrules_fails_with_its_name(states, files
     assert said["result"] is False and said["changes"] == {}
     assert said["comment"] == (
         f"node: RpiOmega::Test of {OURS} is not in force: it is theirs instead of ours ({OTHER} sets it): "
-        f"take RpiOmega::Test out of {OTHER}, or move that file away, then apply again"
+        f"remove RpiOmega::Test from {OTHER}, or move that file away, then apply again"
     )

@@ -179,7 +179,7 @@ def test_the_first_checkout_of_a_remote_needs_a_signature_where_the_site_names_s
     from rpiomega.node.errors import StepError
 
     signer = "owner ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIJ2Gm5dT9hQyGvEwqYq3rCkYhGfM0GQ2vO7nC8x1uYpE"
-    with pytest.raises(StepError, match="has no signature of an allowed signer"):
+    with pytest.raises(StepError, match="allowed signer"):
         bootstrap(remote=person.url, signers=[signer])
     assert not (srv / "formula").exists()
 

@@ -314,11 +314,11 @@ def test_a_remote_that_never_answers_is_given_up(follow, remote, monkeypatch):
 
     from omega.formula import repository
 
-    monkeypatch.setattr(repository.run, "__kwdefaults__", {**repository.run.__kwdefaults__, "seconds": 1})
+    monkeypatch.setattr(repository.run, "__kwdefaults__", {**repository.run.__kwdefaults__, "timeout": 1})
     # Over HTTP it is a child of git that waits, and it has to be ended as well.
     with socket.create_server(("127.0.0.1", 0)) as silent:
         start = time.monotonic()
-        refused(follow(remote=f"http://127.0.0.1:{silent.getsockname()[1]}/x"), "no answer within 1 s")
+        refused(follow(remote=f"http://127.0.0.1:{silent.getsockname()[1]}/x"), "timed out")
     assert time.monotonic() - start < 35
 
 
@@ -358,7 +358,7 @@ def test_a_run_that_dies_before_the_switch_leaves_the_old_revision(follow, remot
 @pytest.mark.long
 def test_the_master_is_restarted_when_it_has_old_modules_loaded(follow, remote, states, tree, master):
     remote.commit({"_utils/omega_probe.py": "def answer(name):\n    return {'name': name}\n"})
-    assert "nonesuch would restart" in follow(test=True, master_service="nonesuch")["comment"]
+    assert "nonesuch restarts" in follow(test=True, master_service="nonesuch")["comment"]
     assert "and restart nonesuch" in follow(master_service="nonesuch")["comment"]
     remote.commit({"salt/new.txt": "new"})
     assert "nonesuch" not in follow(master_service="nonesuch")["comment"]
@@ -389,7 +389,7 @@ def ssh_key(tmp_path):
 
 def test_only_commits_signed_by_an_allowed_ssh_key_are_used(follow, remote, tree, ssh_key):
     (owner, line), (unknown, _) = ssh_key("owner"), ssh_key("unknown")
-    refused(follow(signers=[line]), remote.first[:12], "no signature", "formula.signers")
+    refused(follow(signers=[line]), remote.first[:12], "not signed", "formula.signers")
     sign = ["-c", "gpg.format=ssh", "-c"]
     plain = list(remote.options)
     remote.options = [*plain, *sign, f"user.signingKey={unknown}"]
@@ -403,10 +403,10 @@ def test_only_commits_signed_by_an_allowed_ssh_key_are_used(follow, remote, tree
     assert follow(signers=[line])["changes"] == {}
     remote.options = plain
     remote.commit({"salt/c.txt": "c"})
-    refused(follow(signers=[line], test=True), "no signature")
+    refused(follow(signers=[line], test=True), "not signed")
     remote.git("reset", "-q", "--hard", "HEAD~2")
     rewritten = remote.commit({"salt/c.txt": "another past"})
-    refused(follow(signers=[line], allow_rewrite=True), rewritten[:12], "no signature")
+    refused(follow(signers=[line], allow_rewrite=True), rewritten[:12], "not signed")
 
 
 @pytest.mark.long
@@ -427,7 +427,7 @@ def test_only_commits_signed_by_an_allowed_openpgp_key_are_used(follow, remote, 
     remote.options += ["-c", f"gpg.program={wrapper}", "-c", "user.signingKey=owner@example.com"]
     signed = remote.commit({"salt/a.txt": "a"}, "-S")
     try:
-        refused(follow(signers=[exported["unknown"]]), signed[:12], "no signature of an allowed signer")
+        refused(follow(signers=[exported["unknown"]]), signed[:12], "not signed")
         assert follow(signers=[exported["owner"]])["result"] is True
         assert head(tree) == signed
     finally:

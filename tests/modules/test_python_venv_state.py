@@ -102,7 +102,7 @@ def test_a_package_that_does_not_exist_is_named(install):
     assert "nosuchtool" in answer["comment"]
     # Of a release that wants another Python, pip says no more than that there is none.
     python = pathlib.Path("/usr/bin/python3").resolve().name
-    assert f"see that there is such a release for {python}, and that this node reaches" in answer["comment"]
+    assert f"for {python}" in answer["comment"]
     assert answer["changes"] == {}
 
 

@@ -48,7 +48,7 @@ def call(states):
 def failed(answer, path):
     assert (answer["result"], answer["changes"]) == (False, {}), answer
     assert answer["comment"].startswith(f"{answer['name']}: Read-only file system {path}")
-    assert "the kernel makes a failing card read-only" in answer["comment"]
+    assert "failing SD card" in answer["comment"]
     assert "see `df` and `dmesg` on this node" in answer["comment"]
     assert "\n" not in answer["comment"]
 

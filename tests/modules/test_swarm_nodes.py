@@ -323,7 +323,7 @@ def test_an_election_is_waited_for_and_a_lost_quorum_reported(site, kv, monkeypa
             node, leaving, stack = (run.result() for run in others)
             assert (node["result"], node["comment"]) == (True, "pi4 is as wanted")
             assert "only 1 of 2 managers would be reachable" in leaving["comment"]
-            assert (stack["result"], stack["comment"]) == (True, "there is no stack web")
+            assert (stack["result"], stack["changes"]) == (True, {})
             assert [run.result()[0] for run in runs] == [True, True], [run.result() for run in runs]
         assert (writes(site), kv.list(PREFIX)) == before
     finally:

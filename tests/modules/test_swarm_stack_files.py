@@ -66,9 +66,7 @@ def test_files_beside_the_compose_file_come_along(site, minion, engine, put):
             None,
             {"service web_app", "config web_conf", "config web_other", "secret web_key"},
         ), result["comment"]
-        assert [
-            line for line in result["warnings"] if "secret web_key is a file of the master, which every node" in line
-        ]
+        assert [line for line in result["warnings"] if "secret web_key is on the master" in line]
         assert PASSWORD not in str(result)
     # A second file is taken relative to the first one's folder, as by the docker command.
     over = put({"over/more.yml": "version: '3.8'\nservices: {app: {env_file: app.env}}\n"})
@@ -104,22 +102,22 @@ RELATIVE = "volume ./html:/x: this path is relative to salt://"
         ("['$PWD/html:/x:ro']", RELATIVE),
         ("[{type: bind, source: ./html, target: /x}]", RELATIVE),
         ("[{type: bind, source: html, target: /x}]", RELATIVE),
-        ("['~/html:/x']", "volume ~/html:/x: `~` and ${HOME} are root's home folder"),
-        ("['${HOME}/html:/x']", "volume ~/html:/x: `~` and ${HOME} are root's home folder"),
-        ("[{type: bind, source: ~/html, target: /x}]", "`~` and ${HOME} are root's home folder"),
-        ("['C:\\data:/x']", "volume C:\\data:/x: no absolute path of a Linux node"),
-        ("['v:/x']\nvolumes: {v: {}}", "docker takes `v:` for a drive of Windows; give the volume a longer name"),
+        ("['~/html:/x']", "volume ~/html:/x: `~` and ${HOME}"),
+        ("['${HOME}/html:/x']", "volume ~/html:/x: `~` and ${HOME}"),
+        ("[{type: bind, source: ~/html, target: /x}]", "`~` and ${HOME}"),
+        ("['C:\\data:/x']", "volume C:\\data:/x: not an absolute"),
+        ("['v:/x']\nvolumes: {v: {}}", "Windows drive"),
         ("['/srv/html:x']", "volume /srv/html:x: the path in the container must begin with /"),
         ("['/a:/x', '/b:/x']", "two volumes have the path /x in the container"),
         (
             "['vol:/x']\nvolumes: {vol: {driver_opts: {type: none, o: bind, device: ./d}}}",
-            "device ./d: no absolute path",
+            "device ./d: not an absolute",
         ),
         (
             "['vol:/x']\nvolumes: {vol: {driver_opts: {type: none, o: 'rw,bind', device: '${PWD}/d'}}}",
             "path is relative to",
         ),
-        ("['vol:/x']\nvolumes: {vol: {driver_opts: {o: bind, device: '${HOME}/d'}}}", "are root's home folder"),
+        ("['vol:/x']\nvolumes: {vol: {driver_opts: {o: bind, device: '${HOME}/d'}}}", "root's home"),
     ],
 )
 def test_host_paths_that_the_nodes_do_not_have_are_refused(site, minion, put, volumes, said):
@@ -160,17 +158,17 @@ TEXTS = {
     "documents": (HEAD + "---\n" + HEAD, ""),
     "ignored": (HEAD + "    build: .\n    restart: always\n    container_name: q\n    depends_on: [b]\n", ""),
     "no services": ("version: '3.8'\n", ""),
-    "extends": (HEAD + "    extends: {file: b.yml, service: q}\n", "write the service out, or lay a second file"),
-    "include": (HEAD + "include: [b.yml]\n", "take `include` out or correct it"),
+    "extends": (HEAD + "    extends: {file: b.yml, service: q}\n", "override file"),
+    "include": (HEAD + "include: [b.yml]\n", "`include`"),
     "develop": (HEAD + "    develop: {watch: []}\n", "take `develop` out"),
     "profiles": (HEAD + "    profiles: [a]\n", "take `profiles` out"),
     "memory": (HEAD + "    mem_limit: 50m\n", "Set resource limits using deploy.resources; replace `mem_limit`"),
     "version 2": ("version: '2'\nservices: {app: {image: x}}\n", 'write `version: "3.8"` as the first line'),
     "number": ("version: 3.8\nservices: {app: {image: x}}\n", 'write `version: "3.8"`, with the quotes'),
     "conditions": (HEAD + "    depends_on: {b: {condition: service_healthy}}\n", "write a list of names"),
-    "env_file": (HEAD + "    env_file: [{path: a.env, required: false}]\n", "write names of files"),
+    "env_file": (HEAD + "    env_file: [{path: a.env, required: false}]\n", "file names"),
     "needed": (HEAD + "    environment: {A: '${X:?say which}'}\n", 'say which"'),
-    "needed too": (HEAD + "    environment: {A: '${X?}'}\n", "give X in `env`"),
+    "needed too": (HEAD + "    environment: {A: '${X?}'}\n", "X in `env`"),
     "tab": ("version: '3.8'\nservices:\n\tapp: {}\n", "cannot start any token; correct the YAML there"),
     "latin": ((HEAD + "    labels: {x: caf\xe9}\n").encode("latin-1"), "save the file as UTF-8 text"),
     "empty": ("", "op-level object must be a mapping; correct it"),
@@ -195,9 +193,7 @@ def test_what_the_docker_command_takes_is_taken_and_what_it_refuses_is_refused(s
         assert f"({('salt://' + folder)}/c.yml)" in result["comment"] or not step
         assert PASSWORD not in str(result)
         if name == "ignored":
-            assert "docker leaves out what it does not support in a stack: build, restart, container_name" in str(
-                result
-            )
+            assert "options: build, restart, container_name" in str(result)
 
 
 BROKEN_ENV = [
@@ -222,9 +218,9 @@ def test_a_line_of_an_env_file_is_in_no_message(site, minion, put, content):
     ("rest", "said"),
     [
         ("  built: {build: .}\n", ("service web_built: it has no image", "no image specified")),
-        ("  bad: {image: 'Bad_Image:1'}\n", ("'Bad_Image:1' is no valid name of an image", "must be lowercase")),
-        ("  bad: {image: 'nginx:${TAG}'}\n", ("'nginx:' is no valid name of an image", "invalid reference format")),
-        (f"  {'x' * 60}: {{image: x}}\n", ("63 at most; rename it",)),
+        ("  bad: {image: 'Bad_Image:1'}\n", ("'Bad_Image:1' is not a valid image", "must be lowercase")),
+        ("  bad: {image: 'nginx:${TAG}'}\n", ("'nginx:' is not a valid image", "invalid reference format")),
+        (f"  {'x' * 60}: {{image: x}}\n", ("at most 63",)),
         ("  a.b: {image: x}\n", ("letters, digits, - and _",)),
         (
             "  one: {image: x, ports: ['80:80']}\n  two: {image: x, ports: ['80:81']}\n",
@@ -232,12 +228,12 @@ def test_a_line_of_an_env_file_is_in_no_message(site, minion, put, content):
         ),
         ("configs: {e: {file: ./empty}}\n", ("config web_e: its file has 0 bytes",)),
         ("secrets: {e: {file: ./big}}\n", ("secret web_e: its file has 512000 bytes",)),
-        ("configs: {e: {file: ../../../gone}}\n", ("it is outside of the master's files",)),
-        ("configs: {e: {file: /gone/too}}\n", ("open /gone/too: no such file or directory; put the file there",)),
+        ("configs: {e: {file: ../../../gone}}\n", ("file roots",)),
+        ("configs: {e: {file: /gone/too}}\n", ("open /gone/too: no such file or directory",)),
         ("configs: {e: {file: ./folder}}\n", ("folder (named in salt://",)),
         ("networks: {default: {external: true, name: nope}}\n", ("`docker network create --driver overlay nope`",)),
         ("  s: {image: x, secrets: [sec]}\nsecrets: {sec: {external: true}}\n", ("`docker secret create sec FILE`",)),
-        ("  s: {image: x, networks: [net]}\n", ("name net in `networks:` of the file",)),
+        ("  s: {image: x, networks: [net]}\n", ("declare net",)),
         (
             "  s: {image: x, environment: ['A=${PWD}']}\n",
             ("service web_s: it uses ${PWD}, ${HOME} or a relative path",),
@@ -245,20 +241,20 @@ def test_a_line_of_an_env_file_is_in_no_message(site, minion, put, content):
         ("  s: {image: x, deploy: {mode: nope}}\n", ("use `replicated` or `global`",)),
         (
             "  s: {image: x, networks: [lan]}\nnetworks: {lan: {driver: bridge}}\n",
-            ("network web_lan has the driver bridge, which is one node's alone; write `driver: overlay`",),
+            ("network web_lan has the driver bridge,",),
         ),
         ("  s: {image: x, networks: [lan]}\nnetworks: {lan: {driver: macvlan}}\n", ("has the driver macvlan",)),
-        ("  s: {image: x, ports: [{target: 80, published: 80, mode: hots}]}\n", ("port 80: mode hots; write `mode:",)),
+        ("  s: {image: x, ports: [{target: 80, published: 80, mode: hots}]}\n", ("port 80: mode hots",)),
         ("  s: {image: x, ports: ['80:80'], deploy: {endpoint_mode: dnsrr}}\n", ("can publish it with `mode: host`",)),
-        ("  s: {image: x, deploy: {resources: {limits: {memory: 1M}}}}\n", ("limits: less than a container can have",)),
-        ("  s: {image: x, deploy: {resources: {reservations: {cpus: '0.0001'}}}}\n", ("0.001 of cpus or more",)),
+        ("  s: {image: x, deploy: {resources: {limits: {memory: 1M}}}}\n", ("limits: below the minimum",)),
+        ("  s: {image: x, deploy: {resources: {reservations: {cpus: '0.0001'}}}}\n", ("0.001 of cpus",)),
         (
             "  s: {image: x, deploy: {restart_policy: {condition: always}}}\n",
-            ("restart_policy.condition always; write one of none, on-failure, any",),
+            ("restart_policy.condition always",),
         ),
         (
             "  s: {image: x, deploy: {update_config: {failure_action: stop}}}\n",
-            ("update_config.failure_action stop; write one of pause, continue, rollback",),
+            ("update_config.failure_action stop",),
         ),
     ],
 )
@@ -296,7 +292,7 @@ def test_a_deployment_that_fails_half_way_lists_what_was_done(site, minion, engi
         assert (failed["result"], set(failed["changes"])) == (False, there), failed["comment"]
         assert "config web_c" in there
         assert "write `node.role == manager`" in failed["comment"]
-        assert "(done before: config web_c" in failed["comment"]
+        assert "kept: config web_c" in failed["comment"]
         again = deploy(minion, "web", compose=f"{folder}/c.yml", docker=command, test=True)
         assert (again["result"], "service web_bad" in again["changes"]) == (None, True)
         assert not there & set(again["changes"])

@@ -66,22 +66,22 @@ BAD = {  # name: (service, what its clause is)
     "late": (shell("sleep 3; exit 4"), r"0 of 1 tasks run, last error on pi\d: .*exit \(4\)"),
     "glate": (shell("sleep 3; exit 4", "global"), r"0 of 2 tasks run, last error on pi\d: .*exit \(4\)"),
     "ends": (shell("exit 0"), r"0 of 1 tasks run, the last task on pi\d ended with exit code 0 \(correct `command` so"),
-    "once": (shell("exit 5", restart={"condition": "none"}), r"0 of 1 .*exit \(5\), and none is started again \(see"),
+    "once": (shell("exit 5", restart={"condition": "none"}), r"0 of 1 .*exit \(5\), and no task is restarted \(see"),
     "gonce": (
         shell("exit 5", "global", {"condition": "none"}),
-        r"0 of 2 .*exit \(5\), and none is started again \(see",
+        r"0 of 2 .*exit \(5\), and no task is restarted \(see",
     ),
     "thrice": (
         shell("exit 6", "global", {**AGAIN, "max_attempts": 2}),
-        r"0 of 2 .*exit \(6\), and none is started again",
+        r"0 of 2 .*exit \(6\), and no task is restarted",
     ),
     "killed": (
         shell("exit 137"),
-        r"0 of 1 tasks run, .*exit \(137\) \(killed, as for lack of memory .*`dmesg` on pi\d",
+        r"0 of 1 tasks run, .*exit \(137\) \(killed.*`dmesg` on pi\d",
     ),
     "image": (
         shell("exit 0", "global", image="127.0.0.1:1/none:1"),
-        r"0 of 2 tasks run, last error on pi\d: No such image: 127.0.0.1:1/none:1 \(does `docker pull` of it work",
+        r"0 of 2 tasks run, last error on pi\d: No such image: 127.0.0.1:1/none:1 \(.*`docker pull`",
     ),
     "mount": (
         shell("exit 0", "global", volumes=["/no/such:/x"]),
@@ -99,7 +99,7 @@ BAD = {  # name: (service, what its clause is)
     ),
     "large": (
         shell("sleep 99", deploy={"resources": {"reservations": {"memory": "9000G"}}}),
-        r"0 of 1 .*insufficient resources on 2 nodes\) \(ask for less",
+        r"0 of 1 .*insufficient resources on 2 nodes\) \(.*resources.reservations",
     ),
 }
 

@@ -78,7 +78,7 @@ def test_a_file_that_was_changed_on_its_way(box, gpg):
     box.source(gpg.good)
     path = box.www / "dists/trixie/InRelease"
     path.write_text(path.read_text().replace("Components: stable", "Components: stabl3"))
-    assert explained(box.update()).startswith(f"the signature of file:{box.www} does not fit")
+    assert explained(box.update()).startswith(f"the signature of file:{box.www} is invalid")
 
 
 @pytest.mark.parametrize("field", ["Suite", "Codename", "Origin", "Label", "Version"])
@@ -153,7 +153,7 @@ def test_a_damaged_status_of_dpkg_is_never_to_be_removed(box, dpkg, text, progra
         path.parent.mkdir(parents=True)
         path.write_text(text)
         done = box.get("-o", f"Dir::State::status={path}", "--simulate", "install", "keeper")
-    assert explained(done.stdout + done.stderr) == f"{path} is damaged, as after a power cut or by a worn card"
+    assert explained(done.stdout + done.stderr).startswith(f"{path} is damaged")
     hint = rules.explain(done.stdout + done.stderr)[1]
     assert "/var/backups/dpkg.status.0" in hint
     assert "*.disabled" not in hint
@@ -221,7 +221,7 @@ def answering(status, body=b""):
     [
         (401, b"", "the package source {} refuses this node (401 Unauthorized", "apt_auth.conf"),
         (403, b"", "the package source {} refuses this node (403 Forbidden", "sources.apt_proxy"),
-        (200, b"<html>Log in</html>", "{}: something else answers than", "captive portal"),
+        (200, b"<html>Log in</html>", "{}: the response is not", "captive portal"),
     ],
 )
 def test_a_source_that_wants_a_login_and_a_portal(box, status, body, said, step):
@@ -255,7 +255,7 @@ KEY = "D621DF0A6B17749AA5EFA85F77D705EFF4412FCD"
         ),
         (
             "Verifying signature:            Message has been manipulated",
-            "the signature of https://a.example does not fit: a proxy has changed the file, or the mirror is being "
+            "the signature of https://a.example is invalid: a proxy has changed the file, or the mirror is being "
             "updated",
         ),
         (

@@ -118,7 +118,7 @@ def test_what_is_not_only_a_leftover_is_named_and_stays(board, path, text):
     assert f"master of {CONF} is not in force: it is 10.9.9.9 instead of 192.168.1.10 ({path} sets it)" in str(
         refused.value
     )
-    assert f"take master out of {path}" in refused.value.hint
+    assert f"remove master from {path}" in refused.value.hint
     assert board.read(path) == text
 
 

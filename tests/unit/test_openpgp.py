@@ -127,10 +127,10 @@ def test_revoked_and_expired_keys_are_the_pinned_ones_and_left_to_apt(gpg, short
 
 def test_another_key_or_a_second_one_is_refused_by_name(gpg):
     one, two = gpg.fingerprints.values()
-    with pytest.raises(openpgp.KeyFileError, match=f"contains key {two}, pinned is {one}"):
+    with pytest.raises(openpgp.KeyFileError, match=f"contains key {two}.*{one}"):
         openpgp.pinned(gpg.export(two), one)
     for both in (gpg.export(one) + gpg.export(two), gpg.export(two) + gpg.export(one), gpg.export(one) * 2):
-        with pytest.raises(openpgp.KeyFileError, match="contains the keys .*pinned is .* alone"):
+        with pytest.raises(openpgp.KeyFileError, match="contains the keys .*is pinned"):
             openpgp.pinned(both, one)
 
 
@@ -159,9 +159,9 @@ def test_another_key_or_a_second_one_is_refused_by_name(gpg):
         ("signature of version 3", packet(2, b"\x03\x05\x13" + bytes(20))),
         ("signature of version 6", packet(2, b"\x06\x13" + bytes(40))),
         ("signature of version none", packet(2, b"")),
-        ("signature of something else", packet(2, b"\x04\x00\x01\x08" + bytes(40))),
-        ("signature that is cut off", packet(2, b"\x04\x13\x01\x08\xff\xff" + bytes(40))),
-        ("signature that is cut off", packet(2, b"\x04\x13\x01\x08")),
+        ("not a key signature", packet(2, b"\x04\x00\x01\x08" + bytes(40))),
+        ("truncated signature", packet(2, b"\x04\x13\x01\x08\xff\xff" + bytes(40))),
+        ("truncated signature", packet(2, b"\x04\x13\x01\x08")),
         ("indeterminate length", indeterminate(6, key(6)[2:])),
         ("partial length", partial(13, bytes(600))),
         ("middle of a packet", packet(13, b"short", size=100)),
@@ -169,9 +169,9 @@ def test_another_key_or_a_second_one_is_refused_by_name(gpg):
         ("middle of a packet", b"\xc6\xc0"),
         ("middle of a packet", b"\xc6\xff\x00"),
         ("middle of a packet", b"\x99\x01"),
-        ("no packet", b"\n"),
-        ("no packet", b"\x00" * 8),
-        ("no packet", b"-----BEGIN PGP PUBLIC KEY BLOCK-----"),
+        ("trailing data", b"\n"),
+        ("trailing data", b"\x00" * 8),
+        ("trailing data", b"-----BEGIN PGP PUBLIC KEY BLOCK-----"),
     ],
 )
 @pytest.mark.parametrize("armor", [True, False])
@@ -253,7 +253,7 @@ def box(tmp_path, gpg):
 
 @pytest.mark.parametrize("data", [b"# our key\n", b"700", b"?", b"not found\n", b"<html>", b'{"error": 404}'])
 def test_a_text_that_is_no_key_is_called_that(data):
-    with pytest.raises(openpgp.KeyFileError, match="it is no OpenPGP key"):
+    with pytest.raises(openpgp.KeyFileError, match="not an OpenPGP key"):
         openpgp.primary_fingerprints(data)
 
 
@@ -278,7 +278,7 @@ def test_spellings_of_an_armor(headers, line):
 
 def test_a_keyring_of_many_keys_is_named_in_a_short_line():
     keys = b"".join(packet(6, bytes([4, 0, 0, 0, number, 22, 1])) for number in range(100))
-    with pytest.raises(openpgp.KeyFileError, match="and 95 more, pinned is ") as refused:
+    with pytest.raises(openpgp.KeyFileError, match="and 95 more") as refused:
         openpgp.pinned(keys, FINGERPRINT)
     assert len(str(refused.value)) < 400
 

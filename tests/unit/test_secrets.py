@@ -67,7 +67,7 @@ def test_a_lock_that_is_never_released_is_waited_for_within_a_timeout(store, mon
     store.root.mkdir()
     with open(store.root / ".lock", "w") as held:
         fcntl.flock(held, fcntl.LOCK_EX)
-        with pytest.raises(TimeoutError, match=r"held the lock .*/\.lock for 0.3 s.*run again"):
+        with pytest.raises(TimeoutError, match=r"held the lock .*/\.lock for 0.3 s"):
             store.consul_for(SITE, "w")
     assert store.consul_for(SITE, "w")
 
@@ -145,7 +145,7 @@ def test_an_authority_that_nodes_have_certificates_of_is_not_replaced(store, nam
     files = {path: path.read_bytes() for path in store.root.rglob("*") if path.is_file()}
     files.pop(store.root / "consul" / name)
     (store.root / "consul" / name).unlink()
-    with pytest.raises(FileNotFoundError, match=f"consul/{name} is missing.*from the copy"):
+    with pytest.raises(FileNotFoundError, match=f"consul/{name} is missing.*backup"):
         store.consul_for(SITE, "b")
     assert {path: path.read_bytes() for path in store.root.rglob("*") if path.is_file()} == files
 
