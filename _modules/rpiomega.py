@@ -1,7 +1,7 @@
 """
-Remove a node from the cluster, apart from the swarm: its entries in Consul, its secrets on the master, its own files.
+Remove a node's Consul entries, its secrets on the master, and its local files. The module `swarm` covers the swarm.
 
-`rpiomega remove NODE` calls these functions in order and shows each step.
+`rpiomega remove NODE` calls these functions.
 """
 
 from omega.core import execution
@@ -16,12 +16,12 @@ def __virtual__():
 @execution.errors_of_node
 def removal(node):
     """
-    Return what Consul and the master's secrets still have of a node; on the master.
+    Report what Consul and the master's secrets still hold for a node. Run this on the master.
 
-    :param node: its name
+    :param node: the node's name
     :return: dict: in_site, consul (alive, leaving, left, failed, absent), refused (why Consul needs it, or ""), token,
         policy, secrets (bool each)
-    :raises CommandExecutionError: ``node`` is no node's name, this is not the master, or Consul does not answer
+    :raises CommandExecutionError: ``node`` is not a valid name, this is not the master, or Consul is unreachable
 
     CLI Example:
 
@@ -36,10 +36,10 @@ def removal(node):
 @execution.errors_of_node
 def forget(node):
     """
-    Remove a node that does not answer from Consul, revoke its token and delete its secrets; on the master.
+    Remove an unreachable node from Consul, revoke its token and delete its secrets. Run this on the master.
 
-    :param node: its name
-    :return: list of what was done
+    :param node: the node's name
+    :return: list of the actions taken
     :raises CommandExecutionError: as ``rpiomega.removal``; Consul sees the node alive, or needs it for its quorum
 
     CLI Example:
@@ -54,10 +54,10 @@ def forget(node):
 @execution.errors_of_node
 def leave_consul(container="rpiomega-consul"):
     """
-    Let this node's Consul agent leave the cluster in good order, and remove its container; its data stays.
+    Make this node's Consul agent leave the cluster gracefully, and remove its container. Its data is kept.
 
-    :param container: the agent's
-    :return: what was done, "" if there was no agent
+    :param container: the name of the agent's container
+    :return: a description of the action taken; "" if there was no agent
     :raises CommandExecutionError: the agent did not leave, or the engine refused or did not answer
 
     CLI Example:
@@ -91,7 +91,7 @@ def leave_clock():
 
 def leave_backup():
     """
-    End this node's backups: stop its timers, remove units and key. Its repository stays in the bucket.
+    Disable this node's backups: stop the timers, and remove the units and the key. The repository is kept.
 
     :return: list of the files that were removed
 

@@ -126,14 +126,14 @@ def hanging(tmp_path, monkeypatch):
 
 @pytest.mark.usefixtures("hanging")
 def test_a_program_that_does_not_end_is_named():
-    with pytest.raises(apt.AptError, match="`dpkg-query` timed out within 0.2 s"):
+    with pytest.raises(apt.AptError, match="`dpkg-query` timed out after 0.2 s"):
         packages.query(["docker-ce"])
-    with pytest.raises(apt.AptError, match="`apt-get` timed out within 0.2 s"):
+    with pytest.raises(apt.AptError, match="`apt-get` timed out after 0.2 s"):
         packages.download(PackagePlan({"docker-ce": ""}))
     assert "`apt-get` timed out" in packages.execute(PackagePlan({"docker-ce": ""}))
     assert "`apt-mark` timed out" in packages.apply_holds(PackagePlan(hold=["docker-ce"]))
     service = docker_service.Service()
-    assert "`systemctl restart docker.service` timed out within 0.2 s" in service.restart()
+    assert "`systemctl restart docker.service` timed out after 0.2 s" in service.restart()
     assert service.active() is False
 
 

@@ -73,7 +73,7 @@ def test_a_system_gets_the_packages_made_for_it(render, system):
     ("release", "architecture", "said"),
     [
         (os_release("Raspbian GNU/Linux", "raspbian", "bookworm", "debian"), "armhf", "up to release 28 only"),
-        (os_release(ARMBIAN, "armbian", "sid"), "arm64", "for Debian or for Ubuntu fit Armbian sid: write"),
+        (os_release(ARMBIAN, "armbian", "sid"), "arm64", "for Debian or for Ubuntu fit Armbian sid"),
     ],
     ids=["Raspberry Pi OS 32-bit", "a codename nobody knows"],
 )

@@ -1,5 +1,6 @@
 """What `swarm.stack` takes for a change, for a task that runs, and for a reason to leave a stack alone."""
 
+import contextlib
 from types import SimpleNamespace
 
 import pytest
@@ -133,3 +134,32 @@ def test_a_service_that_waits_for_a_node_in_maintenance_is_reported_and_not_depl
 def test_a_port_in_env_is_in_the_message_about_it_and_a_password_is_not(value, shown):
     said = Command("web", env={"X": value}).redact(f"port {str(value).lower()}/tcp is published by service old_web")
     assert said == f"port {shown}/tcp is published by service old_web"
+
+
+@pytest.mark.parametrize(
+    ("spec_changes", "expected"),
+    [({}, ["survey"]), ({"service web_db": {"old": None, "new": "db:1"}}, ["lock", "survey", "deploy"])],
+)
+def test_nodes_are_surveyed_once_and_the_lock_is_taken_only_for_changes(monkeypatch, spec_changes, expected):
+    events = []
+
+    @contextlib.contextmanager
+    def lock():
+        events.append("lock")
+        yield SimpleNamespace(check=lambda: None)
+
+    placement = SimpleNamespace(warnings=[], locate=lambda: events.append("survey") or {})
+    stack = StackDeployment(SimpleNamespace(close=lambda: None), None, "web", [{"a": 1}], None, placement, wait=False)
+    stubs = {
+        "_preflight": lambda test: None,
+        "_spec_changes": lambda: spec_changes,
+        "_lock": lock,
+        "_wait_until_clear": lambda probe, failure: None,
+        "_deploy": lambda planned: events.append("deploy"),
+        "_verify_idempotent": lambda: None,
+        "_restart_stopped": lambda test: {},
+    }
+    for name, stub in stubs.items():
+        monkeypatch.setattr(stack, name, stub)
+    assert stack.run()[0] is True
+    assert events == expected
