@@ -1,8 +1,8 @@
-"""Backups of this node with restic: what is saved, when it was saved, and what a run that was killed left behind.
+"""Back up this node with restic, and inspect its backups.
 
-What is saved, and where, comes from ``/etc/rpiomega/backup``, which the state ``backup`` writes. No Salt master is
-needed: ``salt-call --local`` works. No function takes or returns a secret. Errors are ``CommandExecutionError`` with
-one line that has the cause and the next step.
+The configuration comes from ``/etc/rpiomega/backup``, which the state ``backup`` writes, so ``salt-call --local`` works
+without a Salt master. No function takes or returns a secret. Errors are raised as ``CommandExecutionError`` with one
+line that gives the cause and the next step.
 """
 
 from dataclasses import asdict, replace
@@ -27,19 +27,19 @@ def __virtual__():
     return __virtualname__
 
 
-def _places():
-    """Return the folders of backups: the defaults, or `backup.*_dir` of the minion's configuration."""
+def _dirs():
+    """Return the backup directories: the defaults, or `backup.*_dir` from the minion configuration."""
     opts = globals().get("__opts__") or {}
     names = {"settings": "backup.settings_dir", "state": "backup.state_dir", "run": "backup.run_dir"}
-    return backup_settings.Places(**{key: opts[name] for key, name in names.items() if opts.get(name)})
+    return backup_settings.BackupDirs(**{key: opts[name] for key, name in names.items() if opts.get(name)})
 
 
-def _here():
-    """Return (places, settings, repository) of this node."""
-    places = _places()
-    repository = restic.own(places.settings)
+def _load_config():
+    """Return this node's (directories, settings, repository)."""
+    dirs = _dirs()
+    repository = restic.node_repository(dirs.settings)
     program = (globals().get("__opts__") or {}).get("backup.restic")
-    return places, backup_settings.load(places.settings), replace(repository, program=program or repository.program)
+    return dirs, backup_settings.load(dirs.settings), replace(repository, program=program or repository.program)
 
 
 def _failed(error):
@@ -48,29 +48,29 @@ def _failed(error):
 
 def _consul_snapshot(folder):
     token = (globals().get("__opts__") or {}).get("backup.consul_token_file") or _MANAGEMENT_TOKEN
-    answer = __salt__["consul.snapshot_rotate"](path=folder, keep=1, token_file=token)
-    if not answer.get("res"):
-        raise Failure(f"Consul's snapshot failed: {answer.get('message')}", "see `consul members`")
+    result = __salt__["consul.snapshot_rotate"](path=folder, keep=1, token_file=token)
+    if not result.get("res"):
+        raise Failure(f"cannot take a Consul snapshot: {result.get('message')}", "see `consul members`")
 
 
 def _consul():
-    """Return a client of this node's Consul agent, with the agent's token: a run by the timer has no pillar."""
+    """Return a client for this node's Consul agent. It uses the agent's token, because a timer run has no pillar."""
     return consul_client.from_salt(__opts__, __pillar__, token=consul_agent.own_token())
 
 
 def run(groups=None):
-    """Save this node: every group, or some.
+    """Back up this node. The timer ``rpiomega-backup`` calls this function.
 
-    While a volume is read, its containers are paused or its services are stopped, depending on its mode. If one group
-    fails, the others are still saved. The timer ``rpiomega-backup`` calls this.
+    Depending on a volume's mode, its containers are paused or its services are stopped while it is read. A failed group
+    does not stop the others. The exit code is 1 if ``ok`` is False.
 
-    :param groups: names as `plan` shows them, a list or a text with commas; None: all
-    :return: dict: ``id``, ``started``, ``ended`` (seconds since 1970), ``ok``, ``cause``, ``hint``, ``groups`` (list of
-        ``name``, ``mode``, ``snapshot``, ``bytes_added``, ``bytes_total``, ``files``, ``paused_seconds``, ``ok``,
-        ``cause``, ``warnings`` (texts: a mistyped label), and where services were stopped ``stopped`` (their names) and
-        ``stopped_seconds``) and ``skipped`` (list of ``name``, ``why``, and ``hint`` unless the owner has chosen
-        that); the exit code is 1 if ``ok`` is False
-    :raises CommandExecutionError: this node has no backups set up; another run is active
+    :param groups: group names as shown by `plan`, as a list or comma-separated; by default, all groups
+    :return: dict: ``id``, ``started`` and ``ended`` (Unix time), ``ok``, ``cause``, ``hint``, ``groups`` and
+        ``skipped``. Each group has ``name``, ``mode``, ``snapshot``, ``bytes_added``, ``bytes_total``, ``files``,
+        ``paused_seconds``, ``ok``, ``cause`` and ``warnings``, plus ``stopped`` (service names) and ``stopped_seconds``
+        if services were stopped. Each skipped item has ``name``, ``why`` and ``hint`` (empty if the item was skipped
+        deliberately).
+    :raises CommandExecutionError: backups are not configured; another backup, restore or drill is running
 
     CLI Example:
 
@@ -81,8 +81,8 @@ def run(groups=None):
     """
     only = groups.split(",") if isinstance(groups, str) else groups or ()
     try:
-        places, settings, repository = _here()
-        report = backup_run.run(places, settings, repository, only, _consul_snapshot, consul=_consul)
+        dirs, settings, repository = _load_config()
+        report = backup_run.run(dirs, settings, repository, only, _consul_snapshot, consul=_consul)
     except (Failure, OSError) as error:
         raise _failed(error) from None
     if not report["ok"]:
@@ -91,11 +91,11 @@ def run(groups=None):
 
 
 def plan():
-    """Return what a run would save now, what it would leave out and why, and what would fail. Writes nothing.
+    """Return what a backup would save, skip and fail on, without changing anything.
 
     :return: dict: ``groups`` (list of ``name``, ``mode``, ``paths``, ``volumes``, ``containers``), ``skipped`` (list of
         ``name``, ``why``, ``hint``) and ``failed`` (list of ``name``, ``cause``, ``hint``)
-    :raises CommandExecutionError: this node has no backups set up; the engine's answer was incomplete
+    :raises CommandExecutionError: backups are not configured; a Docker request failed
 
     CLI Example:
 
@@ -104,8 +104,8 @@ def plan():
         salt-call --local backup.plan
     """
     try:
-        places, settings, _ = _here()
-        found, client = backup_run.look(places, settings)
+        dirs, settings, _ = _load_config()
+        backup_plan, client = backup_run.current_plan(dirs, settings)
     except (Failure, OSError) as error:
         raise _failed(error) from None
     if client is not None:
@@ -118,22 +118,22 @@ def plan():
             "volumes": [volume.name for volume in item.volumes],
             "containers": [container.name for container in item.containers],
         }
-        for item in found.groups
+        for item in backup_plan.groups
     ]
     return {
         "groups": groups,
-        "skipped": [asdict(item) for item in found.skipped],
-        "failed": [{"name": item.name, "cause": item.cause, "hint": item.hint} for item in found.failed],
+        "skipped": [asdict(item) for item in backup_plan.skipped],
+        "failed": [{"name": item.name, "cause": item.cause, "hint": item.hint} for item in backup_plan.failed],
     }
 
 
 def list_(group=None, latest=0):
-    """Return the snapshots of this node's repository, oldest first.
+    """Return the snapshots in this node's repository, oldest first.
 
-    :param group: of this group only
-    :param latest: at most this many of each set of paths; 0: all
+    :param group: return only the snapshots of this group
+    :param latest: maximum number of snapshots per path set; 0 for all
     :return: list of dicts: ``id``, ``time``, ``group``, ``mode``, ``run``, ``paths``, ``files``, ``bytes``
-    :raises CommandExecutionError: the repository cannot be read: the cause and the next step
+    :raises CommandExecutionError: the repository cannot be read
 
     CLI Example:
 
@@ -143,19 +143,19 @@ def list_(group=None, latest=0):
     """
     try:
         tags = ["rpiomega", *([f"group={group}"] if group else [])]
-        found = restic.snapshots(_here()[2], tags, int(latest))
+        snapshots = restic.snapshots(_load_config()[2], tags, int(latest))
     except (Failure, OSError) as error:
         raise _failed(error) from None
-    return [_described(item) for item in found]
+    return [_summarize(item) for item in snapshots]
 
 
-def _described(snapshot):
-    marks = dict(tag.split("=", 1) for tag in snapshot.get("tags") or [] if "=" in tag)
+def _summarize(snapshot):
+    tags = dict(tag.split("=", 1) for tag in snapshot.get("tags") or [] if "=" in tag)
     summary = snapshot.get("summary") or {}
     return {
         "id": snapshot["short_id"],
         "time": snapshot["time"],
-        **{key: marks.get(key, "") for key in ("group", "mode", "run")},
+        **{key: tags.get(key, "") for key in ("group", "mode", "run")},
         "paths": snapshot.get("paths") or [],
         "files": summary.get("total_files_processed"),
         "bytes": summary.get("total_bytes_processed"),
@@ -163,10 +163,10 @@ def _described(snapshot):
 
 
 def status():
-    """Return the results of the last run and the last drill, and the progress of an active run. Reads local files only.
+    """Return the results of the last backup and drill, and the progress of a running one. Reads only local files.
 
-    :return: dict: ``last`` (as `run` returns it, or None), ``success`` (seconds since 1970 of the last run that
-        succeeded, or None), ``drill``, ``proven`` and ``now`` (None while no run is active)
+    :return: dict: ``last`` (see `run`), ``success`` (Unix time of the last successful backup), ``drill``, ``proven``
+        (Unix time of the last successful drill) and ``now`` (progress); each is None if there is none
 
     CLI Example:
 
@@ -174,18 +174,18 @@ def status():
 
         salt-call --local backup.status
     """
-    places = _places()
-    return {**backup_state.read(places.report), "now": progress.read(places.progress)}
+    dirs = _dirs()
+    return {**backup_state.read(dirs.state_file), "now": progress.read(dirs.progress)}
 
 
 def release():
-    """Clean up after a run that was killed: unpause exactly the containers it had paused, report it as interrupted.
+    """Clean up after a killed backup: unpause the containers that it paused and record it as interrupted.
 
-    Does nothing after a run that ended normally. The unit calls it after each run.
+    The systemd unit calls this after every backup. It does nothing after a backup that finished.
 
-    :return: dict: ``unpaused`` (names), ``problems`` (texts), ``interrupted`` (whether a run had not ended); the exit
-        code is 1 if there are problems
-    :raises CommandExecutionError: a run is active; containers are paused and no engine answers
+    :return: dict: ``unpaused`` (container names), ``problems`` (error messages; the exit code is 1 if there are any)
+        and ``interrupted`` (bool)
+    :raises CommandExecutionError: a backup is running; containers are paused and Docker does not respond
 
     CLI Example:
 
@@ -194,10 +194,10 @@ def release():
         salt-call --local backup.release
     """
     try:
-        places = _places()
-        found = backup_run.release(places, backup_settings.load(places.settings))
+        dirs = _dirs()
+        result = backup_run.release(dirs, backup_settings.load(dirs.settings))
     except (Failure, OSError) as error:
         raise _failed(error) from None
-    if found["problems"]:
+    if result["problems"]:
         __context__["retcode"] = 1
-    return found
+    return result

@@ -1,7 +1,6 @@
-"""
-Restore files and volumes of this node from its snapshots, and prove that they can be restored (the drill).
+"""Restore this node's files and volumes from its snapshots, and run restore drills.
 
-No function needs a Salt master: the drill's timer runs `salt-call --local backup_restore.drill`.
+All functions work with ``salt-call --local``, without a Salt master.
 """
 
 import contextlib
@@ -20,18 +19,18 @@ def __virtual__():
 
 @execution.errors_of_node
 def file(path, to=None, at=None, dry_run=False, force=False):
-    """
-    Restore a file or a folder of this node. If the present one differs, it is kept as NAME.before-restore-DATE.
+    """Restore a file or directory. If the current version differs, it is kept as NAME.before-restore-DATE.
 
-    :param path: its absolute path as it was saved
-    :param to: restore into this folder instead; it is created if it is missing
-    :param at: take the newest snapshot up to then (2026-11-28, '2026-11-28 14:00', or seconds since 1970); default: now
-    :param dry_run: return what would be done, write nothing
-    :param force: do not keep the present file or folder
-    :return: dict: what, snapshot (its ID), time (seconds since 1970), target, kept (path, or ""), files, bytes,
-        actions (a line for each step), seconds
-    :raises CommandExecutionError: no snapshot has the path; a running container uses it; no space; another run works;
-        restic failed
+    :param path: absolute path at the time of the backup
+    :param to: restore into this directory instead, creating it if needed
+    :param at: use the latest backup up to this time (2026-11-28, '2026-11-28 14:00' or Unix time); by default, the
+        latest
+    :param dry_run: report the actions without performing them
+    :param force: do not keep the current version
+    :return: dict: what, snapshot (ID), time (Unix time), target, kept (path or ""), files, bytes, actions (one line per
+        step), seconds
+    :raises CommandExecutionError: no snapshot contains the path; a running container uses it; not enough space; another
+        backup, restore or drill is running; restic failed
 
     CLI Example:
 
@@ -39,31 +38,35 @@ def file(path, to=None, at=None, dry_run=False, force=False):
 
         salt-call --local backup_restore.file /home/pi/notes.txt at='2026-11-28 14:00'
     """
-    wanted = restore.Wanted(at, bool(dry_run), bool(force))
+    options = restore.RestoreOptions(at, bool(dry_run), bool(force))
     with contextlib.ExitStack() as stack:
         client = None
-        with contextlib.suppress(engine.EngineError):  # then no container runs
+        with contextlib.suppress(engine.EngineError):  # without Docker, no container can be using the path
             client = stack.enter_context(_engine())
-        return restore.restore_file(restic.own(), str(path), wanted, to, settings.Places(), client).data()
+        return restore.restore_file(
+            restic.node_repository(), str(path), options, to, settings.BackupDirs(), client
+        ).as_dict()
 
 
 @execution.errors_of_node
 def volume(name, at=None, dry_run=False, force=False):
-    """
-    Restore a Docker volume of this node. The saved data is written beside the present data, compared with the manifest
-    of the snapshot, and then exchanged for it; the present data is kept as _data.before-restore-DATE. A volume that is
-    saved as a dump is restored by the command of the label rpiomega.backup.restore: in the running container, whose
-    database is first dumped to the file `kept`, or else in a temporary container without a network.
+    """Restore a Docker volume or bind mount on this node.
 
-    :param name: the volume's name; a missing volume is created
-    :param at: take the newest snapshot up to then (2026-11-28, '2026-11-28 14:00', or seconds since 1970); default: now
-    :param dry_run: return what would be done, write nothing
-    :param force: also while containers use it: they are paused for the exchange, then restarted; also into a running
-        database
-    :return: dict: as `file` returns it, in_use (the names of the containers that use it) and stopped (services that do
-        not run again; then the exit code is 1: run `docker service update --force NAME` on a manager)
-    :raises CommandExecutionError: containers use it; no snapshot has it; no space; the restored data is not what the
-        manifest says; another run works; restic or the engine failed
+    The data is written to a staging directory, verified against the snapshot's manifest and swapped with the current
+    data, which is kept as _data.before-restore-DATE. A dump is loaded with the command in the label
+    rpiomega.backup.restore: in the running container, after dumping its database to the file `kept`, or otherwise in a
+    temporary container without a network.
+
+    :param name: volume name or bind mount path; a missing volume is created
+    :param at: use the latest backup up to this time (2026-11-28, '2026-11-28 14:00' or Unix time); by default, the
+        latest
+    :param dry_run: report the actions without performing them
+    :param force: restore even if the volume is in use: containers are paused for the swap and then restarted, and a
+        running database is replaced
+    :return: dict: the keys of `file`, plus in_use (container names) and stopped (services that did not restart; the
+        exit code is then 1: run `docker service update --force NAME` on a manager)
+    :raises CommandExecutionError: the volume is in use; no snapshot contains it; not enough space; a dump is damaged;
+        another backup, restore or drill is running; restic or Docker failed
 
     CLI Example:
 
@@ -72,28 +75,29 @@ def volume(name, at=None, dry_run=False, force=False):
         salt-call --local backup_restore.volume db_data dry_run=True
     """
     with _engine() as client:
-        wanted = restore.Wanted(at, bool(dry_run), bool(force))
-        report = restore_volume.restore_volume(restic.own(), client, str(name), wanted, settings.Places())
+        options = restore.RestoreOptions(at, bool(dry_run), bool(force))
+        report = restore_volume.restore_volume(
+            restic.node_repository(), client, str(name), options, settings.BackupDirs()
+        )
     if report.stopped:
         __context__["retcode"] = 1
-    return report.data()
+    return report.as_dict()
 
 
 @execution.errors_of_node
 def node(at=None, dry_run=False, force=False, only=()):
-    """
-    Restore what a backup run of this node saved, on the board that replaces it: folders of `backup.paths` outside /etc,
-    then all volumes. Present data that differs is kept as NAME.before-restore-DATE. If one of them fails, the others
-    are still restored.
+    """Restore this node's backup on its replacement board: `backup.paths` outside /etc, then all volumes.
 
-    :param at: take the newest run up to then (2026-11-28, '2026-11-28 14:00', or seconds since 1970); default: the
-        newest run from before this card's first run, or of this card if there is none
-    :param dry_run: return what would be done, write nothing
-    :param force: also volumes that containers use: they are paused for the exchange, then restarted
-    :param only: restore only these, a list of names from `left` of an earlier restore; default: all
-    :return: dict: what, run (its ID), snapshot, time, files, bytes, actions (a line for each step), kept, seconds and
-        left (list of name, why, hint, failed); the exit code is 1 if one failed
-    :raises CommandExecutionError: there is no run; the repository cannot be read
+    Current data that differs is kept as NAME.before-restore-DATE. A failed item does not stop the others.
+
+    :param at: use the latest backup up to this time (2026-11-28, '2026-11-28 14:00' or Unix time); by default, the
+        latest backup from before this node was reinstalled, or else the latest
+    :param dry_run: report the actions without performing them
+    :param force: also restore volumes in use: containers are paused for the swap and then restarted
+    :param only: list of names from `left` of an earlier restore; by default, everything is restored
+    :return: dict: what, run (ID), snapshot, time, files, bytes, actions (one line per step), kept, seconds and left
+        (items not restored: name, why, hint, failed); the exit code is 1 if an item failed
+    :raises CommandExecutionError: there is no backup; the repository cannot be read
 
     CLI Example:
 
@@ -101,30 +105,31 @@ def node(at=None, dry_run=False, force=False, only=()):
 
         salt-call --local backup_restore.node dry_run=True
     """
-    own = settings.load()
+    node_settings = settings.load()
     try:
-        client, problem = engine.connect(own.docker_url, timeout=300), ""
+        client, problem = engine.connect(node_settings.docker_url, timeout=300), ""
     except engine.EngineError as error:
         client, problem = None, error.cause
     try:
-        wanted = restore.Wanted(at, bool(dry_run), bool(force))
-        work = restore_node.Restore(restic.own(), client, own.node, wanted, settings.Places(), problem, only or ())
-        report = work.run()
+        options = restore.RestoreOptions(at, bool(dry_run), bool(force))
+        node_restore = restore_node.NodeRestore(
+            restic.node_repository(), client, node_settings.node, options, settings.BackupDirs(), problem, only or ()
+        )
+        report = node_restore.run()
     finally:
         if client is not None:
             client.close()
-    if report["stopped"] or any(one["failed"] for one in report["left"]):
+    if report["stopped"] or any(item["failed"] for item in report["left"]):
         __context__["retcode"] = 1
     return report
 
 
 @execution.errors_of_node
 def finish():
-    """
-    Complete or undo the restores of volumes that were interrupted. The unit of `rpiomega restore` calls it at its end.
+    """Complete or roll back interrupted volume restores. The unit of `rpiomega restore` calls this when it stops.
 
-    :return: list of lines, one for each volume
-    :raises CommandExecutionError: no engine answers; another run works
+    :return: list with one action line per volume
+    :raises CommandExecutionError: Docker does not respond; another backup, restore or drill is running
 
     CLI Example:
 
@@ -132,24 +137,23 @@ def finish():
 
         salt-call --local backup_restore.finish
     """
-    places = settings.Places()
-    names = restore_volume.pending(places)
+    dirs = settings.BackupDirs()
+    names = restore_volume.interrupted_restores(dirs)
     if not names:
         return []
-    with _engine() as client, restore.alone(places):
-        return [line for name in names for line in [restore_volume.finish(client, name, places)] if line]
+    with _engine() as client, restore.run_lock(dirs):
+        return [line for name in names for line in [restore_volume.finish(client, name, dirs)] if line]
 
 
 @execution.errors_of_node
 def drill():
-    """
-    Restore the newest snapshot of each group into a scratch folder, compare it with its manifest, run the services'
-    check commands on it, and let restic read a part of the repository. It changes neither the running services nor the
-    saved data.
+    """Verify that the backups can be restored, without changing running services or backed-up data.
 
-    :return: dict: started, ended (seconds since 1970), ok, cause, checks (list of dicts: name, ok, cause, hint,
-        seconds)
-    :raises CommandExecutionError: another run works; this node has no backups
+    Restores the latest snapshot of each group into a scratch directory, compares it with its manifest, runs the
+    services' check commands on it, and has restic verify a subset of the repository.
+
+    :return: dict: started and ended (Unix time), ok, cause, checks (list of name, ok, cause, hint, seconds)
+    :raises CommandExecutionError: backups are not configured; another backup, restore or drill is running
 
     CLI Example:
 
@@ -157,13 +161,13 @@ def drill():
 
         salt-call --local backup_restore.drill
     """
-    own = settings.load()
+    node_settings = settings.load()
     try:
-        client = engine.connect(own.docker_url, timeout=1000)
+        client = engine.connect(node_settings.docker_url, timeout=1000)
     except engine.EngineError:
         client = None  # reported by the checks that need an engine
     try:
-        report = drills.Drill(restic.own(), settings.Places(), client, download=own.download).run()
+        report = drills.Drill(restic.node_repository(), settings.BackupDirs(), client, download=node_settings.download).run()
     finally:
         if client is not None:
             client.close()

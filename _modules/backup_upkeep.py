@@ -1,6 +1,6 @@
-"""The upkeep of all nodes' backups, on the master: old snapshots are forgotten, and their space is given back.
+"""Apply the retention policy to the backups of all nodes. Runs on the master.
 
-A timer calls it (`rpiomega-backup-forget.timer`); it needs no Salt master.
+``rpiomega-backup-forget.timer`` calls this module with ``salt-call --local``.
 """
 
 from salt.exceptions import CommandExecutionError
@@ -10,32 +10,31 @@ from omega.core import execution
 
 
 def __virtual__():
-    return "backup_upkeep"
+    return "backup_retention"
 
 
 @execution.errors_of_node
 def forget(folder=restic.FOLDER, record=retention.RECORD, program="restic"):
-    """
-    Forget the snapshots that the site's ``backup.keep`` does not keep, and prune, in the repository of each node.
+    """Forget the snapshots that ``backup.keep`` does not retain, and prune the repository of each node.
 
-    A repository that has a snapshot with a date in the future is skipped and reported: restic counts from the newest
-    snapshot, so all others would be too old. Pruned data stays in the bucket, hidden, for ``backup.hidden_days`` days.
+    A repository with a snapshot dated in the future is skipped and reported, because restic counts back from the latest
+    snapshot and would expire all others. Pruned data stays hidden in the bucket for ``backup.hidden_days`` days.
 
-    :param folder: the folder that the state `backup` writes on the master
-    :param record: file that gets the result
-    :param program: the restic command
-    :return: dict: node -> {kept, removed} (numbers of snapshots)
-    :raises CommandExecutionError: a repository failed (one line for each; the others are done), or this node does not
-        maintain them
+    :param folder: configuration directory that the state ``backup`` writes on the master
+    :param record: file to write the result to
+    :param program: the restic executable
+    :return: dict: node -> snapshot counts ``{"kept", "removed"}``
+    :raises CommandExecutionError: this node is not the master, or a repository failed (one line each; the others are
+        still processed)
 
     CLI Example:
 
     .. code-block:: bash
 
-        salt-call --local backup_upkeep.forget
+        salt-call --local backup_retention.forget
     """
-    found = retention.forget_all(folder, record, program)
-    bad = [f"{node}: {item['cause']}; {item['hint']}" for node, item in found.items() if not item["ok"]]
-    if bad:
-        raise CommandExecutionError("\n".join(bad))
-    return {node: {"kept": item["kept"], "removed": item["removed"]} for node, item in found.items()}
+    results = retention.forget_all(folder, record, program)
+    errors = [f"{node}: {item['cause']}; {item['hint']}" for node, item in results.items() if not item["ok"]]
+    if errors:
+        raise CommandExecutionError("\n".join(errors))
+    return {node: {"kept": item["kept"], "removed": item["removed"]} for node, item in results.items()}

@@ -1,12 +1,11 @@
-"""
-Restore what the nodes of a lost cluster had in common, after all its boards were replaced: Consul's data, and the swarm
-from the saved state of one manager.
+"""Restore the shared state of a cluster that lost all its nodes: Consul's data and the swarm.
 
-`rpiomega restore cluster` calls these at the right moment. They need the pillar, so a Salt master has to answer.
+``rpiomega restore cluster`` calls these functions in the right order. They need the pillar, and therefore a running
+Salt master.
 """
 
 from omega.backup import restic, settings
-from omega.backup.restore import Wanted
+from omega.backup.restore import RestoreOptions
 from omega.consul import client as consul_client
 from omega.core import execution
 from omega.core import pillar as salt_pillar
@@ -25,16 +24,16 @@ def __virtual__():
 
 @execution.errors_of_node
 def consul(at=None, dry_run=False, force=False):
-    """
-    Replace all data of Consul by the snapshot in this node's backup. For the site's master, whose new Consul was
-    started with the old secrets and has no data yet.
+    """Restore the Consul snapshot from this node's backup.
 
-    :param at: take the newest run up to then (2026-11-28, '2026-11-28 14:00', or seconds since 1970); default: the
-        newest from before this card's first run
-    :param dry_run: return what would be done, write nothing
-    :param force: also if Consul has keys already; they are lost
-    :return: dict: as `backup_restore.file` returns it
-    :raises CommandExecutionError: this node is not the master; no backup has Consul's data; Consul does not answer
+    Run this on the master, after its new Consul server has started with the old secrets.
+
+    :param at: use the latest backup up to this time (2026-11-28, '2026-11-28 14:00' or Unix time); by default, the
+        latest backup from before this node was reinstalled
+    :param dry_run: report the actions without performing them
+    :param force: restore even if Consul already has keys, which are then lost
+    :return: dict, see `backup_restore.file`
+    :raises CommandExecutionError: this node is not the master; no backup contains a snapshot; Consul is unavailable
 
     CLI Example:
 
@@ -43,23 +42,26 @@ def consul(at=None, dry_run=False, force=False):
         salt-call cluster_restore.consul dry_run=True
     """
     return recovery_consul.restore(
-        restic.own(), _management(), __opts__["id"], Wanted(at, bool(dry_run), bool(force)), settings.Places()
+        restic.node_repository(),
+        _management_client(),
+        __opts__["id"],
+        RestoreOptions(at, bool(dry_run), bool(force)),
+        settings.BackupDirs(),
     )
 
 
 @execution.errors_of_node
 def swarm(at=None, dry_run=False, force=False):
-    """
-    Restore the swarm from the state that this node saved as a manager, with all its services, configs and
-    `docker secret`s, and make this node its only manager. The other nodes join it again by the state `swarm`.
+    """Restore the swarm with its services, configs and secrets from this node's backup.
 
-    Refused while another manager of the site answers on its swarm port or is alive in Consul.
+    This node becomes the only manager; the state ``swarm`` makes the other nodes rejoin. The restore is refused while
+    another manager responds on its swarm port or is alive in Consul.
 
-    :param at: as for `consul`
-    :param dry_run: return what would be done, write nothing
-    :param force: for `rpiomega restore`; changes nothing here
-    :return: dict: as `backup_restore.file` returns it
-    :raises CommandExecutionError: Consul has no record of the swarm; no backup has its state; the engine refuses it
+    :param at: see `consul`
+    :param dry_run: report the actions without performing them
+    :param force: ignored; accepted because ``rpiomega restore`` passes it to every restore function
+    :return: dict, see `backup_restore.file`
+    :raises CommandExecutionError: Consul has no swarm record; no backup contains the swarm state; Docker rejects it
 
     CLI Example:
 
@@ -67,24 +69,26 @@ def swarm(at=None, dry_run=False, force=False):
 
         salt-call cluster_restore.swarm dry_run=True
     """
-    engine, store, managers = _swarm()
+    engine, store, managers = _swarm_context()
     keyring = minion.keyring(__opts__, __pillar__)
-    wanted = Wanted(at, bool(dry_run), bool(force))
-    work = recovery_swarm.Restore(restic.own(), engine, store, managers, wanted, settings.Places(), keyring)
-    return work.run()
+    options = RestoreOptions(at, bool(dry_run), bool(force))
+    swarm_restore = recovery_swarm.SwarmRestore(
+        restic.node_repository(), engine, store, managers, options, settings.BackupDirs(), keyring
+    )
+    return swarm_restore.run()
 
 
 @execution.errors_of_node
 def new_swarm(at=None, dry_run=False, force=False):
-    """
-    Delete Consul's record of the swarm, so that the state `swarm` makes a new one. For a swarm whose state cannot be
-    restored; what is lost with it is listed by name.
+    """Delete the swarm's record from Consul, so that the state ``swarm`` creates a new swarm.
 
-    :param at: as for `consul`
-    :param dry_run: return what would be lost, write nothing
-    :param force: for `rpiomega restore`; changes nothing here
-    :return: dict: as `backup_restore.file` returns it; ``left`` lists what is lost
-    :raises CommandExecutionError: this node is not the master; a manager of the site is alive
+    Use this if the swarm state cannot be restored.
+
+    :param at: see `consul`
+    :param dry_run: report what would be lost without deleting anything
+    :param force: ignored; accepted because ``rpiomega restore`` passes it to every restore function
+    :return: dict, see `backup_restore.file`; ``left`` lists the services, secrets and configs that are lost
+    :raises CommandExecutionError: this node is not the master; a manager is still running
 
     CLI Example:
 
@@ -92,23 +96,25 @@ def new_swarm(at=None, dry_run=False, force=False):
 
         salt-call cluster_restore.new_swarm dry_run=True
     """
-    engine, store, managers = _swarm()
-    store.client = _management()
-    wanted = Wanted(at, bool(dry_run), bool(force))
+    engine, store, managers = _swarm_context()
+    store.client = _management_client()
+    options = RestoreOptions(at, bool(dry_run), bool(force))
     stacks = ((salt_pillar.site(__pillar__).get("swarm") or {}).get("stacks") or {}).keys()
-    return recovery_swarm.give_up(restic.own(), engine, store, managers, stacks, wanted, settings.Places())
+    return recovery_swarm.discard(
+        restic.node_repository(), engine, store, managers, stacks, options, settings.BackupDirs()
+    )
 
 
-def _swarm():
-    """Return the engine, the swarm's keys in Consul, and {name: address} of the site's other managers."""
+def _swarm_context():
+    """Return the Docker client, the swarm's Consul store, and {name: address} of the site's other managers."""
     site = salt_pillar.site(__pillar__)
     others = [name for name in site_nodes.with_role(site, "manager") if name != __opts__["id"]]
     managers = {name: site_nodes.address(site, name) for name in others}
     return _engine(), _store(), managers
 
 
-def _management():
+def _management_client():
     token = salt_pillar.management_token(__pillar__)
     if not token:
-        raise Failure("only the site's master has Consul's management token", "run this there", __opts__["id"])
+        raise Failure("only the site's master has Consul's management token", "run this on the master", __opts__["id"])
     return consul_client.from_salt(__opts__, __pillar__, token=token)

@@ -1,7 +1,7 @@
-"""What a node needs for its backups: restic, the files in /etc/rpiomega/backup, and on the master the repositories.
+"""Manage a node's backup setup: restic, the files in /etc/rpiomega/backup and, on the master, the repositories.
 
-Secrets come from the node's own pillar and are in no state file, return or log; changes name files. ``test=True`` comes
-from the same decisions and writes nothing.
+Secrets are read from the node's pillar and never appear in an SLS file, a return value or a log. All states support
+``test=True``.
 """
 
 import contextlib
@@ -12,6 +12,7 @@ from omega.backup import install, repositories, restic
 from omega.backup.stopping import managers, talk
 from omega.core import apt, pillar, restic_release
 from omega.core import files as core_files
+from omega.core.errors import Failure
 
 FOLDER = restic.FOLDER
 
@@ -24,7 +25,7 @@ def _failed(ret, comment, changes=None):
     return {**ret, "result": False, "changes": changes or {}, "comment": str(comment)}
 
 
-def _would(ret, comment):
+def _pending(ret, comment):
     return {**ret, "result": None, "comment": comment}
 
 
@@ -38,18 +39,16 @@ def restic_installed(
     program=install.PROGRAM,
     stamp=install.STAMP,
 ):
-    """Have a restic that is new enough on the PATH.
+    """Ensure that a recent enough restic is on the PATH.
 
-    :param name: any text
-    :param source: ``distribution``: its package; ``vendor``: the vendor's binary; ``auto``: the package where it is new
-        enough, else the binary
-    :param version: of the vendor's binary
-    :param sha256: {architecture (amd64, arm64, arm): SHA-256 of the vendor's .bz2 file}, for a version that the formula
-        does not know
-    :param mirror: address that has the vendor's releases; empty: GitHub
-    :param program: where the vendor's binary goes; one that somebody else put there is kept as a copy
-    :param stamp: file that says which binary this state wrote
-    :return: Salt's state return
+    :param name: state name; not used
+    :param source: ``distribution`` for the package, ``vendor`` for the vendor's binary, or ``auto`` for the package if
+        it is recent enough and the binary otherwise
+    :param version: version of the vendor's binary
+    :param sha256: {architecture (amd64, arm64, arm): SHA-256 of the .bz2 file}, for a version unknown to the formula
+    :param mirror: base URL of a mirror of the vendor's releases; empty for GitHub
+    :param program: path for the vendor's binary; a file that this state did not install is kept as a copy
+    :param stamp: file that records which binary this state installed
 
     .. code-block:: yaml
 
@@ -60,29 +59,31 @@ def restic_installed(
     ret = _ret(name, "restic is installed")
     try:
         distribution = source != "vendor"
-        facts = install.look(program, stamp, distribution)
+        facts = install.gather_facts(program, stamp, distribution)
         if distribution and not facts.packaged and not facts.offered and not __opts__["test"]:
-            apt.update()  # a node that was just set up has no lists
-            facts = install.look(program, stamp)
-        made = install.plan(source, version, sha256 or {}, mirror, facts)
-        if not made.changes:
+            apt.update()  # a new node has no package lists
+            facts = install.gather_facts(program, stamp)
+        install_plan = install.plan(source, version, sha256 or {}, mirror, facts)
+        if not install_plan.changes:
             return ret
-        ret["changes"] = made.changes
+        ret["changes"] = install_plan.changes
         if __opts__["test"]:
-            return _would(ret, f"would install restic: {', '.join(made.changes.values())}")
-        install.carry_out(made, program, stamp)
+            return _pending(ret, f"would install restic: {', '.join(install_plan.changes.values())}")
+        install.apply(install_plan, program, stamp)
     except (install.InstallError, apt.AptError) as error:
         return _failed(ret, f"restic: {error}")
-    return {**ret, "comment": f"restic: {', '.join(made.changes.values())}"}
+    return {**ret, "comment": f"restic: {', '.join(install_plan.changes.values())}"}
 
 
 @core_files.disk_errors_returned
 def configured(name=FOLDER, settings=None):
-    """Have the files of this node's backups: address, password, key, settings; on the master also those of the upkeep.
+    """Ensure that this node's repository URL, password, B2 key and settings are written to a directory.
 
-    :param name: the folder, of mode 0700; its files get mode 0600
-    :param settings: the site's section ``backup`` over the defaults, without secrets
-    :return: Salt's state return; ``changes`` maps a path to written, mode or removed
+    The master also gets the maintenance credentials for all repositories.
+
+    :param name: the directory; it gets mode 0700, and its files 0600
+    :param settings: the site's ``backup`` section merged over the defaults, without secrets
+    :return: state return; ``changes`` maps each path to written, mode or removed
 
     .. code-block:: yaml
 
@@ -91,52 +92,51 @@ def configured(name=FOLDER, settings=None):
             - name: /etc/rpiomega/backup
             - settings: {keep: {daily: 7}}
     """
-    ret = _ret(name, f"{name} is as the site file says")
+    ret = _ret(name, f"{name} is up to date")
     try:
-        wanted = backup_files.contents(
+        desired = backup_files.render(
             __opts__["id"], pillar.site(__pillar__), pillar.secrets(__pillar__), settings or {}
         )
-    except backup_files.NoSecretsError as error:
+    except Failure as error:
         return _failed(ret, error)
-    ret["changes"] = backup_files.differences(name, wanted)
+    ret["changes"] = backup_files.diff(name, desired)
     if not ret["changes"]:
         return ret
     if __opts__["test"]:
-        return _would(ret, f"would change {len(ret['changes'])} files of {name}")
-    backup_files.apply(name, wanted, ret["changes"])
-    return {**ret, "comment": f"changed {len(ret['changes'])} files of {name}"}
+        return _pending(ret, f"would change {len(ret['changes'])} files in {name}")
+    backup_files.apply(name, desired, ret["changes"])
+    return {**ret, "comment": f"changed {len(ret['changes'])} files in {name}"}
 
 
 @core_files.disk_errors_returned
 def unconfigured(name=FOLDER):
-    """Remove what `configured` wrote: the node makes no more backups. Repository and local state stay.
+    """Remove the files that `configured` wrote, which disables backups. The repository and local state are kept.
 
-    :param name: the folder; files of other names in it stay
-    :return: Salt's state return
+    :param name: the directory; unmanaged files in it are kept
     """
-    ret = _ret(name, "the node has no backups set up")
-    ret["changes"] = backup_files.differences(name, {}) if os.path.isdir(name) else {}
+    ret = _ret(name, "backups are not configured")
+    ret["changes"] = backup_files.diff(name, {}) if os.path.isdir(name) else {}
     if not ret["changes"]:
         return ret
     if __opts__["test"]:
-        return _would(ret, f"would remove {len(ret['changes'])} files of {name}")
-    # Start services that are stopped for a backup right now: without these files no manager would do it later.
-    with contextlib.suppress(talk.TalkError):  # no manager, or no engine
-        managers.restore_all(talk.Swarm(__opts__.get("swarm.docker_url") or talk.SOCKET))
+        return _pending(ret, f"would remove {len(ret['changes'])} files in {name}")
+    # Start any service that is stopped for a backup: the daemon that would do so is being removed.
+    with contextlib.suppress(talk.ApiError):  # not a manager, or Docker is not running
+        managers.restore_all(talk.SwarmClient(__opts__.get("swarm.docker_url") or talk.SOCKET))
     backup_files.apply(name, {}, ret["changes"])
-    return {**ret, "comment": f"removed {len(ret['changes'])} files of {name}; the repository stays in the bucket"}
+    return {**ret, "comment": f"removed {len(ret['changes'])} files in {name}; the repository stays in the bucket"}
 
 
 @core_files.disk_errors_returned
 def repositories_present(name=FOLDER, program="restic"):
-    """Have a repository for each node of the site, which the recovery passphrase opens, too; on the master.
+    """Ensure that every node has a repository that the recovery passphrase also opens. Apply this on the master.
 
-    A repository that is there is never overwritten, and none of its keys removed. One that has
-    disappeared is reported, not made again. If one fails, the others are still checked, unless the store is down.
+    An existing repository is never overwritten and no key is removed. A repository that has disappeared is reported
+    instead of recreated. A failure does not stop the other repositories, unless the object store is unavailable.
 
-    :param name: the folder that `configured` wrote
-    :param program: the restic command
-    :return: Salt's state return; ``changes`` maps a node to what was done
+    :param name: the directory that `configured` wrote
+    :param program: the restic executable
+    :return: state return; ``changes`` maps each node to the change made
 
     .. code-block:: yaml
 
@@ -144,39 +144,39 @@ def repositories_present(name=FOLDER, program="restic"):
           backup.repositories_present:
             - name: /etc/rpiomega/backup
     """
-    ret = _ret(name, "each node has its repository")
+    ret = _ret(name, "all repositories exist")
     recovery = os.path.join(name, backup_files.MAINTENANCE, "recovery")
     try:
         restic.version(program)
-        known = repositories.known(name, program)
+        configured_repositories = repositories.all_repositories(name, program)
     except restic.ResticError as error:
         if __opts__["test"] and error.kind in ("missing", "version", "bad_request"):
-            # The run that this one predicts installs restic and writes the files first.
-            what = "would create missing repositories once restic and its settings are installed"
-            return _would(ret, f"{what} ({error})")
+            # A real run would have installed restic and written the files by now.
+            comment = "would create missing repositories once restic and its settings are installed"
+            return _pending(ret, f"{comment} ({error})")
         return _failed(ret, error)
-    problems, there, before = [], [], repositories.seen(name)
-    for node, repository in known.items():
+    problems, existing, recorded = [], [], repositories.recorded_urls(name)
+    for node, repository in configured_repositories.items():
         try:
-            found = repositories.look(repository, recovery)
-            if not found.there and repository.url in before:
-                raise repositories.lost(repository, name)
-            if found.missing and not __opts__["test"]:
-                repositories.make(repository, recovery, found)
-            there.append(repository.url)
+            status = repositories.probe(repository, recovery)
+            if not status.exists and repository.url in recorded:
+                raise repositories.missing_error(repository, name)
+            if status.change and not __opts__["test"]:
+                repositories.initialize(repository, recovery, status)
+            existing.append(repository.url)
         except restic.ResticError as error:
             problems.append(f"{node}: {error}")
             if error.transient or error.kind == "killed":
-                break  # the store would not answer for the others either, each after a timeout of minutes
+                break  # the other repositories would also fail, each after a timeout of minutes
             continue
-        if found.missing:
-            ret["changes"][node] = found.missing
+        if status.change:
+            ret["changes"][node] = status.change
     if not __opts__["test"]:
-        repositories.note(name, there)
+        repositories.record_urls(name, existing)
     if problems:
         return _failed(ret, "\n".join(problems), {} if __opts__["test"] else ret["changes"])
     if not ret["changes"]:
         return ret
     if __opts__["test"]:
-        return _would(ret, f"would set up the repository of {', '.join(ret['changes'])}")
+        return _pending(ret, f"would set up the repository of {', '.join(ret['changes'])}")
     return {**ret, "comment": f"set up the repository of {', '.join(ret['changes'])}"}

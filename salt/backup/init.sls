@@ -1,15 +1,15 @@
 {% from 'rpiomega/map.jinja' import omega, roles with context %}
 
-{#- The ext_pillar has the secrets of backups. A run without it (salt-ssh) leaves the backups as they are. -#}
+{#- The secrets come from the ext_pillar. A run without it (salt-ssh) leaves the backup setup unchanged. -#}
 {% set has_secrets = 'rpiomega_secrets' in pillar %}
-{% set wanted = omega.backup.bucket != '' %}
-{% set upkeep = wanted and 'master' in roles %}
+{% set enabled = omega.backup.bucket != '' %}
+{% set prunes = enabled and 'master' in roles %}
 {% set timers = {
-    'rpiomega-backup': wanted,
-    'rpiomega-backup-drill': wanted and omega.backup.drill.every != 'off',
-    'rpiomega-backup-forget': upkeep} %}
-{#- Each day the backup; each Sunday, or on the first of the month, the drill three hours later; each Saturday the
-    upkeep four hours later. By default none is between 2:00 and 3:00, which does not exist when summer time begins. -#}
+    'rpiomega-backup': enabled,
+    'rpiomega-backup-drill': enabled and omega.backup.drill.every != 'off',
+    'rpiomega-backup-forget': prunes} %}
+{#- The backup runs daily, the drill 3 hours later on Sundays or on the first of the month, and pruning 4 hours later on
+    Saturdays. The defaults avoid 02:00 to 03:00, which is skipped when daylight saving time begins. -#}
 {% set hour, minute = omega.backup.schedule.split(':') %}
 {% set drill_hour = '%02d' % ((hour | int + 3) % 24) %}
 {% set forget_hour = '%02d' % ((hour | int + 4) % 24) %}
@@ -19,7 +19,7 @@
     'rpiomega-backup-drill': drill_day ~ ' ' ~ drill_hour ~ ':' ~ minute ~ ':00',
     'rpiomega-backup-forget': 'Sat *-*-* ' ~ forget_hour ~ ':' ~ minute ~ ':00'} %}
 
-{% if has_secrets and wanted %}
+{% if has_secrets and enabled %}
 backup.restic:
   backup.restic_installed:
     - source: {{ omega.backup.restic.source | json }}
@@ -27,7 +27,7 @@ backup.restic:
     - sha256: {{ omega.backup.restic.sha256 | json }}
     - mirror: {{ omega.backup.restic.mirror | json }}
 
-{# The secrets stay in the pillar: the state reads them there. -#}
+{# The state reads the secrets from the pillar, so they never appear in the rendered SLS. -#}
 backup.files:
   backup.configured:
     - name: /etc/rpiomega/backup
@@ -36,7 +36,7 @@ backup.files:
       - backup: backup.restic
 {% endif %}
 
-{% if has_secrets and upkeep %}
+{% if has_secrets and prunes %}
 backup.repositories:
   backup.repositories_present:
     - name: /etc/rpiomega/backup
@@ -57,9 +57,9 @@ backup.repositories:
     - name: /etc/systemd/system/{{ unit }}.timer
     - source: salt://backup/files/timer
     - template: jinja
-    - context: {{ {'what': unit, 'calendar': calendar[unit]} | json }}
+    - context: {{ {'unit': unit, 'calendar': calendar[unit]} | json }}
     - mode: '0644'
-  {#- Salt itself looks only whether the unit of a service state has changed, here the timer's. #}
+  {#- The service state below detects only changes to the timer unit, so reload systemd explicitly. #}
   cmd.run:
     - name: systemctl daemon-reload
     - onchanges:
@@ -93,8 +93,8 @@ backup.repositories:
 {% endif %}
 {% endfor %}
 
-{#- On managers: the program that stops services for the backups of all nodes (mode `stop`). -#}
-{% if has_secrets and wanted and omega.swarm.enabled and 'manager' in roles %}
+{#- Managers run the daemon that stops services for the backups of all nodes (mode `stop`). -#}
+{% if has_secrets and enabled and omega.swarm.enabled and 'manager' in roles %}
 rpiomega-stopping.service:
   file.managed:
     - name: /etc/systemd/system/rpiomega-stopping.service
@@ -119,7 +119,7 @@ rpiomega-stopping.service:
       - service: rpiomega-stopping.service
 {% endif %}
 
-{% if has_secrets and not wanted %}
+{% if has_secrets and not enabled %}
 backup.files:
   backup.unconfigured:
     - name: /etc/rpiomega/backup

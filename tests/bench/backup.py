@@ -38,9 +38,9 @@ RUN = """
 import json, re, sys
 from omega.backup import restic, run, settings
 given = json.load(sys.stdin)
-places, own = settings.Places(*given["places"]), settings.Settings(**given["settings"])
+dirs, own = settings.Places(*given["dirs"]), settings.Settings(**given["settings"])
 before = int(open("/proc/self/io").read().split("write_bytes: ")[1].split()[0])
-report = run.run(places, own, restic.Repository(**given["repository"]), synchronised=lambda: None)
+report = run.run(dirs, own, restic.Repository(**given["repository"]), synchronised=lambda: None)
 written = int(open("/proc/self/io").read().split("write_bytes: ")[1].split()[0]) - before
 memory = int(re.search(r"VmHWM:\\s+(\\d+)", open("/proc/self/status").read())[1])
 print(json.dumps({**report, "written": written, "python": memory}))
@@ -73,7 +73,7 @@ def _round(megabytes: int, files: int, number: int) -> dict[str, float]:
         plain = _Plain(node)
         found = _backups(node, plain, number)
         began = time.monotonic()
-        restore.restore_file(node.repository, str(node.data / "d0/f0"), restore.Wanted(), None, node.places)
+        restore.restore_file(node.repository, str(node.data / "d0/f0"), restore.RestoreOptions(), None, node.dirs)
         found["one file restored, s"] = time.monotonic() - began
         with Dockerds(["pi1"]) as daemons:
             client = daemons["pi1"].client(timeout=600)
@@ -85,7 +85,7 @@ def _round(megabytes: int, files: int, number: int) -> dict[str, float]:
             shutil.rmtree(volume)
             volume.mkdir()
             began = time.monotonic()
-            restore_volume.restore_volume(node.repository, client, VOLUME, restore.Wanted(), node.places)
+            restore_volume.restore_volume(node.repository, client, VOLUME, restore.RestoreOptions(), node.dirs)
             found["volume restored, s"] = time.monotonic() - began
             assert sum(len(names) for _, _, names in os.walk(volume)) >= files
             client.close()
@@ -152,9 +152,9 @@ class _Peak:
 
 
 def _run(node: backup_bucket.Saved) -> dict:
-    places = [node.places.settings, node.places.state, node.places.run]
+    dirs = [node.dirs.settings, node.dirs.state, node.dirs.run]
     repository = vars(node.repository)
-    given = json.dumps({"places": places, "settings": vars(node.settings), "repository": repository})
+    given = json.dumps({"dirs": dirs, "settings": vars(node.settings), "repository": repository})
     environment = {**os.environ, "PYTHONPATH": str(ROOT / "_utils")}
     done = subprocess.run([sys.executable, "-c", RUN], input=given, capture_output=True, text=True, env=environment)
     if done.returncode:

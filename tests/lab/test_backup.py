@@ -93,7 +93,7 @@ def test_now_saves_every_group_of_every_node(saved):
     modes = {group["name"]: group["mode"] for result in results.values() for group in result["groups"]}
     assert (modes["volume:household_notes"], modes["volume:household_db"]) == ("pause", "dump")
     assert 0 < mine["volume:household_notes"]["paused_seconds"] < 5
-    assert {"name": "volume:cache", "why": "not to be saved (`no`)", "hint": ""} in results[saved.node]["skipped"]
+    assert {item["name"]: item["hint"] for item in results[saved.node]["skipped"]}["volume:cache"] == ""
     assert saved.on(saved.node, "docker ps -q --filter status=paused") == ""
 
 

@@ -25,8 +25,10 @@ class Saved:
         (etc / "aws").write_text(_aws(board, f"nodes/{name}/key"))
         if master:
             (etc / "maintenance/aws").write_text(_aws(board, "maintenance"))
-        self.places = settings.Places(str(etc), str(self.root / "var"), str(self.root / "run"))
-        self.settings = settings.Settings(name, "omega", paths=(str(self.data),), docker_url=f"unix://{root}/none")
+        self.dirs = settings.BackupDirs(str(etc), str(self.root / "var"), str(self.root / "run"))
+        self.settings = settings.BackupSettings(
+            name, "omega", paths=(str(self.data),), docker_url=f"unix://{root}/none"
+        )
         url = f"s3:{service.url}/omega-backup/hosts/{name}"
         self.repository = restic.Repository(
             url, str(etc / "password"), str(etc / "aws"), "us-west-004", str(self.root / "cache"), restic_program.path()
@@ -36,10 +38,10 @@ class Saved:
         restic.run(self.repository, ["key", "add", "--new-password-file", str(etc / "recovery")])
 
     def run(self):
-        return run.run(self.places, self.settings, self.repository, synchronised=lambda: None)
+        return run.run(self.dirs, self.settings, self.repository, synchronised=lambda: None)
 
     def drill(self):
-        return drill.Drill(self.repository, self.places, None, secrets=str(self.root / "none")).run()
+        return drill.Drill(self.repository, self.dirs, None, secrets=str(self.root / "none")).run()
 
     def of_the_master(self, board):
         """Return the repository as the master's upkeep opens it: with another key, and a cache of its own."""

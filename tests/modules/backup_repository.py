@@ -1,5 +1,6 @@
 """A restic repository in a folder, with a source to save and the tags that the backup's runs give."""
 
+import contextlib
 import os
 import pathlib
 import struct
@@ -10,6 +11,7 @@ import restic_repository
 import tiny_image
 
 from omega.backup import restic
+from omega.backup.restic_errors import RestoreError
 from omega.docker import engine as docker_engine
 
 # Version 2; then tag, permissions and id of each entry: user::rw-, user:1234:rwx, group::r--, mask::rwx, other::---
@@ -88,6 +90,14 @@ def fill(folder):
     os.chown(base, 999, 998)
     os.chmod(base, 0o2770)
     os.setxattr(base, "user.folder", b"too")
+
+
+@contextlib.contextmanager
+def restore_fails(kind):
+    """Expect a RestoreError of this kind; yield pytest's ExceptionInfo."""
+    with pytest.raises(RestoreError) as caught:
+        yield caught
+    assert caught.value.kind == kind, caught.value
 
 
 def write(path, content):

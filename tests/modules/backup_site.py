@@ -29,14 +29,14 @@ class Node:
     def __init__(self, root, daemon):
         self.root, self.daemon = pathlib.Path(root), daemon
         self.client = daemon.client(timeout=60) if daemon else None
-        self.places = settings.Places(*(str(self.root / name) for name in ("etc", "var", "run")))
+        self.dirs = settings.BackupDirs(*(str(self.root / name) for name in ("etc", "var", "run")))
         self.home = self.root / "home"
         (self.root / "etc").mkdir(parents=True)
         self.home.mkdir()
         (self.home / "letter.txt").write_text("dear")
         (self.root / "etc/password").write_text(PASSWORD)
         (self.root / "etc/repository").write_text(f"{self.root / 'repository'}\n")
-        self.settings = settings.Settings(
+        self.settings = settings.BackupSettings(
             node="pi1",
             cluster="home",
             paths=(str(self.home),),
@@ -64,27 +64,28 @@ class Node:
     def run(self, only=(), **changes):
         """Run a backup in this process and return its report; `changes` of the settings."""
         wanted = dataclasses.replace(self.settings, **changes)
-        return backup_run.run(self.places, wanted, self.repository, only, synchronised=lambda: None)
+        return backup_run.run(self.dirs, wanted, self.repository, only, synchronised=lambda: None)
 
     def start_run(self, wrapper=()):
         """Start a backup in a process of its own, which can be killed; return the Popen."""
         self.write_settings()
         code = (
             "from omega.backup import run, restic, settings; import dataclasses, sys\n"
-            "places = settings.Places(*sys.argv[1:4])\n"
-            "repository = dataclasses.replace(restic.own(places.settings), program=sys.argv[4], cache=sys.argv[5])\n"
-            "found = run.run(places, settings.load(places.settings), repository, synchronised=lambda: None)\n"
+            "dirs = settings.BackupDirs(*sys.argv[1:4])\n"
+            "own = restic.node_repository(dirs.settings)\n"
+            "repository = dataclasses.replace(own, program=sys.argv[4], cache=sys.argv[5])\n"
+            "found = run.run(dirs, settings.load(dirs.settings), repository, synchronised=lambda: None)\n"
             "sys.exit(not found['ok'])\n"
         )
-        folders = [self.places.settings, self.places.state, self.places.run]
+        folders = [self.dirs.settings, self.dirs.state, self.dirs.run]
         command = [*wrapper, sys.executable, "-c", code, *folders, self.repository.program, self.repository.cache]
         return subprocess.Popen(command, env={**os.environ, "PYTHONPATH": str(ROOT / "_utils")}, start_new_session=True)
 
     def release(self):
-        return backup_run.release(self.places, self.settings)
+        return backup_run.release(self.dirs, self.settings)
 
     def state(self):
-        return backup_state.read(self.places.report)
+        return backup_state.read(self.dirs.state_file)
 
     def snapshots(self, *tags):
         return restic.snapshots(self.repository, tags)
@@ -97,7 +98,7 @@ class Node:
         return done.stdout
 
     def manifest(self, snapshot, group):
-        path = os.path.join(self.places.run, "manifest", group, "rpiomega-manifest.json")
+        path = os.path.join(self.dirs.run, "manifest", group, "rpiomega-manifest.json")
         return json.loads(self.dump(snapshot, path))
 
     # -- containers -----------------------------------------------------------------------------------------

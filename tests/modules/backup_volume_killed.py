@@ -8,8 +8,8 @@ import sys
 
 sys.path.insert(0, str(pathlib.Path(__file__).resolve().parents[2] / "_utils"))
 from omega.backup import placing, quiesce, restic, restore_volume
-from omega.backup.restore import Wanted
-from omega.backup.settings import Places
+from omega.backup.restore import RestoreOptions
+from omega.backup.settings import BackupDirs
 from omega.docker import engine
 
 
@@ -28,7 +28,7 @@ def after(module, name):
 
 
 def during_the_restore():
-    restore_volume._mismatches = die
+    restore_volume._manifest_warnings = die
 
 
 def after_the_journal():
@@ -36,7 +36,7 @@ def after_the_journal():
 
 
 def while_paused():
-    placing.put = die
+    placing.into_place = die
 
 
 def before_the_exchange():
@@ -63,16 +63,16 @@ def after_the_swap():
 
 
 def before_the_restart():
-    restore_volume._restart = die
+    restore_volume._restart_containers = die
 
 
 if __name__ == "__main__":
-    moment, name, repository, places = sys.argv[1:]
+    moment, name, repository, dirs = sys.argv[1:]
     globals()[moment]()
     restore_volume.restore_volume(
         restic.Repository(**json.loads(repository)),
         engine.connect(),
         name,
-        Wanted(force=True),
-        Places(**json.loads(places)),
+        RestoreOptions(force=True),
+        BackupDirs(**json.loads(dirs)),
     )

@@ -24,10 +24,10 @@ BACK = 2 * TTL + 30  # seconds until a service runs again, whichever node has di
 # What a run does, without restic: it says when the services have stopped, and ends when its input does.
 REQUESTER = """
 import sys
-from omega.backup.stopping import ask
+from omega.backup.stopping import requester
 from omega.consul import client
 url, token, node, volume = sys.argv[1:]
-with ask.stopped(client.connect(url, token), node, [volume], [], 600) as rest:
+with requester.services_stopped(client.connect(url, token), node, [volume], [], 600) as rest:
     print("stopped", *rest.names, flush=True)
     sys.stdin.read()
 print(rest.seconds, rest.problem, flush=True)
@@ -155,7 +155,7 @@ class Stopping:
 
     def answer(self, node="pi3"):
         entry = self.consul(node).get(STOPPED + node)
-        return plan.Answer.of(entry.json()) if entry else None
+        return plan.StopAnswer.of(entry.json()) if entry else None
 
     def clean(self):
         """No service, no request, no program."""

@@ -260,7 +260,7 @@ def test_the_phrase_finds_a_word_that_is_another_one():
 def test_restic_names_each_fault_and_outlasts_short_ones(
     service, cluster, tmp_path, monkeypatch, kind, options, reported
 ):
-    monkeypatch.setattr(restic, "PATIENCE", functools.partial(restic_errors.Patience, 2, 4))
+    monkeypatch.setattr(restic, "RETRY_LIMIT", functools.partial(restic_errors.RetryLimit, 2, 4))
     key_id, key = cluster.board.key("nodes/pi2/key")
     (tmp_path / "aws").write_text(f"[default]\naws_access_key_id = {key_id}\naws_secret_access_key = {key}\n")
     (tmp_path / "password").write_text("node's own\n")
@@ -273,10 +273,10 @@ def test_restic_names_each_fault_and_outlasts_short_ones(
     try:
         if reported:
             with pytest.raises(restic.ResticError) as caught:
-                restic.run(repository, ["backup", str(tmp_path / "data")], seconds=60)
+                restic.run(repository, ["backup", str(tmp_path / "data")], timeout=60)
             assert caught.value.kind == reported
             assert "\n" not in str(caught.value)
         else:
-            restic.run(repository, ["backup", str(tmp_path / "data")], seconds=60)
+            restic.run(repository, ["backup", str(tmp_path / "data")], timeout=60)
     finally:
         service.control("clear")

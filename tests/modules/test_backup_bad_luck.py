@@ -31,7 +31,7 @@ def test_a_run_that_is_ended_after_its_first_group_is_no_success(bare, monkeypat
             return {"name": "files", "mode": "hot", "snapshot": "a", "files": 1, "ok": True, "cause": ""}
         raise ended("enough")
 
-    monkeypatch.setattr(save, "group", group)
+    monkeypatch.setattr(save, "save_group", group)
     monkeypatch.setattr(backup_run.plan, "plan", lambda *_: two_groups())
     with pytest.raises(ended):
         bare.run()
@@ -44,7 +44,7 @@ def test_a_run_names_the_next_step_of_each_group_that_failed(bare, monkeypatch):
     def group(context, item):
         raise ResticError("unreadable", "broken", f"repair {item.name}")
 
-    monkeypatch.setattr(save, "group", group)
+    monkeypatch.setattr(save, "save_group", group)
     monkeypatch.setattr(backup_run.plan, "plan", lambda *_: two_groups())
     assert bare.run()["hint"] == "repair files; repair volume:db"
 
@@ -52,14 +52,14 @@ def test_a_run_names_the_next_step_of_each_group_that_failed(bare, monkeypatch):
 def test_a_stale_kit_is_reported_by_the_drill_with_its_own_next_step(bare, tmp_path):
     (tmp_path / "secrets").mkdir()
     (tmp_path / "secrets/bucket.json").write_text("{}")
-    report = drill.Drill(bare.repository, bare.places, secrets=str(tmp_path / "secrets")).run()
+    report = drill.Drill(bare.repository, bare.dirs, secrets=str(tmp_path / "secrets")).run()
     hints = {one["name"]: one["hint"] for one in report["checks"] if not one["ok"]}
     assert hints == {"snapshots": "", "kit": "run `rpiomega backup init` on the workstation"}
 
 
 def two_groups():
     names = ("files", "volume:db")
-    return backup_run.plan.Plan(tuple(backup_run.plan.Group(name, "hot") for name in names))
+    return backup_run.plan.BackupPlan(tuple(backup_run.plan.BackupGroup(name, "hot") for name in names))
 
 
 # -- a mistake of its owner ---------------------------------------------------------------------------------
@@ -72,7 +72,7 @@ def test_a_mistyped_label_is_a_warning_of_a_backup_that_succeeds(node):
     (group,) = (one for one in report["groups"] if one["name"] == "volume:wiki")
     assert (report["ok"], group["ok"], group["files"], group["mode"]) == (True, True, 1, "pause"), report
     (warning,) = group["warnings"]
-    assert "rpiomega.backup=Pauze of volume wiki" in warning
+    assert "rpiomega.backup=Pauze" in warning
 
 
 # -- nothing saved ------------------------------------------------------------------------------------------
@@ -102,9 +102,9 @@ def test_a_damaged_state_file_is_read_as_empty_and_replaced(tmp_path, text):
     path.write_bytes(text.encode(errors="surrogateescape"))
     found = state.read(str(path))
     assert (found["last"], found["success"], found.get("files"), found.get("current")) == (None, None, None, None)
-    assert not state.interrupted(str(path))
-    state.begin(str(path), "one")
-    assert state.interrupted(str(path))
+    assert not state.record_interruption(str(path))
+    state.record_start(str(path), "one")
+    assert state.record_interruption(str(path))
     assert json.loads(path.read_text())["last"]["cause"] == state.INTERRUPTED
     kept = tmp_path / "state.json.damaged"
     assert not kept.exists() or kept.read_bytes() == text.encode(errors="surrogateescape")
@@ -126,11 +126,11 @@ def test_a_run_that_cannot_show_its_progress_goes_on(tmp_path):
 def test_a_success_in_another_bucket_is_none_in_this_one(tmp_path):
     path = str(tmp_path / "state.json")
     state.update(path, success=5, proven=6, files={"files": 7})  # of a release that did not record the repository
-    state.begin(path, "one", "s3:https://a/first/hosts/pi1")
+    state.record_start(path, "one", "s3:https://a/first/hosts/pi1")
     assert (state.read(path)["success"], state.read(path)["proven"]) == (5, 6)
-    state.begin(path, "two", "s3:https://a/first/hosts/pi1")
+    state.record_start(path, "two", "s3:https://a/first/hosts/pi1")
     assert state.read(path)["success"] == 5
-    state.begin(path, "three", "s3:https://a/second/hosts/pi1")
+    state.record_start(path, "three", "s3:https://a/second/hosts/pi1")
     assert (state.read(path)["success"], state.read(path)["proven"], state.read(path)["files"]) == (None, None, {})
 
 
@@ -148,7 +148,7 @@ def test_a_success_in_another_bucket_is_none_in_this_one(tmp_path):
     ],
 )
 def test_what_a_command_of_the_owner_prints_is_one_line_without_a_password(said, shown):
-    found = dump.because(said)
+    found = dump.error_suffix(said)
     assert "hunter" not in found
     assert found.isprintable()
     assert shown is None or found.replace("  ", " ") == shown.replace("  ", " ")

@@ -16,8 +16,8 @@ from backup_site import entry
 from docker.types import Mount
 
 from omega.backup import drill, placing, restore, restore_node, restore_volume, save
-from omega.backup.pick import RestoreError
-from omega.backup.restore import Wanted
+from omega.backup.restic_errors import RestoreError
+from omega.backup.restore import RestoreOptions
 from omega.core.polling import until
 
 pytestmark = pytest.mark.cluster
@@ -59,11 +59,11 @@ def filled(folder, text="saved"):
 
 
 def restored_node(node):
-    return restore_node.Restore(node.repository, node.client, "pi1", Wanted(), node.places).run()
+    return restore_node.NodeRestore(node.repository, node.client, "pi1", RestoreOptions(), node.dirs).run()
 
 
 def restored_volume(node, name, **options):
-    return restore_volume.restore_volume(node.repository, node.client, str(name), Wanted(**options), node.places)
+    return restore_volume.restore_volume(node.repository, node.client, str(name), RestoreOptions(**options), node.dirs)
 
 
 def test_bind_mounts_are_saved_in_the_pause_of_the_volumes_and_come_back_on_a_blank_board(node, monkeypatch):
@@ -82,7 +82,7 @@ def test_bind_mounts_are_saved_in_the_pause_of_the_volumes_and_come_back_on_a_bl
         return backup(context, item, *more)
 
     monkeypatch.setattr(save, "_backup", watched)
-    monkeypatch.setattr(restore_node, "OF_BOARD", (str(conf.parent),))
+    monkeypatch.setattr(restore_node, "BOARD_PATHS", (str(conf.parent),))
     report = node.run()
     assert report["ok"], report
     group = f"volume:{volume.name}"
@@ -91,7 +91,7 @@ def test_bind_mounts_are_saved_in_the_pause_of_the_volumes_and_come_back_on_a_bl
         node.dump(entry(report, "files")["snapshot"], str(app / "log"))
 
     writer.remove(force=True)
-    for folder in (node.home / "pi", conf.parent, node.places.state):
+    for folder in (node.home / "pi", conf.parent, node.dirs.state):
         shutil.rmtree(folder)
     assert not [one for one in restored_node(node)["left"] if one["failed"]]
     assert (picture(app), conf.read_text()) == (seen[group][1], "saved")
@@ -113,7 +113,7 @@ def test_a_live_bind_mount_is_replaced_only_by_force_and_nested_data_stays(node)
     assert refused.value.kind == "in_use"
 
     filled(node.home / "pi")
-    restore.restore_file(node.repository, str(node.home / "pi"), Wanted(), None, node.places, node.client)
+    restore.restore_file(node.repository, str(node.home / "pi"), RestoreOptions(), None, node.dirs, node.client)
     assert not (node.home / "pi/data").exists() and (outer / "data").read_text() == "newer"
 
     started = node.client.api.inspect_container(browser.id)["State"]["StartedAt"]
@@ -134,17 +134,17 @@ def test_a_disk_is_restored_in_place_also_after_an_interruption_and_is_missed_wi
     container.remove(force=True)  # as a service that is scaled to 0
     assert entry(node.run(), f"volume:{disk}")["files"] == 2
     (filled(disk, "newer") / "more").write_text("newer")
-    move = placing.move
+    move = placing.apply_renames
 
     def interrupted(renames):
         move(renames[:3])
         raise KeyboardInterrupt
 
     with monkeypatch.context() as patch, pytest.raises(KeyboardInterrupt):
-        patch.setattr(placing, "move", interrupted)
+        patch.setattr(placing, "apply_renames", interrupted)
         restored_volume(node, disk)
-    assert restore_volume.pending(node.places) == [str(disk)]
-    restore_volume.finish(node.client, str(disk), node.places)
+    assert restore_volume.interrupted_restores(node.dirs) == [str(disk)]
+    restore_volume.finish(node.client, str(disk), node.dirs)
     (kept,) = disk.glob(".*")
     texts = [(folder / name).read_text() for folder in (disk, kept) for name in ("data", "more")]
     assert texts == ["saved", "saved", "newer", "newer"]
@@ -178,7 +178,7 @@ def test_a_drill_checks_the_sqlite_database_in_a_bind_mount(node):
         file.write(b"\xff" * 4096)
     user(node, app)
     assert node.run()["ok"]
-    checks = drill.Drill(node.repository, node.places, node.client).run()["checks"]
+    checks = drill.Drill(node.repository, node.dirs, node.client).run()["checks"]
     assert [(one["name"], "SQLite" in one["cause"]) for one in checks if not one["ok"]] == [(f"volume:{app}", True)]
 
 
@@ -187,21 +187,21 @@ def test_writes_through_mmap_are_saved_and_restored_although_the_mtime_stays(nod
     group, shm = f"volume:{volume.name}", node.path(volume) / "app.db-shm"
     shm.write_bytes(bytes(4096))
     container = node.container(volumes=[volume], stop_signal="KILL")
-    at_rest = save.at_rest.at_rest
+    quiesced = save.consistency.quiesced
     with open(shm, "r+b") as file, mmap.mmap(file.fileno(), 0) as mapped:
 
         def written_just_before(*arguments):
             mapped[0] += 1
-            return at_rest(*arguments)
+            return quiesced(*arguments)
 
         mapped[0] = 1
-        monkeypatch.setattr(save.at_rest, "at_rest", written_just_before)
+        monkeypatch.setattr(save.consistency, "quiesced", written_just_before)
         for warm_bytes in (0, 1 << 30):  # the parent: the upload before the pause, then the snapshot before
-            monkeypatch.setattr(save, "WARM_BYTES", warm_bytes)
+            monkeypatch.setattr(save, "PRECOPY_THRESHOLD", warm_bytes)
             snapshot = entry(node.run([group]), group)["snapshot"]
             assert node.dump(snapshot, str(shm)) == mapped[:]
         saved = mapped[:]
-        assert drill.Drill(node.repository, node.places, node.client).run()["ok"]
+        assert drill.Drill(node.repository, node.dirs, node.client).run()["ok"]
         mapped[0] += 1
     container.remove(force=True)
     restored_node(node)
@@ -217,7 +217,7 @@ def test_a_file_is_not_replaced_under_a_container_that_would_keep_the_old_one(no
     (folder / "photo").unlink()
 
     def restored(path):
-        return restore.restore_file(node.repository, str(path), Wanted(), None, node.places, node.client)
+        return restore.restore_file(node.repository, str(path), RestoreOptions(), None, node.dirs, node.client)
 
     for path in (folder, folder / "data"):
         with pytest.raises(RestoreError) as refused:

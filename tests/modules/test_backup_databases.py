@@ -11,7 +11,7 @@ from backup_site import entry
 from dockerds import missing
 
 from omega.backup import drill, restore_volume
-from omega.backup.restore import Wanted
+from omega.backup.restore import RestoreOptions
 from omega.core.polling import until
 
 pytestmark = [pytest.mark.long, pytest.mark.skipif(bool(missing()), reason=missing())]
@@ -132,16 +132,18 @@ def test_a_recipe_dumps_restores_and_proves(node, databases, name):
     assert report["ok"], report
     assert entry(report, database.group)["mode"] == "dump"
 
-    proven = drill.Drill(node.repository, node.places, node.client, parts=1, secrets="/none").run()
+    proven = drill.Drill(node.repository, node.dirs, node.client, parts=1, secrets="/none").run()
     assert proven["ok"], proven
     # Dropped, and damaged: it comes back as it was. The client of an application that stays is no obstacle.
     database.ask("drop table notes")
-    restore_volume.restore_volume(node.repository, node.client, database.volume.name, Wanted(force=True), node.places)
+    restore_volume.restore_volume(
+        node.repository, node.client, database.volume.name, RestoreOptions(force=True), node.dirs
+    )
     assert database.ask(COUNT) == str(ROWS)
     assert node.run(only=[database.group])["ok"]
     # On a new board, where no container exists.
     database.container.remove(force=True)
     database.volume.remove()
-    restore_volume.restore_volume(node.repository, node.client, database.volume.name, Wanted(), node.places)
+    restore_volume.restore_volume(node.repository, node.client, database.volume.name, RestoreOptions(), node.dirs)
     database.start()
     assert database.do([*CLIENTS[name], COUNT], until_it_runs=True) == str(ROWS)

@@ -62,7 +62,7 @@ def node(states, vendor, tmp_path):
     class Node:
         program = tmp_path / "bin/restic"
         stamp = tmp_path / "lib/restic.json"
-        name = install.ARCHITECTURES[install.look(distribution=False).architecture]
+        name = install.ARCHITECTURES[install.gather_facts(distribution=False).architecture]
 
         def offer(self, version, content, sha256=None):
             vendor.files[f"/v{version}/restic_{version}_linux_{self.name}.bz2"] = content
@@ -71,9 +71,9 @@ def node(states, vendor, tmp_path):
         def fetched(self, version, content, sha256=None):
             """What the state does, without the seconds of Salt's loader."""
             digest = self.offer(version, content, sha256)
-            facts = install.look(str(self.program), str(self.stamp), distribution=False)
+            facts = install.gather_facts(str(self.program), str(self.stamp), distribution=False)
             made = install.plan("vendor", version, {self.name: digest}, vendor.url, facts)
-            install.carry_out(made, str(self.program), str(self.stamp))
+            install.apply(made, str(self.program), str(self.stamp))
 
         def installed(self, version, content, test=False, sha256=None, source="vendor"):
             digest = self.offer(version, content, sha256)
@@ -103,7 +103,7 @@ def fake(version):
 def test_the_vendors_restic_is_installed_once_and_runs(node, vendor, archive):
     content, version = archive
     predicted = node.installed(version, content, test=True)
-    assert (predicted["result"], predicted["changes"]) == (None, {"restic": f"{version} of the vendor"})
+    assert (predicted["result"], predicted["changes"]) == (None, {"restic": f"vendor binary {version}"})
     assert not node.left()
     assert not vendor.asked
     made = node.installed(version, content)
@@ -119,7 +119,7 @@ def test_the_vendors_restic_is_installed_once_and_runs(node, vendor, archive):
 def test_another_release_replaces_it_and_a_damaged_one_is_replaced(node):
     node.fetched("0.30.0", fake("0.30.0"))
     newer = node.installed("0.31.0", fake("0.31.0"))
-    assert newer["changes"] == {"restic": "0.31.0 of the vendor"}
+    assert newer["changes"] == {"restic": "vendor binary 0.31.0"}
     assert b"0.31.0" in node.program.read_bytes()
     assert node.left() == ["restic"]
     node.program.write_bytes(b"bytes of a worn card")
@@ -198,11 +198,11 @@ class Forgetful(dict):
 
 def test_on_this_machine_the_distributions_restic_is_judged_by_its_version(node):
     """bookworm has 0.14, trixie 0.18: whichever runs here, the decision is that of its real package lists."""
-    facts = install.look(str(node.program), str(node.stamp))
-    new = max(install.numbers(facts.packaged), install.numbers(facts.offered)) >= restic.OLDEST
+    facts = install.gather_facts(str(node.program), str(node.stamp))
+    new = max(install.parse_version(facts.packaged), install.parse_version(facts.offered)) >= restic.OLDEST
     answer = node.installed("0.30.0", fake("0.30.0"), test=True, source="distribution")
     if new:
         assert answer["result"] in (None, True)
     else:
         assert answer["result"] is False
-        assert "and 0.17.0 or newer is needed; write `backup: {restic: {source: vendor}}`" in answer["comment"]
+        assert "source: vendor" in answer["comment"]

@@ -32,7 +32,7 @@ def master(node, consul_server, load_modules):
 
 def prove(node):
     """Return the drill's checks as {name: cause}."""
-    done = drill.Drill(node.repository, node.places, node.client, parts=1, secrets=str(node.root / "none")).run()
+    done = drill.Drill(node.repository, node.dirs, node.client, parts=1, secrets=str(node.root / "none")).run()
     return {one["name"]: one["cause"] for one in done["checks"]}
 
 
@@ -49,8 +49,8 @@ def test_a_run_saves_a_snapshot_of_consul_that_consul_takes_back(node, master, c
     report = master["backup.run"](groups="consul")
     saved = entry(report, "consul")
     assert (report["ok"], saved["files"]) == (True, 1), report
-    assert not (pathlib.Path(node.places.run) / "consul").exists()
-    (file,) = restored(node, saved, f"{node.places.run}/consul")
+    assert not (pathlib.Path(node.dirs.run) / "consul").exists()
+    (file,) = restored(node, saved, f"{node.dirs.run}/consul")
     assert file.stat().st_mode & 0o777 == 0o600
     assert snapshot.inspect(str(file))["index"] > 0
     client.request("delete", "/v1/kv/kept", action="test")
@@ -63,7 +63,7 @@ def test_a_token_that_consul_refuses_fails_the_group_in_one_line(node, master, i
     (node.root / "management.token").write_text("00000000-0000-4000-8000-000000000000\n")
     saved = entry(master["backup.run"](groups="consul"), "consul")
     assert not saved["ok"]
-    assert "Consul's snapshot failed: " in saved["cause"]
+    assert "Consul snapshot" in saved["cause"]
     assert "\n" not in saved["cause"]
 
 

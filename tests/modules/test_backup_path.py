@@ -64,7 +64,7 @@ def apply(states, service, site, tmp_path):
 
 def here(folder, tmp_path):
     """A node's repository as its timer opens it."""
-    found = restic.own(str(folder))
+    found = restic.node_repository(str(folder))
     return dataclasses.replace(found, program=restic_program.path(), cache=str(tmp_path / "cache"))
 
 
@@ -73,7 +73,7 @@ def test_the_whole_path_with_the_very_keys_of_init(apply, service, tmp_path):
     for node in NODES:
         assert apply("configured", node, settings=settings)["result"] is True
     arguments = {"program": restic_program.path()}
-    wanted = dict.fromkeys(NODES, "repository made, recovery key added")
+    wanted = dict.fromkeys(NODES, "repository created, recovery key added")
     assert apply("repositories_present", "pi1", test=True, **arguments)["changes"] == wanted
     made = apply("repositories_present", "pi1", **arguments)
     assert (made["result"], made["changes"]) == (True, wanted), made["comment"]
@@ -92,7 +92,7 @@ def test_the_whole_path_with_the_very_keys_of_init(apply, service, tmp_path):
     (tmp_path / "stolen").write_text(password)
     other = dataclasses.replace(own, url=own.url.replace("/pi2", "/pi1"), password_file=str(tmp_path / "stolen"))
     with pytest.raises(restic.ResticError) as caught:
-        restic.run(other, ["cat", "config", "--no-lock"], seconds=60)
+        restic.run(other, ["cat", "config", "--no-lock"], timeout=60)
     assert caught.value.kind == "denied", caught.value
 
     found = retention.forget_all(str(tmp_path / "pi1"), str(tmp_path / "forget.json"), restic_program.path())

@@ -6,12 +6,12 @@ import time
 
 import backup_repository
 import pytest
+from backup_repository import restore_fails
 
 from omega.backup import fetch, pick, placing, restore
-from omega.backup.pick import RestoreError
-from omega.backup.restic_errors import ResticError
-from omega.backup.restore import Wanted
-from omega.backup.settings import Places
+from omega.backup.restic_errors import ResticError, RestoreError
+from omega.backup.restore import RestoreOptions
+from omega.backup.settings import BackupDirs
 
 pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="owners are set by root")
 
@@ -31,10 +31,10 @@ def home(tmp_path):
 @pytest.fixture
 def get(repo, tmp_path):
     """Restore a path: get(path, to=..., at=..., dry_run=..., force=...)."""
-    places = Places(state=str(tmp_path / "state"), run=str(tmp_path / "run"))
+    dirs = BackupDirs(state=str(tmp_path / "state"), run=str(tmp_path / "run"))
 
     def get(path, to=None, **wanted):
-        return restore.restore_file(repo.repository, os.fsdecode(path), Wanted(**wanted), to and str(to), places)
+        return restore.restore_file(repo.repository, os.fsdecode(path), RestoreOptions(**wanted), to and str(to), dirs)
 
     return get
 
@@ -68,7 +68,7 @@ def test_each_name_selects_its_file_alone(repo, home, tmp_path):
     row = repo.save(home)
     for number, name in enumerate(backup_repository.ODD):
         path = os.path.join(os.fsencode(home), name + b".d", name)
-        made = fetch.into(repo.repository, row, os.fsdecode(path), str(tmp_path / str(number)))
+        made = fetch.restore_into(repo.repository, row, os.fsdecode(path), str(tmp_path / str(number)))
         assert backup_repository.picture(made) == backup_repository.picture(os.fsdecode(path))
         assert os.listdir(os.fsencode(tmp_path / str(number))) == [name]
 
@@ -135,24 +135,23 @@ def test_the_newest_snapshot_at_or_before_a_time(repo, home, get, tmp_path):
     assert content("2026-01-02") == "second"
     assert content("2026-01-02 12:00:00") == "second"
     assert content("2026-01-02 11:59:59") == "first"
-    with pytest.raises(RestoreError, match=r"acl: its first snapshot is of 2026-01-01 .*give a later --at"):
+    with restore_fails("not_found"):
         content("2026-01-01 11:00")
 
 
 @pytest.mark.parametrize("at", ["yesterday", "2026-13-01", "2999-01-01", "--", "2026-01-01T25:00"])
 def test_what_is_no_time_is_refused_before_anything_else(get, at):
-    with pytest.raises(RestoreError, match=r"is no time|in the future") as refused:
+    with restore_fails("bad_request"):
         get("/home", at=at)
-    assert refused.value.kind == "bad_request"
 
 
 def test_a_path_that_no_snapshot_has(repo, home, get):
     repo.save(home)
-    with pytest.raises(RestoreError, match=r"/absent: the snapshot of .* does not have it; .*backup list"):
+    with restore_fails("not_found"):
         get(home / "absent")
-    with pytest.raises(RestoreError, match="/absent/deep/er: the snapshot of"):
+    with restore_fails("not_found"):
         get(home / "absent/deep/er")
-    with pytest.raises(RestoreError, match="/srv/other: no snapshot of this node has it"):
+    with restore_fails("not_found"):
         get("/srv/other")
     for wrong in ("relative", "/", "//", "/home/.."):
         with pytest.raises(RestoreError) as refused:
@@ -164,7 +163,7 @@ def test_the_last_snapshot_that_has_the_path_is_named(repo, home, get, tmp_path)
     repo.save(home, time="2026-01-01 12:00:00")
     (home / "acl").unlink()
     repo.save(home, time="2026-01-02 12:00:00")
-    with pytest.raises(RestoreError, match="give --at '2026-01-01") as refused:
+    with restore_fails("not_found") as refused:
         get(home / "acl")
     get(home / "acl", tmp_path / "out", at=refused.value.hint.split("'")[1])
     assert (tmp_path / "out/acl").read_text() == "y"
@@ -173,9 +172,8 @@ def test_the_last_snapshot_that_has_the_path_is_named(repo, home, get, tmp_path)
 def test_no_space_is_reported_before_anything_is_written(repo, home, get, monkeypatch):
     repo.save(home)
     monkeypatch.setattr(fetch, "MARGIN", 1 << 60)
-    with pytest.raises(RestoreError, match=r"MiB are needed and \d+ MiB are free at") as refused:
+    with restore_fails("no_space"):
         get(home)
-    assert refused.value.kind == "no_space"
 
 
 def test_a_disk_that_gets_full_leaves_what_was_there(repo, home, get, tmp_path, monkeypatch):
@@ -186,7 +184,7 @@ def test_a_disk_that_gets_full_leaves_what_was_there(repo, home, get, tmp_path, 
     assert os.system(f"mount -t tmpfs -o size=2m tmpfs {small}") == 0
     try:
         (small / "large").write_text("mine")
-        monkeypatch.setattr(fetch, "room", lambda *arguments: None)
+        monkeypatch.setattr(fetch, "require_space", lambda *arguments: None)
         with pytest.raises(ResticError) as refused:
             get(home / "large", small)
         assert refused.value.kind == "no_space"
@@ -203,9 +201,7 @@ def test_a_mount_point_is_left_alone(repo, tmp_path, get):
     repo.save(data)
     assert os.system(f"mount -t tmpfs tmpfs {data}") == 0
     try:
-        with pytest.raises(
-            RestoreError, match="mount point, which cannot be renamed; restore its files to another folder"
-        ):
+        with restore_fails("mounted"):
             get(data)
     finally:
         assert os.system(f"umount {data}") == 0
@@ -222,10 +218,10 @@ def test_a_wrong_password(repo, home, get):
 
 def test_it_waits_for_another_run_and_then_says_so(repo, home, get, tmp_path, monkeypatch):
     repo.save(home)
-    monkeypatch.setattr(restore.alone.__wrapped__, "__defaults__", (0.2,))
+    monkeypatch.setattr(restore.run_lock.__wrapped__, "__defaults__", (0.2,))
     with (
-        restore.alone(Places(state=str(tmp_path / "state"), run=str(tmp_path / "run"))),
-        pytest.raises(RestoreError, match="a backup, a restore or a drill runs on this node"),
+        restore.run_lock(BackupDirs(state=str(tmp_path / "state"), run=str(tmp_path / "run"))),
+        restore_fails("busy"),
     ):
         get(home / "acl")
 
@@ -237,14 +233,14 @@ def test_a_swap_works_where_the_file_system_cannot_exchange(tmp_path, monkeypatc
     (tmp_path / "old").mkdir()
     (tmp_path / "made").mkdir()
     (tmp_path / "made/new").touch()
-    assert placing.put(str(tmp_path / "made"), str(tmp_path / "old"), str(tmp_path / "kept"))
+    assert placing.into_place(str(tmp_path / "made"), str(tmp_path / "old"), str(tmp_path / "kept"))
     assert names(tmp_path) == ["kept", "old"]
     assert names(tmp_path / "old") == ["new"]
 
 
 def test_times_of_restic_are_read_on_every_python():
     row = {"time": "2026-11-29T03:01:09.590162733+01:00"}
-    assert pick.taken(row) == pytest.approx(
+    assert pick.time_of(row) == pytest.approx(
         time.mktime((2026, 11, 29, 2, 1, 9, 0, 0, 0)) - time.timezone + 0.590162, abs=1e-3
     )
-    assert pick.taken({"time": "2026-11-29T03:01:09Z"}) == pick.taken({"time": "2026-11-29T03:01:09.0Z"})
+    assert pick.time_of({"time": "2026-11-29T03:01:09Z"}) == pick.time_of({"time": "2026-11-29T03:01:09.0Z"})

@@ -56,10 +56,10 @@ from omega.backup import plan, restic, save, settings
 from omega.backup.progress import Progress
 given = json.loads(sys.argv[1])
 root, cluster, node = (given.pop(name) for name in ("root", "cluster", "node"))
-places = settings.Places(*(f"{root}/{name}" for name in ("etc", "var", "run")))
-places.make()
+dirs = settings.Places(*(f"{root}/{name}" for name in ("etc", "var", "run")))
+dirs.create()
 own = settings.Settings(node=node, cluster=cluster, master=True)
-context = save.Context("1", own, places, restic.Repository(**given), Progress(places.progress, "1"))
+context = save.Context("1", own, dirs, restic.Repository(**given), Progress(dirs.progress, "1"))
 paths = tuple(path for path in plan.MASTER_PATHS if os.path.exists(path))
 print(json.dumps(save.group(context, plan.Group("salt", "hot", paths, exclude=plan.NEVER))))
 """
@@ -292,8 +292,8 @@ def test_a_restore_reads_without_a_lock_at_the_storage_cap(lost, tmp_path):
     try:
         began = time.monotonic()
         (row,) = restic.snapshots(lost.repository)
-        restored = fetch.into(lost.repository, row, "/srv/rpiomega/pillar/site.sls", str(tmp_path / "to"))
-        assert time.monotonic() - began < restic.PATIENCE.refused
+        restored = fetch.restore_into(lost.repository, row, "/srv/rpiomega/pillar/site.sls", str(tmp_path / "to"))
+        assert time.monotonic() - began < restic.RETRY_LIMIT.refused
     finally:
         lost.service.control("capped", on=False)
     assert pathlib.Path(restored).read_text() == lost.site

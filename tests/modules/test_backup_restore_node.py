@@ -7,27 +7,28 @@ import types
 
 import backup_site
 import pytest
+from backup_repository import restore_fails
 from backup_repository import picture
 from dockerds import missing
 
 from omega.backup import restore, restore_node
-from omega.backup.pick import RestoreError
-from omega.backup.restore import Wanted
+from omega.backup.restic_errors import RestoreError
+from omega.backup.restore import RestoreOptions
 from omega.core import mounts
 
 daemon, node, bare = backup_site.daemon, backup_site.node, backup_site.bare
 
 
 def restored(node, at=None, **options):
-    wanted = Wanted(at, **options)
-    return restore_node.Restore(node.repository, node.client, "pi1", wanted, node.places, "no engine").run()
+    wanted = RestoreOptions(at, **options)
+    return restore_node.NodeRestore(node.repository, node.client, "pi1", wanted, node.dirs, "no engine").run()
 
 
 def new_card(node):
     """Take away what the old card had: homes and state."""
     shutil.rmtree(node.home)
     node.home.mkdir()
-    shutil.rmtree(node.places.state)
+    shutil.rmtree(node.dirs.state)
 
 
 def homes(node):
@@ -82,11 +83,11 @@ def test_folders_and_volumes_come_back_on_a_new_board(node):
     service.remove(force=True)
     rest = restored(node)
     assert rest["left"] == []
-    assert [line.split(": ")[0] for line in rest["actions"] if not line.startswith("leave")][0] == f"volume {used.name}"
+    assert [line.split(": ")[0] for line in rest["actions"] if not line.startswith("skip")][0] == f"volume {used.name}"
     assert picture(node.path(used)) == saved[used.name]
     again = restored(node)
     assert (again["kept"], again["files"], left(again)) == ([], 0, {}), again
-    assert all(line.startswith("leave ") for line in again["actions"]), again
+    assert all(line.startswith("skip ") for line in again["actions"]), again
 
 
 def test_another_run_is_taken_by_its_time_and_the_own_one_where_there_is_no_older(bare):
@@ -98,7 +99,7 @@ def test_another_run_is_taken_by_its_time_and_the_own_one_where_there_is_no_olde
     second = bare.run()
     assert restored(bare, dry_run=True)["run"] == second["id"]
     assert restored(bare, at=first["ended"] + 1, dry_run=True)["run"] == first["id"]
-    with pytest.raises(RestoreError, match="the first run is of"):
+    with restore_fails("not_found"):
         restored(bare, at=1_000_000_000, dry_run=True)
 
 
@@ -134,8 +135,8 @@ def test_a_disk_that_is_mounted_inside_a_home_stays_there(bare):
     login.write_text("ssh-ed25519 NEW pi\n")
     subprocess.run(["mount", "-t", "tmpfs", "tmpfs", disk], check=True)
     try:
-        with pytest.raises(RestoreError, match=f"{disk} is mounted below it"):
-            restore.restore_file(bare.repository, str(bare.home / "pi"), Wanted(), None, bare.places)
+        with restore_fails("mounted"):
+            restore.restore_file(bare.repository, str(bare.home / "pi"), RestoreOptions(), None, bare.dirs)
         report = restored(bare)
         assert left(report) == {}, report["left"]
         assert os.path.ismount(disk)
@@ -154,8 +155,8 @@ def test_folders_with_what_belongs_to_the_board_stay_or_are_restored_around_it(b
     for folder in (own, formula, share):
         folder.mkdir(parents=True)
         (folder / "text").write_text("old")
-    monkeypatch.setattr(restore_node, "OF_BOARD", (str(own),))
-    monkeypatch.setattr(restore_node, "BROUGHT", (str(formula),))
+    monkeypatch.setattr(restore_node, "BOARD_PATHS", (str(own),))
+    monkeypatch.setattr(restore_node, "BOOTSTRAP_PATHS", (str(formula),))
     assert bare.run(paths=(str(bare.home), str(lib), str(srv)))["ok"]
     for folder in (own, formula, share):
         (folder / "text").write_text("new")
@@ -176,7 +177,7 @@ def test_a_folder_with_the_engines_data_is_restored_around_that(bare, monkeypatc
     client = types.SimpleNamespace(
         info=lambda: {"DockerRootDir": str(engines)}, api=types.SimpleNamespace(containers=list)
     )
-    work = restore_node.Restore(bare.repository, client, "pi1", Wanted(None), bare.places)
+    work = restore_node.NodeRestore(bare.repository, client, "pi1", RestoreOptions(None), bare.dirs)
     assert left(work.run()) == {}
     assert ((engines / "text").read_text(), (share / "text").read_text()) == ("new", "old")
 
@@ -186,7 +187,7 @@ def test_what_belongs_to_the_board_and_to_the_cluster_is_listed_and_stays(bare, 
     own = bare.root / "board/etc"
     own.mkdir(parents=True)
     (own / "hostname").write_text("old")
-    monkeypatch.setattr(restore_node, "OF_BOARD", (str(own),))
+    monkeypatch.setattr(restore_node, "BOARD_PATHS", (str(own),))
     report = bare.run(paths=(str(bare.home), str(own)))
     assert report["ok"]
     (own / "hostname").write_text("new")
@@ -204,10 +205,10 @@ def rows(*items):
 
 def test_a_run_of_some_groups_only_does_not_count_before_a_whole_one():
     found = rows(("a", 1, "files"), ("a", 1, "volume:x"), ("b", 2, "volume:x"))
-    name, groups = restore_node.newest_run(found, None, None)
+    name, groups = restore_node.select_run(found, None, None)
     assert (name, set(groups)) == ("a", {"files", "volume:x"})
-    with pytest.raises(RestoreError, match="has no run"):
-        restore_node.newest_run([], None, None)
+    with restore_fails("not_found"):
+        restore_node.select_run([], None, None)
 
 
 def test_what_failed_is_restored_alone_and_the_rest_stays(bare):
@@ -222,8 +223,8 @@ def test_what_failed_is_restored_alone_and_the_rest_stays(bare):
     (bare.home / "web/page").write_text("written since")
     (bare.home / "pi/notes").unlink()
     login.write_text("ssh-ed25519 NEW pi\n")
-    work = restore_node.Restore(
-        bare.repository, bare.client, "pi1", Wanted(), bare.places, "no engine", [f"{bare.home}/pi", "volume x"]
+    work = restore_node.NodeRestore(
+        bare.repository, bare.client, "pi1", RestoreOptions(), bare.dirs, "no engine", [f"{bare.home}/pi", "volume x"]
     )
     report = work.run()
     assert left(report) == {}, report["left"]
@@ -243,7 +244,7 @@ def test_homes_that_were_a_link_to_a_disk_let_in_who_is_let_in_now(bare, there):
     assert bare.run()["ok"]
     bare.home.unlink()
     shutil.rmtree(disk)
-    shutil.rmtree(bare.places.state)
+    shutil.rmtree(bare.dirs.state)
     login.parent.mkdir(parents=True)
     login.write_text("ssh-ed25519 NEW pi\n")
     if there:
@@ -253,8 +254,8 @@ def test_homes_that_were_a_link_to_a_disk_let_in_who_is_let_in_now(bare, there):
         assert login.read_text() == "ssh-ed25519 OLD pi\nssh-ed25519 NEW pi\n"
         assert (bare.home / "pi/notes").read_text() == "old notes"
         return
-    with pytest.raises(RestoreError, match=r"a symbolic link to .*, which does not exist on this node"):
-        restore.restore_file(bare.repository, str(bare.home), Wanted(), None, bare.places)
+    with restore_fails("link"):
+        restore.restore_file(bare.repository, str(bare.home), RestoreOptions(), None, bare.dirs)
     assert login.read_text() == "ssh-ed25519 NEW pi\n"
 
 
@@ -271,8 +272,8 @@ def test_what_fails_in_a_folder_that_is_restored_again_is_named(bare, monkeypatc
         return real(repository, path, *more)
 
     monkeypatch.setattr(restore, "restore_file", full)
-    work = restore_node.Restore(
-        bare.repository, bare.client, "pi1", Wanted(), bare.places, "no engine", [str(bare.home)]
+    work = restore_node.NodeRestore(
+        bare.repository, bare.client, "pi1", RestoreOptions(), bare.dirs, "no engine", [str(bare.home)]
     )
     assert left(work.run()) == {f"{bare.home}/pi": True}
 
@@ -293,8 +294,8 @@ def test_a_link_to_a_disk_that_is_gone_costs_nothing_else_of_a_home_on_its_own_d
         assert left(restored(bare)) == {str(home / "Videos"): True}
         assert (home / "notes").read_text() == "old notes"
         (home / "Videos/.ssh/authorized_keys").unlink()
-        again = restore_node.Restore(
-            bare.repository, bare.client, "pi1", Wanted(), bare.places, "no engine", [str(home / "Videos")]
+        again = restore_node.NodeRestore(
+            bare.repository, bare.client, "pi1", RestoreOptions(), bare.dirs, "no engine", [str(home / "Videos")]
         )
         assert left(again.run()) == {}
         assert (home / "Videos").is_symlink()
@@ -308,9 +309,10 @@ def test_a_home_that_is_restored_alone_lets_in_who_is_let_in_now(bare, what):
     assert bare.run()["ok"]
     login.write_text("ssh-ed25519 NEW pi\n")
     path = str(bare.home / what).rstrip("/")
-    done = restore.restore_file(bare.repository, path, Wanted(), None, bare.places)
+    done = restore.restore_file(bare.repository, path, RestoreOptions(), None, bare.dirs)
     assert login.read_text() == "ssh-ed25519 OLD pi\nssh-ed25519 NEW pi\n"
-    assert "so that logins go on" in done.actions[-1]
+    assert str(login) in done.actions[-1]
     assert (
-        "it is as it was saved" in restore.restore_file(bare.repository, path, Wanted(), None, bare.places).actions[0]
+        "it is as it was saved"
+        in restore.restore_file(bare.repository, path, RestoreOptions(), None, bare.dirs).actions[0]
     )

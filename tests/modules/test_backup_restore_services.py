@@ -12,13 +12,14 @@ import backup_site
 import database_image
 import docker
 import pytest
+from backup_repository import restore_fails
 import tiny_image
 from dockerds import missing
 from test_backup_databases import recipes
 
 from omega.backup import dump_restore, restore_node, restore_volume
-from omega.backup.pick import RestoreError
-from omega.backup.restore import Wanted
+from omega.backup.restic_errors import RestoreError
+from omega.backup.restore import RestoreOptions
 from omega.core.polling import until
 from rpiomega.backup import restore as workstation
 
@@ -85,11 +86,11 @@ class Service:
 
 
 def restore(node, name, **options):
-    return restore_volume.restore_volume(node.repository, node.client, name, Wanted(**options), node.places)
+    return restore_volume.restore_volume(node.repository, node.client, name, RestoreOptions(**options), node.dirs)
 
 
 def restore_all(node, **options):
-    return restore_node.Restore(node.repository, node.client, "pi1", Wanted(**options), node.places).run()
+    return restore_node.NodeRestore(node.repository, node.client, "pi1", RestoreOptions(**options), node.dirs).run()
 
 
 def inventory(node):
@@ -146,7 +147,7 @@ def test_a_restore_that_fails_leaves_no_volume(node, monkeypatch, mode):
     def damaged(*_):
         raise RestoreError("damaged", "by the test")
 
-    monkeypatch.setattr(restore_volume, "_mismatches", damaged)
+    monkeypatch.setattr(restore_volume, "_manifest_warnings", damaged)
     monkeypatch.setattr(dump_restore, "ACCEPT_TIMEOUT", 0)
     assert [one["name"] for one in restore_all(node)["left"] if one["failed"]] == [f"volume {app.volume}"]
     assert inventory(node) == before
@@ -156,7 +157,7 @@ def test_a_running_database_is_replaced_only_with_force_and_is_kept(node):
     app = Service(node, f"echo 113 >/data/rows; {POLITE}", container_labels=COPY)
     app.save()
     app.run("sh", "-c", "echo 280 >/data/rows")
-    with pytest.raises(RestoreError, match="--force"):
+    with restore_fails("in_use"):
         restore(node, app.volume)
     assert [one["failed"] for one in restore_all(node)["left"]] == [True]
     assert app.run("sh", "-c", COPY["rpiomega.backup.dump"]) == "280"
@@ -169,7 +170,7 @@ def test_a_running_database_is_replaced_only_with_force_and_is_kept(node):
     )
 
     app.run("sh", "-c", ": >/data/rows")  # a database that cannot be dumped is not replaced
-    with pytest.raises(RestoreError, match="cannot be kept"):
+    with restore_fails("not_restored"):
         restore(node, app.volume, force=True)
     app.burn()
 

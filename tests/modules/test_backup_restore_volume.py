@@ -10,11 +10,12 @@ import uuid
 
 import backup_repository
 import pytest
+from backup_repository import restore_fails
 
 from omega.backup import fetch, manifest, restore_volume
-from omega.backup.pick import RestoreError
-from omega.backup.restore import Wanted
-from omega.backup.settings import Places
+from omega.backup.restic_errors import RestoreError
+from omega.backup.restore import RestoreOptions
+from omega.backup.settings import BackupDirs
 from omega.core import files
 from omega.core.polling import until
 
@@ -31,15 +32,15 @@ class Box:
         self.client, self.image = client, image
         self.name = f"rpiomega-test-{uuid.uuid4().hex[:8]}"
         self.data = pathlib.Path(client.api.create_volume(self.name)["Mountpoint"])
-        self.places = Places(settings=str(folder), state=str(folder / "state"), run=str(folder / "run"))
+        self.dirs = BackupDirs(settings=str(folder), state=str(folder / "state"), run=str(folder / "run"))
         self.repo = backup_repository.Repo(folder)
         backup_repository.fill(self.data)
         self.saved = backup_repository.picture(self.data)
         self.row = self.save()
 
     def save(self, canary=None, **head):
-        survey = manifest.survey([str(self.data)])
-        at = manifest.path(self.places.run, f"volume:{self.name}")
+        survey = manifest.scan([str(self.data)])
+        at = manifest.path(self.dirs.run, f"volume:{self.name}")
         volume = {"name": self.name, "driver": "local", "options": {}, "labels": {"of": "test"}, "path": str(self.data)}
         content = {"group": f"volume:{self.name}", "mode": "pause", "volumes": [volume], **head}
         self.canary = manifest.write(at, content, survey["sample"], survey["counts"])
@@ -60,7 +61,7 @@ class Box:
 
     def restore(self, **wanted):
         return restore_volume.restore_volume(
-            self.repo.repository, self.client, self.name, Wanted(**wanted), self.places
+            self.repo.repository, self.client, self.name, RestoreOptions(**wanted), self.dirs
         )
 
     def picture(self):
@@ -95,7 +96,7 @@ def made(client, image, tmp_path_factory):
 def box(made):
     yield made
     made.clear()
-    with_journal = restore_volume.journal(made.places, made.name)
+    with_journal = restore_volume.journal_path(made.dirs, made.name)
     pathlib.Path(with_journal).unlink(missing_ok=True)
 
 
@@ -109,7 +110,7 @@ def test_a_volume_comes_back_with_everything_of_it_and_the_old_is_kept(box):
     assert box.picture() == box.saved
     assert backup_repository.picture(report.kept) == changed
     assert box.beside() == [os.path.basename(report.kept)]
-    assert not os.path.exists(restore_volume.journal(box.places, box.name))
+    assert not os.path.exists(restore_volume.journal_path(box.dirs, box.name))
 
 
 def test_a_dry_run_says_what_is_done_and_writes_nothing(box):
@@ -125,7 +126,7 @@ def test_a_dry_run_says_what_is_done_and_writes_nothing(box):
 def test_a_volume_in_use_is_left_alone_without_force(box):
     changed = box.empty()
     container = box.run()
-    with pytest.raises(RestoreError, match=rf"volume {box.name}: used by {container.name}; stop them, or give --force"):
+    with restore_fails("in_use"):
         box.restore()
     assert box.picture() == changed
     assert box.beside() == []
@@ -157,7 +158,7 @@ def test_a_volume_that_is_gone_is_created_as_the_manifest_says(box):
 
 def test_data_that_is_not_what_the_manifest_says_is_restored_with_a_warning(box, monkeypatch):
     box.empty()
-    real = fetch.into
+    real = fetch.restore_into
 
     def other(*arguments, **keywords):
         at = real(*arguments, **keywords)
@@ -167,7 +168,7 @@ def test_data_that_is_not_what_the_manifest_says_is_restored_with_a_warning(box,
             os.utime(f"{at}/acl", ns=(found.st_atime_ns, found.st_mtime_ns))
         return at
 
-    monkeypatch.setattr(fetch, "into", other)
+    monkeypatch.setattr(fetch, "restore_into", other)
     assert [line for line in box.restore().actions if line.startswith("warning") and "acl" in line]
     assert (box.data / "acl").read_text() == "z"
 
@@ -175,7 +176,7 @@ def test_data_that_is_not_what_the_manifest_says_is_restored_with_a_warning(box,
 def test_no_space(box, monkeypatch):
     changed = box.empty()
     monkeypatch.setattr(fetch, "MARGIN", 1 << 60)
-    with pytest.raises(RestoreError, match="MiB are needed and"):
+    with restore_fails("no_space"):
         box.restore()
     assert box.picture() == changed
 
@@ -184,9 +185,7 @@ def test_a_volume_that_is_a_disk_of_its_own_is_left_alone(box):
     before = box.empty()
     assert os.system(f"mount --bind {box.data} {box.data}") == 0
     try:
-        with pytest.raises(
-            RestoreError, match="_data: it is a mount point, which cannot be renamed; restore its files"
-        ):
+        with restore_fails("mounted"):
             box.restore(dry_run=True)
     finally:
         assert os.system(f"umount {box.data}") == 0
@@ -194,9 +193,9 @@ def test_a_volume_that_is_a_disk_of_its_own_is_left_alone(box):
 
 
 def test_a_volume_without_a_snapshot_and_one_before_the_first(box):
-    with pytest.raises(RestoreError, match="volume other: no snapshot of this node has it"):
-        restore_volume.restore_volume(box.repo.repository, box.client, "other", Wanted(), box.places)
-    with pytest.raises(RestoreError, match=f"volume {box.name}: its first snapshot is of"):
+    with restore_fails("not_found"):
+        restore_volume.restore_volume(box.repo.repository, box.client, "other", RestoreOptions(), box.dirs)
+    with restore_fails("not_found"):
         box.restore(at="2020-01-01")
 
 
@@ -216,18 +215,18 @@ MOMENTS = (
 def test_killed_at_any_moment_the_volume_is_the_old_or_the_new_one_whole(box, moment):
     changed = box.empty()
     container = box.run()
-    repository, places = (json.dumps(dataclasses.asdict(one)) for one in (box.repo.repository, box.places))
-    command = [sys.executable, str(HERE / "backup_volume_killed.py"), moment, box.name, repository, places]
+    repository, dirs = (json.dumps(dataclasses.asdict(one)) for one in (box.repo.repository, box.dirs))
+    command = [sys.executable, str(HERE / "backup_volume_killed.py"), moment, box.name, repository, dirs]
     killed = subprocess.run(command, capture_output=True, text=True, timeout=240, check=False)
     assert killed.returncode == -9, killed.stderr
     if moment != "between_two_steps":
         assert box.picture() in (changed, box.saved)
-    done = restore_volume.finish(box.client, box.name, box.places)
+    done = restore_volume.finish(box.client, box.name, box.dirs)
     new = moment in ("after_the_exchange", "between_two_steps", "after_the_swap", "before_the_restart")
     assert box.picture() == (box.saved if new else changed)
     if moment != "during_the_restore":
-        assert ("complete" if new else "undo") in done
-    assert restore_volume.finish(box.client, box.name, box.places) == ""
+        assert ("complete" if new else "roll back") in done
+    assert restore_volume.finish(box.client, box.name, box.dirs) == ""
     container.reload()
     assert container.status == "running", "no container stays paused"
     until(lambda: seen_in(container) == ("gone" if new else "there"), 30, "the container to see the volume's data")
@@ -239,10 +238,10 @@ def test_killed_at_any_moment_the_volume_is_the_old_or_the_new_one_whole(box, mo
 
 def test_the_next_restore_of_a_volume_finishes_the_interrupted_one_first(box):
     box.empty()
-    repository, places = (json.dumps(dataclasses.asdict(one)) for one in (box.repo.repository, box.places))
-    command = [sys.executable, str(HERE / "backup_volume_killed.py"), "after_the_swap", box.name, repository, places]
+    repository, dirs = (json.dumps(dataclasses.asdict(one)) for one in (box.repo.repository, box.dirs))
+    command = [sys.executable, str(HERE / "backup_volume_killed.py"), "after_the_swap", box.name, repository, dirs]
     assert subprocess.run(command, capture_output=True, timeout=240, check=False).returncode == -9
     report = box.restore()
-    assert "complete the restore of" in report.actions[0]
+    assert report.actions[0].startswith("complete")
     assert box.picture() == box.saved
     assert len(box.beside()) == 2

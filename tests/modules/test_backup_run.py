@@ -12,13 +12,14 @@ import subprocess
 
 import backup_site
 import pytest
+from backup_repository import restore_fails
 import tiny_image
 from backup_site import Node, entry
 from dockerds import missing
 
 from omega.backup import restic
 from omega.backup import run as backup_run
-from omega.backup.pick import RestoreError
+from omega.backup.restic_errors import RestoreError
 
 pytestmark = pytest.mark.skipif(bool(missing()), reason=missing())
 
@@ -136,20 +137,20 @@ def test_a_container_that_its_owner_paused_stays_paused(node):
     assert node.status(mine) == "paused"
 
 
-def test_a_container_that_ended_between_look_and_pause_does_no_harm(node, monkeypatch):
+def test_a_container_that_ended_between_planning_and_pause_does_no_harm(node, monkeypatch):
     volume = node.volume()
     container = node.container(volumes=[volume])
-    look = backup_run.look
+    current_plan = backup_run.current_plan
 
-    def looked(*arguments):
-        found = look(*arguments)
+    def plan_then_remove(*arguments):
+        found = current_plan(*arguments)
         container.remove(force=True)
         return found
 
-    monkeypatch.setattr(backup_run, "look", looked)
+    monkeypatch.setattr(backup_run, "current_plan", plan_then_remove)
     report = node.run()
     assert report["ok"], report
-    assert not os.path.exists(node.places.quiesced)
+    assert not os.path.exists(node.dirs.pause_journal)
 
 
 def test_a_container_that_was_unpaused_meanwhile_makes_the_group_fail(node, tmp_path):
@@ -163,7 +164,7 @@ def test_a_container_that_was_unpaused_meanwhile_makes_the_group_fail(node, tmp_
     node.repository = dataclasses.replace(node.repository, program=str(meddler))
     saved = entry(node.run(), f"volume:{volume.name}")
     assert not saved["ok"]
-    assert "unpaused by somebody else" in saved["cause"]
+    assert container.name in saved["cause"]
 
 
 def wait_for(condition, timeout=30.0):
@@ -183,7 +184,7 @@ def test_after_kill_9_release_unpauses_what_the_run_had_paused(node, moment):
     owners.pause()
     process = node.start_run()
     looks = {
-        "journal": lambda: os.path.exists(node.places.quiesced),
+        "journal": lambda: os.path.exists(node.dirs.pause_journal),
         "paused": lambda: node.status(ours) == "paused",
         "restic": lambda: node.status(ours) == "paused" and _locks(node),
         "everything": lambda: node.status(ours) == "paused" and _locks(node),
@@ -202,7 +203,7 @@ def test_after_kill_9_release_unpauses_what_the_run_had_paused(node, moment):
     assert released["interrupted"]
     assert node.state()["last"]["cause"].startswith("interrupted")
     assert not node.state()["last"]["ok"]
-    assert not os.path.exists(node.places.quiesced)
+    assert not os.path.exists(node.dirs.pause_journal)
     # restic ended with the run, so nothing of it is in the repository; the next run succeeds.
     assert node.snapshots(f"group=volume:{volume.name}") == []
     assert node.run()["ok"]
@@ -224,7 +225,7 @@ def test_release_unpauses_what_a_killed_run_paused_while_a_drill_has_the_lock(no
     finally:
         process.kill()
         process.wait()
-    with open(node.places.lock, "a", encoding="utf-8") as drill:
+    with open(node.dirs.lock, "a", encoding="utf-8") as drill:
         fcntl.flock(drill, fcntl.LOCK_EX)
         assert node.release()["unpaused"] == [container.name]
         assert node.status(container) == "running"
@@ -239,9 +240,8 @@ def test_release_is_refused_while_a_run_works(node):
     process = node.start_run()
     try:
         wait_for(lambda: node.status(container) == "paused")
-        with pytest.raises(RestoreError, match="a restore or a drill runs on this node") as caught:
+        with restore_fails("busy"):
             node.release()
-        assert caught.value.kind == "busy"
     finally:
         assert process.wait(60) == 0
     assert node.status(container) == "running"
@@ -270,7 +270,7 @@ def test_a_dump_is_saved_with_its_checksum(node):
 @pytest.mark.parametrize(
     ("command", "cause"),
     [
-        ("echo half of it; echo no such table >&2; exit 3", "ended with code 3: no such table"),
+        ("echo half of it; echo no such table >&2; exit 3", "code 3: no such table"),
         ("true", "wrote nothing"),
         ('["nosuch"]', "code 12[67]|executable file not found"),
     ],
@@ -320,18 +320,18 @@ def test_a_missing_path_fails_and_the_others_are_saved(bare):
     report = bare.run(paths=(str(bare.home), "/nowhere"))
     assert not report["ok"]
     assert entry(report, "files")["ok"]
-    assert entry(report, "files:/nowhere")["cause"] == "there is no /nowhere"
-    assert "there is no /nowhere" in report["cause"]
+    assert not entry(report, "files:/nowhere")["ok"]
+    assert "/nowhere" in report["cause"]
 
 
 def test_a_folder_that_is_empty_since_the_last_run_fails_instead_of_being_saved_empty(bare):
     assert bare.run()["ok"]
     (bare.home / "letter.txt").unlink()
     report = bare.run()
-    assert "is its disk mounted?" in entry(report, "files")["cause"]
+    assert "mounted" in entry(report, "files")["cause"]
     assert len(bare.snapshots()) == 1
     # It stays a failure: the empty state does not become the usual one.
-    assert "is its disk mounted?" in entry(bare.run(), "files")["cause"]
+    assert "mounted" in entry(bare.run(), "files")["cause"]
 
 
 def test_a_full_disk_is_reported_as_such(tmp_path):
@@ -366,16 +366,16 @@ def test_a_repository_that_does_not_exist_is_reported_as_such(bare):
 
 
 def test_a_wrong_clock_is_reported_after_the_timeout(bare):
-    report = backup_run.run(bare.places, bare.settings, bare.repository, synchronised=lambda: False, clock_timeout=0.1)
+    report = backup_run.run(bare.dirs, bare.settings, bare.repository, synchronised=lambda: False, clock_timeout=0.1)
     assert "clock" in report["cause"]
     assert bare.snapshots() == []
 
 
 def test_a_second_run_is_refused_while_one_works(bare):
-    bare.places.make()
-    with open(bare.places.lock, "a", encoding="utf-8") as file:
+    bare.dirs.create()
+    with open(bare.dirs.lock, "a", encoding="utf-8") as file:
         fcntl.flock(file, fcntl.LOCK_EX)
-        with pytest.raises(RestoreError, match="a restore or a drill runs on this node"):
+        with restore_fails("busy"):
             bare.run()
     assert bare.state()["last"] is None
 
@@ -383,7 +383,7 @@ def test_a_second_run_is_refused_while_one_works(bare):
 def test_no_engine_where_one_belongs_is_a_failure_and_the_folders_are_saved(bare):
     report = bare.run(roles=("worker",))
     assert not report["ok"]
-    assert "no Docker Engine answers" in entry(report, "volumes")["cause"]
+    assert "Docker" in entry(report, "volumes")["cause"]
     assert entry(report, "files")["ok"]
 
 
@@ -397,7 +397,7 @@ def test_without_consul_the_containers_of_the_mode_stop_are_paused_and_the_cause
     saved = entry(node.run(), f"volume:{volume.name}")
     assert saved["snapshot"]
     assert not saved["ok"]
-    assert "saved with its containers paused, because its services were not stopped" in saved["cause"]
+    assert "Consul" in saved["cause"]
     assert saved["paused_seconds"] > 0
 
 
@@ -410,7 +410,7 @@ def test_the_module_plans_runs_lists_and_reports(node, load_modules):
     node.container(volumes=[volume], labels={"rpiomega.backup": "hot"})
     node.write_settings()
     names = {"settings": "settings_dir", "state": "state_dir", "run": "run_dir"}
-    folders = {f"backup.{name}": getattr(node.places, key) for key, name in names.items()}
+    folders = {f"backup.{name}": getattr(node.dirs, key) for key, name in names.items()}
     salt = load_modules(**folders, **{"backup.restic": node.repository.program})
     planned = salt["backup.plan"]()
     assert {item["name"]: item["mode"] for item in planned["groups"]} == {

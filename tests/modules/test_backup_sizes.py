@@ -59,11 +59,11 @@ def test_a_size_that_cannot_be_had_is_no_failure_of_the_backup(tmp_path):
 def test_a_list_goes_on_where_a_page_ends(tmp_path, monkeypatch):
     with backup_bucket.service(tmp_path) as (service, board):
         node = backup_bucket.Saved(service, board, tmp_path / "pi1")
-        whole = stored.measure(node.places, node.repository)["nodes"]
+        whole = stored.measure(node.dirs, node.repository)["nodes"]
         pages = s3.Front._list
         monkeypatch.setattr(
             s3.Front, "_list", lambda front, bucket, query: pages(front, bucket, {**query, "max-keys": "1"})
         )
         before = service.calls["C"]
-        assert stored.measure(node.places, node.repository)["nodes"] == whole
+        assert stored.measure(node.dirs, node.repository)["nodes"] == whole
         assert service.calls["C"] - before >= 3  # two keys and a configuration at least

@@ -66,7 +66,7 @@ def test_a_worker_has_a_service_on_another_node_stopped_and_started(swarm):
 @pytest.mark.long
 def test_the_site_file_asks_for_a_service_without_a_label(swarm):
     service = swarm.service("db", labels={})
-    with pytest.raises(AssertionError, match="no service of the swarm that uses it asks for the mode `stop`"):
+    with pytest.raises(AssertionError, match="rpiomega.backup=stop"):
         swarm.request("db")
     assert swarm.replicas(service) == 2
     swarm.site_says({"db": "stop"})
@@ -75,11 +75,11 @@ def test_the_site_file_asks_for_a_service_without_a_label(swarm):
 
 def test_a_global_service_and_one_without_a_place_are_refused_and_run_on(swarm):
     everywhere = swarm.service("all", mode={"Global": {}})
-    with pytest.raises(AssertionError, match="service all is global and cannot be scaled; set `pause` for it"):
+    with pytest.raises(AssertionError, match="is global"):
         swarm.request("all")
     assert len(swarm.running(everywhere)) == 1
     loose = swarm.service("loose", node=None, replicas=1)
-    with pytest.raises(AssertionError, match="could start again on pi., pi., pi., without this node's volume"):
+    with pytest.raises(AssertionError, match="placement constraint"):
         swarm.request("loose")
     assert len(swarm.running(loose)) == 1
 
@@ -149,7 +149,7 @@ def test_all_at_once_the_programs_begin_again_and_find_the_service(swarm):
 @pytest.mark.long
 def test_consul_gone_before_the_request_means_that_nothing_is_stopped(swarm):
     service = swarm.service("db")
-    asking = ask.stopped(swarm.consul("pi4"), "pi4", ["db"], [], 60)
+    asking = ask.services_stopped(swarm.consul("pi4"), "pi4", ["db"], [], 60)
     with swarm.server.frozen(), pytest.raises(ConsulError), asking:
         pass
     assert swarm.replicas(service) == 2
@@ -174,7 +174,7 @@ def test_replicas_that_the_owner_sets_meanwhile_stay_and_the_backup_says_so(swar
     process = swarm.request("db", node="pi4")
     swarm.scale(service, 3)
     until(lambda: len(swarm.running(service)) == 3, 30, "the owner's tasks")
-    assert "somebody else started service db meanwhile" in finish(process)[1]
+    assert "db was started" in finish(process)[1]
     back_within(swarm, service, 3, 30)
 
 

@@ -24,7 +24,7 @@ def test_a_run_saves_a_volume_whose_service_is_stopped_meanwhile(tmp_path):
             service = swarm.service("db", node="pi1", replicas=1, line=LINE)
             settings = dataclasses.replace(node.settings, paths=())
             report = backup_run.run(
-                node.places,
+                node.dirs,
                 settings,
                 node.repository,
                 ["volume:db"],

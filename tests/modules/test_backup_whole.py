@@ -7,13 +7,13 @@ import backup_repository
 import backup_site
 
 from omega.backup import drill, restore, restore_volume
-from omega.backup.restore import Wanted
+from omega.backup.restore import RestoreOptions
 
 daemon, node = backup_site.daemon, backup_site.node
 
 
 def prove(node):
-    return drill.Drill(node.repository, node.places, node.client, parts=1, secrets=str(node.root / "none")).run()
+    return drill.Drill(node.repository, node.dirs, node.client, parts=1, secrets=str(node.root / "none")).run()
 
 
 def test_a_run_is_proven_and_restored(node):
@@ -42,17 +42,17 @@ def test_a_run_is_proven_and_restored(node):
     for volume in (first, second):
         for path in node.path(volume).iterdir():
             os.system(f"rm -rf '{path}'") if path.is_dir() else path.unlink()
-        restore_volume.restore_volume(node.repository, node.client, volume.name, Wanted(), node.places)
+        restore_volume.restore_volume(node.repository, node.client, volume.name, RestoreOptions(), node.dirs)
     assert backup_repository.picture(node.path(first)) == saved
     assert (node.path(second) / "one.db").stat().st_size > 0
-    restore_volume.restore_volume(node.repository, node.client, dumped.name, Wanted(force=True), node.places)
+    restore_volume.restore_volume(node.repository, node.client, dumped.name, RestoreOptions(force=True), node.dirs)
     assert (node.path(dumped) / "restored").read_text() == f"rows of {dumped.name}\n"
     (node.home / "letter.txt").unlink()
-    restore.restore_file(node.repository, str(node.home / "letter.txt"), Wanted(), None, node.places)
+    restore.restore_file(node.repository, str(node.home / "letter.txt"), RestoreOptions(), None, node.dirs)
     assert (node.home / "letter.txt").read_text() == "dear"
     assert node.run()["ok"]
     assert prove(node)["ok"]
-    assert [name for name in os.listdir(node.places.state) if name.startswith(("drill-", "restore-"))] == []
+    assert [name for name in os.listdir(node.dirs.state) if name.startswith(("drill-", "restore-"))] == []
 
 
 def test_a_stopped_database_is_saved_proven_and_restored_by_its_files(node):
@@ -66,5 +66,5 @@ def test_a_stopped_database_is_saved_proven_and_restored_by_its_files(node):
     assert report["ok"], report
     assert prove(node)["cause"] == ""
     rows.write_text("changed")
-    restore_volume.restore_volume(node.repository, node.client, volume.name, Wanted(), node.places)
+    restore_volume.restore_volume(node.repository, node.client, volume.name, RestoreOptions(), node.dirs)
     assert rows.read_text() == "kept"

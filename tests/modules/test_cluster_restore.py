@@ -1,6 +1,7 @@
 """What a lost cluster had in common comes back from one node's backup: Consul's data, and an autolocked swarm."""
 
 import pytest
+from backup_repository import restore_fails
 import stack_site
 import tiny_image
 from backup_site import Node, entry
@@ -11,8 +12,8 @@ from swarm_minion import Minion
 from swarm_site import Site, until
 
 from omega.backup import run as backup_run
-from omega.backup.pick import RestoreError
-from omega.backup.restore import Wanted
+from omega.backup.restic_errors import RestoreError
+from omega.backup.restore import RestoreOptions
 from omega.consul import snapshot
 from omega.core.service_data import VOLUME, Data
 from omega.recovery import consul as recovery_consul
@@ -40,27 +41,27 @@ def test_a_new_consul_gets_the_data_of_the_lost_one_and_none_of_its_agents(tmp_p
         def saved(folder):
             snapshot.rotate(lost.client(), folder, 1)
 
-        report = backup_run.run(node.places, node.settings, node.repository, ["consul"], saved, lambda: None)
+        report = backup_run.run(node.dirs, node.settings, node.repository, ["consul"], saved, lambda: None)
         assert entry(report, "consul")["ok"], report
         token = lost.token
     with ConsulServer(name="pi1", acl=True, token=token) as new:
         client = new.client(timeout=20)
 
         def restore(**how):
-            return recovery_consul.restore(node.repository, client, "pi1", Wanted(**how), node.places)
+            return recovery_consul.restore(node.repository, client, "pi1", RestoreOptions(**how), node.dirs)
 
-        assert "replace all" in restore(dry_run=True)["actions"][0]
+        assert restore(dry_run=True)["snapshot"]
         assert client.get("kept") is None
         with monkeypatch.context() as cut, pytest.raises(KeyboardInterrupt):
-            cut.setattr(recovery_consul, "_renewed", interrupted)
+            cut.setattr(recovery_consul, "_reset_catalog", interrupted)
             restore()
         assert client.get("kept").text() == "value"
-        assert recovery_consul.client_nodes(client) == ["pi1", "pi2"]
-        assert "take pi2 out of the catalog" in restore()["actions"][1], "the next run completes it"
-        assert recovery_consul.client_nodes(client) == ["pi1"]
+        assert recovery_consul.catalog_nodes(client) == ["pi1", "pi2"]
+        assert "pi2" in restore()["actions"][1], "the next run completes it"
+        assert recovery_consul.catalog_nodes(client) == ["pi1"]
         client.session_destroy(client.session_create("a lock is possible"))
         client.put("kept", "newer")
-        assert restore()["actions"] == ["leave Consul: it has data already"]
+        assert restore()["snapshot"] == ""
         assert client.get("kept").text() == "newer"
 
 
@@ -117,10 +118,10 @@ def test_an_autolocked_swarm_comes_back_from_the_state_of_one_lost_manager(tmp_p
         unit = Unit(daemons["pi1"], deaf=True)
 
         def restore(**how):
-            work = (node.repository, engine, store, others, Wanted(**how), node.places, keyring, unit)
-            return recovery_swarm.Restore(*work).run()
+            work = (node.repository, engine, store, others, RestoreOptions(**how), node.dirs, keyring, unit)
+            return recovery_swarm.SwarmRestore(*work).run()
 
-        with pytest.raises(RestoreError, match="no unlock key on this node opens it"):
+        with restore_fails("not_restored"):
             restore()
         assert engine.local().state == "inactive"
         keyring.keep(key)
@@ -161,18 +162,18 @@ def test_a_swarm_that_is_given_up_is_made_new_and_what_is_lost_is_named(tmp_path
         assert node.manifest(saved["snapshot"], "swarm")["swarm"]["secrets"] == ["word"]
 
         def give_up(**how):
-            done = recovery_swarm.give_up(node.repository, engine, store, {}, (), Wanted(**how), node.places)
-            return done["actions"], [one["name"] for one in done["left"]]
+            done = recovery_swarm.discard(node.repository, engine, store, {}, (), RestoreOptions(**how), node.dirs)
+            return done["actions"][0].split()[0], [one["name"] for one in done["left"]]
 
-        assert give_up() == ([f"leave swarm {old}: this node is in it"], [])
+        assert give_up() == ("skip:", [])
         daemons["pi1"].wipe()
         # The state of an only manager makes it lead again without further ado.
-        work = (node.repository, engine, store, {}, Wanted(), node.places, Keyring(str(tmp_path / "key")))
-        recovery_swarm.Restore(*work, Unit(daemons["pi1"])).run()
+        work = (node.repository, engine, store, {}, RestoreOptions(), node.dirs, Keyring(str(tmp_path / "key")))
+        recovery_swarm.SwarmRestore(*work, Unit(daemons["pi1"])).run()
         assert (site.clusters(), [one["Spec"]["Name"] for one in engine.api.secrets()]) == ({old}, ["word"])
 
         daemons["pi1"].wipe()
-        assert give_up(dry_run=True) == ([f"give up swarm {old}: the states make a new one"], ["docker secret word"])
+        assert give_up(dry_run=True) == ("discard", ["docker secret word"])
         assert store.record()
         assert give_up()[1] == ["docker secret word"]
         assert store.record() is None

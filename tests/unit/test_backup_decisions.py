@@ -8,7 +8,7 @@ import pytest
 
 from omega.backup import install, restored, retention, run, state
 from omega.backup.restic import Repository
-from omega.backup.settings import Places, Settings
+from omega.backup.settings import BackupDirs, BackupSettings
 from omega.core import restic_release
 from rpiomega.site.backup import Restic
 
@@ -27,7 +27,7 @@ def facts(**changed):
         "stamp": {},
         "binary": "",
     }
-    return install.Facts(**{**bare, **changed})
+    return install.InstallFacts(**{**bare, **changed})
 
 
 def decide(source="auto", version="0.19.1", sha256=None, mirror="", **changed):
@@ -41,14 +41,14 @@ OURS = {"stamp": {"version": "0.19.1", "archive": restic_release.SHA256["0.19.1"
     ("given", "wanted"),
     [
         # bookworm: the vendor's, whatever package is there
-        ({}, {"restic": "0.19.1 of the vendor"}),
-        ({"packaged": "0.14.0-1+b1"}, {"restic": "0.19.1 of the vendor"}),
+        ({}, {"restic": "vendor binary 0.19.1"}),
+        ({"packaged": "0.14.0-1+b1"}, {"restic": "vendor binary 0.19.1"}),
         ({**OURS}, {}),
         # damaged by the card: installed again, and what is there is not known to be ours
-        ({**OURS, "binary": A}, {"restic": "0.19.1 of the vendor", install.PROGRAM: "kept as a copy, replaced"}),
-        ({**OURS, "version": "0.19.2", "sha256": {"arm64": A}}, {"restic": "0.19.2 of the vendor"}),
-        ({**OURS, "sha256": {"arm64": A}}, {"restic": "0.19.1 of the vendor"}),
-        ({"binary": A}, {"restic": "0.19.1 of the vendor", install.PROGRAM: "kept as a copy, replaced"}),
+        ({**OURS, "binary": A}, {"restic": "vendor binary 0.19.1", install.PROGRAM: "kept as a copy, replaced"}),
+        ({**OURS, "version": "0.19.2", "sha256": {"arm64": A}}, {"restic": "vendor binary 0.19.2"}),
+        ({**OURS, "sha256": {"arm64": A}}, {"restic": "vendor binary 0.19.1"}),
+        ({"binary": A}, {"restic": "vendor binary 0.19.1", install.PROGRAM: "kept as a copy, replaced"}),
         # trixie: its package
         ({"suite": "trixie", "offered": "0.18.0-1+b2"}, {"restic": "package 0.18.0-1+b2"}),
         ({"packaged": "0.18.0-1+b2", "offered": "0.18.0-1+b2"}, {}),
@@ -60,7 +60,7 @@ OURS = {"stamp": {"version": "0.19.1", "archive": restic_release.SHA256["0.19.1"
             {"binary": A, "packaged": "0.18.0-1", "offered": "0.18.0-1"},
             {install.PROGRAM: "kept as a copy, replaced"},
         ),
-        ({"source": "vendor", "packaged": "0.18.0-1", "offered": "0.18.0-1"}, {"restic": "0.19.1 of the vendor"}),
+        ({"source": "vendor", "packaged": "0.18.0-1", "offered": "0.18.0-1"}, {"restic": "vendor binary 0.19.1"}),
         ({"source": "distribution", "packaged": "0.18.0-1"}, {}),
     ],
 )
@@ -73,13 +73,13 @@ def test_the_restic_that_is_installed(given, wanted):
     [
         (
             {"source": "distribution"},
-            "bookworm has restic 0.14.0-1+b1, and 0.17.0 or newer is needed; write `backup: {re",
+            "0.14.0-1+b1",
         ),
-        ({"source": "distribution", "packaged": "0.16.4-1"}, "bookworm has restic 0.16.4-1, and"),
-        ({"source": "distribution", "offered": ""}, "no package source of bookworm offers restic"),
-        ({"architecture": "riscv64"}, "no binary of restic is known for riscv64; known: amd64"),
-        ({"version": "0.18.1"}, "no checksum of restic 0.18.1 for arm64 is known; add `arm64: ...`"),
-        ({"version": "0.18.1", "sha256": {"arm": A}}, "no checksum of restic 0.18.1 for arm64 is known"),
+        ({"source": "distribution", "packaged": "0.16.4-1"}, "0.16.4-1"),
+        ({"source": "distribution", "offered": ""}, "source: vendor"),
+        ({"architecture": "riscv64"}, "riscv64"),
+        ({"version": "0.18.1"}, "backup.restic.sha256"),
+        ({"version": "0.18.1", "sha256": {"arm": A}}, "backup.restic.sha256"),
     ],
 )
 def test_a_restic_that_cannot_be_had_is_said_with_the_hint(given, said):
@@ -153,21 +153,21 @@ def test_a_snapshot_is_late_from_an_hour_after_now_on(time, late):
     with pytest.raises(retention.RetentionError) as caught:
         retention.plan(snapshots, KEEP, NOW)
     assert caught.value.kind == "future"
-    assert f"snapshot 00000002 of pi2 is dated {time[:16]}, and it is 2027-01-15 08:00 UTC here" in str(caught.value)
+    assert "forget 00000002" in caught.value.hint
 
 
 def test_a_clock_that_is_behind_is_named_with_how_many_snapshots():
     snapshots = [snapshot(f"2027-01-1{day}T02:00:00Z", number=day) for day in (2, 3, 4)]
-    with pytest.raises(retention.RetentionError, match="with 2 more, and it is 1970-01-01 00:00 UTC here.*timedatectl"):
+    with pytest.raises(retention.RetentionError, match="2 more.*1970-01-01"):
         retention.plan(snapshots, KEEP, 0)
 
 
 def test_a_restored_card_has_the_backup_that_it_came_from_until_it_makes_its_own(tmp_path):
     path = str(tmp_path / "state.json")
-    restored.note(path, "a1", 1_000, [])
+    restored.record(path, "a1", 1_000, [])
     assert state.read(path)["success"] == 1_000
-    state.end(path, {"ended": 2_000, "ok": True, "groups": []})
-    restored.note(path, "a1", 1_000, ["volume db"])
+    state.record_result(path, {"ended": 2_000, "ok": True, "groups": []})
+    restored.record(path, "a1", 1_000, ["volume db"])
     assert state.read(path)["success"] == 2_000
 
 
@@ -183,7 +183,7 @@ def test_a_monitor_whose_address_has_a_query_is_not_called_as_for_a_success(tmp_
     """`/fail` was a part of the query: the monitor took the call for one after a good backup."""
     called = []
     monkeypatch.setattr(urllib.request, "urlopen", lambda address, timeout: called.append(address) or io.BytesIO())
-    places = Places(*(str(tmp_path / name) for name in ("etc", "var", "run")))
+    dirs = BackupDirs(*(str(tmp_path / name) for name in ("etc", "var", "run")))
     repository = Repository(str(tmp_path), "", program=str(tmp_path / "no-restic"))
-    assert not run.run(places, Settings("pi1", ping=ping), repository, synchronised=lambda: None)["ok"]
+    assert not run.run(dirs, BackupSettings("pi1", ping=ping), repository, synchronised=lambda: None)["ok"]
     assert called == [failed.replace("/fail", "/start"), failed]

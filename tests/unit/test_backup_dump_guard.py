@@ -30,7 +30,7 @@ from omega.backup import dump
     ],
 )
 def test_a_dump_without_its_last_line_is_none(head, tail, cut):
-    assert dump.cut_off(head, tail) is cut
+    assert dump.is_truncated(head, tail) is cut
 
 
 @pytest.mark.parametrize(
@@ -45,8 +45,8 @@ def test_a_dump_without_its_last_line_is_none(head, tail, cut):
     ],
 )
 def test_a_command_that_fails_before_a_pipe_or_another_command_is_seen(command, shell, code):
-    assert subprocess.run([shell, *dump.guarded(command)[1:]], capture_output=True, check=False).returncode == code
+    assert subprocess.run([shell, *dump.dump_argv(command)[1:]], capture_output=True, check=False).returncode == code
 
 
 def test_a_list_of_json_is_run_as_it_is():
-    assert dump.guarded('["sh", "-c", "a | b"]') == ["sh", "-c", "a | b"]
+    assert dump.dump_argv('["sh", "-c", "a | b"]') == ["sh", "-c", "a | b"]

@@ -27,4 +27,4 @@ def test_a_database_that_only_its_program_can_read_is_not_called_damaged(tmp_pat
     if damaged:
         path.write_bytes(path.read_bytes()[:8192] + b"x" * 4096 + path.read_bytes()[12288:])
     with pytest.raises(check.RestoreError, match="is damaged") if damaged else contextlib.nullcontext():
-        check.files("volume:app", str(tmp_path), ["/"])
+        check.validate_files("volume:app", str(tmp_path), ["/"])

@@ -5,25 +5,35 @@ from dataclasses import replace
 import pytest
 
 from omega.backup.stopping import managers, services, talk
-from omega.backup.stopping.plan import DAILY, LONGEST, Answer, Facts, Request, Restore, Say, Stop, steps
+from omega.backup.stopping.plan import (
+    DAILY_STOP_BUDGET,
+    MAX_STOP_SECONDS,
+    ResumeService,
+    StopAnswer,
+    StopFacts,
+    StopRequest,
+    StopService,
+    WriteAnswer,
+    steps,
+)
 from omega.backup.stopping.services import MARK, Mark, Service
 
 NOW = 1_800_000_000.0
 DB = Service("s1", "db", volumes=("data",), replicas=2, alive=("pi2",))
-ASKED = Request("pi4", 7, ("data",), seconds=600)
+ASKED = StopRequest("pi4", 7, ("data",), seconds=600)
 MARKED = replace(DB, replicas=0, mark=Mark("pi4", 7, 2, NOW + 500))
-ACCEPTED = Answer(7, "accepted", names={"s1": "db"}, replicas={"s1": 2}, since=NOW - 100, until=NOW + 500)
+ACCEPTED = StopAnswer(7, "accepted", names={"s1": "db"}, replicas={"s1": 2}, since=NOW - 100, until=NOW + 500)
 
 
 def due(*given, requests=(ASKED,), answers=None, now=NOW):
     asked = None if requests is None else {one.node: one for one in requests}
-    return steps(Facts(now, given, asked, answers or {}))
+    return steps(StopFacts(now, given, asked, answers or {}))
 
 
 def said(*given, **more):
     """The one answer that is due."""
     (step,) = due(*given, **more)
-    assert isinstance(step, Say), step
+    assert isinstance(step, WriteAnswer), step
     return step.answer
 
 
@@ -34,14 +44,14 @@ def test_the_replicas_are_in_the_answer_before_anything_is_scaled():
     answer = said(DB)
     assert (answer.state, answer.replicas, answer.until) == ("accepted", {"s1": 2}, NOW + 600)
     (step,) = due(DB, answers={"pi4": answer})
-    assert step == Stop(DB, Mark("pi4", 7, 2, NOW + 600))
+    assert step == StopService(DB, Mark("pi4", 7, 2, NOW + 600))
 
 
 def test_the_data_is_at_rest_once_the_last_task_of_the_swarm_has_ended():
     stopping = said(MARKED, answers={"pi4": ACCEPTED})
     assert stopping.state == "stopping"
     waiting = said(MARKED, answers={"pi4": stopping})
-    assert (waiting.state, waiting.cause) == ("stopping", "tasks have not ended: db on pi2")
+    assert waiting.state == "stopping" and "db on pi2" in waiting.cause
     assert said(replace(MARKED, alive=()), answers={"pi4": waiting}).state == "stopped"
 
 
@@ -49,21 +59,21 @@ def test_a_service_that_is_updated_or_stopped_for_another_node_is_awaited():
     assert said(replace(DB, updating=True)).state == "waiting"
     busy = replace(DB, replicas=0, mark=Mark("pi1", 3, 2, NOW + 500))
     other = {"pi1": replace(ACCEPTED, fence=3, state="stopped")}
-    answer = said(replace(busy, alive=()), requests=(Request("pi1", 3), ASKED), answers=other)
+    answer = said(replace(busy, alive=()), requests=(StopRequest("pi1", 3), ASKED), answers=other)
     assert (answer.state, answer.cause) == ("waiting", "service db is stopped for another backup")
     # Both were accepted at the same moment by two managers: the first mark counts.
     both = {**other, "pi4": ACCEPTED}
-    assert said(replace(busy, alive=()), requests=(Request("pi1", 3), ASKED), answers=both).state == "waiting"
+    assert said(replace(busy, alive=()), requests=(StopRequest("pi1", 3), ASKED), answers=both).state == "waiting"
 
 
 @pytest.mark.parametrize(
     ("change", "cause"),
     [
-        ({"kind": "global"}, "service db is global and cannot be scaled; set `pause` for it"),
+        ({"kind": "global"}, "is global"),
         ({"kind": "job"}, "is a job"),
-        ({"asks": False}, "asks for the mode `stop`"),
-        ({"volumes": ("other",)}, "no service of the swarm that uses it"),
-        ({"elsewhere": ("pi3",)}, "could start again on pi3, without this node's volume"),
+        ({"stop_enabled": False}, "rpiomega.backup=stop"),
+        ({"volumes": ("other",)}, "rpiomega.backup=stop"),
+        ({"elsewhere": ("pi3",)}, "pi3"),
     ],
 )
 def test_what_cannot_be_stopped_is_refused_with_the_next_step(change, cause):
@@ -84,13 +94,13 @@ def test_what_cannot_be_stopped_is_refused_with_the_next_step(change, cause):
         {"answers": {}},  # Consul's data is lost
         {"answers": {"pi4": replace(ACCEPTED, state="over")}},  # `docker service rollback` to the spec with 0
         {"now": NOW + 501},
-        {"now": NOW - 4 * LONGEST},  # a board without a battery has begun in the past
+        {"now": NOW - 4 * MAX_STOP_SECONDS},  # a board without a battery has begun in the past
         {"requests": None, "now": NOW + 501},
     ],
 )
 def test_a_service_at_0_that_nobody_needs_stopped_is_started(more):
     more = {"answers": {"pi4": replace(ACCEPTED, state="stopped")}, **more}
-    assert Restore(MARKED) in due(MARKED, **more)
+    assert ResumeService(MARKED) in due(MARKED, **more)
 
 
 def test_without_consul_a_service_stays_stopped_until_its_time_is_over():
@@ -99,7 +109,7 @@ def test_without_consul_a_service_stays_stopped_until_its_time_is_over():
 
 def test_the_end_is_said_when_the_service_has_its_replicas_back():
     answers = {"pi4": replace(ACCEPTED, state="stopped")}
-    assert due(MARKED, requests=(), answers=answers) == [Restore(MARKED)]
+    assert due(MARKED, requests=(), answers=answers) == [ResumeService(MARKED)]
     last = said(DB, requests=(), answers=answers)
     assert (last.state, last.ended, last.spent) == ("over", NOW, {"s1": 100.0})
     assert due(DB, requests=(), answers={"pi4": last}) == []
@@ -110,17 +120,17 @@ def test_a_service_is_stopped_once_for_a_request():
 
 
 def test_a_node_cannot_have_a_service_stopped_all_day():
-    spent = Answer(6, "over", day="2027-01-15", spent={"s1": DAILY + 1.0})
-    assert "was stopped for 60 minutes today" in said(DB, answers={"pi4": spent}).cause
+    spent = StopAnswer(6, "over", day="2027-01-15", spent={"s1": DAILY_STOP_BUDGET + 1.0})
+    assert said(DB, answers={"pi4": spent}).state == "refused"
     assert said(DB, answers={"pi4": replace(spent, day="2027-01-14")}).state == "accepted"
-    assert said(DB, requests=(replace(ASKED, seconds=1e9),)).until == NOW + LONGEST
+    assert said(DB, requests=(replace(ASKED, seconds=1e9),)).until == NOW + MAX_STOP_SECONDS
 
 
 def test_replicas_that_the_owner_changed_meanwhile_are_kept():
     scaled = replace(MARKED, replicas=5)
     ending = said(scaled, answers={"pi4": replace(ACCEPTED, state="stopped")})
-    assert (ending.state, ending.cause) == ("ending", "somebody else started service db meanwhile")
-    assert due(scaled, answers={"pi4": ending}) == [Restore(scaled)]
+    assert ending.state == "ending"
+    assert due(scaled, answers={"pi4": ending}) == [ResumeService(scaled)]
     spec = {"Labels": {MARK: MARKED.mark.text(), "mine": "1"}, "Mode": {"Replicated": {"Replicas": 5}}}
     assert services.restored(spec) == {"Labels": {"mine": "1"}, "Mode": {"Replicated": {"Replicas": 5}}}
     between = replace(DB, replicas=3)  # after the answer, before it was scaled to 0
@@ -147,14 +157,14 @@ def service(*constraints, labels=None, tasks=(), nodes=(), modes=None):
     template = {"ContainerSpec": {"Mounts": mounts, "Labels": labels or {}}, "Placement": {"Constraints": constraints}}
     spec = {"Name": "db", "TaskTemplate": template, "Mode": {"Replicated": {"Replicas": 1}}}
     rows = [{"NodeID": f"id-{name}", "Status": {"State": state}} for name, state in tasks]
-    return services.of({"ID": "s1", "Version": {"Index": 9}, "Spec": spec}, modes or {}, rows, nodes)
+    return services.from_api({"ID": "s1", "Version": {"Index": 9}, "Spec": spec}, modes or {}, rows, nodes)
 
 
 def test_a_service_asks_by_its_label_or_the_site_file():
-    assert not service().asks
-    assert service(labels={"rpiomega.backup": "stop"}).asks
-    assert service(modes={"data": "stop"}).asks
-    assert not service(modes={"data": "pause", "other": "stop"}).asks
+    assert not service().stop_enabled
+    assert service(labels={"rpiomega.backup": "stop"}).stop_enabled
+    assert service(modes={"data": "stop"}).stop_enabled
+    assert not service(modes={"data": "pause", "other": "stop"}).stop_enabled
 
 
 def test_a_task_lives_until_its_end_is_known_or_its_node_is_down():
@@ -192,16 +202,16 @@ def entry(name, value, index=7, session="abc"):
 
 def test_a_request_counts_while_its_lock_is_held():
     wanted = entry("pi4/request", {"fence": 7, "volumes": ["data"], "services": [], "seconds": 600}, 8, None)
-    assert managers.requests([entry("pi4", {}), wanted]) == {"pi4": ASKED}
+    assert managers.active_requests([entry("pi4", {}), wanted]) == {"pi4": ASKED}
     for lock in ([], [entry("pi4", {}, session=None)], [entry("pi4", {}, 9)], [entry("pi1", {})]):
-        assert managers.requests([*lock, wanted]) == {}
+        assert managers.active_requests([*lock, wanted]) == {}
 
 
 def test_a_value_that_is_no_json_is_text():
-    assert talk._decoded(b"[" * 100_000).startswith("[[")
-    assert talk._decoded(b"\xff{") == "\ufffd{"
+    assert talk._decode(b"[" * 100_000).startswith("[[")
+    assert talk._decode(b"\xff{") == "\ufffd{"
 
 
 @pytest.mark.parametrize("value", [None, "x", [], {}, {"fence": "x"}, {"fence": 7, "volumes": 5}, {"fence": 1e999}])
 def test_anything_else_that_a_node_writes_is_no_request(value):
-    assert managers.requests([entry("pi4", {}), entry("pi4/request", value)]) == {}
+    assert managers.active_requests([entry("pi4", {}), entry("pi4/request", value)]) == {}

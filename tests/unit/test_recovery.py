@@ -6,7 +6,7 @@ import types
 import pytest
 from fake_node import FakeNode
 
-from omega.backup.restore import Wanted
+from omega.backup.restore import RestoreOptions
 from omega.core import secretbox
 from omega.recovery import consul
 from omega.swarm import unlocked
@@ -136,6 +136,6 @@ class Consul:
 def test_a_restore_of_consul_that_was_cut_off_is_completed(catalog):
     """Its data was there, so the next run left it, and no agent could ever register."""
     client, lost = Consul(dict(catalog)), "old" in catalog.values()
-    done = consul.restore(None, client, "pi1", Wanted(), None)
+    done = consul.restore(None, client, "pi1", RestoreOptions(), None)
     assert client.catalog == ({"pi1": "new"} if lost else catalog)
     assert len(done["actions"]) == 1 + len(catalog) * lost

@@ -16,8 +16,8 @@ from systemd_node import SITE, TIMEOUT, SaltNode
 
 from omega.backup import pick
 from omega.backup import restore as node_restore
-from omega.backup.pick import RestoreError
-from omega.backup.settings import Places
+from omega.backup.restic_errors import RestoreError
+from omega.backup.settings import BackupDirs
 from omega.core import job, rfc3339
 from rpiomega.backup import restore
 from rpiomega.commands import cli
@@ -104,7 +104,7 @@ def test_a_file_is_restored_on_its_node_and_what_was_there_is_kept(run, node):
     assert pathlib.Path(result["kept"]).read_text() == "changed since"
     absent = run("file", f"pi-1:{node.data}/absent", "--yes")
     assert absent.returncode == 1
-    assert "absent: the snapshot of 2026-01-02" in absent.stdout + absent.stderr
+    assert "absent: not in the snapshot from 2026-01-02" in absent.stdout + absent.stderr
     assert node.inside("ls", "/run/rpiomega/jobs") == ""
 
 
@@ -208,11 +208,11 @@ def test_only_the_restore_of_cluster_data_needs_the_master():
 
 def test_a_restore_reports_that_it_waits_for_the_lock_and_each_change_of_its_progress(tmp_path, monkeypatch):
     monkeypatch.setenv(job.FOLDER_VARIABLE, str(tmp_path))
-    places = Places(settings=str(tmp_path), state=str(tmp_path), run=str(tmp_path))
-    with node_restore.alone(places):
-        with pytest.raises(RestoreError), node_restore.alone(places, 0):
+    places = BackupDirs(settings=str(tmp_path), state=str(tmp_path), run=str(tmp_path))
+    with node_restore.run_lock(places):
+        with pytest.raises(RestoreError), node_restore.run_lock(places, 0):
             pass
-        report = node_restore.progress(places, "/x", total=1000)
+        report = node_restore.progress_callback(places, "/x", total=1000)
         for restored in (1, 2, 500):
             report({"bytes_restored": restored})
     waiting, *events = map(json.loads, (tmp_path / "events").read_text().splitlines())
@@ -233,15 +233,15 @@ def test_the_cause_of_an_end_is_not_what_systemd_says_of_every_unit(tmp_path, mo
 def test_both_sides_read_a_time_alike():
     now = 1_800_000_000.0
     for text in ("2026-11-28", "2026-11-28 14:30", "2026-11-28T14:30:00Z", "2026-11-28T14:30:00+02:00"):
-        assert restore.moment(text, now) == pytest.approx(pick.moment(text, now), abs=1)
+        assert restore.moment(text, now) == pytest.approx(pick.parse_time(text, now), abs=1)
 
 
 @pytest.mark.parametrize("text", ["2026-11-28 14:30:05Z", "2026-11-28T14:30:05+00:00", "2026-11-28 14:30:05+00:00"])
 def test_a_time_that_was_printed_includes_its_snapshot(text):
     taken = rfc3339.seconds("2026-11-28T14:30:05.873Z")
-    assert taken <= pick.moment(text, 1_800_000_000.0) < taken + 1
-    assert pick.moment(text, taken) == taken, "not in the future"
-    assert pick.moment("2026-11-28T4:30Z", taken) == pick.moment("2026-11-28T04:30Z", taken)
+    assert taken <= pick.parse_time(text, 1_800_000_000.0) < taken + 1
+    assert pick.parse_time(text, taken) == taken, "not in the future"
+    assert pick.parse_time("2026-11-28T4:30Z", taken) == pick.parse_time("2026-11-28T04:30Z", taken)
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="namespaces are made by root")
@@ -256,7 +256,7 @@ def test_a_node_is_restored_and_what_is_not_is_listed(run, node):
     assert "pi-1: node pi-1: snapshot " in done.stdout
     assert notes.read_text() == "as it was saved"
     again = json.loads(run("node", "pi-1", "--yes", "--json").stdout)["result"]
-    assert [line.split()[0] for line in again["actions"]] == ["leave"]
+    assert [line.split()[0] for line in again["actions"]] == ["skip"]
 
 
 @pytest.mark.parametrize("text", ["0001-01-01", "yesterday", "2026-13-01", "\x1b[2J", "2026-11-28T25:00", "1764345600"])

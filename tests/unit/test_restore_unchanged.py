@@ -10,8 +10,8 @@ import pytest
 
 from omega.backup import fetch, quiesce, restore, restore_volume
 from omega.backup.facts import Container
-from omega.backup.restore import Wanted
-from omega.backup.settings import Places
+from omega.backup.restore import RestoreOptions
+from omega.backup.settings import BackupDirs
 from omega.docker.engine import EngineError
 
 
@@ -29,8 +29,8 @@ def home(tmp_path, monkeypatch):
         return shutil.copytree(saved, made, symlinks=True)
 
     row = {"id": "1", "time": "2026-01-02T12:00:00Z"}
-    monkeypatch.setattr(restore, "_found", lambda repository, path, at: (row, path, {"files": 3, "bytes": 15}))
-    monkeypatch.setattr(fetch, "into", into)
+    monkeypatch.setattr(restore, "_find_path", lambda repository, path, at: (row, path, {"files": 3, "bytes": 15}))
+    monkeypatch.setattr(fetch, "restore_into", into)
     return home
 
 
@@ -55,12 +55,12 @@ def add_file(home):
 def test_only_what_differs_is_kept(home, tmp_path, change):
     if change:
         change(home)
-    places = Places(state=str(tmp_path / "state"), run=str(tmp_path / "run"))
-    report = restore.restore_file(None, str(home), Wanted(), places=places)
+    dirs = BackupDirs(state=str(tmp_path / "state"), run=str(tmp_path / "run"))
+    report = restore.restore_file(None, str(home), RestoreOptions(), dirs=dirs)
     kept = [path.name for path in tmp_path.iterdir() if ".before-restore-" in path.name]
     assert bool(kept) == bool(report.kept) == bool(change)
     assert (home / "below/notes").read_text() == "as it was saved"
-    assert (report.actions == [f"leave {home}: it is as it was saved"]) == (not change)
+    assert report.actions[0].startswith("skip") == (not change)
 
 
 def test_a_volume_is_missing_too_where_the_swarms_leader_has_an_older_engine():
@@ -87,14 +87,14 @@ def test_a_container_that_crashes_again_and_again_hinders_neither_backup_nor_res
     api = SimpleNamespace(
         pause=pause, inspect_container=lambda _: shown, containers=lambda **_: [row], restart=lambda *_, **__: None
     )
-    places = Places(state=str(tmp_path / "state"), run=str(tmp_path / "run"))
+    dirs = BackupDirs(state=str(tmp_path / "state"), run=str(tmp_path / "run"))
     client, data = SimpleNamespace(api=api), tmp_path / "_data"
-    with quiesce.paused(client, [Container("c1", "app", "restarting")], places.quiesced, "1", ["db"]) as paused:
+    with quiesce.paused(client, [Container("c1", "app", "restarting")], dirs.pause_journal, "1", ["db"]) as paused:
         data.mkdir()
-    assert (paused.names, paused.problem, quiesce.pending(places.quiesced)) == ([], "", [])
+    assert (paused.names, paused.problem, quiesce.pending(dirs.pause_journal)) == ([], "", [])
 
-    monkeypatch.setattr(restore_volume, "RESTARTED", 0)
+    monkeypatch.setattr(restore_volume, "RESTART_TIMEOUT", 0)
     journal = {"data": str(data), "kept": "", "made": "", "staging": "", "inode": data.stat().st_ino, "begun": "now"}
     (tmp_path / "state/restores").mkdir(parents=True)
     (tmp_path / "state/restores/db.json").write_text(json.dumps(journal))
-    assert "volume db has its data now" in restore_volume.finish(client, "db", places)
+    assert restore_volume.finish(client, "db", dirs).startswith("complete")

@@ -1,4 +1,4 @@
-"""Stops the services and pauses the containers that write to the volumes of a group while these are read."""
+"""Quiesces a backup group: stops the services or pauses the containers that write to its volumes."""
 
 from __future__ import annotations
 
@@ -9,71 +9,72 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any
 
 from omega.backup import quiesce
-from omega.backup.plan import Group
+from omega.backup.plan import BackupGroup
 from omega.backup.stopping import ask
 from omega.consul.client import Client, ConsulError
 
 if TYPE_CHECKING:
     from docker import DockerClient
 
-SERVICE_ID = "com.docker.swarm.service.id"  # the label that a task's container has
+SERVICE_ID = "com.docker.swarm.service.id"  # label that Docker sets on a task's container
 
 
 @dataclass
-class Rest:
-    """What was paused and stopped; complete after the block of `at_rest`."""
+class QuiesceResult:
+    """The containers that were paused and the services that were stopped. Complete after `quiesced` exits."""
 
     containers: list[str] = field(default_factory=list)  # paused
     services: list[str] = field(default_factory=list)  # stopped
     paused_seconds: float = 0.0
     stopped_seconds: float = 0.0
-    problem: str = ""  # why the data was not at rest as it should be, "" if it was
+    problem: str = ""  # why the data may be inconsistent; "" if it is consistent
 
     def report(self) -> dict[str, Any]:
-        """Return the entries for the run's report."""
+        """Return the fields to add to the group's entry in the backup report."""
         stopped = {"stopped": self.services, "stopped_seconds": self.stopped_seconds} if self.services else {}
         return {"paused_seconds": self.paused_seconds, **stopped}
 
 
 @contextlib.contextmanager
-def at_rest(
+def quiesced(
     client: DockerClient,
-    group: Group,
+    group: BackupGroup,
     journal: str,
-    run: str,
+    run_id: str,
     node: str,
     consul: Callable[[], Client] | None,
-    seconds: float,
-) -> Iterator[Rest]:
-    """Stop or pause everything that writes to the volumes of a group while the block runs; yield a Rest.
+    timeout: float,
+) -> Iterator[QuiesceResult]:
+    """Stop or pause every writer of the group's volumes for the duration of the block.
 
-    If the mode is `stop` and the services cannot be stopped, their containers on this node are paused instead, and
-    `problem` has the cause: a backup with a fault is better than none.
+    If the mode is `stop` and the services cannot be stopped, their containers on this node are paused instead and
+    `problem` reports the cause: a crash-consistent backup is better than none.
 
-    :param journal: path of the journal of paused containers
-    :param run: the ID of this run
+    :param journal: path of the pause journal
     :param node: this node's name
-    :param consul: returns a client of Consul; None: this call has no access to Consul
-    :param seconds: timeout for the block
-    :raises omega.docker.engine.EngineError: as `omega.backup.quiesce.paused`
+    :param consul: factory for a Consul client; None if Consul is not available
+    :param timeout: seconds that the services may stay stopped
+    :raises omega.docker.engine.EngineError: a container could not be paused or unpaused
     """
-    rest, stopped, problems = Rest(), ask.Rest(), []
+    result, stopped, problems = QuiesceResult(), ask.StopResult(), []
     volumes = [volume.name for volume in group.volumes]
     with contextlib.ExitStack() as stack:
         if group.mode == "stop":
-            services = sorted({item.labels[SERVICE_ID] for item in group.containers if SERVICE_ID in item.labels})
+            services = sorted(
+                {container.labels[SERVICE_ID] for container in group.containers if SERVICE_ID in container.labels}
+            )
             try:
                 if consul is None:
-                    raise ask.StopError("this call cannot ask Consul", "run `salt-call backup.run`")
-                stopped = stack.enter_context(ask.stopped(consul(), node, volumes, services, seconds))
-                rest.services = stopped.names
+                    raise ask.StopError("no Consul client is available", "run `salt-call backup.run`")
+                stopped = stack.enter_context(ask.services_stopped(consul(), node, volumes, services, timeout))
+                result.services = stopped.names
             except (ask.StopError, ConsulError) as error:
-                problems.append(f"saved with its containers paused, because its services were not stopped: {error}")
+                problems.append(f"services could not be stopped, so their containers were paused instead: {error}")
         since = time.time()
-        with quiesce.paused(client, group.containers, journal, run, volumes) as paused:
-            rest.containers = paused.names
-            yield rest
+        with quiesce.paused(client, group.containers, journal, run_id, volumes) as paused:
+            result.containers = paused.names
+            yield result
         if group.mode == "stop" and not problems:
-            problems.append(quiesce.started(client, volumes, since))
-    rest.paused_seconds, rest.stopped_seconds = paused.seconds, stopped.seconds
-    rest.problem = "; ".join(filter(None, [*problems, paused.problem, stopped.problem]))
+            problems.append(quiesce.detect_new_container(client, volumes, since))
+    result.paused_seconds, result.stopped_seconds = paused.seconds, stopped.seconds
+    result.problem = "; ".join(filter(None, [*problems, paused.problem, stopped.problem]))

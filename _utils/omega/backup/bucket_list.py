@@ -1,6 +1,6 @@
-"""Lists all versions of the files in a bucket over S3, hidden ones included, with restic's own address and key.
+"""Lists all file versions in a bucket, including hidden ones, through the S3 API with restic's credentials.
 
-The b2 command could do the same, but needs seconds to start. Sources: AWS, "Signature Version 4", "ListObjectVersions".
+The b2 CLI could do this too, but takes seconds to start. See AWS, "Signature Version 4" and "ListObjectVersions".
 """
 
 from __future__ import annotations
@@ -19,81 +19,79 @@ from dataclasses import dataclass
 from omega.core import files
 from omega.core.errors import Failure
 
-SECONDS = 60  # for one page
-_EMPTY = hashlib.sha256(b"").hexdigest()
-
-
-class ListError(Failure):
-    """The bucket cannot be listed."""
+PAGE_TIMEOUT = 60  # seconds
+_EMPTY_SHA256 = hashlib.sha256(b"").hexdigest()
 
 
 @dataclass(frozen=True)
-class Version:
-    """One version of a file. `shown`: it is the newest, and not hidden; `time`: ISO 8601."""
+class FileVersion:
+    """One version of a file in the bucket."""
 
     name: str
     size: int
-    shown: bool
-    time: str
+    current: bool  # the latest version, and not hidden
+    time: str  # ISO 8601
 
 
-def versions(endpoint: str, bucket: str, prefix: str, aws_file: str, region: str) -> Iterator[Version]:
-    """Yield all versions below a prefix, by name. Each page of 1,000 is one API call of B2's class C.
+def versions(endpoint: str, bucket: str, prefix: str, aws_file: str, region: str) -> Iterator[FileVersion]:
+    """Yield all versions below a prefix, sorted by name. Each page of 1,000 costs one B2 class C transaction.
 
-    :param endpoint: ``https://s3.us-west-004.backblazeb2.com``
-    :param aws_file: path of the credentials file, in the format of AWS's tools
-    :raises ListError: no answer, a refusal, or an answer that is no list
+    :param endpoint: for example ``https://s3.us-west-004.backblazeb2.com``
+    :param aws_file: path of an AWS shared credentials file
+    :raises Failure: the request failed or the response is malformed
     """
     try:
         yield from _pages(endpoint, bucket, prefix, aws_file, region)
     except (OSError, http.client.HTTPException, ET.ParseError, KeyError, ValueError, configparser.Error) as error:
-        cause = f"{prefix} of the bucket {bucket} cannot be listed ({error or type(error).__name__})"
-        raise ListError(cause, "the next backup asks again") from None
+        cause = f"cannot list {prefix} in bucket {bucket} ({error or type(error).__name__})"
+        raise Failure(cause, "the next backup will retry") from None
 
 
-def _pages(endpoint: str, bucket: str, prefix: str, aws_file: str, region: str) -> Iterator[Version]:
+def _pages(endpoint: str, bucket: str, prefix: str, aws_file: str, region: str) -> Iterator[FileVersion]:
     parser = configparser.RawConfigParser()
     parser.read_string(files.read(aws_file) or "[default]")
     key = (parser.get("default", "aws_access_key_id"), parser.get("default", "aws_secret_access_key"))
     query = {"versions": "", "prefix": prefix, "encoding-type": "url"}
-    more = True
-    while more:
-        with urllib.request.urlopen(_signed(endpoint, bucket, query, key, region), timeout=SECONDS) as answer:
-            page = ET.fromstring(answer.read())
+    truncated = True
+    while truncated:
+        with urllib.request.urlopen(
+            _signed_request(endpoint, bucket, query, key, region), timeout=PAGE_TIMEOUT
+        ) as response:
+            page = ET.fromstring(response.read())
         for entry in page:
             if entry.tag.endswith("}Version"):
-                found = {item.tag.rpartition("}")[2]: item.text or "" for item in entry}
-                name = urllib.parse.unquote_plus(found["Key"])
-                yield Version(name, int(found["Size"]), found["IsLatest"] == "true", found["LastModified"])
-        top = {item.tag.rpartition("}")[2]: item.text or "" for item in page}
-        more = top.get("IsTruncated") == "true"
+                fields = {item.tag.rpartition("}")[2]: item.text or "" for item in entry}
+                name = urllib.parse.unquote_plus(fields["Key"])
+                yield FileVersion(name, int(fields["Size"]), fields["IsLatest"] == "true", fields["LastModified"])
+        header = {item.tag.rpartition("}")[2]: item.text or "" for item in page}
+        truncated = header.get("IsTruncated") == "true"
         for name, marker in (("key-marker", "NextKeyMarker"), ("version-id-marker", "NextVersionIdMarker")):
-            if top.get(marker):
-                query[name] = urllib.parse.unquote_plus(top[marker])
+            if header.get(marker):
+                query[name] = urllib.parse.unquote_plus(header[marker])
 
 
-def _signed(
+def _signed_request(
     endpoint: str, bucket: str, query: dict[str, str], key: tuple[str, str], region: str
 ) -> urllib.request.Request:
-    """Return a GET of a bucket with its signature."""
+    """Return a signed GET request for the bucket."""
     host, now = urllib.parse.urlsplit(endpoint).netloc, time.strftime("%Y%m%dT%H%M%SZ", time.gmtime())
-    text = "&".join(f"{quoted(name)}={quoted(query[name])}" for name in sorted(query))
-    headers = {"host": host, "x-amz-content-sha256": _EMPTY, "x-amz-date": now}
+    query_string = "&".join(f"{_quote(name)}={_quote(query[name])}" for name in sorted(query))
+    headers = {"host": host, "x-amz-content-sha256": _EMPTY_SHA256, "x-amz-date": now}
     names = ";".join(headers)
     lines = "".join(f"{name}:{value}\n" for name, value in headers.items())
-    request = f"GET\n/{bucket}\n{text}\n{lines}\n{names}\n{_EMPTY}"
+    canonical_request = f"GET\n/{bucket}\n{query_string}\n{lines}\n{names}\n{_EMPTY_SHA256}"
     scope = f"{now[:8]}/{region}/s3/aws4_request"
     secret = f"AWS4{key[1]}".encode()
     for part in scope.split("/"):
         secret = hmac.digest(secret, part.encode(), "sha256")
-    wanted = f"AWS4-HMAC-SHA256\n{now}\n{scope}\n{hashlib.sha256(request.encode()).hexdigest()}"
-    signature = hmac.digest(secret, wanted.encode(), "sha256").hex()
+    string_to_sign = f"AWS4-HMAC-SHA256\n{now}\n{scope}\n{hashlib.sha256(canonical_request.encode()).hexdigest()}"
+    signature = hmac.digest(secret, string_to_sign.encode(), "sha256").hex()
     headers["Authorization"] = (
         f"AWS4-HMAC-SHA256 Credential={key[0]}/{scope}, SignedHeaders={names}, Signature={signature}"
     )
-    return urllib.request.Request(f"{endpoint}/{bucket}?{text}", headers=headers)
+    return urllib.request.Request(f"{endpoint}/{bucket}?{query_string}", headers=headers)
 
 
-def quoted(text: str) -> str:
-    """Return a text percent-encoded as AWS's signature requires it in a query."""
+def _quote(text: str) -> str:
+    """Percent-encode a query component as Signature Version 4 requires."""
     return urllib.parse.quote(text, safe="-_.~")

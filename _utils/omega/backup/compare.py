@@ -1,4 +1,4 @@
-"""Compares restored files with the manifest of their snapshot, not with the present files: these have changed."""
+"""Compares restored files with the manifest of their snapshot. The live files have changed since the backup."""
 
 from __future__ import annotations
 
@@ -10,72 +10,72 @@ from typing import Any
 from omega.core import files
 from omega.core.service_data import within
 
-# A run surveys the files before it saves them. Files that change in between differ from the survey.
-TOLERANCE = 0.1  # share of the number and of the size
-SMALL = 10  # files
-LEAST_SAME = 0.5  # share of the sample that has to be equal in mode hot
-OUTSIDE = "is a link to the present data, not a saved file"
-AT_REST = frozenset({"pause", "stop", "dump"})
+# The manifest is built before the snapshot is taken, so files that change in between differ from it.
+TOLERANCE = 0.1  # allowed relative difference in file count and total size
+FILE_COUNT_SLACK = 10  # a difference of up to this many files is always allowed
+MIN_MATCHING = 0.5  # fraction of the sample that must match in mode hot
+_LINKS_TO_LIVE_DATA = "is a symlink to live data, not a restored file"
+QUIESCED_MODES = frozenset({"pause", "stop", "dump"})
 
 
 @dataclass(frozen=True)
-class Compared:
-    """`problems`: one line each; `same`: files of the sample that were equal; `changed`: saved after the survey."""
+class Comparison:
+    """The result of comparing restored files with a manifest."""
 
-    problems: tuple[str, ...]
-    same: int
-    changed: int
+    problems: tuple[str, ...]  # one line each
+    matching: int  # sampled files that match
+    changed: int  # sampled files that changed between the scan and the snapshot
     files: int
     bytes: int
 
 
-def tree(
-    manifest: dict[str, Any], root: str, below: str = "", whole: bool = True, paths: Sequence[str] = ()
-) -> Compared:
-    """
-    Compare restored files with a manifest.
+def with_manifest(
+    manifest: dict[str, Any], root: str, below: str = "", complete: bool = True, paths: Sequence[str] = ()
+) -> Comparison:
+    """Compare restored files with a manifest.
 
-    :param manifest: of omega.backup.manifest
-    :param root: the folder that is ``/`` for the paths of the manifest
-    :param below: only the sample below this path
-    :param paths: whose files are counted; empty: `below`
-    :param whole: all files of the group are there, so their number and size are compared, too
+    :param root: directory that the manifest's paths were restored under
+    :param below: compare only the sampled files below this path
+    :param complete: the entire group was restored, so also compare the file count and total size
+    :param paths: paths whose files are counted; defaults to `below`
     """
     problems: list[str] = []
-    same = changed = 0
-    inside = [entry for entry in manifest.get("sample") or () if within(entry["path"], below or "/")]
-    for entry in inside:
-        place = _restored(root, entry["path"])
-        problem = _entry(entry, place) if place else OUTSIDE
-        same += problem == ""
+    matching = changed = 0
+    sample = [entry for entry in manifest.get("sample") or () if within(entry["path"], below or "/")]
+    for entry in sample:
+        location = _restored_path(root, entry["path"])
+        problem = _compare_file(entry, location) if location else _LINKS_TO_LIVE_DATA
+        matching += problem == ""
         changed += problem == "changed"
-        if problem and (problem != "changed" or manifest.get("mode") in AT_REST):
-            problems.append(f"{entry['path']} {'is missing or has another date' if problem == 'changed' else problem}")
-    if not problems and inside and same < LEAST_SAME * len(inside):
-        problems.append(f"only {same} of {len(inside)} files of the sample are as the manifest says")
-    places = dict.fromkeys(_restored(root, path) for path in paths or [below])  # a link and its target are one
-    sizes = [counted(place) for place in places if place]
-    count, size = sum(one for one, _ in sizes), sum(one for _, one in sizes)
+        if problem and (problem != "changed" or manifest.get("mode") in QUIESCED_MODES):
+            detail = "is missing or has a different mtime" if problem == "changed" else problem
+            problems.append(f"{entry['path']} {detail}")
+    if not problems and sample and matching < MIN_MATCHING * len(sample):
+        problems.append(f"only {matching} of {len(sample)} sampled files match the manifest")
+    # A symlink and its target count once.
+    locations = dict.fromkeys(_restored_path(root, path) for path in paths or [below])
+    totals = [_count_files(location) for location in locations if location]
+    count, size = sum(total[0] for total in totals), sum(total[1] for total in totals)
     counts = manifest.get("counts") or {}
-    if whole and counts:
-        problems += _fewer("files", count, int(counts["files"]), SMALL)
-        problems += _fewer("bytes", size, int(counts["bytes"]), 1 << 20)
-    return Compared(tuple(problems), same, changed, count, size)
+    if complete and counts:
+        problems += _count_mismatch("files", count, int(counts["files"]), FILE_COUNT_SLACK)
+        problems += _count_mismatch("bytes", size, int(counts["bytes"]), 1 << 20)
+    return Comparison(tuple(problems), matching, changed, count, size)
 
 
-def _restored(root: str, path: str) -> str:
-    """Return where a path was restored, "" if only a link was restored that leads to the node's present data.
+def _restored_path(root: str, path: str) -> str:
+    """Return the location of a restored path, or "" if it is only a symlink to the node's live data.
 
-    Of a link such as /home -> /mnt/ssd/home, the snapshot has the folder /mnt/ssd/home as well.
+    For a symlink such as /home -> /mnt/ssd/home, the snapshot also contains the target directory.
     """
     if not root or not path:
         return root + path
     real = os.path.realpath(path)
-    return next((at for at in (root + path, root + real) if os.path.realpath(at) != real), "")
+    return next((candidate for candidate in (root + path, root + real) if os.path.realpath(candidate) != real), "")
 
 
-def counted(root: str) -> tuple[int, int]:
-    """Return the number and the size in bytes of the regular files below a path."""
+def _count_files(root: str) -> tuple[int, int]:
+    """Return the count and total size in bytes of the regular files below a path."""
     count = size = 0
     if os.path.isfile(root) and not os.path.islink(root):
         return 1, os.path.getsize(root)
@@ -88,18 +88,18 @@ def counted(root: str) -> tuple[int, int]:
     return count, size
 
 
-def _fewer(what: str, found: int, expected: int, small: int) -> list[str]:
-    if abs(found - expected) <= max(small, expected * TOLERANCE) and not (expected and not found):
+def _count_mismatch(unit: str, actual: int, expected: int, slack: int) -> list[str]:
+    if abs(actual - expected) <= max(slack, expected * TOLERANCE) and not (expected and not actual):
         return []
-    return [f"{found} {what} were restored, the manifest has {expected}"]
+    return [f"restored {actual} {unit}, but the manifest lists {expected}"]
 
 
-def _entry(entry: dict[str, Any], path: str) -> str:
-    """Return "" for an equal file, "changed" for one that is missing or has another date, else the difference."""
+def _compare_file(entry: dict[str, Any], path: str) -> str:
+    """Return "" if the file matches, "changed" if it is missing or has a different mtime, else the problem."""
     try:
-        found = os.lstat(path)
+        status = os.lstat(path)
     except OSError:
         return "changed"
-    if "mtime" in entry and found.st_mtime_ns != entry["mtime"]:
+    if "mtime" in entry and status.st_mtime_ns != entry["mtime"]:
         return "changed"
-    return "" if files.sha256(path) == entry["sha256"] else "has another content than the manifest says"
+    return "" if files.sha256(path) == entry["sha256"] else "does not match the manifest's checksum"

@@ -1,7 +1,6 @@
-"""
-A drill: restores the newest snapshot of each group into a scratch folder, compares, and runs the services' checks.
+"""Restore drill: restores the latest snapshot of each group into a scratch directory and validates it.
 
-Each check has a name, a result and a one-line cause. Each drill writes a file as evidence; state.json has the last.
+Each drill writes a detailed report to the ``drills`` directory and a summary to state.json.
 """
 
 from __future__ import annotations
@@ -21,238 +20,236 @@ from typing import TYPE_CHECKING, Any
 
 from omega.backup import check, compare, fetch, pick, restic, state, stored
 from omega.backup.manifest import NAME as MANIFEST
-from omega.backup.pick import RestoreError
 from omega.backup.progress import Progress
 from omega.backup.restic import Repository
-from omega.backup.restic_errors import ResticError
-from omega.backup.restore import alone
-from omega.backup.settings import Places
+from omega.backup.restic_errors import ResticError, RestoreError
+from omega.backup.restore import run_lock
+from omega.backup.settings import BackupDirs
 from omega.core import files, recovery_kit
 from omega.core.errors import Failure, line
 
 if TYPE_CHECKING:
     from docker import DockerClient
 
-WAIT = 4 * 3600.0  # seconds to wait for the end of a running backup; the next drill is a week later
-PARTS = 8  # weeks in which `restic check` has read the whole repository
-SHARE = 0.5  # of the free space that a drill may take
-PREFIX = "drill-"
-KEPT = 60  # evidence files
+LOCK_TIMEOUT = 4 * 3600.0  # seconds to wait for a running backup; the next drill is a week away
+CHECK_PARTS = 8  # `restic check` reads one part per week, so it covers the repository in this many weeks
+MAX_SPACE_FRACTION = 0.5  # of the free disk space
+SCRATCH_PREFIX = "drill-"
+MAX_REPORTS = 60
 _WEEK = 7 * 86400
 
 
 @dataclass
 class Drill:
-    """One drill. `checks`: {"name", "ok", "cause", "hint", "seconds", "notes"} each.
+    """One restore drill.
 
-    An empty hint means the usual next step after a failed drill: a new backup, then the drill again.
+    Each entry of `checks` has the keys name, ok, cause, hint, seconds and notes. An empty hint means the default
+    advice: run a new backup, then repeat the drill.
     """
 
     repository: Repository
-    places: Places
+    dirs: BackupDirs
     client: DockerClient | None = None
-    parts: int = PARTS
+    parts: int = CHECK_PARTS
     secrets: str = recovery_kit.FOLDER
-    download: int = 0  # KiB a second; 0: no limit
-    wait: float = WAIT
+    download: int = 0  # bandwidth limit in KiB/s; 0 is unlimited
+    lock_timeout: float = LOCK_TIMEOUT
     now: float = field(default_factory=time.time)
     checks: list[dict[str, Any]] = field(default_factory=list)
 
     def run(self) -> dict[str, Any]:
-        """Do all checks, write the evidence and state.json; return what state.json has as `drill`.
+        """Run all checks and record the results. Return the summary that is stored as `drill` in state.json.
 
-        :raises RestoreError: busy: a backup, a restore or another drill runs
+        :raises RestoreError: busy: a backup, restore or drill is already running
         """
-        with alone(self.places, self.wait):
-            self._clear()
-            self.repository = stored.with_key_hint(self.repository, self.places)
-            began = time.time()
-            rows: list[dict[str, Any]] = []
-            self._check("snapshots", lambda notes: rows.extend(self._rows(notes)))
-            for group, row in pick.newest_of_groups(rows).items():
-                self._check(group, functools.partial(self._group, group, row))
-            self._check("repository", self._repository)
+        with run_lock(self.dirs, self.lock_timeout):
+            self._clean_up()
+            self.repository = stored.with_key_hint(self.repository, self.dirs)
+            started = time.time()
+            snapshots: list[dict[str, Any]] = []
+            self._check("snapshots", lambda notes: snapshots.extend(self._list_snapshots(notes)))
+            for group, snapshot in pick.latest_by_group(snapshots).items():
+                self._check(group, functools.partial(self._check_group, group, snapshot))
+            self._check("repository", self._check_repository)
             if os.path.exists(os.path.join(self.secrets, "bucket.json")):  # on the master
-                self._check("kit", self._kit)
-            failed = [one for one in self.checks if not one["ok"]]
-            cause = "; ".join(f"{one['name']}: {one['cause']}" for one in failed)
+                self._check("kit", self._check_kit)
+            failed = [entry for entry in self.checks if not entry["ok"]]
+            cause = "; ".join(f"{entry['name']}: {entry['cause']}" for entry in failed)
             ended = int(time.time())
-            shown = [{key: one[key] for key in ("name", "ok", "cause", "hint", "seconds")} for one in self.checks]
-            report = {"started": int(began), "ended": ended, "ok": not failed, "cause": cause, "checks": shown}
-            self._evidence({**report, "checks": self.checks, "repository": self.repository.url})
-            state.update(self.places.report, drill=report, **({} if failed else {"proven": ended}))
+            summary = [{key: entry[key] for key in ("name", "ok", "cause", "hint", "seconds")} for entry in self.checks]
+            report = {"started": int(started), "ended": ended, "ok": not failed, "cause": cause, "checks": summary}
+            self._write_report({**report, "checks": self.checks, "repository": self.repository.url})
+            state.update(self.dirs.state_file, drill=report, **({} if failed else {"proven": ended}))
             return report
 
-    def _check(self, name: str, work: Callable[[dict[str, Any]], Any]) -> None:
-        """Run one check; a failure is its result, and the next one goes on."""
-        shown = Progress(self.places.progress, str(int(self.now)))
+    def _check(self, name: str, action: Callable[[dict[str, Any]], Any]) -> None:
+        """Run one check and record its result. A failure does not stop the drill."""
+        shown = Progress(self.dirs.progress, str(int(self.now)))
         with contextlib.suppress(OSError):
             shown.at("drill", name)
-        began, notes, cause, hint = time.monotonic(), dict[str, Any](), "", ""
+        started, notes, cause, hint = time.monotonic(), dict[str, Any](), "", ""
         try:
-            work(notes)
+            action(notes)
         except Failure as error:
             cause, hint = line(error.cause, subject=error.subject if error.subject != name else ""), error.hint
         except OSError as error:
             cause = f"{error.strerror or error} {error.filename or ''}".strip()
-        seconds = round(time.monotonic() - began, 1)
+        seconds = round(time.monotonic() - started, 1)
         result = {"name": name, "ok": not cause, "cause": cause, "hint": hint, "seconds": seconds, "notes": notes}
         self.checks.append(result)
 
-    def _rows(self, notes: dict[str, Any]) -> list[dict[str, Any]]:
-        """Return the snapshots; add the failed check "last run" if one that the last run made is missing."""
+    def _list_snapshots(self, notes: dict[str, Any]) -> list[dict[str, Any]]:
+        """Return all snapshots. Record a failed check "last run" if a snapshot of the last backup is missing."""
         restic.unlock(self.repository)
-        rows = restic.snapshots(self.repository, [pick.TAG])
-        notes["snapshots"] = len(rows)
-        if not rows:
-            raise RestoreError("not_found", "the repository has no snapshot")
-        known = {row["id"] for row in rows}
-        gone = [name for name, one in self._saved().items() if one["snapshot"] not in known]
-        if gone:
-            cause = f"the snapshot that the last run made is not in the repository: {', '.join(gone)}"
-            self._check("last run", _raise(RestoreError("damaged", cause)))
-        return rows
+        snapshots = restic.snapshots(self.repository, [pick.TAG])
+        notes["snapshots"] = len(snapshots)
+        if not snapshots:
+            raise RestoreError("not_found", "the repository has no snapshots")
+        known = {snapshot["id"] for snapshot in snapshots}
+        missing = [name for name, entry in self._last_backup().items() if entry["snapshot"] not in known]
+        if missing:
+            cause = f"snapshots of the last backup are missing from the repository: {', '.join(missing)}"
+            self.checks.append(
+                {"name": "last run", "ok": False, "cause": cause, "hint": "", "seconds": 0.0, "notes": {}}
+            )
+        return snapshots
 
-    def _saved(self) -> dict[str, dict[str, Any]]:
-        """Return group -> its entry in the last run's report, where the run made a snapshot."""
-        last = state.read(self.places.report).get("last") or {}
-        return {one["name"]: one for one in last.get("groups") or () if one.get("snapshot") and one.get("ok")}
+    def _last_backup(self) -> dict[str, dict[str, Any]]:
+        """Return {group: report entry} for the groups that the last backup saved successfully."""
+        last = state.read(self.dirs.state_file).get("last") or {}
+        return {entry["name"]: entry for entry in last.get("groups") or () if entry.get("snapshot") and entry.get("ok")}
 
-    def _group(self, group: str, row: dict[str, Any], notes: dict[str, Any]) -> None:
-        """Restore one group and check it; raise the first problem."""
-        notes.update(snapshot=row["id"], time=pick.taken(row), mode=pick.mode_of(row))
-        size = _size(row)
-        base, whole = self._place(size)
-        notes.update(bytes=size, restored="all" if whole else "sample", folder=base)
-        scratch = tempfile.mkdtemp(prefix=PREFIX, dir=base)
+    def _check_group(self, group: str, snapshot: dict[str, Any], notes: dict[str, Any]) -> None:
+        """Restore one group into a scratch directory and validate it. Raise on the first problem."""
+        notes.update(snapshot=snapshot["id"], time=pick.time_of(snapshot), mode=pick.mode_of(snapshot))
+        size = _snapshot_size(snapshot)
+        base, complete = self._scratch_parent(size)
+        notes.update(bytes=size, restored="all" if complete else "sample", folder=base)
+        scratch = tempfile.mkdtemp(prefix=SCRATCH_PREFIX, dir=base)
         try:
-            self._restored(group, row, scratch, whole, notes)
+            self._restore_and_validate(group, snapshot, scratch, complete, notes)
         finally:
             shutil.rmtree(scratch, ignore_errors=True)
 
-    def _restored(self, group: str, row: dict[str, Any], scratch: str, whole: bool, notes: dict[str, Any]) -> None:
-        manifest = fetch.manifest(self.repository, row, scratch)
+    def _restore_and_validate(
+        self, group: str, snapshot: dict[str, Any], scratch: str, complete: bool, notes: dict[str, Any]
+    ) -> None:
+        manifest = fetch.read_manifest(self.repository, snapshot, scratch)
         if manifest is None:
             raise RestoreError("damaged", f"the snapshot has no {MANIFEST}", subject=group)
-        self._canary(group, row, manifest, notes)
+        self._check_canary(group, snapshot, manifest, notes)
         root = os.path.join(scratch, "files")
-        paths = [path for path in row["paths"] if not path.endswith(f"/{MANIFEST}")]
-        chosen = [row["id"], *_selection(manifest, whole), *self._limit()]
-        restic.run(self.repository, ["restore", *chosen, "--sparse", "--target", root])
-        result = compare.tree(manifest, root, whole=whole, paths=paths)
-        notes.update(files=result.files, compared=result.same, changed=result.changed)
+        paths = [path for path in snapshot["paths"] if not path.endswith(f"/{MANIFEST}")]
+        arguments = [snapshot["id"], *_include_options(manifest, complete), *self._download_options()]
+        restic.run(self.repository, ["restore", *arguments, "--sparse", "--target", root])
+        result = compare.with_manifest(manifest, root, complete=complete, paths=paths)
+        notes.update(files=result.files, compared=result.matching, changed=result.changed)
         if result.problems:
             more = f" (and {len(result.problems) - 1} more)" if len(result.problems) > 1 else ""
             raise RestoreError("damaged", f"{result.problems[0]}{more}", subject=group)
-        if not whole:
-            notes["check"] = "not run: the group is larger than the free space that a drill may take"
+        if not complete:
+            notes["check"] = "not run: not enough free space to restore the entire group"
             return
-        check.files(group, root, paths)
-        for service in check.services(manifest):
+        check.validate_files(group, root, paths)
+        for service in check.service_checks(manifest):
             if self.client is None:
-                raise RestoreError("not_restored", f"no engine answers for the check of {service.name}", "", group)
+                raise RestoreError("not_restored", f"cannot check {service.name}: Docker is not available", "", group)
             try:
                 check.run(self.client, service, manifest, root)
-            except check.NoImage as error:
-                if group in self._saved():
+            except check.ImageMissingError as error:
+                if group in self._last_backup():
                     raise
-                notes["check"] = f"not run: {error.cause}, and the last run did not save this group"
+                notes["check"] = f"not run: {error.cause}, and the last backup did not include this group"
                 continue
             notes.setdefault("commands", []).append(f"{service.name}: {service.command}")
 
-    def _canary(self, group: str, row: dict[str, Any], manifest: dict[str, Any], notes: dict[str, Any]) -> None:
-        """Compare the manifest's random value with the one that the run kept on this node."""
-        saved = self._saved().get(group)
+    def _check_canary(
+        self, group: str, snapshot: dict[str, Any], manifest: dict[str, Any], notes: dict[str, Any]
+    ) -> None:
+        """Check that the manifest's random canary is the value that the last backup recorded on this node."""
+        saved = self._last_backup().get(group)
         if not saved or not saved.get("canary"):
-            notes["canary"] = "unknown: the last run did not save this group"
+            notes["canary"] = "unknown: the last backup did not include this group"
             return
-        found = hashlib.sha256(str(manifest.get("canary", "")).encode()).hexdigest()
-        if found != saved["canary"]:
-            cause = f"snapshot {row['id'][:8]} is not the one that the last run made: its canary differs"
+        digest = hashlib.sha256(str(manifest.get("canary", "")).encode()).hexdigest()
+        if digest != saved["canary"]:
+            cause = f"snapshot {snapshot['id'][:8]} is not from the last backup: canary mismatch"
             raise RestoreError("damaged", cause, subject=group)
         notes["canary"] = "equal"
 
-    def _repository(self, notes: dict[str, Any]) -> None:
-        """Run `restic check`. It reads the structure and one part of the packs, another part each week."""
+    def _check_repository(self, notes: dict[str, Any]) -> None:
+        """Run `restic check` on the repository structure and on a different subset of the packs each week."""
         part = int(self.now // _WEEK) % self.parts + 1
         notes["part"] = f"{part}/{self.parts}"
         try:
-            restic.run(self.repository, ["check", *self._limit(), f"--read-data-subset={part}/{self.parts}"])
+            restic.run(self.repository, ["check", *self._download_options(), f"--read-data-subset={part}/{self.parts}"])
         except ResticError as error:
-            damage = _damage(error.events)
+            damage = _describe_damage(error.events)
             raise RestoreError("damaged", damage or error.cause) from None
 
-    def _limit(self) -> list[str]:
+    def _download_options(self) -> list[str]:
         return ["--limit-download", str(self.download)] if self.download else []
 
-    def _kit(self, notes: dict[str, Any]) -> None:
-        """Fail if the secrets have changed since a recovery kit was last checked. Without any such check, pass."""
+    def _check_kit(self, notes: dict[str, Any]) -> None:
+        """Fail if the secrets changed after the recovery kit was last checked. Pass if it was never checked."""
         mark = recovery_kit.mark(self.secrets)
         notes["checked"] = mark["checked"]
         if mark["checked"] and mark["stale"]:
-            when = pick.shown(mark["checked"])
-            cause = (
-                f"the recovery kit is stale: a key, the passphrase or the nodes have changed since its check of {when}"
-            )
-            raise RestoreError("damaged", cause, "`rpiomega backup kit`, then `rpiomega backup kit --check`")
+            when = pick.format_time(mark["checked"])
+            cause = f"the recovery kit is stale: a key, the passphrase or the node list changed after {when}"
+            raise RestoreError("damaged", cause, "run `rpiomega backup kit`, then `rpiomega backup kit --check`")
 
-    def _place(self, size: int) -> tuple[str, bool]:
-        """Return the scratch folder, and whether `size` bytes have room there."""
-        for base in (self.places.run, self.places.state):  # memory first: it spares the card
+    def _scratch_parent(self, size: int) -> tuple[str, bool]:
+        """Return the directory to restore into, and whether `size` bytes fit there."""
+        for base in (self.dirs.run, self.dirs.state):  # prefer tmpfs to reduce SD card wear
             os.makedirs(base, mode=0o700, exist_ok=True)
-            if size + fetch.MARGIN < shutil.disk_usage(base).free * (SHARE if base == self.places.state else SHARE / 2):
+            fraction = MAX_SPACE_FRACTION if base == self.dirs.state else MAX_SPACE_FRACTION / 2
+            if size + fetch.MARGIN < shutil.disk_usage(base).free * fraction:
                 return base, True
-        return self.places.state, False
+        return self.dirs.state, False
 
-    def _clear(self) -> None:
-        """Remove what an interrupted drill has left."""
-        for base in (self.places.run, self.places.state):
+    def _clean_up(self) -> None:
+        """Remove the scratch directories and containers left by an interrupted drill."""
+        for base in (self.dirs.run, self.dirs.state):
             with contextlib.suppress(FileNotFoundError):
                 for name in os.listdir(base):
-                    if name.startswith(PREFIX):
+                    if name.startswith(SCRATCH_PREFIX):
                         shutil.rmtree(os.path.join(base, name), ignore_errors=True)
         if self.client is not None:
-            check.clear(self.client)
+            check.remove_containers(self.client)
 
-    def _evidence(self, content: dict[str, Any]) -> None:
-        folder = os.path.join(self.places.state, "drills")
+    def _write_report(self, content: dict[str, Any]) -> None:
+        folder = os.path.join(self.dirs.state, "drills")
         os.makedirs(folder, mode=0o700, exist_ok=True)
-        path = os.path.join(folder, f"{pick.stamp(content['started'])}.json")
+        path = os.path.join(folder, f"{pick.file_timestamp(content['started'])}.json")
         files.write(path, json.dumps(content, indent=1, sort_keys=True) + "\n", 0o600)
-        for name in sorted(name for name in os.listdir(folder) if name.endswith(".json"))[:-KEPT]:
+        for name in sorted(name for name in os.listdir(folder) if name.endswith(".json"))[:-MAX_REPORTS]:
             os.unlink(os.path.join(folder, name))
 
 
-def _raise(error: Exception) -> Callable[[dict[str, Any]], Any]:
-    """Return a check that fails with this error."""
-
-    def work(_notes: dict[str, Any]) -> None:
-        raise error
-
-    return work
-
-
-def _selection(manifest: dict[str, Any], whole: bool) -> list[str]:
-    """Return the options of `restic restore` for all files, or for the sample alone."""
-    if whole:
+def _include_options(manifest: dict[str, Any], complete: bool) -> list[str]:
+    """Return the `restic restore` options that select the sampled files, or no options to restore everything."""
+    if complete:
         return []
-    return [part for entry in manifest.get("sample") or () for part in ("--include", restic.escaped(entry["path"]))]
+    return [
+        part for entry in manifest.get("sample") or () for part in ("--include", restic.escape_pattern(entry["path"]))
+    ]
 
 
-def _size(row: dict[str, Any]) -> int:
-    """Return the bytes of a snapshot's files, as restic noted them when it made it."""
-    return int((row.get("summary") or {}).get("total_bytes_processed") or 0)
+def _snapshot_size(snapshot: dict[str, Any]) -> int:
+    """Return the total size in bytes of a snapshot's files, from restic's summary."""
+    return int((snapshot.get("summary") or {}).get("total_bytes_processed") or 0)
 
 
-def _damage(events: list[dict[str, Any]]) -> str:
-    """Return in one line which pack is damaged or missing, "" if `restic check` named none."""
-    said = " ".join(str(event.get("message", "")) for event in events)
-    missing = sorted(set(re.findall(r"pack ([0-9a-f]{64}): (?:does not exist|not found)", said)))
+def _describe_damage(events: list[dict[str, Any]]) -> str:
+    """Return a line that names the damaged or missing pack, or "" if `restic check` reported none."""
+    output = " ".join(str(event.get("message", "")) for event in events)
+    missing = sorted(set(re.findall(r"pack ([0-9a-f]{64}): (?:does not exist|not found)", output)))
     if missing:
         return f"pack {missing[0][:8]} is missing" + (f" (and {len(missing) - 1} more)" if missing[1:] else "")
     broken = sorted(
         {pack for event in events for pack in event.get("broken_packs") or ()}
-        | set(re.findall(r"pack ([0-9a-f]{64}):? contains \d+ errors", said))
+        | set(re.findall(r"pack ([0-9a-f]{64}):? contains \d+ errors", output))
     )
     if broken:
         return f"pack {broken[0][:8]} is damaged" + (f" (and {len(broken) - 1} more)" if broken[1:] else "")

@@ -1,6 +1,7 @@
-"""
-Restores a dump: the command in the container's label gets it on its standard input. That is the service's running
-container, or else a temporary one (`standalone`) on new, empty folders.
+"""Restores a database dump by piping it into the command in the container's restore label.
+
+The command runs in the service's running container or, if there is none, in a temporary container (see `standalone`)
+with empty data directories.
 """
 
 from __future__ import annotations
@@ -17,10 +18,9 @@ from typing import TYPE_CHECKING, Any
 
 from omega.backup import dump, fetch, pick, standalone
 from omega.backup.facts import Container
-from omega.backup.pick import RestoreError
 from omega.backup.restic import Repository
-from omega.backup.restic_errors import ResticError
-from omega.backup.settings import Places
+from omega.backup.restic_errors import ResticError, RestoreError
+from omega.backup.settings import BackupDirs
 from omega.core import dockerd, files, service_data
 from omega.core.polling import until, until_clear
 from omega.docker.engine import asking
@@ -31,127 +31,137 @@ if TYPE_CHECKING:
 LABEL = "rpiomega.backup.restore"
 DUMP_LABEL = "rpiomega.backup.dump"
 TIMEOUT = 6 * 3600  # seconds
-ACCEPT_TIMEOUT = 60.0  # seconds in which a server that has just started may refuse its clients
-_TAIL = 2000
+ACCEPT_TIMEOUT = 60.0  # seconds to retry while a freshly started server refuses connections
+_OUTPUT_TAIL = 2000
 
 
 def running_container(manifest: dict[str, Any], users: Iterable[Container]) -> Container | None:
-    """Return the running container into which a dump is restored, None if there is none."""
-    # The labels of a service are known to managers only; the manifest has them from the time of the dump.
+    """Return the running container to load the dump into, or None."""
+    # Only managers can read service labels, so also match the service name recorded in the manifest.
     saved = _saved_container(manifest)["name"].split(".")[0]
-    able = (item for item in users if item.labels.get(LABEL) or item.name.split(".")[0] == saved)
-    return next((item for item in able if item.status == "running"), None)
+    candidates = (
+        container for container in users if container.labels.get(LABEL) or container.name.split(".")[0] == saved
+    )
+    return next((container for container in candidates if container.status == "running"), None)
 
 
-def restore_command(manifest: dict[str, Any], item: Container | None) -> str:
-    """Return the command that reads the dump: that of the running container `item`, else the saved one.
+def restore_command(manifest: dict[str, Any], container: Container | None) -> str:
+    """Return the restore command from the running container's label, or else from the manifest.
 
-    :raises RestoreError: not_restored: there is none
+    :raises RestoreError: not_restored: neither has a restore command
     """
-    command = (item.labels.get(LABEL) if item else "") or _saved_container(manifest)["labels"].get(LABEL)
+    command = (container.labels.get(LABEL) if container else "") or _saved_container(manifest)["labels"].get(LABEL)
     if not command:
-        hint = f"add the label (docs/backup.md); `rpiomega restore file` of {manifest['dump']['path']} gives the dump"
-        raise RestoreError("not_restored", f"it is saved as a dump, and its service has no label {LABEL}", hint)
+        path = manifest["dump"]["path"]
+        hint = f"add the label (see docs/backup.md), or extract the dump with `rpiomega restore file NODE:{path}`"
+        raise RestoreError("not_restored", f"the backup is a dump, but the service has no {LABEL} label", hint)
     return str(command)
 
 
-def kept_path(places: Places, name: str) -> str:
-    """Return a new path for the dump of the database that a restore of volume `name` replaces."""
-    file = f"{service_data.slug(name)}.before-restore-{pick.stamp(time.time())}"
-    return files.free_name(os.path.join(places.state, "kept", file), ".dump")
+def safety_dump_path(dirs: BackupDirs, name: str) -> str:
+    """Return an unused path for the dump of the current database, taken before volume `name` is restored."""
+    file = f"{service_data.slug(name)}.before-restore-{pick.file_timestamp(time.time())}"
+    return files.free_name(os.path.join(dirs.state, "kept", file), ".dump")
 
 
 @contextlib.contextmanager
-def fetched(
-    repository: Repository, row: dict[str, Any], manifest: dict[str, Any], what: str, places: Places
+def downloaded(
+    repository: Repository, snapshot: dict[str, Any], manifest: dict[str, Any], subject: str, dirs: BackupDirs
 ) -> Iterator[str]:
-    """Yield the path of a temporary file with the dump of a snapshot.
+    """Download the dump in a snapshot to a temporary file and yield its path.
 
-    :raises RestoreError: damaged: the dump is not what the manifest says; no_space
+    :raises RestoreError: damaged: checksum mismatch; no_space
     """
-    noted = manifest["dump"]
-    fetch.room(places.state, int(noted["size"]), what)
-    scratch = tempfile.mkdtemp(prefix="restore-", dir=places.state)
+    dump_info = manifest["dump"]
+    fetch.require_space(dirs.state, int(dump_info["size"]), subject)
+    scratch = tempfile.mkdtemp(prefix="restore-", dir=dirs.state)
     try:
-        path = fetch.into(repository, row, noted["path"], scratch)
-        if files.sha256(path) != noted["sha256"]:
-            raise RestoreError("damaged", "the dump is not what its manifest says", "give another --at", what)
+        path = fetch.restore_into(repository, snapshot, dump_info["path"], scratch)
+        if files.sha256(path) != dump_info["sha256"]:
+            raise RestoreError(
+                "damaged", "the dump does not match its checksum", "choose another backup with --at", subject
+            )
         yield path
     finally:
         shutil.rmtree(scratch, ignore_errors=True)
 
 
-def into_running(client: DockerClient, item: Container, manifest: dict[str, Any], path: str, kept: str) -> None:
-    """Dump the database of a running container to `kept`, then replace it by the dump in `path`.
+def load_into_container(
+    client: DockerClient, container: Container, manifest: dict[str, Any], path: str, kept: str
+) -> None:
+    """Dump the database of a running container to `kept`, then load the dump at `path` into it.
 
-    :raises RestoreError: not_restored: one of the two commands failed
+    :raises RestoreError: not_restored: the dump command or the restore command failed
     """
     try:
-        dump.write(client, item, item.labels.get(DUMP_LABEL) or manifest["dump"]["command"], kept)
+        dump.write(client, container, container.labels.get(DUMP_LABEL) or manifest["dump"]["command"], kept)
     except ResticError as error:
-        service = item.labels.get(dockerd.SERVICE_NAME)
-        stop = f"docker service scale {service}=0" if service else f"docker stop {item.name}"
-        hint = f"nothing was changed. `{stop}`, then restore again: the volume's files are kept instead"
-        raise RestoreError("not_restored", f"the present database cannot be kept: {error.cause}", hint) from error
+        service = container.labels.get(dockerd.SERVICE_NAME)
+        stop = f"docker service scale {service}=0" if service else f"docker stop {container.name}"
+        hint = f"nothing was changed. Run `{stop}` and restore again, which keeps the volume's files instead of a dump"
+        raise RestoreError("not_restored", f"cannot dump the current database: {error.cause}", hint) from error
     with open(kept, "rb") as file:
         os.fsync(file.fileno())
-    if problem := _feed(client, item.id, restore_command(manifest, item), path):
-        hint = f"the database may be incomplete; its dump from before the restore is {kept}"
-        raise RestoreError("not_restored", problem, hint, f"container {item.name}")
+    if problem := _run_restore_command(client, container.id, restore_command(manifest, container), path):
+        hint = f"the database may be incomplete; a dump from before the restore is at {kept}"
+        raise RestoreError("not_restored", problem, hint, f"container {container.name}")
 
 
-def into_folders(
-    client: DockerClient, manifest: dict[str, Any], path: str, folders: Mapping[str, str], places: Places
+def load_into_directories(
+    client: DockerClient, manifest: dict[str, Any], path: str, folders: Mapping[str, str], dirs: BackupDirs
 ) -> None:
-    """Create a database from the dump in `path`, with a temporary container.
+    """Build a database from the dump at `path`, using a temporary container.
 
-    :param folders: {volume name or bind path: a new path that gets its files}
+    :param folders: {volume name or bind mount path: new directory for its files}
     :raises RestoreError: not_restored: the restore command failed
-    :raises omega.docker.engine.EngineError: the image cannot be pulled, or the engine refused
+    :raises omega.docker.engine.EngineError: the image cannot be pulled, or a Docker request failed
     """
     command = restore_command(manifest, None)
 
-    def load(idle: bool, before: str = "") -> None:
-        with standalone.running(client, manifest["container"], folders, _secrets(places), idle) as container:
+    def load(idle: bool, prefix: str = "") -> None:
+        with standalone.temporary_container(
+            client, manifest["container"], folders, _secrets_dir(dirs), idle
+        ) as container:
             timeout = 0 if idle else ACCEPT_TIMEOUT
-            if problem := until_clear(lambda: _feed(client, container, command, path), timeout, (), pause=2):
+            if problem := until_clear(
+                lambda: _run_restore_command(client, container, command, path), timeout, (), pause=2
+            ):
                 hint = "nothing was changed; start the service, then restore again with --force"
-                raise RestoreError("not_restored", before + problem, hint)
+                raise RestoreError("not_restored", prefix + problem, hint)
 
     try:
         load(idle=False)
-    except standalone.NotStarted as error:
-        # An app may not run without its network. A database without a server, such as SQLite, does not need it.
+    except standalone.StartError as error:
+        # The app may not start without a network. An embedded database such as SQLite can be loaded without the app.
         for folder in folders.values():
             files.remove_tree(folder)
-        load(idle=True, before=f"{error.cause}; without it ")
+        load(idle=True, prefix=f"{error.cause}; with the app not running, ")
 
 
-def clear(client: DockerClient, places: Places) -> None:
-    """Remove the container that an interrupted `into_folders` has left."""
-    standalone.clear(client, _secrets(places))
+def clean_up(client: DockerClient, dirs: BackupDirs) -> None:
+    """Remove the temporary container left by an interrupted `load_into_directories`."""
+    standalone.remove_containers(client, _secrets_dir(dirs))
 
 
-def _secrets(places: Places) -> str:
-    return os.path.join(places.run, "restore-secrets")
+def _secrets_dir(dirs: BackupDirs) -> str:
+    return os.path.join(dirs.run, "restore-secrets")
 
 
 def _saved_container(manifest: dict[str, Any]) -> dict[str, Any]:
-    """Return the manifest's entry of the container that wrote the dump."""
-    return next(one for volume in manifest["volumes"] for one in volume["containers"])
+    """Return the manifest entry of the container that produced the dump."""
+    return next(container for volume in manifest["volumes"] for container in volume["containers"])
 
 
-def _feed(client: DockerClient, container: str, command: str, path: str) -> str:
-    """Run the restore command with the dump as its input; return why it failed, "" if it did not."""
-    what = "the restore command"
-    with asking(f"{what} cannot be run", "see `docker ps`"):
-        made = client.api.exec_create(container, dump.arguments(command), stdin=True, stdout=True, stderr=True)
-        stream = client.api.exec_start(made["Id"], socket=True)
+def _run_restore_command(client: DockerClient, container: str, command: str, path: str) -> str:
+    """Run the restore command with the dump on stdin. Return an error message, or "" on success."""
+    with asking("cannot run the restore command", "see `docker ps`"):
+        execution = client.api.exec_create(container, dump.command_argv(command), stdin=True, stdout=True, stderr=True)
+        stream = client.api.exec_start(execution["Id"], socket=True)
         raw = getattr(stream, "_sock", stream)
         raw.settimeout(TIMEOUT)
-        said: list[bytes] = []
-        # Read its output at the same time: with a full buffer the command would stop reading the dump.
-        reader = threading.Thread(target=_read, args=(raw, said), daemon=True)
+        output: list[bytes] = []
+        # Read the output concurrently: once its output buffer is full, the command would stop reading the dump.
+        reader = threading.Thread(target=_read_output, args=(raw, output), daemon=True)
         reader.start()
         try:
             with open(path, "rb") as file, contextlib.suppress(BrokenPipeError, ConnectionResetError):
@@ -161,25 +171,25 @@ def _feed(client: DockerClient, container: str, command: str, path: str) -> str:
             reader.join(TIMEOUT)
         finally:
             stream.close()
-        code = _code(client, made["Id"])
-    return f"{what} ended with code {code}{dump.because(b''.join(said))}" if code else ""
+        code = _exit_code(client, execution["Id"])
+    return f"the restore command exited with code {code}{dump.error_suffix(b''.join(output))}" if code else ""
 
 
-def _read(raw: socket.socket, said: list[bytes]) -> None:
-    """Keep the end of what the command prints (Engine API, ContainerAttach: frames with a header of 8 bytes)."""
+def _read_output(raw: socket.socket, output: list[bytes]) -> None:
+    """Collect the tail of the command's output. Each frame has an 8-byte header (Engine API, ContainerAttach)."""
     pending = b""
     with contextlib.suppress(OSError):
         while block := raw.recv(1 << 16):
             pending += block
             while len(pending) >= 8 and len(pending) >= 8 + int.from_bytes(pending[4:8], "big"):
                 size = int.from_bytes(pending[4:8], "big")
-                said[:] = [(b"".join(said) + pending[8 : 8 + size])[-_TAIL:]]
+                output[:] = [(b"".join(output) + pending[8 : 8 + size])[-_OUTPUT_TAIL:]]
                 pending = pending[8 + size :]
 
 
-def _code(client: DockerClient, identity: str) -> int:
-    def ended() -> bool:
-        return not client.api.exec_inspect(identity)["Running"]
+def _exit_code(client: DockerClient, exec_id: str) -> int:
+    def exited() -> bool:
+        return not client.api.exec_inspect(exec_id)["Running"]
 
-    until(ended, 30, "the end of the restore command")
-    return int(client.api.exec_inspect(identity)["ExitCode"])
+    until(exited, 30, "the end of the restore command")
+    return int(client.api.exec_inspect(exec_id)["ExitCode"])

@@ -1,4 +1,4 @@
-"""What there is to save on this node: Docker's volumes and containers, mounts, folders. Read here, judged in `plan`."""
+"""Gathers the facts that `plan` needs: this node's Docker volumes, containers, mounts and paths."""
 
 from __future__ import annotations
 
@@ -20,20 +20,22 @@ if TYPE_CHECKING:
 
 @dataclass(frozen=True)
 class Volume:
-    """A volume as the engine describes it, or a writable bind mount, whose name is its path on the node."""
+    """A Docker volume, or a writable bind mount. The name of a bind mount is its path on the node."""
 
     name: str
     driver: str = "local"
     options: dict[str, str] = field(default_factory=dict)
     labels: dict[str, str] = field(default_factory=dict)
     path: str = ""
-    timeout: str = ""  # of a bind: its folder, links resolved, as restic does not follow links
-    disk: str = ""  # of a bind mount: the mount point of its file system
+    bind_target: str = (
+        ""  # volume with `o=bind`: its device with symlinks resolved, because restic does not follow them
+    )
+    disk: str = ""  # bind mount: the mount point of its file system
 
 
 @dataclass(frozen=True)
 class Container:
-    """A container. `labels` has its service's labels, too, where this node is a manager and may read them."""
+    """A container. On a manager, `labels` also includes the labels of the container's service."""
 
     id: str
     name: str
@@ -42,78 +44,82 @@ class Container:
     image_id: str = ""
     labels: dict[str, str] = field(default_factory=dict)
     volumes: tuple[str, ...] = ()  # names of its volumes and writable bind mounts
-    exempt: dict[str, str] = field(default_factory=dict)  # {name: disposable or shared}, by the label rpiomega.data
-    resolves: bool = False  # whether it answers DNS: while it is paused, this node may not find the store
+    exempt: dict[str, str] = field(
+        default_factory=dict
+    )  # {name: "disposable" or "shared"}, from the rpiomega.data label
+    serves_dns: bool = False  # pausing the container may prevent this node from resolving the object store
 
 
 @dataclass(frozen=True)
-class Path:
-    """A folder or file of this node."""
+class PathInfo:
+    """The state of a path on this node."""
 
     kind: str  # folder, file, special (a socket, a device), missing, unreadable
     empty: bool = False
     problem: str = ""
-    real: str = ""  # where a link leads to
+    real: str = ""  # resolved target, if the path is a symlink
 
 
 @dataclass(frozen=True)
-class Facts:
-    """All that `omega.backup.plan` decides from."""
+class BackupFacts:
+    """The input of `omega.backup.plan`."""
 
     volumes: tuple[Volume, ...] = ()
     containers: tuple[Container, ...] = ()
-    paths: dict[str, Path] = field(default_factory=dict)
-    mounts: dict[str, str] = field(default_factory=dict)  # {mount point: type of its file system}
-    expected: tuple[str, ...] = ()  # mount points of /etc/fstab
+    paths: dict[str, PathInfo] = field(default_factory=dict)
+    mounts: dict[str, str] = field(default_factory=dict)  # {mount point: file system type}
+    fstab_mounts: tuple[str, ...] = ()  # mount points that /etc/fstab mounts at boot
     docker_root: str = ""
     manager: bool = False
-    engine_problem: str = ""  # why the engine was not read; "" if it was, or if this node has none
+    engine_problem: str = ""  # why Docker could not be queried; "" if it was, or if it is not installed
 
 
 # FUSE file systems are local (mergerfs, ntfs-3g, gocryptfs) unless they are listed here.
 _REMOTE_FUSE = ("rclone", "s3fs", "gcsfuse", "goofys", "juicefs", "ceph-fuse", "curlftpfs", "smbnetfs")
 AUTOMOUNT = "x-systemd.automount"
-# Images that answer DNS. The ports do not show it if a container uses the host's network.
-_RESOLVERS = re.compile(
+# Images of DNS servers. With host networking, the published ports do not reveal a DNS server.
+_DNS_IMAGES = re.compile(
     r"(?:^|/)(?:pihole|pi-hole|adguardhome|unbound|dnsmasq|bind9|coredns|technitium\S*|blocky)(?:[:@]|$)"
 )
 
 
-def read(
+def gather(
     client: DockerClient | None, paths: Iterable[str], engine_problem: str = "", binds: Iterable[str] = ()
-) -> Facts:
-    """Return the facts.
+) -> BackupFacts:
+    """Gather the facts of this node.
 
-    :param client: None on a node without an engine
-    :param paths: folders and files that are to be saved besides volumes
-    :param engine_problem: why there is no client, where there should be one
-    :param binds: paths that are bind mounts even if no container uses them now
-    :raises omega.docker.engine.EngineError: the engine's answer broke off
+    :param client: None if Docker is not available
+    :param paths: files and directories to back up in addition to volumes
+    :param engine_problem: why Docker is not available on a node that should have it
+    :param binds: paths to treat as bind mounts even if no container currently uses them
+    :raises omega.docker.engine.EngineError: a Docker request failed
     """
     volumes: tuple[Volume, ...] = ()
     containers: tuple[Container, ...] = ()
     root, manager = "", False
-    fstab = _fstab()
-    mounts = _idle(mounted(), fstab)
+    fstab = _read_fstab()
+    mounts = _resolve_automounts(mounted(), fstab)
     if client is not None:
-        with engine.asking("the engine's volumes and containers cannot be read"):
+        with engine.asking("cannot list Docker's volumes and containers"):
             info = client.info()
             root, manager = info["DockerRootDir"], bool((info.get("Swarm") or {}).get("ControlAvailable"))
-            volumes = tuple(map(_volume, client.api.volumes()["Volumes"] or []))
-            # Only managers can read services; on a worker, the labels of the containers are all there is.
+            volumes = tuple(map(_parse_volume, client.api.volumes()["Volumes"] or []))
+            # Only managers can read services; a worker sees only container labels.
             specs = {item["ID"]: item["Spec"] for item in client.api.services()} if manager else {}
-            services = {identity: spec.get("Labels") or {} for identity, spec in specs.items()}
-            containers = tuple(_container(item, services) for item in client.api.containers(all=True))
-        volumes += _binds(containers, specs.values(), binds, mounts)
-    wanted = {*paths, *(volume_path(volume) for volume in volumes)}
+            services = {service_id: spec.get("Labels") or {} for service_id, spec in specs.items()}
+            containers = tuple(_parse_container(item, services) for item in client.api.containers(all=True))
+        volumes += _bind_mounts(containers, specs.values(), binds, mounts)
+    to_probe = {*paths, *(volume_path(volume) for volume in volumes)}
     if root and manager:
-        wanted.add(os.path.join(root, "swarm"))
-    return Facts(
+        to_probe.add(os.path.join(root, "swarm"))
+    return BackupFacts(
         volumes=volumes,
         containers=containers,
-        paths={path: look(path) for path in wanted if path},
+        paths={path: probe_path(path) for path in to_probe if path},
         mounts=mounts,
-        expected=tuple(at for at, (kind, how) in fstab.items() if kind != "swap" and "noauto" not in how),
+        fstab_mounts=tuple(
+            point for point, (kind, options) in fstab.items() if kind != "swap" and "noauto" not in options
+        ),
         docker_root=root,
         manager=manager,
         engine_problem=engine_problem,
@@ -121,40 +127,40 @@ def read(
 
 
 def volume_path(volume: Volume) -> str:
-    """Return the folder that has a volume's data; that of a bind is its device, which exists without a container."""
-    return volume.timeout or service_data.bound_folder(volume.options) or volume.path
+    """Return the directory with a volume's data. For `o=bind` that is the device, which exists while unmounted."""
+    return volume.bind_target or service_data.bound_folder(volume.options) or volume.path
 
 
-def data_of_bind(options: Mapping[str, str]) -> str:
-    """Return the folder that a bind has its data in, without links; "" if a volume's options make none."""
+def bind_target_of(options: Mapping[str, str]) -> str:
+    """Return the resolved device path of a volume with `o=bind`, or "" for any other volume."""
     device = service_data.bound_folder(options)
     return os.path.realpath(device) if device else ""
 
 
 def is_bind(name: str) -> bool:
-    """Return whether the name of a Volume is that of a bind mount."""
+    """Return whether a Volume name denotes a bind mount."""
     return name.startswith("/")
 
 
 def mount_name(mount: Mapping[str, Any]) -> str:
-    """Return the name of the Volume for an entry of a container's `Mounts`, "" for other kinds such as tmpfs."""
+    """Return the Volume name for an entry in a container's `Mounts`, or "" for other types such as tmpfs."""
     return os.path.normpath(mount["Source"]) if mount.get("Type") == "bind" else mount.get("Name") or ""
 
 
 def is_remote(kind: str) -> bool:
-    """Return whether a file system of this type has its data on another machine."""
+    """Return whether a file system type stores its data on another machine."""
     return kind.removeprefix("fuse.") in (*service_data.NETWORK_FILE_SYSTEMS, *_REMOTE_FUSE)
 
 
 def mount_point(path: str, mounts: Iterable[str]) -> str:
-    """Return the mount point of the file system that has `path`."""
+    """Return the mount point of the file system that contains `path`."""
     return max((point for point in mounts if service_data.within(path, point)), key=len, default="")
 
 
-def _binds(
+def _bind_mounts(
     containers: Iterable[Container], specs: Iterable[dict[str, Any]], known: Iterable[str], mounts: Iterable[str]
 ) -> tuple[Volume, ...]:
-    """Return the bind mounts of containers, of services (which may have no task now), and the `known` ones."""
+    """Return the bind mounts of containers, of services (which may have no task), and those listed in `known`."""
     used = {name for item in containers for name in item.volumes}
     labels: dict[str, dict[str, str]] = {name: {} for name in (*used, *known)}
     for spec in specs:
@@ -162,38 +168,40 @@ def _binds(
             if data.source not in used:
                 labels[data.source] = service_data.owner_labels(spec)
     real = {name: os.path.realpath(name) for name in labels if is_bind(name)}
-    return tuple(Volume(name, labels=labels[name], path=at, disk=mount_point(at, mounts)) for name, at in real.items())
+    return tuple(
+        Volume(name, labels=labels[name], path=point, disk=mount_point(point, mounts)) for name, point in real.items()
+    )
 
 
-def look(path: str) -> Path:
-    """Return what is at a path now."""
+def probe_path(path: str) -> PathInfo:
+    """Return the current state of a path."""
     real = os.path.realpath(path) if os.path.islink(path) else ""
     try:
         mode = os.stat(path).st_mode
         if not stat.S_ISDIR(mode):
-            return Path("file" if stat.S_ISREG(mode) else "special", real=real)
+            return PathInfo("file" if stat.S_ISREG(mode) else "special", real=real)
         with os.scandir(path) as entries:
-            return Path("folder", empty=next(entries, None) is None, real=real)
+            return PathInfo("folder", empty=next(entries, None) is None, real=real)
     except FileNotFoundError:
-        return Path("missing", real=real)
+        return PathInfo("missing", real=real)
     except OSError as error:
-        return Path("unreadable", problem=error.strerror or str(error))
+        return PathInfo("unreadable", problem=error.strerror or str(error))
 
 
-def _volume(item: dict[str, Any]) -> Volume:
+def _parse_volume(item: dict[str, Any]) -> Volume:
     return Volume(
         name=item["Name"],
         driver=item["Driver"],
         options=item.get("Options") or {},
         labels=item.get("Labels") or {},
         path=item.get("Mountpoint") or "",
-        timeout=data_of_bind(item.get("Options") or {}),
+        bind_target=bind_target_of(item.get("Options") or {}),
     )
 
 
-def _container(item: dict[str, Any], services: dict[str, dict[str, str]]) -> Container:
-    own = item.get("Labels") or {}
-    labels = {**services.get(own.get("com.docker.swarm.service.id", ""), {}), **own}
+def _parse_container(item: dict[str, Any], services: dict[str, dict[str, str]]) -> Container:
+    container_labels = item.get("Labels") or {}
+    labels = {**services.get(container_labels.get("com.docker.swarm.service.id", ""), {}), **container_labels}
     data = {
         mount_name(mount): service_data.exemption(labels, mount_name(mount), mount.get("Destination") or "")
         for mount in item.get("Mounts") or []
@@ -209,35 +217,40 @@ def _container(item: dict[str, Any], services: dict[str, dict[str, str]]) -> Con
         labels=labels,
         volumes=tuple(sorted(data)),
         exempt={name: kind for name, kind in data.items() if kind},
-        resolves=any(port.get("PrivatePort") == 53 for port in item.get("Ports") or [])
-        or bool(_RESOLVERS.search(item.get("Image") or "")),
+        serves_dns=any(port.get("PrivatePort") == 53 for port in item.get("Ports") or [])
+        or bool(_DNS_IMAGES.search(item.get("Image") or "")),
     )
 
 
-def _fstab(path: str = "/etc/fstab") -> dict[str, tuple[str, list[str]]]:
-    """Return {mount point: (type, options)} of what is mounted by fstab(5), at boot or at the first access."""
+def _read_fstab(path: str = "/etc/fstab") -> dict[str, tuple[str, list[str]]]:
+    """Return {mount point: (type, options)} for the fstab(5) entries that are mounted at boot or on first access."""
     try:
         with open(path, encoding="utf-8", errors="surrogateescape") as file:
             rows = [line.split() for line in file if line.strip() and not line.lstrip().startswith("#")]
     except FileNotFoundError:
         return {}
-    found = {os.path.normpath(plain(row[1])): (row[2], row[3].split(",")) for row in rows if len(row) >= 4}
-    return {at: row for at, row in found.items() if at[0] == "/" and {"noauto", AUTOMOUNT} & set(row[1]) != {"noauto"}}
-
-
-def _idle(mounts: dict[str, str], fstab: Mapping[str, tuple[str, list[str]]]) -> dict[str, str]:
-    """
-    Return the mounts, those of x-systemd.automount included, which systemd mounts only at an access.
-
-    Disks are accessed here; one that cannot be mounted is left out. A file system of another machine is not accessed,
-    because that may be off: it is returned with its type in fstab.
-    """
-    waiting = [at for at, kind in mounts.items() if kind == "autofs" and at in fstab]
-    remote = {
-        at: kind for at, (kind, how) in fstab.items() if is_remote(kind) and ("noauto" not in how or at in waiting)
+    entries = {os.path.normpath(plain(row[1])): (row[2], row[3].split(",")) for row in rows if len(row) >= 4}
+    return {
+        point: row
+        for point, row in entries.items()
+        if point[0] == "/" and {"noauto", AUTOMOUNT} & set(row[1]) != {"noauto"}
     }
-    disks = set(waiting) - set(remote)
-    for at in disks:
-        look(os.path.join(at, "."))
-    now = mounted() if disks else mounts
-    return {at: kind for at, kind in {**now, **remote}.items() if at not in waiting or kind != "autofs"}
+
+
+def _resolve_automounts(mounts: dict[str, str], fstab: Mapping[str, tuple[str, list[str]]]) -> dict[str, str]:
+    """Return the mounts including x-systemd.automount entries, which systemd mounts on first access.
+
+    Local disks are accessed to trigger the mount, and omitted if that fails. Network file systems are not accessed,
+    because the server may be offline; they are returned with their fstab type.
+    """
+    automounts = [point for point, kind in mounts.items() if kind == "autofs" and point in fstab]
+    remote = {
+        point: kind
+        for point, (kind, options) in fstab.items()
+        if is_remote(kind) and ("noauto" not in options or point in automounts)
+    }
+    disks = set(automounts) - set(remote)
+    for point in disks:
+        probe_path(os.path.join(point, "."))
+    current = mounted() if disks else mounts
+    return {point: kind for point, kind in {**current, **remote}.items() if point not in automounts or kind != "autofs"}

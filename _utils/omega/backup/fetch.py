@@ -1,4 +1,4 @@
-"""Reads snapshots: the size of a path, the manifest, and one path restored into a folder."""
+"""Reads from snapshots: the size of a path, the manifest, or a single path restored into a directory."""
 
 from __future__ import annotations
 
@@ -12,127 +12,126 @@ from typing import Any
 
 from omega.backup import restic
 from omega.backup.manifest import NAME as MANIFEST
-from omega.backup.pick import RestoreError, shown, taken
+from omega.backup.pick import format_time, time_of
 from omega.backup.restic import Repository
-from omega.backup.restic_errors import ResticError
+from omega.backup.restic_errors import ResticError, RestoreError
 
-MARGIN = 32 << 20  # bytes that stay free
+MARGIN = 32 << 20  # bytes to leave free on the disk
 
 
-def selection(row: dict[str, Any], path: str) -> list[str]:
-    """Return the arguments of `restic restore` that select one path: it becomes an entry of the target.
+def restore_arguments(snapshot: dict[str, Any], path: str) -> list[str]:
+    """Return the `restic restore` arguments that restore one path as an entry of the target directory.
 
-    The folder above it is given as ID:FOLDER, because restic sets no owner and mode on the target itself.
+    The snapshot is addressed as ID:PARENT, because restic does not set the owner and mode of the target itself.
     """
     folder, name = os.path.split(path)
-    return ["restore", f"{row['id']}:{folder}", "--include", f"/{restic.escaped(name)}"]
+    return ["restore", f"{snapshot['id']}:{folder}", "--include", f"/{restic.escape_pattern(name)}"]
 
 
-def measured(repository: Repository, row: dict[str, Any], path: str) -> dict[str, int]:
-    """Return {"files", "bytes"} that a restore of `path` would write, from a dry run of restic.
+def measure(repository: Repository, snapshot: dict[str, Any], path: str) -> dict[str, int]:
+    """Return the {"files", "bytes"} that restoring `path` would write, using a restic dry run.
 
-    :raises RestoreError: not_found: the snapshot has no such path
+    :raises RestoreError: not_found: the path is not in the snapshot
     """
     try:
-        shown_end = restic.run(repository, [*selection(row, path), "--dry-run", "--target", "/nonexistent"])
+        events = restic.run(repository, [*restore_arguments(snapshot, path), "--dry-run", "--target", "/nonexistent"])
     except ResticError as error:
-        raise _absent(error, row, path) or error from None
-    found = next((event for event in shown_end if event.get("message_type") == "summary"), {})
-    if not found.get("total_files"):
-        raise _not_there(row, path)
-    return {"files": int(found["total_files"]), "bytes": int(found.get("total_bytes", 0))}
+        raise _as_not_found(error, snapshot, path) or error from None
+    summary = next((event for event in events if event.get("message_type") == "summary"), {})
+    if not summary.get("total_files"):
+        raise _not_in_snapshot(snapshot, path)
+    return {"files": int(summary["total_files"]), "bytes": int(summary.get("total_bytes", 0))}
 
 
-def has(repository: Repository, row: dict[str, Any], path: str) -> bool:
-    """Return whether a snapshot has a path."""
+def contains(repository: Repository, snapshot: dict[str, Any], path: str) -> bool:
+    """Return whether a snapshot contains a path."""
     try:
-        measured(repository, row, path)
+        measure(repository, snapshot, path)
     except RestoreError:
         return False
     return True
 
 
-def into(
+def restore_into(
     repository: Repository,
-    row: dict[str, Any],
+    snapshot: dict[str, Any],
     path: str,
     target: str,
     on_event: Callable[[dict[str, Any]], Any] | None = None,
 ) -> str:
-    """Restore one path of a snapshot as an entry of the folder `target`; return where it is.
+    """Restore one path of a snapshot into the directory `target`, and return the restored path.
 
-    Owner, mode, times, extended attributes, ACLs, hard links within it and holes are those of the snapshot.
+    Owner, mode, timestamps, extended attributes, ACLs, hard links and sparse regions are preserved.
 
-    :raises RestoreError: not_found, no_space
-    :raises ResticError: as `restic.run`
+    :param on_event: called with each of restic's status messages
+    :raises RestoreError: not_found
+    :raises ResticError: see `restic.run`
     """
     os.makedirs(target, mode=0o700, exist_ok=True)
     try:
-        restic.run(repository, [*selection(row, path), "--sparse", "--target", target], on_event)
+        restic.run(repository, [*restore_arguments(snapshot, path), "--sparse", "--target", target], on_event)
     except ResticError as error:
-        raise _absent(error, row, path) or error from None
-    made = os.path.join(target, os.path.basename(path))
-    if not os.path.lexists(made):
-        raise _not_there(row, path)
-    return made
+        raise _as_not_found(error, snapshot, path) or error from None
+    restored = os.path.join(target, os.path.basename(path))
+    if not os.path.lexists(restored):
+        raise _not_in_snapshot(snapshot, path)
+    return restored
 
 
-def manifest(repository: Repository, row: dict[str, Any], scratch: str) -> dict[str, Any] | None:
-    """Return the manifest of a snapshot, None if it has none.
+def read_manifest(repository: Repository, snapshot: dict[str, Any], scratch: str) -> dict[str, Any] | None:
+    """Return the manifest of a snapshot, or None if it has none.
 
-    :param scratch: a folder that may be written to
-    :raises RestoreError: damaged: it is no JSON object
+    :param scratch: a writable temporary directory
+    :raises RestoreError: damaged: the manifest is not a JSON object
     """
-    at = next((path for path in row.get("paths") or () if path.endswith(f"/{MANIFEST}")), None)
-    if not at:
-        at = next((f"{path}/{MANIFEST}" for path in row.get("paths") or () if "/backup/manifest/" in path), None)
-    if not at:
+    manifest_path = next((path for path in snapshot.get("paths") or () if path.endswith(f"/{MANIFEST}")), None)
+    if not manifest_path:
         return None
-    made = into(repository, row, at, os.path.join(scratch, "manifest"))
+    restored = restore_into(repository, snapshot, manifest_path, os.path.join(scratch, "manifest"))
     try:
-        with open(made, encoding="utf-8", errors="surrogateescape") as file:
-            found = json.load(file)
-        if not isinstance(found, dict):
-            raise ValueError("no object")
+        with open(restored, encoding="utf-8", errors="surrogateescape") as file:
+            content = json.load(file)
+        if not isinstance(content, dict):
+            raise ValueError("not a JSON object")
     except ValueError as error:
-        raise RestoreError("damaged", f"its manifest cannot be read ({error})", "", _named(row)) from None
+        raise RestoreError("damaged", f"cannot read the manifest ({error})", "", _describe(snapshot)) from None
     finally:
         shutil.rmtree(os.path.join(scratch, "manifest"), ignore_errors=True)
-    return found
+    return content
 
 
-def room(folder: str, need: int, what: str) -> None:
-    """Check that `need` bytes have room in the file system of `folder`.
+def require_space(folder: str, required: int, subject: str) -> None:
+    """Check that the file system containing `folder` has `required` bytes free.
 
     :raises RestoreError: no_space
     """
     while not os.path.exists(folder):
         folder = os.path.dirname(folder)
     free = shutil.disk_usage(folder).free
-    if need + MARGIN > free:
-        sizes = f"{_mib(need + MARGIN)} MiB are needed and {_mib(free)} MiB are free at {folder}"
-        raise RestoreError("no_space", sizes, "see `df -h`, or name another folder with --to", what)
+    if required + MARGIN > free:
+        sizes = f"not enough space in {folder}: {_mib(required + MARGIN)} MiB needed, {_mib(free)} MiB free"
+        raise RestoreError("no_space", sizes, "see `df -h`, or restore to another directory with --to", subject)
 
 
-def refused_by_disk(error: OSError, what: str) -> RestoreError:
-    """Return the RestoreError for an OSError."""
+def disk_error(error: OSError, subject: str) -> RestoreError:
+    """Convert an OSError to a RestoreError."""
     kind = "no_space" if error.errno in (errno.ENOSPC, errno.EDQUOT) else "not_restored"
     where = f" {error.filename}" if error.filename else ""
-    return RestoreError(kind, f"{error.strerror}{where}", "see `df -h` and `dmesg`", what)
+    return RestoreError(kind, f"{error.strerror}{where}", "see `df -h` and `dmesg`", subject)
 
 
 def _mib(size: int) -> int:
     return -(-size >> 20)
 
 
-def _named(row: dict[str, Any]) -> str:
-    return f"snapshot {row['id'][:8]} of {shown(taken(row))}"
+def _describe(snapshot: dict[str, Any]) -> str:
+    return f"snapshot {snapshot['id'][:8]} of {format_time(time_of(snapshot))}"
 
 
-def _not_there(row: dict[str, Any], path: str) -> RestoreError:
-    return RestoreError("not_found", f"{_named(row)} does not have it", "give another --at", path)
+def _not_in_snapshot(snapshot: dict[str, Any], path: str) -> RestoreError:
+    return RestoreError("not_found", f"not in {_describe(snapshot)}", "choose another backup with --at", path)
 
 
-def _absent(error: ResticError, row: dict[str, Any], path: str) -> RestoreError | None:
-    """Return the error for a path whose folder is not in the snapshot; None if restic failed for another reason."""
-    return _not_there(row, path) if re.search(r"path .*: not found|subfolder", error.cause) else None
+def _as_not_found(error: ResticError, snapshot: dict[str, Any], path: str) -> RestoreError | None:
+    """Return a not_found error if restic failed because the parent of `path` is not in the snapshot, else None."""
+    return _not_in_snapshot(snapshot, path) if re.search(r"path .*: not found|subfolder", error.cause) else None

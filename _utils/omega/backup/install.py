@@ -1,4 +1,4 @@
-"""restic on this node: the distribution's package where it is new enough, else the vendor's binary by its SHA-256."""
+"""Installs restic: the distribution's package if it is recent enough, otherwise the vendor's binary."""
 
 from __future__ import annotations
 
@@ -15,139 +15,141 @@ from omega.core.restic_release import ARCHITECTURES, OLDEST, SHA256, InstallErro
 from omega.docker import packages
 
 PROGRAM = "/usr/local/bin/restic"
-STAMP = "/usr/local/lib/rpiomega/restic.json"  # version and checksums of the PROGRAM that this module wrote
-VENDOR = "write `backup: {restic: {source: vendor}}` in the site file"
+STAMP = "/usr/local/lib/rpiomega/restic.json"  # version and checksums of the binary that this module installed
+_USE_VENDOR_HINT = "set `backup: {restic: {source: vendor}}` in the site file"
 
 
 @dataclass(frozen=True)
-class Facts:
-    """What is on the node: `packaged` and `offered` are versions of the distribution, "" if there is none."""
+class InstallFacts:
+    """The restic versions that are installed on and available to this node."""
 
-    architecture: str  # as dpkg writes it
+    architecture: str  # dpkg architecture
     suite: str
-    packaged: str
-    offered: str
-    stamp: Mapping[str, str]  # version, archive and binary (SHA-256) of what this module wrote; {} if nothing
-    binary: str  # SHA-256 of what is at PROGRAM, "" if there is nothing
+    packaged: str  # version of the installed package; "" if none
+    offered: str  # newest version available from apt; "" if none
+    stamp: Mapping[str, str]  # content of STAMP: version, and SHA-256 of archive and binary; {} if missing
+    binary: str  # SHA-256 of PROGRAM; "" if missing
 
 
 @dataclass(frozen=True)
-class Plan:
-    """What to do: install a package, or the binary `version` of `url`; `retire`: move a foreign PROGRAM away."""
+class InstallPlan:
+    """The changes that install restic: either the `package` version from apt, or the binary `version` from `url`."""
 
     package: str = ""
     version: str = ""
     url: str = ""
-    archive: str = ""
-    remove: bool = False  # the binary that this module wrote earlier
-    retire: bool = False
+    archive: str = ""  # expected SHA-256 of the download
+    remove: bool = False  # remove the binary that this module installed earlier
+    retire: bool = False  # rename a PROGRAM that this module did not install
 
     @property
     def changes(self) -> dict[str, str]:
-        """Return what a state reports of this plan."""
-        found = {"restic": f"package {self.package}"} if self.package else {}
+        """The `changes` that the Salt state reports for this plan."""
+        changes = {"restic": f"package {self.package}"} if self.package else {}
         if self.url:
-            found["restic"] = f"{self.version} of the vendor"
+            changes["restic"] = f"vendor binary {self.version}"
         if self.remove:
-            found[PROGRAM] = "removed"
+            changes[PROGRAM] = "removed"
         if self.retire:
-            found[PROGRAM] = "kept as a copy, replaced"
-        return found
+            changes[PROGRAM] = "kept as a copy, replaced"
+        return changes
 
 
-def plan(source: str, version: str, sha256: Mapping[str, str], mirror: str, facts: Facts) -> Plan:
-    """Return the plan that installs a new enough restic. Pure.
+def plan(source: str, version: str, sha256: Mapping[str, str], mirror: str, facts: InstallFacts) -> InstallPlan:
+    """Return the plan that installs a recent enough restic.
 
     :param source: auto, distribution or vendor
-    :param version: of the vendor's binary
+    :param version: version of the vendor's binary
     :param sha256: {architecture: SHA-256 of the .bz2 file}, for a version that is not in SHA256
-    :param mirror: address that has the vendor's releases; "": the vendor's own
-    :raises InstallError: the distribution has none that is new enough, or no binary or checksum is known
+    :param mirror: base URL of a mirror of the vendor's releases; "" for the vendor's own
+    :raises InstallError: the distribution's package is too old, or no binary or checksum is known
     """
-    ours = bool(facts.binary) and facts.stamp.get("binary") == facts.binary
-    foreign = bool(facts.binary) and not ours
-    if source != "vendor" and max(numbers(facts.packaged), numbers(facts.offered)) >= OLDEST:
-        # PROGRAM is before /usr/bin on the PATH, and would be the restic that runs.
-        new = facts.offered if numbers(facts.packaged) < OLDEST else ""
-        return Plan(package=new, remove=ours, retire=foreign)
+    managed = bool(facts.binary) and facts.stamp.get("binary") == facts.binary
+    unmanaged = bool(facts.binary) and not managed
+    if source != "vendor" and max(parse_version(facts.packaged), parse_version(facts.offered)) >= OLDEST:
+        # PROGRAM precedes /usr/bin on the PATH and would shadow the package.
+        package = facts.offered if parse_version(facts.packaged) < OLDEST else ""
+        return InstallPlan(package=package, remove=managed, retire=unmanaged)
     if source == "distribution":
         newest = facts.packaged or facts.offered
-        have = f"{facts.suite} has restic {newest}" if newest else f"no package source of {facts.suite} offers restic"
-        raise InstallError(f"{have}, and {'.'.join(map(str, OLDEST))} or newer is needed", VENDOR)
+        available = f"{facts.suite} has restic {newest}" if newest else f"{facts.suite} has no restic package"
+        raise InstallError(f"{available}, but {'.'.join(map(str, OLDEST))} or newer is needed", _USE_VENDOR_HINT)
     name = ARCHITECTURES.get(facts.architecture, "")
     if not name:
         known = ", ".join(ARCHITECTURES)
-        raise InstallError(f"no binary of restic is known for {facts.architecture}", f"known: {known}")
+        raise InstallError(f"no restic binary is available for {facts.architecture}", f"supported: {known}")
     archive = sha256.get(name) or SHA256.get(version, {}).get(name, "")
     if not archive:
-        hint = f"add `{name}: ...` from SHA256SUMS of that release to backup.restic.sha256"
-        raise InstallError(f"no checksum of restic {version} for {name} is known", hint)
-    if ours and facts.stamp.get("version") == version and facts.stamp.get("archive") == archive:
-        return Plan()
+        hint = f"add `{name}: ...` from the release's SHA256SUMS to backup.restic.sha256"
+        raise InstallError(f"no checksum is known for restic {version} on {name}", hint)
+    if managed and facts.stamp.get("version") == version and facts.stamp.get("archive") == archive:
+        return InstallPlan()
     url = restic_release.address(version, name, mirror)
-    return Plan(version=version, url=url, archive=archive, retire=foreign)
+    return InstallPlan(version=version, url=url, archive=archive, retire=unmanaged)
 
 
-def numbers(version: str) -> tuple[int, ...]:
-    """Return (0, 18, 0) of 0.18.0-1+b2, () if it is no version."""
-    found = re.match(r"(\d+)\.(\d+)\.(\d+)", version)
-    return tuple(int(part) for part in found.groups()) if found else ()
+def parse_version(version: str) -> tuple[int, ...]:
+    """Return (0, 18, 0) for "0.18.0-1+b2", or () if the text is not a version."""
+    match = re.match(r"(\d+)\.(\d+)\.(\d+)", version)
+    return tuple(int(part) for part in match.groups()) if match else ()
 
 
-def look(program: str = PROGRAM, stamp: str = STAMP, distribution: bool = True) -> Facts:
-    """Return the facts of this node.
+def gather_facts(program: str = PROGRAM, stamp: str = STAMP, distribution: bool = True) -> InstallFacts:
+    """Gather the facts of this node.
 
-    :param distribution: whether its packages matter; apt takes seconds to look
+    :param distribution: also query apt, which takes several seconds
     """
     state = packages.query(["restic"]) if distribution else {"installed": {}, "offered": {}}
     release = files.read("/etc/os-release") or ""
     suite = re.search(r'^VERSION_CODENAME="?([a-z]+)', release, re.MULTILINE)
-    return Facts(
+    return InstallFacts(
         architecture=apt.run("dpkg", "--print-architecture").stdout.strip(),
         suite=suite[1] if suite else "this system",
         packaged=state["installed"].get("restic", ""),
-        offered=max(state["offered"].get("restic", []), key=numbers, default=""),
-        stamp=_stamp(stamp),
+        offered=max(state["offered"].get("restic", []), key=parse_version, default=""),
+        stamp=_read_stamp(stamp),
         binary=files.sha256(program) if os.path.exists(program) else "",
     )
 
 
-def carry_out(made: Plan, program: str = PROGRAM, stamp: str = STAMP) -> None:
-    """Carry out a plan. The present restic is replaced only after the new one is complete.
+def apply(install_plan: InstallPlan, program: str = PROGRAM, stamp: str = STAMP) -> None:
+    """Apply a plan. The installed restic is replaced only after the new binary has been verified.
 
-    :raises InstallError: the download or apt failed; the present restic is unchanged
-    :raises omega.core.apt.AptError: apt did not end
+    :raises InstallError: the download or apt failed; the installed restic is unchanged
+    :raises omega.core.apt.AptError: apt timed out
     """
-    if made.package:
-        done = apt.get("install", "--no-install-recommends", "restic")
-        if done.returncode:
-            raise InstallError(f"apt cannot install restic: {apt.problem(done)}", "see `apt-cache policy restic`")
-    if made.url:
-        _download(made, program, stamp)
-    elif made.remove:
+    if install_plan.package:
+        result = apt.get("install", "--no-install-recommends", "restic")
+        if result.returncode:
+            raise InstallError(f"apt cannot install restic: {apt.problem(result)}", "see `apt-cache policy restic`")
+    if install_plan.url:
+        _download(install_plan, program, stamp)
+    elif install_plan.remove:
         files.remove(program)
         files.remove(stamp)
-    elif made.retire:
+    elif install_plan.retire:
         os.replace(program, files.free_name(program + KEPT))
 
 
-def _download(made: Plan, program: str, stamp: str) -> None:
+def _download(install_plan: InstallPlan, program: str, stamp: str) -> None:
     folder = os.path.dirname(program)
     os.makedirs(folder, exist_ok=True)
     with tempfile.TemporaryDirectory(dir=folder, prefix=".restic-") as scratch:
-        new = restic_release.download(made.url, made.archive, made.version, scratch)
-        if made.retire:
+        new = restic_release.download(install_plan.url, install_plan.archive, install_plan.version, scratch)
+        if install_plan.retire:
             os.replace(program, files.free_name(program + KEPT))
-        # The stamp first: after a power cut between the two the next run sees another binary and downloads again.
-        text = json.dumps({"version": made.version, "archive": made.archive, "binary": files.sha256(new)})
+        # Write the stamp first: after a power cut in between, the next run sees a mismatch and downloads again.
+        text = json.dumps(
+            {"version": install_plan.version, "archive": install_plan.archive, "binary": files.sha256(new)}
+        )
         files.write(stamp, text + "\n")
         os.replace(new, program)
         files.sync_folder(folder)
 
 
-def _stamp(path: str) -> dict[str, str]:
+def _read_stamp(path: str) -> dict[str, str]:
     try:
-        found = json.loads(files.read(path) or "{}")
+        content = json.loads(files.read(path) or "{}")
     except ValueError:
         return {}
-    return found if isinstance(found, dict) else {}
+    return content if isinstance(content, dict) else {}

@@ -1,4 +1,7 @@
-"""Keeps the present SSH keys when a home folder is restored: the backup may lack the key of a new workstation."""
+"""Preserves the current authorized SSH keys when a home directory is restored.
+
+The backup may predate the key of the current workstation, so restoring it unchanged could lock the owner out.
+"""
 
 from __future__ import annotations
 
@@ -10,75 +13,77 @@ FOLDER = ".ssh"
 KEYS = "authorized_keys"
 
 
-def keep(now: str, made: str) -> list[str]:
-    """Add the present lines of `authorized_keys` to the restored files; return a line of text for each changed file.
+def merge(current: str, restored: str) -> list[str]:
+    """Add the current `authorized_keys` lines to the restored files. Return one action line per changed file.
 
-    :param now: what is about to be replaced: a home, its `.ssh`, the folder of all homes, or a file of keys
-    :param made: the restored one, before it takes that place
+    :param current: the path about to be replaced: a home directory, its `.ssh`, the parent of all homes, or a key file
+    :param restored: the restored copy, before it is moved into place
     """
-    if os.path.basename(now) == KEYS and os.path.basename(os.path.dirname(now)) == FOLDER:
-        added = _add(os.path.dirname(now), os.path.dirname(made), (KEYS,))
-        return [_kept(added, now)] if added else []
-    made = _target(now, made)
-    if not os.path.isdir(made):
+    if os.path.basename(current) == KEYS and os.path.basename(os.path.dirname(current)) == FOLDER:
+        added = _merge_file(os.path.dirname(current), os.path.dirname(restored), (KEYS,))
+        return [_action(added, current)] if added else []
+    restored = _link_target(current, restored)
+    if not os.path.isdir(restored):
         return []
-    found: list[tuple[str, ...]] = [_own(now)]
-    if not os.path.isdir(now) or os.path.islink(now):
+    locations: list[tuple[str, ...]] = [_keys_location(current)]
+    if not os.path.isdir(current) or os.path.islink(current):
         return []
-    found += [(name, FOLDER, KEYS) for name in sorted(os.listdir(now)) if os.path.isdir(os.path.join(made, name))]
-    lines = []
-    for names in found:
-        if added := _add(now, made, names):
-            lines.append(_kept(added, os.path.join(now, *names)))
-    return lines
+    locations += [
+        (name, FOLDER, KEYS) for name in sorted(os.listdir(current)) if os.path.isdir(os.path.join(restored, name))
+    ]
+    actions = []
+    for names in locations:
+        if added := _merge_file(current, restored, names):
+            actions.append(_action(added, os.path.join(current, *names)))
+    return actions
 
 
-def locked_out(now: str, made: str) -> str:
-    """Return why logins would fail once a restored link has replaced a folder with homes, "" if they would not.
+def lockout_risk(current: str, restored: str) -> str:
+    """Return why SSH logins would fail if a restored symlink replaced a directory with SSH keys, or "" if not.
 
-    :param now: the folder
-    :param made: what was restored, before it takes that place
+    :param current: the directory about to be replaced
+    :param restored: the restored copy, before it is moved into place
     """
-    if not os.path.islink(made) or not os.path.isdir(now) or os.path.islink(now):
+    if not os.path.islink(restored) or not os.path.isdir(current) or os.path.islink(current):
         return ""
-    target = _target(now, made)
-    having = [name for name in sorted(os.listdir(now)) if os.path.isfile(os.path.join(now, name, FOLDER, KEYS))]
-    own, linked = os.path.join(now, *_own(now)), f"the backup has a symbolic link to {target}"
+    target = _link_target(current, restored)
+    users = [name for name in sorted(os.listdir(current)) if os.path.isfile(os.path.join(current, name, FOLDER, KEYS))]
+    keys_file, linked = os.path.join(current, *_keys_location(current)), f"the backup contains a symlink to {target}"
     if not os.path.isdir(target):
-        return f"{linked}, which does not exist on this node" if having or os.path.isfile(own) else ""
-    gone = [name for name in having if not os.path.isdir(os.path.join(target, name))]
-    return f"{linked}, which has no {', '.join(gone)} on this node" if gone else ""
+        return f"{linked}, which does not exist on this node" if users or os.path.isfile(keys_file) else ""
+    missing = [name for name in users if not os.path.isdir(os.path.join(target, name))]
+    return f"{linked}, which has no {', '.join(missing)} on this node" if missing else ""
 
 
-def _own(now: str) -> tuple[str, ...]:
-    """Return where the keys of a home, or of its `.ssh`, are below it."""
-    return (KEYS,) if os.path.basename(now) == FOLDER else (FOLDER, KEYS)
+def _keys_location(current: str) -> tuple[str, ...]:
+    """Return the path components of `authorized_keys`, relative to a home directory or its `.ssh`."""
+    return (KEYS,) if os.path.basename(current) == FOLDER else (FOLDER, KEYS)
 
 
-def _target(now: str, made: str) -> str:
-    """Return the target that the link `made` will have in the place of `now`; `made` itself if it is no link."""
-    return os.path.join(os.path.dirname(now), os.readlink(made)) if os.path.islink(made) else made
+def _link_target(current: str, restored: str) -> str:
+    """Return where the symlink `restored` will point once it replaces `current`; `restored` if it is not a symlink."""
+    return os.path.join(os.path.dirname(current), os.readlink(restored)) if os.path.islink(restored) else restored
 
 
-def _kept(count: int, path: str) -> str:
-    return f"keep {count} lines of {path}, so that logins go on"
+def _action(count: int, path: str) -> str:
+    return f"keep {count} current SSH key(s) in {path}"
 
 
-def _add(now: str, made: str, names: tuple[str, ...]) -> int:
-    """Return how many lines were added to a file below `made`."""
-    old, new = os.path.join(now, *names), os.path.join(made, *names)
-    # A link could lead to a file that its user may not read or write.
-    steps = [(top, *names[:depth]) for top in (now, made) for depth in range(1, len(names) + 1)]
-    if not os.path.isfile(old) or any(os.path.islink(os.path.join(*step)) for step in steps):
+def _merge_file(current: str, restored: str, names: tuple[str, ...]) -> int:
+    """Add the missing lines to one key file below `restored`, and return how many were added."""
+    old, new = os.path.join(current, *names), os.path.join(restored, *names)
+    # A symlink could point to a file that the user is not allowed to read or write.
+    prefixes = [(top, *names[:depth]) for top in (current, restored) for depth in range(1, len(names) + 1)]
+    if not os.path.isfile(old) or any(os.path.islink(os.path.join(*prefix)) for prefix in prefixes):
         return 0
     before, saved = files.read(old) or "", files.read(new) or ""
     missing = [line for line in before.splitlines() if line.strip() and line not in saved.splitlines()]
     if missing:
         folder = os.path.dirname(new)
         if not os.path.isdir(folder):
-            above = os.stat(os.path.dirname(old))
+            parent = os.stat(os.path.dirname(old))
             os.mkdir(folder, 0o700)
-            os.chown(folder, above.st_uid, above.st_gid)
+            os.chown(folder, parent.st_uid, parent.st_gid)
         owner = os.stat(old)
         files.write(new, "\n".join([*saved.splitlines(), *missing]) + "\n", 0o600)
         os.chown(new, owner.st_uid, owner.st_gid)

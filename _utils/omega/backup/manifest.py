@@ -1,4 +1,4 @@
-"""The manifest in each snapshot: what the snapshot has to contain. A drill compares with it, not with the original."""
+"""Builds the manifest stored in each snapshot: file counts and sampled checksums for drills to compare against."""
 
 from __future__ import annotations
 
@@ -16,64 +16,65 @@ from typing import Any, BinaryIO
 from omega.core import files
 
 NAME = "rpiomega-manifest.json"
-MOST_FILES = 200
-MOST_BYTES = 64 * 1024 * 1024
-# Only the first write to a clean page of a mapped file sets mtime and ctime; later ones go unnoticed until the kernel
-# has written the page back (mmap(2); vm.dirty_expire_centisecs, 30 s by default). This is a generous limit for that.
+MAX_SAMPLE_FILES = 200
+MAX_SAMPLE_BYTES = 64 * 1024 * 1024
+# Only the first write to a clean page of a mapped file updates mtime and ctime. Later writes go unnoticed until the
+# kernel has written the page back (mmap(2); vm.dirty_expire_centisecs, 30 s by default). This is a generous upper
+# limit.
 WRITEBACK_SECONDS = 600
 
 
 def path(folder: str, group: str) -> str:
-    """Return the path of a group's manifest below the run's folder."""
+    """Return the path of a group's manifest in the runtime directory."""
     return os.path.join(folder, "manifest", group, NAME)
 
 
-def survey(paths: Iterable[str], since: float = 0.0, exclude: Iterable[str] = ()) -> dict[str, Any]:
-    """Return the number and size of the files below some paths, and a bounded sample. The files may change meanwhile.
+def scan(paths: Iterable[str], since: float = 0.0, exclude: Iterable[str] = ()) -> dict[str, Any]:
+    """Count the files below `paths` and hash a random sample of limited size. The files may change during the scan.
 
-    :param since: seconds of the epoch of the last snapshot
-    :param exclude: patterns of restic
-    :return: ``{"counts": {"files", "bytes"}, "changed": bytes of files changed after `since`, "sample": [...]}``; a
-        sample has path, size, mtime (nanoseconds) and sha256
+    :param since: Unix time of the previous snapshot
+    :param exclude: restic exclude patterns
+    :return: ``{"counts": {"files", "bytes"}, "changed": bytes modified after `since`, "sample": [...]}``; each sample
+        entry has path, size, mtime (nanoseconds) and sha256
     """
     count = size = changed = 0
-    chosen: list[tuple[str, os.stat_result]] = []
-    for name, found in _walk(paths, excluder(exclude)):
+    reservoir: list[tuple[str, os.stat_result]] = []
+    for name, status in _walk(paths, exclude_matcher(exclude)):
         count += 1
-        size += found.st_size
-        changed += found.st_size if max(found.st_mtime, found.st_ctime) > since else 0
-        # Reservoir of a fixed size: each file has the same chance, whatever the number of files.
-        place = count - 1 if count <= MOST_FILES else secrets.randbelow(count)
-        if count <= MOST_FILES:
-            chosen.append((name, found))
-        elif place < MOST_FILES:
-            chosen[place] = (name, found)
+        size += status.st_size
+        changed += status.st_size if max(status.st_mtime, status.st_ctime) > since else 0
+        # Reservoir sampling: every file is equally likely to be chosen.
+        slot = count - 1 if count <= MAX_SAMPLE_FILES else secrets.randbelow(count)
+        if count <= MAX_SAMPLE_FILES:
+            reservoir.append((name, status))
+        elif slot < MAX_SAMPLE_FILES:
+            reservoir[slot] = (name, status)
     sample: list[dict[str, Any]] = []
-    left = MOST_BYTES
-    for name, found in sorted(chosen, key=lambda item: item[1].st_size):
-        if found.st_size > left:
+    remaining = MAX_SAMPLE_BYTES
+    for name, status in sorted(reservoir, key=lambda item: item[1].st_size):
+        if status.st_size > remaining:
             break
-        entry = _entry(name)
+        entry = _sample_entry(name)
         if entry:
             sample.append(entry)
-            left -= entry["size"]
+            remaining -= entry["size"]
     sample.sort(key=lambda item: item["path"])
     return {"counts": {"files": count, "bytes": size}, "changed": changed, "sample": sample}
 
 
-def settled(sample: list[dict[str, Any]]) -> list[dict[str, Any]]:
-    """Return the sample with all files read again, up to MOST_BYTES. Call it while nothing writes to them."""
-    result, left = [], MOST_BYTES
+def rehash(sample: list[dict[str, Any]]) -> list[dict[str, Any]]:
+    """Hash the sampled files again, up to MAX_SAMPLE_BYTES. Call this while the writers are quiesced."""
+    result, remaining = [], MAX_SAMPLE_BYTES
     for entry in sample:
         with contextlib.suppress(OSError):
-            if os.lstat(entry["path"]).st_size <= left and (again := _entry(entry["path"])):
-                result.append(again)
-                left -= again["size"]
+            if os.lstat(entry["path"]).st_size <= remaining and (updated := _sample_entry(entry["path"])):
+                result.append(updated)
+                remaining -= updated["size"]
     return result
 
 
-def unmapped(sample: list[dict[str, Any]]) -> list[dict[str, Any]]:
-    """Return the sample without the files that a process may write to through mmap: their mtime proves nothing."""
+def without_mapped_files(sample: list[dict[str, Any]]) -> list[dict[str, Any]]:
+    """Return the sample without files that have a shared writable mapping, because their mtime is unreliable."""
     mapped = set()
     for name in glob.glob("/proc/[0-9]*/maps"):  # proc_pid_maps(5): address, permissions, offset, device, inode
         with contextlib.suppress(OSError), open(name, "rb") as file:
@@ -87,111 +88,111 @@ def unmapped(sample: list[dict[str, Any]]) -> list[dict[str, Any]]:
 
 
 def touch_recent(paths: Iterable[str], parent_time: float, exclude: Iterable[str] = ()) -> None:
-    """Give a new ctime to the files that may have been written through mmap after a snapshot read them.
+    """Update the ctime of files that may have been written through mmap after the parent snapshot read them.
 
-    restic takes a file from the parent snapshot, unread, if its size, mtime and ctime are equal. `--force` would read
-    all files, which takes too long for a pause.
+    restic does not reread a file whose size, mtime and ctime match the parent snapshot. `--force` would reread every
+    file, which takes too long while containers are paused.
 
-    :param parent_time: when the parent snapshot began, seconds since 1970
-    :param exclude: patterns of restic
+    :param parent_time: Unix time at which the parent snapshot started
+    :param exclude: restic exclude patterns
     """
-    for name, found in _walk(paths, excluder(exclude)):
-        if found.st_mtime > parent_time - WRITEBACK_SECONDS:
-            with contextlib.suppress(OSError), _opened(name) as file:
+    for name, status in _walk(paths, exclude_matcher(exclude)):
+        if status.st_mtime > parent_time - WRITEBACK_SECONDS:
+            with contextlib.suppress(OSError), _open_nofollow(name) as file:
                 os.fchmod(file.fileno(), stat.S_IMODE(os.fstat(file.fileno()).st_mode))
 
 
-def write(target: str, head: dict[str, Any], sample: list[dict[str, Any]], counts: dict[str, int]) -> str:
-    """Write a manifest and return the SHA-256 of its canary.
+def write(target: str, metadata: dict[str, Any], sample: list[dict[str, Any]], counts: dict[str, int]) -> str:
+    """Write a manifest and return the SHA-256 of its random canary.
 
-    :param target: the path that `path` returned
-    :param head: node, cluster, group, mode, time, volumes, and dump if there is one
+    :param target: the result of `path`
+    :param metadata: node, cluster, group, mode, time, volumes and, if applicable, dump
     """
     canary = secrets.token_hex(32)
-    content = {"version": 1, **head, "canary": canary, "sample": sample, "counts": counts}
+    content = {"version": 1, **metadata, "canary": canary, "sample": sample, "counts": counts}
     folder = os.path.dirname(target)
     os.makedirs(folder, mode=0o700, exist_ok=True)
     files.write(target, json.dumps(content, indent=1, sort_keys=True) + "\n", 0o600)
     return hashlib.sha256(canary.encode()).hexdigest()
 
 
-def excluder(patterns: Iterable[str]) -> Callable[[str], bool]:
-    """Return a function that returns whether restic leaves a path out.
+def exclude_matcher(patterns: Iterable[str]) -> Callable[[str], bool]:
+    """Return a predicate that tells whether restic excludes a path.
 
-    A pattern that begins with / matches from the top, another anywhere. One that begins with ! takes back what those
-    before it leave out (restic's manual, "Excluding Files").
+    A pattern that starts with / is anchored at the root; any other pattern matches at any depth. A pattern that starts
+    with ! includes again what earlier patterns excluded (restic manual, "Excluding Files").
     """
-    found = [(pattern.startswith("!"), _compiled(pattern.lstrip("!"))) for pattern in patterns]
+    rules = [(pattern.startswith("!"), _compile(pattern.lstrip("!"))) for pattern in patterns]
 
     def excluded(path: str) -> bool:
-        out = False
-        for back, compiled in found:
-            if out == back and compiled and compiled.search(path):
-                out = not back
-        return out
+        result = False
+        for negated, compiled in rules:
+            if result == negated and compiled and compiled.search(path):
+                result = not negated
+        return result
 
     return excluded
 
 
-def _compiled(pattern: str) -> re.Pattern[str] | None:
+def _compile(pattern: str) -> re.Pattern[str] | None:
     if not pattern.strip("/"):
         return None
     try:
-        return re.compile(_expression(pattern))
+        return re.compile(_pattern_to_regex(pattern))
     except re.error:
-        return None  # [z-a] matches nothing; what is no pattern at all is refused by restic
+        return None  # [z-a] matches nothing; restic itself rejects malformed patterns
 
 
-def _expression(pattern: str) -> str:
+def _pattern_to_regex(pattern: str) -> str:
     parts = []
     for part in pattern.strip("/").split("/"):
         if part == "**":
             parts.append(".*")
             continue
-        pieces = re.findall(r"\\.|\[\^?[^]]+\]|.", part)
-        parts.append("".join(_piece(piece) for piece in pieces))
+        tokens = re.findall(r"\\.|\[\^?[^]]+\]|.", part)
+        parts.append("".join(_token_to_regex(token) for token in tokens))
     return ("^/" if pattern.startswith("/") else "(?:^|/)") + "/".join(parts) + "(?:/|$)"
 
 
-def _piece(piece: str) -> str:
-    if piece in ("*", "?"):
-        return "[^/]*" if piece == "*" else "[^/]"
-    return piece if piece.startswith("[") and len(piece) > 1 else re.escape(piece[-1])
+def _token_to_regex(token: str) -> str:
+    if token in ("*", "?"):
+        return "[^/]*" if token == "*" else "[^/]"
+    return token if token.startswith("[") and len(token) > 1 else re.escape(token[-1])
 
 
 def _walk(paths: Iterable[str], excluded: Callable[[str], bool]) -> Iterator[tuple[str, os.stat_result]]:
-    """Yield (path, lstat) of each regular file; what vanishes meanwhile is left out."""
+    """Yield (path, lstat result) for each regular file, skipping files that disappear during the walk."""
     paths = list(paths)
     for top in paths:
         if os.path.islink(top) and os.path.realpath(top) in paths:
-            continue  # restic has its files under their own names alone
+            continue  # restic stores these files only under their real paths
         if not os.path.isdir(top):
-            yield from _regular(top)
+            yield from _stat_regular(top)
         for folder, folders, names in os.walk(top):
             folders[:] = [name for name in folders if not excluded(os.path.join(folder, name))]
             for name in names:
                 if not excluded(os.path.join(folder, name)):
-                    yield from _regular(os.path.join(folder, name))
+                    yield from _stat_regular(os.path.join(folder, name))
 
 
-def _regular(name: str) -> Iterator[tuple[str, os.stat_result]]:
+def _stat_regular(name: str) -> Iterator[tuple[str, os.stat_result]]:
     try:
-        found = os.lstat(name)
+        status = os.lstat(name)
     except OSError:
         return
-    if stat.S_ISREG(found.st_mode):
-        yield name, found
+    if stat.S_ISREG(status.st_mode):
+        yield name, status
 
 
-def _opened(name: str) -> BinaryIO:
-    """Open a file for reading: not through a link, and without waiting for the writer of a FIFO."""
+def _open_nofollow(name: str) -> BinaryIO:
+    """Open a file for reading without following symlinks or blocking on a FIFO."""
     return open(os.open(name, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK), "rb")
 
 
-def _entry(name: str) -> dict[str, Any] | None:
+def _sample_entry(name: str) -> dict[str, Any] | None:
     digest = hashlib.sha256()
     try:
-        with _opened(name) as file:
+        with _open_nofollow(name) as file:
             before = os.fstat(file.fileno())
             while block := file.read(1 << 20):
                 digest.update(block)
@@ -203,5 +204,5 @@ def _entry(name: str) -> dict[str, Any] | None:
     try:
         name.encode()
     except UnicodeEncodeError:
-        return None  # its name is no text
+        return None  # the name is not valid UTF-8
     return {"path": name, "size": after.st_size, "mtime": after.st_mtime_ns, "sha256": digest.hexdigest()}

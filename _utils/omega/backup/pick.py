@@ -1,4 +1,4 @@
-"""Which snapshot a restore takes: pure choices over the rows of `restic snapshots --json`."""
+"""Selects snapshots by group, volume, path and time. A snapshot is one object of `restic snapshots --json`."""
 
 from __future__ import annotations
 
@@ -9,26 +9,19 @@ from collections.abc import Callable, Iterable
 from datetime import datetime, timezone
 from typing import Any
 
+from omega.backup.restic_errors import RestoreError
 from omega.core import rfc3339
-from omega.core.errors import KindOfFailure
 from omega.core.service_data import within
 
-TAG = "rpiomega"  # of each snapshot that this project made, beside group=, run= and mode=
+TAG = "rpiomega"  # on every snapshot that rpiomega creates, in addition to group=, run= and mode=
 
 
-class RestoreError(KindOfFailure):
-    """
-    A restore or a drill cannot go on. `kind` is one of: bad_request, not_found, in_use, no_space, damaged, busy,
-    mounted, not_restored, link.
-    """
+def parse_time(value: str | float | None, now: float | None = None) -> float | None:
+    """Convert a time given by the user to Unix time. Return None for an empty value.
 
-
-def moment(value: str | float | None, now: float | None = None) -> float | None:
-    """Return a time as seconds since 1970, None for none.
-
-    :param value: seconds, or ISO 8601 (``2026-11-28``: its end; ``2026-11-28 14:00``; without a zone: this machine's)
-    :param now: seconds since 1970, instead of the clock
-    :raises RestoreError: bad_request: it is no time, or is in the future
+    :param value: Unix time or ISO 8601. A date alone means the end of that day; the default time zone is the node's.
+    :param now: Unix time to use instead of the clock
+    :raises RestoreError: bad_request: the value is invalid or in the future
     """
     if value in (None, ""):
         return None
@@ -37,114 +30,113 @@ def moment(value: str | float | None, now: float | None = None) -> float | None:
     try:
         seconds = float(text) if re.fullmatch(r"\d{9,}(\.\d+)?", text) else rfc3339.typed(text, current)
     except ValueError:
-        hint = "write it as 2026-11-28, as '2026-11-28 14:00' or as 2026-11-28T14:00:00Z"
-        raise RestoreError("bad_request", f"{text!r} is no time", hint) from None
+        hint = "use 2026-11-28, '2026-11-28 14:00' or 2026-11-28T14:00:00Z"
+        raise RestoreError("bad_request", f"invalid time {text!r}", hint) from None
     if seconds > current + 60:
         raise RestoreError("bad_request", f"{text} is in the future", "see `date` on this node")
     return seconds
 
 
-def taken(row: dict[str, Any]) -> float:
-    """Return when a snapshot was taken, seconds since 1970."""
-    return rfc3339.seconds(str(row["time"]))
+def time_of(snapshot: dict[str, Any]) -> float:
+    """Return the Unix time at which a snapshot was taken."""
+    return rfc3339.seconds(str(snapshot["time"]))
 
 
-def shown(seconds: float) -> str:
-    """Return a time as messages have it: 2026-11-28 14:00:00Z."""
+def format_time(seconds: float) -> str:
+    """Format a Unix time for messages: 2026-11-28 14:00:00Z."""
     return datetime.fromtimestamp(seconds, timezone.utc).strftime("%Y-%m-%d %H:%M:%SZ")
 
 
-def stamp(seconds: float) -> str:
-    """Return a time as the names of kept files have it: 20261128T140000Z."""
+def file_timestamp(seconds: float) -> str:
+    """Format a Unix time for file names: 20261128T140000Z."""
     return datetime.fromtimestamp(seconds, timezone.utc).strftime("%Y%m%dT%H%M%SZ")
 
 
-def group_of(row: dict[str, Any]) -> str:
-    """Return the group that a snapshot is of, "" if it has no such tag."""
-    return tag(row, "group")
+def group_of(snapshot: dict[str, Any]) -> str:
+    """Return a snapshot's group, or "" if it has no group tag."""
+    return tag(snapshot, "group")
 
 
-def mode_of(row: dict[str, Any]) -> str:
-    """Return the quiesce mode of a snapshot, "" if it has no such tag."""
-    return tag(row, "mode")
+def mode_of(snapshot: dict[str, Any]) -> str:
+    """Return a snapshot's backup mode, or "" if it has no mode tag."""
+    return tag(snapshot, "mode")
 
 
-def tag(row: dict[str, Any], name: str) -> str:
-    """Return the value of a snapshot's tag NAME=VALUE, "" if it has none."""
-    return next((each[len(name) + 1 :] for each in row.get("tags") or () if each.startswith(f"{name}=")), "")
+def tag(snapshot: dict[str, Any], name: str) -> str:
+    """Return the value of a snapshot's NAME=VALUE tag, or "" if it has no such tag."""
+    return next((item[len(name) + 1 :] for item in snapshot.get("tags") or () if item.startswith(f"{name}=")), "")
 
 
-def tag_value(text: str) -> str:
-    """Return a text as the value of a tag: restic splits tags at commas, which a bind mount's path may contain."""
+def escape_tag(text: str) -> str:
+    """Escape a tag value. restic splits tags at commas, which a bind mount path may contain."""
     return text.replace(",", "%2C")
 
 
-def has_volume(row: dict[str, Any], name: str) -> bool:
-    """Return whether a snapshot contains a volume, according to its tags."""
-    return f"volume={tag_value(name)}" in (row.get("tags") or ())
+def has_volume(snapshot: dict[str, Any], name: str) -> bool:
+    """Return whether a snapshot contains a volume or its dump."""
+    return f"volume={escape_tag(name)}" in (snapshot.get("tags") or ())
 
 
-def covers(row: dict[str, Any], path: str) -> bool:
-    """Return whether a path of the node is one of the snapshot's, or below one, and was not excluded."""
-    return any(within(path, each) for each in row.get("paths") or ()) and not any(
-        within(path, each) for each in excluded(row)
-    )
+def covers(snapshot: dict[str, Any], path: str) -> bool:
+    """Return whether a path is within the snapshot's paths and was not excluded."""
+    included = any(within(path, root) for root in snapshot.get("paths") or ())
+    return included and not any(within(path, root) for root in excluded_paths(snapshot))
 
 
-def excluded(row: dict[str, Any]) -> list[str]:
-    """Return the paths that a snapshot leaves out by name, such as the bind mounts that have their own snapshots."""
-    patterns = row.get("excludes") or ()
-    if any(one.startswith("!") for one in patterns):  # a later pattern may take back a part of an earlier one
-        patterns = patterns[max(number for number, one in enumerate(patterns) if one.startswith("!")) :]
-    literal = [one for one in patterns if re.fullmatch(r"/(\\.|[^*?\[\\])+", one)]
-    return [os.path.normpath(re.sub(r"\\(.)", r"\1", one)) for one in literal]
+def excluded_paths(snapshot: dict[str, Any]) -> list[str]:
+    """Return the literal paths that a snapshot excludes, such as bind mounts that have their own snapshots."""
+    patterns = snapshot.get("excludes") or ()
+    if any(pattern.startswith("!") for pattern in patterns):  # a negation may undo earlier patterns
+        patterns = patterns[max(number for number, pattern in enumerate(patterns) if pattern.startswith("!")) :]
+    literal = [pattern for pattern in patterns if re.fullmatch(r"/(\\.|[^*?\[\\])+", pattern)]
+    return [os.path.normpath(re.sub(r"\\(.)", r"\1", pattern)) for pattern in literal]
 
 
-def excluded_below(row: dict[str, Any], path: str) -> list[str]:
-    """Return the `excluded` paths below a path of a snapshot, relative to it. A restore leaves them in their place."""
-    return [os.path.relpath(one, path) for one in excluded(row) if one != path and within(one, path)]
+def excluded_below(snapshot: dict[str, Any], path: str) -> list[str]:
+    """Return the excluded paths below `path`, relative to it. A restore must leave them in place."""
+    return [os.path.relpath(other, path) for other in excluded_paths(snapshot) if other != path and within(other, path)]
 
 
-def chosen(
-    rows: Iterable[dict[str, Any]], fits: Callable[[dict[str, Any]], bool], what: str, at: float | None
+def select(
+    snapshots: Iterable[dict[str, Any]], matches: Callable[[dict[str, Any]], bool], subject: str, at: float | None
 ) -> list[dict[str, Any]]:
-    """Return the snapshots that fit, of `at` or older, the newest first.
+    """Return the matching snapshots taken at or before `at`, newest first.
 
-    :param what: names what is restored, for the error
-    :raises RestoreError: not_found: none fits, or each is newer than `at`
+    :param subject: the file or volume to name in errors
+    :raises RestoreError: not_found: no snapshot matches, or all matches are newer than `at`
     """
-    fitting = sorted((row for row in rows if fits(row)), key=taken, reverse=True)
-    if not fitting:
-        raise RestoreError("not_found", "no snapshot of this node has it", "`rpiomega backup list` shows them", what)
-    older = [row for row in fitting if at is None or taken(row) <= at]
+    matching = sorted((snapshot for snapshot in snapshots if matches(snapshot)), key=time_of, reverse=True)
+    if not matching:
+        raise RestoreError("not_found", "not in any snapshot of this node", "see `rpiomega backup list`", subject)
+    older = [snapshot for snapshot in matching if at is None or time_of(snapshot) <= at]
     if not older:
-        first = shown(taken(fitting[-1]))
-        raise RestoreError("not_found", f"its first snapshot is of {first}", "give a later --at", what)
+        first = format_time(time_of(matching[-1]))
+        raise RestoreError("not_found", f"the oldest snapshot is from {first}", "use a later --at", subject)
     return older
 
 
-def newest_of_groups(rows: Iterable[dict[str, Any]]) -> dict[str, dict[str, Any]]:
-    """Return group -> its newest snapshot, of those that have a group."""
-    found: dict[str, dict[str, Any]] = {}
-    for row in sorted(rows, key=taken):
-        if group_of(row):
-            found[group_of(row)] = row
-    return found
+def latest_by_group(snapshots: Iterable[dict[str, Any]]) -> dict[str, dict[str, Any]]:
+    """Return {group: its latest snapshot}, ignoring snapshots without a group tag."""
+    latest: dict[str, dict[str, Any]] = {}
+    for snapshot in sorted(snapshots, key=time_of):
+        if group_of(snapshot):
+            latest[group_of(snapshot)] = snapshot
+    return latest
 
 
-def volume_path(row: dict[str, Any], name: str) -> str | None:
-    """Return where the data of a volume is in a snapshot, None if it has none of it by that name."""
-    return next((path for path in row.get("paths") or () if path.endswith(f"/volumes/{name}/_data")), None)
+def volume_path(snapshot: dict[str, Any], name: str) -> str | None:
+    """Return the path of a named volume's data in a snapshot, or None if the snapshot has no such path."""
+    return next((path for path in snapshot.get("paths") or () if path.endswith(f"/volumes/{name}/_data")), None)
 
 
-def normal(path: str) -> str:
-    """Return an absolute path without ``..``, double and trailing slashes.
+def normalize_path(path: str) -> str:
+    """Return an absolute path without ``..``, repeated slashes or a trailing slash.
 
-    :raises RestoreError: bad_request: it is not absolute, or it is ``/``
+    :raises RestoreError: bad_request: the path is relative or is ``/``
     """
     if not path.startswith("/") or "\0" in path:
-        raise RestoreError("bad_request", "it is no absolute path", "write it as /FOLDER/FILE", path or "path")
+        raise RestoreError("bad_request", "not an absolute path", "use the form /DIRECTORY/FILE", path or "path")
     clean = os.path.normpath(path).replace("//", "/")
     if clean == "/":
-        raise RestoreError("bad_request", "all of a node is not restored as one path", "name a folder below it", path)
+        raise RestoreError("bad_request", "cannot restore the root directory", "name a directory below it", path)
     return clean

@@ -1,6 +1,6 @@
-"""Put a restored file or folder in its place; what was there is kept under a name of its own.
+"""Swaps a restored file or directory into place and keeps the previous version under another name.
 
-A kill or a power cut at any moment leaves the old or the new one whole in its place, and deletes neither.
+After a crash or power cut at any point, both versions are intact.
 """
 
 from __future__ import annotations
@@ -13,108 +13,110 @@ import shutil
 import stat
 from collections.abc import Collection, Iterable, Sequence
 
-from omega.backup.pick import RestoreError
+from omega.backup.restic_errors import RestoreError
 from omega.core import files, mounts
 
 STAGING = ".rpiomega-restoring"
 KEPT = ".before-restore-"
-EXCHANGE = 2  # RENAME_EXCHANGE, renameat2(2)
-HERE = -100  # AT_FDCWD
-_ELSEWHERE = "restore its files to another folder: rpiomega restore file --to"
+_RENAME_EXCHANGE = 2  # renameat2(2)
+_AT_FDCWD = -100  # AT_FDCWD
+_RESTORE_ELSEWHERE_HINT = "restore the files to another directory with `rpiomega restore file --to`"
 
 
-def staging(place: str) -> str:
-    """Return the folder beside `place` that a restore writes to first: the same file system.
+def staging_dir(target: str) -> str:
+    """Return the staging directory for `target`, on the same file system: next to it, or inside a mount point."""
+    return os.path.join(target if is_mount_point(target) else os.path.dirname(target), STAGING)
 
-    For the mount point of a disk it is inside.
+
+def is_mount_point(target: str) -> bool:
+    """Return whether `target` is a directory and a mount point."""
+    return target in mounts.known() and os.path.isdir(target)
+
+
+def clear_staging(target: str) -> str:
+    """Remove the staging directory left by an interrupted restore, and return its path.
+
+    The staging directory never holds the only copy of any data (see `_replace`).
     """
-    return os.path.join(place if is_disk(place) else os.path.dirname(place), STAGING)
-
-
-def is_disk(place: str) -> bool:
-    """Return whether `place` is a folder and a mount point."""
-    return place in mounts.known() and os.path.isdir(place)
-
-
-def cleared(place: str) -> str:
-    """Remove what an interrupted restore left in the staging folder of `place`; return that folder.
-
-    The staging folder never has the only copy of anything (`put`).
-    """
-    folder = staging(place)
+    folder = staging_dir(target)
     files.remove_tree(folder)
     return folder
 
 
-def kept_name(place: str, stamp: str) -> str:
-    """Return a name beside `place` that no file has; for the mount point of a disk, inside it."""
-    return files.free_name(f"{place}{'/' * is_disk(place)}{KEPT}{stamp}")
+def kept_path(target: str, timestamp: str) -> str:
+    """Return an unused path for the previous version of `target`: next to it, or inside a mount point."""
+    return files.free_name(f"{target}{'/' * is_mount_point(target)}{KEPT}{timestamp}")
 
 
-def refuse_mount(place: str) -> None:
-    """Check that `place` can be renamed, and takes no mounted disk with it.
+def refuse_mounts(target: str) -> None:
+    """Check that `target` can be renamed without moving a mounted file system.
 
-    :raises RestoreError: mounted: it is a mount point, or has one below it
+    :raises RestoreError: mounted: `target` is or contains a mount point
     """
-    # Not os.path.ismount: it does not see a bind mount of the same file system.
-    if os.path.realpath(place) in mounts.known():
-        raise _mounted(place)
-    inside = [] if os.path.islink(place) else mounts.below(os.path.realpath(place))
+    # os.path.ismount does not detect a bind mount from the same file system.
+    if os.path.realpath(target) in mounts.known():
+        raise _mount_point_error(target)
+    inside = [] if os.path.islink(target) else mounts.below(os.path.realpath(target))
     if inside:
-        cause = f"{inside[0]} is mounted below it, and would be moved away with the present files"
-        raise RestoreError("mounted", cause, _ELSEWHERE, place)
+        cause = f"contains the mount point {inside[0]}, which would be moved along with the current files"
+        raise RestoreError("mounted", cause, _RESTORE_ELSEWHERE_HINT, target)
 
 
-def _mounted(place: str) -> RestoreError:
-    return RestoreError("mounted", "it is a mount point, which cannot be renamed", _ELSEWHERE, place)
+def _mount_point_error(target: str) -> RestoreError:
+    return RestoreError("mounted", "cannot replace a mount point", _RESTORE_ELSEWHERE_HINT, target)
 
 
-def put(made: str, place: str, kept: str | None) -> bool:
-    """Move `made` to `place`; what was there goes to `kept`, or is removed. Return whether something was there.
+def into_place(restored: str, target: str, kept: str | None) -> bool:
+    """Move `restored` to `target`. Return whether `target` existed.
 
-    :param kept: a name that no file has, beside `place`; None: nothing is kept
-    :raises RestoreError: mounted: `place` is a mount point
+    :param kept: unused path next to `target` for the previous version; None deletes the previous version
+    :raises RestoreError: mounted: `target` is a mount point
     """
-    if not os.path.lexists(place):
-        os.rename(made, place)
-        files.sync_folder(os.path.dirname(place))
+    if not os.path.lexists(target):
+        os.rename(restored, target)
+        files.sync_folder(os.path.dirname(target))
         return False
     try:
-        _replace(made, place, kept)
+        _replace(restored, target, kept)
     except OSError as error:
         if error.errno not in (errno.EBUSY, errno.EXDEV):
             raise
-        raise _mounted(place) from None
-    files.sync_folder(os.path.dirname(place))
+        raise _mount_point_error(target) from None
+    files.sync_folder(os.path.dirname(target))
     return True
 
 
-def moves(made: str, place: str, kept: str, staying: Collection[str]) -> list[tuple[str, str]]:
-    """Return the renames that replace a folder entry by entry, for `move`: for a folder that cannot be renamed itself.
+def plan_renames(restored: str, target: str, kept: str, preserved: Collection[str]) -> list[tuple[str, str]]:
+    """Return the renames that replace a directory entry by entry, for a directory that cannot be renamed itself.
 
-    The folders that stay get the owner and mode of the restored ones here. Equal entries are left alone.
+    Identical entries are skipped. As a side effect, the directories that stay in place get the owner and mode of their
+    restored counterparts.
 
-    :param kept: the folder that gets the present entries; `move` creates it
-    :param staying: paths below `place` that must not be moved
+    :param kept: directory that receives the current entries; `apply_renames` creates it
+    :param preserved: paths below `target` that must not be moved
     """
-    saved = os.stat(made)
-    with contextlib.suppress(PermissionError):  # FAT has neither
-        os.chown(place, saved.st_uid, saved.st_gid)
-        shutil.copystat(made, place)
-    found = []
-    for name in sorted({*os.listdir(place), *os.listdir(made)}):
-        new, old, aside = (os.path.join(folder, name) for folder in (made, place, kept))
-        if old in staying or name.startswith((STAGING, KEPT, "lost+found")) or equal(new, old):
+    saved = os.stat(restored)
+    with contextlib.suppress(PermissionError):  # FAT supports neither
+        os.chown(target, saved.st_uid, saved.st_gid)
+        shutil.copystat(restored, target)
+    renames = []
+    for name in sorted({*os.listdir(target), *os.listdir(restored)}):
+        new, old, aside = (os.path.join(folder, name) for folder in (restored, target, kept))
+        if old in preserved or name.startswith((STAGING, KEPT, "lost+found")) or identical(new, old):
             continue
-        if any(one.startswith(f"{old}/") for one in staying) and not os.path.islink(old):
-            found += moves(new, old, aside, staying) if os.path.isdir(new) and not os.path.islink(new) else []
+        if any(path.startswith(f"{old}/") for path in preserved) and not os.path.islink(old):
+            renames += (
+                plan_renames(new, old, aside, preserved) if os.path.isdir(new) and not os.path.islink(new) else []
+            )
         else:
-            found += [(source, target) for source, target in ((old, aside), (new, old)) if os.path.lexists(source)]
-    return found
+            renames += [
+                (source, destination) for source, destination in ((old, aside), (new, old)) if os.path.lexists(source)
+            ]
+    return renames
 
 
-def move(renames: Iterable[Sequence[str]]) -> None:
-    """Do the renames of `moves`. After an interruption, call it again with the same list."""
+def apply_renames(renames: Iterable[Sequence[str]]) -> None:
+    """Apply the renames from `plan_renames`. Safe to repeat with the same list after an interruption."""
     for source, target in renames:
         if os.path.lexists(source) and not os.path.lexists(target):
             os.makedirs(os.path.dirname(target), mode=0o700, exist_ok=True)
@@ -122,55 +124,58 @@ def move(renames: Iterable[Sequence[str]]) -> None:
             files.sync_folder(os.path.dirname(target))
 
 
-def present(place: str, names: Iterable[str]) -> list[str]:
-    """Return the paths of those relative `names` that exist below the folder `place`."""
-    paths = () if os.path.islink(place) else (os.path.join(place, name) for name in names)
+def existing_paths(target: str, names: Iterable[str]) -> list[str]:
+    """Return the paths of the relative `names` that exist below the directory `target`."""
+    paths = () if os.path.islink(target) else (os.path.join(target, name) for name in names)
     return [path for path in paths if os.path.lexists(path)]
 
 
-def _replace(made: str, place: str, kept: str | None) -> None:
-    if kept is None and not os.path.isdir(made) and (os.path.islink(place) or not os.path.isdir(place)):
-        os.replace(made, place)
+def _replace(restored: str, target: str, kept: str | None) -> None:
+    if kept is None and not os.path.isdir(restored) and (os.path.islink(target) or not os.path.isdir(target)):
+        os.replace(restored, target)
         return
-    # For a moment the new one has the kept name. The old one is never in the staging folder: the next run empties that.
-    aside = kept or kept_name(place, "replaced")
-    os.rename(made, aside)
+    # The new version briefly has the kept name, so that the old version never enters the staging directory, which the
+    # next restore deletes.
+    aside = kept or kept_path(target, "replaced")
+    os.rename(restored, aside)
     try:
-        exchanged = exchange(aside, place)
+        exchanged = exchange(aside, target)
     except OSError:
-        os.rename(aside, made)
+        os.rename(aside, restored)
         raise
     if not exchanged:
-        # Two steps where the file system cannot exchange: in between, both are whole beside `place`.
-        os.rename(aside, made)
-        os.rename(place, aside)
-        files.sync_folder(os.path.dirname(place))
-        os.rename(made, place)
+        # Without RENAME_EXCHANGE, use two renames. Both versions are intact in between.
+        os.rename(aside, restored)
+        os.rename(target, aside)
+        files.sync_folder(os.path.dirname(target))
+        os.rename(restored, target)
     if kept is None:
         files.remove_tree(aside)
 
 
-def equal(one: str, other: str) -> bool:
-    """Return whether two files or folders have the same contents, owners, modes and extended attributes."""
+def identical(first: str, second: str) -> bool:
+    """Return whether two files or directory trees have the same content, owners, modes and extended attributes."""
     try:
-        return _equal(one, other)
-    except OSError:  # one that is in use changes meanwhile
+        return _identical(first, second)
+    except OSError:  # a file in use may change during the comparison
         return False
 
 
-def _equal(one: str, other: str) -> bool:
-    here, there = os.lstat(one), os.lstat(other)
-    if any(getattr(here, key) != getattr(there, key) for key in ("st_mode", "st_uid", "st_gid", "st_rdev")):
+def _identical(first: str, second: str) -> bool:
+    first_stat, second_stat = os.lstat(first), os.lstat(second)
+    if any(getattr(first_stat, key) != getattr(second_stat, key) for key in ("st_mode", "st_uid", "st_gid", "st_rdev")):
         return False
-    if _attributes(one) != _attributes(other):
+    if _attributes(first) != _attributes(second):
         return False
-    if stat.S_ISLNK(here.st_mode):
-        return os.readlink(one) == os.readlink(other)
-    if stat.S_ISDIR(here.st_mode):
-        names = set(os.listdir(one))
-        inside = ((os.path.join(one, name), os.path.join(other, name)) for name in names)
-        return names == set(os.listdir(other)) and all(_equal(*pair) for pair in inside)
-    return not stat.S_ISREG(here.st_mode) or here.st_size == there.st_size and _same_bytes(one, other)
+    if stat.S_ISLNK(first_stat.st_mode):
+        return os.readlink(first) == os.readlink(second)
+    if stat.S_ISDIR(first_stat.st_mode):
+        names = set(os.listdir(first))
+        inside = ((os.path.join(first, name), os.path.join(second, name)) for name in names)
+        return names == set(os.listdir(second)) and all(_identical(*pair) for pair in inside)
+    return (
+        not stat.S_ISREG(first_stat.st_mode) or first_stat.st_size == second_stat.st_size and _same_bytes(first, second)
+    )
 
 
 def _attributes(path: str) -> dict[str, bytes]:
@@ -178,27 +183,27 @@ def _attributes(path: str) -> dict[str, bytes]:
     return {name: os.getxattr(path, name, follow_symlinks=False) for name in names}
 
 
-def _same_bytes(one: str, other: str) -> bool:
-    with open(one, "rb") as here, open(other, "rb") as there:
+def _same_bytes(first: str, second: str) -> bool:
+    with open(first, "rb") as first_file, open(second, "rb") as second_file:
         while True:
-            block = here.read(1 << 20)
-            if block != there.read(1 << 20):
+            block = first_file.read(1 << 20)
+            if block != second_file.read(1 << 20):
                 return False
             if not block:
                 return True
 
 
-def exchange(one: str, other: str) -> bool:
-    """Exchange two names of one file system in one step; return False where the file system cannot.
+def exchange(first: str, second: str) -> bool:
+    """Exchange two paths atomically. Return False if the file system does not support it.
 
-    :raises OSError: it can, and refused
+    :raises OSError: the exchange is supported but failed
     """
-    call = getattr(ctypes.CDLL(None, use_errno=True), "renameat2", None)  # glibc 2.28
-    if call is None:
+    renameat2 = getattr(ctypes.CDLL(None, use_errno=True), "renameat2", None)  # glibc 2.28
+    if renameat2 is None:
         return False
-    if call(HERE, os.fsencode(one), HERE, os.fsencode(other), EXCHANGE) == 0:
+    if renameat2(_AT_FDCWD, os.fsencode(first), _AT_FDCWD, os.fsencode(second), _RENAME_EXCHANGE) == 0:
         return True
     number = ctypes.get_errno()
     if number in (errno.EINVAL, errno.ENOSYS, errno.ENOTSUP):
         return False
-    raise OSError(number, os.strerror(number), other)
+    raise OSError(number, os.strerror(number), second)

@@ -1,4 +1,4 @@
-"""Which groups a run saves, what it leaves out and why, and what fails before it begins. Pure: facts in, plan out."""
+"""Decides which groups a backup saves, which items it skips and which it must report as failed. Performs no I/O."""
 
 from __future__ import annotations
 
@@ -7,25 +7,34 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field, replace
 
 from omega.backup import manifest, pick, placing
-from omega.backup.facts import Container, Facts, Path, Volume, is_bind, is_remote, mount_point, volume_path
-from omega.backup.restic import escaped
-from omega.backup.settings import Settings
+from omega.backup.facts import BackupFacts, Container, PathInfo, Volume, is_bind, is_remote, mount_point, volume_path
+from omega.backup.restic import escape_pattern
+from omega.backup.settings import BackupSettings
 from omega.core import dockerd, service_data
 from omega.core.service_data import MEMORY_FILE_SYSTEMS, bound_folder, is_anonymous, within
-from omega.docker.containers import LABEL as OWN
+from omega.docker.containers import LABEL as MANAGED_LABEL
 
 LABEL = "rpiomega.backup"
-MODES = ("stop", "dump", "pause", "hot")  # if containers of one volume ask for several, the first of these counts
-DEFAULT = "pause"
+MODES = ("stop", "dump", "pause", "hot")  # in order of precedence, if the containers of a volume disagree
+DEFAULT_MODE = "pause"
 
-# Saved on the master, as the group `salt`.
+# Backed up on the master as the group `salt`.
 MASTER_PATHS = ("/etc/salt", "/var/lib/salt", "/etc/rpiomega/secrets", "/srv/rpiomega")
-# Never saved: the repository's own password and keys, and what is another group or can be made again.
-NEVER = ("/etc/rpiomega/backup", "/var/cache/rpiomega", "/var/lib/rpiomega/backup")
-# No service's data, even if a container mounts them: restored on another board, they would lock its owner out.
-_OF_NODE = (*NEVER, "/etc/ssh", "/etc/salt", "/etc/rpiomega", "/var/lib/salt", "/opt/rpiomega", "/opt/saltstack")
+# The repository's own credentials, caches and temporary dumps.
+ALWAYS_EXCLUDED = ("/etc/rpiomega/backup", "/var/cache/rpiomega", "/var/lib/rpiomega/backup")
+# Never treated as service data, even if a container mounts them: restoring them on another board could lock the owner
+# out.
+_NODE_PATHS = (
+    *ALWAYS_EXCLUDED,
+    "/etc/ssh",
+    "/etc/salt",
+    "/etc/rpiomega",
+    "/var/lib/salt",
+    "/opt/rpiomega",
+    "/opt/saltstack",
+)
 
-_NO_DATA = (
+_VIRTUAL_FILE_SYSTEMS = (
     "proc",
     "sysfs",
     "cgroup",
@@ -42,35 +51,35 @@ _NO_DATA = (
     "fuse.lxcfs",
 )
 
-_Database = tuple[tuple[str, ...], str, str]  # see `_database`
+_Database = tuple[tuple[str, ...], str, str]  # see `_database_key`
 
 
 @dataclass(frozen=True)
-class Group:
-    """The content of one snapshot: what is saved while the same containers are stopped or paused."""
+class BackupGroup:
+    """The content of one snapshot: the data that is saved while the same containers are stopped or paused."""
 
     name: str
     mode: str  # hot, pause, stop, dump
     paths: tuple[str, ...] = ()
     volumes: tuple[Volume, ...] = ()
     exclude: tuple[str, ...] = ()
-    containers: tuple[Container, ...] = ()  # those that use the volumes
-    dump: str = ""  # the command
-    warnings: tuple[str, ...] = ()  # for the owner; the group is saved all the same
+    containers: tuple[Container, ...] = ()  # the containers that use the volumes
+    dump: str = ""  # dump command
+    warnings: tuple[str, ...] = ()  # reported to the user; the group is still saved
 
 
 @dataclass(frozen=True)
-class Skipped:
-    """What is left out. With a `hint` it is a finding: data that the owner has not said to leave out."""
+class SkippedItem:
+    """An item that is not backed up. A `hint` makes it a finding: the user did not opt out of backing it up."""
 
     name: str
-    why: str
+    reason: str
     hint: str = ""
 
 
 @dataclass(frozen=True)
-class Failed:
-    """What should be saved and cannot be."""
+class FailedItem:
+    """An item that should be backed up but cannot be."""
 
     name: str
     mode: str
@@ -79,177 +88,197 @@ class Failed:
 
 
 @dataclass(frozen=True)
-class Plan:
-    """All that a run does, leaves out, and cannot do."""
+class BackupPlan:
+    """The groups to save, the skipped items and the items that cannot be saved."""
 
-    groups: tuple[Group, ...] = ()
-    skipped: tuple[Skipped, ...] = ()
-    failed: tuple[Failed, ...] = ()
-    binds: dict[str, str] = field(default_factory=dict)  # {bind mount: mount point of its disk}, for the next run
+    groups: tuple[BackupGroup, ...] = ()
+    skipped: tuple[SkippedItem, ...] = ()
+    failed: tuple[FailedItem, ...] = ()
+    binds: dict[str, str] = field(default_factory=dict)  # {bind mount: mount point of its disk}, kept for the next run
 
 
 @dataclass
 class _Draft:
-    groups: list[Group] = field(default_factory=list)
-    skipped: list[Skipped] = field(default_factory=list)
-    failed: list[Failed] = field(default_factory=list)
+    groups: list[BackupGroup] = field(default_factory=list)
+    skipped: list[SkippedItem] = field(default_factory=list)
+    failed: list[FailedItem] = field(default_factory=list)
     binds: dict[str, str] = field(default_factory=dict)
-    separate: list[str] = field(default_factory=list)  # paths that the group `files` leaves to the volumes' groups
-    unwanted: list[str] = field(default_factory=list)  # paths of bind mounts that the owner does not want saved
+    separate: list[str] = field(
+        default_factory=list
+    )  # paths that volume groups save, so the group `files` excludes them
+    opted_out: list[str] = field(default_factory=list)  # bind mounts that the user excluded from backups
 
 
-def own_paths(settings: Settings) -> tuple[str, ...]:
-    """Return the paths besides volumes whose state `plan` needs."""
+def paths_to_probe(settings: BackupSettings) -> tuple[str, ...]:
+    """Return the paths other than volumes that `plan` needs facts about."""
     return tuple(dict.fromkeys([*settings.paths, "/etc/rpiomega", *(MASTER_PATHS if settings.master else ())]))
 
 
 def plan(
-    facts: Facts, settings: Settings, before: Mapping[str, int] | None = None, binds: Mapping[str, str] | None = None
-) -> Plan:
-    """Return what to save.
+    facts: BackupFacts,
+    settings: BackupSettings,
+    file_counts: Mapping[str, int] | None = None,
+    binds: Mapping[str, str] | None = None,
+) -> BackupPlan:
+    """Return the backup plan for a node.
 
-    :param facts: of `omega.backup.facts.read` with the paths of `own_paths`
-    :param before: {group: files in its last snapshot}: a group that had files and is empty now is not saved, because a
-        disk that is not mounted looks like this; a volume in Docker's own folder is
-    :param binds: `Plan.binds` of the run before
+    :param facts: result of `omega.backup.facts.gather` for the paths from `paths_to_probe`
+    :param file_counts: {group: number of files in its last snapshot}. A group that had files and is now empty fails,
+        because an unmounted disk looks the same. Volumes in Docker's data root are exempt from this rule.
+    :param binds: `BackupPlan.binds` of the previous run
     """
     draft = _Draft(binds=dict(binds or {}))
-    _volumes(facts, settings, draft)
-    _files(facts, settings, draft)
+    _plan_volumes(facts, settings, draft)
+    _plan_files(facts, settings, draft)
     if facts.engine_problem:
-        draft.failed.append(Failed("volumes", DEFAULT, facts.engine_problem))
+        draft.failed.append(FailedItem("volumes", DEFAULT_MODE, facts.engine_problem))
     if facts.manager:
-        _one(draft, facts, "swarm", [os.path.join(facts.docker_root, "swarm")])
+        _add_required_group(draft, facts, "swarm", [os.path.join(facts.docker_root, "swarm")])
     if settings.master:
-        present = [path for path in MASTER_PATHS if facts.paths.get(path, Path("missing")).kind != "missing"]
-        _one(draft, facts, "salt", present)
-        draft.groups.append(Group("consul", "hot"))
-    emptied = [group for group in draft.groups if (before or {}).get(group.name) and _empty(group, facts)]
-    lost = [group for group in emptied if not group.volumes or any(_on_a_disk(one, facts) for one in group.volumes)]
-    for group in lost:
+        present = [path for path in MASTER_PATHS if facts.paths.get(path, PathInfo("missing")).kind != "missing"]
+        _add_required_group(draft, facts, "salt", present)
+        draft.groups.append(BackupGroup("consul", "hot"))
+    emptied = [group for group in draft.groups if (file_counts or {}).get(group.name) and _is_empty(group, facts)]
+    suspect = [
+        group
+        for group in emptied
+        if not group.volumes or any(_may_be_on_other_disk(volume, facts) for volume in group.volumes)
+    ]
+    for group in suspect:
         draft.groups.remove(group)
-        count = (before or {})[group.name]
-        cause = f"{', '.join(group.paths)} is empty, and its last snapshot has {count} files: is its disk mounted?"
-        draft.failed.append(Failed(group.name, group.mode, cause, "mount it, or take it out of `backup`"))
-    return Plan(tuple(draft.groups), tuple(draft.skipped), tuple(draft.failed), draft.binds)
+        count = (file_counts or {})[group.name]
+        cause = (
+            f"{', '.join(group.paths)} is empty, but its last snapshot has {count} files; its disk may not be mounted"
+        )
+        draft.failed.append(
+            FailedItem(group.name, group.mode, cause, "mount the disk, or remove the path from `backup`")
+        )
+    return BackupPlan(tuple(draft.groups), tuple(draft.skipped), tuple(draft.failed), draft.binds)
 
 
-# -- folders ------------------------------------------------------------------------------------------------
+# -- files and directories ----------------------------------------------------------------------------------
 
 
-def _files(facts: Facts, settings: Settings, draft: _Draft) -> None:
-    wanted = [path for path in settings.paths if path not in MASTER_PATHS or not settings.master]
-    own = "/etc/rpiomega"  # what the states wrote; the owner need not name it
-    if not any(within(own, path) for path in wanted) and facts.paths.get(own, Path("missing")).kind == "folder":
-        wanted.append(own)
+def _plan_files(facts: BackupFacts, settings: BackupSettings, draft: _Draft) -> None:
+    requested = [path for path in settings.paths if path not in MASTER_PATHS or not settings.master]
+    config_dir = "/etc/rpiomega"  # written by the states, so it is included by default
+    if (
+        not any(within(config_dir, path) for path in requested)
+        and facts.paths.get(config_dir, PathInfo("missing")).kind == "folder"
+    ):
+        requested.append(config_dir)
     saved: list[str] = []
-    exclude = [*settings.exclude, *NEVER]
-    for path in wanted:
-        found = facts.paths.get(path, Path("missing"))
-        real = found.real or path  # the disk that a link leads to counts
+    exclude = [*settings.exclude, *ALWAYS_EXCLUDED]
+    for path in requested:
+        info = facts.paths.get(path, PathInfo("missing"))
+        real = info.real or path  # for a symlink, the target's disk matters
         above, below = _unmounted(real, facts)
-        remote = _type_at(real, facts.mounts)
+        fs_type = _file_system_type(real, facts.mounts)
         for point in [above] if above else below:
-            cause = f"/etc/fstab mounts {point}, which is not mounted"
-            draft.failed.append(Failed(f"files:{path if above else point}", "hot", cause, _mount(point)))
-            exclude.append(escaped(point))
+            cause = f"{point} is in /etc/fstab but is not mounted"
+            draft.failed.append(FailedItem(f"files:{path if above else point}", "hot", cause, _mount_hint(point)))
+            exclude.append(escape_pattern(point))
         if above:
             continue
-        hint = "take it out of `backup.paths`, or add it to `backup.exclude` if it is /home or /etc"
-        if why := _why_not(remote) if remote != "overlay" else "":  # an overlay may be the node's root file system
-            draft.failed.append(Failed(f"files:{path}", "hot", f"{path} is {why}", hint))
-        elif found.kind == "missing":
-            hint = "correct `backup.paths` in the site file; a path of one node goes into `nodes.NAME.backup.paths`"
-            draft.failed.append(Failed(f"files:{path}", "hot", f"there is no {path}", hint))
-        elif found.problem:
-            draft.failed.append(Failed(f"files:{path}", "hot", f"{path} cannot be read: {found.problem}"))
-        elif any(within(real, one) for one in draft.separate):
-            saved += [path] if found.real else []  # the link; a volume's group has the data
-        elif found.empty:
-            mounted = path in facts.mounts
-            draft.skipped.append(Skipped(path, "empty" + " (a mounted file system without files)" * mounted))
+        hint = "remove it from `backup.paths`, or add it to `backup.exclude` if it is /home or /etc"
+        if (
+            reason := _unsupported_reason(fs_type) if fs_type != "overlay" else ""
+        ):  # the root file system may be an overlay
+            draft.failed.append(FailedItem(f"files:{path}", "hot", f"{path} is {reason}", hint))
+        elif info.kind == "missing":
+            hint = "correct `backup.paths` in the site file; use `nodes.NAME.backup.paths` for a path on one node"
+            draft.failed.append(FailedItem(f"files:{path}", "hot", f"{path} does not exist", hint))
+        elif info.problem:
+            draft.failed.append(FailedItem(f"files:{path}", "hot", f"cannot read {path}: {info.problem}"))
+        elif any(within(real, other) for other in draft.separate):
+            saved += [path] if info.real else []  # only the symlink; a volume group saves the data
+        elif info.empty:
+            reason = "empty (mounted file system without files)" if path in facts.mounts else "empty"
+            draft.skipped.append(SkippedItem(path, reason))
             saved.append(path)
         else:
-            saved += dict.fromkeys((path, real))  # of a link restic would save the link alone
+            saved += dict.fromkeys((path, real))  # restic saves a symlink without its target
         if real in saved:
-            apart = _below(real, [*draft.separate, *draft.unwanted])
-            foreign = _foreign_mounts(real, facts, settings, draft, apart)
-            exclude += map(escaped, [*apart, *foreign])
+            separate = _below(real, [*draft.separate, *draft.opted_out])
+            foreign = _foreign_mounts(real, facts, settings, draft, separate)
+            exclude += map(escape_pattern, [*separate, *foreign])
     if facts.docker_root:
-        exclude.append(escaped(facts.docker_root))
+        exclude.append(escape_pattern(facts.docker_root))
     if saved:
-        draft.groups.insert(0, Group("files", "hot", tuple(saved), exclude=tuple(dict.fromkeys(exclude))))
+        draft.groups.insert(0, BackupGroup("files", "hot", tuple(saved), exclude=tuple(dict.fromkeys(exclude))))
 
 
 def _below(folder: str, paths: Iterable[str]) -> list[str]:
     return sorted({path for path in paths if path != folder and within(path, folder)})
 
 
-def _foreign_mounts(folder: str, facts: Facts, settings: Settings, draft: _Draft, apart: list[str]) -> list[str]:
-    """Return the mount points below a saved folder that have no data of this node, and report them as skipped.
+def _foreign_mounts(
+    folder: str, facts: BackupFacts, settings: BackupSettings, draft: _Draft, separate: list[str]
+) -> list[str]:
+    """Return the remote and virtual mount points below a backed-up directory, and record them as skipped.
 
-    :param apart: paths below it that are left out anyway
+    :param separate: paths below the directory that are already excluded
     """
-    found, excluded = [], manifest.excluder(settings.exclude)
+    points, excluded = [], manifest.exclude_matcher(settings.exclude)
     for point in _below(folder, facts.mounts):
-        why = _why_not(facts.mounts[point])
-        if why and not any(within(point, one) for one in (facts.docker_root, *apart)):
-            unasked = is_remote(facts.mounts[point]) and not excluded(point)
-            draft.skipped.append(Skipped(point, why, f"add {point} to `backup.exclude`" if unasked else ""))
-            found.append(point)
-    return found
+        reason = _unsupported_reason(facts.mounts[point])
+        if reason and not any(within(point, path) for path in (facts.docker_root, *separate)):
+            unexpected = is_remote(facts.mounts[point]) and not excluded(point)
+            draft.skipped.append(SkippedItem(point, reason, f"add {point} to `backup.exclude`" if unexpected else ""))
+            points.append(point)
+    return points
 
 
-def _why_not(kind: str) -> str:
-    return _away(kind) or (
-        f"on a file system without lasting data ({kind})" if kind in (*_NO_DATA, *MEMORY_FILE_SYSTEMS) else ""
-    )
+def _unsupported_reason(kind: str) -> str:
+    if kind in (*_VIRTUAL_FILE_SYSTEMS, *MEMORY_FILE_SYSTEMS):
+        return f"on a non-persistent file system ({kind})"
+    return _remote_reason(kind)
 
 
-def _away(kind: str) -> str:
-    """Return why a file system of this type is not saved here: its data is on another machine; "" if it is not."""
-    return f"on another machine ({kind}): save it there" if is_remote(kind) else ""
+def _remote_reason(kind: str) -> str:
+    """Return the reason for skipping a remote file system type, or "" for a local type."""
+    return f"on another machine ({kind}): back it up there" if is_remote(kind) else ""
 
 
-def _unmounted(path: str, facts: Facts) -> tuple[str, list[str]]:
-    """Return the mount point of fstab that has `path` and is not mounted ("" if there is none), and those below it."""
-    absent = [point for point in facts.expected if point != "/" and point not in facts.mounts]
-    above = next((point for point in absent if within(path, point)), "")
-    return above, [point for point in absent if point != path and within(point, path)]
+def _unmounted(path: str, facts: BackupFacts) -> tuple[str, list[str]]:
+    """Return the unmounted fstab mount point that contains `path` ("" if none), and those below `path`."""
+    unmounted = [point for point in facts.fstab_mounts if point != "/" and point not in facts.mounts]
+    above = next((point for point in unmounted if within(path, point)), "")
+    return above, [point for point in unmounted if point != path and within(point, path)]
 
 
-def _absent(path: str, facts: Facts) -> str:
+def _first_unmounted(path: str, facts: BackupFacts) -> str:
     above, below = _unmounted(path, facts)
     return above or next(iter(below), "")
 
 
-def _mount(point: str) -> str:
-    return f"`mount {point}`, and see `dmesg`"
+def _mount_hint(point: str) -> str:
+    return f"run `mount {point}` and check `dmesg`"
 
 
-def _type_at(path: str, mounts: Mapping[str, str]) -> str:
-    """Return the type of the file system that has `path`."""
+def _file_system_type(path: str, mounts: Mapping[str, str]) -> str:
+    """Return the type of the file system that contains `path`."""
     return mounts.get(mount_point(path, mounts), "")
 
 
-def _one(draft: _Draft, facts: Facts, name: str, paths: list[str]) -> None:
-    """Add a group of folders that have to be there."""
-    problems = [path for path in paths if facts.paths.get(path, Path("missing")).kind not in ("folder", "file")]
-    if problems or not paths:
-        draft.failed.append(Failed(name, "hot", f"there is no {', '.join(problems or MASTER_PATHS)}"))
+def _add_required_group(draft: _Draft, facts: BackupFacts, name: str, paths: list[str]) -> None:
+    """Add a group whose paths must all exist, or record it as failed."""
+    missing = [path for path in paths if facts.paths.get(path, PathInfo("missing")).kind not in ("folder", "file")]
+    if missing or not paths:
+        draft.failed.append(FailedItem(name, "hot", f"missing: {', '.join(missing or MASTER_PATHS)}"))
     else:
-        draft.groups.append(Group(name, "hot", tuple(paths), exclude=NEVER))
+        draft.groups.append(BackupGroup(name, "hot", tuple(paths), exclude=ALWAYS_EXCLUDED))
 
 
-def _empty(group: Group, facts: Facts) -> bool:
-    found = [facts.paths.get(path) for path in group.paths]
-    return bool(found) and all(path is not None and path.empty for path in found)
+def _is_empty(group: BackupGroup, facts: BackupFacts) -> bool:
+    infos = [facts.paths.get(path) for path in group.paths]
+    return bool(infos) and all(info is not None and info.empty for info in infos)
 
 
-def _on_a_disk(volume: Volume, facts: Facts) -> bool:
-    """Return whether a volume may have its data on another disk than Docker's own folder."""
+def _may_be_on_other_disk(volume: Volume, facts: BackupFacts) -> bool:
+    """Return whether a volume's data may be on a different disk than Docker's data root."""
     if is_bind(volume.name):
-        return False  # `_problem` knows which disk it was on
+        return False  # `_volume_problem` checks the disk recorded for a bind mount
     path = volume_path(volume)
     linked = bool(facts.paths[path].real) or not within(path, facts.docker_root)
     return linked or bool(volume.options.get("device")) or path in facts.mounts
@@ -258,211 +287,239 @@ def _on_a_disk(volume: Volume, facts: Facts) -> bool:
 # -- volumes ------------------------------------------------------------------------------------------------
 
 
-def _volumes(facts: Facts, settings: Settings, draft: _Draft) -> None:
+def _plan_volumes(facts: BackupFacts, settings: BackupSettings, draft: _Draft) -> None:
     users = {
         volume.name: tuple(item for item in facts.containers if volume.name in item.volumes) for volume in facts.volumes
     }
     ready: list[tuple[Volume, str, tuple[str, ...]]] = []
     for volume in sorted(facts.volumes, key=lambda item: item.name):
-        path, its = volume_path(volume), users[volume.name]
-        if is_bind(volume.name) and not _is_data(volume, its, facts, draft):
+        path, containers = volume_path(volume), users[volume.name]
+        if is_bind(volume.name) and not _is_service_data(volume, containers, facts, draft):
             draft.binds.pop(volume.name, None)
             continue
-        mode, warnings = mode_of(volume, its, settings)
-        unnamed = not (is_anonymous(volume.name) or volume.name in settings.volumes or LABEL in volume.labels)
-        if mode == "dump" and unnamed and _has_other_folder(volume, its, facts, settings):
-            mode, warnings = _beside_dump(volume, facts)
-        if why := _declined(volume, mode, its, settings):
-            draft.skipped.append(Skipped(_name(volume), why))
+        mode, warnings = mode_of(volume, containers, settings)
+        mode_inherited = not (is_anonymous(volume.name) or volume.name in settings.volumes or LABEL in volume.labels)
+        if mode == "dump" and mode_inherited and _has_other_folder(volume, containers, facts, settings):
+            mode, warnings = _ambiguous_dump_mode(volume, facts)
+        if reason := _opt_out_reason(volume, mode, containers, settings):
+            draft.skipped.append(SkippedItem(_group_name(volume), reason))
             draft.binds.pop(volume.name, None)
-            # A home folder or an entry of `backup.paths` is more than the data of the service that mounts it.
-            asked = os.path.dirname(volume.name) == "/home" or any(within(one, volume.name) for one in settings.paths)
-            draft.unwanted += [path] if is_bind(volume.name) and not asked else []
-        elif skipped := _not_here(volume, its, facts):
+            # A home directory or an entry of `backup.paths` holds more than the data of the service that mounts it.
+            requested = os.path.dirname(volume.name) == "/home" or any(
+                within(other, volume.name) for other in settings.paths
+            )
+            draft.opted_out += [path] if is_bind(volume.name) and not requested else []
+        elif skipped := _skip_non_local(volume, containers, facts):
             draft.skipped.append(skipped)
-        elif problem := _problem(volume, mode, facts, draft):
-            draft.failed.append(Failed(_name(volume), mode, *problem))
+        elif problem := _volume_problem(volume, mode, facts, draft):
+            draft.failed.append(FailedItem(_group_name(volume), mode, *problem))
         else:
             ready.append((volume, mode, warnings))
             if is_bind(volume.name):
                 draft.binds[volume.name] = volume.disk
-    _groups(ready, users, facts, settings, draft)
+    _add_volume_groups(ready, users, facts, settings, draft)
 
 
-def _groups(
+def _add_volume_groups(
     ready: list[tuple[Volume, str, tuple[str, ...]]],
     users: dict[str, tuple[Container, ...]],
-    facts: Facts,
-    settings: Settings,
+    facts: BackupFacts,
+    settings: BackupSettings,
     draft: _Draft,
 ) -> None:
-    """Add the groups of the volumes that are to be saved, given as (volume, mode, warnings)."""
+    """Add the groups for the volumes to back up, given as (volume, mode, warnings)."""
     for volume, mode, warnings in [*ready]:
         for disk in _disks_below(volume, facts, draft) if is_bind(volume.name) and mode != "dump" else ():
             if not any(volume_path(other) == disk.path for other, _, _ in ready):
                 ready.append((disk, mode, warnings))
                 users[disk.name] = users[volume.name]
-    draft.separate = [volume_path(one) for one, _, _ in ready if not within(volume_path(one), facts.docker_root)]
-    # Below a bind mount, the data with another mode or on another disk has a snapshot of its own.
-    kinds = {volume_path(one): (mode, mount_point(volume_path(one), facts.mounts)) for one, mode, _ in ready}
-    apart = {path: [one for one in _below(path, draft.separate) if kinds[one] != kinds[path]] for path in kinds}
+    draft.separate = [
+        volume_path(member) for member, _, _ in ready if not within(volume_path(member), facts.docker_root)
+    ]
+    # Data below a bind mount gets its own snapshot if it has a different mode or is on a different disk.
+    kinds = {volume_path(member): (mode, mount_point(volume_path(member), facts.mounts)) for member, mode, _ in ready}
+    separate = {path: [sub for sub in _below(path, draft.separate) if kinds[sub] != kinds[path]] for path in kinds}
     for mode in ("dump", "stop", "pause", "hot"):
-        for joined in _joined([one for one, its, _ in ready if its == mode], {} if mode == "hot" else users):
-            said = tuple(dict.fromkeys(text for volume, _, texts in ready if volume in joined for text in texts))
+        for joined in _connected_volumes(
+            [member for member, member_mode, _ in ready if member_mode == mode], {} if mode == "hot" else users
+        ):
+            group_warnings = tuple(
+                dict.fromkeys(message for volume, _, messages in ready if volume in joined for message in messages)
+            )
             if mode == "dump":
-                _dumps(joined, users, said, draft)
+                _add_dump_groups(joined, users, group_warnings, draft)
                 continue
-            # restic cannot exclude a folder from one path of a snapshot and save it as another.
-            excluded = {path for volume in joined for path in apart[volume_path(volume)]}
-            depth = {one.name: sum(within(volume_path(one), path) for path in excluded) for one in joined}
+            # restic cannot exclude a directory from one path of a snapshot and include it as another path.
+            excluded = {path for volume in joined for path in separate[volume_path(volume)]}
+            depth = {member.name: sum(within(volume_path(member), path) for path in excluded) for member in joined}
             for level in sorted({*depth.values()}):
-                _group([one for one in joined if depth[one.name] == level], mode, users, said, draft)
-    draft.groups = [replace(group, exclude=_excludes(group, apart, facts, settings, draft)) for group in draft.groups]
+                _add_group(
+                    [member for member in joined if depth[member.name] == level], mode, users, group_warnings, draft
+                )
+    draft.groups = [
+        replace(group, exclude=_excludes(group, separate, facts, settings, draft)) for group in draft.groups
+    ]
 
 
-def _name(volume: Volume) -> str:
-    return f"volume:{pick.tag_value(volume.name)}"
+def _group_name(volume: Volume) -> str:
+    return f"volume:{pick.escape_tag(volume.name)}"
 
 
-def _is_data(bind: Volume, users: tuple[Container, ...], facts: Facts, draft: _Draft) -> bool:
-    """Return whether a bind mount is data of a service, and is or should be on this node."""
-    kind = facts.paths.get(bind.path, Path("missing")).kind
-    if kind == "special" or _ours(users) or any(within(bind.path, one) for one in (*_OF_NODE, facts.docker_root)):
+def _is_service_data(bind: Volume, users: tuple[Container, ...], facts: BackupFacts, draft: _Draft) -> bool:
+    """Return whether a bind mount holds service data that is, or should be, on this node."""
+    kind = facts.paths.get(bind.path, PathInfo("missing")).kind
+    if (
+        kind == "special"
+        or _managed_by_rpiomega(users)
+        or any(within(bind.path, path) for path in (*_NODE_PATHS, facts.docker_root))
+    ):
         return False
     in_use = any(item.status in ("running", "paused") for item in users)
     disk_absent = bind.name in draft.binds and draft.binds[bind.name] not in facts.mounts
     return kind != "missing" or in_use or disk_absent
 
 
-def _has_other_folder(volume: Volume, users: tuple[Container, ...], facts: Facts, settings: Settings) -> bool:
-    """Return whether the containers of a volume have data in another folder that the dump may stand for."""
+def _has_other_folder(
+    volume: Volume, users: tuple[Container, ...], facts: BackupFacts, settings: BackupSettings
+) -> bool:
+    """Return whether the volume's containers have another data directory that the dump might represent instead."""
     names = {name for item in users for name in item.volumes if not (name in item.exempt or is_anonymous(name))}
     names = {name for name in names if settings.volumes.get(name, "dump") == "dump"}
-    others = [volume_path(one) for one in facts.volumes if one.name in names - {volume.name}]
-    return any(facts.paths.get(path, Path("missing")).kind == "folder" for path in others)
+    others = [volume_path(other) for other in facts.volumes if other.name in names - {volume.name}]
+    return any(facts.paths.get(path, PathInfo("missing")).kind == "folder" for path in others)
 
 
-def _beside_dump(volume: Volume, facts: Facts) -> tuple[str, tuple[str, ...]]:
-    """Return (mode, warnings) of a volume of a dumped container that has other data: which one is the database?"""
-    if facts.paths.get(volume_path(volume), Path("missing")).kind == "file":
+def _ambiguous_dump_mode(volume: Volume, facts: BackupFacts) -> tuple[str, tuple[str, ...]]:
+    """Return (mode, warnings) for a volume of a dumped container with several mounts, any of which may be the database."""
+    if facts.paths.get(volume_path(volume), PathInfo("missing")).kind == "file":
         return "hot", ()  # a configuration file
-    hint = f"in `backup.volumes`, set {volume.name} to dump if it has the database, else to hot"
-    return "dump", (f"only a dump is saved, and not the files of {volume.name}: {hint}",)
+    hint = f"in `backup.volumes`, set {volume.name} to dump if it holds the database, otherwise to hot"
+    return "dump", (f"only the dump is backed up, not the files of {volume.name}: {hint}",)
 
 
-def _declined(volume: Volume, mode: str, users: tuple[Container, ...], settings: Settings) -> str:
-    """Return how the owner has said that a volume is not to be saved, "" if it is to be saved."""
+def _opt_out_reason(volume: Volume, mode: str, users: tuple[Container, ...], settings: BackupSettings) -> str:
+    """Return why a volume is deliberately not backed up, or "" if it must be backed up."""
     if mode == "no":
-        return "not to be saved (`no`)"
+        return "backup mode is `no`"
     if volume.name in settings.volumes:
         return ""
     if users and all(volume.name in item.exempt for item in users):
         return f"{users[0].exempt[volume.name]} (label {service_data.LABEL})"
-    if _ours(users):
-        return "of rpiomega's own Consul agent, whose servers must not be paused together: the group `consul` has it"
-    whole_paths = [pattern for pattern in settings.exclude if pattern.lstrip("!").startswith("/")]
-    return "in `backup.exclude`" if is_bind(volume.name) and manifest.excluder(whole_paths)(volume.name) else ""
-
-
-def _problem(volume: Volume, mode: str, facts: Facts, draft: _Draft) -> tuple[str, str] | None:
-    """Return (cause, hint) if the files of a volume cannot be saved."""
-    path = volume_path(volume)
-    found, disk = facts.paths.get(path, Path("missing")), draft.binds.get(volume.name, "")
-    if disk and disk not in facts.mounts and (found.empty or found.kind == "missing"):
-        hint = f'{_mount(disk)}; if the data is gone for good, set `backup.volumes` to {{{volume.name}: "no"}}'
-        return f"its disk is not mounted at {disk}", hint
-    if mode == "dump":
-        return None
-    if found.kind == "missing":
-        hint = "restart its container" if is_bind(volume.name) else f"see `docker volume inspect {volume.name}`"
-        return f"its folder {path} is missing", hint
-    if found.problem:
-        return f"{path} cannot be read: {found.problem}", ""
-    point = _absent(path, facts)
-    return (f"/etc/fstab mounts {point}, which is not mounted", _mount(point)) if point else None
-
-
-def _disks_below(bind: Volume, facts: Facts, draft: _Draft) -> list[Volume]:
-    """Return the disks that are mounted below a bind mount, as bind mounts: each is restored on its own file system."""
-    left_out = (facts.docker_root, *_OF_NODE, *draft.unwanted)
-    points = [point for point in _below(bind.path, facts.mounts) if not _why_not(facts.mounts[point])]
-    return [Volume(at, path=at, disk=at) for at in points if not any(within(at, one) for one in left_out)]
-
-
-def _excludes(
-    group: Group, apart: Mapping[str, list[str]], facts: Facts, settings: Settings, draft: _Draft
-) -> tuple[str, ...]:
-    """Return the patterns of restic for what is below the folders of a volumes' group and does not belong to it."""
-    found: list[str] = []
-    for path in group.paths:
-        others = [*apart[path], *_below(path, [*_OF_NODE, *MASTER_PATHS, facts.docker_root, *draft.unwanted])]
-        found += map(escaped, [*others, *_foreign_mounts(path, facts, settings, draft, others)])
-        # Only patterns that name this folder: `*.log` is meant for homes, and would break a database.
-        found += _below(path, settings.exclude)
-        found += [f"{escaped(path)}/{name}*" for name in (placing.STAGING, placing.KEPT) if path in facts.mounts]
-    return tuple(dict.fromkeys(found))
-
-
-def mode_of(volume: Volume, users: Iterable[Container], settings: Settings) -> tuple[str, tuple[str, ...]]:
-    """Return (mode, warnings) of a volume: the site's entry, else its own label, else its containers', else DEFAULT.
-
-    If containers ask for different modes, the first of them in MODES counts; `no` counts only if all with a label ask
-    for it. A value that is no mode counts as DEFAULT, with a warning.
-    """
-    if volume.name in settings.volumes:
-        asked = [(settings.volumes[volume.name], "the site file")]
-    elif LABEL in volume.labels:
-        asked = [(volume.labels[LABEL], f"volume {volume.name}")]
-    else:
-        asked = [(item.labels[LABEL], _owner(item)) for item in users if LABEL in item.labels]
-    resolver = next((item for item in users if item.resolves), None)
-    if resolver and not asked:
-        why = f"{_owner(resolver)} answers DNS, and is not paused: its files are saved while it writes"
-        return "hot", (f"{why} (label {LABEL}={DEFAULT} pauses it all the same)",)
-    wrong = {one: None for one in asked if one[0] not in (*MODES, "no")}  # once for all tasks of a service
-    known = [DEFAULT if one in wrong else one[0] for one in asked]
-    chosen = next((mode for mode in (*MODES, "no") if mode in known), DEFAULT)
-    return chosen, tuple(
-        f"label {LABEL}={ascii(value)[1:-1][:40]} of {who} is none of hot, pause, dump, stop, no: "
-        f"saved in mode {chosen}"
-        for value, who in wrong
+    if _managed_by_rpiomega(users):
+        return "data of the Consul agent, which must not be paused; backed up as the group `consul`"
+    absolute_patterns = [pattern for pattern in settings.exclude if pattern.lstrip("!").startswith("/")]
+    return (
+        "in `backup.exclude`"
+        if is_bind(volume.name) and manifest.exclude_matcher(absolute_patterns)(volume.name)
+        else ""
     )
 
 
-def _owner(container: Container) -> str:
-    """Return what messages call the owner of a container's label: its service, else the container."""
+def _volume_problem(volume: Volume, mode: str, facts: BackupFacts, draft: _Draft) -> tuple[str, str] | None:
+    """Return (cause, hint) if a volume cannot be backed up, otherwise None."""
+    path = volume_path(volume)
+    info, disk = facts.paths.get(path, PathInfo("missing")), draft.binds.get(volume.name, "")
+    if disk and disk not in facts.mounts and (info.empty or info.kind == "missing"):
+        hint = f'{_mount_hint(disk)}; if the data no longer exists, set `backup.volumes` to {{{volume.name}: "no"}}'
+        return f"its disk is not mounted at {disk}", hint
+    if mode == "dump":
+        return None
+    if info.kind == "missing":
+        hint = "restart its container" if is_bind(volume.name) else f"see `docker volume inspect {volume.name}`"
+        return f"its directory {path} is missing", hint
+    if info.problem:
+        return f"cannot read {path}: {info.problem}", ""
+    point = _first_unmounted(path, facts)
+    return (f"{point} is in /etc/fstab but is not mounted", _mount_hint(point)) if point else None
+
+
+def _disks_below(bind: Volume, facts: BackupFacts, draft: _Draft) -> list[Volume]:
+    """Return the disks mounted below a bind mount as bind mounts, so that each is restored on its own file system."""
+    excluded = (facts.docker_root, *_NODE_PATHS, *draft.opted_out)
+    points = [point for point in _below(bind.path, facts.mounts) if not _unsupported_reason(facts.mounts[point])]
+    return [
+        Volume(mount, path=mount, disk=mount) for mount in points if not any(within(mount, path) for path in excluded)
+    ]
+
+
+def _excludes(
+    group: BackupGroup, separate: Mapping[str, list[str]], facts: BackupFacts, settings: BackupSettings, draft: _Draft
+) -> tuple[str, ...]:
+    """Return the restic exclude patterns for data below a volume group's paths that does not belong to the group."""
+    patterns: list[str] = []
+    for path in group.paths:
+        others = [*separate[path], *_below(path, [*_NODE_PATHS, *MASTER_PATHS, facts.docker_root, *draft.opted_out])]
+        patterns += map(escape_pattern, [*others, *_foreign_mounts(path, facts, settings, draft, others)])
+        # Use only patterns that name this directory: `*.log` is meant for home directories and would break a database.
+        patterns += _below(path, settings.exclude)
+        patterns += [
+            f"{escape_pattern(path)}/{name}*" for name in (placing.STAGING, placing.KEPT) if path in facts.mounts
+        ]
+    return tuple(dict.fromkeys(patterns))
+
+
+def mode_of(volume: Volume, users: Iterable[Container], settings: BackupSettings) -> tuple[str, tuple[str, ...]]:
+    """Return (mode, warnings) for a volume.
+
+    The site file takes precedence over the volume's label, and that over its containers' labels. If containers
+    disagree, the first mode in MODES wins; `no` applies only if all labelled containers agree. An invalid value counts
+    as DEFAULT_MODE and produces a warning.
+    """
+    if volume.name in settings.volumes:
+        requested = [(settings.volumes[volume.name], "the site file")]
+    elif LABEL in volume.labels:
+        requested = [(volume.labels[LABEL], f"volume {volume.name}")]
+    else:
+        requested = [(item.labels[LABEL], _label_source(item)) for item in users if LABEL in item.labels]
+    dns_server = next((item for item in users if item.serves_dns), None)
+    if dns_server and not requested:
+        reason = f"{_label_source(dns_server)} serves DNS, so it is backed up without a pause"
+        return "hot", (f"{reason} (set the label {LABEL}={DEFAULT_MODE} to pause it anyway)",)
+    # A dict removes the duplicates that come from the tasks of one service.
+    invalid = {request: None for request in requested if request[0] not in (*MODES, "no")}
+    modes = [DEFAULT_MODE if request in invalid else request[0] for request in requested]
+    chosen = next((mode for mode in (*MODES, "no") if mode in modes), DEFAULT_MODE)
+    return chosen, tuple(
+        f"invalid label {LABEL}={ascii(value)[1:-1][:40]} on {source} (expected hot, pause, dump, stop or no): "
+        f"using mode {chosen}"
+        for value, source in invalid
+    )
+
+
+def _label_source(container: Container) -> str:
+    """Return the name to use in messages about a container's label: its service if it has one, else the container."""
     service = container.labels.get(dockerd.SERVICE_NAME)
     return f"service {service}" if service else f"container {container.name}"
 
 
-def _ours(users: tuple[Container, ...]) -> bool:
-    """Return whether these containers were all made by rpiomega's states: the Consul agent."""
-    return bool(users) and all(OWN in item.labels for item in users)
+def _managed_by_rpiomega(users: tuple[Container, ...]) -> bool:
+    """Return whether all of these containers were created by rpiomega's states, like the Consul agent."""
+    return bool(users) and all(MANAGED_LABEL in item.labels for item in users)
 
 
-def _not_here(volume: Volume, users: tuple[Container, ...], facts: Facts) -> Skipped | None:
-    """Return why a volume has no data of its own on this node's disk, None if it has."""
-    name, kind = _name(volume), volume.options.get("type", "")
-    hint = f'if it is saved elsewhere or not needed, set `backup.volumes` to {{{volume.name}: "no"}} in the site file'
+def _skip_non_local(volume: Volume, users: tuple[Container, ...], facts: BackupFacts) -> SkippedItem | None:
+    """Return a SkippedItem if a volume's data is not on this node's disks, otherwise None."""
+    name, kind = _group_name(volume), volume.options.get("type", "")
+    hint = f'if it is backed up elsewhere or not needed, set `backup.volumes` to {{{volume.name}: "no"}}'
     if volume.driver != "local":
-        return Skipped(name, f"of the driver {volume.driver}: its data is not a folder of this node", hint)
+        return SkippedItem(name, f"uses the volume driver {volume.driver}, so its data is not on this node", hint)
     if is_remote(kind):
-        return Skipped(name, _away(kind))  # the owner has declared it as a network volume
-    held = _type_at(volume_path(volume), facts.mounts)
-    if kind in MEMORY_FILE_SYSTEMS or (is_bind(volume.name) and held in MEMORY_FILE_SYSTEMS):
-        return Skipped(name, f"in memory ({kind or held}): gone after each restart")
-    if away := _away(held):
-        return Skipped(name, away, hint)
+        return SkippedItem(name, _remote_reason(kind))  # declared as a network volume, so no hint is needed
+    fs_type = _file_system_type(volume_path(volume), facts.mounts)
+    if kind in MEMORY_FILE_SYSTEMS or (is_bind(volume.name) and fs_type in MEMORY_FILE_SYSTEMS):
+        return SkippedItem(name, f"in memory ({kind or fs_type})")
+    if reason := _remote_reason(fs_type):
+        return SkippedItem(name, reason, hint)
     device = volume.options.get("device", "")
     if device and not bound_folder(volume.options) and volume.path not in facts.mounts:
-        return Skipped(name, f"on {device}, which Docker mounts only while a container uses it", hint)
+        return SkippedItem(name, f"on {device}, which Docker mounts only while a container uses it", hint)
     if is_anonymous(volume.name) and not users:
-        return Skipped(name, "without a name, and no container uses it")
+        return SkippedItem(name, "anonymous and unused")
     return None
 
 
-def _joined(volumes: list[Volume], users: Mapping[str, tuple[Container, ...]]) -> list[list[Volume]]:
-    """Return the volumes in lists, one for each group: those with a container or files in common are saved together."""
+def _connected_volumes(volumes: list[Volume], users: Mapping[str, tuple[Container, ...]]) -> list[list[Volume]]:
+    """Partition volumes into groups. Volumes that share a container or have nested paths belong to the same group."""
     groups: list[tuple[set[str], list[Volume]]] = []
     for volume in volumes:
         outer = {path for path in map(volume_path, volumes) if within(volume_path(volume), path)}
@@ -471,88 +528,99 @@ def _joined(volumes: list[Volume], users: Mapping[str, tuple[Container, ...]]) -
             groups.remove(other)
             keys, members = keys | other[0], [*other[1], *members]
         groups.append((keys, members))
-    # The first one names the group: an anonymous volume has another name after each deployment.
-    return [sorted(one, key=lambda item: (is_anonymous(item.name), is_bind(item.name), item.name)) for _, one in groups]
+    # The first volume names the group. Anonymous volumes sort last because their names change with each deployment.
+    return [
+        sorted(component, key=lambda item: (is_anonymous(item.name), is_bind(item.name), item.name))
+        for _, component in groups
+    ]
 
 
-def _dumps(
+def _add_dump_groups(
     members: list[Volume], users: Mapping[str, tuple[Container, ...]], warnings: tuple[str, ...], draft: _Draft
 ) -> None:
+    """Add one group per running database.
+
+    A database's dump replaces the volumes that no other database uses. A volume that several databases share, such as
+    one with certificates, is in none of their dumps, so its files are saved.
     """
-    Add a group for each running database. Its dump takes the place of the volumes that no other database uses. A volume
-    that several databases share, such as one with certificates, is in none of their dumps, so its files are saved.
-    """
-    having: dict[_Database, set[str]] = {}  # database -> its volumes; tasks of one service are one database
+    databases: dict[_Database, set[str]] = {}  # {database: its volumes}; a service's tasks count once
     for item in {item.id: item for volume in members for item in users[volume.name]}.values():
         if item.labels.get(f"{LABEL}.dump") and item.status == "running":
-            having.setdefault(_database(item), set()).update(item.volumes)
-    holders = {volume.name: [one for one, names in having.items() if volume.name in names] for volume in members}
+            databases.setdefault(_database_key(item), set()).update(item.volumes)
+    holders = {
+        volume.name: [database for database, names in databases.items() if volume.name in names] for volume in members
+    }
     shared = [volume for volume in members if len(holders[volume.name]) > 1]
     others = [volume for volume in members if not holders[volume.name] and not is_anonymous(volume.name)]
-    if not having or (len(having) == 1 and not others):
-        _group(members, "dump", users, warnings, draft)
+    if not databases or (len(databases) == 1 and not others):
+        _add_group(members, "dump", users, warnings, draft)
         return
-    for one in sorted(having):
-        own = [volume for volume in members if holders[volume.name] == [one]]
-        if not own:  # it shares all its volumes: the first one that is left names its group
-            own = [volume for volume in shared if volume.name in having[one]][:1]
-            shared = [volume for volume in shared if volume not in own]
-        its = {volume.name: tuple(item for item in users[volume.name] if _of(item, one)) for volume in own}
-        if own:
-            _group(own, "dump", its, warnings, draft)
+    for database in sorted(databases):
+        exclusive = [volume for volume in members if holders[volume.name] == [database]]
+        if not exclusive:  # all its volumes are shared: the first unclaimed volume names the group
+            exclusive = [volume for volume in shared if volume.name in databases[database]][:1]
+            shared = [volume for volume in shared if volume not in exclusive]
+        containers = {
+            volume.name: tuple(item for item in users[volume.name] if _belongs_to(item, database))
+            for volume in exclusive
+        }
+        if exclusive:
+            _add_group(exclusive, "dump", containers, warnings, draft)
         else:
-            volumes = ", ".join(one[0])
-            text = f"the dump command `{one[1]}` was not run: other dumps already cover all its volumes ({volumes})"
-            draft.failed.append(Failed(f"dump:{','.join(one[0])}", "dump", text, "give it a volume of its own"))
+            volumes = ", ".join(database[0])
+            message = f"dump command `{database[1]}` was not run: other dumps cover all its volumes ({volumes})"
+            draft.failed.append(FailedItem("give it its own volume", "dump", message, "give it a volume of its own"))
     for volume in shared:
-        text = f"several containers with a dump use volume {volume.name}: its files are saved, too"
-        _group([volume], "hot", users, (*warnings, text), draft)
+        message = f"several containers with a dump command share volume {volume.name}, so its files are also backed up"
+        _add_group([volume], "hot", users, (*warnings, message), draft)
     for volume in others:
-        _group([volume], "dump", users, warnings, draft)
+        _add_group([volume], "dump", users, warnings, draft)
 
 
-def _database(container: Container) -> _Database:
-    """Return what tasks of one database have in common: their named volumes, the command, and the service."""
+def _database_key(container: Container) -> _Database:
+    """Return a key that is equal for all tasks of one database: named volumes, dump command and service."""
     named = tuple(sorted(name for name in container.volumes if not is_anonymous(name)))
-    # Without a service, a container that may have its data in an anonymous volume is a database of its own.
-    own = container.name if len(named) < len(container.volumes) else ""
-    return named, container.labels.get(f"{LABEL}.dump", ""), container.labels.get(dockerd.SERVICE_NAME) or own
+    # A standalone container that may keep its data in an anonymous volume counts as a separate database.
+    fallback = container.name if len(named) < len(container.volumes) else ""
+    return named, container.labels.get(f"{LABEL}.dump", ""), container.labels.get(dockerd.SERVICE_NAME) or fallback
 
 
-def _of(container: Container, database: _Database) -> bool:
+def _belongs_to(container: Container, database: _Database) -> bool:
     """Return whether a container belongs to this database, or has no dump command."""
-    return not container.labels.get(f"{LABEL}.dump") or _database(container) == database
+    return not container.labels.get(f"{LABEL}.dump") or _database_key(container) == database
 
 
-def _group(
+def _add_group(
     members: list[Volume],
     mode: str,
     users: Mapping[str, tuple[Container, ...]],
     warnings: tuple[str, ...],
     draft: _Draft,
 ) -> None:
-    name = _name(members[0])
+    name = _group_name(members[0])
     containers = tuple({item.id: item for volume in members for item in users[volume.name]}.values())
     if mode != "dump":
-        every = dict.fromkeys(map(volume_path, members))
-        paths = tuple(path for path in every if not any(_below(other, [path]) for other in every))
-        draft.groups.append(Group(name, mode, paths, tuple(members), containers=containers, warnings=warnings))
+        all_paths = dict.fromkeys(map(volume_path, members))
+        paths = tuple(path for path in all_paths if not any(_below(other, [path]) for other in all_paths))
+        draft.groups.append(BackupGroup(name, mode, paths, tuple(members), containers=containers, warnings=warnings))
         return
-    able = [item for item in containers if item.labels.get(f"{LABEL}.dump")]
-    running = [item for item in able if item.status == "running"]
-    if not able:
-        cause = f"mode dump, and no container that uses it has the label {LABEL}.dump"
-        draft.failed.append(Failed(name, mode, cause, "add the label with the command that writes the dump to stdout"))
+    dumpable = [item for item in containers if item.labels.get(f"{LABEL}.dump")]
+    running = [item for item in dumpable if item.status == "running"]
+    if not dumpable:
+        cause = f"the mode is dump, but no container that uses the volume has the label {LABEL}.dump"
+        draft.failed.append(
+            FailedItem(name, mode, cause, "add the label with a command that writes the dump to stdout")
+        )
     elif not any(item.status == "running" for item in containers):
-        # Nobody writes to the volume: its files are as good as a dump.
-        text = f"container {able[0].name} is {able[0].status}: the volume's files are saved instead of a dump"
-        _group(members, "pause", users, (*warnings, text), draft)
+        # Nothing writes to the volume, so its files are as consistent as a dump.
+        message = f"container {dumpable[0].name} is {dumpable[0].status}: backing up files instead of a dump"
+        _add_group(members, "pause", users, (*warnings, message), draft)
     elif not running:
-        cause = f"container {able[0].name} is {able[0].status}, so its dump command cannot run"
-        draft.failed.append(Failed(name, mode, cause, "start it, or set `pause` for the volume in the site file"))
+        cause = f"container {dumpable[0].name} is {dumpable[0].status}, so its dump command cannot run"
+        draft.failed.append(FailedItem(name, mode, cause, "start it, or set `pause` for the volume in the site file"))
     else:
         draft.groups.append(
-            Group(
+            BackupGroup(
                 name,
                 mode,
                 (),

@@ -1,9 +1,8 @@
-"""
-Pauses containers while their volumes are read, and undoes exactly that, whatever ends the run.
+"""Pauses containers while their volumes are read, and guarantees that exactly those containers are unpaused.
 
-The journal has the containers before the first of them is paused, so after `kill -9` the next `release` finds them. One
-that its owner had paused before is not in it and stays paused. A paused container of a swarm is not replaced: the
-engine runs no health check meanwhile (moby daemon/health.go: a monitor runs while Running and not Paused).
+Containers are written to a journal before the first pause, so `release` finds them even after SIGKILL. A container that
+the user had already paused is not journaled and stays paused. Swarm does not replace a paused task, because Docker
+suspends its health check (moby daemon/health.go: the monitor runs only while Running and not Paused).
 """
 
 from __future__ import annotations
@@ -24,135 +23,122 @@ from omega.docker.engine import EngineError, asking
 if TYPE_CHECKING:
     from docker import DockerClient
 
-FREEZE_TIMEOUT = 15  # seconds for the pause of one container
+FREEZE_TIMEOUT = 15  # seconds to pause one container
 _HINT = "see `docker ps` and `journalctl -u docker`"
 
 
 @dataclass
-class Paused:
-    """What was paused: names of containers, seconds from before the first pause until after the last unpause."""
+class PauseResult:
+    """The outcome of `paused`. Complete after the block exits."""
 
-    names: list[str] = field(default_factory=list)
-    gone: list[str] = field(default_factory=list)  # ended, removed or restarting: they do not run
-    owners: list[str] = field(default_factory=list)  # paused by their owner before; they stay paused
-    seconds: float = 0.0
-    problem: str = ""  # why the data was not at rest all the time, "" if it was
+    names: list[str] = field(default_factory=list)  # containers that were paused
+    seconds: float = 0.0  # from before the first pause until after the last unpause
+    problem: str = ""  # why the data may be inconsistent; "" if it is consistent
 
 
 @contextlib.contextmanager
 def paused(
-    client: DockerClient, containers: Sequence[Container], journal: str, run: str, volumes: Collection[str] = ()
-) -> Iterator[Paused]:
-    """Pause the running ones of `containers` for the body of this block; yield a Paused, complete after it.
+    client: DockerClient, containers: Sequence[Container], journal: str, run_id: str, volumes: Collection[str] = ()
+) -> Iterator[PauseResult]:
+    """Pause those of `containers` that are running, for the duration of the block.
 
-    :param journal: path of the journal
-    :param run: the ID of this run, for the journal
-    :param volumes: to which nobody may write meanwhile
-    :raises EngineError: a container could not be paused (all are unpaused again), or not unpaused (it stays in the
-        journal, and the next `release` tries again)
+    :param journal: path of the pause journal
+    :param volumes: volumes that no container may write to during the block
+    :raises EngineError: a container could not be paused (all others are unpaused again), or could not be unpaused (it
+        stays in the journal for the next `release`)
     """
-    left = release(client, journal)[1] if pending(journal) else []
-    if left:
-        raise EngineError("; ".join(left), _HINT)
-    result = Paused()
-    ours = []
-    for item in containers:
-        state = _state(client, item.id)
-        if state == "paused":
-            result.owners.append(item.name)
-        elif state in ("running", "restarting"):
-            ours.append(item)
-        else:
-            result.gone.append(item.name)
-    _write(journal, run, ours)
-    began = time.monotonic()
+    errors = release(client, journal)[1] if pending(journal) else []
+    if errors:
+        raise EngineError("; ".join(errors), _HINT)
+    result = PauseResult()
+    to_pause = [item for item in containers if _container_status(client, item.id) in ("running", "restarting")]
+    _write_journal(journal, run_id, to_pause)
+    start = time.monotonic()
     try:
-        for item in ours:
-            outcome = _pause(client, item)
-            if outcome == "paused":
+        for item in to_pause:
+            if _pause(client, item) == "paused":
                 result.names.append(item.name)
                 continue
-            (result.owners if outcome == "owner" else result.gone).append(item.name)
-            ours = [other for other in ours if other is not item]
-            _write(journal, run, ours)
+            to_pause = [other for other in to_pause if other is not item]
+            _write_journal(journal, run_id, to_pause)
         yield result
-        result.problem = _disturbed(client, ours, volumes)
+        result.problem = _detect_writer(client, to_pause, volumes)
     finally:
-        left = release(client, journal)[1]
-        result.seconds = round(time.monotonic() - began, 2) if result.names else 0.0
-    if left:
-        raise EngineError("; ".join(left), _HINT)
+        errors = release(client, journal)[1]
+        result.seconds = round(time.monotonic() - start, 2) if result.names else 0.0
+    if errors:
+        raise EngineError("; ".join(errors), _HINT)
 
 
 def release(client: DockerClient, journal: str) -> tuple[list[str], list[str]]:
-    """Unpause the containers of the journal; return (names unpaused, problems). One that is gone needs nothing.
+    """Unpause the containers in the journal, ignoring any that no longer exist. Return (unpaused names, errors).
 
-    :param journal: path of the journal; removed when nothing is left in it
+    :param journal: path of the pause journal; removed once it is empty
     """
-    noted = _read(journal)
-    done, problems, left = [], [], []
-    for item in noted:
+    entries = _read_journal(journal)
+    unpaused, problems, remaining = [], [], []
+    for item in entries:
         try:
             if _unpause(client, item["id"]):
-                done.append(item["name"])
+                unpaused.append(item["name"])
         except EngineError as error:
             problems.append(str(error))
-            left.append(item)
-    if left:
-        files.write(journal, json.dumps({"version": 1, "run": "", "containers": left}), 0o600)
+            remaining.append(item)
+    if remaining:
+        files.write(journal, json.dumps({"version": 1, "run": "", "containers": remaining}), 0o600)
     else:
         files.remove(journal)
-    return done, problems
+    return unpaused, problems
 
 
-def orphaned(journal: str) -> bool:
-    """Return whether the journal has containers, and the process that paused them has ended."""
+def is_orphaned(journal: str) -> bool:
+    """Return whether the journal lists containers and the process that paused them has exited."""
     try:
-        noted = json.loads(files.read(journal) or "null") or {}
-        return bool(noted.get("containers")) and not _lives(noted.get("pid", 0), noted.get("began", ""))
+        content = json.loads(files.read(journal) or "null") or {}
+        return bool(content.get("containers")) and not _process_alive(content.get("pid", 0), content.get("began", ""))
     except (ValueError, LookupError, TypeError, AttributeError):
         return False
 
 
-def _lives(pid: int, began: str) -> bool:
-    return bool(began) and began == _began(pid)
+def _process_alive(pid: int, start_time: str) -> bool:
+    return bool(start_time) and start_time == _process_start_time(pid)
 
 
-def _began(pid: int) -> str:
-    """Return when a process was started (proc_pid_stat(5), field 22), "" if there is none."""
+def _process_start_time(pid: int) -> str:
+    """Return a process's start time (proc_pid_stat(5), field 22), or "" if the process does not exist."""
     try:
         with open(f"/proc/{pid}/stat", encoding="ascii", errors="replace") as file:
-            state, *rest = file.read().rpartition(")")[2].split()
+            state, *fields = file.read().rpartition(")")[2].split()
     except OSError:
         return ""
-    return "" if state in "ZX" else rest[18]
+    return "" if state in "ZX" else fields[18]
 
 
 def pending(journal: str) -> list[str]:
-    """Return the names of the containers that the journal has."""
-    return [item["name"] for item in _read(journal)]
+    """Return the names of the containers in the journal."""
+    return [item["name"] for item in _read_journal(journal)]
 
 
-def _read(journal: str) -> list[dict[str, Any]]:
+def _read_journal(journal: str) -> list[dict[str, Any]]:
     text = files.read(journal)
     try:
         return list(json.loads(text)["containers"]) if text else []
     except (ValueError, LookupError, TypeError):
-        return []  # it is written whole or not at all, so this is nothing of ours
+        return []  # the journal is written atomically, so this file is not a journal
 
 
-def _write(journal: str, run: str, containers: Sequence[Container]) -> None:
-    """Write the journal so that it is there after `kill -9`: whole, synchronised, in one rename."""
-    noted = [{"id": item.id, "name": item.name} for item in containers]
-    whose = {"pid": os.getpid(), "began": _began(os.getpid())}
-    files.write(journal, json.dumps({"version": 1, "run": run, **whose, "containers": noted}), 0o600)
+def _write_journal(journal: str, run_id: str, containers: Sequence[Container]) -> None:
+    """Write the journal atomically, so that it survives SIGKILL."""
+    entries = [{"id": item.id, "name": item.name} for item in containers]
+    process = {"pid": os.getpid(), "began": _process_start_time(os.getpid())}
+    files.write(journal, json.dumps({"version": 1, "run": run_id, **process, "containers": entries}), 0o600)
 
 
-def _state(client: DockerClient, container: str) -> str:
-    """Return the container's status, "gone" if there is none."""
+def _container_status(client: DockerClient, container: str) -> str:
+    """Return a container's status, or "gone" if it does not exist."""
     import docker
 
-    with asking(f"container {container[:12]} cannot be inspected", _HINT):
+    with asking(f"cannot inspect container {container[:12]}", _HINT):
         try:
             return str(client.api.inspect_container(container)["State"]["Status"])
         except docker.errors.NotFound:
@@ -160,45 +146,47 @@ def _state(client: DockerClient, container: str) -> str:
 
 
 def _pause(client: DockerClient, item: Container) -> str:
-    """Pause; return paused, owner (somebody else paused it since it was looked at) or gone.
+    """Pause a container. Return "paused", or "skipped" if it has stopped or another process paused it first.
 
-    A busy container may refuse at first: with cgroup v1 runc gives up after some tries (opencontainers/runc,
-    cgroups/fs/freezer.go: "unable to freeze"), and has then thawed it. One that "is restarting" may run a moment later.
+    Two errors are retried. With cgroup v1, runc may fail to freeze a busy container and then thaws it again
+    (opencontainers/runc, cgroups/fs/freezer.go: "unable to freeze"). A container that "is restarting" may be running a
+    moment later.
     """
-    return str(until(lambda: _pause_once(client, item), FREEZE_TIMEOUT, retry_on=_busy, pause=0.2, failure=_last))
+    return str(
+        until(lambda: _pause_once(client, item), FREEZE_TIMEOUT, retry_on=_is_retryable, pause=0.2, failure=_last_error)
+    )
 
 
-def _busy(error: BaseException) -> bool:
-    return isinstance(error, EngineError) and any(why in error.cause for why in ("unable to freeze", "is restarting"))
+def _is_retryable(error: BaseException) -> bool:
+    return isinstance(error, EngineError) and any(text in error.cause for text in ("unable to freeze", "is restarting"))
 
 
-def _last(late: TimedOut) -> BaseException | None:
-    return late.error
+def _last_error(timed_out: TimedOut) -> BaseException | None:
+    return timed_out.error
 
 
 def _pause_once(client: DockerClient, item: Container) -> str:
     import docker
 
-    with asking(f"container {item.name} cannot be paused", _HINT):
+    with asking(f"cannot pause container {item.name}", _HINT):
         try:
             client.api.pause(item.id)
             return "paused"
         except docker.errors.NotFound:
-            return "gone"
+            return "skipped"
         except docker.errors.APIError as error:
             if error.status_code != 409:
                 raise
-            # A conflict: it runs no more, is paused already, or waits for its next start (moby daemon/pause.go).
-            state = _state(client, item.id)
-            if state == "running":
+            # 409: the container has stopped, is already paused, or is waiting to restart (moby daemon/pause.go).
+            if _container_status(client, item.id) == "running":
                 raise
-            return "owner" if state == "paused" else "gone"
+            return "skipped"
 
 
 def _unpause(client: DockerClient, container: str) -> bool:
     import docker
 
-    with asking(f"container {container[:12]} cannot be unpaused", f"`docker unpause {container[:12]}`"):
+    with asking(f"cannot unpause container {container[:12]}", f"run `docker unpause {container[:12]}`"):
         try:
             if client.api.inspect_container(container)["State"]["Status"] != "paused":
                 return False
@@ -207,33 +195,33 @@ def _unpause(client: DockerClient, container: str) -> bool:
         except docker.errors.NotFound:
             return False
         except docker.errors.APIError:
-            if _state(client, container) == "paused":
+            if _container_status(client, container) == "paused":
                 raise
-            return False  # unpaused or ended by somebody else meanwhile
+            return False  # another process unpaused or stopped it
 
 
-def started(client: DockerClient, volumes: Iterable[str], since: float) -> str:
-    """Return which container with one of these volumes was made after `since` (seconds since 1970), "" if none was."""
-    wanted = set(volumes)
-    with asking("the containers cannot be listed", _HINT):
-        for row in client.api.containers(all=True):
-            used = {mount_name(mount) for mount in row.get("Mounts") or []}
-            if row["Created"] > since and used & wanted:
-                name = (row.get("Names") or [row["Id"][:12]])[0].lstrip("/")
-                return f"container {name} was started with the same volume before its data was read"
+def detect_new_container(client: DockerClient, volumes: Iterable[str], since: float) -> str:
+    """Return a message if a container that uses one of `volumes` was created after the Unix time `since`, else ""."""
+    names = set(volumes)
+    with asking("cannot list containers", _HINT):
+        for info in client.api.containers(all=True):
+            used = {mount_name(mount) for mount in info.get("Mounts") or []}
+            if info["Created"] > since and used & names:
+                name = (info.get("Names") or [info["Id"][:12]])[0].lstrip("/")
+                return f"container {name} was started on the same volume during the backup"
     return ""
 
 
-def _disturbed(client: DockerClient, ours: Sequence[Container], volumes: Collection[str]) -> str:
-    """Return which container may have written meanwhile: one that was unpaused, or a new one of the same volumes."""
-    for item in ours:
-        state = _state(client, item.id)
+def _detect_writer(client: DockerClient, containers: Sequence[Container], volumes: Collection[str]) -> str:
+    """Return a message if a container may have written during the pause (it was unpaused or is new), else ""."""
+    for item in containers:
+        state = _container_status(client, item.id)
         if state == "running":
-            return f"container {item.name} was unpaused by somebody else before its data was read"
-    with asking("the containers cannot be listed", _HINT):
-        for row in client.api.containers():
-            mounts = [one for one in row.get("Mounts") or [] if one.get("RW", True)]
-            if row["State"] == "running" and {*map(mount_name, mounts)} & {*volumes}:
-                name = (row.get("Names") or [row["Id"][:12]])[0].lstrip("/")
-                return f"container {name} wrote to the same volume, while the others were paused"
+            return f"container {item.name} was unpaused by another process during the backup"
+    with asking("cannot list containers", _HINT):
+        for info in client.api.containers():
+            mounts = [mount for mount in info.get("Mounts") or [] if mount.get("RW", True)]
+            if info["State"] == "running" and {*map(mount_name, mounts)} & {*volumes}:
+                name = (info.get("Names") or [info["Id"][:12]])[0].lstrip("/")
+                return f"container {name} had write access to the same volume during the backup"
     return ""

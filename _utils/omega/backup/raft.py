@@ -1,4 +1,4 @@
-"""Prepares the backup of a swarm manager's state: completes its Raft log, and lists what the state contains."""
+"""Prepares a swarm manager's state for backup: flushes the Raft commit index and lists the swarm's objects."""
 
 from __future__ import annotations
 
@@ -8,40 +8,40 @@ if TYPE_CHECKING:
     from docker import DockerClient
 
 
-def prepared(client: DockerClient) -> dict[str, Any]:
-    """Make the log complete; return ``services`` (name -> image), ``secrets`` and ``configs`` (names) of the swarm.
+def prepare(client: DockerClient) -> dict[str, Any]:
+    """Flush the commit index. Return the swarm's ``services`` ({name: image}), ``secrets`` and ``configs`` (names).
 
-    The manifest keeps the names, in case the state cannot be restored. Without a leader the result is empty, and the
-    state is saved all the same.
+    The manifest records these names in case the state cannot be restored. Without a leader the result is empty, and the
+    state is backed up anyway.
     """
     if client is None:
         return {}
     import docker
 
     try:
-        _complete(client)
+        _flush_commit_index(client)
         services = client.api.services()
         secrets, configs = client.api.secrets(), client.api.configs()
     except (docker.errors.DockerException, OSError):
         return {}
-    images = {one["Spec"]["Name"]: _image(one["Spec"]) for one in services}
+    images = {item["Spec"]["Name"]: _image(item["Spec"]) for item in services}
     return {"services": images, "secrets": _names(secrets), "configs": _names(configs)}
 
 
-def _complete(client: DockerClient) -> None:
-    """Append an entry to the log that changes nothing.
+def _flush_commit_index(client: DockerClient) -> None:
+    """Append a no-op entry to the Raft log.
 
-    A manager records on disk which entry was committed last only when it writes the next entry (etcd wal.Save). Entries
-    after the recorded one are dropped when one manager has to go on alone (swarmkit manager/state/raft/storage.go):
-    without this the last `docker secret` would be missing.
+    A manager persists its commit index only when it writes the next entry (etcd wal.Save). Forcing a new cluster
+    discards the entries after that index (swarmkit manager/state/raft/storage.go), so without the no-op the most recent
+    change, such as a new secret, would be lost.
     """
-    own = client.info()["Swarm"]["NodeID"]
-    node = client.api.inspect_node(own)
-    client.api.update_node(own, node["Version"]["Index"], node["Spec"])
+    node_id = client.info()["Swarm"]["NodeID"]
+    node = client.api.inspect_node(node_id)
+    client.api.update_node(node_id, node["Version"]["Index"], node["Spec"])
 
 
 def _names(items: list[dict[str, Any]] | None) -> list[str]:
-    return sorted(one["Spec"]["Name"] for one in items or ())
+    return sorted(item["Spec"]["Name"] for item in items or ())
 
 
 def _image(spec: dict[str, Any]) -> str:

@@ -1,4 +1,4 @@
-"""Makes the repositories of all nodes, on the master, and adds the recovery passphrase as a key to each."""
+"""Creates the restic repository of each node and adds the recovery passphrase as a key. Runs on the master."""
 
 from __future__ import annotations
 
@@ -14,42 +14,42 @@ from omega.backup.restic import Repository
 from omega.backup.restic_errors import ResticError
 from omega.core import files
 
-RECORD = "repositories.json"  # addresses of the repositories that are there, in the folder of `configured`
-SECONDS = 120  # for one call of restic, which itself retries for 15 minutes if the store does not answer
-RECOVERY = ("rpiomega", "recovery")  # user and host of the recovery key, as `restic key list` shows them
+RECORD = "repositories.json"  # in the configuration directory: URLs of the repositories known to have existed
+TIMEOUT = 120  # seconds per restic call; restic itself would retry an unreachable store for 15 minutes
+RECOVERY_KEY_OWNER = ("rpiomega", "recovery")  # user and host, as shown by `restic key list`
 
 
 @dataclass(frozen=True)
-class Found:
-    """What a repository is: there or not, and whether the recovery passphrase opens it."""
+class RepositoryStatus:
+    """Whether a repository exists and whether the recovery passphrase opens it."""
 
-    there: bool
-    recovery: bool
+    exists: bool
+    has_recovery_key: bool
 
     @property
-    def missing(self) -> str:
-        """Return in words what has to be done, "" if nothing."""
-        if not self.there:
-            return "repository made, recovery key added"
-        return "" if self.recovery else "recovery key added"
+    def change(self) -> str:
+        """The change that `initialize` makes, as reported by the Salt state; "" if none is needed."""
+        if not self.exists:
+            return "repository created, recovery key added"
+        return "" if self.has_recovery_key else "recovery key added"
 
 
-def known(folder: str, program: str = "restic") -> dict[str, Repository]:
-    """Return {node: Repository with the maintenance key}, by the files that `backup.configured` writes.
+def all_repositories(folder: str, program: str = "restic") -> dict[str, Repository]:
+    """Return {node: its repository, opened with the maintenance key}.
 
-    :param folder: /etc/rpiomega/backup of the master
-    :raises ResticError: bad_request: the files are not there
+    :param folder: the master's /etc/rpiomega/backup
+    :raises ResticError: bad_request: the maintenance files are missing
     """
     nodes = os.path.join(folder, MAINTENANCE, "nodes")
     try:
         names = sorted(os.listdir(nodes))
     except OSError as error:
-        cause = f"{nodes} cannot be read ({error.strerror})"
+        cause = f"cannot read {nodes} ({error.strerror})"
         raise ResticError("bad_request", cause, "apply the state `backup` on the master") from None
-    region = settings(folder)["region"]
+    region = read_settings(folder)["region"]
     return {
         name: Repository(
-            url=text(os.path.join(nodes, name, "repository")).strip(),
+            url=_read_config(os.path.join(nodes, name, "repository")).strip(),
             password_file=os.path.join(nodes, name, "password"),
             aws_file=os.path.join(folder, MAINTENANCE, "aws"),
             region=region,
@@ -59,99 +59,95 @@ def known(folder: str, program: str = "restic") -> dict[str, Repository]:
     }
 
 
-def settings(folder: str) -> dict[str, Any]:
-    """Return the settings that `backup.configured` wrote.
+def read_settings(folder: str) -> dict[str, Any]:
+    """Return the content of settings.json.
 
-    :raises ResticError: bad_request: there are none
+    :raises ResticError: bad_request: the file is missing
     """
-    found: dict[str, Any] = json.loads(text(os.path.join(folder, "settings.json")))
-    return found
+    content: dict[str, Any] = json.loads(_read_config(os.path.join(folder, "settings.json")))
+    return content
 
 
-def text(path: str) -> str:
-    """Return the text of a file that `backup.configured` wrote.
-
-    :raises ResticError: bad_request: there is none
-    """
-    found = files.read(path)
-    if found is None:
-        raise ResticError("bad_request", f"there is no file {path}", "apply the state `backup` on this node")
-    return found
+def _read_config(path: str) -> str:
+    content = files.read(path)
+    if content is None:
+        raise ResticError("bad_request", f"there is no file {path}", f"{path} does not exist")
+    return content
 
 
-def seen(folder: str) -> list[str]:
-    """Return the addresses of the repositories that were there at an earlier time."""
+def recorded_urls(folder: str) -> list[str]:
+    """Return the URLs of the repositories that are known to have existed."""
     try:
-        found = json.loads(files.read(os.path.join(folder, RECORD)) or "[]")
+        urls = json.loads(files.read(os.path.join(folder, RECORD)) or "[]")
     except ValueError:
         return []
-    return [one for one in found if isinstance(one, str)] if isinstance(found, list) else []
+    return [url for url in urls if isinstance(url, str)] if isinstance(urls, list) else []
 
 
-def note(folder: str, urls: Iterable[str]) -> None:
-    """Record that repositories are there."""
-    before = seen(folder)
-    now = sorted({*before, *urls})
-    if now != before:
-        files.write(os.path.join(folder, RECORD), json.dumps(now, indent=1) + "\n", 0o600)
+def record_urls(folder: str, urls: Iterable[str]) -> None:
+    """Record that these repositories exist."""
+    before = recorded_urls(folder)
+    after = sorted({*before, *urls})
+    if after != before:
+        files.write(os.path.join(folder, RECORD), json.dumps(after, indent=1) + "\n", 0o600)
 
 
-def lost(repository: Repository, folder: str) -> ResticError:
-    """Return the error for a repository that was there once: a new one in its place would hide the loss."""
+def missing_error(repository: Repository, folder: str) -> ResticError:
+    """Return the error for a repository that has disappeared. Recreating it automatically would hide the data loss."""
     node = os.path.basename(repository.url)
-    cause = f"{repository.url} was there and is gone: somebody deleted or hid it, and no new one is made in its place"
+    cause = f"{repository.url} has disappeared (its files were deleted or hidden) and was not recreated"
     hint = (
-        f"`rpiomega backup past {node} --at TIME --into FOLDER` on the workstation copies it as it was; for a new, "
-        f"empty one delete its line in {os.path.join(folder, RECORD)}"
+        f"recover it with `rpiomega backup past {node} --at TIME --into FOLDER` on the workstation; to start an "
+        f"empty repository instead, delete its line from {os.path.join(folder, RECORD)}"
     )
     return ResticError("no_repository", cause, hint)
 
 
-def look(repository: Repository, recovery: str) -> Found:
-    """Return whether a repository exists, and whether the recovery passphrase opens it.
+def probe(repository: Repository, recovery: str) -> RepositoryStatus:
+    """Return the status of a repository.
 
-    :param recovery: path of the file that has the recovery passphrase
-    :raises ResticError: it cannot be reached, or opens with another password than the node's
+    :param recovery: path of the file that contains the recovery passphrase
+    :raises ResticError: the repository is unreachable, or the node's password does not open it
     """
     try:
         _open(repository)
     except ResticError as error:
         if error.kind == "no_repository":
-            return Found(False, False)
+            return RepositoryStatus(False, False)
         if error.kind == "wrong_password":
-            raise _foreign(repository) from None
+            raise _wrong_password_error(repository) from None
         raise
     try:
         _open(Repository(**{**vars(repository), "password_file": recovery}))
     except ResticError as error:
         if error.kind != "wrong_password":
             raise
-        return Found(True, False)
-    return Found(True, True)
+        return RepositoryStatus(True, False)
+    return RepositoryStatus(True, True)
 
 
-def make(repository: Repository, recovery: str, found: Found) -> None:
-    """Make what `look` found missing. A repository that is there is never overwritten, and no key of it removed.
+def initialize(repository: Repository, recovery: str, status: RepositoryStatus) -> None:
+    """Create the repository and the recovery key if they are missing. Never overwrites a repository or removes a key.
 
-    :raises ResticError: restic refuses, or the store does not answer
+    :raises ResticError: restic failed
     """
-    if not found.there:
-        restic.run(repository, ["init"], seconds=SECONDS)
-    if not found.recovery:
-        user, host = RECOVERY
+    if not status.exists:
+        restic.run(repository, ["init"], timeout=TIMEOUT)
+    if not status.has_recovery_key:
+        user, host = RECOVERY_KEY_OWNER
         arguments = ["key", "add", "--user", user, "--host", host, "--new-password-file", recovery]
-        restic.run(repository, arguments, seconds=SECONDS)
+        restic.run(repository, arguments, timeout=TIMEOUT)
 
 
 def _open(repository: Repository) -> None:
-    restic.run(repository, ["cat", "config", "--no-lock"], seconds=SECONDS)
+    restic.run(repository, ["cat", "config", "--no-lock"], timeout=TIMEOUT)
 
 
-def _foreign(repository: Repository) -> ResticError:
-    cause = f"{repository.url} opens with another password than this cluster's, and was left as it is"
+def _wrong_password_error(repository: Repository) -> ResticError:
+    cause = f"this cluster's password does not open {repository.url}; the repository was left unchanged"
     node = os.path.basename(repository.url)
     hint = (
-        f"restore the former file /etc/rpiomega/secrets/backup/nodes/{node}/password on the master, or set "
+        f"restore the previous /etc/rpiomega/secrets/backup/nodes/{node}/password on the master, or set "
         "backup.bucket to another bucket and run `rpiomega backup init`"
     )
     return ResticError("wrong_password", cause, hint)

@@ -1,4 +1,4 @@
-"""restic on this node: runs it, reads its JSON, raises `ResticError`. No secret is in argv or in the environment."""
+"""Runs restic, parses its JSON output and raises `ResticError`. Secrets are passed only as file paths."""
 
 from __future__ import annotations
 
@@ -12,32 +12,31 @@ import subprocess
 import threading
 import time
 from collections.abc import Callable, Iterable, Sequence
-from contextlib import ExitStack
 from dataclasses import dataclass
-from typing import IO, Any
+from typing import Any
 
-from omega.backup.restic_errors import Patience, ResticError, judge, late, lock_refused
+from omega.backup.restic_errors import ResticError, RetryLimit, classify, lock_refused, timeout_error
 from omega.core.restic_release import OLDEST
 
 FOLDER = "/etc/rpiomega/backup"
 
-# Measured with 922 MB in 8,153 files: 94 MB of memory instead of 168 MB.
+# With these settings, a backup of 922 MB in 8,153 files used 94 MB of memory instead of 168 MB.
 _ENVIRONMENT = {"GOGC": "20", "GOMAXPROCS": "1", "RESTIC_PROGRESS_FPS": "2", "LC_ALL": "C.UTF-8"}
 _OPTIONS = ("-o", "s3.connections=2", "--pack-size", "8", "--retry-lock", "30m", "--json")
-_INSTALL = "set `backup.restic.source: vendor` in the site file, and apply the state `backup`"
-_LIBC = ctypes.CDLL(None)  # loaded before any fork: in the child of a process with threads nothing may take a lock
+_UPGRADE_HINT = "set `backup.restic.source: vendor` in the site file, and apply the state `backup`"
+_LIBC = ctypes.CDLL(None)  # loaded before forking: the child of a threaded process must not take locks
 _PR_SET_PDEATHSIG = 1  # prctl(2)
-_READING = ("snapshots", "ls", "restore", "dump", "cat", "stats")
-_KEPT_LINES = 200
-PATIENCE = Patience  # ends a restic that retries for too long; tests use a shorter one
-_GRACE = 20  # seconds that restic has for the removal of its lock
+_READ_ONLY_COMMANDS = ("snapshots", "ls", "restore", "dump", "cat", "stats")
+_MAX_ERROR_LINES = 200
+RETRY_LIMIT = RetryLimit  # tests substitute shorter limits
+_STOP_TIMEOUT = 20  # seconds for restic to remove its lock after SIGINT
 
 
 @dataclass(frozen=True)
 class Repository:
-    """Where a repository is, and the files that have its secrets.
+    """The URL of a repository and the paths of its credentials.
 
-    `key`: ID of the key that the password opens, which restic then tries first.
+    `key` is the ID of the key that the password opens; restic tries that key first.
     """
 
     url: str
@@ -49,32 +48,32 @@ class Repository:
     key: str = ""
 
 
-def escaped(path: str) -> str:
-    """Return a path as a pattern of restic that matches it alone (filepath.Match: \\ escapes)."""
+def escape_pattern(path: str) -> str:
+    """Return a restic pattern that matches only this path (Go's filepath.Match, where a backslash escapes)."""
     return re.sub(r"([*?\[\\])", r"\\\1", path)
 
 
-def typed(repository: Repository) -> str:
-    """Return the beginning of a command that a person can type on this node. It has no secret, only their files."""
+def shell_command(repository: Repository) -> str:
+    """Return the shell command prefix for running restic on this repository by hand. It contains no secrets."""
     names = {"AWS_SHARED_CREDENTIALS_FILE": repository.aws_file, "AWS_DEFAULT_REGION": repository.region}
     variables = [f"{name}={value}" for name, value in names.items() if value]
     options = ["-r", repository.url, "--password-file", repository.password_file]
     return shlex.join(["sudo", "env", *variables, repository.program, *options])
 
 
-def own(folder: str | None = None) -> Repository:
+def node_repository(folder: str | None = None) -> Repository:
     """Return this node's repository.
 
-    :param folder: has `repository`, `password`, `aws` and `settings.json`; None: FOLDER
-    :raises ResticError: bad_request: a file is missing or cannot be read
+    :param folder: directory with `repository`, `password`, `aws` and `settings.json`; defaults to FOLDER
+    :raises ResticError: bad_request: a file is missing or unreadable
     """
-    where = folder or FOLDER
-    url = _read(os.path.join(where, "repository")).strip()
-    settings = json.loads(_read(os.path.join(where, "settings.json"), "{}") or "{}")
-    aws = os.path.join(where, "aws")
+    directory = folder or FOLDER
+    url = _read(os.path.join(directory, "repository")).strip()
+    settings = json.loads(_read(os.path.join(directory, "settings.json"), "{}") or "{}")
+    aws = os.path.join(directory, "aws")
     return Repository(
         url=url,
-        password_file=os.path.join(where, "password"),
+        password_file=os.path.join(directory, "password"),
         aws_file=aws if os.path.exists(aws) else "",
         region=str(settings.get("region") or ""),
     )
@@ -84,114 +83,106 @@ def run(
     repository: Repository,
     arguments: Sequence[str],
     on_event: Callable[[dict[str, Any]], Any] | None = None,
-    stdin_file: str | IO[Any] | None = None,
-    seconds: float | None = None,
+    timeout: float | None = None,
 ) -> list[dict[str, Any]]:
-    """Run restic on a repository; return the JSON objects it printed, without the status lines.
+    """Run a restic command and return the JSON objects that it printed, except status messages.
 
-    restic is ended when it has retried a request of the store for longer than `Patience` allows.
+    restic is stopped when it retries a request for longer than `RetryLimit` allows. A read-only command is repeated
+    without a lock if the store refuses to write the lock file, as B2 does at its storage cap. A line that is not JSON
+    is returned as ``{"text": line}``.
 
-    A command that only reads goes on without a lock if the store refuses to write one, as at B2's storage cap.
-
-    A line that is no JSON becomes ``{"text": line}``.
-
-    :param arguments: the command and its own options, such as ``["backup", "/home"]``
-    :param on_event: takes each status line, at most two a second
-    :param stdin_file: a path or an open file that restic reads as its standard input
-    :param seconds: the timeout; None: no timeout
-    :raises ResticError: by exit code and message; its `events` has what restic printed
+    :param arguments: the subcommand and its options, such as ``["backup", "/home"]``
+    :param on_event: called with each status message, at most twice per second
+    :param timeout: seconds; None for no timeout
+    :raises ResticError: restic failed; `events` holds its output
     """
-    reads = arguments[0] in _READING
+    read_only = arguments[0] in _READ_ONLY_COMMANDS
     try:
-        return _run(repository, arguments, on_event, stdin_file, seconds, reads)
+        return _run(repository, arguments, on_event, timeout, read_only)
     except ResticError as error:
-        if not (reads and error.lock_refused):
+        if not (read_only and error.lock_refused):
             raise
-    return _run(repository, [*arguments[:1], "--no-lock", *arguments[1:]], on_event, stdin_file, seconds, False)
+    return _run(repository, [*arguments[:1], "--no-lock", *arguments[1:]], on_event, timeout, False)
 
 
 def _run(
     repository: Repository,
     arguments: Sequence[str],
     on_event: Callable[[dict[str, Any]], Any] | None,
-    stdin_file: str | IO[Any] | None,
-    seconds: float | None,
+    timeout: float | None,
     lock_optional: bool,
 ) -> list[dict[str, Any]]:
     environment = _environment(repository)
-    with ExitStack() as stack:
-        if isinstance(stdin_file, str):
-            stdin_file = stack.enter_context(open(stdin_file, "rb"))
-        try:
-            process = subprocess.Popen(
-                [repository.program, *_OPTIONS, *arguments],
-                stdin=stdin_file or subprocess.DEVNULL,
-                stdout=subprocess.PIPE,
-                stderr=subprocess.PIPE,
-                env=environment,
-                text=True,
-                errors="replace",
-                preexec_fn=_end_with_parent,
-            )
-        except OSError as error:
-            raise _not_started(repository.program, error) from None
-        return _follow(process, on_event, seconds, lock_optional)
+    try:
+        process = subprocess.Popen(
+            [repository.program, *_OPTIONS, *arguments],
+            stdin=subprocess.DEVNULL,
+            stdout=subprocess.PIPE,
+            stderr=subprocess.PIPE,
+            env=environment,
+            text=True,
+            errors="replace",
+            preexec_fn=_exit_with_parent,
+        )
+    except OSError as error:
+        raise _start_error(repository.program, error) from None
+    return _follow(process, on_event, timeout, lock_optional)
 
 
 def version(program: str = "restic") -> tuple[int, int, int]:
     """Return restic's version.
 
-    :raises ResticError: missing: there is no such program; version: it is older than OLDEST or says nothing
+    :raises ResticError: missing: restic cannot be started; version: it is older than OLDEST or prints no version
     """
     try:
-        done = subprocess.run([program, "version"], capture_output=True, text=True, timeout=60, check=False)
+        result = subprocess.run([program, "version"], capture_output=True, text=True, timeout=60, check=False)
     except (OSError, subprocess.TimeoutExpired) as error:
-        raise _not_started(program, error) from None
-    found = re.search(r"restic (\d+)\.(\d+)\.(\d+)", done.stdout)
-    if not found:
-        raise ResticError("version", f"`{program} version` prints no version", _INSTALL)
-    numbers = (int(found[1]), int(found[2]), int(found[3]))
+        raise _start_error(program, error) from None
+    match = re.search(r"restic (\d+)\.(\d+)\.(\d+)", result.stdout)
+    if not match:
+        raise ResticError("version", f"`{program} version` did not print a version", _UPGRADE_HINT)
+    numbers = (int(match[1]), int(match[2]), int(match[3]))
     if numbers < OLDEST:
-        have, need = (".".join(map(str, item)) for item in (numbers, OLDEST))
-        raise ResticError("version", f"restic {have} is too old, {need} or newer is needed", _INSTALL)
+        installed, required = (".".join(map(str, item)) for item in (numbers, OLDEST))
+        raise ResticError("version", f"restic {installed} is too old; {required} or newer is required", _UPGRADE_HINT)
     return numbers
 
 
 def snapshots(repository: Repository, tags: Iterable[str] = (), latest: int = 0) -> list[dict[str, Any]]:
-    """Return snapshots as `restic snapshots --json` does, oldest first.
+    """Return the output of `restic snapshots --json`, oldest first.
 
-    :param tags: those that a snapshot must have, all of them
-    :param latest: at most this many of each host and set of paths; 0: all
+    :param tags: return only snapshots that have all of these tags
+    :param latest: maximum number of snapshots per host and path set; 0 for all
     """
-    wanted = list(tags)
-    options = ["--tag", ",".join(wanted)] if wanted else []
+    required = list(tags)
+    options = ["--tag", ",".join(required)] if required else []
     options += ["--latest", str(latest)] if latest else []
     found = [item for item in run(repository, ["snapshots", *options]) if "time" in item]
     return sorted(found, key=lambda item: str(item["time"]))
 
 
 def unlock(repository: Repository) -> None:
-    """Remove the locks of processes that have ended. restic itself waits for them, and then fails.
+    """Remove stale locks, which restic would otherwise wait for and then fail on.
 
-    restic recognises them by their process if that was on this host, else by their age (not refreshed for 30 minutes).
+    A lock is stale if its process on this host has exited, or if it has not been refreshed for 30 minutes.
 
-    :raises ResticError: as `run`
+    :raises ResticError: see `run`
     """
-    run(repository, ["unlock"], seconds=300)
+    run(repository, ["unlock"], timeout=300)
 
 
-def _end_with_parent() -> None:
-    """In the child: end when the parent does. A restic that outlived it would go on while containers write again.
+def _exit_with_parent() -> None:
+    """Make the child receive SIGINT when its parent exits, so that restic never reads while containers write again.
 
-    At SIGINT restic makes no snapshot and removes its lock (its manual, exit code 130).
+    On SIGINT restic removes its lock and creates no snapshot (restic manual, exit code 130).
     """
     _LIBC.prctl(_PR_SET_PDEATHSIG, signal.SIGINT)
 
 
-def _not_started(program: str, error: Exception) -> ResticError:
+def _start_error(program: str, error: Exception) -> ResticError:
     if isinstance(error, FileNotFoundError):
-        return ResticError("missing", f"there is no program {program}", "apply the state `backup` on this node")
-    return ResticError("missing", f"{program} cannot be started ({error})", "apply the state `backup` on this node")
+        return ResticError("missing", f"{program} is not installed", "apply the state `backup` on this node")
+    return ResticError("missing", f"cannot start {program} ({error})", "apply the state `backup` on this node")
 
 
 def _read(path: str, default: str | None = None) -> str:
@@ -202,43 +193,45 @@ def _read(path: str, default: str | None = None) -> str:
         if default is not None:
             return default
         raise ResticError(
-            "bad_request", f"there is no file {path}: this node has no backups set up", "apply the state `backup`"
+            "bad_request", f"backups are not configured on this node: {path} is missing", "apply the state `backup`"
         ) from None
     except OSError as error:
-        raise ResticError("bad_request", f"{path} cannot be read ({error.strerror})", f"see `ls -l {path}`") from None
+        raise ResticError("bad_request", f"cannot read {path} ({error.strerror})", f"see `ls -l {path}`") from None
 
 
 def _environment(repository: Repository) -> dict[str, str]:
     for path in filter(None, (repository.password_file, repository.aws_file)):
-        _read(path)  # restic's own message would not say what to do
-    # No other variable is passed on: one of the caller's could name another repository or contain a secret.
-    own = {key: os.environ[key] for key in ("HOME", "PATH", "TMPDIR", "SSL_CERT_FILE") if key in os.environ}
-    own.update(_ENVIRONMENT, RESTIC_REPOSITORY=repository.url, RESTIC_PASSWORD_FILE=repository.password_file)
-    own["RESTIC_CACHE_DIR"] = repository.cache
+        _read(path)  # fail early with a better message than restic's
+    # Pass on no other variables: the caller's environment could select another repository or contain a secret.
+    environment = {key: os.environ[key] for key in ("HOME", "PATH", "TMPDIR", "SSL_CERT_FILE") if key in os.environ}
+    environment.update(_ENVIRONMENT, RESTIC_REPOSITORY=repository.url, RESTIC_PASSWORD_FILE=repository.password_file)
+    environment["RESTIC_CACHE_DIR"] = repository.cache
     if repository.aws_file:
-        own["AWS_SHARED_CREDENTIALS_FILE"] = repository.aws_file
+        environment["AWS_SHARED_CREDENTIALS_FILE"] = repository.aws_file
     if repository.key:
-        own["RESTIC_KEY_HINT"] = repository.key  # without it, each key that is tried takes a second of a small board
+        environment["RESTIC_KEY_HINT"] = repository.key  # each key that restic tries takes a second on a small board
     if repository.region:
-        own["AWS_DEFAULT_REGION"] = repository.region
-    return own
+        environment["AWS_DEFAULT_REGION"] = repository.region
+    return environment
 
 
 def _follow(
     process: subprocess.Popen[str],
     on_event: Callable[[dict[str, Any]], Any] | None,
-    seconds: float | None,
+    timeout: float | None,
     lock_optional: bool = False,
 ) -> list[dict[str, Any]]:
-    """Read both streams until the process ends; return its events or raise its failure."""
+    """Read stdout and stderr until restic exits. Return its events or raise its error."""
     lines: list[str] = []
     errors: list[dict[str, Any]] = []
     events: list[dict[str, Any]] = []
-    given_up: list[ResticError] = []
-    reader = threading.Thread(target=_read_errors, args=(process, lines, errors, given_up, lock_optional), daemon=True)
+    abort_reasons: list[ResticError] = []
+    reader = threading.Thread(
+        target=_read_errors, args=(process, lines, errors, abort_reasons, lock_optional), daemon=True
+    )
     reader.start()
     expired = threading.Event()
-    timer = threading.Timer(seconds, _expire, (process, expired)) if seconds else None
+    timer = threading.Timer(timeout, _expire, (process, expired)) if timeout else None
     if timer:
         timer.daemon = True
         timer.start()
@@ -246,86 +239,90 @@ def _follow(
         _read_events(process.stdout, events, on_event)
         code = process.wait()
     except BaseException:
-        _end(process)
+        _terminate(process)
         raise
     finally:
         if timer:
             timer.cancel()
-        reader.join(_GRACE)
-    if code and given_up:
-        problem: ResticError | None = given_up[0]
+        reader.join(_STOP_TIMEOUT)
+    if code and abort_reasons:
+        problem: ResticError | None = abort_reasons[0]
     else:
-        problem = late(seconds or 0, lines) if expired.is_set() and code else judge(code, lines, [*events, *errors])
+        problem = (
+            timeout_error(timeout or 0, lines)
+            if expired.is_set() and code
+            else classify(code, lines, [*events, *errors])
+        )
     if problem:
         problem.events = [*events, *errors]
-        problem.lock_refused = any(map(lock_refused, [*lines, *(str(one.get("message")) for one in errors)]))
+        problem.lock_refused = any(map(lock_refused, [*lines, *(str(error.get("message")) for error in errors)]))
         raise problem
     return events
 
 
 def _read_events(stream: Any, events: list[dict[str, Any]], on_event: Callable[[dict[str, Any]], Any] | None) -> None:
-    unread: list[str] = []
+    unparsed: list[str] = []
     for line in stream:
-        found = _objects(line)
-        if found is None:
-            unread.append(line)  # `restic cat config` prints one object on several lines
+        objects = _parse_objects(line)
+        if objects is None:
+            unparsed.append(line)  # `restic cat config` prints one object over several lines
             continue
-        for event in found:
+        for event in objects:
             if event.get("message_type") != "status":
                 events.append(event)
             elif on_event:
                 on_event(event)
-    whole = _objects("".join(unread)) if unread else None
-    events += whole if whole is not None else [{"text": line.rstrip("\n")} for line in unread if line.strip()]
+    document = _parse_objects("".join(unparsed)) if unparsed else None
+    events += document if document is not None else [{"text": line.rstrip("\n")} for line in unparsed if line.strip()]
 
 
 def _read_errors(
     process: subprocess.Popen[str],
     lines: list[str],
     errors: list[dict[str, Any]],
-    given_up: list[ResticError],
+    abort_reasons: list[ResticError],
     lock_optional: bool,
 ) -> None:
-    patience = PATIENCE()
+    retry_limit = RETRY_LIMIT()
     for line in process.stderr or ():
-        problem = None if given_up else patience.over(line.strip(), time.monotonic())
-        if lock_optional and not given_up and lock_refused(line):
+        problem = None if abort_reasons else retry_limit.exceeded(line.strip(), time.monotonic())
+        if lock_optional and not abort_reasons and lock_refused(line):
             problem = ResticError("denied", line.strip())
         if problem:
-            given_up.append(problem)
-            threading.Thread(target=_end, args=(process,), daemon=True).start()
-        found = _objects(line)
-        if found:
-            errors += found
+            abort_reasons.append(problem)
+            threading.Thread(target=_terminate, args=(process,), daemon=True).start()
+        objects = _parse_objects(line)
+        if objects:
+            errors += objects
         elif line.strip():
             lines.append(line.strip())
-        del lines[:-_KEPT_LINES], errors[:-_KEPT_LINES]
+        del lines[:-_MAX_ERROR_LINES], errors[:-_MAX_ERROR_LINES]
 
 
-def _objects(text: str) -> list[dict[str, Any]] | None:
-    """Return the objects of a JSON text, [] for `null`; None if it is no JSON of objects."""
+def _parse_objects(text: str) -> list[dict[str, Any]] | None:
+    """Parse a JSON object or list of objects. Return [] for `null`, and None for anything else."""
     try:
         value = json.loads(text)
     except ValueError:
         return None
     if value is None:
         return []
-    found = value if isinstance(value, list) else [value]
-    return found if all(isinstance(item, dict) for item in found) else None
+    objects = value if isinstance(value, list) else [value]
+    return objects if all(isinstance(item, dict) for item in objects) else None
 
 
 def _expire(process: subprocess.Popen[str], expired: threading.Event) -> None:
     expired.set()
-    _end(process)
+    _terminate(process)
 
 
-def _end(process: subprocess.Popen[str]) -> None:
-    """Interrupt restic, which then removes its lock; kill it if it does not end."""
+def _terminate(process: subprocess.Popen[str]) -> None:
+    """Send SIGINT so that restic removes its lock, and kill it if it does not exit in time."""
     if process.poll() is not None:
         return
     process.send_signal(signal.SIGINT)
     try:
-        process.wait(_GRACE)
+        process.wait(_STOP_TIMEOUT)
     except subprocess.TimeoutExpired:
         process.kill()
         process.wait()

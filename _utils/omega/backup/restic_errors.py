@@ -1,8 +1,8 @@
-"""Turns restic's exit code and output into one error with a kind, a cause and a next step. Pure.
+"""The errors of backups and restores, and the classification of restic's failures.
 
-Exit codes: restic's manual, chapter "Scripting" (restic.readthedocs.io): 3 some source unreadable, 10 no repository,
-11 locked, 12 wrong password, 130 interrupted; an unknown code is a failure. The messages of the object store are those
-of the S3 client library, which restic prints as they are.
+Exit codes are from the restic manual, chapter "Scripting": 3 some source files unreadable, 10 no repository, 11 locked,
+12 wrong password, 130 interrupted. Any other non-zero code is a failure. Object store messages come from the S3 client
+library, and restic prints them unchanged.
 """
 
 from __future__ import annotations
@@ -15,12 +15,20 @@ from typing import Any
 from omega.core.errors import KindOfFailure
 
 
-class ResticError(KindOfFailure):
-    """
-    restic failed. `kind` is one of: missing, version, no_repository, locked, wrong_password, denied, unreachable, busy,
-    capped, clock, no_space, unreadable, missing_path, dump_failed, damaged, killed, bad_request.
+class RestoreError(KindOfFailure):
+    """A restore or a drill failed.
 
-    `events` has what restic printed before (a summary with a `snapshot_id` if it made an incomplete snapshot).
+    `kind` is one of: bad_request, not_found, in_use, no_space, damaged, busy, mounted, not_restored, link.
+    """
+
+
+class ResticError(KindOfFailure):
+    """A backup operation failed.
+
+    `kind` is one of: missing, version, no_repository, locked, wrong_password, denied, unreachable, busy, capped, clock,
+    no_space, unreadable, missing_path, dump_failed, damaged, killed, bad_request.
+
+    `events` holds restic's output, including a summary with a `snapshot_id` if it created an incomplete snapshot.
     """
 
     TRANSIENT = frozenset({"locked", "unreachable", "busy"})
@@ -28,14 +36,13 @@ class ResticError(KindOfFailure):
     def __init__(self, kind: str, cause: str, hint: str = "", subject: str = "") -> None:
         super().__init__(kind, cause, hint, subject)
         self.events: list[dict[str, Any]] = []
-        self.lock_refused = False  # the store did not take restic's lock file
+        self.lock_refused = False  # the store rejected restic's lock file
 
 
 _CODES = {10: "no_repository", 11: "locked", 12: "wrong_password", 130: "killed"}
 
-# The first that matches names the kind: a cap and a wrong clock are reported by the store as refusals, too.
+# The first match wins. Order matters: the store also reports a cap or a wrong clock as a denied request.
 _MESSAGES = (
-    ("dump_failed", r"command failed: |failed to start command"),
     ("no_space", r"no space left on device|disk quota exceeded"),
     ("capped", r"cap[ _]exceeded|usage cap"),
     ("clock", r"RequestTimeTooSkewed|request time and the|not yet valid|clock skew"),
@@ -59,153 +66,145 @@ _MESSAGES = (
         r"contains errors|ciphertext verification|invalid data returned|not found in (the )?(index|repository)"
         r"|damaged|does not match|checksum|no matching ID|unable to load|broken",
     ),
-    # restic asks this after every error of the store, too.
+    # restic also prints this question after every object store error.
     ("no_repository", r"Is there a repository at"),
 )
 
-# Errors of the store. restic may end with code 10 (no repository) after them, though the repository exists.
-_REFUSALS = ("capped", "clock", "denied", "busy", "unreachable")
+# After these errors restic may exit with code 10 (no repository) even though the repository exists.
+_STORE_ERRORS = ("capped", "clock", "denied", "busy", "unreachable")
 
 _HINTS = {
-    "no_repository": "run `salt-call state.apply backup` on the master, which makes the repository of each node",
-    "locked": "another restic is using this repository: wait for it. The lock of a restic that was killed expires "
-    "after 30 minutes",
-    "wrong_password": "the repository was made with another password: see /etc/rpiomega/secrets/backup on the master",
-    # The store's answer to a question about one file has no text: a wrong clock looks like a wrong key.
-    "denied": "see `timedatectl` whether this node's clock is right; if it is, its key was deleted or is of another "
-    "bucket: run `rpiomega backup init` again on the workstation",
-    "unreachable": "check this node's network and name servers; the next run tries again",
-    "busy": "the store asks for fewer requests; the next run tries again",
-    "capped": "raise the cap of the account on its web page (Caps and Alerts)",
+    "no_repository": "run `salt-call state.apply backup` on the master to create the repositories",
+    "locked": "wait for the other restic process to finish; a stale lock expires after 30 minutes",
+    "wrong_password": "the repository has a different password: check /etc/rpiomega/secrets/backup on the master",
+    # The response to a HEAD request has no body, so a wrong clock looks like a wrong key.
+    "denied": "check this node's clock with `timedatectl`; if it is correct, the B2 key was deleted or belongs to "
+    "another bucket: run `rpiomega backup init` on the workstation",
+    "unreachable": "check this node's network and DNS; the next backup will retry",
+    "busy": "the object store is throttling requests; the next backup will retry",
+    "capped": "raise the account's cap on the Backblaze website (Caps and Alerts)",
     "clock": "this node's clock is wrong: see `timedatectl`",
-    "no_space": "see `df -h` where the repository and /var/cache/rpiomega are",
-    "damaged": "`rpiomega backup drill NODE` checks the repository; keep its data until the damage is understood",
-    "killed": "see `journalctl -u rpiomega-backup` and `dmesg` (a lack of memory?)",
+    "no_space": "check the free space for the repository and /var/cache/rpiomega with `df -h`",
+    "damaged": "check the repository with `rpiomega backup drill NODE`; delete nothing until the cause is known",
+    "killed": "see `journalctl -u rpiomega-backup`, and check `dmesg` for an out-of-memory kill",
 }
 
 
-def judge(code: int, lines: list[str], events: list[dict[str, Any]]) -> ResticError | None:
-    """
-    Return why restic failed, or None if it did not.
+def classify(code: int, lines: list[str], events: list[dict[str, Any]]) -> ResticError | None:
+    """Return the error for a finished restic process, or None if it succeeded.
 
-    :param code: its exit code; negative: the signal that ended it
-    :param lines: what it printed on stderr
-    :param events: the JSON objects it printed on either stream
+    :param code: exit code, or the negated signal number
+    :param lines: stderr lines that are not JSON
+    :param events: JSON objects from stdout and stderr
     """
-    absent = _absent(lines, events)
-    if absent:
-        return ResticError("missing_path", f"no such path: {_some(absent)}", "correct `backup.paths` in the site file")
+    missing = _missing_paths(lines, events)
+    if missing:
+        return ResticError(
+            "missing_path", f"no such path: {_abbreviate(missing)}", "correct `backup.paths` in the site file"
+        )
     if code == 0:
         return None
-    said = [*lines, *(text for text in map(_text, events) if text)]
-    cause = _cause(said, events, code)
+    messages = [*lines, *(text for text in map(_event_message, events) if text)]
+    cause = _cause(messages, events, code)
     if code < 0:
-        return ResticError("killed", f"restic was ended by signal {-code}", _HINTS["killed"])
+        return ResticError("killed", f"restic was killed by signal {-code}", _HINTS["killed"])
     if code == 3:
         items = [str(event.get("item", "")) for event in events if event.get("message_type") == "error"]
-        failed = _some([item for item in items if item]) or cause
-        return ResticError("unreadable", f"cannot be read: {failed}", "see `ls -l` and `dmesg` for it")
-    text = " ".join([cause, *said])
-    refused = kind_of(text, _REFUSALS) if code == 10 else ""
-    kind = refused or _CODES.get(code) or kind_of(text) or "bad_request"
-    if kind == "dump_failed":
-        cause = _dump_cause(lines, cause)
+        failed = _abbreviate([item for item in items if item]) or cause
+        return ResticError("unreadable", f"cannot read {failed}", "check the files with `ls -l`, and see `dmesg`")
+    text = " ".join([cause, *messages])
+    store_error = kind_of(text, _STORE_ERRORS) if code == 10 else ""
+    kind = store_error or _CODES.get(code) or kind_of(text) or "bad_request"
     return ResticError(kind, cause, _HINTS.get(kind, ""))
 
 
 def lock_refused(message: str) -> bool:
-    """Return whether a message of restic says that its lock cannot be written until the owner acts."""
+    """Return whether a message says that restic cannot write its lock file, for a reason that needs user action."""
     about_lock = "Save(<lock/" in message or "unable to create lock" in message
     return about_lock and bool(kind_of(message, ("capped", "denied", "no_space")))
 
 
 def kind_of(message: str, kinds: Collection[str] = ()) -> str:
-    """Return the kind that a message of restic or of the store means, or ""; `kinds`: only one of these."""
-    # A bucket may be called timeout-403.
+    """Return the error kind of a restic or object store message, or "". If given, only `kinds` are considered."""
+    # Ignore URLs: a bucket could be named timeout-403.
     text = re.sub(r"(s3:)?https?://[^\s\"']+", "URL", re.sub(r"(following location\?)\s*\S+", r"\1", message))
-    return next((kind for kind, word in _MESSAGES if (not kinds or kind in kinds) and re.search(word, text)), "")
+    return next((kind for kind, pattern in _MESSAGES if (not kinds or kind in kinds) and re.search(pattern, text)), "")
 
 
 @dataclass
-class Patience:
-    """
-    Limits how long restic retries one request; restic's own limit is 15 minutes.
+class RetryLimit:
+    """Limits how long restic may retry one request. restic's own limit is 15 minutes.
 
-    :param refused: seconds for a refusal that passes only if somebody acts: denied, capped, clock
-    :param other: seconds for a store that asks for fewer requests or does not answer
+    :param refused: seconds for errors that need user action: denied, capped, clock
+    :param other: seconds for throttling and network errors
     """
 
     refused: float = 30.0
     other: float = 300.0
     _since: dict[str, tuple[float, float]] = field(default_factory=dict)
 
-    def over(self, line: str, now: float) -> ResticError | None:
-        """Take a line that restic printed at `now` (seconds); return the failure if it has tried for too long."""
+    def exceeded(self, line: str, now: float) -> ResticError | None:
+        """Process a stderr line received at `now` (seconds). Return an error if the retry limit is exceeded."""
         match = re.match(r"(.+?) returned error, retrying after ([\d.hmsµnu]+): (.*)", line)
         if not match:
             return None
-        what, delay, why = match[1], _seconds(match[2]), _clean(match[3])
-        since, until = self._since.get(what, (now, now))
-        since = since if now <= until else now  # a retry has succeeded in between, which restic does not always print
-        self._since[what] = (since, now + delay + _SLACK)
-        kind = kind_of(why) or "bad_request"
+        request, delay, reason = match[1], _parse_duration(match[2]), _clean(match[3])
+        since, until = self._since.get(request, (now, now))
+        since = since if now <= until else now  # otherwise a retry succeeded in between; restic may not say so
+        self._since[request] = (since, now + delay + _ATTEMPT_TIMEOUT)
+        kind = kind_of(reason) or "bad_request"
         if now - since < (self.refused if kind in ("denied", "capped", "clock") else self.other):
             return None
-        return ResticError(kind, f"{what} failed again and again for {now - since:.0f} s: {why}", _HINTS.get(kind, ""))
+        return ResticError(kind, f"{request} kept failing for {now - since:.0f} s: {reason}", _HINTS.get(kind, ""))
 
 
-_SLACK = 90.0  # seconds that one try of restic may take
+_ATTEMPT_TIMEOUT = 90.0  # seconds that one attempt may take
 
 
-def _seconds(duration: str) -> float:
-    """Return the seconds of a duration as Go prints it: 1m2.5s, 947.68722ms."""
+def _parse_duration(duration: str) -> float:
+    """Return the seconds in a Go duration such as 1m2.5s or 947.68722ms."""
     units = {"h": 3600, "m": 60, "s": 1, "ms": 1e-3, "us": 1e-6, "µs": 1e-6, "ns": 1e-9}
     parts = re.findall(r"([\d.]+)(ms|us|µs|ns|h|m|s)", duration)
     return float(sum(float(number) * units[unit] for number, unit in parts))
 
 
-def late(seconds: float, lines: list[str]) -> ResticError:
-    """Return the error of a restic that had not ended after `seconds`; what it was retrying names the kind."""
-    said = [line for line in lines if "signal interrupt" not in line]
-    kind = kind_of(" ".join(said[-3:])) or "killed"
-    seen = f"; last: {_clean(said[-1])}" if said else ""
-    return ResticError(kind, f"restic had not ended after {seconds:g} s{seen}", _HINTS.get(kind, ""))
+def timeout_error(seconds: float, lines: list[str]) -> ResticError:
+    """Return the error for a restic process that timed out. The request it was retrying determines the kind."""
+    messages = [line for line in lines if "signal interrupt" not in line]
+    kind = kind_of(" ".join(messages[-3:])) or "killed"
+    last = f"; last: {_clean(messages[-1])}" if messages else ""
+    return ResticError(kind, f"restic timed out after {seconds:g} s{last}", _HINTS.get(kind, ""))
 
 
-def _absent(lines: list[str], events: list[dict[str, Any]]) -> list[str]:
+def _missing_paths(lines: list[str], events: list[dict[str, Any]]) -> list[str]:
     """Return the paths that restic skipped because they do not exist (exit code 0 until 0.18, 3 since 0.19)."""
-    found = [match[1] for match in (re.match(r"(.+) does not exist, skipping", line) for line in lines) if match]
+    paths = [match[1] for match in (re.match(r"(.+) does not exist, skipping", line) for line in lines) if match]
     for event in events:
         match = (
-            re.match(r"(.+) does not exist, skipping", _text(event)) if event.get("message_type") == "error" else None
+            re.match(r"(.+) does not exist, skipping", _event_message(event))
+            if event.get("message_type") == "error"
+            else None
         )
         if match:
-            found.append(match[1])
-    return list(dict.fromkeys(found))
+            paths.append(match[1])
+    return list(dict.fromkeys(paths))
 
 
-def _text(event: dict[str, Any]) -> str:
+def _event_message(event: dict[str, Any]) -> str:
     error = event.get("error")
     message = error.get("message") if isinstance(error, dict) else error
     return str(event.get("message") or message or "")
 
 
-def _cause(said: list[str], events: list[dict[str, Any]], code: int) -> str:
-    final = [_text(event) for event in events if event.get("message_type") == "exit_error"]
-    return _clean((final or said or [f"restic ended with exit code {code}"])[-1])
-
-
-def _dump_cause(lines: list[str], cause: str) -> str:
-    """Return the last line of the command's own stderr with its exit code: `subprocess sh: no such table`."""
-    own = [line.partition(": ")[2] for line in lines if line.startswith("subprocess ")]
-    ended = re.search(r"(exit status \d+|signal: \w+|failed to start command.*)", cause)
-    return "the dump command failed" + (f" ({ended[1]})" if ended else "") + (f": {_clean(own[-1])}" if own else "")
+def _cause(messages: list[str], events: list[dict[str, Any]], code: int) -> str:
+    final = [_event_message(event) for event in events if event.get("message_type") == "exit_error"]
+    return _clean((final or messages or [f"restic exited with code {code}"])[-1])
 
 
 def _clean(message: str) -> str:
     return " ".join(re.sub(r"^(Fatal: |error: )+", "", message.strip()).split())[:400]
 
 
-def _some(names: list[str]) -> str:
+def _abbreviate(names: list[str]) -> str:
     more = len(names) - 3
     return ", ".join(names[:3]) + (f" and {more} more" if more > 0 else "")

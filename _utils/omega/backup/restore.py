@@ -1,4 +1,4 @@
-"""Restore a path of a snapshot to its place on this node or into another folder."""
+"""Restores a file or directory from a snapshot, to its original location or into another directory."""
 
 from __future__ import annotations
 
@@ -12,33 +12,33 @@ from typing import TYPE_CHECKING, Any
 
 from omega.backup import fetch, logins, pick, placing, restic, restored
 from omega.backup.facts import mount_name
-from omega.backup.pick import RestoreError
 from omega.backup.progress import Progress
 from omega.backup.restic import Repository
-from omega.backup.settings import Places
-from omega.core import files, job
+from omega.backup.restic_errors import RestoreError
+from omega.backup.settings import BackupDirs
+from omega.core import files
 from omega.core.service_data import is_system_path, within
 from omega.docker.engine import asking
 
 if TYPE_CHECKING:
     from docker import DockerClient
 
-OLDER = 10  # snapshots that are searched for a path which the newest does not have
+SEARCH_DEPTH = 10  # snapshots to search for a path that the selected snapshot lacks
 LOCK_TIMEOUT = 60.0
 
 
 @dataclass(frozen=True)
-class Wanted:
-    """How to restore. `at`: as `pick.moment`; `dry_run`: write nothing; `force`: as the functions say."""
+class RestoreOptions:
+    """The options that all kinds of restore share."""
 
-    at: str | float | None = None
-    dry_run: bool = False
+    at: str | float | None = None  # restore the latest backup up to this time; see `catalog.parse_time`
+    dry_run: bool = False  # report the actions without performing them
     force: bool = False
 
 
 @dataclass
-class Report:
-    """What a restore did, or would do with `dry_run`: `actions` has a line for each step, in order."""
+class RestoreReport:
+    """The result of a restore or dry run. `actions` lists the steps in order."""
 
     what: str
     snapshot: str
@@ -49,187 +49,200 @@ class Report:
     bytes: int = 0
     kept: str = ""
     in_use: list[str] = field(default_factory=list)
-    hint: str = ""  # the next step if `in_use` is why it is refused
-    stopped: list[str] = field(default_factory=list)  # services whose tasks the swarm has not replaced
+    hint: str = ""  # the next step if the restore is refused because of `in_use`
+    stopped: list[str] = field(default_factory=list)  # services whose tasks swarm did not restart
     actions: list[str] = field(default_factory=list)
     seconds: float = 0.0
 
-    def data(self) -> dict[str, Any]:
-        """Return it as a mapping of JSON."""
+    def as_dict(self) -> dict[str, Any]:
+        """Return the report as JSON-serializable data."""
         return asdict(self)
 
 
 def restore_file(
     repository: Repository,
     path: str,
-    wanted: Wanted,
+    options: RestoreOptions,
     to: str | None = None,
-    places: Places | None = None,
+    dirs: BackupDirs | None = None,
     client: DockerClient | None = None,
-) -> Report:
-    """
-    Restore a file or a folder. If its place has another content, that is kept as NAME.before-restore-DATE, or deleted
-    with `force`. The present lines of `authorized_keys` are added to the restored ones (`logins.keep`).
+) -> RestoreReport:
+    """Restore a file or directory.
 
-    :param path: absolute, on the node that was saved
-    :param to: a folder that gets it, created if it is missing; None: the place it was saved from
-    :param client: of this node's engine, None if it has none
-    :raises RestoreError: "in_use": a running container would go on with the replaced files; there is no such
-        snapshot, it does not have the path, no space, another run works; "link": the saved one is a link whose target
-        is missing, and would replace folders with SSH keys
-    :raises ResticError: as `restic.run`
+    If the current version differs, it is kept as NAME.before-restore-DATE, or deleted with `force`. The current
+    `authorized_keys` lines are merged into the restored files.
+
+    :param path: absolute path at the time of the backup
+    :param to: directory to restore into, created if missing; None for the original location
+    :param client: None if this node has no Docker Engine
+    :raises RestoreError: in_use: a running container would keep using the replaced files; link: a symlink to a missing
+        target would replace a directory with SSH keys; also not_found, no_space, mounted, busy, bad_request
+    :raises ResticError: see `restic.run`
     """
-    began, at, places = time.monotonic(), pick.moment(wanted.at), places or Places()
-    path = pick.normal(path)
-    row, path, size = _found(repository, path, at)
-    folder = pick.normal(to) if to else os.path.dirname(path)
-    place = os.path.join(folder, os.path.basename(path))
-    report = Report(path, row["id"], pick.taken(row), place, wanted.dry_run, size["files"], size["bytes"])
+    start, at, dirs = time.monotonic(), pick.parse_time(options.at), dirs or BackupDirs()
+    path = pick.normalize_path(path)
+    snapshot, path, size = _find_path(repository, path, at)
+    folder = pick.normalize_path(to) if to else os.path.dirname(path)
+    target = os.path.join(folder, os.path.basename(path))
+    report = RestoreReport(
+        path, snapshot["id"], pick.time_of(snapshot), target, options.dry_run, size["files"], size["bytes"]
+    )
     if os.path.exists(folder) and not os.path.isdir(folder):
-        raise RestoreError("bad_request", f"{folder} is no folder", "name a folder with --to", path)
-    placing.refuse_mount(place)
+        raise RestoreError("bad_request", f"{folder} is not a directory", "pass a directory to --to", path)
+    placing.refuse_mounts(target)
     if client:
-        _refuse_in_use(client, place, placing.present(place, pick.excluded_below(row, path)))
-    fetch.room(folder, size["bytes"], path)
-    if os.path.lexists(place) and not wanted.force:
-        report.kept = placing.kept_name(place, pick.stamp(time.time()))
-    report.actions = _file_actions(report, folder, wanted.force)
-    if wanted.dry_run:
+        _refuse_in_use(client, target, placing.existing_paths(target, pick.excluded_below(snapshot, path)))
+    fetch.require_space(folder, size["bytes"], path)
+    if os.path.lexists(target) and not options.force:
+        report.kept = placing.kept_path(target, pick.file_timestamp(time.time()))
+    report.actions = _file_actions(report, folder, options.force)
+    if options.dry_run:
         return report
-    with alone(places), disk(path):
+    with run_lock(dirs), disk_errors(path):
         if not os.path.isdir(folder):
             os.makedirs(folder)
-        staging = placing.cleared(place)
+        staging = placing.clear_staging(target)
         try:
-            made = fetch.into(repository, row, path, staging, progress(places, path, size["bytes"]))
-            if not to and (why := logins.locked_out(place, made)):
-                raise RestoreError("link", why, f"mount its disk, or restore what it leads to: {place} stays", path)
-            kept = [] if to else logins.keep(place, made)
-            staying = placing.present(place, pick.excluded_below(row, path))
-            if staying and os.path.isdir(made) and not os.path.islink(made):
-                # Such as a service's bind mount below a home: it is in use, and has a snapshot of its own.
-                aside = report.kept or placing.kept_name(place, "replaced")
-                placing.move(placing.moves(made, place, aside, staying))
+            restored_path = fetch.restore_into(
+                repository, snapshot, path, staging, progress_callback(dirs, path, size["bytes"])
+            )
+            if not to and (risk := logins.lockout_risk(target, restored_path)):
+                raise RestoreError(
+                    "link", risk, f"{target} was not changed; mount or restore the link target first", path
+                )
+            key_actions = [] if to else logins.merge(target, restored_path)
+            preserved = placing.existing_paths(target, pick.excluded_below(snapshot, path))
+            if preserved and os.path.isdir(restored_path) and not os.path.islink(restored_path):
+                # For example a service's bind mount inside a home directory: it is in use and has its own snapshot.
+                aside = report.kept or placing.kept_path(target, "replaced")
+                placing.apply_renames(placing.plan_renames(restored_path, target, aside, preserved))
                 if not report.kept:
                     files.remove_tree(aside)
                 report.kept = aside if os.path.lexists(aside) else ""
-                report.actions += [*kept, *(f"leave {one}: this snapshot does not have it" for one in staying)]
-            elif report.kept and placing.equal(made, place):
-                report.kept, report.actions = "", [f"leave {place}: it is as it was saved"]
+                report.actions += [*key_actions, *(f"skip {item}: excluded from this snapshot" for item in preserved)]
+            elif report.kept and placing.identical(restored_path, target):
+                report.kept, report.actions = "", [f"skip {target}: matches the backup"]
             else:
-                placing.put(made, place, report.kept or None)
-                report.actions += kept
+                placing.into_place(restored_path, target, report.kept or None)
+                report.actions += key_actions
         finally:
             files.remove_tree(staging)
         if not to:
-            restored.caught_up(places.report, path)
-    report.seconds = round(time.monotonic() - began, 1)
+            restored.clear_failure(dirs.state_file, path)
+    report.seconds = round(time.monotonic() - start, 1)
     return report
 
 
-def _refuse_in_use(client: DockerClient, place: str, staying: list[str]) -> None:
-    """Raise RestoreError if a running container has `place` mounted or open: it would keep the replaced files.
+def _refuse_in_use(client: DockerClient, target: str, preserved: list[str]) -> None:
+    """Raise RestoreError if a running container has `target` mounted or open, and so would keep the replaced files.
 
-    :param staying: paths below `place` that the restore leaves alone
+    :param preserved: paths below `target` that the restore does not touch
     """
-    real, untouched = os.path.realpath(place), [os.path.realpath(one) for one in staying]
-    with asking("the containers cannot be listed"):
+    real, untouched = os.path.realpath(target), [os.path.realpath(item) for item in preserved]
+    with asking("cannot list containers"):
         containers = client.api.containers()
     for container in containers:
-        for mount in (one for one in container.get("Mounts") or () if one.get("Source")):
+        for mount in (item for item in container.get("Mounts") or () if item.get("Source")):
             source = os.path.realpath(mount["Source"])
-            mounted = within(source, real) and not any(within(source, one) for one in untouched)
+            mounted = within(source, real) and not any(within(source, item) for item in untouched)
             if mounted or mount.get("RW") and within(real, source) and not is_system_path(source) and _is_open(real):
-                hint = "stop it, or give --to FOLDER"
-                hint += f", or `rpiomega restore volume {mount_name(mount)} --force`" * bool(mount.get("RW"))
-                raise RestoreError("in_use", f"container {container['Names'][0].lstrip('/')} uses it", hint, place)
+                hint = "stop the container, or use --to FOLDER"
+                if mount.get("RW"):
+                    hint += f", or run `rpiomega restore volume {mount_name(mount)} --force`"
+                raise RestoreError("in_use", f"used by container {container['Names'][0].lstrip('/')}", hint, target)
 
 
-def _is_open(place: str) -> bool:
-    """Return whether a process has this file open, or a file below this folder, as a database has."""
+def _is_open(target: str) -> bool:
+    """Return whether any process has this file, or a file below this directory, open."""
     opened = set()
     for descriptor in glob.iglob("/proc/[0-9]*/fd/*"):
         with contextlib.suppress(OSError):
-            opened.add(os.stat(descriptor)[1:3])  # inode and device: its path is that of its container
-    for path in [place, *(os.path.join(folder, name) for folder, _, names in os.walk(place) for name in names)]:
+            opened.add(os.stat(descriptor)[1:3])  # compare inode and device: paths differ inside a container
+    for path in [target, *(os.path.join(folder, name) for folder, _, names in os.walk(target) for name in names)]:
         with contextlib.suppress(OSError):
             if os.lstat(path)[1:3] in opened:
                 return True
     return False
 
 
-def _found(repository: Repository, path: str, at: float | None) -> tuple[dict[str, Any], str, dict[str, int]]:
-    """Return the snapshot, the path under the name that it has there, and its {"files", "bytes"}."""
-    rows = restic.snapshots(repository, [pick.TAG])
+def _find_path(repository: Repository, path: str, at: float | None) -> tuple[dict[str, Any], str, dict[str, int]]:
+    """Return the snapshot, the path as it is named in the snapshot, and the path's {"files", "bytes"}."""
+    snapshots = restic.snapshots(repository, [pick.TAG])
     real = os.path.join(os.path.realpath(os.path.dirname(path)), os.path.basename(path))
-    names = list(dict.fromkeys((path, real)))  # a snapshot has no path that goes through a symbolic link
+    names = list(dict.fromkeys((path, real)))  # paths in a snapshot never pass through a symlink
 
-    def covers(row: dict[str, Any]) -> bool:
-        return any(pick.covers(row, name) for name in names)
+    def covers(snapshot: dict[str, Any]) -> bool:
+        return any(pick.covers(snapshot, name) for name in names)
 
-    def having(some: list[dict[str, Any]]) -> dict[str, Any] | None:
-        return next((row for row in some if any(fetch.has(repository, row, name) for name in names)), None)
+    def first_with_path(candidates: list[dict[str, Any]]) -> dict[str, Any] | None:
+        return next(
+            (snapshot for snapshot in candidates if any(fetch.contains(repository, snapshot, name) for name in names)),
+            None,
+        )
 
-    older = pick.chosen(rows, covers, path, at)
+    older = pick.select(snapshots, covers, path, at)
     for name in names:
         with contextlib.suppress(RestoreError):
-            return older[0], name, fetch.measured(repository, older[0], name)
-    cause = f"the snapshot of {pick.shown(pick.taken(older[0]))} does not have it"
-    newer = pick.chosen(rows, covers, path, None)[: -len(older)][::-1]
-    hint = f"`rpiomega backup list` shows the snapshots; none of the {len(older[: 1 + OLDER])} before it has it either"
-    for which, some in (("last", older[1:]), ("first", newer)):
-        if found := having(some[:OLDER]):
-            hint = f"give --at '{pick.shown(pick.taken(found)).replace('Z', '+00:00')}', the {which} that has it"
+            return older[0], name, fetch.measure(repository, older[0], name)
+    cause = f"not in the snapshot from {pick.format_time(pick.time_of(older[0]))}"
+    newer = pick.select(snapshots, covers, path, None)[: -len(older)][::-1]
+    hint = f"see `rpiomega backup list`; up to {SEARCH_DEPTH} earlier and later snapshots do not contain it either"
+    for which, candidates in (("last", older[1:]), ("first", newer)):
+        if found := first_with_path(candidates[:SEARCH_DEPTH]):
+            when = pick.format_time(pick.time_of(found)).replace("Z", "+00:00")
+            hint = f"use --at '{when}', the {which} snapshot that contains it"
             break
     raise RestoreError("not_found", cause, hint, path)
 
 
-def _file_actions(report: Report, folder: str, force: bool) -> list[str]:
-    actions = [] if os.path.isdir(folder) else [f"create the folder {folder}"]
+def _file_actions(report: RestoreReport, folder: str, force: bool) -> list[str]:
+    actions = [] if os.path.isdir(folder) else [f"create directory {folder}"]
     if report.kept:
-        actions.append(f"keep {report.target} as {report.kept}" + ", if it differs" * report.dry_run)
+        condition = ", if it differs" if report.dry_run else ""
+        actions.append(f"keep {report.target} as {report.kept}{condition}")
     elif os.path.lexists(report.target) and force:
-        actions.append(f"replace {report.target}, which is not kept")
+        actions.append(f"replace {report.target} without keeping a copy")
     size = f"{report.files} {'entry' if report.files == 1 else 'entries'}, {report.bytes} bytes"
-    actions.append(f"restore {report.target} ({size}) from the snapshot of {pick.shown(report.time)}")
+    actions.append(f"restore {report.target} ({size}) from the snapshot of {pick.format_time(report.time)}")
     return actions
 
 
 @contextlib.contextmanager
-def alone(places: Places, timeout: float = LOCK_TIMEOUT) -> Iterator[None]:
-    """Hold the lock of this node's backups while the block runs: only one backup, restore or drill runs at a time.
+def run_lock(dirs: BackupDirs, timeout: float = LOCK_TIMEOUT) -> Iterator[None]:
+    """Hold the lock that allows only one backup, restore or drill at a time on this node.
 
+    :param timeout: seconds to wait for the lock
     :raises RestoreError: busy
     """
-    places.make()
-    late = RestoreError("busy", "a backup, a restore or a drill runs on this node", "see `rpiomega backup status`")
-    if files.locked(places.lock):
-        job.progress("waiting for the running backup, drill or restore")
-    with open(places.lock, "a", encoding="utf-8") as handle:
-        files.lock(handle, timeout, lambda seen: late)
+    dirs.create()
+    busy = RestoreError("busy", "another backup, restore or drill is running", "see `rpiomega backup status`")
+    with open(dirs.lock, "a", encoding="utf-8") as handle:
+        files.lock(handle, timeout, lambda seen: busy)
         try:
             yield
         finally:
-            files.remove(places.progress)
+            files.remove(dirs.progress)
 
 
 @contextlib.contextmanager
-def disk(what: str) -> Iterator[None]:
-    """Raise an OSError of the block as RestoreError."""
+def disk_errors(subject: str) -> Iterator[None]:
+    """Convert an OSError in the block to a RestoreError."""
     try:
         yield
     except OSError as error:
         if error.errno is None:
             raise
-        raise fetch.refused_by_disk(error, what) from error
+        raise fetch.disk_error(error, subject) from error
 
 
-def progress(places: Places, group: str, total: int = 0, what: str = "restore") -> Callable[[dict[str, Any]], None]:
+def progress_callback(
+    dirs: BackupDirs, group: str, total: int = 0, what: str = "restore"
+) -> Callable[[dict[str, Any]], None]:
     """Return a function that takes restic's status lines of a restore for progress.json.
 
     :param total: bytes that are restored
     """
-    shown = Progress(places.progress, str(int(time.time())))
+    shown = Progress(dirs.progress, str(int(time.time())))
     shown.at(what, group, total)
 
     def event(status: dict[str, Any]) -> None:

@@ -1,12 +1,11 @@
-"""
-Restores a volume: writes the saved data beside the present data, compares it with the manifest, exchanges the names.
+"""Restores a volume: writes the data to a staging directory, verifies it and swaps it with the current data.
 
-A journal in `state` has the inode number of the restored folder before anything is paused or renamed. With it `finish`
-completes or undoes an interrupted restore. At any moment the volume has all of the old data or all of the new. A
-missing volume is created only when its data is complete, because its services may start as soon as it exists.
+Before anything is paused or renamed, a journal records the inode number of the restored directory. `finish` uses it to
+complete or roll back an interrupted restore, so the volume always holds either all old or all new data. A missing
+volume is created only after its data is complete, because its services may start as soon as it exists.
 
 A bind mount is restored in the same way, with its path as its name. If it is a mount point, or contains data that its
-snapshot leaves out, its entries are exchanged one by one: the journal lists the renames, and `finish` completes them.
+snapshot excludes, its entries are swapped one by one; the journal then lists the renames.
 """
 
 from __future__ import annotations
@@ -36,11 +35,11 @@ from omega.backup import (
     standalone,
     state,
 )
-from omega.backup.facts import Container, Volume, data_of_bind, is_bind, mount_name, mount_point, volume_path
-from omega.backup.pick import RestoreError
+from omega.backup.facts import Container, Volume, bind_target_of, is_bind, mount_name, mount_point, volume_path
 from omega.backup.restic import Repository
-from omega.backup.restore import Report, Wanted, alone, disk, progress
-from omega.backup.settings import Places
+from omega.backup.restic_errors import RestoreError
+from omega.backup.restore import RestoreOptions, RestoreReport, disk_errors, progress_callback, run_lock
+from omega.backup.settings import BackupDirs
 from omega.core import dockerd, files, mounts, rfc3339
 from omega.core.polling import until_clear
 from omega.core.service_data import within
@@ -49,76 +48,75 @@ from omega.docker.engine import asking
 if TYPE_CHECKING:
     from docker import DockerClient
 
-BUSY = ("running", "paused", "restarting")
-RESTARTED = 60.0  # seconds until no container has the old data mounted
-REPLACE_TIMEOUT = 30.0  # seconds until the swarm has replaced a task; its default restart delay is 5
-_TASK, _SERVICE = "com.docker.swarm.task.id", dockerd.SERVICE_NAME
+ACTIVE_STATES = ("running", "paused", "restarting")
+RESTART_TIMEOUT = 60.0  # seconds until no container has the old data mounted
+REPLACE_TIMEOUT = 30.0  # seconds for swarm to replace a task; the default restart delay is 5 s
+_TASK_LABEL = "com.docker.swarm.task.id"
 
 
 @dataclass
-class Found:
-    """What is restored: the snapshot, its manifest, where the data is in it, and where it goes."""
+class VolumeBackup:
+    """The backup that a volume is restored from."""
 
-    row: dict[str, Any]
+    snapshot: dict[str, Any]
     manifest: dict[str, Any]
-    source: str
-    volume: Volume | None
-    data: str
+    source: str  # path of the data in the snapshot
+    volume: Volume | None  # as it exists now, or else as the manifest describes it
+    data: str  # path of the current data; "" if the volume is missing
 
 
 def restore_volume(
-    repository: Repository, client: DockerClient, name: str, wanted: Wanted, places: Places | None = None
-) -> Report:
-    """
-    Restore a volume of this node. Its present data is kept beside it as NAME.before-restore-DATE.
+    repository: Repository, client: DockerClient, name: str, options: RestoreOptions, dirs: BackupDirs | None = None
+) -> RestoreReport:
+    """Restore a volume on this node. The current data is kept next to it as NAME.before-restore-DATE.
 
-    :param name: of the volume, or the path of a bind mount; one that is missing is created as the manifest says
-    :param wanted: `force`: containers that use the volume are paused for the exchange, then restarted; a
-        running database is dumped (`kept` of the report), then replaced by the saved dump
-    :raises RestoreError: in_use, no_space, not_found, mounted, damaged (of a dump)
-    :raises ResticError: as `restic.run`
-    :raises omega.docker.engine.EngineError: the engine refused or does not answer
+    :param name: volume name or bind mount path; a missing volume is created from the manifest
+    :param options: with `force`, containers that use the volume are paused for the swap and then restarted, and a
+        running database is dumped to the report's `kept` and then replaced
+    :raises RestoreError: in_use, no_space, not_found, mounted, damaged, not_restored, busy
+    :raises ResticError: see `restic.run`
+    :raises omega.docker.engine.EngineError: a Docker request failed
     """
-    began, at, places = time.monotonic(), pick.moment(wanted.at), places or Places()
-    name = pick.normal(name) if is_bind(name) else name
+    start, at, dirs = time.monotonic(), pick.parse_time(options.at), dirs or BackupDirs()
+    name = pick.normalize_path(name) if is_bind(name) else name
     with contextlib.ExitStack() as stack:
-        ended = ""
-        if not wanted.dry_run:
-            stack.enter_context(alone(places))
-            stack.enter_context(disk(f"volume {name}"))
-            ended = finish(client, name, places)
-        found = _find(repository, client, name, at)
-        names = [one["name"] for one in found.manifest["volumes"]] if _is_dump(found) else [name]
-        users = list({item.id: item for one in names for item in using(client, one)}.values())
-        report = _report(repository, found, name, users, wanted, places)
-        if ended:
-            report.actions.insert(0, ended)
-        if users and not wanted.force and not wanted.dry_run:
+        recovery = ""
+        if not options.dry_run:
+            stack.enter_context(run_lock(dirs))
+            stack.enter_context(disk_errors(f"volume {name}"))
+            recovery = finish(client, name, dirs)
+        backup = _find_backup(repository, client, name, at)
+        names = [member["name"] for member in backup.manifest["volumes"]] if _is_dump(backup) else [name]
+        users = list({item.id: item for member in names for item in containers_using(client, member)}.values())
+        report = _plan_report(repository, backup, name, users, options, dirs)
+        if recovery:
+            report.actions.insert(0, recovery)
+        if users and not options.force and not options.dry_run:
             raise RestoreError("in_use", f"used by {', '.join(report.in_use)}", report.hint, f"volume {name}")
-        if not wanted.dry_run:
-            if _is_dump(found):
-                _restore_dump(repository, client, found, users, report, places)
+        if not options.dry_run:
+            if _is_dump(backup):
+                _restore_dump(repository, client, backup, users, report, dirs)
             else:
-                _restore(repository, client, found, name, report, places)
-            restored.caught_up(places.report, f"volume {name}")
+                _restore_files(repository, client, backup, name, report, dirs)
+            restored.clear_failure(dirs.state_file, f"volume {name}")
             report.stopped = _stopped_services(client, names, users)
-    report.seconds = round(time.monotonic() - began, 1)
+    report.seconds = round(time.monotonic() - start, 1)
     return report
 
 
-def using(client: DockerClient, name: str) -> list[Container]:
-    """Return the containers that run (or are paused) with a volume."""
-    with asking(f"the containers of volume {name} cannot be listed"):
-        rows = client.api.containers(all=True)
+def containers_using(client: DockerClient, name: str) -> list[Container]:
+    """Return the running, paused or restarting containers that use a volume."""
+    with asking(f"cannot list the containers of volume {name}"):
+        containers = client.api.containers(all=True)
     return [
-        Container(row["Id"], row["Names"][0].lstrip("/"), row["State"], labels=row.get("Labels") or {})
-        for row in rows
-        if row["State"] in BUSY and any(_reaches(mount, name) for mount in row.get("Mounts") or ())
+        Container(info["Id"], info["Names"][0].lstrip("/"), info["State"], labels=info.get("Labels") or {})
+        for info in containers
+        if info["State"] in ACTIVE_STATES and any(_mount_overlaps(mount, name) for mount in info.get("Mounts") or ())
     ]
 
 
-def _reaches(mount: dict[str, Any], name: str) -> bool:
-    """Return whether a container's mount is a volume; of a bind mount also a part of it, or a writable folder above."""
+def _mount_overlaps(mount: dict[str, Any], name: str) -> bool:
+    """Return whether a mount is the volume or, for a bind mount, a path inside it or a writable parent of it."""
     source = mount_name(mount)
     if not (is_bind(name) and is_bind(source)):
         return source == name
@@ -126,265 +124,300 @@ def _reaches(mount: dict[str, Any], name: str) -> bool:
     return within(source, path) or (within(path, source) and bool(mount.get("RW")) and source != "/")
 
 
-def finish(client: DockerClient, name: str, places: Places) -> str:
-    """Complete or undo what an interrupted restore of a volume left; return in one line what it was, "" if nothing."""
-    path = journal(places, name)
-    noted = json.loads(files.read(path) or "null")
-    if not noted:
+def finish(client: DockerClient, name: str, dirs: BackupDirs) -> str:
+    """Complete or roll back an interrupted restore of a volume. Return the action taken, or "" if there was none."""
+    path = journal_path(dirs, name)
+    entry = json.loads(files.read(path) or "null")
+    if not entry:
         return ""
-    if "inode" not in noted:  # nothing was put in its place yet
-        dump_restore.clear(client, places)
-        for folder in noted["staging"]:
+    if "inode" not in entry:  # the swap had not started
+        dump_restore.clean_up(client, dirs)
+        for folder in entry["staging"]:
             files.remove_tree(folder)
         files.remove(path)
-        return f"undo the restore of {noted['begun']} that was interrupted: volume {name} is as it was before"
-    placing.move(noted.get("moves") or ())
-    quiesce.release(client, places.quiesced)
-    data, kept, made, inode = noted["data"], noted["kept"], noted["made"], noted["inode"]
-    if not os.path.lexists(data) and _inode(made) == inode:
-        os.rename(made, data)  # killed between the two steps of `placing.put`, or after the volume's creation
-    if _inode(data) == inode or "moves" in noted:
-        _restart(client, name, _inode(data))
-        done = f"complete the restore of {noted['begun']} that was interrupted: volume {name} has its data now"
+        return f"roll back the interrupted restore of {entry['begun']}: volume {name} is unchanged"
+    placing.apply_renames(entry.get("moves") or ())
+    quiesce.release(client, dirs.pause_journal)
+    data, kept, restored_path, inode = entry["data"], entry["kept"], entry["made"], entry["inode"]
+    if not os.path.lexists(data) and _inode(restored_path) == inode:
+        os.rename(restored_path, data)  # killed between two renames, or after creating the volume
+    if _inode(data) == inode or "moves" in entry:
+        _restart_containers(client, name, _inode(data))
+        action = f"complete the interrupted restore of {entry['begun']}: volume {name} has the restored data"
     else:
         if _inode(kept) == inode:
             files.remove_tree(kept)
-        done = f"undo the restore of {noted['begun']} that was interrupted: volume {name} has its data from before"
-    files.remove_tree(noted["staging"])
+        action = f"roll back the interrupted restore of {entry['begun']}: volume {name} is unchanged"
+    files.remove_tree(entry["staging"])
     files.remove(path)
-    return done
+    return action
 
 
-def pending(places: Places) -> list[str]:
+def interrupted_restores(dirs: BackupDirs) -> list[str]:
     """Return the names of the volumes whose restore was interrupted."""
     with contextlib.suppress(FileNotFoundError):
-        names = os.listdir(os.path.join(places.state, "restores"))
+        names = os.listdir(os.path.join(dirs.state, "restores"))
         return sorted(unquote(name[:-5]) for name in names if name.endswith(".json"))
     return []
 
 
-def journal(places: Places, name: str) -> str:
-    """Return the path of the journal of a volume's restore."""
-    return os.path.join(places.state, "restores", quote(name, safe="") + ".json")
+def journal_path(dirs: BackupDirs, name: str) -> str:
+    """Return the path of a volume's restore journal."""
+    return os.path.join(dirs.state, "restores", quote(name, safe="") + ".json")
 
 
-def _find(repository: Repository, client: DockerClient, name: str, at: float | None) -> Found:
+def _find_backup(repository: Repository, client: DockerClient, name: str, at: float | None) -> VolumeBackup:
     volume = inspect(client, name)
     data = volume_path(volume) if volume else ""
-    rows = restic.snapshots(repository, [pick.TAG])
+    snapshots = restic.snapshots(repository, [pick.TAG])
 
-    def fits(row: dict[str, Any]) -> bool:
-        return pick.has_volume(row, name) or bool(data and data in (row.get("paths") or ()))
+    def matches(snapshot: dict[str, Any]) -> bool:
+        return pick.has_volume(snapshot, name) or bool(data and data in (snapshot.get("paths") or ()))
 
-    row = pick.chosen(rows, fits, f"volume {name}", at)[0]
+    snapshot = pick.select(snapshots, matches, f"volume {name}", at)[0]
     with tempfile.TemporaryDirectory(prefix="rpiomega-") as scratch:
-        manifest = fetch.manifest(repository, row, scratch) or {}
-    noted = next((one for one in manifest.get("volumes") or () if one["name"] == name), None)
-    saved = _volume(noted) if noted else None
-    source = pick.volume_path(row, name) or (volume_path(saved) if saved else data)
-    return Found(row, manifest, source, volume or saved, data)
+        manifest = fetch.read_manifest(repository, snapshot, scratch) or {}
+    entry = next((item for item in manifest.get("volumes") or () if item["name"] == name), None)
+    saved = _parse_volume(entry) if entry else None
+    source = pick.volume_path(snapshot, name) or (volume_path(saved) if saved else data)
+    return VolumeBackup(snapshot, manifest, source, volume or saved, data)
 
 
-def _report(
-    repository: Repository, found: Found, name: str, users: list[Container], wanted: Wanted, places: Places
-) -> Report:
-    row, when = found.row, pick.shown(pick.taken(found.row))
-    report = Report(f"volume {name}", row["id"], pick.taken(row), found.data, wanted.dry_run)
-    report.in_use = [item.name for item in users]
-    report.hint = "stop them, or give --force, which pauses them for the exchange and restarts them" * bool(users)
-    if _is_dump(found):
-        item = dump_restore.running_container(found.manifest, users)
-        command = dump_restore.restore_command(found.manifest, item)
-        report.files, report.bytes = 1, int(found.manifest["dump"]["size"])
-        if item:
-            report.target, report.kept = f"container {item.name}", dump_restore.kept_path(places, name)
-            report.hint = f"give --force, which dumps the running database, then replaces it by the dump of {when}"
+def _plan_report(
+    repository: Repository,
+    backup: VolumeBackup,
+    name: str,
+    users: list[Container],
+    options: RestoreOptions,
+    dirs: BackupDirs,
+) -> RestoreReport:
+    snapshot, when = backup.snapshot, pick.format_time(pick.time_of(backup.snapshot))
+    report = RestoreReport(f"volume {name}", snapshot["id"], pick.time_of(snapshot), backup.data, options.dry_run)
+    report.in_use = [container.name for container in users]
+    if users:
+        report.hint = "stop the containers, or use --force to pause them for the swap and restart them"
+    if _is_dump(backup):
+        container = dump_restore.running_container(backup.manifest, users)
+        command = dump_restore.restore_command(backup.manifest, container)
+        report.files, report.bytes = 1, int(backup.manifest["dump"]["size"])
+        if container:
+            report.target, report.kept = f"container {container.name}", dump_restore.safety_dump_path(dirs, name)
+            report.hint = f"use --force to dump the running database and replace it with the dump from {when}"
             report.actions = [
-                f"dump the present database of container {item.name}, and keep that as {report.kept}",
-                f"replace the database by the dump of {when}, without all changes since: run `{command}`",
+                f"dump the current database of container {container.name} to {report.kept}",
+                f"replace the database with the dump from {when}, discarding later changes: run `{command}`",
             ]
             return report
-        action = f"load the dump of {when} with a temporary container of {found.manifest['container']['image']}"
+        action = f"load the dump from {when} in a temporary container of {backup.manifest['container']['image']}"
     else:
-        size = fetch.measured(repository, row, found.source)
+        size = fetch.measure(repository, snapshot, backup.source)
         report.files, report.bytes = size["files"], size["bytes"]
-        many = f"{report.files} entries, {report.bytes} bytes"
-        action = f"restore its data ({many}) from the snapshot of {when}, and compare it with its manifest"
-    if not found.data:
-        _refuse_absent_disk(found.volume or Volume(name))
+        totals = f"{report.files} entries, {report.bytes} bytes"
+        action = f"restore the data ({totals}) from the snapshot of {when} and verify it against the manifest"
+    if not backup.data:
+        _refuse_unmounted_disk(backup.volume or Volume(name))
         report.actions.append(f"create volume {name}")
     else:
-        _refuse_mounts(name, found.data, _staying(found, found.data))
-        fetch.room(found.data, report.bytes, f"volume {name}")
-        report.kept = placing.kept_name(found.data, pick.stamp(time.time()))
+        _refuse_mounts(name, backup.data, _preserved_paths(backup, backup.data))
+        fetch.require_space(backup.data, report.bytes, f"volume {name}")
+        report.kept = placing.kept_path(backup.data, pick.file_timestamp(time.time()))
     report.actions.append(action)
     if users:
         report.actions.append(f"pause {', '.join(report.in_use)}")
     if report.kept:
-        report.actions.append(f"keep {found.data} as {report.kept}")
+        report.actions.append(f"keep {backup.data} as {report.kept}")
     if users:
-        tasks = "; the swarm replaces its stopped tasks with new ones" * any(_TASK in item.labels for item in users)
+        tasks = "; swarm replaces the stopped tasks" if any(_TASK_LABEL in user.labels for user in users) else ""
         report.actions.append(f"restart {', '.join(report.in_use)}{tasks}")
     return report
 
 
-def _restore(
-    repository: Repository, client: DockerClient, found: Found, name: str, report: Report, places: Places
+def _restore_files(
+    repository: Repository,
+    client: DockerClient,
+    backup: VolumeBackup,
+    name: str,
+    report: RestoreReport,
+    dirs: BackupDirs,
 ) -> None:
-    place = found.data or _future_place(client, found.volume or Volume(name))
-    _refuse_mounts(name, place, staying := _staying(found, place))
-    staging = placing.cleared(place)
-    fetch.room(staging, report.bytes, f"volume {name}")
-    with _staged(client, name, [staging], places):
-        made = fetch.into(repository, found.row, found.source, staging, progress(places, report.what, report.bytes))
-        report.actions += _mismatches(found, made)
-        report.actions += logins.keep(place, made) if is_bind(name) else []
-    report.target = _install(client, found.volume or Volume(name), made, report.kept, places, staying)
+    target = backup.data or _future_data_path(client, backup.volume or Volume(name))
+    _refuse_mounts(name, target, preserved := _preserved_paths(backup, target))
+    staging = placing.clear_staging(target)
+    fetch.require_space(staging, report.bytes, f"volume {name}")
+    with _staged(client, name, [staging], dirs):
+        restored_path = fetch.restore_into(
+            repository, backup.snapshot, backup.source, staging, progress_callback(dirs, report.what, report.bytes)
+        )
+        report.actions += _manifest_warnings(backup, restored_path)
+        report.actions += logins.merge(target, restored_path) if is_bind(name) else []
+    report.target = _install(client, backup.volume or Volume(name), restored_path, report.kept, dirs, preserved)
 
 
-def _staying(found: Found, place: str) -> list[str]:
-    """Return the present paths below `place` that the snapshot leaves out, such as another service's bind mount."""
-    return placing.present(place, pick.excluded_below(found.row, found.source))
+def _preserved_paths(backup: VolumeBackup, target: str) -> list[str]:
+    """Return the existing paths below `target` that the snapshot excludes, such as another service's bind mount."""
+    return placing.existing_paths(target, pick.excluded_below(backup.snapshot, backup.source))
 
 
-def _refuse_mounts(name: str, place: str, staying: Collection[str] = ()) -> None:
-    """Raise RestoreError (mounted) unless a restore leaves each file system that is mounted at or below `place`."""
-    others = [point for point in mounts.below(place) if not any(within(point, one) for one in staying)]
-    if others or not (is_bind(name) and os.path.isdir(place)):
-        placing.refuse_mount(place)
+def _refuse_mounts(name: str, target: str, preserved: Collection[str] = ()) -> None:
+    """Raise RestoreError (mounted) if the restore would move a file system mounted at or below `target`."""
+    others = [point for point in mounts.below(target) if not any(within(point, path) for path in preserved)]
+    if others or not (is_bind(name) and os.path.isdir(target)):
+        placing.refuse_mounts(target)
 
 
 def _restore_dump(
-    repository: Repository, client: DockerClient, found: Found, users: list[Container], report: Report, places: Places
+    repository: Repository,
+    client: DockerClient,
+    backup: VolumeBackup,
+    users: list[Container],
+    report: RestoreReport,
+    dirs: BackupDirs,
 ) -> None:
-    """Restore a dump into its running database; if none runs, build new files for all volumes of that database."""
-    with dump_restore.fetched(repository, found.row, found.manifest, report.what, places) as path:
-        if item := dump_restore.running_container(found.manifest, users):
-            dump_restore.into_running(client, item, found.manifest, path, report.kept)
+    """Load a dump into its running database or, if none is running, rebuild all volumes of that database."""
+    with dump_restore.downloaded(repository, backup.snapshot, backup.manifest, report.what, dirs) as path:
+        if container := dump_restore.running_container(backup.manifest, users):
+            dump_restore.load_into_container(client, container, backup.manifest, path, report.kept)
             return
-        volumes = [_volume(one) for one in found.manifest["volumes"]]
-        present = {one.name: volume_path(there) for one in volumes if (there := inspect(client, one.name))}
+        volumes = [_parse_volume(volume) for volume in backup.manifest["volumes"]]
+        current = {
+            volume.name: volume_path(existing) for volume in volumes if (existing := inspect(client, volume.name))
+        }
         folders = {}
-        for number, one in enumerate(volumes):
-            _refuse_mounts(one.name, place := present.get(one.name) or _future_place(client, one))
-            staging = f"{placing.staging(place)}-{number}"
+        for number, volume in enumerate(volumes):
+            _refuse_mounts(volume.name, target := current.get(volume.name) or _future_data_path(client, volume))
+            staging = f"{placing.staging_dir(target)}-{number}"
             files.remove_tree(staging)
             os.makedirs(staging, mode=0o700)
-            folders[one.name] = os.path.join(staging, "data")
-        with _staged(client, volumes[0].name, [*map(os.path.dirname, folders.values())], places):
-            dump_restore.into_folders(client, found.manifest, path, folders, places)
-    for one in volumes:
-        data, named = present.get(one.name), one.name == (found.volume and found.volume.name)
-        kept = report.kept if named else placing.kept_name(data, pick.stamp(time.time())) if data else ""
-        data = _install(client, one, folders[one.name], kept, places)
-        report.target = data if named else report.target
+            folders[volume.name] = os.path.join(staging, "data")
+        with _staged(client, volumes[0].name, [*map(os.path.dirname, folders.values())], dirs):
+            dump_restore.load_into_directories(client, backup.manifest, path, folders, dirs)
+    for volume in volumes:
+        data, requested = current.get(volume.name), volume.name == (backup.volume and backup.volume.name)
+        kept = report.kept if requested else placing.kept_path(data, pick.file_timestamp(time.time())) if data else ""
+        data = _install(client, volume, folders[volume.name], kept, dirs)
+        report.target = data if requested else report.target
 
 
-def _refuse_absent_disk(volume: Volume) -> None:
+def _refuse_unmounted_disk(volume: Volume) -> None:
     """Raise RestoreError (mounted) if a missing bind mount was on a disk that is not mounted now."""
     if volume.disk and volume.disk not in mounts.known():
-        hint = f"mount it; to restore to the disk that is there now, run `mkdir -p {volume.name}` first"
+        hint = f"mount the disk; to restore to the current file system instead, run `mkdir -p {volume.name}` first"
         raise RestoreError("mounted", f"its disk is not mounted at {volume.disk}", hint, f"volume {volume.name}")
 
 
-def _future_place(client: DockerClient, volume: Volume) -> str:
-    """Return a path on the file system that will have the data of a missing volume."""
+def _future_data_path(client: DockerClient, volume: Volume) -> str:
+    """Return a path on the file system that will hold the data of a missing volume."""
     if is_bind(volume.name):
-        _refuse_absent_disk(volume)
+        _refuse_unmounted_disk(volume)
         return os.path.realpath(volume.name)
-    with asking("the Docker Engine does not say where its data is"):
+    with asking("cannot read Docker's data root"):
         root = client.info()["DockerRootDir"]
-    # Not inside `volumes` if it can be avoided: the engine takes each folder there for a volume when it starts.
+    # Avoid `volumes` if possible: at startup, Docker treats every directory in it as a volume.
     folder = volumes if os.path.ismount(volumes := os.path.join(root, "volumes")) else root
-    return data_of_bind(volume.options) or os.path.join(folder, "new-volume")
+    return bind_target_of(volume.options) or os.path.join(folder, "new-volume")
 
 
 @contextlib.contextmanager
-def _staged(client: DockerClient, name: str, folders: list[str], places: Places) -> Iterator[None]:
-    """Remove the staging folders if the block fails; if the process is killed, the next `finish` does."""
-    files.write(journal(places, name), json.dumps({"staging": folders, "begun": pick.shown(time.time())}), 0o600)
+def _staged(client: DockerClient, name: str, folders: list[str], dirs: BackupDirs) -> Iterator[None]:
+    """Remove the staging directories if the block fails. If the process is killed, the next `finish` removes them."""
+    files.write(
+        journal_path(dirs, name), json.dumps({"staging": folders, "begun": pick.format_time(time.time())}), 0o600
+    )
     try:
         yield
     except BaseException:
-        finish(client, name, places)
+        finish(client, name, dirs)
         raise
 
 
 def _install(
-    client: DockerClient, volume: Volume, made: str, kept: str, places: Places, staying: Collection[str] = ()
+    client: DockerClient,
+    volume: Volume,
+    restored_path: str,
+    kept: str,
+    dirs: BackupDirs,
+    preserved: Collection[str] = (),
 ) -> str:
-    """Make the complete folder `made` the data of a volume, which is created if it is missing; return its path.
+    """Make the directory `restored_path` the data of a volume, creating the volume if needed. Return the data path.
 
-    :param staying: paths below its data that are not replaced
+    :param preserved: paths below the volume's data that are not replaced
     """
-    name, there = volume.name, inspect(client, volume.name)
-    data = volume_path(there) if there else _create(client, name, volume)
+    name, existing = volume.name, inspect(client, volume.name)
+    data = volume_path(existing) if existing else _create_volume(client, volume)
     if not kept and os.path.lexists(data):
         try:
-            os.rmdir(data)  # the engine has just created it
+            os.rmdir(data)  # Docker has just created it
         except OSError:
-            kept = placing.kept_name(data, pick.stamp(time.time()))
-    noted: dict[str, Any] = {"volume": name, "data": data, "kept": kept, "made": made, "inode": _inode(made)}
-    noted.update(staging=os.path.dirname(made), begun=pick.shown(time.time()))
-    files.write(journal(places, name), json.dumps(noted), 0o600)
+            kept = placing.kept_path(data, pick.file_timestamp(time.time()))
+    entry: dict[str, Any] = {
+        "volume": name,
+        "data": data,
+        "kept": kept,
+        "made": restored_path,
+        "inode": _inode(restored_path),
+    }
+    entry.update(staging=os.path.dirname(restored_path), begun=pick.format_time(time.time()))
+    files.write(journal_path(dirs, name), json.dumps(entry), 0o600)
     try:
-        with quiesce.paused(client, using(client, name), places.quiesced, "restore"):
-            if staying or placing.is_disk(data):
-                noted["moves"] = placing.moves(made, data, kept, staying)
-                files.write(journal(places, name), json.dumps(noted), 0o600)
-                placing.move(noted["moves"])
+        with quiesce.paused(client, containers_using(client, name), dirs.pause_journal, "restore"):
+            if preserved or placing.is_mount_point(data):
+                entry["moves"] = placing.plan_renames(restored_path, data, kept, preserved)
+                files.write(journal_path(dirs, name), json.dumps(entry), 0o600)
+                placing.apply_renames(entry["moves"])
             else:
-                placing.put(made, data, kept or None)
+                placing.into_place(restored_path, data, kept or None)
     finally:
-        finish(client, name, places)
-    if is_bind(name):  # so that this card's backups have it even before a container uses it
-        known = state.read(places.report).get("binds", {})
-        state.update(places.report, binds={**known, name: mount_point(data, mounts.known())})
+        finish(client, name, dirs)
+    if is_bind(name):  # record it, so that backups include it even before a container uses it
+        known = state.read(dirs.state_file).get("binds", {})
+        state.update(dirs.state_file, binds={**known, name: mount_point(data, mounts.known())})
     return data
 
 
-def _mismatches(found: Found, made: str) -> list[str]:
-    """Return a warning if the restored data differs from the manifest. No error: restic has verified the content."""
-    if not found.manifest:
+def _manifest_warnings(backup: VolumeBackup, restored_path: str) -> list[str]:
+    """Return a warning if the restored data differs from the manifest. Not an error: restic verified the content."""
+    if not backup.manifest:
         return []
-    # The manifest has the paths of the node: below `view`, the restored folder gets its old path by a link.
+    # The manifest uses the original paths, so link the restored directory to its original path below `view`.
     view = tempfile.mkdtemp(prefix="rpiomega-")
     try:
-        place = view + found.source
-        os.makedirs(os.path.dirname(place))
-        os.symlink(made, place)
-        alone_in_group = len(found.manifest.get("volumes") or ()) == 1
-        result = compare.tree(found.manifest, view, found.source, whole=alone_in_group)
+        target = view + backup.source
+        os.makedirs(os.path.dirname(target))
+        os.symlink(restored_path, target)
+        only_volume = len(backup.manifest.get("volumes") or ()) == 1
+        result = compare.with_manifest(backup.manifest, view, backup.source, complete=only_volume)
     finally:
         shutil.rmtree(view)
     more = f" and {len(result.problems) - 1} more" if len(result.problems) > 1 else ""
-    return [f"warning: restored as restic saved it, but {one}{more}" for one in result.problems[:1]]
+    return [f"warning: restored as stored in the snapshot, but {problem}{more}" for problem in result.problems[:1]]
 
 
-def _restart(client: DockerClient, name: str, inode: int) -> None:
-    """Restart the containers that have the old data mounted: a mount stays with its folder when that is renamed."""
-    exchanged = time.time()
+def _restart_containers(client: DockerClient, name: str, inode: int) -> None:
+    """Restart the containers that still have the old data mounted: a mount follows its directory through a rename."""
+    swapped_at = time.time()
 
     def stale() -> str:
-        left = [item for item in using(client, name) if not _sees(client, item, name, inode, exchanged)]
-        for item in left:
-            with asking(f"container {item.name} cannot be restarted"):
-                _again(client, item, name)
-        return ", ".join(item.name for item in left)
+        outdated = [
+            item for item in containers_using(client, name) if not _sees_new_data(client, item, name, inode, swapped_at)
+        ]
+        for item in outdated:
+            with asking(f"cannot restart container {item.name}"):
+                _restart_container(client, item, name)
+        return ", ".join(item.name for item in outdated)
 
-    left = until_clear(stale, RESTARTED)
-    if left:
-        hint = f"`docker restart {left}`"
-        raise RestoreError("not_restored", f"still has the old data mounted: {left}", hint, f"volume {name}")
+    outdated = until_clear(stale, RESTART_TIMEOUT)
+    if outdated:
+        hint = f"run `docker restart {outdated}`"
+        raise RestoreError("not_restored", f"the old data is still mounted in {outdated}", hint, f"volume {name}")
 
 
-def _again(client: DockerClient, item: Container, name: str) -> None:
-    """Restart a container within the time that it has to end; one that its owner had paused is paused again."""
-    if _TASK in item.labels:
-        # With `restart_policy: on-failure` the swarm does not replace a task that ends with 0, and a worker cannot
-        # update a service. So a task is killed, unless it has other data to close, or its label asks for a clean stop.
+def _restart_container(client: DockerClient, item: Container, name: str) -> None:
+    """Restart a container, honoring its stop timeout. A container that the user had paused is paused again."""
+    if _TASK_LABEL in item.labels:
+        # With `restart_policy: on-failure`, swarm does not replace a task that exits with 0, and a worker cannot update
+        # a service. So kill the task, unless it has other data to flush or its label asks for a clean stop.
         mounts = client.api.inspect_container(item.id)["Mounts"]
-        others = [one for one in mounts if one["RW"] and one["Type"] != "tmpfs" and mount_name(one) != name]
+        others = [mount for mount in mounts if mount["RW"] and mount["Type"] != "tmpfs" and mount_name(mount) != name]
         if others or item.status != "running" or item.labels.get("rpiomega.backup") == "stop":
             client.api.stop(item.id)
         else:
@@ -398,83 +431,85 @@ def _again(client: DockerClient, item: Container, name: str) -> None:
 
 
 def _stopped_services(client: DockerClient, names: list[str], before: list[Container]) -> list[str]:
-    """Wait until the services that used these volumes have as many tasks here again; return those that do not."""
+    """Wait for the services that used these volumes to regain their tasks on this node. Return those that do not."""
 
     def tasks(items: Iterable[Container]) -> Counter[str]:
-        return Counter({item.id: item.labels[_SERVICE] for item in items if _SERVICE in item.labels}.values())
+        label = dockerd.SERVICE_NAME
+        return Counter({item.id: item.labels[label] for item in items if label in item.labels}.values())
 
     def missing() -> list[str]:
-        return sorted(tasks(before) - tasks(item for name in names for item in using(client, name)))
+        return sorted(tasks(before) - tasks(item for name in names for item in containers_using(client, name)))
 
     return list(until_clear(missing, REPLACE_TIMEOUT, ()))
 
 
-def _sees(client: DockerClient, item: Container, name: str, inode: int, exchanged: float) -> bool:
-    """Return whether a container has the folder with this inode number mounted as the volume, if it runs.
+def _sees_new_data(client: DockerClient, item: Container, name: str, inode: int, swapped_at: float) -> bool:
+    """Return whether a container has the directory with this inode number mounted, or is not running.
 
-    :param exchanged: seconds since 1970. A bind mount may keep its inode, or be reached through a folder above it: its
-        containers must have started since then
+    :param swapped_at: Unix time of the swap. A bind mount may keep its inode or be mounted through a parent directory,
+        so its containers must have started after this time.
     """
     import docker
 
     try:
-        shown = client.api.inspect_container(item.id)
+        info = client.api.inspect_container(item.id)
     except docker.errors.NotFound:
         return True
-    if not shown["State"]["Pid"]:
-        return True  # it waits for its next start, which mounts the folder
+    if not info["State"]["Pid"]:
+        return True  # its next start mounts the new directory
     if is_bind(name):
-        return rfc3339.seconds(shown["State"]["StartedAt"]) > exchanged
-    place = next((one["Destination"] for one in shown["Mounts"] if one.get("Name") == name), "")
-    return _inode(f"/proc/{standalone.pid_of(shown)}/root{place}") == inode
+        return rfc3339.seconds(info["State"]["StartedAt"]) > swapped_at
+    target = next((mount["Destination"] for mount in info["Mounts"] if mount.get("Name") == name), "")
+    return _inode(f"/proc/{standalone.pid_of(info)}/root{target}") == inode
 
 
-def _create(client: DockerClient, name: str, volume: Volume | None) -> str:
+def _create_volume(client: DockerClient, volume: Volume) -> str:
+    """Create a missing volume and return its data path."""
+    name = volume.name
     if is_bind(name):
-        return os.path.realpath(name)  # the rename of the restored data creates it
-    wanted = volume or Volume(name)
-    with asking(f"volume {name} cannot be created"):
-        client.api.create_volume(name, wanted.driver, wanted.options or None, wanted.labels or None)
-    made = inspect(client, name)
-    if made is None:
-        raise RestoreError("not_restored", "it is gone after it was created", "see `docker volume ls`", name)
-    return volume_path(made)
+        return os.path.realpath(name)  # created by renaming the restored data
+    with asking(f"cannot create volume {name}"):
+        client.api.create_volume(name, volume.driver, volume.options or None, volume.labels or None)
+    created = inspect(client, name)
+    if created is None:
+        raise RestoreError("not_restored", "disappeared after it was created", "see `docker volume ls`", name)
+    return volume_path(created)
 
 
 def inspect(client: DockerClient, name: str) -> Volume | None:
-    """Return a volume of this node, None if there is none of that name."""
+    """Return a volume of this node, or None if it does not exist."""
     import docker
 
     if is_bind(name):
         return Volume(name, path=os.path.realpath(name)) if os.path.exists(name) else None
-    with asking(f"volume {name} cannot be inspected"):
+    with asking(f"cannot inspect volume {name}"):
         try:
-            found = client.api.inspect_volume(name)
+            info = client.api.inspect_volume(name)
         except docker.errors.NotFound:
             return None
         except docker.errors.APIError as error:
             if dockerd.NO_VOLUME in str(error):
                 return None
             raise
-    data = data_of_bind(found.get("Options") or {})
-    return _volume({**found, "name": name, "path": found["Mountpoint"], "data": data})
+    data = bind_target_of(info.get("Options") or {})
+    return _parse_volume({**info, "name": name, "path": info["Mountpoint"], "data": data})
 
 
-def _volume(item: dict[str, Any]) -> Volume:
-    low = {key.lower(): value for key, value in item.items()}
+def _parse_volume(item: dict[str, Any]) -> Volume:
+    fields = {key.lower(): value for key, value in item.items()}
     return Volume(
-        low["name"],
-        low.get("driver") or "local",
-        low.get("options") or {},
-        low.get("labels") or {},
-        low.get("path") or "",
-        low.get("data") or "",  # its path in a snapshot
-        low.get("disk") or "",
+        fields["name"],
+        fields.get("driver") or "local",
+        fields.get("options") or {},
+        fields.get("labels") or {},
+        fields.get("path") or "",
+        fields.get("data") or "",  # where it is in a snapshot; manifests of before 0.2 have its device alone
+        fields.get("disk") or "",
     )
 
 
-def _is_dump(found: Found) -> bool:
-    return bool(found.manifest.get("dump"))
+def _is_dump(backup: VolumeBackup) -> bool:
+    return bool(backup.manifest.get("dump"))
 
 
 def _inode(path: str) -> int:

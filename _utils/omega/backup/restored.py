@@ -1,4 +1,4 @@
-"""Records in state.json what was restored on this card. `rpiomega restore cluster` and `rpiomega replace` read it."""
+"""Records in state.json what was restored on this node, for `rpiomega restore cluster` and `rpiomega replace`."""
 
 from __future__ import annotations
 
@@ -8,19 +8,19 @@ from typing import Any
 from omega.backup import state
 
 
-def note(path: str, run: str, time: float, failed: Iterable[str]) -> None:
-    """Note which run the node was restored from. It is the node's last good backup until this card makes its own.
+def record(path: str, run: str, time: float, failed: Iterable[str]) -> None:
+    """Record the run that the node was restored from. It counts as the last successful backup until there is a new one.
 
-    :param path: of state.json
-    :param time: of that run, seconds since 1970
-    :param failed: what could not be restored yet, such as ``volume db_data``
+    :param path: path of state.json
+    :param time: Unix time of that run
+    :param failed: items that could not be restored, such as ``volume db_data``
     """
-    saved = state.read(path)["success"] or time or None
-    state.update(path, restored={"run": run, "time": time, "failed": sorted(failed)}, success=saved)
+    last_success = state.read(path)["success"] or time or None
+    state.update(path, restored={"run": run, "time": time, "failed": sorted(failed)}, success=last_success)
 
 
-def caught_up(path: str, name: str) -> None:
-    """Take `name` from the list of what could not be restored yet."""
-    found: dict[str, Any] = state.read(path).get("restored") or {}
-    if name in (found.get("failed") or ()):
-        note(path, found["run"], found["time"], [one for one in found["failed"] if one != name])
+def clear_failure(path: str, name: str) -> None:
+    """Remove `name` from the list of items that could not be restored."""
+    entry: dict[str, Any] = state.read(path).get("restored") or {}
+    if name in (entry.get("failed") or ()):
+        record(path, entry["run"], entry["time"], [item for item in entry["failed"] if item != name])

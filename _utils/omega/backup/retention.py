@@ -1,8 +1,8 @@
-"""Which snapshots are forgotten, on the master: a decision from the list of snapshots, then restic's forget and prune.
+"""Applies the retention policy on the master: decides which snapshots to forget, then runs forget and prune.
 
-`restic forget --keep-within-*` counts from the newest snapshot of a group, not from today (restic's manual, "Removing
-backup snapshots"): after one snapshot with a date in the future, from a board without a clock or from an attacker, all
-others would count as too old. So nothing is forgotten in a repository with such a snapshot.
+`restic forget --keep-within-*` counts back from the latest snapshot of a group, not from today (restic manual,
+"Removing backup snapshots"). A single snapshot dated in the future, from a board with a wrong clock or from an
+attacker, would expire all others. Nothing is therefore forgotten in a repository that has such a snapshot.
 """
 
 from __future__ import annotations
@@ -18,146 +18,148 @@ from omega.backup import pick, repositories, restic
 from omega.backup.pick import TAG
 from omega.backup.restic import Repository
 from omega.backup.restic_errors import ResticError
-from omega.backup.save import WARM
+from omega.backup.save import PRECOPY_TAG
 from omega.core import files, rfc3339
 from omega.core.errors import KindOfFailure
 from omega.core.service_data import is_anonymous
 
-AHEAD = 3600  # seconds that clocks may differ
-WARM_AGE = 86400  # seconds after which a snapshot that a run made before a pause is a leftover
+MAX_CLOCK_SKEW = 3600  # seconds
+PRECOPY_MAX_AGE = 86400  # seconds after which a pre-copy snapshot is considered abandoned
 RECORD = "/var/lib/rpiomega/backup/forget.json"
 
 
 class RetentionError(KindOfFailure):
-    """A repository is not pruned. `kind`: future (a snapshot is later than now)."""
+    """The retention policy cannot be applied safely. `kind` is "future": a snapshot is dated in the future."""
 
 
 def plan(
     snapshots: Sequence[Mapping[str, Any]], keep: Mapping[str, int], now: float, command: str = "restic"
 ) -> list[list[str]]:
-    """Return the arguments of each call of `restic forget` for one repository, one call a group of snapshots. Pure.
+    """Return the argument lists of the `restic forget` calls for one repository, one call per group.
 
-    restic's own --group-by tags would make a group of each snapshot, as each has a tag of its run.
+    restic's own `--group-by tags` is unusable here, because the run tag puts every snapshot into its own group.
 
-    :param snapshots: as `restic snapshots --json` shows them
-    :param keep: daily, weekly, monthly: for how many days, weeks, months one snapshot each stays
-    :param now: seconds since the epoch
-    :param command: of restic for this repository, as a person types it
-    :raises RetentionError: "future": a snapshot is later than now and AHEAD; nothing may be forgotten
+    :param snapshots: output of `restic snapshots --json`
+    :param keep: ``daily``, ``weekly`` and ``monthly``: for how many days, weeks and months to keep one snapshot each
+    :param now: Unix time
+    :param command: shell command prefix for this repository, used in hints
+    :raises RetentionError: future: a snapshot is more than MAX_CLOCK_SKEW ahead of `now`
     """
-    late = [snapshot for snapshot in snapshots if rfc3339.seconds(str(snapshot["time"])) > now + AHEAD]
-    if late:
-        newest = max(late, key=lambda snapshot: rfc3339.seconds(str(snapshot["time"])))
+    future = [snapshot for snapshot in snapshots if rfc3339.seconds(str(snapshot["time"])) > now + MAX_CLOCK_SKEW]
+    if future:
+        newest = max(future, key=lambda snapshot: rfc3339.seconds(str(snapshot["time"])))
         clock = datetime.datetime.fromtimestamp(now, datetime.timezone.utc).strftime("%Y-%m-%d %H:%M UTC")
-        name, more = str(newest["id"])[:8], f", with {len(late) - 1} more" if len(late) > 1 else ""
+        name, more = str(newest["id"])[:8], f", with {len(future) - 1} more" if len(future) > 1 else ""
         cause = (
             f"snapshot {name} of {newest.get('hostname', 'unknown')} is dated {str(newest['time'])[:16]}{more}, "
-            f"and it is {clock} here: no snapshot was deleted, because all others would count as too old"
+            f"but the master's time is {clock}: nothing was deleted, because all other snapshots would count as expired"
         )
         hint = (
-            "see `timedatectl` on the master and on that node; if the node's clock was wrong, remove the snapshot, on "
-            f"the master: `{command} forget {name}`"
+            "check `timedatectl` on the master and on that node; if the node's clock was wrong, remove the snapshot "
+            f"by running this on the master: `{command} forget {name}`"
         )
         raise RetentionError("future", cause, hint)
     policy = ["--keep-within-daily", f"{keep['daily']}d"]
-    # restic's durations have no weeks.
+    # restic durations have no unit for weeks.
     policy += ["--keep-within-weekly", f"{keep['weekly'] * 7}d"] if keep.get("weekly") else []
     policy += ["--keep-within-monthly", f"{keep['monthly']}m"] if keep.get("monthly") else []
     names = groups(snapshots)
-    left = [*leftovers(snapshots, now), *ended(snapshots, keep, now)]
-    gone = {pick.group_of(dict(snapshot)) for snapshot in snapshots if snapshot["id"] in left}
+    obsolete = [*stale_precopies(snapshots, now), *expired_anonymous(snapshots, keep, now)]
+    handled = {pick.group_of(dict(snapshot)) for snapshot in snapshots if snapshot["id"] in obsolete}
     calls = [
-        ["forget", "--tag", f"{TAG},group={name}", "--group-by", "host", *policy] for name in names if name not in gone
+        ["forget", "--tag", f"{TAG},group={name}", "--group-by", "host", *policy]
+        for name in names
+        if name not in handled
     ]
-    return [*calls, ["forget", *left]] if left else calls
+    return [*calls, ["forget", *obsolete]] if obsolete else calls
 
 
 def groups(snapshots: Sequence[Mapping[str, Any]]) -> list[str]:
-    """Return the names of the groups of this project's snapshots; snapshots of other programs are left alone."""
-    ours = [pick.group_of(dict(snapshot)) for snapshot in snapshots if TAG in (snapshot.get("tags") or [])]
-    return sorted({group for group in ours if group})
+    """Return the group names of rpiomega's snapshots. Snapshots created by other programs are ignored."""
+    names = [pick.group_of(dict(snapshot)) for snapshot in snapshots if TAG in (snapshot.get("tags") or [])]
+    return sorted({group for group in names if group})
 
 
-def leftovers(snapshots: Sequence[Mapping[str, Any]], now: float) -> list[str]:
-    """Return the IDs of snapshots that a run made before a pause, and then did not remove because it was ended."""
+def stale_precopies(snapshots: Sequence[Mapping[str, Any]], now: float) -> list[str]:
+    """Return the IDs of the pre-copy snapshots that interrupted backups left behind."""
     return [
         str(snapshot["id"])
         for snapshot in snapshots
-        if WARM in (snapshot.get("tags") or []) and rfc3339.seconds(str(snapshot["time"])) < now - WARM_AGE
+        if PRECOPY_TAG in (snapshot.get("tags") or [])
+        and rfc3339.seconds(str(snapshot["time"])) < now - PRECOPY_MAX_AGE
     ]
 
 
-def ended(snapshots: Sequence[Mapping[str, Any]], keep: Mapping[str, int], now: float) -> list[str]:
-    """
-    Return the IDs of all snapshots of anonymous volumes whose newest snapshot is older than the longest time in `keep`.
+def expired_anonymous(snapshots: Sequence[Mapping[str, Any]], keep: Mapping[str, int], now: float) -> list[str]:
+    """Return the snapshot IDs of anonymous volumes whose latest snapshot is older than the longest period in `keep`.
 
-    Each deployment makes a new anonymous volume, and `--keep-within` counts from the newest snapshot of a group, so
-    restic would keep them for ever. Ages are counted up to the node's newest snapshot: a node that is off keeps all.
+    Each deployment creates a new anonymous volume, and `--keep-within` counts from the latest snapshot of a group, so
+    restic would keep them forever. Age is measured from the node's latest snapshot, so an offline node loses none.
     """
     span = 86400 * max(keep["daily"], 7 * keep.get("weekly", 0), 31 * keep.get("monthly", 0))
-    found: dict[str, list[Mapping[str, Any]]] = {}
+    by_group: dict[str, list[Mapping[str, Any]]] = {}
     for snapshot in snapshots:
         if pick.group_of(dict(snapshot)).startswith("volume:"):
-            found.setdefault(pick.group_of(dict(snapshot)), []).append(snapshot)
-    end = min(now, max((rfc3339.seconds(str(row["time"])) for row in snapshots), default=now))
-    nameless = [one for one in found.values() if all(map(_nameless, one))]
-    old = [one for one in nameless if max(rfc3339.seconds(str(row["time"])) for row in one) < end - span]
-    return [str(row["id"]) for one in old for row in one]
+            by_group.setdefault(pick.group_of(dict(snapshot)), []).append(snapshot)
+    end = min(now, max((rfc3339.seconds(str(item["time"])) for item in snapshots), default=now))
+    anonymous = [group for group in by_group.values() if all(map(_only_anonymous, group))]
+    expired = [group for group in anonymous if max(rfc3339.seconds(str(item["time"])) for item in group) < end - span]
+    return [str(item["id"]) for group in expired for item in group]
 
 
-def _nameless(snapshot: Mapping[str, Any]) -> bool:
+def _only_anonymous(snapshot: Mapping[str, Any]) -> bool:
     """Return whether a snapshot contains only anonymous volumes."""
     names = [str(tag).partition("=")[2] for tag in snapshot.get("tags") or () if str(tag).startswith("volume=")]
     return bool(names) and all(map(is_anonymous, names))
 
 
 def forget(repository: Repository, keep: Mapping[str, int], now: float | None = None) -> dict[str, int]:
-    """Forget and prune in one repository; return {"kept", "removed"}, numbers of snapshots.
+    """Forget and prune in one repository. Return the snapshot counts {"kept", "removed"}.
 
-    :raises RetentionError: as `plan`
+    :raises RetentionError: see `plan`
     :raises ResticError: restic failed
     """
     restic.unlock(repository)
     before = restic.snapshots(repository)
-    calls = plan(before, keep, time.time() if now is None else now, restic.typed(repository))
+    calls = plan(before, keep, time.time() if now is None else now, restic.shell_command(repository))
     for arguments in calls:
         restic.run(repository, arguments)
     after = len(restic.snapshots(repository)) if calls else len(before)
     if calls:
-        restic.run(repository, ["prune"])  # also what an interrupted run has left
+        restic.run(repository, ["prune"])  # also removes the data left by interrupted backups
     return {"kept": after, "removed": len(before) - after}
 
 
 def forget_all(folder: str = restic.FOLDER, record: str = RECORD, program: str = "restic") -> dict[str, dict[str, Any]]:
-    """Forget and prune in the repositories of all nodes; a failure of one does not stop the others.
+    """Forget and prune in the repositories of all nodes. A failed repository does not stop the others.
 
-    :param folder: /etc/rpiomega/backup of the master
-    :param record: file for the outcome: {"version": 1, "ended": epoch, "nodes": what is returned}
-    :return: {node: {"ok", "kept", "removed", "at"}} or {node: {"ok": False, "kind", "cause", "hint", "at"}}; at: when
-        it last went well, seconds since the epoch, 0: never
-    :raises ResticError: bad_request: this node does not maintain the repositories
+    :param folder: the master's /etc/rpiomega/backup
+    :param record: file that receives ``{"version": 1, "ended": Unix time, "nodes": the return value}``
+    :return: node -> ``{"ok": True, "kept", "removed", "at"}`` or ``{"ok": False, "kind", "cause", "hint", "at"}``,
+        where ``at`` is the Unix time of the last success, or 0
+    :raises ResticError: bad_request: this node is not the master
     """
-    keep = repositories.settings(folder)["keep"]
-    before = _record(record).get("nodes") or {}
-    done: dict[str, dict[str, Any]] = {}
+    keep = repositories.read_settings(folder)["keep"]
+    previous = _read_record(record).get("nodes") or {}
+    results: dict[str, dict[str, Any]] = {}
     os.makedirs(os.path.dirname(record), mode=0o700, exist_ok=True)
-    nodes = repositories.known(folder, program)
-    # The oldest first, and each noted at once: whatever ends a run, the next one begins with those that are left.
-    for name in sorted(nodes, key=lambda one: (before.get(one, {}).get("at", 0), one)):
-        found: dict[str, Any]
+    nodes = repositories.all_repositories(folder, program)
+    # Least recently pruned first, recording each result at once, so that the next run continues an interrupted one.
+    for name in sorted(nodes, key=lambda node: (previous.get(node, {}).get("at", 0), node)):
+        result: dict[str, Any]
         try:
-            found = {"ok": True, **forget(nodes[name], keep)}
+            result = {"ok": True, **forget(nodes[name], keep)}
         except (ResticError, RetentionError) as error:
-            found = {"ok": False, "kind": error.kind, "cause": error.cause, "hint": error.hint}
+            result = {"ok": False, "kind": error.kind, "cause": error.cause, "hint": error.hint}
         now = int(time.time())
-        done[name] = {**found, "at": now if found["ok"] else before.get(name, {}).get("at", 0)}
-        noted = {one: done.get(one) or before[one] for one in nodes if one in done or one in before}
-        text = json.dumps({"version": 1, "ended": now, "nodes": noted})
+        results[name] = {**result, "at": now if result["ok"] else previous.get(name, {}).get("at", 0)}
+        merged = {node: results.get(node) or previous[node] for node in nodes if node in results or node in previous}
+        text = json.dumps({"version": 1, "ended": now, "nodes": merged})
         files.write(record, text + "\n", 0o600)
-    return done
+    return results
 
 
-def _record(path: str) -> dict[str, Any]:
+def _read_record(path: str) -> dict[str, Any]:
     try:
         return dict(json.loads(files.read(path) or "{}"))
     except (ValueError, TypeError):

@@ -1,4 +1,4 @@
-"""One run: saves everything of this node, group by group. If one fails, the others are saved all the same."""
+"""Runs a backup of this node, group by group. A failed group does not stop the others."""
 
 from __future__ import annotations
 
@@ -16,11 +16,10 @@ from typing import TYPE_CHECKING, Any
 
 from omega.backup import facts as node_facts
 from omega.backup import pick, plan, quiesce, restic, save, state, stored
-from omega.backup.pick import RestoreError
 from omega.backup.progress import Progress
-from omega.backup.restic_errors import ResticError
-from omega.backup.restore import alone
-from omega.backup.settings import Places, Settings
+from omega.backup.restic_errors import ResticError, RestoreError
+from omega.backup.restore import run_lock
+from omega.backup.settings import BackupDirs, BackupSettings
 from omega.core import clock, polling
 from omega.core.errors import Failure, line, steps
 from omega.docker import engine
@@ -30,16 +29,18 @@ if TYPE_CHECKING:
 
     from omega.consul.client import Client
 
-CLOCK_TIMEOUT = 180  # seconds until the clock is synchronised: after a boot without a network it is years behind
-# After one of these no other group can be saved either.
-_FATAL = frozenset({"unreachable", "denied", "wrong_password", "no_repository", "capped", "clock", "missing", "busy"})
-_REACHED = 60  # seconds for the store's answer after the containers of a group were unpaused
-_DUMP_SILENCE = 3600  # seconds that a dump command may print nothing
+CLOCK_TIMEOUT = 180  # seconds to wait for time synchronization; without a network, a board boots with a wrong clock
+# After one of these errors, the remaining groups would fail too.
+_FATAL_KINDS = frozenset(
+    {"unreachable", "denied", "wrong_password", "no_repository", "capped", "clock", "missing", "busy"}
+)
+_RECHECK_TIMEOUT = 60  # seconds for the store to respond after a group's containers were unpaused
+_DUMP_IDLE_TIMEOUT = 3600  # seconds that a dump command may stay silent
 
 
 def run(
-    places: Places,
-    settings: Settings,
+    dirs: BackupDirs,
+    settings: BackupSettings,
     repository: restic.Repository,
     only: Collection[str] = (),
     consul_snapshot: Callable[[str], Any] | None = None,
@@ -47,27 +48,27 @@ def run(
     clock_timeout: float = CLOCK_TIMEOUT,
     consul: Callable[[], Client] | None = None,
 ) -> dict[str, Any]:
-    """Save this node and return the report, which is `last` of the state file, too.
+    """Back up this node. Return the report, which is also stored as `last` in state.json.
 
-    :param only: names of groups; empty: all
-    :param consul_snapshot: takes a folder and writes a snapshot of Consul into it
-    :param synchronised: returns whether the clock is right, None if nothing says so
-    :param clock_timeout: seconds to wait for that
-    :param consul: makes an omega.consul.client.Client with this node's token, for volumes of the mode `stop`
-    :raises RestoreError: busy: another run works, and the state file stays as it is
+    :param only: names of the groups to save; empty for all
+    :param consul_snapshot: writes a Consul snapshot into the given directory
+    :param synchronised: returns whether the clock is synchronized, or None if that is unknown
+    :param clock_timeout: seconds to wait for the clock
+    :param consul: factory for a Consul client with this node's token, needed for mode `stop`
+    :raises RestoreError: busy: a backup, restore or drill is already running; state.json is not changed
     """
-    with alone(places, 0):
-        state.interrupted(places.report)
-        name = time.strftime("%Y%m%dT%H%M%SZ-", time.gmtime()) + secrets.token_hex(3)
-        state.begin(places.report, name, repository.url)
+    with run_lock(dirs, 0):
+        state.record_interruption(dirs.state_file)
+        run_id = time.strftime("%Y%m%dT%H%M%SZ-", time.gmtime()) + secrets.token_hex(3)
+        state.record_start(dirs.state_file, run_id, repository.url)
         _ping(settings, "/start")
-        report: dict[str, Any] = {"id": name, "started": int(time.time()), "ok": False, "cause": "", "hint": ""}
+        report: dict[str, Any] = {"id": run_id, "started": int(time.time()), "ok": False, "cause": "", "hint": ""}
         report.update(groups=[], skipped=[])
-        progress = Progress(places.progress, name)
-        repository = stored.with_key_hint(repository, places)
+        progress = Progress(dirs.progress, run_id)
+        repository = stored.with_key_hint(repository, dirs)
         try:
-            _all(
-                save.Context(name, settings, places, repository, progress, consul=consul),
+            _save_groups(
+                save.RunContext(run_id, settings, dirs, repository, progress, consul=consul),
                 report,
                 only,
                 consul_snapshot,
@@ -75,10 +76,10 @@ def run(
                 clock_timeout,
             )
         except (Failure, OSError) as error:
-            _fail(report, error)
-        except BaseException as error:  # a signal, or a defect: what was saved before is no whole run
-            report["cause"] = f"interrupted: the run was ended by {type(error).__name__}"
-            report["hint"] = "see `journalctl -u rpiomega-backup`; the next run begins from the start"
+            report["cause"], report["hint"] = _cause_and_hint(error)
+        except BaseException as error:  # a signal or a bug: a partial run must not count as a success
+            report["cause"] = f"interrupted by {type(error).__name__}"
+            report["hint"] = "see `journalctl -u rpiomega-backup`; the next backup starts over"
             raise
         finally:
             report["ended"] = int(time.time())
@@ -87,143 +88,141 @@ def run(
                 report["cause"] = "; ".join(f"{item['name']}: {item['cause']}" for item in failed)
                 report["hint"] = steps((item.get("hint", "") for item in failed), "rpiomega backup status")
             report["ok"] = not report["cause"] and bool(report["groups"])
-            state.end(places.report, report, whole=not only)
+            state.record_result(dirs.state_file, report, all_groups=not only)
             progress.close()
         _ping(settings, "" if report["ok"] else "/fail")
         if any(item["ok"] for item in report["groups"]):
-            stored.record(places, repository)
+            stored.record(dirs, repository)
         return report
 
 
-def release(places: Places, settings: Settings) -> dict[str, Any]:
-    """Undo what a run that was ended left: unpause its containers, report it as interrupted.
+def release(dirs: BackupDirs, settings: BackupSettings) -> dict[str, Any]:
+    """Clean up after a killed backup: unpause its containers and record it as interrupted.
 
-    :return: ``{"unpaused": names, "problems": texts, "interrupted": bool}``
-    :raises RestoreError: busy: a run is working
-    :raises omega.docker.engine.EngineError: containers are paused, and no engine answers
+    :return: ``{"unpaused": container names, "problems": error messages, "interrupted": bool}``
+    :raises RestoreError: busy: a backup is running
+    :raises omega.docker.engine.EngineError: containers are paused and Docker does not respond
     """
     try:
-        with alone(places, 0):
-            return _released(places, settings)
+        with run_lock(dirs, 0):
+            return _clean_up(dirs, settings)
     except RestoreError:
-        abandoned = quiesce.orphaned(places.quiesced)
-        if quiesce.pending(places.quiesced) and not abandoned:
+        abandoned = quiesce.is_orphaned(dirs.pause_journal)
+        if quiesce.pending(dirs.pause_journal) and not abandoned:
             raise
-        # A drill or a restore that waited for this run has the lock now, for hours: what the run paused is resumed all
-        # the same. An error here would make systemd repeat a run that went well.
-        names, problems = _unpaused(places, settings) if abandoned else ([], [])
+        # A drill or restore that was waiting for this backup now holds the lock, possibly for hours. Unpause the
+        # containers anyway, and do not fail: systemd would repeat a backup that succeeded.
+        names, problems = _unpause(dirs, settings) if abandoned else ([], [])
         return {"unpaused": names, "problems": problems, "interrupted": False}
 
 
-def _unpaused(places: Places, settings: Settings) -> tuple[list[str], list[str]]:
-    if not quiesce.pending(places.quiesced):
+def _unpause(dirs: BackupDirs, settings: BackupSettings) -> tuple[list[str], list[str]]:
+    if not quiesce.pending(dirs.pause_journal):
         return [], []
     client = engine.connect(settings.docker_url)
     try:
-        return quiesce.release(client, places.quiesced)
+        return quiesce.release(client, dirs.pause_journal)
     finally:
         client.close()
 
 
-def _released(places: Places, settings: Settings) -> dict[str, Any]:
-    names, problems = _unpaused(places, settings)
-    shutil.rmtree(os.path.join(places.state, "dumps"), ignore_errors=True)
-    return {"unpaused": names, "problems": problems, "interrupted": state.interrupted(places.report)}
+def _clean_up(dirs: BackupDirs, settings: BackupSettings) -> dict[str, Any]:
+    names, problems = _unpause(dirs, settings)
+    shutil.rmtree(os.path.join(dirs.state, "dumps"), ignore_errors=True)
+    return {"unpaused": names, "problems": problems, "interrupted": state.record_interruption(dirs.state_file)}
 
 
-def look(places: Places, settings: Settings) -> tuple[plan.Plan, DockerClient | None]:
-    """Return the plan of this node as it is now, and the Docker SDK client (None without an engine) to close."""
-    client, problem = _engine(settings)
-    known = state.read(places.report)
-    # A service that is scaled to 0 or between two tasks has no container that would name its bind mounts.
-    binds = known.get("binds", {})
-    found = node_facts.read(client, plan.own_paths(settings), problem, [*binds, *settings.volumes])
-    return plan.plan(found, settings, known.get("files", {}), binds), client
+def current_plan(dirs: BackupDirs, settings: BackupSettings) -> tuple[plan.BackupPlan, DockerClient | None]:
+    """Return this node's current backup plan and a Docker client (None without Docker), which the caller must close."""
+    client, problem = _connect_docker(settings)
+    previous = state.read(dirs.state_file)
+    # A service that is scaled to 0 or between two tasks has no container that reveals its bind mounts.
+    binds = previous.get("binds", {})
+    facts = node_facts.gather(client, plan.paths_to_probe(settings), problem, [*binds, *settings.volumes])
+    return plan.plan(facts, settings, previous.get("files", {}), binds), client
 
 
-def _all(
-    context: save.Context,
+def _save_groups(
+    context: save.RunContext,
     report: dict[str, Any],
     only: Collection[str],
     consul_snapshot: Callable[[str], Any] | None,
     synchronised: Callable[[], bool | None],
     clock_timeout: float,
 ) -> None:
-    places, settings = context.places, context.settings
-    _unpaused(places, settings)
+    dirs, settings = context.dirs, context.settings
+    _unpause(dirs, settings)
     context.progress.at("clock")
-    _right_time(synchronised, clock_timeout)
-    state.first(places.report, time.time())
+    _wait_for_clock(synchronised, clock_timeout)
+    state.record_first_run(dirs.state_file, time.time())
     context.progress.at("repository")
     restic.version(context.repository.program)
     restic.unlock(context.repository)
     snapshots = tuple(restic.snapshots(context.repository, [pick.TAG]))
     context.progress.at("plan")
-    wanted, client = look(places, settings)
+    backup_plan, client = current_plan(dirs, settings)
     try:
         context = replace(context, client=client, snapshots=snapshots, consul_snapshot=consul_snapshot)
-        report["skipped"] = [asdict(item) for item in wanted.skipped]
-        state.update(places.report, binds=wanted.binds)
-        names = [item.name for item in wanted.groups] + [item.name for item in wanted.failed]
+        report["skipped"] = [asdict(item) for item in backup_plan.skipped]
+        state.update(dirs.state_file, binds=backup_plan.binds)
+        names = [item.name for item in backup_plan.groups] + [item.name for item in backup_plan.failed]
         unknown = set(only) - set(names)
         if unknown:
             raise ResticError(
                 "bad_request", f"no such group: {', '.join(sorted(unknown))}", "see `salt-call backup.plan`"
             )
-        for bad in wanted.failed:
-            if not only or bad.name in only:
-                report["groups"].append(_failed(bad.name, bad.mode, bad.cause, bad.hint))
-        stop: ResticError | None = None
-        for item in wanted.groups:
+        for failure in backup_plan.failed:
+            if not only or failure.name in only:
+                report["groups"].append(_failed_entry(failure.name, failure.mode, failure.cause, failure.hint))
+        fatal: ResticError | None = None
+        for item in backup_plan.groups:
             if only and item.name not in only:
                 continue
-            if stop:
-                report["groups"].append(_failed(item.name, item.mode, f"not tried: {stop.cause}", stop.hint))
+            if fatal:
+                report["groups"].append(
+                    _failed_entry(item.name, item.mode, f"not attempted: {fatal.cause}", fatal.hint)
+                )
                 continue
             try:
-                report["groups"].append(save.group(context, item))
+                report["groups"].append(save.save_group(context, item))
             except (Failure, OSError) as error:
-                report["groups"].append(_of_error(item, error))
-                if isinstance(error, ResticError) and error.kind in _FATAL:
-                    stop = None if _reached_again(context, item, error) else error
+                report["groups"].append(_error_entry(item, error))
+                if isinstance(error, ResticError) and error.kind in _FATAL_KINDS:
+                    fatal = None if _reachable_after_unpause(context, item, error) else error
     finally:
         if client is not None:
             client.close()
     if not report["groups"]:
-        report["cause"] = "nothing to save"
+        report["cause"] = "nothing to back up"
         report["hint"] = "see `salt-call backup.plan`"
 
 
-def _reached_again(context: save.Context, item: plan.Group, error: ResticError) -> bool:
-    """Return whether only the paused containers of a group kept this node from the store: one may be its DNS server."""
+def _reachable_after_unpause(context: save.RunContext, item: plan.BackupGroup, error: ResticError) -> bool:
+    """Return whether the store was unreachable only during the pause, as when a paused container serves DNS."""
     if error.kind != "unreachable" or item.mode != "pause" or not item.containers:
         return False
     try:
-        restic.run(context.repository, ["cat", "config", "--no-lock"], seconds=_REACHED)
+        restic.run(context.repository, ["cat", "config", "--no-lock"], timeout=_RECHECK_TIMEOUT)
     except ResticError:
         return False
     return True
 
 
-def _of_error(item: plan.Group, error: Exception) -> dict[str, Any]:
-    cause, hint = _words(error)
-    entry = {**_failed(item.name, item.mode, cause, hint), "warnings": [*item.warnings]}
-    if isinstance(error, ResticError):  # an incomplete snapshot is better than none, and no success
-        made = next((event for event in error.events if event.get("snapshot_id")), {})
-        entry["snapshot"] = made.get("snapshot_id", "")
+def _error_entry(item: plan.BackupGroup, error: Exception) -> dict[str, Any]:
+    cause, hint = _cause_and_hint(error)
+    entry = {**_failed_entry(item.name, item.mode, cause, hint), "warnings": [*item.warnings]}
+    if isinstance(error, ResticError):  # keep an incomplete snapshot, but report the group as failed
+        summary = next((event for event in error.events if event.get("snapshot_id")), {})
+        entry["snapshot"] = summary.get("snapshot_id", "")
     return entry
 
 
-def _failed(name: str, mode: str, cause: str, hint: str = "") -> dict[str, Any]:
+def _failed_entry(name: str, mode: str, cause: str, hint: str = "") -> dict[str, Any]:
     entry: dict[str, Any] = {"name": name, "mode": mode, "snapshot": "", "bytes_added": 0, "bytes_total": 0, "files": 0}
     return {**entry, "paused_seconds": 0.0, "ok": False, "cause": cause, "hint": hint}
 
 
-def _fail(report: dict[str, Any], error: Exception) -> None:
-    report["cause"], report["hint"] = _words(error)
-
-
-def _words(error: Exception) -> tuple[str, str]:
+def _cause_and_hint(error: Exception) -> tuple[str, str]:
     if isinstance(error, Failure):
         return line(error.cause, subject=error.subject), error.hint
     return (
@@ -232,30 +231,28 @@ def _words(error: Exception) -> tuple[str, str]:
     )
 
 
-def _right_time(synchronised: Callable[[], bool | None], timeout: float) -> None:
-    failure = ResticError(
-        "clock", "no time server has confirmed this node's clock", "see `timedatectl timesync-status`"
-    )
-    polling.until(lambda: synchronised() is not False, timeout, "the right time", failure=lambda late: failure)
+def _wait_for_clock(synchronised: Callable[[], bool | None], timeout: float) -> None:
+    failure = ResticError("clock", "this node's clock is not synchronized", "see `timedatectl timesync-status`")
+    polling.until(lambda: synchronised() is not False, timeout, "time synchronization", failure=lambda late: failure)
 
 
-def _engine(settings: Settings) -> tuple[DockerClient | None, str]:
-    """Return (Docker SDK client, "") or (None, why there is none): "" where this node has no engine."""
+def _connect_docker(settings: BackupSettings) -> tuple[DockerClient | None, str]:
+    """Return (client, "") or (None, error). The error is "" on a node that is not expected to run Docker."""
     path = settings.docker_url.partition("://")[2]
     if not os.path.exists(path):
         expected = {"manager", "worker"} & set(settings.roles)
-        return None, f"no Docker Engine answers at {settings.docker_url}" if expected else ""
+        return None, f"Docker is not available at {settings.docker_url}" if expected else ""
     try:
-        return engine.connect(settings.docker_url, timeout=_DUMP_SILENCE), ""
+        return engine.connect(settings.docker_url, timeout=_DUMP_IDLE_TIMEOUT), ""
     except engine.EngineError as error:
         return None, error.cause
 
 
-def _ping(settings: Settings, suffix: str) -> None:
-    """Call the owner's monitor. If that fails, the backup does not."""
+def _ping(settings: BackupSettings, suffix: str) -> None:
+    """Notify the monitoring URL in `backup.ping`. Errors are ignored."""
     if not settings.ping.startswith(("http://", "https://")):
         return
     with contextlib.suppress(OSError, urllib.error.URLError, ValueError):
-        parts = urllib.parse.urlsplit(settings.ping)  # behind a query, `/fail` would be a part of it
+        parts = urllib.parse.urlsplit(settings.ping)  # append the suffix to the path, not to a query string
         address = parts._replace(path=parts.path.rstrip("/") + suffix).geturl()
         urllib.request.urlopen(address, timeout=10).close()

@@ -1,4 +1,4 @@
-"""Saves one group: survey, quiesce, snapshot. Nothing here catches a failure; `run` reports it."""
+"""Backs up one group: scans its files, quiesces the writers and takes the snapshot. `run` reports any errors."""
 
 from __future__ import annotations
 
@@ -13,10 +13,10 @@ from typing import TYPE_CHECKING, Any
 
 from omega.backup import at_rest, dump, manifest, pick, raft, restic, standalone
 from omega.backup.facts import volume_path
-from omega.backup.plan import Group
+from omega.backup.plan import BackupGroup
 from omega.backup.progress import Progress
 from omega.backup.restic_errors import ResticError
-from omega.backup.settings import Places, Settings
+from omega.backup.settings import BackupDirs, BackupSettings
 from omega.core import files
 
 if TYPE_CHECKING:
@@ -24,138 +24,149 @@ if TYPE_CHECKING:
 
     from omega.consul.client import Client
 
-# If more has changed, it is uploaded before the pause, so that little is left to upload during the pause.
-WARM_BYTES = 8 * 1024 * 1024
-PAUSE_TIMEOUT = 600  # seconds that containers stay paused at most
-LOCKED_TRIES = 3
-WARM = "rpiomega-warm"
+# If more bytes than this have changed, they are uploaded before the pause (a pre-copy) to keep the pause short.
+PRECOPY_THRESHOLD = 8 * 1024 * 1024
+PAUSE_TIMEOUT = 600  # maximum seconds that containers stay paused
+LOCK_ATTEMPTS = 3
+PRECOPY_TAG = "rpiomega-warm"
 
 
 @dataclass
-class Context:
-    """What all groups of a run share."""
+class RunContext:
+    """The state shared by all groups of one backup run."""
 
     run: str
-    settings: Settings
-    places: Places
+    settings: BackupSettings
+    dirs: BackupDirs
     repository: restic.Repository
     progress: Progress
-    client: DockerClient | None = None  # None without an engine
-    consul_snapshot: Callable[[str], Any] | None = None  # writes a snapshot of Consul into a folder
-    consul: Callable[[], Client] | None = None  # makes a client with this node's token
-    snapshots: tuple[dict[str, Any], ...] = ()  # of this repository, oldest first
+    client: DockerClient | None = None  # None without Docker
+    consul_snapshot: Callable[[str], Any] | None = None  # writes a Consul snapshot into a directory
+    consul: Callable[[], Client] | None = None  # factory for a client with this node's token
+    snapshots: tuple[dict[str, Any], ...] = ()  # existing snapshots, oldest first
 
 
-def group(context: Context, item: Group) -> dict[str, Any]:
-    """Save one group and return its entry of the report.
+def save_group(context: RunContext, item: BackupGroup) -> dict[str, Any]:
+    """Back up one group and return its report entry.
 
-    :raises ResticError, omega.docker.engine.EngineError, OSError: why it is not saved
+    :raises ResticError, omega.docker.engine.EngineError, OSError: the group was not saved
     """
     if item.name == "consul":
-        with _consul(context) as folder:
-            return _files(context, item, (folder,))
+        with _consul_snapshot(context) as folder:
+            return _save_files(context, item, (folder,))
     if item.mode == "dump":
-        return _dump(context, item)
-    return _files(context, item, item.paths)
+        return _save_dump(context, item)
+    return _save_files(context, item, item.paths)
 
 
-def last(context: Context, name: str) -> dict[str, Any] | None:
-    """Return the newest snapshot of a group, None if there is none."""
-    found = [one for one in context.snapshots if pick.group_of(one) == name]
-    return found[-1] if found else None
+def _latest_snapshot(context: RunContext, name: str) -> dict[str, Any] | None:
+    """Return the latest snapshot of a group, or None."""
+    snapshots = [snapshot for snapshot in context.snapshots if pick.group_of(snapshot) == name]
+    return snapshots[-1] if snapshots else None
 
 
-def _files(context: Context, item: Group, paths: tuple[str, ...]) -> dict[str, Any]:
-    parent = last(context, item.name)
+def _save_files(context: RunContext, item: BackupGroup, paths: tuple[str, ...]) -> dict[str, Any]:
+    parent = _latest_snapshot(context, item.name)
     context.progress.at("survey", item.name)
-    more = {"swarm": raft.prepared(context.client)} if item.name == "swarm" else None
-    survey = manifest.survey(paths, pick.taken(parent) if parent else 0.0, item.exclude)
-    # The other modes notice a container that starts meanwhile, also if there is none now.
+    extra = {"swarm": raft.prepare(context.client)} if item.name == "swarm" else None
+    scan = manifest.scan(paths, pick.time_of(parent) if parent else 0.0, item.exclude)
+    # The other modes continue below even without containers, to detect a container that starts during the backup.
     if item.mode == "hot" or context.client is None:
-        _distrust(item, pick.taken(parent) if parent else None)
-        sha = _manifest(context, item, manifest.unmapped(survey["sample"]), survey["counts"], more)
-        problem = _nothing(context, item, paths, survey["counts"])
-        return _entry(item, _backup(context, item, paths, parent, survey["counts"]["bytes"]), sha, problem=problem)
-    warm, began = None, time.time()
-    if survey["changed"] > WARM_BYTES and (item.containers or item.mode == "stop"):
-        context.progress.at("prepare", item.name, survey["counts"]["bytes"])
-        warm = _warm(context, item, paths, parent)
-    _distrust(item, began if warm else pick.taken(parent) if parent else None)
-    whose = (context.places.quiesced, context.run, context.settings.node)
-    for left in reversed(range(LOCKED_TRIES)):
+        _force_reread(item, pick.time_of(parent) if parent else None)
+        canary_hash = _write_manifest(
+            context, item, manifest.without_mapped_files(scan["sample"]), scan["counts"], extra
+        )
+        problem = _exclude_problem(context, item, paths, scan["counts"])
+        return _report_entry(
+            item, _backup(context, item, paths, parent, scan["counts"]["bytes"]), canary_hash, problem=problem
+        )
+    precopy, started = None, time.time()
+    if scan["changed"] > PRECOPY_THRESHOLD and (item.containers or item.mode == "stop"):
+        context.progress.at("prepare", item.name, scan["counts"]["bytes"])
+        precopy = _precopy(context, item, paths, parent)
+    _force_reread(item, started if precopy else pick.time_of(parent) if parent else None)
+    journal, node = context.dirs.pause_journal, context.settings.node
+    for attempts_left in reversed(range(LOCK_ATTEMPTS)):
         try:
-            with at_rest.at_rest(context.client, item, *whose, context.consul, PAUSE_TIMEOUT) as rest:
-                sha = _manifest(context, item, manifest.settled(survey["sample"]), survey["counts"])
-                timeout = PAUSE_TIMEOUT if rest.containers or rest.services else None
-                summary = _backup(context, item, paths, warm or parent, survey["counts"]["bytes"], timeout)
+            with at_rest.quiesced(
+                context.client, item, journal, context.run, node, context.consul, PAUSE_TIMEOUT
+            ) as quiesced:
+                canary_hash = _write_manifest(context, item, manifest.rehash(scan["sample"]), scan["counts"])
+                timeout = PAUSE_TIMEOUT if quiesced.containers or quiesced.services else None
+                summary = _backup(context, item, paths, precopy or parent, scan["counts"]["bytes"], timeout)
             break
         except ResticError as error:
-            if error.kind != "locked" or not left:
+            if error.kind != "locked" or not attempts_left:
                 raise
-        # The master prunes the repository. Wait for its end while the containers run.
+        # The master is pruning the repository. Wait for its lock while the containers are running.
         restic.run(context.repository, ["snapshots", "--latest", "1"])
-    if warm:
-        # A leftover costs nothing but a line in `restic snapshots`.
+    if precopy:
+        # Harmless if it fails: retention removes stale pre-copy snapshots.
         with contextlib.suppress(ResticError):
-            restic.run(context.repository, ["forget", warm["id"]], seconds=300)
-    entry = {**_entry(item, summary, sha, rest.problem), **rest.report()}
-    if warm:
-        entry["bytes_prepared"] = warm["added"]  # before the pause
-        entry["bytes_added"] += warm["added"]
+            restic.run(context.repository, ["forget", precopy["id"]], timeout=300)
+    entry = {**_report_entry(item, summary, canary_hash, quiesced.problem), **quiesced.report()}
+    if precopy:
+        entry["bytes_prepared"] = precopy["added"]  # uploaded before the pause
+        entry["bytes_added"] += precopy["added"]
     return entry
 
 
-def _distrust(item: Group, parent_time: float | None) -> None:
-    """Make restic read the files of volumes again that may have changed unnoticed since the parent snapshot."""
+def _force_reread(item: BackupGroup, parent_time: float | None) -> None:
+    """Make restic reread the volume files that may have changed unnoticed since the parent snapshot."""
     if item.volumes and parent_time is not None:
         manifest.touch_recent(item.paths, parent_time, item.exclude)
 
 
-def _nothing(context: Context, item: Group, paths: tuple[str, ...], counts: dict[str, int]) -> str:
-    """Return why the owner's patterns leave too little to save, "" if they do not."""
+def _exclude_problem(context: RunContext, item: BackupGroup, paths: tuple[str, ...], counts: dict[str, int]) -> str:
+    """Return an error message if `backup.exclude` matches the manifest or an entire path, otherwise ""."""
     patterns = context.settings.exclude if item.name == "files" else ()
-    out = manifest.excluder(patterns)
-    if patterns and any(map(out, _parts(manifest.path(context.places.run, item.name)))):
-        what = "the snapshot's manifest below /run/rpiomega, which drills need"
-        return f"backup.exclude also matches {what}: remove that pattern"
-    lost = [path for path in paths if any(map(out, _parts(path))) or not (counts["files"] or _bare(path))]
-    return f"backup.exclude leaves out everything of {', '.join(lost)}" if patterns and lost else ""
+    excluded = manifest.exclude_matcher(patterns)
+    if patterns and any(map(excluded, _path_and_parents(manifest.path(context.dirs.run, item.name)))):
+        return "backup.exclude matches the manifest in /run/rpiomega, which drills need: remove that pattern"
+    fully_excluded = [
+        path
+        for path in paths
+        if any(map(excluded, _path_and_parents(path))) or not (counts["files"] or _has_no_files(path))
+    ]
+    return f"backup.exclude matches everything in {', '.join(fully_excluded)}" if patterns and fully_excluded else ""
 
 
-def _parts(path: str) -> list[str]:
-    """Return a path and the folders it is in; restic leaves out what is in a folder that it leaves out."""
+def _path_and_parents(path: str) -> list[str]:
+    """Return a path and all its parents. restic excludes everything inside an excluded directory."""
     parts = path.strip("/").split("/")
     return ["/" + "/".join(parts[: number + 1]) for number in range(len(parts))]
 
 
-def _bare(path: str) -> bool:
-    """Return whether a folder has no file at all."""
+def _has_no_files(path: str) -> bool:
+    """Return whether a directory tree contains no files."""
     return not any(names for _, _, names in os.walk(path)) and not os.path.isfile(path)
 
 
-def _dump(context: Context, item: Group) -> dict[str, Any]:
-    folder = os.path.join(context.places.state, "dumps", item.name)
+def _save_dump(context: RunContext, item: BackupGroup) -> dict[str, Any]:
+    folder = os.path.join(context.dirs.state, "dumps", item.name)
     context.progress.at("dump", item.name)
     try:
-        # The path stays the same, so restic compares with the dump before.
+        # Use a stable path, so that restic compares the dump with the previous one.
         written = dump.write(context.client, item.containers[0], item.dump, os.path.join(folder, "dump"))
         counts = {"files": 1, "bytes": written["size"]}
-        found = os.lstat(written["path"])
-        sample = [{**{key: written[key] for key in ("path", "size", "sha256")}, "mtime": found.st_mtime_ns}]
+        status = os.lstat(written["path"])
+        sample = [{**{key: written[key] for key in ("path", "size", "sha256")}, "mtime": status.st_mtime_ns}]
         container = standalone.describe(context.client, item.containers[0].id)
-        sha = _manifest(context, item, sample, counts, {"dump": written, "container": container})
-        parent = last(context, item.name)
-        return _entry(item, _backup(context, item, (written["path"],), parent, written["size"]), sha)
+        canary_hash = _write_manifest(context, item, sample, counts, {"dump": written, "container": container})
+        parent = _latest_snapshot(context, item.name)
+        return _report_entry(item, _backup(context, item, (written["path"],), parent, written["size"]), canary_hash)
     finally:
         shutil.rmtree(folder, ignore_errors=True)
-        files.remove(manifest.path(context.places.run, item.name))  # it has the container's secrets
+        files.remove(manifest.path(context.dirs.run, item.name))  # contains the container's secrets
 
 
 @contextlib.contextmanager
-def _consul(context: Context) -> Iterator[str]:
-    folder = os.path.join(context.places.run, "consul")
+def _consul_snapshot(context: RunContext) -> Iterator[str]:
+    folder = os.path.join(context.dirs.run, "consul")
     if context.consul_snapshot is None:
-        raise ResticError("bad_request", "this call cannot take a snapshot of Consul", "run `salt-call backup.run`")
+        raise ResticError(
+            "bad_request", "cannot take a Consul snapshot without a Consul client", "run `salt-call backup.run`"
+        )
     shutil.rmtree(folder, ignore_errors=True)
     os.makedirs(folder, mode=0o700)
     try:
@@ -165,12 +176,12 @@ def _consul(context: Context) -> Iterator[str]:
         shutil.rmtree(folder, ignore_errors=True)
 
 
-def _manifest(
-    context: Context,
-    item: Group,
+def _write_manifest(
+    context: RunContext,
+    item: BackupGroup,
     sample: list[dict[str, Any]],
     counts: dict[str, int],
-    more: dict[str, Any] | None = None,
+    extra: dict[str, Any] | None = None,
 ) -> str:
     volumes = [
         {
@@ -182,21 +193,35 @@ def _manifest(
             "data": volume_path(volume),
             "disk": volume.disk,
             "containers": [
-                {"name": one.name, "image": one.image, "image_id": one.image_id, "labels": one.labels}
-                for one in item.containers
-                if volume.name in one.volumes
+                {
+                    "name": container.name,
+                    "image": container.image,
+                    "image_id": container.image_id,
+                    "labels": container.labels,
+                }
+                for container in item.containers
+                if volume.name in container.volumes
             ],
         }
         for volume in item.volumes
     ]
     settings = context.settings
-    head = {"node": settings.node, "cluster": settings.cluster, "group": item.name, "mode": item.mode}
+    metadata = {"node": settings.node, "cluster": settings.cluster, "group": item.name, "mode": item.mode}
     now = datetime.datetime.now(datetime.timezone.utc).isoformat(timespec="seconds")
-    content = {**head, "run": context.run, "time": now, "paths": list(item.paths), "volumes": volumes, **(more or {})}
-    return manifest.write(manifest.path(context.places.run, item.name), content, sample, counts)
+    content = {
+        **metadata,
+        "run": context.run,
+        "time": now,
+        "paths": list(item.paths),
+        "volumes": volumes,
+        **(extra or {}),
+    }
+    return manifest.write(manifest.path(context.dirs.run, item.name), content, sample, counts)
 
 
-def _arguments(context: Context, item: Group, paths: tuple[str, ...], parent: dict[str, Any] | None) -> list[str]:
+def _arguments(
+    context: RunContext, item: BackupGroup, paths: tuple[str, ...], parent: dict[str, Any] | None
+) -> list[str]:
     upload = context.settings.upload
     options = ["--host", context.settings.node, "--no-scan"]
     options += ["--limit-upload", str(upload)] if upload else []
@@ -207,8 +232,8 @@ def _arguments(context: Context, item: Group, paths: tuple[str, ...], parent: di
 
 
 def _backup(
-    context: Context,
-    item: Group,
+    context: RunContext,
+    item: BackupGroup,
     paths: tuple[str, ...],
     parent: dict[str, Any] | None,
     total: int,
@@ -216,32 +241,34 @@ def _backup(
 ) -> dict[str, Any]:
     context.progress.at("save", item.name, total)
     tags = [pick.TAG, f"group={item.name}", f"run={context.run}", f"mode={item.mode}"]
-    tags += [f"volume={pick.tag_value(volume.name)}" for volume in item.volumes]  # a dump has no path that names them
-    marks = [part for tag in tags for part in ("--tag", tag)]
-    everything = (*paths, manifest.path(context.places.run, item.name))
-    marks += ["--retry-lock", "10s"] if timeout else []
-    command = ["backup", *marks, *_arguments(context, item, everything, parent)]
-    return _summary(restic.run(context.repository, command, context.progress.event, seconds=timeout))
+    tags += [
+        f"volume={pick.escape_tag(volume.name)}" for volume in item.volumes
+    ]  # a dump's path does not name its volumes
+    flags = [part for tag in tags for part in ("--tag", tag)]
+    all_paths = (*paths, manifest.path(context.dirs.run, item.name))
+    flags += ["--retry-lock", "10s"] if timeout else []
+    command = ["backup", *flags, *_arguments(context, item, all_paths, parent)]
+    return _summary(restic.run(context.repository, command, context.progress.event, timeout=timeout))
 
 
-def _warm(
-    context: Context, item: Group, paths: tuple[str, ...], parent: dict[str, Any] | None
+def _precopy(
+    context: RunContext, item: BackupGroup, paths: tuple[str, ...], parent: dict[str, Any] | None
 ) -> dict[str, Any] | None:
-    """Upload what has changed while the containers run; return {"id", "added": bytes} of the snapshot, None if none.
+    """Upload the changed data while the containers are running. Return {"id", "added": bytes}, or None.
 
-    Its content is not consistent: the snapshot is only the parent of the one that is made during the pause.
+    This snapshot is inconsistent. It only serves as the parent of the snapshot taken during the pause.
     """
-    command = ["backup", "--tag", WARM, *_arguments(context, item, paths, parent)]
+    command = ["backup", "--tag", PRECOPY_TAG, *_arguments(context, item, paths, parent)]
     try:
         summary = _summary(restic.run(context.repository, command, context.progress.event))
     except ResticError as error:
-        if error.kind != "unreadable":  # a file that its service removed meanwhile
+        if error.kind != "unreadable":  # the service deleted a file during the upload
             raise
         summary = _summary(error.events)
-    return {"id": summary["snapshot_id"], "added": _added(summary)} if summary.get("snapshot_id") else None
+    return {"id": summary["snapshot_id"], "added": _bytes_added(summary)} if summary.get("snapshot_id") else None
 
 
-def _added(summary: dict[str, Any]) -> int:
+def _bytes_added(summary: dict[str, Any]) -> int:
     return summary.get("data_added_packed", summary.get("data_added", 0))
 
 
@@ -249,21 +276,21 @@ def _summary(events: list[dict[str, Any]]) -> dict[str, Any]:
     return next((event for event in events if event.get("message_type") == "summary"), {})
 
 
-def _entry(item: Group, summary: dict[str, Any], sha: str, problem: str = "") -> dict[str, Any]:
+def _report_entry(item: BackupGroup, summary: dict[str, Any], canary_hash: str, problem: str = "") -> dict[str, Any]:
     causes = [problem] if problem else []
     if not summary.get("snapshot_id"):
-        causes.append("restic made no snapshot")
+        causes.append("restic created no snapshot")
     return {
         "name": item.name,
         "mode": item.mode,
         "volumes": [volume.name for volume in item.volumes],
         "snapshot": summary.get("snapshot_id", ""),
-        "bytes_added": _added(summary),
+        "bytes_added": _bytes_added(summary),
         "bytes_total": summary.get("total_bytes_processed", 0),
-        "files": max(0, summary.get("total_files_processed", 0) - 1),  # the manifest is one
+        "files": max(0, summary.get("total_files_processed", 0) - 1),  # not counting the manifest
         "paused_seconds": 0.0,
         "ok": not causes,
         "cause": "; ".join(causes),
         "warnings": [*item.warnings],
-        "canary": sha,
+        "canary": canary_hash,
     }

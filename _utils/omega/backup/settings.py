@@ -1,4 +1,4 @@
-"""What this node saves, and where the files of backups are."""
+"""This node's backup settings, and the directories that backups use."""
 
 from __future__ import annotations
 
@@ -14,43 +14,43 @@ _HINT = "apply the state `backup` on this node"
 
 
 @dataclass(frozen=True)
-class Places:
-    """Folders. `settings`: settings and secrets; `state`: outlives a restart; `run`: does not."""
+class BackupDirs:
+    """The directories for configuration (`settings`), persistent state (`state`) and runtime files (`run`)."""
 
     settings: str = field(default_factory=lambda: restic.FOLDER)
     state: str = "/var/lib/rpiomega/backup"
     run: str = "/run/rpiomega/backup"
 
-    def make(self) -> None:
-        """Make the folders that runs write to, for root alone."""
+    def create(self) -> None:
+        """Create the state and runtime directories with mode 0700."""
         for path in (self.state, self.run):
             os.makedirs(path, mode=0o700, exist_ok=True)
             os.chmod(path, 0o700)
 
     @property
     def lock(self) -> str:
-        """The file that a run locks."""
+        """Path of the run lock."""
         return os.path.join(self.run, "lock")
 
     @property
-    def quiesced(self) -> str:
-        """The journal of the containers that a run pauses."""
+    def pause_journal(self) -> str:
+        """Path of the journal of paused containers."""
         return os.path.join(self.run, "quiesced.json")
 
     @property
     def progress(self) -> str:
-        """What a run does now."""
+        """Path of the progress file of the current run."""
         return os.path.join(self.run, "progress.json")
 
     @property
-    def report(self) -> str:
-        """What the last run and the last drill did."""
+    def state_file(self) -> str:
+        """Path of state.json, which holds the results of the last backup and the last drill."""
         return os.path.join(self.state, "state.json")
 
 
 @dataclass(frozen=True)
-class Settings:
-    """The site's section `backup`, with what belongs to this node."""
+class BackupSettings:
+    """The site's `backup` section, combined with this node's name, roles and paths."""
 
     node: str
     cluster: str = ""
@@ -59,38 +59,38 @@ class Settings:
     paths: tuple[str, ...] = ("/home", "/etc")
     exclude: tuple[str, ...] = ()
     volumes: dict[str, str] = field(default_factory=dict)
-    upload: int = 0  # KiB a second; 0: no limit
+    upload: int = 0  # bandwidth limit in KiB/s; 0 is unlimited
     download: int = 0
     ping: str = ""
     docker_url: str = "unix:///var/run/docker.sock"
 
 
-def load(folder: str | None = None) -> Settings:
+def load(folder: str | None = None) -> BackupSettings:
     """Return this node's settings.
 
-    :param folder: of `settings.json`; None: `omega.backup.restic.FOLDER`
-    :raises ResticError: bad_request: no such file, or it has no node
+    :param folder: directory of `settings.json`; defaults to `omega.backup.restic.FOLDER`
+    :raises ResticError: bad_request: the file is missing or invalid
     """
     path = os.path.join(folder or restic.FOLDER, "settings.json")
     try:
         text = files.read(path)
-        found = json.loads(text or "null")
+        content = json.loads(text or "null")
     except (OSError, ValueError) as error:
-        raise ResticError("bad_request", f"{path} cannot be read ({error})", _HINT) from None
+        raise ResticError("bad_request", f"cannot read {path} ({error})", _HINT) from None
     if text is None:
-        raise ResticError("bad_request", f"there is no file {path}: this node has no backups set up", _HINT)
-    if not isinstance(found, dict) or not found.get("node"):
+        raise ResticError("bad_request", f"backups are not configured on this node: {path} is missing", _HINT)
+    if not isinstance(content, dict) or not content.get("node"):
         raise ResticError("bad_request", f"{path} has no `node`", _HINT)
-    return Settings(
-        node=str(found["node"]),
-        cluster=str(found.get("cluster") or ""),
-        roles=tuple(found.get("roles") or ()),
-        master=bool(found.get("master")),
-        paths=tuple(found.get("paths", Settings.paths)),
-        exclude=tuple(found.get("exclude") or ()),
-        volumes=dict(found.get("volumes") or {}),
-        upload=int(found.get("upload") or 0),
-        download=int(found.get("download") or 0),
-        ping=str(found.get("ping") or ""),
-        docker_url=str(found.get("docker_url") or Settings.docker_url),
+    return BackupSettings(
+        node=str(content["node"]),
+        cluster=str(content.get("cluster") or ""),
+        roles=tuple(content.get("roles") or ()),
+        master=bool(content.get("master")),
+        paths=tuple(content.get("paths", BackupSettings.paths)),
+        exclude=tuple(content.get("exclude") or ()),
+        volumes=dict(content.get("volumes") or {}),
+        upload=int(content.get("upload") or 0),
+        download=int(content.get("download") or 0),
+        ping=str(content.get("ping") or ""),
+        docker_url=str(content.get("docker_url") or BackupSettings.docker_url),
     )

@@ -1,8 +1,7 @@
-"""
-Runs a copy of a service's container without the swarm and without a network, so that a dump can be restored before the
-service starts. `describe` records at backup time what `running` needs for that.
+"""Runs a temporary copy of a service's container outside the swarm and without a network.
 
-A description has the container's environment and secrets: it belongs in the encrypted snapshot and nowhere else.
+This allows a dump to be loaded before the service starts. `describe` records the necessary configuration at backup
+time. It includes the container's environment and secrets, so it must be stored only in the encrypted snapshot.
 """
 
 from __future__ import annotations
@@ -15,7 +14,7 @@ from collections.abc import Iterator, Mapping
 from typing import TYPE_CHECKING, Any
 
 from omega.backup import dump
-from omega.backup.pick import RestoreError
+from omega.backup.restic_errors import RestoreError
 from omega.core import files, mounts
 from omega.core.polling import until_clear
 from omega.docker.engine import EngineError, asking
@@ -23,112 +22,112 @@ from omega.docker.engine import EngineError, asking
 if TYPE_CHECKING:
     from docker import DockerClient
 
-LABEL = "rpiomega.restore"  # of the temporary containers
-START_TIMEOUT = 900.0  # seconds; a database initialises its files first, on an SD card
-STOP_TIMEOUT = 30  # seconds, unless the service has a longer one
+LABEL = "rpiomega.restore"  # marks the temporary containers
+START_TIMEOUT = 900.0  # seconds; a database first initializes its files, which is slow on an SD card
+STOP_TIMEOUT = 30  # seconds, unless the service sets a longer timeout
 _CONFIG = ("Hostname", "User", "Env", "Entrypoint", "Cmd", "WorkingDir", "StopSignal", "Tty", "OpenStdin")
 _HOST_CONFIG = ("CapAdd", "CapDrop", "GroupAdd", "Init", "ShmSize", "Tmpfs", "Ulimits")
-_LISTEN = "0A"  # the state in /proc/net/tcp; proc_net(5)
+_LISTEN = "0A"  # socket state in /proc/net/tcp; see proc_net(5)
 _LOOPBACK = ("0100007F", "00000000000000000000000001000000")
 
 
-class NotStarted(RestoreError):
-    """The container's program ended, or did not become ready."""
+class StartError(RestoreError):
+    """The container exited or did not become ready."""
 
 
 def describe(client: DockerClient, container_id: str) -> dict[str, Any]:
-    """Return what is needed to start a running container again on a blank node, as JSON.
+    """Return the JSON-serializable configuration needed to recreate a running container on a new node.
 
-    :raises EngineError: the container has gone, or the engine does not answer
+    :raises EngineError: the container no longer exists, or Docker does not respond
     """
-    with asking(f"container {container_id[:12]} cannot be inspected", "see `docker ps`"):
-        shown = client.api.inspect_container(container_id)
-        config, host, pid = shown["Config"], shown["HostConfig"], pid_of(shown)
-        requested = {one["Target"]: one for one in host.get("Mounts") or ()}
+    with asking(f"cannot inspect container {container_id[:12]}", "see `docker ps`"):
+        info = client.api.inspect_container(container_id)
+        config, host, pid = info["Config"], info["HostConfig"], pid_of(info)
+        requested = {mount["Target"]: mount for mount in host.get("Mounts") or ()}
         return {
-            "name": shown["Name"].lstrip("/"),
+            "name": info["Name"].lstrip("/"),
             "image": config["Image"],
-            "image_id": shown["Image"],
+            "image_id": info["Image"],
             "config": {key: config.get(key) for key in _CONFIG},
             "host_config": {key: host.get(key) for key in _HOST_CONFIG},
             "stop_timeout": config.get("StopTimeout") or 0,
-            "mounts": [_mount(one, requested.get(one["Destination"], {})) for one in shown["Mounts"]],
-            "files": list(_secrets(pid)),
-            "program": _program(pid),
-            "ports": _ports(pid),
+            "mounts": [_describe_mount(mount, requested.get(mount["Destination"], {})) for mount in info["Mounts"]],
+            "files": list(_read_secrets(pid)),
+            "program": _executable_name(pid),
+            "ports": _listening_ports(pid),
         }
 
 
-def pid_of(shown: Mapping[str, Any]) -> int:
-    """Return the ID in this /proc of an inspected container's first process, 0 if it does not run.
+def pid_of(info: Mapping[str, Any]) -> int:
+    """Return the PID of an inspected container's main process as seen in this /proc, or 0 if it is not running.
 
-    An engine in a PID namespace of its own reports another number (NSpid in proc_pid_status(5)).
+    A Docker daemon in its own PID namespace reports a different PID (NSpid in proc_pid_status(5)).
     """
-    reported = str(shown["State"]["Pid"])
+    reported = str(info["State"]["Pid"])
     for pid in (reported, *filter(str.isdigit, os.listdir("/proc"))) if reported != "0" else ():
         with contextlib.suppress(OSError):
             numbers = (files.read(f"/proc/{pid}/status") or "").partition("NSpid:")[2].partition("\n")[0].split()
-            if reported in numbers and shown["Id"] in (files.read(f"/proc/{pid}/cgroup") or ""):
+            if reported in numbers and info["Id"] in (files.read(f"/proc/{pid}/cgroup") or ""):
                 return int(pid)
     return int(reported)
 
 
 @contextlib.contextmanager
-def running(
-    client: DockerClient, saved: Mapping[str, Any], folders: Mapping[str, str], scratch: str, idle: bool = False
+def temporary_container(
+    client: DockerClient, description: Mapping[str, Any], folders: Mapping[str, str], scratch: str, idle: bool = False
 ) -> Iterator[str]:
-    """Start a container as described and yield its ID when it is ready; afterwards stop it cleanly and remove it.
+    """Start a temporary container and yield its ID once it is ready. Afterwards, stop it cleanly and remove it.
 
-    :param saved: of `describe`
-    :param folders: {volume name or bind path: a new path that takes its place}; other mounts are used if they exist
-    :param scratch: a folder in memory, for the secrets
-    :param idle: run a shell that waits instead of the container's own program
-    :raises NotStarted: its program ended, or was not ready in time
-    :raises EngineError: the image cannot be pulled, or the engine refused
+    :param description: result of `describe`
+    :param folders: {volume name or bind mount path: replacement path}; other mounts are used if they exist
+    :param scratch: a directory on tmpfs for the secrets
+    :param idle: run an idle shell instead of the container's command
+    :raises StartError: the container exited or did not become ready in time
+    :raises EngineError: the image cannot be pulled, or a Docker request failed
     """
-    image = _image(client, saved)
-    config = {**saved["config"], "Image": image, "Labels": {LABEL: ""}, "Healthcheck": {"Test": ["NONE"]}}
+    image = _ensure_image(client, description)
+    config = {**description["config"], "Image": image, "Labels": {LABEL: ""}, "Healthcheck": {"Test": ["NONE"]}}
     if idle:
         config.update(Entrypoint=["sh"], Cmd=[], OpenStdin=True)
     try:
-        with asking(f"a temporary container of {saved['image']} cannot be run"):
-            mounted = [*_mounts(client, saved, folders), *_secret_mounts(saved, scratch)]
-            config["HostConfig"] = {**saved["host_config"], "NetworkMode": "none", "Mounts": mounted}
+        with asking(f"cannot run a temporary container of {description['image']}"):
+            mounted = [*_mounts(client, description, folders), *_secret_mounts(description, scratch)]
+            config["HostConfig"] = {**description["host_config"], "NetworkMode": "none", "Mounts": mounted}
             config["HostConfig"]["LogConfig"] = {"Type": "local"}
             container = client.api.create_container_from_config(config)["Id"]
             client.api.start(container)
             if not idle:
-                _wait_until_ready(client, container, saved)
+                _wait_until_ready(client, container, description)
         yield container
-        with asking(f"the temporary container of {saved['image']} cannot be stopped"):
-            client.api.stop(container, timeout=0 if idle else max(saved["stop_timeout"], STOP_TIMEOUT))
+        with asking(f"cannot stop the temporary container of {description['image']}"):
+            client.api.stop(container, timeout=0 if idle else max(description["stop_timeout"], STOP_TIMEOUT))
     finally:
-        clear(client, scratch)
+        remove_containers(client, scratch)
 
 
-def clear(client: DockerClient, scratch: str) -> None:
+def remove_containers(client: DockerClient, scratch: str) -> None:
     """Remove the temporary containers, and their secrets in `scratch`."""
     files.remove_tree(scratch)
-    with asking("the temporary container of a restore cannot be removed"):
-        for row in client.api.containers(all=True, filters={"label": LABEL}):
-            client.api.remove_container(row["Id"], v=True, force=True)
+    with asking("cannot remove the temporary restore container"):
+        for container in client.api.containers(all=True, filters={"label": LABEL}):
+            client.api.remove_container(container["Id"], v=True, force=True)
 
 
-def _mount(mount: Mapping[str, Any], requested: Mapping[str, Any]) -> dict[str, Any]:
-    found = {"type": mount["Type"], "source": mount.get("Name") or mount["Source"], "target": mount["Destination"]}
-    found.update(read_only=not mount["RW"], subpath=(requested.get("VolumeOptions") or {}).get("Subpath") or "")
+def _describe_mount(mount: Mapping[str, Any], requested: Mapping[str, Any]) -> dict[str, Any]:
+    entry = {"type": mount["Type"], "source": mount.get("Name") or mount["Source"], "target": mount["Destination"]}
+    entry.update(read_only=not mount["RW"], subpath=(requested.get("VolumeOptions") or {}).get("Subpath") or "")
     try:
-        return {**found, **_owner(os.stat(os.path.normpath(os.path.join(mount["Source"], found["subpath"]))))}
-    except OSError:  # a tmpfs, or a volume of a plugin
-        return {**found, "uid": 0, "gid": 0, "mode": stat.S_IFDIR | 0o755}
+        return {**entry, **_ownership(os.stat(os.path.normpath(os.path.join(mount["Source"], entry["subpath"]))))}
+    except OSError:  # tmpfs or a plugin volume
+        return {**entry, "uid": 0, "gid": 0, "mode": stat.S_IFDIR | 0o755}
 
 
-def _owner(found: os.stat_result) -> dict[str, int]:
-    return {"uid": found.st_uid, "gid": found.st_gid, "mode": found.st_mode}
+def _ownership(status: os.stat_result) -> dict[str, int]:
+    return {"uid": status.st_uid, "gid": status.st_gid, "mode": status.st_mode}
 
 
-def _secrets(pid: int) -> Iterator[dict[str, Any]]:
-    """Yield a task's secrets and configs. The engine does not list them: they are single files mounted from a tmpfs."""
+def _read_secrets(pid: int) -> Iterator[dict[str, Any]]:
+    """Yield a task's secrets and configs. Docker does not list them as mounts; they are single files on a tmpfs."""
     for line in (files.read(f"/proc/{pid}/mountinfo") or "").splitlines():
         fields, kind = line.split(), line.partition(" - ")[2].split()[0]
         target = mounts.plain(fields[4])
@@ -138,20 +137,20 @@ def _secrets(pid: int) -> Iterator[dict[str, Any]]:
         if not os.path.isfile(path):
             continue
         with open(path, "rb") as file:
-            found = os.fstat(file.fileno())
-            # A link that the container has put into the path would lead to a file of the node.
-            if f"{os.major(found.st_dev)}:{os.minor(found.st_dev)}" == fields[2]:
-                yield {"target": target, "content": base64.b64encode(file.read()).decode(), **_owner(found)}
+            status = os.fstat(file.fileno())
+            # Check the device: a symlink created by the container could point to a file on the node.
+            if f"{os.major(status.st_dev)}:{os.minor(status.st_dev)}" == fields[2]:
+                yield {"target": target, "content": base64.b64encode(file.read()).decode(), **_ownership(status)}
 
 
-def _program(pid: int) -> str:
+def _executable_name(pid: int) -> str:
     with contextlib.suppress(OSError):
         return os.path.basename(os.readlink(f"/proc/{pid}/exe"))
     return ""
 
 
-def _ports(pid: int) -> dict[str, list[int]]:
-    """Return the TCP ports that listen in a process' network: {"public": on all addresses, "loopback"}."""
+def _listening_ports(pid: int) -> dict[str, list[int]]:
+    """Return the listening TCP ports in a process's network namespace: {"public": on all addresses, "loopback"}."""
     lines = [line for name in ("tcp", "tcp6") for line in (files.read(f"/proc/{pid}/net/{name}") or "").splitlines()]
     listening = [row[1].split(":") for row in map(str.split, lines) if row[3] == _LISTEN]
     return {
@@ -160,42 +159,42 @@ def _ports(pid: int) -> dict[str, list[int]]:
     }
 
 
-def _wait_until_ready(client: DockerClient, container: str, saved: Mapping[str, Any]) -> None:
-    """Wait until the container listens on a port as it did at backup time; without ports, until it runs that program.
+def _wait_until_ready(client: DockerClient, container: str, description: Mapping[str, Any]) -> None:
+    """Wait until the container listens on a recorded port or, if it had none, runs the recorded executable.
 
-    An answer of the database would not do: the official images first run a temporary server, on the Unix socket only.
+    Querying the database is not enough: the official images first start a temporary server on the Unix socket only.
     """
-    scope = next((name for name in ("public", "loopback") if saved["ports"][name]), "")
+    scope = next((name for name in ("public", "loopback") if description["ports"][name]), "")
 
     def problem() -> str:
-        shown = client.api.inspect_container(container)
-        state, pid = shown["State"], pid_of(shown)
+        info = client.api.inspect_container(container)
+        state, pid = info["State"], pid_of(info)
         if not state["Running"]:
-            why = dump.because(client.api.logs(container, tail=5))
-            raise NotStarted("not_restored", f"{saved['image']} ended with code {state['ExitCode']}{why}")
+            detail = dump.error_suffix(client.api.logs(container, tail=5))
+            raise StartError("not_restored", f"{description['image']} exited with code {state['ExitCode']}{detail}")
         if scope:
-            return "" if {*saved["ports"][scope]} & {*_ports(pid)[scope]} else "does not listen"
-        return "" if _program(pid) == saved["program"] else f"has not started {saved['program']}"
+            return "" if {*description["ports"][scope]} & {*_listening_ports(pid)[scope]} else "is not listening"
+        return "" if _executable_name(pid) == description["program"] else f"has not started {description['program']}"
 
-    if left := until_clear(problem, START_TIMEOUT, ProcessLookupError):
-        raise NotStarted("not_restored", f"{saved['image']} {left} after {START_TIMEOUT:g} s")
+    if reason := until_clear(problem, START_TIMEOUT, ProcessLookupError):
+        raise StartError("not_restored", f"{description['image']} {reason} after {START_TIMEOUT:g} s")
 
 
-def _image(client: DockerClient, saved: Mapping[str, Any]) -> str:
-    """Return the image, pulled if necessary; if that fails, the one with its tag (`docker load` drops the digest)."""
+def _ensure_image(client: DockerClient, description: Mapping[str, Any]) -> str:
+    """Return the image, pulling it if needed. If the pull fails, try its tag, because `docker load` drops digests."""
     import docker
 
     def present(name: str) -> bool:
-        with asking(f"image {name} cannot be inspected"), contextlib.suppress(docker.errors.NotFound):
+        with asking(f"cannot inspect image {name}"), contextlib.suppress(docker.errors.NotFound):
             return bool(client.api.inspect_image(name))
         return False
 
-    if present(saved["image_id"]):
-        return str(saved["image_id"])
-    reference: str = saved["image"]
+    if present(description["image_id"]):
+        return str(description["image_id"])
+    reference: str = description["image"]
     tag = reference.partition("@")[0]
     try:
-        with asking(f"image {tag} cannot be pulled", "`docker pull` or `docker load` it on this node, then try again"):
+        with asking(f"cannot pull image {tag}", "`docker pull` or `docker load` it on this node, then try again"):
             if not present(reference):
                 client.images.pull(reference)
     except EngineError:
@@ -205,35 +204,42 @@ def _image(client: DockerClient, saved: Mapping[str, Any]) -> str:
     return reference
 
 
-def _mounts(client: DockerClient, saved: Mapping[str, Any], folders: Mapping[str, str]) -> Iterator[dict[str, Any]]:
-    volumes = {one["Name"] for one in client.api.volumes()["Volumes"] or ()}
-    for one in saved["mounts"]:
-        mount = {"Type": one["type"], "Source": one["source"], "Target": one["target"], "ReadOnly": one["read_only"]}
-        if one["source"] in folders:
-            path = os.path.normpath(os.path.join(folders[one["source"]], one["subpath"]))
-            _create(path, one, None if stat.S_ISDIR(one["mode"]) else b"")
-            # As a volume, it is filled with the image's files like any new one.
+def _mounts(
+    client: DockerClient, description: Mapping[str, Any], folders: Mapping[str, str]
+) -> Iterator[dict[str, Any]]:
+    volumes = {volume["Name"] for volume in client.api.volumes()["Volumes"] or ()}
+    for entry in description["mounts"]:
+        mount = {
+            "Type": entry["type"],
+            "Source": entry["source"],
+            "Target": entry["target"],
+            "ReadOnly": entry["read_only"],
+        }
+        if entry["source"] in folders:
+            path = os.path.normpath(os.path.join(folders[entry["source"]], entry["subpath"]))
+            _create(path, entry, None if stat.S_ISDIR(entry["mode"]) else b"")
+            # Mount it as a volume, so that Docker populates it from the image like any new volume.
             driver = {"Name": "local", "Options": {"type": "none", "o": "bind", "device": path}}
             as_volume = {"Source": "", "ReadOnly": False, "VolumeOptions": {"DriverConfig": driver}}
-            yield {**mount, **(as_volume if one["type"] == "volume" else {"Source": path})}
-        elif one["type"] == "tmpfs":
+            yield {**mount, **(as_volume if entry["type"] == "volume" else {"Source": path})}
+        elif entry["type"] == "tmpfs":
             yield {**mount, "Source": ""}
-        elif one["source"] in volumes or os.path.isdir(one["source"]) or os.path.isfile(one["source"]):
-            yield mount  # not a missing volume: the engine would create it, and a service could start on it
+        elif entry["source"] in volumes or os.path.isdir(entry["source"]) or os.path.isfile(entry["source"]):
+            yield mount  # never a missing volume: Docker would create it, and a service could start on it
 
 
-def _secret_mounts(saved: Mapping[str, Any], scratch: str) -> Iterator[dict[str, Any]]:
+def _secret_mounts(description: Mapping[str, Any], scratch: str) -> Iterator[dict[str, Any]]:
     os.makedirs(scratch, mode=0o700, exist_ok=True)
-    taken = {one["target"] for one in saved["mounts"] if os.path.isfile(one["source"])}
-    for number, one in enumerate(saved["files"]):
-        if one["target"] not in taken:
+    taken = {entry["target"] for entry in description["mounts"] if os.path.isfile(entry["source"])}
+    for number, entry in enumerate(description["files"]):
+        if entry["target"] not in taken:
             path = os.path.join(scratch, str(number))
-            _create(path, one, base64.b64decode(one["content"]))
-            yield {"Type": "bind", "Source": path, "Target": one["target"], "ReadOnly": True}
+            _create(path, entry, base64.b64decode(entry["content"]))
+            yield {"Type": "bind", "Source": path, "Target": entry["target"], "ReadOnly": True}
 
 
 def _create(path: str, owner: Mapping[str, int], content: bytes | None) -> None:
-    """Create a file, or without `content` a folder, with the owner and mode that it had."""
+    """Create a file, or a directory if `content` is None, with the recorded owner and mode."""
     if content is None:
         os.makedirs(path, exist_ok=True)
     else:

@@ -13,44 +13,44 @@ from dataclasses import replace
 from typing import Any
 
 from omega.backup import bucket_list, state
-from omega.backup.bucket_list import Version
+from omega.backup.bucket_list import FileVersion
 from omega.backup.configured import MAINTENANCE
 from omega.backup.restic import Repository
-from omega.backup.settings import Places
+from omega.backup.settings import BackupDirs
 from omega.core.errors import Failure
 
 _URL = re.compile(r"s3:(?P<endpoint>https?://[^/]+)/(?P<bucket>[^/]+)/(?P<folder>.+)/(?P<node>[^/]+)/?")
 
 
-def with_key_hint(repository: Repository, places: Places) -> Repository:
+def with_key_hint(repository: Repository, dirs: BackupDirs) -> Repository:
     """Return the repository with the ID of its key, if an earlier backup has recorded the ID."""
-    nodes = (state.read(places.report).get("stored") or {}).get("nodes") or {}
+    nodes = (state.read(dirs.state_file).get("stored") or {}).get("nodes") or {}
     entry = nodes.get(repository.url.rstrip("/").rpartition("/")[2]) or {}
     return replace(repository, key=str(entry.get("key") or ""))
 
 
-def record(places: Places, repository: Repository) -> None:
+def record(dirs: BackupDirs, repository: Repository) -> None:
     """Write the result of `measure` to the state file. A failure is recorded there and does not fail the backup."""
-    previous = state.read(places.report).get("stored") or {}
+    previous = state.read(dirs.state_file).get("stored") or {}
     try:
-        sizes = measure(places, repository)
+        sizes = measure(dirs, repository)
     except (Failure, OSError) as error:
-        state.update(places.report, stored={**previous, "problem": str(error)})
+        state.update(dirs.state_file, stored={**previous, "problem": str(error)})
         return
     if sizes:
-        state.update(places.report, stored=sizes)
+        state.update(dirs.state_file, stored=sizes)
 
 
-def measure(places: Places, repository: Repository) -> dict[str, Any] | None:
+def measure(dirs: BackupDirs, repository: Repository) -> dict[str, Any] | None:
     """Return ``{"at": Unix time, "nodes": result of sums}``, or None if the repository is not in a bucket.
 
-    :raises omega.backup.bucket_list.ListError: the bucket cannot be listed
+    :raises Failure: the bucket cannot be listed
     """
     url = _URL.fullmatch(repository.url)
     if not url:
         return None
     folder = f"{url['folder']}/"
-    maintenance_key = os.path.join(places.settings, MAINTENANCE, "aws")
+    maintenance_key = os.path.join(dirs.settings, MAINTENANCE, "aws")
     if os.path.exists(maintenance_key):
         prefix, key = folder, maintenance_key
     else:
@@ -59,7 +59,7 @@ def measure(places: Places, repository: Repository) -> dict[str, Any] | None:
     return {"at": int(time.time()), "nodes": sums(versions, folder)}
 
 
-def sums(versions: Iterable[Version], folder: str) -> dict[str, dict[str, Any]]:
+def sums(versions: Iterable[FileVersion], folder: str) -> dict[str, dict[str, Any]]:
     """Return the totals of each repository below `folder`.
 
     :return: node -> ``bytes`` (all versions), ``hidden_bytes`` (hidden or overwritten versions) and ``key`` (ID of
@@ -71,7 +71,7 @@ def sums(versions: Iterable[Version], folder: str) -> dict[str, dict[str, Any]]:
         node, _, name = version.name[len(folder) :].partition("/")
         total = totals.setdefault(node, {"bytes": 0, "hidden_bytes": 0})
         total["bytes"] += version.size
-        if not version.shown:
+        if not version.current:
             total["hidden_bytes"] += version.size
         elif name.startswith("keys/"):
             key = (version.time, name.removeprefix("keys/"))

@@ -1,6 +1,6 @@
-"""Restores the swarm after all its managers were lost, from the saved state of one, which is the only manager then.
+"""Restores the swarm from one manager's backup after all managers were lost. That node becomes the only manager.
 
-ClusterID, services, networks, configs and `docker secret`s are in that state (the Raft log) and nowhere else.
+The cluster ID, services, networks, configs and secrets exist only in a manager's Raft log.
 """
 
 from __future__ import annotations
@@ -14,10 +14,10 @@ from collections.abc import Iterable, Mapping
 from typing import Any
 
 from omega.backup import fetch, manifest, pick, placing, restic
-from omega.backup.pick import RestoreError
 from omega.backup.restic import Repository
-from omega.backup.restore import Wanted, alone, disk, progress
-from omega.backup.settings import Places
+from omega.backup.restic_errors import RestoreError
+from omega.backup.restore import RestoreOptions, disk_errors, progress_callback, run_lock
+from omega.backup.settings import BackupDirs
 from omega.core import files
 from omega.core.polling import NotYet, until
 from omega.docker.service import Service
@@ -31,17 +31,17 @@ from omega.swarm.recover import Survivor, ensure_gossip
 from omega.swarm.settings.key import KEY_FILE, Keyring
 from omega.swarm.unlocked import unlock
 
-AROUND = 86400.0  # seconds between the groups of one run, at most
-STARTED = 180.0  # seconds until an engine with a manager's state says what it is; it waits 20 s for a leader
-IN_VAIN = "the same command with --new-swarm makes a new one, and lists what is lost"
+MAX_RUN_DURATION = 86400.0  # maximum seconds between the snapshots of one run
+START_TIMEOUT = 180.0  # seconds for Docker to load a manager's state; it first waits 20 s for a leader
+_NEW_SWARM_HINT = "add --new-swarm to create a new swarm and list what is lost"
 
 
-class Restore:
+class SwarmRestore:
     """One restore of the swarm on a node that was a manager.
 
-    :param managers: {name: address} of the other managers of the site, none of which may live
-    :param keyring: where this node keeps the unlock key of an autolocked swarm
-    :param service: Docker's unit
+    :param managers: {name: address} of the site's other managers, none of which may be running
+    :param keyring: this node's store for the unlock key of an autolocked swarm
+    :param service: Docker's systemd unit
     """
 
     def __init__(
@@ -50,69 +50,69 @@ class Restore:
         engine: Engine,
         store: Store,
         managers: Mapping[str, str],
-        wanted: Wanted,
-        places: Places,
+        options: RestoreOptions,
+        dirs: BackupDirs,
         keyring: Keyring | None = None,
         service: Service | None = None,
     ):
         self.repository, self.engine, self.store, self.managers = repository, engine, store, managers
-        self.wanted, self.places, self.service = wanted, places, service or Service()
+        self.options, self.dirs, self.service = options, dirs, service or Service()
         self.keyring, self.autolock = keyring or Keyring(), False
         self._keys = list(self.keyring.keys())
 
     def run(self) -> dict[str, Any]:
-        """Restore the swarm; return a report as of `source.report`. An interrupted restore is completed.
+        """Restore the swarm, or complete an interrupted restore. Return a report, see `source.new_report`.
 
-        :raises RestoreError: there is no record or no saved state; this node is in another swarm
-        :raises SwarmError: another manager lives, or the engine refused
+        :raises RestoreError: the swarm record or the backup is missing, or this node is in another swarm
+        :raises SwarmError: another manager is running, or a Docker request failed
         :raises ResticError, ConsulError: the repository or Consul cannot be read
         """
-        cluster_id, local = self._recorded(), self.engine.local()
+        cluster_id, local = self._recorded_cluster_id(), self.engine.local()
         if local.cluster_id == cluster_id and local.state == "active" and not local.leaderless:
-            done = source.report("swarm", self.wanted)
-            done["actions"].append("swarm: already restored")
-            return done if self.wanted.dry_run or not local.control else self._checked(done)
+            report = source.new_report("swarm", self.options)
+            report["actions"].append("swarm: already restored")
+            return report if self.options.dry_run or not local.control else self._verify(report)
         if local.state == "inactive":
-            done = self._placed(local)
+            report = self._restore_state(local)
         elif local.cluster_id == cluster_id:
-            done = source.report("swarm", self.wanted)
-            done["actions"].append("go on with the state that an interrupted restore left")
+            report = source.new_report("swarm", self.options)
+            report["actions"].append("resume the interrupted restore")
         else:
-            hint = "run `docker swarm leave --force` there if nothing of that swarm is needed, then run this again"
-            raise RestoreError("in_use", f"{describe(local)}, and the saved one is {cluster_id}", hint, "swarm")
-        done["actions"].append(f"make this node the only manager of swarm {cluster_id}; the others join it again")
-        if self.wanted.dry_run:
-            return done
-        self._loaded(cluster_id)
+            hint = "if that swarm is not needed, run `docker swarm leave --force` on the node and try again"
+            raise RestoreError("in_use", f"{describe(local)}, but the backup is of swarm {cluster_id}", hint, "swarm")
+        report["actions"].append(f"make this node the only manager of swarm {cluster_id}; the others rejoin")
+        if self.options.dry_run:
+            return report
+        self._wait_until_loaded(cluster_id)
         local = self.engine.local()
         if local.state == "active" and not local.leaderless:
-            done["actions"].append("it was the only manager in the saved state, too, and leads the swarm again")
-            self._pin(done)
-            return self._checked(done)
-        self.store.client.wait_ready(STARTED)  # its agent was restarted with the engine
-        # After an interrupted restore, only the kept unlock key shows that the swarm is autolocked.
+            report["actions"].append("this node was already the only manager and is the leader again")
+            self._pin(report)
+            return self._verify(report)
+        self.store.client.wait_ready(START_TIMEOUT)  # the Consul agent was restarted along with Docker
+        # After an interrupted restore, only the stored unlock key shows that the swarm is autolocked.
         locked = self.autolock or self.keyring.exists()
-        pin = functools.partial(self._pin, done)
+        pin = functools.partial(self._pin, report)
         survivor = Survivor(self.engine, self.store, self.managers, autolock=locked, restart=self._restart, pin=pin)
-        done["actions"].append(f"give up {len(survivor.run(cluster_id)['given_up'])} lost managers")
-        self.store.client.wait_ready(STARTED)  # the survivor may have restarted the engine
-        return done
+        report["actions"].append(f"remove {len(survivor.run(cluster_id)['given_up'])} lost managers")
+        self.store.client.wait_ready(START_TIMEOUT)  # the recovery may have restarted Docker
+        return report
 
-    def _pin(self, done: dict[str, Any]) -> None:
-        """Keep the restored services from starting without their data: the swarm schedules as soon as it is led."""
+    def _pin(self, report: dict[str, Any]) -> None:
+        """Keep restored services from starting without their data. Swarm schedules tasks as soon as it has a leader."""
         pinned = pinning.pin_in_place(self.engine)
-        done["actions"] += [f"pin service {name} to the node that had its data" for name in pinned]
+        report["actions"] += [f"pin service {name} to the node that had its data" for name in pinned]
         pinning.withhold_missing(self.engine)
 
-    def _checked(self, done: dict[str, Any]) -> dict[str, Any]:
-        """Return the report once other nodes can join."""
-        if ensure_gossip(self.engine, self._restart, STARTED):
-            done["actions"].append("restart the engine, which did not listen on the gossip port")
-        self.store.client.wait_ready(STARTED)
-        return done
+    def _verify(self, report: dict[str, Any]) -> dict[str, Any]:
+        """Make sure that other nodes can join, then return the report."""
+        if ensure_gossip(self.engine, self._restart, START_TIMEOUT):
+            report["actions"].append("restart Docker, which was not listening on the gossip port")
+        self.store.client.wait_ready(START_TIMEOUT)
+        return report
 
     def _restart(self) -> str | None:
-        """Restart the engine. An autolocked manager is locked after that, and gets its key."""
+        """Restart Docker and unlock the manager if it is autolocked. Return an error message or None."""
         problem = self.service.restart()
         self.engine.close()
         if not problem and self.engine.local().state == "locked":
@@ -122,148 +122,152 @@ class Restore:
                     break
         return problem
 
-    def _recorded(self) -> str:
+    def _recorded_cluster_id(self) -> str:
         record = self.store.record()
         if record is None or record.state != READY:
-            hint = f"restore Consul first: rpiomega restore cluster; {IN_VAIN}"
+            hint = f"restore Consul first with `rpiomega restore cluster`, or {_NEW_SWARM_HINT}"
             raise RestoreError("not_found", "Consul has no record of the swarm", hint, "swarm")
         return str(record.cluster_id)
 
-    def _placed(self, local: Local) -> dict[str, Any]:
-        """Put the saved state in the engine's folder; what was there is kept."""
-        row = source.chosen(self.repository, "swarm", self.wanted, self.places)
-        saved = next(path for path in row["paths"] if not path.endswith(f"/{manifest.NAME}"))
-        place = os.path.join(local.data_root, "swarm")
-        size = fetch.measured(self.repository, row, saved)
-        done = source.report("swarm", self.wanted, row)
-        done.update(target=place, files=size["files"], bytes=size["bytes"])
-        done["actions"].append(f"restore {place} with the engine stopped")
-        if self.wanted.dry_run:
-            return done
-        fetch.room(local.data_root, size["bytes"], "swarm")
-        with alone(self.places), disk("swarm"):
-            staging = placing.cleared(place)
+    def _restore_state(self, local: Local) -> dict[str, Any]:
+        """Restore the swarm directory in Docker's data root, keeping the current one."""
+        snapshot = source.select_snapshot(self.repository, "swarm", self.options, self.dirs)
+        saved = next(path for path in snapshot["paths"] if not path.endswith(f"/{manifest.NAME}"))
+        target = os.path.join(local.data_root, "swarm")
+        size = fetch.measure(self.repository, snapshot, saved)
+        report = source.new_report("swarm", self.options, snapshot)
+        report.update(target=target, files=size["files"], bytes=size["bytes"])
+        report["actions"].append(f"stop Docker and restore {target}")
+        if self.options.dry_run:
+            return report
+        fetch.require_space(local.data_root, size["bytes"], "swarm")
+        with run_lock(self.dirs), disk_errors("swarm"):
+            staging = placing.clear_staging(target)
             try:
-                made = fetch.into(self.repository, row, saved, staging, progress(self.places, "swarm", size["bytes"]))
-                self._unlocked(staging, pick.taken(row))
-                done["kept"] = self._exchanged(made, place)
+                restored = fetch.restore_into(
+                    self.repository, snapshot, saved, staging, progress_callback(self.dirs, "swarm", size["bytes"])
+                )
+                self._unlock_state(staging, pick.time_of(snapshot))
+                report["kept"] = self._swap_state(restored, target)
             finally:
                 files.remove_tree(staging)
-        return done
+        return report
 
-    def _unlocked(self, folder: str, at: float) -> None:
+    def _unlock_state(self, folder: str, at: float) -> None:
         self.autolock = bool(autolocked(folder))
-        self._keys += self._saved_keys(at, folder)
+        self._keys += self._backed_up_keys(at, folder)
         if not unlock(folder, self._keys):
-            hint = f"write the swarm's unlock key into {self.keyring.path} on this node; without it: {IN_VAIN}"
-            cause = "the saved swarm is autolocked, and no unlock key on this node opens it"
+            hint = f"write the swarm's unlock key to {self.keyring.path} on this node, or {_NEW_SWARM_HINT}"
+            cause = "the swarm in the backup is autolocked, and this node has no matching unlock key"
             raise RestoreError("not_restored", cause, hint, "swarm")
 
-    def _exchanged(self, made: str, place: str) -> str:
-        """Put the restored state in its place with the engine stopped; return where the one before is, "" if none."""
-        self._must(self.service.stop())
+    def _swap_state(self, restored: str, target: str) -> str:
+        """Swap in the restored state while Docker is stopped. Return the path of the previous state, or ""."""
+        self._raise_if(self.service.stop())
         try:
-            there = os.path.isdir(place) and os.listdir(place)
-            kept = placing.kept_name(place, pick.stamp(time.time())) if there else ""
-            placing.put(made, place, kept or None)
+            has_state = os.path.isdir(target) and os.listdir(target)
+            kept = placing.kept_path(target, pick.file_timestamp(time.time())) if has_state else ""
+            placing.into_place(restored, target, kept or None)
         finally:
             self.engine.close()
-            self._must(self.service.restart())
+            self._raise_if(self.service.restart())
         return kept
 
-    def _saved_keys(self, at: float, scratch: str) -> list[str]:
-        """Return the unlock keys that this node had kept, from its backup."""
-        found: list[str] = []
-        for row in restic.snapshots(self.repository, [pick.TAG]):
+    def _backed_up_keys(self, at: float, scratch: str) -> list[str]:
+        """Return the three most recent unlock keys in this node's backups."""
+        keys: list[str] = []
+        for snapshot in restic.snapshots(self.repository, [pick.TAG]):
             if (
-                pick.group_of(row) in ("salt", "files")
-                and pick.taken(row) <= at + AROUND
-                and pick.covers(row, KEY_FILE)
+                pick.group_of(snapshot) in ("salt", "files")
+                and pick.time_of(snapshot) <= at + MAX_RUN_DURATION
+                and pick.covers(snapshot, KEY_FILE)
             ):
                 with contextlib.suppress(RestoreError):
-                    path = fetch.into(self.repository, row, KEY_FILE, os.path.join(scratch, "key"))
-                    found = [(files.read(path) or "").strip(), *found][:3]
+                    path = fetch.restore_into(self.repository, snapshot, KEY_FILE, os.path.join(scratch, "key"))
+                    keys = [(files.read(path) or "").strip(), *keys][:3]
                     files.remove(path)
-        return found
+        return keys
 
     @staticmethod
-    def _must(problem: str | None) -> None:
+    def _raise_if(problem: str | None) -> None:
         if problem:
-            raise RestoreError("not_restored", problem, "correct that, then run the same command again", "swarm")
+            raise RestoreError("not_restored", problem, "fix this and run the same command again", "swarm")
 
-    def _loaded(self, cluster_id: str) -> None:
-        """Wait until the engine says that it is a manager of that swarm."""
+    def _wait_until_loaded(self, cluster_id: str) -> None:
+        """Wait until Docker reports that it is a manager of this swarm."""
 
-        def look() -> bool:
+        def probe() -> bool:
             local = self.engine.local()
             if not (local.control and local.cluster_id == cluster_id):
                 raise NotYet(describe(local))
             return True
 
-        failure = RestoreError("not_restored", "the engine does not take the saved state", IN_VAIN, "swarm")
-        until(look, STARTED, "the engine with the saved state", failure=failure)
+        failure = RestoreError("not_restored", "Docker did not load the restored swarm state", _NEW_SWARM_HINT, "swarm")
+        until(probe, START_TIMEOUT, "Docker to load the swarm state", failure=failure)
 
 
-def give_up(
+def discard(
     repository: Repository,
     engine: Engine,
     store: Store,
     managers: Mapping[str, str],
     stacks: Iterable[str],
-    wanted: Wanted,
-    places: Places,
+    options: RestoreOptions,
+    dirs: BackupDirs,
 ) -> dict[str, Any]:
-    """Delete what Consul has of the lost swarm, so that the state `swarm` makes a new one; list what is lost by name.
+    """Delete the lost swarm's keys from Consul, so that the state `swarm` creates a new swarm.
 
-    :param store: with the management token
-    :param managers: {name: address} of the other managers of the site, none of which may live
-    :param stacks: of the site file, which the states deploy again
-    :return: a report as of `source.report`; ``left`` has what is lost
-    :raises RestoreError: in_use: a manager lives
+    :param store: must use the management token
+    :param managers: {name: address} of the site's other managers, none of which may be running
+    :param stacks: names of the stacks in the site file, which the states deploy again
+    :return: a report, see `source.new_report`; ``left`` lists the services, secrets and configs that are lost
+    :raises RestoreError: in_use: a manager is still running
     :raises ResticError, ConsulError: the repository or Consul cannot be read
     """
-    done = source.report("swarm", wanted)
+    report = source.new_report("swarm", options)
     local, record = engine.local(), store.record()
     if record is None:
-        done["actions"].append("leave Consul: it has no record of a swarm")
-        return done
+        report["actions"].append("skip: Consul has no record of a swarm")
+        return report
     if local.state == "active" and local.cluster_id == record.cluster_id and not local.leaderless:
-        done["actions"].append(f"leave swarm {record.cluster_id}: this node is in it")
-        return done
-    living = sorted({*store.client.alive()} & {*managers} | {*check.answering(dict(managers))})
-    if local.state != "inactive" or living:
-        cause = f"{', '.join(living)} may be a manager of it" if living else describe(local)
-        hint = "if it is lost: `sudo docker swarm leave --force` there, then run the same command again"
-        raise RestoreError("in_use", f"{record.cluster_id} is not given up: {cause}", hint, "swarm")
-    done["actions"].append(f"give up swarm {record.cluster_id or '(not made yet)'}: the states make a new one")
-    done["left"] = _lost(repository, tuple(stacks), wanted, places)
-    if not wanted.dry_run:
+        report["actions"].append(f"skip: this node is an active member of swarm {record.cluster_id}")
+        return report
+    running = sorted({*store.client.alive()} & {*managers} | {*check.answering(dict(managers))})
+    if local.state != "inactive" or running:
+        cause = f"{', '.join(running)} may still be a manager" if running else describe(local)
+        hint = "if the swarm is lost, run `sudo docker swarm leave --force` on that node and try again"
+        raise RestoreError("in_use", f"cannot discard swarm {record.cluster_id}: {cause}", hint, "swarm")
+    report["actions"].append(f"discard swarm {record.cluster_id or '(not yet created)'}; the states create a new one")
+    report["left"] = _lost_objects(repository, tuple(stacks), options, dirs)
+    if not options.dry_run:
         store.client.delete(PREFIX, recurse=True)
-    return done
+    return report
 
 
-def _lost(repository: Repository, stacks: tuple[str, ...], wanted: Wanted, places: Places) -> list[dict[str, Any]]:
+def _lost_objects(
+    repository: Repository, stacks: tuple[str, ...], options: RestoreOptions, dirs: BackupDirs
+) -> list[dict[str, Any]]:
     try:
-        row = source.chosen(repository, "swarm", wanted, places)
+        snapshot = source.select_snapshot(repository, "swarm", options, dirs)
     except RestoreError:
-        row = {}
+        snapshot = {}
     with tempfile.TemporaryDirectory(prefix="rpiomega-") as scratch:
-        names = ((fetch.manifest(repository, row, scratch) if row else None) or {}).get("swarm")
+        names = ((fetch.read_manifest(repository, snapshot, scratch) if snapshot else None) or {}).get("swarm")
     if not names:
-        why = "the backup does not say what the swarm had"
-        return [_gone("services and docker secrets", why, "deploy your stacks again")]
-    found = []
+        why = "the backup does not list the swarm's objects"
+        return [_lost_entry("services and docker secrets", why, "deploy your stacks again")]
+    lost = []
     for kind in ("secret", "config"):
         hint = f"docker {kind} create {{}} FILE, on a manager"
-        found += [
-            _gone(f"docker {kind} {name}", "only the lost swarm had it", hint.format(name))
+        lost += [
+            _lost_entry(f"docker {kind} {name}", "existed only in the lost swarm", hint.format(name))
             for name in names[f"{kind}s"]
         ]
     for name, image in names["services"].items():
         if not any(name.startswith(f"{stack}_") for stack in stacks):
-            found.append(_gone(f"service {name}", f"it is in no stack of the site file ({image})", "deploy it again"))
-    return found
+            lost.append(_lost_entry(f"service {name}", f"not in a stack of the site file ({image})", "deploy it again"))
+    return lost
 
 
-def _gone(name: str, why: str, hint: str) -> dict[str, Any]:
+def _lost_entry(name: str, why: str, hint: str) -> dict[str, Any]:
     return {"name": name, "why": why, "hint": hint, "failed": False}

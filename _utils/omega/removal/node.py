@@ -202,7 +202,7 @@ def leave_backup(units: str = concerns.UNITS, folder: str = restic.FOLDER) -> li
     there = concerns.unit_files("backup", units)
     for path in there:
         files.remove_tree(path)  # also a folder, in which `systemctl edit` keeps the owner's changes
-    secrets = configured.differences(folder, {}) if os.path.isdir(folder) else {}
+    secrets = configured.diff(folder, {}) if os.path.isdir(folder) else {}
     configured.apply(folder, {}, secrets)
     return [*there, *secrets]
 

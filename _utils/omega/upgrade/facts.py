@@ -6,7 +6,7 @@ import os
 from typing import Any
 
 from omega.backup import state as backup_state
-from omega.backup.settings import Places
+from omega.backup.settings import BackupDirs
 from omega.consul import servers
 from omega.consul.client import Client, ConsulError
 from omega.core import clock, files
@@ -32,7 +32,7 @@ def node(engine: Engine, packages: bool, backups: dict[str, Any] | None) -> dict
     """
     pending = system.pending() if packages else {}
     found = os.statvfs("/var")
-    saved = backup_state.read(Places().report) if backups else {}
+    saved = backup_state.read(BackupDirs().state_file) if backups else {}
     try:
         swarm = engine.local().node_id
     except SwarmError:
@@ -49,7 +49,7 @@ def node(engine: Engine, packages: bool, backups: dict[str, Any] | None) -> dict
 
 def busy() -> str:
     """Return what this node is doing that a reboot or a stop of its engine would break, "" for nothing."""
-    return "a backup, a drill or a restore runs on it" if files.locked(Places().lock) else ""
+    return "a backup, a drill or a restore runs on it" if files.locked(BackupDirs().lock) else ""
 
 
 def unhealthy(engine: Engine, client: Client, name: str, swarm: bool) -> str:

@@ -1,9 +1,8 @@
-"""Stops services for backups and starts them again: `python3 -m omega.backup.stopping.managers` on each manager.
+"""The daemon that stops services for backups and starts them again. `rpiomega-stopping` runs it on every manager.
 
-The unit `rpiomega-stopping` runs it. All managers do the same at the same time. Each write names the index (Consul)
-or the version (swarm) that it is based on, so only the first one succeeds. The program waits for changes in Consul, and
-also looks at the services every IDLE seconds: it finds a stopped one without Consul, too. It uses the standard library
-only, and so needs 15 MB of memory.
+All managers act concurrently. Every write is a compare-and-set on the Consul index or the service version, so only the
+first succeeds. The daemon watches Consul and also polls the services every IDLE_INTERVAL seconds, so it finds stopped
+services even when Consul is down. It uses only the standard library and needs 15 MB of memory.
 """
 
 from __future__ import annotations
@@ -19,183 +18,192 @@ from collections.abc import Callable, Iterable, Mapping
 from typing import Any
 
 from omega.backup.stopping import plan, services
-from omega.backup.stopping.talk import ChangedError, Keys, Swarm, TalkError
+from omega.backup.stopping.talk import ApiError, ConflictError, ConsulKV, SwarmClient
 from omega.consul.policies import STOP, STOPPED, STOPPING
 from omega.core import consul_agent, files
 
-IDLE = 30.0  # seconds between two looks if nothing changes in Consul
-BUSY = 1.0  # while tasks end, or a service is awaited
-PACE = 0.1  # between two turns at least: any node can write its request again and again
-RETRY = 5.0  # after an error
-MOST = 64  # volumes or services of one request
+IDLE_INTERVAL = 30.0  # seconds between polls while nothing changes in Consul
+BUSY_INTERVAL = 1.0  # while tasks are stopping or a request is waiting
+MIN_INTERVAL = 0.1  # rate limit: any node can rewrite its request continuously
+RETRY_INTERVAL = 5.0  # after an error
+MAX_REQUEST_ITEMS = 64  # volumes or services per request
 
 
-def requests(entries: Iterable[Mapping[str, Any]]) -> dict[str, plan.Request]:
-    """Return {node: its request} of those whose lock is held.
+def active_requests(entries: Iterable[Mapping[str, Any]]) -> dict[str, plan.StopRequest]:
+    """Return {node: request} for the nodes that hold their lock.
 
-    :param entries: with the keys below STOP: of each node the lock, NODE, and the request, NODE/request
+    :param entries: Consul KV entries; below STOP, each node has a lock at NODE and a request at NODE/request
     """
-    found = {entry["Key"][len(STOP) :]: entry for entry in entries if entry["Key"].startswith(STOP)}
+    by_name = {entry["Key"][len(STOP) :]: entry for entry in entries if entry["Key"].startswith(STOP)}
     result = {}
-    for name, entry in found.items():
+    for name, entry in by_name.items():
         node, _, kind = name.rpartition("/")
-        lock = found.get(node)
+        lock = by_name.get(node)
         if kind != "request" or not lock or not lock.get("Session") or not isinstance(entry["Value"], dict):
             continue
-        request = _request(node, entry["Value"])
+        request = _parse_request(node, entry["Value"])
         if request and request.fence == lock["ModifyIndex"]:
             result[node] = request
     return result
 
 
-def _request(node: str, value: Mapping[str, Any]) -> plan.Request | None:
-    """Return what a node wrote; None if that is no request. Any node may write anything."""
+def _parse_request(node: str, value: Mapping[str, Any]) -> plan.StopRequest | None:
+    """Parse a request, or return None if it is invalid. The value is untrusted input from a node."""
     try:
-        volumes, ids = (tuple(str(one) for one in list(value.get(key) or [])[:MOST]) for key in ("volumes", "services"))
-        seconds = float(value.get("seconds", plan.LONGEST))
-        return plan.Request(node, int(value["fence"]), volumes, ids, seconds if math.isfinite(seconds) else 0.0)
+        volumes, ids = (
+            tuple(str(item) for item in list(value.get(key) or [])[:MAX_REQUEST_ITEMS])
+            for key in ("volumes", "services")
+        )
+        seconds = float(value.get("seconds", plan.MAX_STOP_SECONDS))
+        return plan.StopRequest(node, int(value["fence"]), volumes, ids, seconds if math.isfinite(seconds) else 0.0)
     except (LookupError, TypeError, ValueError, OverflowError, RecursionError):
         return None
 
 
-def _indexes(entries: Iterable[Mapping[str, Any]], cut: int = 0) -> dict[str, int]:
-    return {entry["Key"][cut:]: entry["ModifyIndex"] for entry in entries}
+def _indexes(entries: Iterable[Mapping[str, Any]], prefix_length: int = 0) -> dict[str, int]:
+    return {entry["Key"][prefix_length:]: entry["ModifyIndex"] for entry in entries}
 
 
-class Manager:
-    """One manager's program.
+class StopController:
+    """The control loop of one manager.
 
     :param modes: returns the site's ``backup.volumes``
     """
 
-    def __init__(self, keys: Keys, swarm: Swarm, modes: Callable[[], Mapping[str, str]]) -> None:
+    def __init__(self, keys: ConsulKV, swarm: SwarmClient, modes: Callable[[], Mapping[str, str]]) -> None:
         self.keys, self.swarm, self.modes = keys, swarm, modes
         self.index = 0
-        self.said = ""
+        self.last_error = ""
 
-    def look(self, wait: float) -> tuple[plan.Facts, dict[str, int]]:
-        """Return (facts, {node: index of its answer}), as soon as a key changes, after `wait` seconds at most.
+    def gather_facts(self, wait: float) -> tuple[plan.StopFacts, dict[str, int]]:
+        """Wait up to `wait` seconds for a key to change, then return (facts, {node: index of its answer}).
 
-        :raises ChangedError: a key changed while the services were read: what one says would not fit the other
-        :raises TalkError: neither requests nor stopped services are known
+        :raises ConflictError: a key changed while the services were being read, so the facts would be inconsistent
+        :raises ApiError: Docker is unavailable, or Consul is unavailable and no service is stopped
         """
         try:
             self.index, entries = self.keys.below(STOPPING, self.index, wait)
-        except TalkError:
+        except ApiError:
             self.index = 0
-            found = self._services(False)
-            if not found:
+            current = self._services(False)
+            if not current:
                 raise
-            return plan.Facts(time.time(), found), {}
-        asked = requests(entries)
-        found = self._services(bool(asked))
-        if found and _indexes(self.keys.below(STOPPING)[1]) != _indexes(entries):
-            raise ChangedError("changed meanwhile", subject="a request")
-        given = {entry["Key"][len(STOPPED) :]: entry for entry in entries if entry["Key"].startswith(STOPPED)}
-        answers = {node: answer for node, entry in given.items() if (answer := plan.Answer.of(entry["Value"]))}
-        return plan.Facts(time.time(), found, asked, answers), _indexes(given.values(), len(STOPPED))
+            return plan.StopFacts(time.time(), current), {}
+        pending = active_requests(entries)
+        current = self._services(bool(pending))
+        if current and _indexes(self.keys.below(STOPPING)[1]) != _indexes(entries):
+            raise ConflictError("changed concurrently", subject="a request")
+        answer_entries = {entry["Key"][len(STOPPED) :]: entry for entry in entries if entry["Key"].startswith(STOPPED)}
+        answers = {
+            node: answer for node, entry in answer_entries.items() if (answer := plan.StopAnswer.of(entry["Value"]))
+        }
+        return plan.StopFacts(time.time(), current, pending, answers), _indexes(answer_entries.values(), len(STOPPED))
 
     def _services(self, everything: bool) -> tuple[services.Service, ...]:
-        """Return the marked services, or all of them with their tasks."""
+        """Return the services that are marked as stopped or, with `everything`, all services with their tasks."""
         if not everything:
-            return tuple(services.of(item, {}) for item in self.swarm.listed("services", label=services.MARK))
+            return tuple(services.from_api(item, {}) for item in self.swarm.listed("services", label=services.MARK))
         modes, nodes = self.modes(), self.swarm.listed("nodes")
         tasks: dict[str, list[dict[str, Any]]] = {}
         for task in self.swarm.listed("tasks"):
             tasks.setdefault(task.get("ServiceID", ""), []).append(task)
         listed = self.swarm.listed("services")
-        return tuple(services.of(item, modes, tasks.get(item["ID"], ()), nodes) for item in listed)
+        return tuple(services.from_api(item, modes, tasks.get(item["ID"], ()), nodes) for item in listed)
 
-    def act(self, step: plan.Restore | plan.Stop | plan.Say, indexes: Mapping[str, int]) -> None:
-        """Carry out one step and report it on standard output, which is the journal."""
-        if isinstance(step, plan.Say):
-            self.keys.write(STOPPED + step.node, step.answer.plain(), indexes.get(step.node, 0))
+    def execute(
+        self, step: plan.ResumeService | plan.StopService | plan.WriteAnswer, indexes: Mapping[str, int]
+    ) -> None:
+        """Execute one step and log it to stdout, which goes to the systemd journal."""
+        if isinstance(step, plan.WriteAnswer):
+            self.keys.write(STOPPED + step.node, step.answer.as_dict(), indexes.get(step.node, 0))
             return
         service = step.service
-        if isinstance(step, plan.Stop):
+        if isinstance(step, plan.StopService):
             mark = step.mark
             self.swarm.update(service.id, service.version, lambda spec: services.stopped(spec, mark))
-            print(f"{service.name}: from {service.replicas} to 0 replicas for a backup of {mark.node}", flush=True)
+            print(f"{service.name}: scaled from {service.replicas} to 0 for a backup of {mark.node}", flush=True)
         else:
             self.swarm.update(service.id, service.version, services.restored)
             print(f"{service.name}: started again", flush=True)
 
-    def turn(self, wait: float) -> float:
-        """Look, carry out the next steps, and return how many seconds the next look may wait for a change."""
+    def reconcile(self, wait: float) -> float:
+        """Gather facts and execute the due steps. Return how many seconds the next iteration may wait for a change."""
         try:
-            facts, indexes = self.look(wait)
-        except ChangedError:
+            facts, indexes = self.gather_facts(wait)
+        except ConflictError:
             return 0.0
         due, done = plan.steps(facts), 0
         for step in due:
-            with contextlib.suppress(ChangedError):  # by another manager, or by the owner
-                self.act(step, indexes)
+            with contextlib.suppress(ConflictError):  # another manager or the user changed it first
+                self.execute(step, indexes)
                 done += 1
-        self.said = ""
+        self.last_error = ""
         if due:
-            return 0.0 if done else BUSY
+            return 0.0 if done else BUSY_INTERVAL
         if facts.requests is None:
-            time.sleep(RETRY)  # Consul does not answer, so it cannot be waited for
+            time.sleep(RETRY_INTERVAL)  # Consul is down, so a blocking query cannot provide the delay
         pending = [answer for answer in facts.answers.values() if answer.state not in plan.FINAL]
         if any(answer.state != "stopped" for answer in pending):
-            return BUSY
+            return BUSY_INTERVAL
         ends = [answer.until - facts.now for answer in pending]
         ends += [service.mark.until - facts.now for service in facts.services if service.mark]
-        return max(min([IDLE, *ends]), BUSY)
+        return max(min([IDLE_INTERVAL, *ends]), BUSY_INTERVAL)
 
-    def serve(self, go_on: Callable[[], bool]) -> None:
-        """Take turns as long as `go_on()` is true. An error is reported once, and the turn repeated."""
+    def serve(self, keep_running: Callable[[], bool]) -> None:
+        """Reconcile while `keep_running()` is true. A repeated error is logged only once."""
         wait = 0.0
-        while go_on():
-            time.sleep(PACE)
+        while keep_running():
+            time.sleep(MIN_INTERVAL)
             try:
-                wait = self.turn(wait)
-            except TalkError as error:
-                if str(error) != self.said:
+                wait = self.reconcile(wait)
+            except ApiError as error:
+                if str(error) != self.last_error:
                     print(error, file=sys.stderr, flush=True)
-                self.said, self.index = str(error), 0
-                time.sleep(RETRY)
+                self.last_error, self.index = str(error), 0
+                time.sleep(RETRY_INTERVAL)
 
 
-def restore_all(swarm: Swarm) -> list[str]:
-    """Start every service that is stopped for a backup, and return their names. Call it before this program is removed.
+def restore_all(swarm: SwarmClient) -> list[str]:
+    """Start all services that are stopped for a backup and return their names. Call this before removing the daemon.
 
-    :raises TalkError: the engine is no manager's, or does not answer
+    :raises ApiError: this node is not a manager, or Docker does not respond
     """
-    found = [services.of(item, {}) for item in swarm.listed("services", label=services.MARK)]
-    for service in found:
-        with contextlib.suppress(ChangedError):  # by another manager
+    stopped = [services.from_api(item, {}) for item in swarm.listed("services", label=services.MARK)]
+    for service in stopped:
+        with contextlib.suppress(ConflictError):  # another manager was first
             swarm.update(service.id, service.version, services.restored)
-    return [service.name for service in found]
+    return [service.name for service in stopped]
 
 
 def site_modes(path: str) -> dict[str, str]:
-    """Return the site's ``backup.volumes`` of a node's settings.json, {} without one."""
+    """Return ``backup.volumes`` from a node's settings.json, or {} if the file is missing or invalid."""
     try:
         return dict(json.loads(files.read(path) or "{}").get("volumes") or {})
     except (ValueError, TypeError, AttributeError):
         return {}
 
 
-def stamp(paths: Iterable[str]) -> float:
-    """Return when one of these files last changed."""
+def _latest_mtime(paths: Iterable[str]) -> float:
+    """Return the latest modification time of these files."""
     return max(os.stat(path).st_mtime for path in paths)
 
 
 def main(arguments: list[str] | None = None) -> None:
-    """Serve until the program's own files change."""
+    """Run the daemon until its source files change."""
     parser = argparse.ArgumentParser(description=__doc__.partition("\n")[0])
     parser.add_argument("--consul", default="http://127.0.0.1:8500", help="address of this node's agent")
-    parser.add_argument("--config", default=consul_agent.CONFIG, help="its configuration, which has the node's token")
-    parser.add_argument("--docker", default="unix:///var/run/docker.sock", help="the engine's socket")
-    parser.add_argument("--settings", default="/etc/rpiomega/backup/settings.json", help="of this node's backups")
-    given = parser.parse_args(arguments)
-    keys = Keys(given.consul, lambda: consul_agent.own_token(given.config))
-    # After an update it ends, and systemd starts the new one.
+    parser.add_argument("--config", default=consul_agent.CONFIG, help="agent configuration with the node's token")
+    parser.add_argument("--docker", default="unix:///var/run/docker.sock", help="Docker socket")
+    parser.add_argument("--settings", default="/etc/rpiomega/backup/settings.json", help="backup settings")
+    options = parser.parse_args(arguments)
+    keys = ConsulKV(options.consul, lambda: consul_agent.own_token(options.config))
+    # Exit after an update, so that systemd starts the new version.
     modules = [module for name, module in sys.modules.items() if name.startswith("omega.")]
-    own = [__file__, *(module.__file__ for module in modules if module.__file__)]
-    began = stamp(own)
-    Manager(keys, Swarm(given.docker), lambda: site_modes(given.settings)).serve(lambda: stamp(own) == began)
+    sources = [__file__, *(module.__file__ for module in modules if module.__file__)]
+    initial_mtime = _latest_mtime(sources)
+    StopController(keys, SwarmClient(options.docker), lambda: site_modes(options.settings)).serve(
+        lambda: _latest_mtime(sources) == initial_mtime
+    )
 
 
 if __name__ == "__main__":

@@ -1,13 +1,13 @@
-"""What a manager does next for the nodes that want services stopped. Pure: facts in, steps out.
+"""The state machine of mode `stop`: computes a manager's next steps from facts. Performs no I/O.
 
-A node asks under a lock in Consul. The managers write an answer, which goes through these states::
+A node writes a request while holding a Consul lock. The managers write an answer, which moves through these states::
 
     waiting -> accepted -> stopping -> stopped -> ending -> over
        `-> refused
 
-The replicas are in the answer before anything is scaled, and in the service from the moment it is at 0. A service is
-at 0 only while the lock is held, its time is not over and the answer is in one of ACTIVE; in each other case the next
-look of any manager scales it back.
+The replica count is stored in the answer before anything is scaled, and in a service label while the service is at 0. A
+service stays at 0 only while the lock is held, its deadline has not passed and the answer is in an ACTIVE state.
+Otherwise any manager scales it up again on its next poll.
 """
 
 from __future__ import annotations
@@ -21,108 +21,108 @@ from omega.backup.stopping.services import Mark, Service
 
 ACTIVE = ("accepted", "stopping", "stopped")
 FINAL = ("refused", "over")
-LONGEST = 900  # seconds that a request can have a service stopped
-# If a service is to stay at 0 for longer than this, a clock was wrong: that of a board without a battery starts in the
-# past. The service is started then.
-WRONG = 3600  # seconds
-DAILY = 3600  # seconds a day for which one node can have the same service stopped
+MAX_STOP_SECONDS = 900  # per request
+# A deadline further ahead than this means that a clock was wrong (a board without an RTC boots in the past), and the
+# service is started again.
+MAX_PLAUSIBLE_SECONDS = 3600  # seconds
+DAILY_STOP_BUDGET = 3600  # seconds per day that one node may keep the same service stopped
 
 
 @dataclass(frozen=True)
-class Request:
-    """What a node asks for. It counts only while the node holds its lock with the same fence."""
+class StopRequest:
+    """A node's request. It is valid only while the node holds its lock with the same fencing token."""
 
     node: str
     fence: int
     volumes: tuple[str, ...] = ()
-    services: tuple[str, ...] = ()  # IDs, of the containers that use the volumes there
-    seconds: float = LONGEST
+    services: tuple[str, ...] = ()  # IDs of the services whose containers use the volumes on that node
+    seconds: float = MAX_STOP_SECONDS
 
 
 @dataclass(frozen=True)
-class Answer:
-    """What the managers did for the request with this fence."""
+class StopAnswer:
+    """The managers' progress on the request with this fencing token."""
 
     fence: int
     state: str
     cause: str = ""
     hint: str = ""
     names: dict[str, str] = field(default_factory=dict)  # {service ID: name}
-    replicas: dict[str, int] = field(default_factory=dict)  # {service ID: before}
+    replicas: dict[str, int] = field(default_factory=dict)  # {service ID: replicas before the stop}
     since: float = 0.0
     until: float = 0.0
     ended: float = 0.0
-    day: str = ""  # of `spent`
-    spent: dict[str, float] = field(default_factory=dict)  # {service ID: seconds on that day}
+    day: str = ""  # the UTC date that `spent` refers to
+    spent: dict[str, float] = field(default_factory=dict)  # {service ID: seconds stopped on that day}
 
     @classmethod
-    def of(cls, found: Any) -> Answer | None:
-        """Return the Answer of a decoded value, None if it is none."""
+    def of(cls, value: Any) -> StopAnswer | None:
+        """Build an answer from decoded JSON, or return None if the value is invalid."""
         try:
-            return cls(**{key: found[key] for key in cls.__dataclass_fields__ if key in found})
+            return cls(**{key: value[key] for key in cls.__dataclass_fields__ if key in value})
         except TypeError:
             return None
 
-    def plain(self) -> dict[str, Any]:
-        """Return it as a mapping for JSON."""
+    def as_dict(self) -> dict[str, Any]:
+        """Return the answer as JSON-serializable data."""
         return asdict(self)
 
 
 @dataclass(frozen=True)
-class Facts:
-    """All that `steps` decides from."""
+class StopFacts:
+    """The input of `steps`."""
 
     now: float
     services: tuple[Service, ...] = ()
-    requests: Mapping[str, Request] | None = None  # by node; None: Consul does not answer
-    answers: Mapping[str, Answer] = field(default_factory=dict)
+    requests: Mapping[str, StopRequest] | None = None  # by node; None if Consul is unavailable
+    answers: Mapping[str, StopAnswer] = field(default_factory=dict)
 
 
 @dataclass(frozen=True)
-class Restore:
-    """Scale a marked service back and remove the mark."""
+class ResumeService:
+    """Scale a marked service up again and remove the mark."""
 
     service: Service
 
 
 @dataclass(frozen=True)
-class Stop:
-    """Scale a service to 0 with a mark."""
+class StopService:
+    """Scale a service to 0 and mark it."""
 
     service: Service
     mark: Mark
 
 
 @dataclass(frozen=True)
-class Say:
-    """Write the answer to a node."""
+class WriteAnswer:
+    """Write the answer for a node to Consul."""
 
     node: str
-    answer: Answer
+    answer: StopAnswer
 
 
-def steps(facts: Facts) -> list[Restore | Stop | Say]:
-    """Return what to do now. Nothing depends on which manager does it, or on how many do."""
-    found: list[Restore | Stop | Say] = [
-        Restore(service) for service in facts.services if service.mark and not _kept(service.mark, facts)
+def steps(facts: StopFacts) -> list[ResumeService | StopService | WriteAnswer]:
+    """Return the steps that are due. The result does not depend on which or how many managers execute them."""
+    due: list[ResumeService | StopService | WriteAnswer] = [
+        ResumeService(service) for service in facts.services if service.mark and not _stays_stopped(service.mark, facts)
     ]
     if facts.requests is None:
-        return found
+        return due
     for node, answer in facts.answers.items():
         request = facts.requests.get(node)
         if answer.state not in FINAL and (request is None or request.fence != answer.fence):
-            found += _end(node, answer, facts)
+            due += _finalize(node, answer, facts)
     for node, request in facts.requests.items():
-        known = facts.answers.get(node)
-        if known and known.fence != request.fence and known.state not in FINAL:
-            continue  # ended above, first
-        found += _serve(request, known, facts)
-    return found
+        previous = facts.answers.get(node)
+        if previous and previous.fence != request.fence and previous.state not in FINAL:
+            continue  # the previous request must be finalized first
+        due += _advance(request, previous, facts)
+    return due
 
 
-def _kept(mark: Mark, facts: Facts) -> bool:
+def _stays_stopped(mark: Mark, facts: StopFacts) -> bool:
     """Return whether a service stays at 0."""
-    if not facts.now < mark.until <= facts.now + WRONG:
+    if not facts.now < mark.until <= facts.now + MAX_PLAUSIBLE_SECONDS:
         return False
     if facts.requests is None:
         return True
@@ -130,99 +130,102 @@ def _kept(mark: Mark, facts: Facts) -> bool:
     return bool(request and answer and request.fence == answer.fence == mark.fence and answer.state in ACTIVE)
 
 
-def _serve(request: Request, known: Answer | None, facts: Facts) -> list[Restore | Stop | Say]:
+def _advance(
+    request: StopRequest, previous: StopAnswer | None, facts: StopFacts
+) -> list[ResumeService | StopService | WriteAnswer]:
     """Return the next steps for a request whose lock is held."""
-    if known is None or known.fence != request.fence or known.state == "waiting":
-        answer = _judge(request, known, facts)
-        return [Say(request.node, answer)] if answer != known else []
-    if known.state in FINAL:
+    if previous is None or previous.fence != request.fence or previous.state == "waiting":
+        answer = _evaluate(request, previous, facts)
+        return [WriteAnswer(request.node, answer)] if answer != previous else []
+    if previous.state in FINAL:
         return []
-    if known.state not in ACTIVE:
-        return _end(request.node, known, facts)
-    here = {service.id: service for service in facts.services}
-    services = [here[identity] for identity in known.replicas if identity in here]
-    if not facts.now < known.until <= facts.now + WRONG:
-        timeout = f"{known.until - known.since:.0f} s"
-        return [_ending(request.node, known, f"the backup took longer than the {timeout} that services may be stopped")]
-    others = [service for service in services if service.mark and not _ours(service.mark, request)]
-    if known.state == "accepted":
-        left = [service for service in services if service.replicas and not service.mark]
-        if others or any(service.replicas != known.replicas[service.id] for service in left):
-            # Another node's request was first, or the owner has just scaled it.
-            return [Say(request.node, _judge(request, known, facts))]
-        marks = [Mark(request.node, request.fence, service.replicas, known.until) for service in left]
-        if left:
-            return [Stop(service, mark) for service, mark in zip(left, marks)]
-        return [Say(request.node, replace(known, state="stopping"))]
+    if previous.state not in ACTIVE:
+        return _finalize(request.node, previous, facts)
+    by_id = {service.id: service for service in facts.services}
+    services = [by_id[service_id] for service_id in previous.replicas if service_id in by_id]
+    if not facts.now < previous.until <= facts.now + MAX_PLAUSIBLE_SECONDS:
+        timeout = f"{previous.until - previous.since:.0f} s"
+        return [_abort(request.node, previous, f"the backup exceeded the stop limit of {timeout}")]
+    others = [service for service in services if service.mark and not _matches(service.mark, request)]
+    if previous.state == "accepted":
+        unstopped = [service for service in services if service.replicas and not service.mark]
+        if others or any(service.replicas != previous.replicas[service.id] for service in unstopped):
+            # Another node's request came first, or the user has just scaled the service.
+            return [WriteAnswer(request.node, _evaluate(request, previous, facts))]
+        marks = [Mark(request.node, request.fence, service.replicas, previous.until) for service in unstopped]
+        if unstopped:
+            return [StopService(service, mark) for service, mark in zip(unstopped, marks)]
+        return [WriteAnswer(request.node, replace(previous, state="stopping"))]
     started = [service for service in services if service.replicas] + others
     if started:
-        return [_ending(request.node, known, f"somebody else started service {started[0].name} meanwhile")]
+        return [_abort(request.node, previous, f"service {started[0].name} was started during the backup")]
     running = [f"{service.name} on {', '.join(service.alive)}" for service in services if service.alive]
-    cause = f"tasks have not ended: {'; '.join(running)}" if running else ""
-    state = known.state if running else "stopped"
-    answer = replace(known, state=state, cause=cause)
-    return [Say(request.node, answer)] if answer != known else []
+    cause = f"tasks are still running: {'; '.join(running)}" if running else ""
+    state = previous.state if running else "stopped"
+    answer = replace(previous, state=state, cause=cause)
+    return [WriteAnswer(request.node, answer)] if answer != previous else []
 
 
-def _ours(mark: Mark, request: Request) -> bool:
+def _matches(mark: Mark, request: StopRequest) -> bool:
     return (mark.node, mark.fence) == (request.node, request.fence)
 
 
-def _ending(node: str, answer: Answer, cause: str) -> Say:
-    return Say(node, replace(answer, state="ending", cause=cause))
+def _abort(node: str, answer: StopAnswer, cause: str) -> WriteAnswer:
+    return WriteAnswer(node, replace(answer, state="ending", cause=cause))
 
 
-def _end(node: str, answer: Answer, facts: Facts) -> list[Restore | Stop | Say]:
-    """Return the last answer, once no service is at 0 for it."""
+def _finalize(node: str, answer: StopAnswer, facts: StopFacts) -> list[ResumeService | StopService | WriteAnswer]:
+    """Return the step that writes the final answer, once no service is stopped for the request."""
     if any(s.mark and (s.mark.node, s.mark.fence) == (node, answer.fence) for s in facts.services):
         return []
-    spent = _spent(answer, facts.now)
+    spent = _spent_today(answer, facts.now)
     if answer.since:
         spent = {key: round(spent.get(key, 0.0) + facts.now - answer.since, 1) for key in answer.replicas} | {
             key: value for key, value in spent.items() if key not in answer.replicas
         }
-    return [Say(node, replace(answer, state="over", ended=facts.now, day=_day(facts.now), spent=spent))]
+    return [WriteAnswer(node, replace(answer, state="over", ended=facts.now, day=_day(facts.now), spent=spent))]
 
 
-def _judge(request: Request, known: Answer | None, facts: Facts) -> Answer:
+def _evaluate(request: StopRequest, previous: StopAnswer | None, facts: StopFacts) -> StopAnswer:
     """Return the first answer to a request: refused, waiting or accepted."""
-    spent = _spent(known, facts.now)
-    base = Answer(request.fence, "refused", day=_day(facts.now), spent=spent)
-    services = [one for one in facts.services if one.id in request.services or {*one.volumes} & {*request.volumes}]
-    asking = [service for service in services if service.asks]
-    if not asking:
-        cause = "no service of the swarm that uses it asks for the mode `stop`"
-        return replace(base, cause=cause, hint="set `pause`, or add the label rpiomega.backup=stop to the service")
-    for service in asking:
+    spent = _spent_today(previous, facts.now)
+    base = StopAnswer(request.fence, "refused", day=_day(facts.now), spent=spent)
+    services = [item for item in facts.services if item.id in request.services or {*item.volumes} & {*request.volumes}]
+    stoppable = [service for service in services if service.stop_enabled]
+    if not stoppable:
+        cause = "no swarm service that uses the volume has the mode `stop`"
+        return replace(base, cause=cause, hint="use mode `pause`, or add the label rpiomega.backup=stop to the service")
+    for service in stoppable:
         cause, hint = _refusal(service)
-        if not cause and spent.get(service.id, 0.0) >= DAILY:
-            cause, hint = f"service {service.name} was stopped for {DAILY // 60} minutes today", "wait until tomorrow"
+        if not cause and spent.get(service.id, 0.0) >= DAILY_STOP_BUDGET:
+            cause = f"service {service.name} has already been stopped for {DAILY_STOP_BUDGET // 60} minutes today"
+            hint = "wait until tomorrow"
         if cause:
             return replace(base, cause=cause, hint=hint)
-    names = {service.id: service.name for service in asking}
-    for service in asking:
+    names = {service.id: service.name for service in stoppable}
+    for service in stoppable:
         if service.updating or service.mark:
-            what = "is being updated" if service.updating else "is stopped for another backup"
-            return replace(base, state="waiting", cause=f"service {service.name} {what}", names=names)
-    seconds = min(max(request.seconds, 0.0), LONGEST)
-    replicas = {service.id: service.replicas for service in asking}
+            reason = "is being updated" if service.updating else "is stopped for another backup"
+            return replace(base, state="waiting", cause=f"service {service.name} {reason}", names=names)
+    seconds = min(max(request.seconds, 0.0), MAX_STOP_SECONDS)
+    replicas = {service.id: service.replicas for service in stoppable}
     return replace(base, state="accepted", names=names, replicas=replicas, since=facts.now, until=facts.now + seconds)
 
 
 def _refusal(service: Service) -> tuple[str, str]:
-    """Return (cause, hint) if a service can never be stopped, ("", "") if it can be."""
+    """Return (cause, hint) if a service can never be stopped safely, otherwise ("", "")."""
     if service.kind != "replicated":
-        what = "is global" if service.kind == "global" else "is a job"
-        return f"service {service.name} {what} and cannot be scaled", "set `pause` for it"
+        reason = "is global" if service.kind == "global" else "is a job"
+        return f"service {service.name} {reason} and cannot be scaled", "use mode `pause`"
     if service.replicas and service.elsewhere:
-        # Its new task would begin with an empty volume there.
-        where = ", ".join(service.elsewhere)
-        hint = "add a placement constraint, such as `node.hostname == NODE`, or set `pause`"
-        return f"service {service.name} could start again on {where}, without this node's volume", hint
+        # A new task on another node would start with an empty volume.
+        nodes = ", ".join(service.elsewhere)
+        hint = "add a placement constraint, such as `node.hostname == NODE`, or use mode `pause`"
+        return f"service {service.name} could restart on {nodes}, without this node's volume", hint
     return "", ""
 
 
-def _spent(answer: Answer | None, now: float) -> dict[str, float]:
+def _spent_today(answer: StopAnswer | None, now: float) -> dict[str, float]:
     return dict(answer.spent) if answer and answer.day == _day(now) else {}
 
 

@@ -1,4 +1,4 @@
-"""Services of the swarm as the stopping of services needs them: read from the engine's answers. Pure."""
+"""The view of a swarm service that mode `stop` needs, built from Engine API responses. Performs no I/O."""
 
 from __future__ import annotations
 
@@ -13,52 +13,52 @@ from omega.core.constraints import meets
 from omega.docker import marks
 
 LABEL = "rpiomega.backup"
-# Label of a stopped service, written in the same update that scales it to 0: so its former number of replicas is known,
-# whatever else is lost. If `docker service rollback` brings the label back, the managers start the service, too.
+# Label of a stopped service. It is written in the same update that scales the service to 0, so the previous replica
+# count cannot be lost. If `docker service rollback` brings the label back, the managers start the service again.
 MARK = marks.BACKUP
-# swarmkit, api/types.proto: a task in one of these states does not run any more.
-ENDED = ("complete", "shutdown", "failed", "rejected", "orphaned")
+# Task states from swarmkit, api/types.proto.
+TERMINAL_STATES = ("complete", "shutdown", "failed", "rejected", "orphaned")
 
 
 @dataclass(frozen=True)
 class Mark:
-    """Why a service is at 0 replicas: for whose request, and what it had."""
+    """Records which request stopped a service, and the replica count to return to."""
 
     node: str
-    fence: int  # of the request
+    fence: int  # fencing token of the request
     replicas: int
-    until: float  # seconds since 1970
+    until: float  # deadline, Unix time
 
     def text(self) -> str:
-        """Return it as the label's value."""
+        """Return the label value."""
         return json.dumps(asdict(self), sort_keys=True)
 
 
 @dataclass(frozen=True)
 class Service:
-    """One service."""
+    """A swarm service."""
 
     id: str
     name: str
     version: int = 0
-    kind: str = "replicated"  # or global, or a job
+    kind: str = "replicated"  # replicated, global or job
     replicas: int = 1
-    asks: bool = True  # for the mode `stop`
+    stop_enabled: bool = True  # a label or the site file sets the mode `stop`
     volumes: tuple[str, ...] = ()
     mark: Mark | None = None
     updating: bool = False
-    alive: tuple[str, ...] = ()  # hostnames of the nodes on which a task of it has not ended
-    elsewhere: tuple[str, ...] = ()  # hostnames of other nodes that a new task may be started on
+    alive: tuple[str, ...] = ()  # hostnames of the nodes where a task is still running
+    elsewhere: tuple[str, ...] = ()  # hostnames of other nodes where a new task could be scheduled
 
 
 def mark_of(spec: Mapping[str, Any]) -> Mark | None:
-    """Return the mark in a service's spec, None if there is none. One that cannot be read means one replica."""
+    """Return the mark in a service spec, or None. An unreadable mark is treated as one replica."""
     text = (spec.get("Labels") or {}).get(MARK)
     if text is None:
         return None
     try:
-        found = json.loads(text)
-        return Mark(str(found["node"]), int(found["fence"]), max(int(found["replicas"]), 0), float(found["until"]))
+        value = json.loads(text)
+        return Mark(str(value["node"]), int(value["fence"]), max(int(value["replicas"]), 0), float(value["until"]))
     except (ValueError, LookupError, TypeError, OverflowError):
         return Mark("", 0, 1, 0.0)
 
@@ -70,7 +70,7 @@ def stopped(spec: dict[str, Any], mark: Mark) -> dict[str, Any]:
 
 
 def restored(spec: dict[str, Any]) -> dict[str, Any]:
-    """Return a marked spec as it was before: a count other than 0 is its owner's and stays."""
+    """Return the spec without the mark and with its previous replica count. A non-zero count set by the user stays."""
     mark = mark_of(spec)
     labels = {key: value for key, value in (spec.get("Labels") or {}).items() if key != MARK}
     mode = spec.get("Mode") or {}
@@ -79,18 +79,18 @@ def restored(spec: dict[str, Any]) -> dict[str, Any]:
     return {**spec, "Labels": labels, "Mode": mode}
 
 
-def of(
+def from_api(
     item: Mapping[str, Any],
     modes: Mapping[str, str],
     tasks: Iterable[Mapping[str, Any]] = (),
     nodes: Iterable[Mapping[str, Any]] = (),
 ) -> Service:
-    """Return the Service of the engine's answers.
+    """Build a Service from Engine API responses.
 
-    :param item: of GET /services
+    :param item: one entry of GET /services
     :param modes: the site's ``backup.volumes``
-    :param tasks: its tasks, of GET /tasks
-    :param nodes: of GET /nodes
+    :param tasks: the service's entries of GET /tasks
+    :param nodes: response of GET /nodes
     """
     spec = item["Spec"]
     template = spec.get("TaskTemplate") or {}
@@ -100,28 +100,32 @@ def of(
     labels = [spec.get("Labels") or {}, container.get("Labels") or {}]
     labels += [(mount.get("VolumeOptions") or {}).get("Labels") or {} for mount in mounts]
     mode = spec.get("Mode") or {}
-    known = {node["ID"]: node for node in nodes}
-    # The manager cannot hear of the end of a task on a node that is down. Such a node cannot write to another's disk.
+    by_id = {node["ID"]: node for node in nodes}
+    # A node that is down cannot report that its task exited, but it cannot write to another node's disk either.
     running = {
         task.get("NodeID") or ""
         for task in tasks
-        if (task.get("Status") or {}).get("State") not in ENDED and not _down(known.get(task.get("NodeID") or "", {}))
+        if (task.get("Status") or {}).get("State") not in TERMINAL_STATES
+        and not _is_down(by_id.get(task.get("NodeID") or "", {}))
     }
-    wanted = (template.get("Placement") or {}).get("Constraints") or []
-    able = _names((identity for identity, node in known.items() if all(meets(one, node) for one in wanted)), known)
-    alive = _names(running, known)
+    constraints = (template.get("Placement") or {}).get("Constraints") or []
+    eligible = _hostnames(
+        (node_id for node_id, node in by_id.items() if all(meets(value, node) for value in constraints)), by_id
+    )
+    alive = _hostnames(running, by_id)
     return Service(
         id=item["ID"],
         name=spec["Name"],
         version=item["Version"]["Index"],
         kind="replicated" if "Replicated" in mode else "global" if "Global" in mode else "job",
         replicas=dockerd.replicas(spec),
-        asks=any(one.get(LABEL) == "stop" for one in labels) or any(modes.get(name) == "stop" for name in volumes),
+        stop_enabled=any(value.get(LABEL) == "stop" for value in labels)
+        or any(modes.get(name) == "stop" for name in volumes),
         volumes=volumes,
         mark=mark_of(spec),
         updating=(item.get("UpdateStatus") or {}).get("State") in ("updating", "rollback_started"),
         alive=alive,
-        elsewhere=tuple(name for name in able if name not in alive) if len(able) > 1 else (),
+        elsewhere=tuple(name for name in eligible if name not in alive) if len(eligible) > 1 else (),
     )
 
 
@@ -129,13 +133,14 @@ def _is_data(mount: Mapping[str, Any]) -> bool:
     return mount.get("Type") == "volume" or (mount.get("Type") == "bind" and not mount.get("ReadOnly"))
 
 
-def _names(identities: Iterable[str], nodes: Mapping[str, Mapping[str, Any]]) -> tuple[str, ...]:
-    return tuple(sorted({_hostname(nodes[one]) if one in nodes else one or "no node yet" for one in identities}))
+def _hostnames(node_ids: Iterable[str], nodes: Mapping[str, Mapping[str, Any]]) -> tuple[str, ...]:
+    names = {_hostname(nodes[node_id]) if node_id in nodes else node_id or "no node yet" for node_id in node_ids}
+    return tuple(sorted(names))
 
 
 def _hostname(node: Mapping[str, Any]) -> str:
     return str((node.get("Description") or {}).get("Hostname") or node["ID"])
 
 
-def _down(node: Mapping[str, Any]) -> bool:
+def _is_down(node: Mapping[str, Any]) -> bool:
     return (node.get("Status") or {}).get("State") == "down"
