@@ -167,7 +167,9 @@ def drill():
     except engine.EngineError:
         client = None  # reported by the checks that need an engine
     try:
-        report = drills.Drill(restic.node_repository(), settings.BackupDirs(), client, download=node_settings.download).run()
+        report = drills.Drill(
+            restic.node_repository(), settings.BackupDirs(), client, download=node_settings.download
+        ).run()
     finally:
         if client is not None:
             client.close()

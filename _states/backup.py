@@ -7,9 +7,8 @@ Secrets are read from the node's pillar and never appear in an SLS file, a retur
 import contextlib
 import os
 
-from omega.backup import configured as backup_files
-from omega.backup import install, repositories, restic
-from omega.backup.stopping import managers, talk
+from omega.backup import config_files, install, repositories, restic
+from omega.backup.stopping import clients, managers
 from omega.core import apt, pillar, restic_release
 from omega.core import files as core_files
 from omega.core.errors import Failure
@@ -94,17 +93,17 @@ def configured(name=FOLDER, settings=None):
     """
     ret = _ret(name, f"{name} is up to date")
     try:
-        desired = backup_files.render(
+        desired = config_files.render(
             __opts__["id"], pillar.site(__pillar__), pillar.secrets(__pillar__), settings or {}
         )
     except Failure as error:
         return _failed(ret, error)
-    ret["changes"] = backup_files.diff(name, desired)
+    ret["changes"] = config_files.diff(name, desired)
     if not ret["changes"]:
         return ret
     if __opts__["test"]:
         return _pending(ret, f"would change {len(ret['changes'])} files in {name}")
-    backup_files.apply(name, desired, ret["changes"])
+    config_files.apply(name, desired, ret["changes"])
     return {**ret, "comment": f"changed {len(ret['changes'])} files in {name}"}
 
 
@@ -115,15 +114,15 @@ def unconfigured(name=FOLDER):
     :param name: the directory; unmanaged files in it are kept
     """
     ret = _ret(name, "backups are not configured")
-    ret["changes"] = backup_files.diff(name, {}) if os.path.isdir(name) else {}
+    ret["changes"] = config_files.diff(name, {}) if os.path.isdir(name) else {}
     if not ret["changes"]:
         return ret
     if __opts__["test"]:
         return _pending(ret, f"would remove {len(ret['changes'])} files in {name}")
     # Start any service that is stopped for a backup: the daemon that would do so is being removed.
-    with contextlib.suppress(talk.ApiError):  # not a manager, or Docker is not running
-        managers.restore_all(talk.SwarmClient(__opts__.get("swarm.docker_url") or talk.SOCKET))
-    backup_files.apply(name, {}, ret["changes"])
+    with contextlib.suppress(clients.ApiError):  # not a manager, or Docker is not running
+        managers.restore_all(clients.SwarmClient(__opts__.get("swarm.docker_url") or clients.SOCKET))
+    config_files.apply(name, {}, ret["changes"])
     return {**ret, "comment": f"removed {len(ret['changes'])} files in {name}; the repository stays in the bucket"}
 
 
@@ -145,7 +144,7 @@ def repositories_present(name=FOLDER, program="restic"):
             - name: /etc/rpiomega/backup
     """
     ret = _ret(name, "all repositories exist")
-    recovery = os.path.join(name, backup_files.MAINTENANCE, "recovery")
+    recovery = os.path.join(name, config_files.MAINTENANCE, "recovery")
     try:
         restic.version(program)
         configured_repositories = repositories.all_repositories(name, program)

@@ -11,7 +11,7 @@ import restic_repository
 import tiny_image
 
 from omega.backup import restic
-from omega.backup.restic_errors import RestoreError
+from omega.backup.errors import RestoreError
 from omega.docker import engine as docker_engine
 
 # Version 2; then tag, permissions and id of each entry: user::rw-, user:1234:rwx, group::r--, mask::rwx, other::---

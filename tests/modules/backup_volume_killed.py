@@ -7,7 +7,7 @@ import signal
 import sys
 
 sys.path.insert(0, str(pathlib.Path(__file__).resolve().parents[2] / "_utils"))
-from omega.backup import placing, quiesce, restic, restore_volume
+from omega.backup import quiesce, restic, restore_volume, swap
 from omega.backup.restore import RestoreOptions
 from omega.backup.settings import BackupDirs
 from omega.docker import engine
@@ -36,30 +36,30 @@ def after_the_journal():
 
 
 def while_paused():
-    placing.into_place = die
+    swap.into_place = die
 
 
 def before_the_exchange():
-    placing.exchange = die
+    swap.exchange = die
 
 
 def after_the_exchange():
-    after(placing, "exchange")
+    after(swap, "exchange")
 
 
 def between_two_steps():
-    real, placing.exchange = os.rename, lambda one, other: False
+    real, swap.exchange = os.rename, lambda one, other: False
 
     def rename(one, other):
         real(one, other)
-        if ".before-restore-" in other and placing.STAGING not in one:
+        if ".before-restore-" in other and swap.STAGING not in one:
             die()
 
     os.rename = rename
 
 
 def after_the_swap():
-    after(placing, "put")
+    after(swap, "into_place")
 
 
 def before_the_restart():

@@ -16,7 +16,7 @@ import restic_program
 from backup_master import client, init
 from click.testing import CliRunner
 
-from omega.backup import restic, restic_errors
+from omega.backup import errors, restic
 from omega.core.errors import Failure
 from rpiomega.backup import kit, phrase
 from rpiomega.commands import backup_keys, cli
@@ -260,7 +260,7 @@ def test_the_phrase_finds_a_word_that_is_another_one():
 def test_restic_names_each_fault_and_outlasts_short_ones(
     service, cluster, tmp_path, monkeypatch, kind, options, reported
 ):
-    monkeypatch.setattr(restic, "RETRY_LIMIT", functools.partial(restic_errors.RetryLimit, 2, 4))
+    monkeypatch.setattr(restic, "RETRY_LIMIT", functools.partial(errors.RetryLimit, 2, 4))
     key_id, key = cluster.board.key("nodes/pi2/key")
     (tmp_path / "aws").write_text(f"[default]\naws_access_key_id = {key_id}\naws_secret_access_key = {key}\n")
     (tmp_path / "password").write_text("node's own\n")

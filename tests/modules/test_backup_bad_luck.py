@@ -8,7 +8,7 @@ from backup_site import Node
 
 from omega.backup import drill, dump, progress, save, state
 from omega.backup import run as backup_run
-from omega.backup.restic_errors import ResticError
+from omega.backup.errors import ResticError
 
 daemon, node = backup_site.daemon, backup_site.node
 

@@ -15,8 +15,8 @@ from backup_repository import picture
 from backup_site import entry
 from docker.types import Mount
 
-from omega.backup import drill, placing, restore, restore_node, restore_volume, save
-from omega.backup.restic_errors import RestoreError
+from omega.backup import drill, restore, restore_node, restore_volume, save, swap
+from omega.backup.errors import RestoreError
 from omega.backup.restore import RestoreOptions
 from omega.core.polling import until
 
@@ -134,14 +134,14 @@ def test_a_disk_is_restored_in_place_also_after_an_interruption_and_is_missed_wi
     container.remove(force=True)  # as a service that is scaled to 0
     assert entry(node.run(), f"volume:{disk}")["files"] == 2
     (filled(disk, "newer") / "more").write_text("newer")
-    move = placing.apply_renames
+    move = swap.apply_renames
 
     def interrupted(renames):
         move(renames[:3])
         raise KeyboardInterrupt
 
     with monkeypatch.context() as patch, pytest.raises(KeyboardInterrupt):
-        patch.setattr(placing, "apply_renames", interrupted)
+        patch.setattr(swap, "apply_renames", interrupted)
         restored_volume(node, disk)
     assert restore_volume.interrupted_restores(node.dirs) == [str(disk)]
     restore_volume.finish(node.client, str(disk), node.dirs)

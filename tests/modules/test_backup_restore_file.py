@@ -8,8 +8,8 @@ import backup_repository
 import pytest
 from backup_repository import restore_fails
 
-from omega.backup import fetch, pick, placing, restore
-from omega.backup.restic_errors import ResticError, RestoreError
+from omega.backup import catalog, fetch, restore, swap
+from omega.backup.errors import ResticError, RestoreError
 from omega.backup.restore import RestoreOptions
 from omega.backup.settings import BackupDirs
 
@@ -229,18 +229,18 @@ def test_it_waits_for_another_run_and_then_says_so(repo, home, get, tmp_path, mo
 @pytest.mark.parametrize("exchange", [True, False])
 def test_a_swap_works_where_the_file_system_cannot_exchange(tmp_path, monkeypatch, exchange):
     if not exchange:
-        monkeypatch.setattr(placing, "exchange", lambda one, other: False)
+        monkeypatch.setattr(swap, "exchange", lambda one, other: False)
     (tmp_path / "old").mkdir()
     (tmp_path / "made").mkdir()
     (tmp_path / "made/new").touch()
-    assert placing.into_place(str(tmp_path / "made"), str(tmp_path / "old"), str(tmp_path / "kept"))
+    assert swap.into_place(str(tmp_path / "made"), str(tmp_path / "old"), str(tmp_path / "kept"))
     assert names(tmp_path) == ["kept", "old"]
     assert names(tmp_path / "old") == ["new"]
 
 
 def test_times_of_restic_are_read_on_every_python():
     row = {"time": "2026-11-29T03:01:09.590162733+01:00"}
-    assert pick.time_of(row) == pytest.approx(
+    assert catalog.time_of(row) == pytest.approx(
         time.mktime((2026, 11, 29, 2, 1, 9, 0, 0, 0)) - time.timezone + 0.590162, abs=1e-3
     )
-    assert pick.time_of({"time": "2026-11-29T03:01:09Z"}) == pick.time_of({"time": "2026-11-29T03:01:09.0Z"})
+    assert catalog.time_of({"time": "2026-11-29T03:01:09Z"}) == catalog.time_of({"time": "2026-11-29T03:01:09.0Z"})

@@ -7,12 +7,11 @@ import types
 
 import backup_site
 import pytest
-from backup_repository import restore_fails
-from backup_repository import picture
+from backup_repository import picture, restore_fails
 from dockerds import missing
 
 from omega.backup import restore, restore_node
-from omega.backup.restic_errors import RestoreError
+from omega.backup.errors import RestoreError
 from omega.backup.restore import RestoreOptions
 from omega.core import mounts
 
@@ -312,7 +311,4 @@ def test_a_home_that_is_restored_alone_lets_in_who_is_let_in_now(bare, what):
     done = restore.restore_file(bare.repository, path, RestoreOptions(), None, bare.dirs)
     assert login.read_text() == "ssh-ed25519 OLD pi\nssh-ed25519 NEW pi\n"
     assert str(login) in done.actions[-1]
-    assert (
-        "it is as it was saved"
-        in restore.restore_file(bare.repository, path, RestoreOptions(), None, bare.dirs).actions[0]
-    )
+    assert "matches" in restore.restore_file(bare.repository, path, RestoreOptions(), None, bare.dirs).actions[0]

@@ -12,13 +12,13 @@ import backup_site
 import database_image
 import docker
 import pytest
-from backup_repository import restore_fails
 import tiny_image
+from backup_repository import restore_fails
 from dockerds import missing
 from test_backup_databases import recipes
 
 from omega.backup import dump_restore, restore_node, restore_volume
-from omega.backup.restic_errors import RestoreError
+from omega.backup.errors import RestoreError
 from omega.backup.restore import RestoreOptions
 from omega.core.polling import until
 from rpiomega.backup import restore as workstation

@@ -13,7 +13,6 @@ import pytest
 from backup_repository import restore_fails
 
 from omega.backup import fetch, manifest, restore_volume
-from omega.backup.restic_errors import RestoreError
 from omega.backup.restore import RestoreOptions
 from omega.backup.settings import BackupDirs
 from omega.core import files
@@ -126,8 +125,9 @@ def test_a_dry_run_says_what_is_done_and_writes_nothing(box):
 def test_a_volume_in_use_is_left_alone_without_force(box):
     changed = box.empty()
     container = box.run()
-    with restore_fails("in_use"):
+    with restore_fails("in_use") as refused:
         box.restore()
+    assert container.name in refused.value.cause and "--force" in refused.value.hint
     assert box.picture() == changed
     assert box.beside() == []
 

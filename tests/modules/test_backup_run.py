@@ -12,14 +12,13 @@ import subprocess
 
 import backup_site
 import pytest
-from backup_repository import restore_fails
 import tiny_image
+from backup_repository import restore_fails
 from backup_site import Node, entry
 from dockerds import missing
 
 from omega.backup import restic
 from omega.backup import run as backup_run
-from omega.backup.restic_errors import RestoreError
 
 pytestmark = pytest.mark.skipif(bool(missing()), reason=missing())
 

@@ -15,8 +15,8 @@ import restic_repository
 from backup_pillar import SECRETS, SETTINGS, SITE, pillar_of, restic, save, snapshots
 from salt.exceptions import CommandExecutionError
 
+from omega.backup import errors
 from omega.backup import restic as restic_module
-from omega.backup import restic_errors
 from omega.core import polling
 
 pytestmark = pytest.mark.cluster
@@ -227,7 +227,7 @@ def test_a_repository_that_was_there_and_is_gone_is_not_made_again_unasked(prese
 
 
 def test_a_store_that_does_not_answer_is_asked_once_and_is_no_missing_repository(present, site, monkeypatch):
-    monkeypatch.setattr(restic_module, "RETRY_LIMIT", functools.partial(restic_errors.RetryLimit, 1, 2))
+    monkeypatch.setattr(restic_module, "RETRY_LIMIT", functools.partial(errors.RetryLimit, 1, 2))
     for node in SITE["nodes"]:
         (site / f"etc/maintenance/nodes/{node}/repository").write_text(f"s3:http://127.0.0.1:9/omega-backup/{node}\n")
     (site / "etc/maintenance/aws").write_text("[default]\naws_access_key_id = a\naws_secret_access_key = b\n")

@@ -10,7 +10,7 @@ from dockerds import missing
 from stopping_site import BACK, finish, kill
 from swarm_site import until
 
-from omega.backup.stopping import ask
+from omega.backup.stopping import requester
 from omega.consul import lock as consul_lock
 from omega.consul.client import ConsulError
 from omega.consul.policies import STOP, STOPPED
@@ -149,7 +149,7 @@ def test_all_at_once_the_programs_begin_again_and_find_the_service(swarm):
 @pytest.mark.long
 def test_consul_gone_before_the_request_means_that_nothing_is_stopped(swarm):
     service = swarm.service("db")
-    asking = ask.services_stopped(swarm.consul("pi4"), "pi4", ["db"], [], 60)
+    asking = requester.services_stopped(swarm.consul("pi4"), "pi4", ["db"], [], 60)
     with swarm.server.frozen(), pytest.raises(ConsulError), asking:
         pass
     assert swarm.replicas(service) == 2

@@ -1,9 +1,9 @@
 """What a lost cluster had in common comes back from one node's backup: Consul's data, and an autolocked swarm."""
 
 import pytest
-from backup_repository import restore_fails
 import stack_site
 import tiny_image
+from backup_repository import restore_fails
 from backup_site import Node, entry
 from consul_server import ConsulServer
 from docker.types import ContainerSpec, TaskTemplate
@@ -12,7 +12,6 @@ from swarm_minion import Minion
 from swarm_site import Site, until
 
 from omega.backup import run as backup_run
-from omega.backup.restic_errors import RestoreError
 from omega.backup.restore import RestoreOptions
 from omega.consul import snapshot
 from omega.core.service_data import VOLUME, Data

@@ -2,7 +2,7 @@
 
 import pytest
 
-from omega.backup import logins
+from omega.backup import ssh_keys
 
 
 @pytest.fixture
@@ -15,19 +15,19 @@ def homes(tmp_path):
 
 def test_a_key_of_now_is_added_once(homes):
     (homes / "now/.ssh/authorized_keys").write_text("saved\n\nnew\n")
-    assert len(logins.merge(str(homes / "now"), str(homes / "made"))) == 1
+    assert len(ssh_keys.merge(str(homes / "now"), str(homes / "made"))) == 1
     assert (homes / "made/.ssh/authorized_keys").read_text() == "saved\nnew\n"
-    assert logins.merge(str(homes / "now"), str(homes / "made")) == []
+    assert ssh_keys.merge(str(homes / "now"), str(homes / "made")) == []
 
 
 def test_a_home_that_was_saved_as_a_link_gets_the_key_where_it_leads(homes):
     (homes / "now/.ssh/authorized_keys").write_text("new")
     (homes / "staging").mkdir()
     (homes / "staging/made").symlink_to("made")
-    logins.merge(str(homes / "now"), str(homes / "staging/made"))
+    ssh_keys.merge(str(homes / "now"), str(homes / "staging/made"))
     assert (homes / "made/.ssh/authorized_keys").read_text() == "saved\nnew\n"
     (homes / "staging/none").symlink_to("none")
-    assert logins.merge(str(homes / "now"), str(homes / "staging/none")) == []
+    assert ssh_keys.merge(str(homes / "now"), str(homes / "staging/none")) == []
 
 
 @pytest.mark.parametrize("where", ["now/.ssh/authorized_keys", "made/.ssh/authorized_keys", "made/.ssh"])
@@ -41,13 +41,13 @@ def test_a_link_leads_to_no_file_of_others(homes, where):
     else:
         target.unlink()
     target.symlink_to(homes / "secret")
-    assert logins.merge(str(homes / "now"), str(homes / "made")) == []
+    assert ssh_keys.merge(str(homes / "now"), str(homes / "made")) == []
     assert (homes / "secret").read_text() == "root only\n"
 
 
 def test_a_file_of_keys_that_is_restored_by_itself_keeps_the_new_one(homes):
     (homes / "now/.ssh/authorized_keys").write_text("new\n")
-    logins.merge(str(homes / "now/.ssh/authorized_keys"), str(homes / "made/.ssh/authorized_keys"))
+    ssh_keys.merge(str(homes / "now/.ssh/authorized_keys"), str(homes / "made/.ssh/authorized_keys"))
     assert (homes / "made/.ssh/authorized_keys").read_text() == "saved\nnew\n"
 
 
@@ -57,10 +57,10 @@ def test_a_link_takes_the_place_of_homes_only_where_it_leads_to_all_of_them(home
     (homes / "home/pi/.ssh").mkdir(parents=True)
     (homes / "home/pi/.ssh/authorized_keys").write_text("new")
     (homes / "made").symlink_to("ssd")
-    assert "does not exist" in logins.lockout_risk(str(homes / "home"), str(homes / "made"))
-    assert "does not exist" in logins.lockout_risk(str(homes / "home/pi"), str(homes / "made"))
-    assert logins.lockout_risk(str(homes), str(homes / "made")) == "", "nobody logs in there"
+    assert "does not exist" in ssh_keys.lockout_risk(str(homes / "home"), str(homes / "made"))
+    assert "does not exist" in ssh_keys.lockout_risk(str(homes / "home/pi"), str(homes / "made"))
+    assert ssh_keys.lockout_risk(str(homes), str(homes / "made")) == "", "nobody logs in there"
     (homes / "ssd").mkdir()
-    assert "no pi" in logins.lockout_risk(str(homes / "home"), str(homes / "made"))
+    assert "no pi" in ssh_keys.lockout_risk(str(homes / "home"), str(homes / "made"))
     (homes / "ssd/pi").mkdir()
-    assert logins.lockout_risk(str(homes / "home"), str(homes / "made")) == ""
+    assert ssh_keys.lockout_risk(str(homes / "home"), str(homes / "made")) == ""

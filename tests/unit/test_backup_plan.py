@@ -7,12 +7,12 @@ from dataclasses import replace
 
 import pytest
 
-from omega.backup import compare, configured, manifest, pick, retention
+from omega.backup import catalog, compare, config_files, manifest, retention
 from omega.backup import facts as node_facts
+from omega.backup.errors import RetryLimit, classify, timeout_error
 from omega.backup.facts import BackupFacts, Container, PathInfo, Volume
 from omega.backup.plan import plan
 from omega.backup.restic import Repository
-from omega.backup.restic_errors import RetryLimit, classify, timeout_error
 from omega.backup.settings import BackupSettings
 from omega.core import files
 
@@ -197,8 +197,8 @@ def test_a_path_that_the_owner_asked_for_is_saved_or_fails(kind, saved):
 
 def test_paths_of_the_site_and_of_one_node_are_added_to_home_and_etc():
     site = {"nodes": {"pi1": {"backup": {"paths": ["/mnt/usb"]}}, "pi2": {}}}
-    assert configured.backup_paths("pi1", site, {"paths": ["/srv"]}) == ["/home", "/etc", "/srv", "/mnt/usb"]
-    assert configured.backup_paths("pi2", site, {"paths": [], "exclude": ["/home"]}) == ["/etc"]
+    assert config_files.backup_paths("pi1", site, {"paths": ["/srv"]}) == ["/home", "/etc", "/srv", "/mnt/usb"]
+    assert config_files.backup_paths("pi2", site, {"paths": [], "exclude": ["/home"]}) == ["/etc"]
 
 
 # -- bind mounts --------------------------------------------------------------------------------------------
@@ -495,10 +495,7 @@ def test_a_container_that_answers_dns_is_not_paused_unless_its_owner_says_so():
 def test_the_disk_that_a_link_leads_to_has_to_be_there():
     """An empty folder on the card was in its place, and the run was called good."""
     here = facts(paths={"/home": PathInfo("folder", empty=True, real="/mnt/ssd/home")}, fstab_mounts=("/", "/mnt/ssd"))
-    assert (
-        "/mnt/ssd"
-        in named(plan(here, BackupSettings("pi1", paths=("/home",))))["files:/home"].cause
-    )
+    assert "/mnt/ssd" in named(plan(here, BackupSettings("pi1", paths=("/home",))))["files:/home"].cause
 
 
 def test_a_nas_that_is_off_is_no_failure(tmp_path):
@@ -626,4 +623,4 @@ def test_a_home_on_another_disk_is_compared_where_its_link_led(tmp_path):
 )
 def test_a_dump_is_found_by_each_of_its_volumes(tags, has):
     """By its group alone, an older save of the other volume was taken, and put over the restored dump."""
-    assert pick.has_volume({"tags": tags, "paths": ["/var/lib/rpiomega/backup/dumps/x/dump"]}, "db_data") is has
+    assert catalog.has_volume({"tags": tags, "paths": ["/var/lib/rpiomega/backup/dumps/x/dump"]}, "db_data") is has

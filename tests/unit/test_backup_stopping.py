@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import pytest
 
-from omega.backup.stopping import managers, services, talk
+from omega.backup.stopping import clients, managers, services
 from omega.backup.stopping.plan import (
     DAILY_STOP_BUDGET,
     MAX_STOP_SECONDS,
@@ -208,8 +208,8 @@ def test_a_request_counts_while_its_lock_is_held():
 
 
 def test_a_value_that_is_no_json_is_text():
-    assert talk._decode(b"[" * 100_000).startswith("[[")
-    assert talk._decode(b"\xff{") == "\ufffd{"
+    assert clients._decode(b"[" * 100_000).startswith("[[")
+    assert clients._decode(b"\xff{") == "\ufffd{"
 
 
 @pytest.mark.parametrize("value", [None, "x", [], {}, {"fence": "x"}, {"fence": 7, "volumes": 5}, {"fence": 1e999}])

@@ -14,9 +14,9 @@ from click.testing import CliRunner
 from fake_node import FakeNode
 from systemd_node import SITE, TIMEOUT, SaltNode
 
-from omega.backup import pick
+from omega.backup import catalog
 from omega.backup import restore as node_restore
-from omega.backup.restic_errors import RestoreError
+from omega.backup.errors import RestoreError
 from omega.backup.settings import BackupDirs
 from omega.core import job, rfc3339
 from rpiomega.backup import restore
@@ -233,15 +233,15 @@ def test_the_cause_of_an_end_is_not_what_systemd_says_of_every_unit(tmp_path, mo
 def test_both_sides_read_a_time_alike():
     now = 1_800_000_000.0
     for text in ("2026-11-28", "2026-11-28 14:30", "2026-11-28T14:30:00Z", "2026-11-28T14:30:00+02:00"):
-        assert restore.moment(text, now) == pytest.approx(pick.parse_time(text, now), abs=1)
+        assert restore.moment(text, now) == pytest.approx(catalog.parse_time(text, now), abs=1)
 
 
 @pytest.mark.parametrize("text", ["2026-11-28 14:30:05Z", "2026-11-28T14:30:05+00:00", "2026-11-28 14:30:05+00:00"])
 def test_a_time_that_was_printed_includes_its_snapshot(text):
     taken = rfc3339.seconds("2026-11-28T14:30:05.873Z")
-    assert taken <= pick.parse_time(text, 1_800_000_000.0) < taken + 1
-    assert pick.parse_time(text, taken) == taken, "not in the future"
-    assert pick.parse_time("2026-11-28T4:30Z", taken) == pick.parse_time("2026-11-28T04:30Z", taken)
+    assert taken <= catalog.parse_time(text, 1_800_000_000.0) < taken + 1
+    assert catalog.parse_time(text, taken) == taken, "not in the future"
+    assert catalog.parse_time("2026-11-28T4:30Z", taken) == catalog.parse_time("2026-11-28T04:30Z", taken)
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="namespaces are made by root")

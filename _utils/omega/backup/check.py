@@ -11,8 +11,8 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
 from omega.backup import dump, plan
+from omega.backup.errors import RestoreError
 from omega.backup.facts import Volume, mount_name, volume_path
-from omega.backup.restic_errors import RestoreError
 from omega.consul import snapshot as consul_snapshot
 from omega.consul.client import ConsulError
 from omega.docker.engine import EngineError, asking

@@ -18,11 +18,11 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any
 
-from omega.backup import check, compare, fetch, pick, restic, state, stored
+from omega.backup import catalog, check, compare, fetch, restic, state, stored
+from omega.backup.errors import ResticError, RestoreError
 from omega.backup.manifest import NAME as MANIFEST
 from omega.backup.progress import Progress
 from omega.backup.restic import Repository
-from omega.backup.restic_errors import ResticError, RestoreError
 from omega.backup.restore import run_lock
 from omega.backup.settings import BackupDirs
 from omega.core import files, recovery_kit
@@ -68,7 +68,7 @@ class Drill:
             started = time.time()
             snapshots: list[dict[str, Any]] = []
             self._check("snapshots", lambda notes: snapshots.extend(self._list_snapshots(notes)))
-            for group, snapshot in pick.latest_by_group(snapshots).items():
+            for group, snapshot in catalog.latest_by_group(snapshots).items():
                 self._check(group, functools.partial(self._check_group, group, snapshot))
             self._check("repository", self._check_repository)
             if os.path.exists(os.path.join(self.secrets, "bucket.json")):  # on the master
@@ -101,7 +101,7 @@ class Drill:
     def _list_snapshots(self, notes: dict[str, Any]) -> list[dict[str, Any]]:
         """Return all snapshots. Record a failed check "last run" if a snapshot of the last backup is missing."""
         restic.unlock(self.repository)
-        snapshots = restic.snapshots(self.repository, [pick.TAG])
+        snapshots = restic.snapshots(self.repository, [catalog.TAG])
         notes["snapshots"] = len(snapshots)
         if not snapshots:
             raise RestoreError("not_found", "the repository has no snapshots")
@@ -121,7 +121,7 @@ class Drill:
 
     def _check_group(self, group: str, snapshot: dict[str, Any], notes: dict[str, Any]) -> None:
         """Restore one group into a scratch directory and validate it. Raise on the first problem."""
-        notes.update(snapshot=snapshot["id"], time=pick.time_of(snapshot), mode=pick.mode_of(snapshot))
+        notes.update(snapshot=snapshot["id"], time=catalog.time_of(snapshot), mode=catalog.mode_of(snapshot))
         size = _snapshot_size(snapshot)
         base, complete = self._scratch_parent(size)
         notes.update(bytes=size, restored="all" if complete else "sample", folder=base)
@@ -195,7 +195,7 @@ class Drill:
         mark = recovery_kit.mark(self.secrets)
         notes["checked"] = mark["checked"]
         if mark["checked"] and mark["stale"]:
-            when = pick.format_time(mark["checked"])
+            when = catalog.format_time(mark["checked"])
             cause = f"the recovery kit is stale: a key, the passphrase or the node list changed after {when}"
             raise RestoreError("damaged", cause, "run `rpiomega backup kit`, then `rpiomega backup kit --check`")
 
@@ -221,7 +221,7 @@ class Drill:
     def _write_report(self, content: dict[str, Any]) -> None:
         folder = os.path.join(self.dirs.state, "drills")
         os.makedirs(folder, mode=0o700, exist_ok=True)
-        path = os.path.join(folder, f"{pick.file_timestamp(content['started'])}.json")
+        path = os.path.join(folder, f"{catalog.file_timestamp(content['started'])}.json")
         files.write(path, json.dumps(content, indent=1, sort_keys=True) + "\n", 0o600)
         for name in sorted(name for name in os.listdir(folder) if name.endswith(".json"))[:-MAX_REPORTS]:
             os.unlink(os.path.join(folder, name))

@@ -10,7 +10,7 @@ import re
 import time
 from typing import IO, TYPE_CHECKING, Any
 
-from omega.backup.restic_errors import ResticError
+from omega.backup.errors import ResticError
 from omega.docker.engine import asking
 
 if TYPE_CHECKING:

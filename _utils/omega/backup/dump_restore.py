@@ -16,10 +16,10 @@ import time
 from collections.abc import Iterable, Iterator, Mapping
 from typing import TYPE_CHECKING, Any
 
-from omega.backup import dump, fetch, pick, standalone
+from omega.backup import catalog, dump, fetch, standalone
+from omega.backup.errors import ResticError, RestoreError
 from omega.backup.facts import Container
 from omega.backup.restic import Repository
-from omega.backup.restic_errors import ResticError, RestoreError
 from omega.backup.settings import BackupDirs
 from omega.core import dockerd, files, service_data
 from omega.core.polling import until, until_clear
@@ -60,7 +60,7 @@ def restore_command(manifest: dict[str, Any], container: Container | None) -> st
 
 def safety_dump_path(dirs: BackupDirs, name: str) -> str:
     """Return an unused path for the dump of the current database, taken before volume `name` is restored."""
-    file = f"{service_data.slug(name)}.before-restore-{pick.file_timestamp(time.time())}"
+    file = f"{service_data.slug(name)}.before-restore-{catalog.file_timestamp(time.time())}"
     return files.free_name(os.path.join(dirs.state, "kept", file), ".dump")
 
 

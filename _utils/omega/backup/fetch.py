@@ -11,10 +11,10 @@ from collections.abc import Callable
 from typing import Any
 
 from omega.backup import restic
+from omega.backup.catalog import format_time, time_of
+from omega.backup.errors import ResticError, RestoreError
 from omega.backup.manifest import NAME as MANIFEST
-from omega.backup.pick import format_time, time_of
 from omega.backup.restic import Repository
-from omega.backup.restic_errors import ResticError, RestoreError
 
 MARGIN = 32 << 20  # bytes to leave free on the disk
 

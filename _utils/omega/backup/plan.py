@@ -6,7 +6,7 @@ import os
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field, replace
 
-from omega.backup import manifest, pick, placing
+from omega.backup import catalog, manifest, swap
 from omega.backup.facts import BackupFacts, Container, PathInfo, Volume, is_bind, is_remote, mount_point, volume_path
 from omega.backup.restic import escape_pattern
 from omega.backup.settings import BackupSettings
@@ -73,7 +73,7 @@ class SkippedItem:
     """An item that is not backed up. A `hint` makes it a finding: the user did not opt out of backing it up."""
 
     name: str
-    reason: str
+    why: str
     hint: str = ""
 
 
@@ -362,7 +362,7 @@ def _add_volume_groups(
 
 
 def _group_name(volume: Volume) -> str:
-    return f"volume:{pick.escape_tag(volume.name)}"
+    return f"volume:{catalog.escape_tag(volume.name)}"
 
 
 def _is_service_data(bind: Volume, users: tuple[Container, ...], facts: BackupFacts, draft: _Draft) -> bool:
@@ -390,7 +390,9 @@ def _has_other_folder(
 
 
 def _ambiguous_dump_mode(volume: Volume, facts: BackupFacts) -> tuple[str, tuple[str, ...]]:
-    """Return (mode, warnings) for a volume of a dumped container with several mounts, any of which may be the database."""
+    """
+    Return (mode, warnings) for a volume of a dumped container with several mounts, any of which may be the database.
+    """
     if facts.paths.get(volume_path(volume), PathInfo("missing")).kind == "file":
         return "hot", ()  # a configuration file
     hint = f"in `backup.volumes`, set {volume.name} to dump if it holds the database, otherwise to hot"
@@ -452,9 +454,7 @@ def _excludes(
         patterns += map(escape_pattern, [*others, *_foreign_mounts(path, facts, settings, draft, others)])
         # Use only patterns that name this directory: `*.log` is meant for home directories and would break a database.
         patterns += _below(path, settings.exclude)
-        patterns += [
-            f"{escape_pattern(path)}/{name}*" for name in (placing.STAGING, placing.KEPT) if path in facts.mounts
-        ]
+        patterns += [f"{escape_pattern(path)}/{name}*" for name in (swap.STAGING, swap.KEPT) if path in facts.mounts]
     return tuple(dict.fromkeys(patterns))
 
 

@@ -9,9 +9,9 @@ from dataclasses import dataclass
 from typing import Any
 
 from omega.backup import restic
-from omega.backup.configured import MAINTENANCE
+from omega.backup.config_files import MAINTENANCE
+from omega.backup.errors import ResticError
 from omega.backup.restic import Repository
-from omega.backup.restic_errors import ResticError
 from omega.core import files
 
 RECORD = "repositories.json"  # in the configuration directory: URLs of the repositories known to have existed

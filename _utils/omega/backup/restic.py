@@ -15,7 +15,7 @@ from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 from typing import Any
 
-from omega.backup.restic_errors import ResticError, RetryLimit, classify, lock_refused, timeout_error
+from omega.backup.errors import ResticError, RetryLimit, classify, lock_refused, timeout_error
 from omega.core.restic_release import OLDEST
 
 FOLDER = "/etc/rpiomega/backup"

@@ -10,11 +10,11 @@ from collections.abc import Callable, Iterator
 from dataclasses import asdict, dataclass, field
 from typing import TYPE_CHECKING, Any
 
-from omega.backup import fetch, logins, pick, placing, restic, restored
+from omega.backup import catalog, fetch, restic, restored, ssh_keys, swap
+from omega.backup.errors import RestoreError
 from omega.backup.facts import mount_name
 from omega.backup.progress import Progress
 from omega.backup.restic import Repository
-from omega.backup.restic_errors import RestoreError
 from omega.backup.settings import BackupDirs
 from omega.core import files
 from omega.core.service_data import is_system_path, within
@@ -79,51 +79,51 @@ def restore_file(
         target would replace a directory with SSH keys; also not_found, no_space, mounted, busy, bad_request
     :raises ResticError: see `restic.run`
     """
-    start, at, dirs = time.monotonic(), pick.parse_time(options.at), dirs or BackupDirs()
-    path = pick.normalize_path(path)
+    start, at, dirs = time.monotonic(), catalog.parse_time(options.at), dirs or BackupDirs()
+    path = catalog.normalize_path(path)
     snapshot, path, size = _find_path(repository, path, at)
-    folder = pick.normalize_path(to) if to else os.path.dirname(path)
+    folder = catalog.normalize_path(to) if to else os.path.dirname(path)
     target = os.path.join(folder, os.path.basename(path))
     report = RestoreReport(
-        path, snapshot["id"], pick.time_of(snapshot), target, options.dry_run, size["files"], size["bytes"]
+        path, snapshot["id"], catalog.time_of(snapshot), target, options.dry_run, size["files"], size["bytes"]
     )
     if os.path.exists(folder) and not os.path.isdir(folder):
         raise RestoreError("bad_request", f"{folder} is not a directory", "pass a directory to --to", path)
-    placing.refuse_mounts(target)
+    swap.refuse_mounts(target)
     if client:
-        _refuse_in_use(client, target, placing.existing_paths(target, pick.excluded_below(snapshot, path)))
+        _refuse_in_use(client, target, swap.existing_paths(target, catalog.excluded_below(snapshot, path)))
     fetch.require_space(folder, size["bytes"], path)
     if os.path.lexists(target) and not options.force:
-        report.kept = placing.kept_path(target, pick.file_timestamp(time.time()))
+        report.kept = swap.kept_path(target, catalog.file_timestamp(time.time()))
     report.actions = _file_actions(report, folder, options.force)
     if options.dry_run:
         return report
     with run_lock(dirs), disk_errors(path):
         if not os.path.isdir(folder):
             os.makedirs(folder)
-        staging = placing.clear_staging(target)
+        staging = swap.clear_staging(target)
         try:
             restored_path = fetch.restore_into(
                 repository, snapshot, path, staging, progress_callback(dirs, path, size["bytes"])
             )
-            if not to and (risk := logins.lockout_risk(target, restored_path)):
+            if not to and (risk := ssh_keys.lockout_risk(target, restored_path)):
                 raise RestoreError(
                     "link", risk, f"{target} was not changed; mount or restore the link target first", path
                 )
-            key_actions = [] if to else logins.merge(target, restored_path)
-            preserved = placing.existing_paths(target, pick.excluded_below(snapshot, path))
+            key_actions = [] if to else ssh_keys.merge(target, restored_path)
+            preserved = swap.existing_paths(target, catalog.excluded_below(snapshot, path))
             if preserved and os.path.isdir(restored_path) and not os.path.islink(restored_path):
                 # For example a service's bind mount inside a home directory: it is in use and has its own snapshot.
-                aside = report.kept or placing.kept_path(target, "replaced")
-                placing.apply_renames(placing.plan_renames(restored_path, target, aside, preserved))
+                aside = report.kept or swap.kept_path(target, "replaced")
+                swap.apply_renames(swap.plan_renames(restored_path, target, aside, preserved))
                 if not report.kept:
                     files.remove_tree(aside)
                 report.kept = aside if os.path.lexists(aside) else ""
                 report.actions += [*key_actions, *(f"skip {item}: excluded from this snapshot" for item in preserved)]
-            elif report.kept and placing.identical(restored_path, target):
+            elif report.kept and swap.identical(restored_path, target):
                 report.kept, report.actions = "", [f"skip {target}: matches the backup"]
             else:
-                placing.into_place(restored_path, target, report.kept or None)
+                swap.into_place(restored_path, target, report.kept or None)
                 report.actions += key_actions
         finally:
             files.remove_tree(staging)
@@ -167,12 +167,12 @@ def _is_open(target: str) -> bool:
 
 def _find_path(repository: Repository, path: str, at: float | None) -> tuple[dict[str, Any], str, dict[str, int]]:
     """Return the snapshot, the path as it is named in the snapshot, and the path's {"files", "bytes"}."""
-    snapshots = restic.snapshots(repository, [pick.TAG])
+    snapshots = restic.snapshots(repository, [catalog.TAG])
     real = os.path.join(os.path.realpath(os.path.dirname(path)), os.path.basename(path))
     names = list(dict.fromkeys((path, real)))  # paths in a snapshot never pass through a symlink
 
     def covers(snapshot: dict[str, Any]) -> bool:
-        return any(pick.covers(snapshot, name) for name in names)
+        return any(catalog.covers(snapshot, name) for name in names)
 
     def first_with_path(candidates: list[dict[str, Any]]) -> dict[str, Any] | None:
         return next(
@@ -180,16 +180,16 @@ def _find_path(repository: Repository, path: str, at: float | None) -> tuple[dic
             None,
         )
 
-    older = pick.select(snapshots, covers, path, at)
+    older = catalog.select(snapshots, covers, path, at)
     for name in names:
         with contextlib.suppress(RestoreError):
             return older[0], name, fetch.measure(repository, older[0], name)
-    cause = f"not in the snapshot from {pick.format_time(pick.time_of(older[0]))}"
-    newer = pick.select(snapshots, covers, path, None)[: -len(older)][::-1]
+    cause = f"not in the snapshot from {catalog.format_time(catalog.time_of(older[0]))}"
+    newer = catalog.select(snapshots, covers, path, None)[: -len(older)][::-1]
     hint = f"see `rpiomega backup list`; up to {SEARCH_DEPTH} earlier and later snapshots do not contain it either"
     for which, candidates in (("last", older[1:]), ("first", newer)):
         if found := first_with_path(candidates[:SEARCH_DEPTH]):
-            when = pick.format_time(pick.time_of(found)).replace("Z", "+00:00")
+            when = catalog.format_time(catalog.time_of(found)).replace("Z", "+00:00")
             hint = f"use --at '{when}', the {which} snapshot that contains it"
             break
     raise RestoreError("not_found", cause, hint, path)
@@ -203,7 +203,7 @@ def _file_actions(report: RestoreReport, folder: str, force: bool) -> list[str]:
     elif os.path.lexists(report.target) and force:
         actions.append(f"replace {report.target} without keeping a copy")
     size = f"{report.files} {'entry' if report.files == 1 else 'entries'}, {report.bytes} bytes"
-    actions.append(f"restore {report.target} ({size}) from the snapshot of {pick.format_time(report.time)}")
+    actions.append(f"restore {report.target} ({size}) from the snapshot of {catalog.format_time(report.time)}")
     return actions
 
 

@@ -14,11 +14,11 @@ import time
 from collections.abc import Iterable, Iterator
 from typing import TYPE_CHECKING, Any
 
-from omega.backup import fetch, logins, pick, restic, restore, restore_volume, restored, state
+from omega.backup import catalog, fetch, restic, restore, restore_volume, restored, ssh_keys, state
+from omega.backup.errors import ResticError, RestoreError
 from omega.backup.facts import is_bind, probe_path, volume_path
 from omega.backup.manifest import NAME as MANIFEST
 from omega.backup.restic import Repository
-from omega.backup.restic_errors import ResticError, RestoreError
 from omega.backup.restore import RestoreOptions, RestoreReport
 from omega.backup.settings import BackupDirs
 from omega.core.errors import Failure
@@ -32,7 +32,7 @@ BOARD_PATHS = ("/etc", "/boot", "/var/lib/rpiomega", "/run", "/root")
 # Installed by the bootstrap: the formula with the site file, and Salt, which may be built for this system's Python.
 BOOTSTRAP_PATHS = ("/srv/rpiomega", "/opt/rpiomega", "/opt/saltstack")
 CONSUL_VOLUME = "rpiomega-consul"  # not restored: the agent replicates current data from the other servers
-AUTHORIZED_KEYS = f"{logins.FOLDER}/{logins.KEYS}"
+AUTHORIZED_KEYS = f"{ssh_keys.FOLDER}/{ssh_keys.KEYS}"
 
 
 def select_run(
@@ -49,8 +49,8 @@ def select_run(
     :raises RestoreError: not_found
     """
     runs: dict[str, dict[str, dict[str, Any]]] = {}
-    for snapshot in sorted(snapshots, key=pick.time_of):
-        name, group = pick.tag(snapshot, "run"), pick.group_of(snapshot)
+    for snapshot in sorted(snapshots, key=catalog.time_of):
+        name, group = catalog.tag(snapshot, "run"), catalog.group_of(snapshot)
         if name and group:
             runs.setdefault(name, {})[group] = snapshot
     if not runs:
@@ -58,11 +58,11 @@ def select_run(
     if at is not None:
         candidates = {name: groups for name, groups in runs.items() if _run_start(groups) <= at}
         if not candidates:
-            oldest = pick.format_time(min(map(_run_start, runs.values())))
+            oldest = catalog.format_time(min(map(_run_start, runs.values())))
             raise RestoreError("not_found", f"the oldest backup is from {oldest}", "use a later --at", "node")
         # From a run that was in progress at that time, use only the snapshots taken until then.
         candidates = {
-            name: {group: snapshot for group, snapshot in groups.items() if pick.time_of(snapshot) <= at}
+            name: {group: snapshot for group, snapshot in groups.items() if catalog.time_of(snapshot) <= at}
             for name, groups in candidates.items()
         }
     else:
@@ -122,10 +122,10 @@ class NodeRestore:
         if self.client:
             with asking("cannot read Docker's data root"):
                 self._docker_root = self.client.info()["DockerRootDir"]
-        snapshots = restic.snapshots(self.repository, [pick.TAG])
+        snapshots = restic.snapshots(self.repository, [catalog.TAG])
         first = state.read(self.dirs.state_file).get("first")
         try:
-            name, groups = select_run(snapshots, pick.parse_time(self.options.at), first)
+            name, groups = select_run(snapshots, catalog.parse_time(self.options.at), first)
         except RestoreError as error:
             if error.kind == "not_found" and not self.options.dry_run and not self.only:
                 restored.record(self.dirs.state_file, "", 0.0, [])  # lets a cluster restore continue
@@ -143,7 +143,7 @@ class NodeRestore:
             self._restore_files(groups["files"])
         # Restore dumps last: the container that loads a dump may need the other volumes of its service.
         for group in sorted(
-            groups, key=lambda group: (pick.mode_of(groups[group]) == "dump", _nesting_key(group, groups))
+            groups, key=lambda group: (catalog.mode_of(groups[group]) == "dump", _nesting_key(group, groups))
         ):
             if group.startswith("volume:"):
                 self._restore_volumes(group, groups[group])
@@ -224,7 +224,7 @@ class NodeRestore:
         ):
             self.report["actions"].append(f"skip {path}: matches the backup")
             return
-        options = RestoreOptions(pick.time_of(snapshot), self.options.dry_run)
+        options = RestoreOptions(catalog.time_of(snapshot), self.options.dry_run)
         try:
             self._merge_report(restore.restore_file(self.repository, path, options, None, self.dirs, self.client))
         except RestoreError as error:
@@ -263,7 +263,7 @@ class NodeRestore:
         if outer := next((item for item in failed if within(name, item) and not os.path.exists(item)), ""):
             # Restoring it would create the parent directory, and a service would start on that empty directory.
             raise RestoreError("not_restored", f"its parent {outer} was not restored", "", f"volume {name}")
-        source = name if is_bind(name) and pick.covers(snapshot, name) else pick.volume_path(snapshot, name)
+        source = name if is_bind(name) and catalog.covers(snapshot, name) else catalog.volume_path(snapshot, name)
         # An empty directory may have the wrong owner, which `matches_snapshot` does not compare.
         if (
             existing
@@ -273,7 +273,7 @@ class NodeRestore:
         ):
             self.report["actions"].append(f"skip volume {name}: matches the backup")
             return
-        options = RestoreOptions(pick.time_of(snapshot), self.options.dry_run, self.options.force)
+        options = RestoreOptions(catalog.time_of(snapshot), self.options.dry_run, self.options.force)
         result = restore_volume.restore_volume(self.repository, self.client, name, options, self.dirs)
         if result.in_use and self.options.dry_run and not self.options.force:
             raise RestoreError("in_use", f"used by {', '.join(result.in_use)}", "", f"volume {name}")
@@ -290,15 +290,15 @@ class NodeRestore:
         for group, (cause, hint) in not_restored.items():
             if group in groups:
                 self._not_restored(group, cause, hint)
-        last = max(map(pick.time_of, groups.values()))
-        for group, snapshot in pick.latest_by_group(
-            snapshot for snapshot in snapshots if pick.time_of(snapshot) <= last
+        last = max(map(catalog.time_of, groups.values()))
+        for group, snapshot in catalog.latest_by_group(
+            snapshot for snapshot in snapshots if catalog.time_of(snapshot) <= last
         ).items():
             if group not in groups and group.startswith("volume:"):
                 name = group.partition(":")[2]
-                if any(pick.has_volume(other, name) for other in groups.values()):
+                if any(catalog.has_volume(other, name) for other in groups.values()):
                     continue  # saved as part of another group
-                cause = f"not in this backup run; last backed up at {pick.format_time(pick.time_of(snapshot))}"
+                cause = f"not in this backup run; last backed up at {catalog.format_time(catalog.time_of(snapshot))}"
                 self._not_restored(f"volume {name}", cause, f"rpiomega restore volume {name} --node {self.node}")
 
     def _merge_report(self, result: RestoreReport) -> None:
@@ -341,7 +341,7 @@ def matches_snapshot(
     """
     if os.path.islink(target):
         return False
-    excluded = [os.path.join(target, other) for other in pick.excluded_below(snapshot, source)]
+    excluded = [os.path.join(target, other) for other in catalog.excluded_below(snapshot, source)]
     top, flags = target, ["--overwrite", "always", "--dry-run", "--verbose=2", "--target"]
     command = ["restore", f"{snapshot['id']}:{source}", *flags, target, "--delete"]
     if not os.path.isdir(target):
@@ -371,14 +371,14 @@ def _nesting_key(group: str, groups: dict[str, dict[str, Any]]) -> tuple[int, st
     outer = (
         snapshot
         for snapshot in groups.values()
-        if any(within(path, root) for path in paths for root in pick.excluded_paths(snapshot))
+        if any(within(path, root) for path in paths for root in catalog.excluded_paths(snapshot))
     )
-    return sum(pick.group_of(snapshot) != "files" for snapshot in outer), group
+    return sum(catalog.group_of(snapshot) != "files" for snapshot in outer), group
 
 
 def _run_start(groups: dict[str, dict[str, Any]]) -> float:
-    return min(map(pick.time_of, groups.values()))
+    return min(map(catalog.time_of, groups.values()))
 
 
 def _run_end(groups: dict[str, dict[str, Any]]) -> float:
-    return max(map(pick.time_of, groups.values()))
+    return max(map(catalog.time_of, groups.values()))

@@ -23,21 +23,21 @@ from typing import TYPE_CHECKING, Any
 from urllib.parse import quote, unquote
 
 from omega.backup import (
+    catalog,
     compare,
     dump_restore,
     fetch,
-    logins,
-    pick,
-    placing,
     quiesce,
     restic,
     restored,
+    ssh_keys,
     standalone,
     state,
+    swap,
 )
+from omega.backup.errors import RestoreError
 from omega.backup.facts import Container, Volume, bind_target_of, is_bind, mount_name, mount_point, volume_path
 from omega.backup.restic import Repository
-from omega.backup.restic_errors import RestoreError
 from omega.backup.restore import RestoreOptions, RestoreReport, disk_errors, progress_callback, run_lock
 from omega.backup.settings import BackupDirs
 from omega.core import dockerd, files, mounts, rfc3339
@@ -77,8 +77,8 @@ def restore_volume(
     :raises ResticError: see `restic.run`
     :raises omega.docker.engine.EngineError: a Docker request failed
     """
-    start, at, dirs = time.monotonic(), pick.parse_time(options.at), dirs or BackupDirs()
-    name = pick.normalize_path(name) if is_bind(name) else name
+    start, at, dirs = time.monotonic(), catalog.parse_time(options.at), dirs or BackupDirs()
+    name = catalog.normalize_path(name) if is_bind(name) else name
     with contextlib.ExitStack() as stack:
         recovery = ""
         if not options.dry_run:
@@ -136,7 +136,7 @@ def finish(client: DockerClient, name: str, dirs: BackupDirs) -> str:
             files.remove_tree(folder)
         files.remove(path)
         return f"roll back the interrupted restore of {entry['begun']}: volume {name} is unchanged"
-    placing.apply_renames(entry.get("moves") or ())
+    swap.apply_renames(entry.get("moves") or ())
     quiesce.release(client, dirs.pause_journal)
     data, kept, restored_path, inode = entry["data"], entry["kept"], entry["made"], entry["inode"]
     if not os.path.lexists(data) and _inode(restored_path) == inode:
@@ -169,17 +169,17 @@ def journal_path(dirs: BackupDirs, name: str) -> str:
 def _find_backup(repository: Repository, client: DockerClient, name: str, at: float | None) -> VolumeBackup:
     volume = inspect(client, name)
     data = volume_path(volume) if volume else ""
-    snapshots = restic.snapshots(repository, [pick.TAG])
+    snapshots = restic.snapshots(repository, [catalog.TAG])
 
     def matches(snapshot: dict[str, Any]) -> bool:
-        return pick.has_volume(snapshot, name) or bool(data and data in (snapshot.get("paths") or ()))
+        return catalog.has_volume(snapshot, name) or bool(data and data in (snapshot.get("paths") or ()))
 
-    snapshot = pick.select(snapshots, matches, f"volume {name}", at)[0]
+    snapshot = catalog.select(snapshots, matches, f"volume {name}", at)[0]
     with tempfile.TemporaryDirectory(prefix="rpiomega-") as scratch:
         manifest = fetch.read_manifest(repository, snapshot, scratch) or {}
     entry = next((item for item in manifest.get("volumes") or () if item["name"] == name), None)
     saved = _parse_volume(entry) if entry else None
-    source = pick.volume_path(snapshot, name) or (volume_path(saved) if saved else data)
+    source = catalog.volume_path(snapshot, name) or (volume_path(saved) if saved else data)
     return VolumeBackup(snapshot, manifest, source, volume or saved, data)
 
 
@@ -191,8 +191,8 @@ def _plan_report(
     options: RestoreOptions,
     dirs: BackupDirs,
 ) -> RestoreReport:
-    snapshot, when = backup.snapshot, pick.format_time(pick.time_of(backup.snapshot))
-    report = RestoreReport(f"volume {name}", snapshot["id"], pick.time_of(snapshot), backup.data, options.dry_run)
+    snapshot, when = backup.snapshot, catalog.format_time(catalog.time_of(backup.snapshot))
+    report = RestoreReport(f"volume {name}", snapshot["id"], catalog.time_of(snapshot), backup.data, options.dry_run)
     report.in_use = [container.name for container in users]
     if users:
         report.hint = "stop the containers, or use --force to pause them for the swap and restart them"
@@ -220,7 +220,7 @@ def _plan_report(
     else:
         _refuse_mounts(name, backup.data, _preserved_paths(backup, backup.data))
         fetch.require_space(backup.data, report.bytes, f"volume {name}")
-        report.kept = placing.kept_path(backup.data, pick.file_timestamp(time.time()))
+        report.kept = swap.kept_path(backup.data, catalog.file_timestamp(time.time()))
     report.actions.append(action)
     if users:
         report.actions.append(f"pause {', '.join(report.in_use)}")
@@ -242,27 +242,27 @@ def _restore_files(
 ) -> None:
     target = backup.data or _future_data_path(client, backup.volume or Volume(name))
     _refuse_mounts(name, target, preserved := _preserved_paths(backup, target))
-    staging = placing.clear_staging(target)
+    staging = swap.clear_staging(target)
     fetch.require_space(staging, report.bytes, f"volume {name}")
     with _staged(client, name, [staging], dirs):
         restored_path = fetch.restore_into(
             repository, backup.snapshot, backup.source, staging, progress_callback(dirs, report.what, report.bytes)
         )
         report.actions += _manifest_warnings(backup, restored_path)
-        report.actions += logins.merge(target, restored_path) if is_bind(name) else []
+        report.actions += ssh_keys.merge(target, restored_path) if is_bind(name) else []
     report.target = _install(client, backup.volume or Volume(name), restored_path, report.kept, dirs, preserved)
 
 
 def _preserved_paths(backup: VolumeBackup, target: str) -> list[str]:
     """Return the existing paths below `target` that the snapshot excludes, such as another service's bind mount."""
-    return placing.existing_paths(target, pick.excluded_below(backup.snapshot, backup.source))
+    return swap.existing_paths(target, catalog.excluded_below(backup.snapshot, backup.source))
 
 
 def _refuse_mounts(name: str, target: str, preserved: Collection[str] = ()) -> None:
     """Raise RestoreError (mounted) if the restore would move a file system mounted at or below `target`."""
     others = [point for point in mounts.below(target) if not any(within(point, path) for path in preserved)]
     if others or not (is_bind(name) and os.path.isdir(target)):
-        placing.refuse_mounts(target)
+        swap.refuse_mounts(target)
 
 
 def _restore_dump(
@@ -285,7 +285,7 @@ def _restore_dump(
         folders = {}
         for number, volume in enumerate(volumes):
             _refuse_mounts(volume.name, target := current.get(volume.name) or _future_data_path(client, volume))
-            staging = f"{placing.staging_dir(target)}-{number}"
+            staging = f"{swap.staging_dir(target)}-{number}"
             files.remove_tree(staging)
             os.makedirs(staging, mode=0o700)
             folders[volume.name] = os.path.join(staging, "data")
@@ -293,7 +293,7 @@ def _restore_dump(
             dump_restore.load_into_directories(client, backup.manifest, path, folders, dirs)
     for volume in volumes:
         data, requested = current.get(volume.name), volume.name == (backup.volume and backup.volume.name)
-        kept = report.kept if requested else placing.kept_path(data, pick.file_timestamp(time.time())) if data else ""
+        kept = report.kept if requested else swap.kept_path(data, catalog.file_timestamp(time.time())) if data else ""
         data = _install(client, volume, folders[volume.name], kept, dirs)
         report.target = data if requested else report.target
 
@@ -321,7 +321,7 @@ def _future_data_path(client: DockerClient, volume: Volume) -> str:
 def _staged(client: DockerClient, name: str, folders: list[str], dirs: BackupDirs) -> Iterator[None]:
     """Remove the staging directories if the block fails. If the process is killed, the next `finish` removes them."""
     files.write(
-        journal_path(dirs, name), json.dumps({"staging": folders, "begun": pick.format_time(time.time())}), 0o600
+        journal_path(dirs, name), json.dumps({"staging": folders, "begun": catalog.format_time(time.time())}), 0o600
     )
     try:
         yield
@@ -348,7 +348,7 @@ def _install(
         try:
             os.rmdir(data)  # Docker has just created it
         except OSError:
-            kept = placing.kept_path(data, pick.file_timestamp(time.time()))
+            kept = swap.kept_path(data, catalog.file_timestamp(time.time()))
     entry: dict[str, Any] = {
         "volume": name,
         "data": data,
@@ -356,16 +356,16 @@ def _install(
         "made": restored_path,
         "inode": _inode(restored_path),
     }
-    entry.update(staging=os.path.dirname(restored_path), begun=pick.format_time(time.time()))
+    entry.update(staging=os.path.dirname(restored_path), begun=catalog.format_time(time.time()))
     files.write(journal_path(dirs, name), json.dumps(entry), 0o600)
     try:
         with quiesce.paused(client, containers_using(client, name), dirs.pause_journal, "restore"):
-            if preserved or placing.is_mount_point(data):
-                entry["moves"] = placing.plan_renames(restored_path, data, kept, preserved)
+            if preserved or swap.is_mount_point(data):
+                entry["moves"] = swap.plan_renames(restored_path, data, kept, preserved)
                 files.write(journal_path(dirs, name), json.dumps(entry), 0o600)
-                placing.apply_renames(entry["moves"])
+                swap.apply_renames(entry["moves"])
             else:
-                placing.into_place(restored_path, data, kept or None)
+                swap.into_place(restored_path, data, kept or None)
     finally:
         finish(client, name, dirs)
     if is_bind(name):  # record it, so that backups include it even before a container uses it

@@ -14,10 +14,10 @@ import time
 from collections.abc import Mapping, Sequence
 from typing import Any
 
-from omega.backup import pick, repositories, restic
-from omega.backup.pick import TAG
+from omega.backup import catalog, repositories, restic
+from omega.backup.catalog import TAG
+from omega.backup.errors import ResticError
 from omega.backup.restic import Repository
-from omega.backup.restic_errors import ResticError
 from omega.backup.save import PRECOPY_TAG
 from omega.core import files, rfc3339
 from omega.core.errors import KindOfFailure
@@ -65,7 +65,7 @@ def plan(
     policy += ["--keep-within-monthly", f"{keep['monthly']}m"] if keep.get("monthly") else []
     names = groups(snapshots)
     obsolete = [*stale_precopies(snapshots, now), *expired_anonymous(snapshots, keep, now)]
-    handled = {pick.group_of(dict(snapshot)) for snapshot in snapshots if snapshot["id"] in obsolete}
+    handled = {catalog.group_of(dict(snapshot)) for snapshot in snapshots if snapshot["id"] in obsolete}
     calls = [
         ["forget", "--tag", f"{TAG},group={name}", "--group-by", "host", *policy]
         for name in names
@@ -76,7 +76,7 @@ def plan(
 
 def groups(snapshots: Sequence[Mapping[str, Any]]) -> list[str]:
     """Return the group names of rpiomega's snapshots. Snapshots created by other programs are ignored."""
-    names = [pick.group_of(dict(snapshot)) for snapshot in snapshots if TAG in (snapshot.get("tags") or [])]
+    names = [catalog.group_of(dict(snapshot)) for snapshot in snapshots if TAG in (snapshot.get("tags") or [])]
     return sorted({group for group in names if group})
 
 
@@ -99,8 +99,8 @@ def expired_anonymous(snapshots: Sequence[Mapping[str, Any]], keep: Mapping[str,
     span = 86400 * max(keep["daily"], 7 * keep.get("weekly", 0), 31 * keep.get("monthly", 0))
     by_group: dict[str, list[Mapping[str, Any]]] = {}
     for snapshot in snapshots:
-        if pick.group_of(dict(snapshot)).startswith("volume:"):
-            by_group.setdefault(pick.group_of(dict(snapshot)), []).append(snapshot)
+        if catalog.group_of(dict(snapshot)).startswith("volume:"):
+            by_group.setdefault(catalog.group_of(dict(snapshot)), []).append(snapshot)
     end = min(now, max((rfc3339.seconds(str(item["time"])) for item in snapshots), default=now))
     anonymous = [group for group in by_group.values() if all(map(_only_anonymous, group))]
     expired = [group for group in anonymous if max(rfc3339.seconds(str(item["time"])) for item in group) < end - span]

@@ -14,10 +14,10 @@ from collections.abc import Callable, Collection
 from dataclasses import asdict, replace
 from typing import TYPE_CHECKING, Any
 
+from omega.backup import catalog, plan, quiesce, restic, save, state, stored
 from omega.backup import facts as node_facts
-from omega.backup import pick, plan, quiesce, restic, save, state, stored
+from omega.backup.errors import ResticError, RestoreError
 from omega.backup.progress import Progress
-from omega.backup.restic_errors import ResticError, RestoreError
 from omega.backup.restore import run_lock
 from omega.backup.settings import BackupDirs, BackupSettings
 from omega.core import clock, polling
@@ -158,7 +158,7 @@ def _save_groups(
     context.progress.at("repository")
     restic.version(context.repository.program)
     restic.unlock(context.repository)
-    snapshots = tuple(restic.snapshots(context.repository, [pick.TAG]))
+    snapshots = tuple(restic.snapshots(context.repository, [catalog.TAG]))
     context.progress.at("plan")
     backup_plan, client = current_plan(dirs, settings)
     try:

@@ -11,11 +11,11 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
-from omega.backup import at_rest, dump, manifest, pick, raft, restic, standalone
+from omega.backup import catalog, consistency, dump, manifest, raft, restic, standalone
+from omega.backup.errors import ResticError
 from omega.backup.facts import volume_path
 from omega.backup.plan import BackupGroup
 from omega.backup.progress import Progress
-from omega.backup.restic_errors import ResticError
 from omega.backup.settings import BackupDirs, BackupSettings
 from omega.core import files
 
@@ -61,7 +61,7 @@ def save_group(context: RunContext, item: BackupGroup) -> dict[str, Any]:
 
 def _latest_snapshot(context: RunContext, name: str) -> dict[str, Any] | None:
     """Return the latest snapshot of a group, or None."""
-    snapshots = [snapshot for snapshot in context.snapshots if pick.group_of(snapshot) == name]
+    snapshots = [snapshot for snapshot in context.snapshots if catalog.group_of(snapshot) == name]
     return snapshots[-1] if snapshots else None
 
 
@@ -69,10 +69,10 @@ def _save_files(context: RunContext, item: BackupGroup, paths: tuple[str, ...]) 
     parent = _latest_snapshot(context, item.name)
     context.progress.at("survey", item.name)
     extra = {"swarm": raft.prepare(context.client)} if item.name == "swarm" else None
-    scan = manifest.scan(paths, pick.time_of(parent) if parent else 0.0, item.exclude)
+    scan = manifest.scan(paths, catalog.time_of(parent) if parent else 0.0, item.exclude)
     # The other modes continue below even without containers, to detect a container that starts during the backup.
     if item.mode == "hot" or context.client is None:
-        _force_reread(item, pick.time_of(parent) if parent else None)
+        _force_reread(item, catalog.time_of(parent) if parent else None)
         canary_hash = _write_manifest(
             context, item, manifest.without_mapped_files(scan["sample"]), scan["counts"], extra
         )
@@ -84,11 +84,11 @@ def _save_files(context: RunContext, item: BackupGroup, paths: tuple[str, ...]) 
     if scan["changed"] > PRECOPY_THRESHOLD and (item.containers or item.mode == "stop"):
         context.progress.at("prepare", item.name, scan["counts"]["bytes"])
         precopy = _precopy(context, item, paths, parent)
-    _force_reread(item, started if precopy else pick.time_of(parent) if parent else None)
+    _force_reread(item, started if precopy else catalog.time_of(parent) if parent else None)
     journal, node = context.dirs.pause_journal, context.settings.node
     for attempts_left in reversed(range(LOCK_ATTEMPTS)):
         try:
-            with at_rest.quiesced(
+            with consistency.quiesced(
                 context.client, item, journal, context.run, node, context.consul, PAUSE_TIMEOUT
             ) as quiesced:
                 canary_hash = _write_manifest(context, item, manifest.rehash(scan["sample"]), scan["counts"])
@@ -240,9 +240,9 @@ def _backup(
     timeout: float | None = None,
 ) -> dict[str, Any]:
     context.progress.at("save", item.name, total)
-    tags = [pick.TAG, f"group={item.name}", f"run={context.run}", f"mode={item.mode}"]
+    tags = [catalog.TAG, f"group={item.name}", f"run={context.run}", f"mode={item.mode}"]
     tags += [
-        f"volume={pick.escape_tag(volume.name)}" for volume in item.volumes
+        f"volume={catalog.escape_tag(volume.name)}" for volume in item.volumes
     ]  # a dump's path does not name its volumes
     flags = [part for tag in tags for part in ("--tag", tag)]
     all_paths = (*paths, manifest.path(context.dirs.run, item.name))

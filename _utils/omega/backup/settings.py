@@ -7,7 +7,7 @@ import os
 from dataclasses import dataclass, field
 
 from omega.backup import restic
-from omega.backup.restic_errors import ResticError
+from omega.backup.errors import ResticError
 from omega.core import files
 
 _HINT = "apply the state `backup` on this node"

@@ -14,7 +14,7 @@ from collections.abc import Iterator, Mapping
 from typing import TYPE_CHECKING, Any
 
 from omega.backup import dump
-from omega.backup.restic_errors import RestoreError
+from omega.backup.errors import RestoreError
 from omega.core import files, mounts
 from omega.core.polling import until_clear
 from omega.docker.engine import EngineError, asking

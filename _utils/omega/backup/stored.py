@@ -14,7 +14,7 @@ from typing import Any
 
 from omega.backup import bucket_list, state
 from omega.backup.bucket_list import FileVersion
-from omega.backup.configured import MAINTENANCE
+from omega.backup.config_files import MAINTENANCE
 from omega.backup.restic import Repository
 from omega.backup.settings import BackupDirs
 from omega.core.errors import Failure

@@ -12,8 +12,8 @@ import tempfile
 from typing import Any
 
 from omega.backup import fetch, manifest
+from omega.backup.errors import RestoreError
 from omega.backup.restic import Repository
-from omega.backup.restic_errors import RestoreError
 from omega.backup.restore import RestoreOptions
 from omega.backup.settings import BackupDirs
 from omega.consul import snapshot

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from omega.backup import pick, restic, restore_node, state
+from omega.backup import catalog, restic, restore_node, state
 from omega.backup.restic import Repository
 from omega.backup.restore import RestoreOptions
 from omega.backup.settings import BackupDirs
@@ -17,17 +17,20 @@ def select_snapshot(repository: Repository, group: str, options: RestoreOptions,
     :raises RestoreError: not_found
     :raises ResticError: the repository cannot be read
     """
-    snapshots = restic.snapshots(repository, [pick.TAG])
+    snapshots = restic.snapshots(repository, [catalog.TAG])
     first = state.read(dirs.state_file).get("first")
-    _, groups = restore_node.select_run(snapshots, pick.parse_time(options.at), first)
-    last = max(map(pick.time_of, groups.values()))
+    _, groups = restore_node.select_run(snapshots, catalog.parse_time(options.at), first)
+    last = max(map(catalog.time_of, groups.values()))
     return (
-        groups.get(group) or pick.select(snapshots, lambda snapshot: pick.group_of(snapshot) == group, group, last)[0]
+        groups.get(group)
+        or catalog.select(snapshots, lambda snapshot: catalog.group_of(snapshot) == group, group, last)[0]
     )
 
 
 def new_report(what: str, options: RestoreOptions, snapshot: dict[str, Any] | None = None) -> dict[str, Any]:
     """Return a report without actions, in the format of `omega.backup.restore.RestoreReport`."""
-    origin = {"snapshot": snapshot["id"], "time": pick.time_of(snapshot)} if snapshot else {"snapshot": "", "time": 0.0}
+    origin = (
+        {"snapshot": snapshot["id"], "time": catalog.time_of(snapshot)} if snapshot else {"snapshot": "", "time": 0.0}
+    )
     empty: dict[str, Any] = {"target": "", "kept": "", "files": 0, "bytes": 0, "in_use": [], "left": [], "actions": []}
     return {"what": what, "dry_run": options.dry_run, **origin, **empty}

@@ -13,9 +13,9 @@ import time
 from collections.abc import Iterable, Mapping
 from typing import Any
 
-from omega.backup import fetch, manifest, pick, placing, restic
+from omega.backup import catalog, fetch, manifest, restic, swap
+from omega.backup.errors import RestoreError
 from omega.backup.restic import Repository
-from omega.backup.restic_errors import RestoreError
 from omega.backup.restore import RestoreOptions, disk_errors, progress_callback, run_lock
 from omega.backup.settings import BackupDirs
 from omega.core import files
@@ -142,12 +142,12 @@ class SwarmRestore:
             return report
         fetch.require_space(local.data_root, size["bytes"], "swarm")
         with run_lock(self.dirs), disk_errors("swarm"):
-            staging = placing.clear_staging(target)
+            staging = swap.clear_staging(target)
             try:
                 restored = fetch.restore_into(
                     self.repository, snapshot, saved, staging, progress_callback(self.dirs, "swarm", size["bytes"])
                 )
-                self._unlock_state(staging, pick.time_of(snapshot))
+                self._unlock_state(staging, catalog.time_of(snapshot))
                 report["kept"] = self._swap_state(restored, target)
             finally:
                 files.remove_tree(staging)
@@ -166,8 +166,8 @@ class SwarmRestore:
         self._raise_if(self.service.stop())
         try:
             has_state = os.path.isdir(target) and os.listdir(target)
-            kept = placing.kept_path(target, pick.file_timestamp(time.time())) if has_state else ""
-            placing.into_place(restored, target, kept or None)
+            kept = swap.kept_path(target, catalog.file_timestamp(time.time())) if has_state else ""
+            swap.into_place(restored, target, kept or None)
         finally:
             self.engine.close()
             self._raise_if(self.service.restart())
@@ -176,11 +176,11 @@ class SwarmRestore:
     def _backed_up_keys(self, at: float, scratch: str) -> list[str]:
         """Return the three most recent unlock keys in this node's backups."""
         keys: list[str] = []
-        for snapshot in restic.snapshots(self.repository, [pick.TAG]):
+        for snapshot in restic.snapshots(self.repository, [catalog.TAG]):
             if (
-                pick.group_of(snapshot) in ("salt", "files")
-                and pick.time_of(snapshot) <= at + MAX_RUN_DURATION
-                and pick.covers(snapshot, KEY_FILE)
+                catalog.group_of(snapshot) in ("salt", "files")
+                and catalog.time_of(snapshot) <= at + MAX_RUN_DURATION
+                and catalog.covers(snapshot, KEY_FILE)
             ):
                 with contextlib.suppress(RestoreError):
                     path = fetch.restore_into(self.repository, snapshot, KEY_FILE, os.path.join(scratch, "key"))

@@ -9,7 +9,7 @@ import re
 import shutil
 from typing import TYPE_CHECKING, Any
 
-from omega.backup import configured, restic
+from omega.backup import config_files, restic
 from omega.consul import acl, policies, servers
 from omega.consul import client as consul_client
 from omega.consul.client import Client, ConsulError
@@ -202,8 +202,8 @@ def leave_backup(units: str = concerns.UNITS, folder: str = restic.FOLDER) -> li
     there = concerns.unit_files("backup", units)
     for path in there:
         files.remove_tree(path)  # also a folder, in which `systemctl edit` keeps the owner's changes
-    secrets = configured.diff(folder, {}) if os.path.isdir(folder) else {}
-    configured.apply(folder, {}, secrets)
+    secrets = config_files.diff(folder, {}) if os.path.isdir(folder) else {}
+    config_files.apply(folder, {}, secrets)
     return [*there, *secrets]
 
 

@@ -18,7 +18,7 @@ from collections.abc import Callable, Iterable, Mapping
 from typing import Any
 
 from omega.backup.stopping import plan, services
-from omega.backup.stopping.talk import ApiError, ConflictError, ConsulKV, SwarmClient
+from omega.backup.stopping.clients import ApiError, ConflictError, ConsulKV, SwarmClient
 from omega.consul.policies import STOP, STOPPED, STOPPING
 from omega.core import consul_agent, files
 

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any
 
 from omega.backup import quiesce
 from omega.backup.plan import BackupGroup
-from omega.backup.stopping import ask
+from omega.backup.stopping import requester
 from omega.consul.client import Client, ConsulError
 
 if TYPE_CHECKING:
@@ -56,7 +56,7 @@ def quiesced(
     :param timeout: seconds that the services may stay stopped
     :raises omega.docker.engine.EngineError: a container could not be paused or unpaused
     """
-    result, stopped, problems = QuiesceResult(), ask.StopResult(), []
+    result, stopped, problems = QuiesceResult(), requester.StopResult(), []
     volumes = [volume.name for volume in group.volumes]
     with contextlib.ExitStack() as stack:
         if group.mode == "stop":
@@ -65,10 +65,10 @@ def quiesced(
             )
             try:
                 if consul is None:
-                    raise ask.StopError("no Consul client is available", "run `salt-call backup.run`")
-                stopped = stack.enter_context(ask.services_stopped(consul(), node, volumes, services, timeout))
+                    raise requester.StopError("no Consul client is available", "run `salt-call backup.run`")
+                stopped = stack.enter_context(requester.services_stopped(consul(), node, volumes, services, timeout))
                 result.services = stopped.names
-            except (ask.StopError, ConsulError) as error:
+            except (requester.StopError, ConsulError) as error:
                 problems.append(f"services could not be stopped, so their containers were paused instead: {error}")
         since = time.time()
         with quiesce.paused(client, group.containers, journal, run_id, volumes) as paused:

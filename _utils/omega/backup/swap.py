@@ -13,7 +13,7 @@ import shutil
 import stat
 from collections.abc import Collection, Iterable, Sequence
 
-from omega.backup.restic_errors import RestoreError
+from omega.backup.errors import RestoreError
 from omega.core import files, mounts
 
 STAGING = ".rpiomega-restoring"

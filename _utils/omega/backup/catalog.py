@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterable
 from datetime import datetime, timezone
 from typing import Any
 
-from omega.backup.restic_errors import RestoreError
+from omega.backup.errors import RestoreError
 from omega.core import rfc3339
 from omega.core.service_data import within
 
