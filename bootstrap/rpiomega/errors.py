@@ -1,20 +1,45 @@
-"""Errors a user sees."""
+"""The errors of the workstation's commands. `rpiomega.commands.cli` prints them and sets the exit code."""
 
 from __future__ import annotations
+
+import contextlib
+import re
+from collections.abc import Iterator
+from pathlib import Path
 
 from omega.core.errors import Failure, KindOfFailure
 
 
 class NodeError(Failure):
-    """Something went wrong with a node: `cause` and `hint` (the next step), one line each; `step` if it is known."""
+    """An operation on a node failed: `cause` and `hint` (the next step), one line each; `step` if it is known."""
 
-    def __init__(self, cause: str, hint: str, step: str = "", subject: str = ""):
+    def __init__(self, cause: str, hint: str = "", step: str = "", subject: str = ""):
         super().__init__(cause, hint, subject)
         self.step = step
 
 
 class BadInput(NodeError):
-    """What the user typed is wrong: the command ends with exit code 2."""
+    """An argument or option is invalid. Exit code 2."""
+
+
+class Refused(KindOfFailure, NodeError):
+    """A preflight check failed; `kind` names the check."""
+
+
+class NodesFailed(Failure):
+    """Work that ran on several nodes failed on some: `errors` by node name, each with a log in `log_folder`."""
+
+    def __init__(self, errors: dict[str, NodeError], log_folder: Path):
+        super().__init__("; ".join(f"{name}: {error.cause}" for name, error in errors.items()))
+        self.errors = errors
+        self.log_folder = log_folder
+
+
+class ChecksFailed(Failure):
+    """The command's output already lists the problems, as that of `status` does. Exit code 1, without a message."""
+
+    def __init__(self) -> None:
+        super().__init__("checks failed")
 
 
 class CallError(KindOfFailure, NodeError):
@@ -32,7 +57,33 @@ class CallError(KindOfFailure, NodeError):
 
 
 class Stopped(Exception):
-    """The user pressed Ctrl-C."""
+    """The user interrupted the command. Exit code 130."""
+
+
+@contextlib.contextmanager
+def on_interrupt(hint: str) -> Iterator[None]:
+    """Add a line to the message that the user sees after interrupting the block."""
+    try:
+        yield
+    except (KeyboardInterrupt, Stopped) as error:
+        error.add_note(hint)
+        raise
+
+
+@contextlib.contextmanager
+def about_node(name: str) -> Iterator[None]:
+    """Make a NodeError of the block begin with the node's name, unless the error has another subject."""
+    try:
+        yield
+    except NodeError as error:
+        if not error.subject:
+            # A manager's error begins with the manager's name, which is left out if the node's name follows.
+            named = re.match(rf"(?:[a-z0-9-]+: )?({re.escape(name)}[ :].*)", error.cause, re.DOTALL)
+            if named:
+                error.cause = named[1]
+            else:
+                error.subject = name
+        raise
 
 
 def last_line(said: str | bytes) -> str:

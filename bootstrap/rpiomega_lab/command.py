@@ -2,12 +2,9 @@
 
 from __future__ import annotations
 
-import errno
-import functools
 import os
 import sys
 import time
-from typing import TYPE_CHECKING, Any, cast
 
 import click
 
@@ -16,9 +13,6 @@ from rpiomega_lab.demo import run as run_demo
 from rpiomega_lab.engine import LabError
 from rpiomega_lab.phases import Phases
 from rpiomega_lab.state import Lab
-
-if TYPE_CHECKING:
-    from rpiomega.commands.options import Command
 
 DOCKER = click.option(
     "--docker",
@@ -44,28 +38,6 @@ def _report(line: str) -> None:
     click.echo(f"{time.strftime('%H:%M:%S')} {line}", err=True)
 
 
-def _errors(function: Command) -> Command:
-    """Print a LabError as one line and exit with 1."""
-
-    @functools.wraps(function)
-    def wrapped(*args: Any, **kwargs: Any) -> Any:
-        try:
-            return function(*args, **kwargs)
-        except LabError as err:
-            click.echo(f"lab: {err}", err=True)
-            return sys.exit(1)
-        except OSError as err:
-            if err.errno in (None, errno.EPIPE):
-                raise
-            where = f"{err.filename}: " if err.filename else ""
-            click.echo(
-                f"lab: {where}{err.strerror}; correct that (`df -h`, `ls -l`), then run the same again", err=True
-            )
-            return sys.exit(1)
-
-    return cast("Command", wrapped)
-
-
 def _command(words: tuple[str, ...], node: str) -> list[str]:
     """Return the command that was typed after NODE, without the `--` that may be before it.
 
@@ -80,7 +52,10 @@ def _command(words: tuple[str, ...], node: str) -> list[str]:
 
 @click.group()
 def lab() -> None:
-    """Virtual Pis on this machine: one container each, with systemd, SSH and NetworkManager."""
+    """Run virtual Pis on this machine.
+
+    Each is a container with systemd, SSH and NetworkManager.
+    """
 
 
 @lab.command()
@@ -91,7 +66,6 @@ def lab() -> None:
 @DOCKER
 @SALT
 @B2
-@_errors
 def up(
     name: str, nodes: int | None, release: str | None, stack: str | None, b2: bool | None, **sources: str | None
 ) -> None:
@@ -110,7 +84,6 @@ def up(
 @DOCKER
 @SALT
 @B2
-@_errors
 def demo(name: str, nodes: int | None, release: str | None, b2: bool | None, **sources: str | None) -> None:
     """Turn virtual Pis into a verified cluster, with the commands a person would type."""
     phases = Phases()
@@ -126,7 +99,6 @@ def demo(name: str, nodes: int | None, release: str | None, b2: bool | None, **s
 @lab.command()
 @NAME
 @click.option("--json", "as_json", is_flag=True, help="Print JSON.")
-@_errors
 def status(name: str, as_json: bool) -> None:
     """Show a lab's nodes."""
     found = state.existing(name)
@@ -143,7 +115,6 @@ def status(name: str, as_json: bool) -> None:
 @NAME
 @click.argument("node")
 @click.argument("command", nargs=-1, type=click.UNPROCESSED)
-@_errors
 def ssh(name: str, node: str, command: tuple[str, ...]) -> None:
     """Log in on NODE as pi, or run COMMAND there; `--` before it keeps ssh from reading its options."""
     found = state.existing(name)
@@ -159,7 +130,6 @@ def ssh(name: str, node: str, command: tuple[str, ...]) -> None:
 @NAME
 @click.argument("node")
 @click.argument("command", nargs=-1, required=True, type=click.UNPROCESSED)
-@_errors
 def execute(name: str, node: str, command: tuple[str, ...]) -> None:
     """Run COMMAND on NODE as root, without SSH (through the container engine)."""
     words = _command(command, node)
@@ -179,7 +149,6 @@ def execute(name: str, node: str, command: tuple[str, ...]) -> None:
 @NAME
 @click.option("--disks", is_flag=True, help="Remove its disks, too: the next `lab up` puts a blank board there.")
 @click.argument("node")
-@_errors
 def kill(name: str, disks: bool, node: str) -> None:
     """Cut NODE's power."""
     client = engine.connect()
@@ -193,7 +162,6 @@ def kill(name: str, disks: bool, node: str) -> None:
 @lab.command()
 @NAME
 @click.argument("node")
-@_errors
 def start(name: str, node: str) -> None:
     """Give NODE power again, and wait until it has booted."""
     found = state.existing(name)
@@ -207,7 +175,6 @@ def start(name: str, node: str) -> None:
 @lab.command()
 @NAME
 @click.option("--purge", is_flag=True, help="Remove the images and the download cache too.")
-@_errors
 def down(name: str, purge: bool) -> None:
     """Remove a lab: containers, disks, network, files."""
     client = engine.connect()

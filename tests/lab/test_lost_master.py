@@ -110,7 +110,7 @@ def test_without_its_secrets_no_second_cluster_begins(cluster):
 def test_a_node_that_works_is_not_replaced(cluster):
     done = cluster.rpiomega("replace", cluster.lab.node_names()[1], "--yes")
     assert done.returncode == 1
-    assert "itself, and no blank one" in done.stderr
+    assert "--host ADDRESS" in done.stderr
 
 
 def test_the_dead_master_is_replaced_with_its_saved_file(cluster):
@@ -219,7 +219,7 @@ def test_the_master_moves_also_after_the_workstation_died(cluster):
     assert (done.returncode, f"give that role to {new}" in done.stderr) == (2, True), done.stderr
     give_role(lab, new)
     done = cluster.rpiomega("bootstrap", timeout=600)
-    assert (done.returncode, f"`rpiomega move-master {new}`" in done.stdout) == (1, True), done.stdout
+    assert (done.returncode, f"`rpiomega move-master {new}`" in done.stderr) == (1, True), done.stderr
     assert "2. stop the master of" in cluster.must("move-master", new, "--dry-run")
     assert masters(lab) == [old]
 

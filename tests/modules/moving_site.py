@@ -22,6 +22,7 @@ from rpiomega.actions.volume.plan import Wanted
 from rpiomega.node.steps.volume import VolumeLook
 from rpiomega.remote import reach
 from rpiomega.remote.node import Node
+from rpiomega.remote.session import Session
 from rpiomega.site import load
 
 # It goes on counting where the file ends, so a lost line or a second writer is seen.
@@ -116,7 +117,9 @@ class Moving:
             looks[name] = Node(Board(self, name)).step(VolumeLook([*names]), dry_run=True)
         wanted = Wanted(names, to, **options)
         self.said.clear()
-        return volume_life.carry_out(None, self.site, wanted, looks, 60, self._say, lambda: True)
+        session = Session(self.folder / "site.sls", yes=True, dry_run=wanted.preview)
+        session.pool, session.say = None, self._say
+        return volume_life.carry_out(session, wanted, looks)
 
     def _say(self, text):
         self.said.append(f"{time.strftime('%X')} {text}")

@@ -1,6 +1,5 @@
 """What an attacker with a node's or the master's keys can do to backups, and the recovery kit: with the real restic."""
 
-import contextlib
 import datetime
 import functools
 import hashlib
@@ -19,8 +18,9 @@ from click.testing import CliRunner
 from omega.backup import errors, restic
 from omega.core.errors import Failure
 from rpiomega.backup import kit, phrase
-from rpiomega.commands import backup_keys, cli
+from rpiomega.commands import cli
 from rpiomega.node import backup_kit
+from rpiomega.remote import reach
 from rpiomega_lab.b2 import server
 
 pytestmark = pytest.mark.cluster
@@ -66,15 +66,10 @@ class Cluster:
 
     def command(self, monkeypatch, *arguments, given=None):
         """Run `rpiomega backup ...` with the board in the place of the master's SSH."""
-        wanted = backup_master.site(self.service)
         file = self.folder / "site.sls"
         file.write_text(backup_master.text(self.service))
 
-        @contextlib.contextmanager
-        def master(*_):
-            yield wanted, self.board
-
-        monkeypatch.setattr(backup_keys, "_master", master)
+        monkeypatch.setattr(reach, "connected", lambda *_: self.board)
         arguments = ["backup", *arguments, "--site", str(file)]
         return CliRunner().invoke(cli.main, arguments, input=given)
 

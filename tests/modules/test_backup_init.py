@@ -1,6 +1,5 @@
 """`rpiomega backup init` against the stand-in for B2, with the board's real program on a folder."""
 
-import contextlib
 import pathlib
 import resource
 import threading
@@ -12,10 +11,11 @@ from click.testing import CliRunner
 
 from omega.b2.client import B2Error
 from rpiomega.backup.init import Init
-from rpiomega.commands import backup_keys, cli
+from rpiomega.commands import cli
 from rpiomega.errors import NodeError
 from rpiomega.node import backup_kit
 from rpiomega.node.steps.backup_secrets import BackupSecrets
+from rpiomega.remote import reach
 from rpiomega.remote.node import Node
 from rpiomega.remote.ssh import SshError
 from rpiomega_lab.b2 import server
@@ -287,15 +287,10 @@ def test_no_secret_is_in_argv_output_or_logs(service, board, tmp_path, monkeypat
 
 def command(service, board, tmp_path, monkeypatch, name, typed, *arguments):
     """Run a command as a user, with the board in the place of the master's SSH."""
-    wanted = backup_master.site(service)
     file = tmp_path / "site.sls"
     file.write_text(backup_master.text(service))
 
-    @contextlib.contextmanager
-    def master(*_):
-        yield wanted, board
-
-    monkeypatch.setattr(backup_keys, "_master", master)
+    monkeypatch.setattr(reach, "connected", lambda *_: board)
     return CliRunner().invoke(cli.main, ["backup", name, "--site", str(file), *arguments], input=typed)
 
 
@@ -313,7 +308,7 @@ def test_without_an_answer_init_names_the_option_and_an_interruption_ends_with_1
     service, board, tmp_path, monkeypatch
 ):
     done = command(service, board, tmp_path, monkeypatch, "init", "")
-    assert (done.exit_code, "give --admin-key-file FILE" in done.output) == (2, True), done.output
+    assert (done.exit_code, "--admin-key-file FILE" in done.output) == (2, True), done.output
 
     def interrupted(*_args, **_options):
         raise KeyboardInterrupt

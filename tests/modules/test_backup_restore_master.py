@@ -18,14 +18,15 @@ import restic_program
 from click.testing import CliRunner
 
 from omega.backup import fetch, restic
+from rpiomega.actions.master_files import read_backup
 from rpiomega.backup import kit as kits
 from rpiomega.backup import master
 from rpiomega.backup.reading import Reader
 from rpiomega.commands import cli
-from rpiomega.commands.restore_master import read_backup
 from rpiomega.errors import NodeError
 from rpiomega.node.steps.master_restore import MasterRestore
 from rpiomega.remote.node import Node
+from rpiomega.remote.session import Session
 from rpiomega_lab.b2 import server
 
 pytestmark = pytest.mark.cluster
@@ -269,15 +270,15 @@ def test_a_new_checkout_gets_the_site_file_and_the_files_that_it_names(lost, tmp
     shutil.rmtree(pillar / "site-files")
     site_file = tmp_path / "site.sls"
 
-    assert read_backup(lost.kit, site_file, 0, dry_run=True)[1] is None
-    restored = read_backup(lost.kit, site_file, 0, dry_run=False)[1]
+    assert read_backup(Session(site_file, dry_run=True), lost.kit, 0)[1] is None
+    restored = read_backup(Session(site_file, dry_run=False), lost.kit, 0)[1]
     assert restored.backup.bucket == lost.kit["bucket"]
     assert (tmp_path / restored.consul.archive).read_text() == FILES["srv/rpiomega/served/consul.tar"]
     assert (tmp_path / "certs/ca.pem").read_text() == "certificates"
     assert (restored.users.identity, (tmp_path / restored.users.known_hosts).parent.is_dir()) == ("", True)
     assert not os.path.exists("/lost"), "a backup names no place outside the site file's folder"
     (tmp_path / "certs/ca.pem").unlink()  # as in a checkout that has the site file, but not its files
-    assert read_backup(lost.kit, site_file, 0, dry_run=False)[1] == restored
+    assert read_backup(Session(site_file, dry_run=False), lost.kit, 0)[1] == restored
 
 
 def test_compose_files_come_back_from_a_folder_that_is_too_large(lost, monkeypatch):

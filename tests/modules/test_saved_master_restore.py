@@ -1,14 +1,13 @@
 """`rpiomega restore-master`: a saved master's file, written by the board's real program to a folder in its place."""
 
-import contextlib
 import stat
 
 import backup_master
 import pytest
 from click.testing import CliRunner
 
-from rpiomega.commands import cli, saved_master
-from rpiomega.site import load
+from rpiomega.commands import cli
+from rpiomega.remote import reach
 
 PHRASE = "correct horse battery staple"
 SITE = "rpiomega: {cluster: omega, nodes: {m: {address: 192.168.1.10, roles: [master, manager]}}}\n"
@@ -49,11 +48,7 @@ def place(tmp_path, monkeypatch):
         path.write_text(text)
         path.chmod(0o600)
 
-    @contextlib.contextmanager
-    def connected(site_file, *_):
-        yield load(site_file), boards[-1]
-
-    monkeypatch.setattr(saved_master, "connected", connected)
+    monkeypatch.setattr(reach, "connected", lambda *_: boards[-1])
 
     def rpiomega(*arguments):
         command = [*arguments, "saved", "--site", "site.sls", "--passphrase-file", "phrase"]

@@ -5,10 +5,8 @@ from fake_node import FakeNode
 
 from rpiomega.node.steps.keys import Answering, Finger, Keys, Synced
 from rpiomega.provision import accept
-from rpiomega.remote import reach, report
-from rpiomega.remote.bulk import Bulk
-from rpiomega.remote.ssh import Pool, Settings
-from rpiomega.site import load
+from rpiomega.remote import reach
+from rpiomega.remote.session import Session
 
 SITE = """rpiomega:
   cluster: home
@@ -30,9 +28,9 @@ def test_a_minion_that_does_not_answer_its_master_is_a_failure(tmp_path, monkeyp
     monkeypatch.setattr(reach, "connected", lambda *_: None)
     FakeNode(answers).install(monkeypatch)
     (tmp_path / "site.sls").write_text(SITE)
-    site, bulk = load(tmp_path / "site.sls"), Bulk(["pi-1", "pi-2"], tmp_path, 2, report.console())
-    accept.accept(site, Pool(Settings("pi")), bulk, 0)
-    bulk.close()
+    with Session(tmp_path / "site.sls", log_dir=tmp_path) as session:
+        bulk = session.bulk(session.select())
+        accept.accept(session, bulk)
     assert {row.name: row.error and row.error.cause for row in bulk.rows.values()} == {
         "pi-1": None,
         "pi-2": "no answer to the master within 60 s",

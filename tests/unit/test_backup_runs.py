@@ -127,7 +127,7 @@ def test_groups_that_failed_are_named_and_a_new_run_does_not_wait_for_systemds_o
     node.play(BAD)
     done = backup("now")
     assert done.returncode == 1
-    assert "pi-1: backup: volume:db: pg_dump: no such db\n  next: docker start db" in done.stdout
+    assert "pi-1: backup: volume:db: pg_dump: no such db\n  next: docker start db" in done.stderr
     began = time.monotonic()
     node.play(GOOD)
     again = backup("now")
@@ -145,8 +145,8 @@ def test_a_run_that_was_killed_is_no_success_of_the_one_before(backup, beside, n
     node.kill_run()
     done = result()
     assert done.returncode == 1
-    assert "rpiomega-backup.service ended (signal) without a result" in done.stdout
-    assert "journalctl -u rpiomega-backup.service" in done.stdout
+    assert "rpiomega-backup.service ended (signal) without a result" in done.stderr
+    assert "journalctl -u rpiomega-backup.service" in done.stderr
 
 
 def test_a_drill_names_its_failed_checks_and_is_not_started_beside_a_backup(backup, beside, node):
@@ -154,7 +154,7 @@ def test_a_drill_names_its_failed_checks_and_is_not_started_beside_a_backup(back
     node.until("the run to begin", node.starts)
     refused = backup("drill")
     assert refused.returncode == 1
-    assert "a backup is running on this node" in refused.stdout
+    assert "a backup is running on this node" in refused.stderr
     node.play(GOOD)
     assert result().returncode == 0
     node.play({"ok": False, "checks": [{"name": "canary", "ok": False, "cause": "an old snapshot"}, {"ok": True}]})
@@ -171,7 +171,7 @@ def test_a_node_without_the_state_and_a_site_without_a_bucket_are_named_in_one_l
     (node.folder / "etc/rpiomega/node.json").write_text(mark.text("home", "pi-1"))
     done = backup("now")
     assert done.returncode == 1
-    assert "next: on the master: sudo salt 'pi-1' state.apply" in done.stdout
+    assert "next: on the master: sudo salt 'pi-1' state.apply" in done.stderr
     for command in ("now", "drill", "status", "list"):
         done = backup(command, bucket='""')
         assert (done.returncode, len(done.stderr.strip().splitlines()[-1:])) == (2, 1)

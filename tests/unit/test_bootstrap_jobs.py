@@ -19,9 +19,10 @@ from rpiomega.node.steps.network import Network, NetworkResult
 from rpiomega.node.steps.salt import Salt
 from rpiomega.node.steps.sshd import Sshd
 from rpiomega.provision import formula, prepare, static_address
-from rpiomega.provision.bootstrap import INCOMING, SALT_INCOMING, Bootstrap, Options
+from rpiomega.provision.bootstrap import INCOMING, SALT_INCOMING, Bootstrap
 from rpiomega.remote import reach
 from rpiomega.remote.node import Outcome
+from rpiomega.remote.session import Session
 from rpiomega.remote.ssh import SshError
 from rpiomega.site import load
 
@@ -57,6 +58,12 @@ class Remote:
         self.files.append(target)
 
 
+def session(site, pool):
+    result = Session(SITE)
+    result.site, result.pool = site, pool
+    return result
+
+
 @pytest.fixture
 def sent(monkeypatch):
     """Answer the jobs of a bootstrap; gives those that were sent, as the board reads them from their JSON."""
@@ -83,7 +90,7 @@ def sent(monkeypatch):
 def test_the_steps_of_a_master_and_of_another_node(sent, kind, monkeypatch, tmp_path):
     site, remote = load(SITE), Remote()
     sent.salt.update(kind=kind, key="build" if kind == "pip" else "")
-    run = Bootstrap(site, SITE, SimpleNamespace(stop=threading.Event()), CACHE, Options())
+    run = Bootstrap(session(site, SimpleNamespace(stop=threading.Event())), cache=CACHE)
     monkeypatch.setattr(run.gate, "passed", lambda name: remote)
     monkeypatch.setattr(run, "_files", lambda: [(tmp_path / "consul.tar", ServedFile("consul.tar", "sum", 1))])
     run._steps(Row(site.master.name), site.master)
@@ -113,7 +120,7 @@ def test_a_user_who_stops_while_the_master_is_asked_sees_no_traceback(monkeypatc
         raise Stopped
 
     monkeypatch.setattr(reach, "connected", connected)
-    run = Bootstrap(load(SITE), SITE, SimpleNamespace(cancel=lambda: None), CACHE, Options())
+    run = Bootstrap(session(load(SITE), SimpleNamespace(cancel=lambda: None)), cache=CACHE)
     run._ask_master()
     assert isinstance(run.master_finger.exception(), Stopped)
 

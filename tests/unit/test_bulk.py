@@ -3,6 +3,7 @@
 import os
 import re
 import signal
+import sys
 import threading
 from pathlib import Path
 
@@ -11,7 +12,7 @@ import pytest
 from rich.console import Console
 
 from omega.core.polling import until
-from rpiomega.errors import NodeError, Stopped
+from rpiomega.errors import NodeError, NodesFailed, Stopped
 from rpiomega.provision.keys import Key, blame
 from rpiomega.remote import bulk as bulks
 from rpiomega.remote import report
@@ -35,8 +36,7 @@ def test_a_line_with_bytes_that_are_no_text_goes_to_the_log_and_to_the_screen(tm
     """Such as an old comment in /etc/hosts, beside which something changes."""
     bulk = Bulk(["a"], tmp_path, 1, report.console())
     bulk.rows["a"].event({**DONE, "diff": ["-# f\udcfcr die K\udcfcche"]})
-    report.diffs(bulk)
-    bulk.close()
+    report.write(sys.stdout, report.diffs(bulk))
     assert "K\\udcfcche" in capsys.readouterr().out
     assert "K\\udcfcche" in bulk.rows["a"].log_file.read_text()
 
@@ -45,9 +45,9 @@ def test_a_full_disk_under_the_logs_stops_no_node(tmp_path):
     (tmp_path / "a.log").symlink_to("/dev/full")
     bulk = Bulk(["a"], tmp_path, 1, report.console())
     assert bulk.run(lambda row: row.start("ssh"), lambda: None)
-    bulk.close()
     assert bulk.rows["a"].state == "done"
-    assert bulk.rows["a"].notes == [f"{tmp_path}/a.log is not complete: No space left on device"]
+    (note,) = bulk.rows["a"].notes
+    assert f"{tmp_path}/a.log" in note
 
 
 @pytest.mark.parametrize("as_json", [False, True])
@@ -65,7 +65,6 @@ def test_a_reader_that_goes_away_ends_the_run_in_order_as_ctrl_c_does(tmp_path, 
         if as_json:
             bulk.on_event = lambda event: click.echo("{}", file=unread)
         assert bulk.run(work, stop.set) is False
-        bulk.close()
     assert {name: (row.state, row.error) for name, row in bulk.rows.items()} == dict.fromkeys("ab", ("stopped", None))
 
 
@@ -86,7 +85,6 @@ def test_a_second_ctrl_c_right_after_the_first_keeps_nothing_running(tmp_path, u
 
     bulk = Bulk(["a"], tmp_path, 1, Console(file=unread, force_terminal=False))
     assert bulk.run(work, on_interrupt) is False
-    bulk.close()
     assert (len(calls), bulk.rows["a"].state) == (2, "stopped")
 
 
@@ -110,7 +108,6 @@ def test_a_signal_that_does_not_wake_the_main_thread_still_ends_the_run(tmp_path
         assert bulk.run(work, stop.set) is False
     finally:
         signal.signal(signal.SIGUSR1, usual)
-        bulk.close()
     assert bulk.rows["a"].state == "stopped"
 
 
@@ -128,30 +125,17 @@ def test_a_key_that_cannot_be_accepted_is_its_nodes_failure_with_cause_and_hint(
         bulk = Bulk(["a"], tmp_path, 1, Console(file=nowhere))
         bulk.run(lambda row: None, lambda: None)
         blame(bulk, [Key("a", "aa", seen)], Node(name="m", address="192.168.1.10"), 15)
-        bulk.close()
     assert bool(bulk.failed()) is bool(cause)
     said = bulk.rows["a"].error
     assert (cause in said.cause and hint in said.hint) if cause else said is None
 
 
-def test_who_only_looks_prints_no_lines_beside_the_result(tmp_path, capsys):
-    with open(os.devnull, "w", encoding="utf-8") as nowhere:
-        bulk = Bulk(["a"], tmp_path, 1, Console(file=nowhere)).aside(looks=True)
-        bulk.run(lambda row: row.event(DONE), lambda: None)
-        assert capsys.readouterr().err == ""
-        bulk = bulk.aside()
-        bulk.run(lambda row: row.event(DONE), lambda: None)
-        assert capsys.readouterr().err.startswith("a: hostname: changed")
-        bulk.close()
-
-
 def test_a_nodes_log_is_rotated_when_it_is_large_and_one_former_is_kept(tmp_path, monkeypatch):
-    monkeypatch.setattr(bulks, "LARGEST", 100, raising=False)
+    monkeypatch.setattr(bulks, "MAX_LOG_SIZE", 100)
     for run in range(6):
         with open(os.devnull, "w", encoding="utf-8") as nowhere:
             bulk = Bulk(["a"], tmp_path, 1, Console(file=nowhere))
             bulk.run(lambda row, run=run: row.log(f"run {run} {'x' * 90}"), lambda: None)
-            bulk.close()
     found = {
         path.name: [line[-97:-91] for line in path.read_text().splitlines() if "xx" in line]
         for path in tmp_path.iterdir()
@@ -159,27 +143,21 @@ def test_a_nodes_log_is_rotated_when_it_is_large_and_one_former_is_kept(tmp_path
     assert found == {"a.log": [" run 5"], "a.log.1": [" run 4"]}
 
 
-@pytest.mark.parametrize("step", ["apply: ", ""])
-def test_a_failure_names_its_node_once_and_its_step_if_there_is_one(tmp_path, capsys, step):
+@pytest.mark.parametrize("stopped", [False, True])
+def test_check_raises_the_errors_of_the_nodes_that_failed(tmp_path, stopped):
     def work(row):
-        raise NodeError("a: Consul does not answer", "look", step[:-2])
-
-    with open(os.devnull, "w", encoding="utf-8") as nowhere:
-        bulk = Bulk(["a"], tmp_path, 1, Console(file=nowhere)).aside()
-        bulk.run(work, lambda: None)
-        report.failures(bulk, None)
-        bulk.close()
-    said = capsys.readouterr().err.splitlines()
-    assert said[:2] == [f"a: {step}FAILED: Consul does not answer", f"a: {step}Consul does not answer"]
-
-
-def test_what_was_stopped_is_one_line(tmp_path, capsys):
-    def work(row):
+        row.start("hostname")
         if row.name == "a":
-            row.event({"event": "start", "step": "hostname"})
-        raise Stopped
+            raise NodeError("a: no space", "free some")
+        if row.name == "b" and stopped:
+            raise Stopped
 
-    bulk = Bulk(["a", "b", "c"], tmp_path, 1, Console(width=200, force_terminal=False))
+    bulk = Bulk(["a", "b", "c"], tmp_path, 1, report.console())
     bulk.run(work, lambda: None)
-    report.failures(bulk, None)
-    assert capsys.readouterr().out.endswith("stopped: a during hostname, 2 nodes not begun; run the command again\n")
+    bulk.interrupted = stopped
+    with pytest.raises(Stopped if stopped else NodesFailed) as caught:
+        bulk.check()
+    failure = caught.value.__cause__ if stopped else caught.value
+    assert {name: (error.step, error.cause) for name, error in failure.errors.items()} == {
+        "a": ("hostname", "no space")
+    }

@@ -5,12 +5,14 @@ import re
 import signal
 import subprocess
 import sys
+from pathlib import Path
 
 import pytest
 from click.testing import CliRunner
 
-from rpiomega.commands import cli
-from rpiomega.errors import NodeError
+from rpiomega.commands import check, cli
+from rpiomega.errors import BadInput, ChecksFailed, NodeError, NodesFailed, Stopped, on_interrupt
+from rpiomega.site import Problem, SiteError
 
 SITE = """
 rpiomega:
@@ -78,8 +80,8 @@ def test_a_name_that_fits_nothing_is_refused(run):
 
 @pytest.mark.parametrize("error", [None, NodeError("the master does not answer", "switch it on")])
 def test_accept_says_what_comes_next_unless_it_failed(tmp_path, monkeypatch, error):
-    def accept(site, pool, bulk, wait):
-        bulk.run(lambda row: None, pool.cancel)
+    def accept(session, bulk):
+        bulk.run(lambda row: None, session.pool.cancel)
         if error:
             raise error
         return []
@@ -91,11 +93,58 @@ def test_accept_says_what_comes_next_unless_it_failed(tmp_path, monkeypatch, err
     assert ("next: on the master: sudo salt '*' state.apply" in result.stdout) is not bool(error)
 
 
-def test_help_has_each_command_once_in_its_section():
+def test_help_lists_each_command_once():
     shown = CliRunner().invoke(cli.main, ["--help"]).stdout
-    named = re.findall(r"^  ([a-z][a-z-]*)  ", shown, re.M)
-    assert sorted(named) == sorted(cli.main.commands)
-    assert shown.index("Set up:") < shown.index("  bootstrap  ") < shown.index("Look:") < shown.index("  status  ")
+    assert sorted(re.findall(r"^  ([a-z][a-z-]*)  ", shown, re.M)) == sorted(cli.main.commands)
+
+
+def test_the_summaries_in_help_are_those_of_the_commands():
+    listed = {name: summary for section in cli.SECTIONS.values() for name, summary in section.items()}
+    assert {command.name: command.get_short_help_str(120) for command in cli.main.commands.values()} == listed
+
+
+def test_help_imports_no_subcommand_and_no_large_library():
+    program = "import sys; from rpiomega.commands import cli; cli.main(['--help'], standalone_mode=False); "
+    program += "print(*sys.modules, file=sys.stderr)"
+    modules = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=True).stderr.split()
+    assert [name for name in modules if name.startswith("rpiomega.commands.")] == ["rpiomega.commands.cli"]
+    assert not {"pydantic", "rich", "b2sdk", "yaml", "rpiomega_lab"}.intersection(modules)
+
+
+def test_lab_without_its_extra_names_the_extra(monkeypatch):
+    monkeypatch.setitem(cli.LOCATIONS, "lab", "not_installed.command:lab")
+    result = CliRunner().invoke(cli.main, ["lab", "up"])
+    assert (result.exit_code, "rpiomega[lab]" in result.stderr) == (1, True)
+
+
+@pytest.mark.parametrize(
+    ("error", "code", "mentions"),
+    [
+        (NodeError("CAUSE"), 1, 1),
+        (BadInput("CAUSE"), 2, 1),
+        (SiteError(Path("site.sls"), [Problem((), "syntax", "CAUSE")]), 2, 1),
+        (NodesFailed({"a": NodeError("CAUSE"), "b": BadInput("other")}, Path()), 1, 1),
+        (NodesFailed({"a": BadInput("CAUSE")}, Path()), 2, 1),
+        (PermissionError(13, "CAUSE", "file"), 1, 1),
+        (ChecksFailed(), 1, 0),
+        (Stopped(), 130, 1),
+        (KeyboardInterrupt(), 130, 1),
+    ],
+)
+def test_an_error_is_printed_once_on_standard_error_and_sets_the_exit_code(monkeypatch, error, code, mentions):
+    def fail():
+        with on_interrupt("CAUSE"):
+            raise error
+
+    monkeypatch.setattr(check.check, "callback", fail)
+    result = CliRunner().invoke(cli.main, ["check"])
+    assert (result.exit_code, result.stdout, result.stderr.count("CAUSE")) == (code, "", mentions)
+
+
+def test_the_error_of_a_node_is_not_repeated_in_the_progress(run):
+    result = run("--json", "pi-master")
+    (end,) = [event for event in events(result) if event["event"] == "end"]
+    assert result.stderr.count(end["cause"]) == 1
 
 
 @pytest.mark.parametrize("arguments", [("--help",), ("roster",)])
@@ -107,7 +156,7 @@ def test_a_full_disk_behind_the_output_is_one_line(tmp_path, arguments):
     with open("/dev/full", "w", encoding="utf-8") as full:
         done = subprocess.run([*line, *options], stdout=full, stderr=subprocess.PIPE, text=True, check=False)
     assert done.returncode == 1
-    assert done.stderr == "output: No space left on device; free some space, run it again\n"
+    assert done.stderr.startswith("No space left on device") and len(done.stderr.splitlines()) == 2
 
 
 def test_ctrl_c_while_the_command_is_loaded_ends_it_without_a_traceback():

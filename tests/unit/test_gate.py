@@ -11,10 +11,11 @@ from rpiomega.actions.remove import Options as RemoveOptions
 from rpiomega.actions.remove import Removal
 from rpiomega.errors import NodeError
 from rpiomega.node.steps.membership import Membership
-from rpiomega.provision.bootstrap import Bootstrap, Options
+from rpiomega.provision.bootstrap import Bootstrap
 from rpiomega.provision.preflight import refusals
 from rpiomega.provision.salt_builds import Cache
 from rpiomega.remote.bulk import Bulk
+from rpiomega.remote.session import Session
 from rpiomega.remote.ssh import Settings
 from rpiomega.site import Site, load
 
@@ -150,11 +151,12 @@ def bootstrap(cluster, pool, tmp_path, text):
     server = cluster["pi-1"]
     settings = Settings(getpass.getuser(), server.port, server.folder / "key", tmp_path / "hosts", None)
     made, steps = load(path), []
-    bulk = Bulk(made.nodes, tmp_path / "logs", 1, Console(file=(tmp_path / "out").open("w")))
+    bulk = Bulk(made.nodes, tmp_path, 1, Console(file=(tmp_path / "out").open("w")))
     bulk.on_event = lambda event: steps.append(event.get("step")) if event["event"] == "start" else None
-    run = Bootstrap(made, path, pool(settings), Cache(tmp_path / "cache"), Options(dry_run=True, wait=5))
+    session = Session(path, dry_run=True, wait=5)
+    session.pool = pool(settings)
+    run = Bootstrap(session, cache=Cache(tmp_path / "cache"))
     assert run.run(bulk)
-    bulk.close()
     return bulk.rows, steps
 
 
@@ -201,7 +203,7 @@ def test_a_refused_removal_leaves_the_masters_site_file(cluster, pool, tmp_path,
     views = {"rpiomega.removal": consul, "swarm.removal": {"entries": [], "published": "x"}}
     delivered = []
     monkeypatch.setattr(Removal, "_site_file", lambda self: delivered.append(self.name))
-    run = Removal(load(path), path, "pi-3", RemoveOptions(), Silent(remote, views), print)
+    run = Removal(Session(path), "pi-3", RemoveOptions(), Silent(remote, views))
     with pytest.raises(
         NodeError, match="it has to stay" if why == "quorum" else "pi-2 is not in the site file any more"
     ):

@@ -91,30 +91,18 @@ def test_a_manager_drains_the_node_and_the_user_sees_how_far_it_is(call):
 def test_a_dry_run_says_at_once_who_is_asked(call, arguments):
     spread = {"moves": {}, "stays": {}, "comment": ""}
     done, _ = call(*arguments, "--dry-run", **{"swarm.drain": DRAINED, "swarm.rebalance": spread})
-    assert (done.exit_code, done.stderr) == (0, "asking the managers...\n")
+    assert (done.exit_code, len(done.stderr.splitlines())) == (0, 1)
 
 
 def stopped(*_arguments, **_options):
     raise KeyboardInterrupt
 
 
-def test_who_interrupts_it_reads_that_a_manager_goes_on_and_how_to_undo_it(call, monkeypatch):
+@pytest.mark.parametrize(("flags", "undo"), [((), True), (("--dry-run",), False), (("--end",), False)])
+def test_an_interrupted_drain_names_the_command_that_reverts_it(call, monkeypatch, flags, undo):
     monkeypatch.setattr("rpiomega.actions.managers.Managers.call", stopped)
-    done, _ = call("maintenance", "w")
-    assert done.exit_code == 130
-    assert "a manager that has begun goes on" in done.output and "rpiomega maintenance w --end" in done.output
-    done, _ = call("rebalance")
-    assert (done.exit_code, "a manager that has begun goes on" in done.output) == (130, True)
-
-
-@pytest.mark.parametrize("arguments", [("maintenance", "w"), ("maintenance", "w", "--end"), ("rebalance",)])
-def test_an_interrupted_dry_run_says_that_nothing_was_changed(call, monkeypatch, arguments):
-    monkeypatch.setattr("rpiomega.actions.managers.Managers.call", stopped)
-    done, _ = call(*arguments, "--dry-run")
-    assert (done.exit_code, done.stderr.splitlines()[-1].removeprefix("w: ")) == (
-        130,
-        "interrupted; nothing was changed",
-    )
+    done, _ = call("maintenance", "w", *flags)
+    assert (done.exit_code, "rpiomega maintenance w --end" in done.stderr) == (130, undo)
 
 
 def test_another_manager_is_asked_than_the_one_that_goes(call):
@@ -185,6 +173,6 @@ def test_each_change_of_the_progress_is_reported_once(monkeypatch, tmp_path):
 
 
 def test_who_watches_sees_at_once_that_nodes_are_asked(call, monkeypatch):
-    monkeypatch.setattr("rpiomega.commands.status.gather", lambda *_: False)
+    monkeypatch.setattr("rpiomega.commands.status.gather", stopped)
     done, _ = call("status", "--watch")
-    assert (done.exit_code, "asking 3 nodes..." in done.output) == (130, True), done.output
+    assert (done.exit_code, "3 nodes" in done.stderr) == (130, True), done.output

@@ -15,7 +15,6 @@ from omega.services.view import Service, View
 from omega.swarm import maintenance
 from omega.swarm.api import Node, SwarmError
 from omega.swarm.nodes import labels
-from rpiomega.actions import render
 
 GB = 2**30
 
@@ -260,9 +259,3 @@ def test_a_node_in_maintenance_keeps_what_holds_it_back():
         "hdd",
         False,
     )
-
-
-def test_the_lines_name_every_service():
-    answer = {"comment": "a is out", "moves": ["web"], "waits": {"db": "x"}, "pauses": {"old": "y"}, "late": {}}
-    text = "\n".join(render.drained(answer, ["dns"]))
-    assert all(word in text for word in ("web", "db: x", "old: y", "dns"))

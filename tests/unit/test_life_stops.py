@@ -1,13 +1,11 @@
 """`rpiomega reset` and `rpiomega shutdown`: order, quorum, and what is refused before anything is done."""
 
-import os
 import threading
 from subprocess import CompletedProcess
 from types import SimpleNamespace
 
 import pytest
 from click.testing import CliRunner
-from rich.console import Console
 
 from rpiomega.actions import reset, shutdown
 from rpiomega.actions.waves import Seen, order
@@ -17,7 +15,7 @@ from rpiomega.health.status.view import Entry, Picture, Quorum
 from rpiomega.node.steps.cluster import ClusterStatus, Consul, Member, Swarm, SwarmNode
 from rpiomega.node.steps.reset import ResetResult
 from rpiomega.remote import reach
-from rpiomega.remote.bulk import Bulk
+from rpiomega.remote.session import Session
 from rpiomega.remote.ssh_errors import SshError
 from rpiomega.site import load
 
@@ -87,7 +85,7 @@ def test_a_wrong_address_of_a_node_to_reset_is_said_in_the_site_files_words(site
 def test_where_nobody_can_answer_no_board_is_asked(site_file, arguments, monkeypatch):
     monkeypatch.setattr(reach, "board", None)
     done = CliRunner().invoke(cli.main, [*arguments, "--site", str(site_file)], input="")
-    assert (done.exit_code, "nobody can be asked here: give --yes" in done.output) == (2, True), done.output
+    assert (done.exit_code, "--yes" in done.stderr) == (2, True), done.output
 
 
 def test_the_master_of_others_is_refused_before_anything_is_asked(site_file):
@@ -138,10 +136,9 @@ def test_each_wave_waits_for_the_one_before_also_where_a_board_fails(site, tmp_p
     seen.remotes = {name: Board(name, sent, code=int(name == "b")) for name in ("m", "a", "b")}
     seen.errors = {"w": SshError("unreachable", "no route", "")}
     seen.facts = {"a": ClusterStatus(Swarm(node_id="1"), [SwarmNode("1", leader=True)])}
-    with open(os.devnull, "w", encoding="utf-8") as nowhere:
-        bulk = Bulk(site.nodes, tmp_path, 4, Console(file=nowhere))
-        assert shutdown.run(pool, site, bulk, seen)
-        bulk.close()
+    session = Session(log_dir=tmp_path, jobs=1)
+    session.site, session.pool = site, pool
+    bulk = shutdown.power_off(session, list(site.nodes), seen)
     assert sent == ["b", "a", "m"]
     assert {row.name: row.error.cause for row in bulk.failed()} == {
         "w": "no route",

@@ -64,11 +64,11 @@ def begin(tmp_path):
 @pytest.mark.parametrize(
     ("arguments", "program", "said"),
     [
-        (("upgrade", "--dry-run"), PROGRAM, "asking 2 nodes..."),
-        (("upgrade", "--dry-run", "--skip", "a"), "from rpiomega.commands import cli; cli.main()", "asking 1 node..."),
-        (("reset", "--all", "--dry-run"), PROGRAM, "asking 2 nodes..."),
-        (("reset", "a", "--dry-run"), PROGRAM, "asking a..."),
-        (("shutdown", "--dry-run"), PROGRAM, "asking 2 nodes..."),
+        (("upgrade", "--dry-run"), PROGRAM, "2 nodes"),
+        (("upgrade", "--dry-run", "--skip", "a"), "from rpiomega.commands import cli; cli.main()", "1 node"),
+        (("reset", "--all", "--dry-run"), PROGRAM, "2 nodes"),
+        (("reset", "a", "--dry-run"), PROGRAM, "a"),
+        (("shutdown", "--dry-run"), PROGRAM, "2 nodes"),
     ],
 )
 def test_a_look_says_whom_it_asks_and_ends_when_it_is_interrupted(begin, tmp_path, arguments, program, said):
@@ -77,7 +77,7 @@ def test_a_look_says_whom_it_asks_and_ends_when_it_is_interrupted(begin, tmp_pat
     process.send_signal(signal.SIGTERM)
     _, stderr = process.communicate(timeout=40)
     assert process.returncode == 130, stderr
-    assert stderr.splitlines()[0] == said
+    assert stderr.splitlines()[0].endswith(f" {said}...")
 
 
 @pytest.mark.parametrize(

@@ -19,6 +19,7 @@ from rpiomega.node.board import Board
 from rpiomega.node.steps.master import CONF
 from rpiomega.node.steps.master_retire import MasterRetire
 from rpiomega.node.steps.membership import HELD, ReadMembership
+from rpiomega.remote.session import Session
 
 MINION = "etc/salt/minion.d/rpiomega.conf"
 SECRET = "etc/rpiomega/secrets/consul/ca-key.pem"
@@ -93,7 +94,9 @@ class Simulated(run.Run):
     """A run over `Boards`."""
 
     def __init__(self, boards, master="b"):
-        super().__init__(site(master), None, SimpleNamespace(settings=None, warn=None), 0, None, lambda line: None)
+        session = Session()
+        session.site, session.pool = site(master), SimpleNamespace()
+        super().__init__(session)
         self.boards = boards
 
     def _ask(self):
@@ -159,7 +162,7 @@ def boards(tmp_path, monkeypatch):
         return [] if made.running() == site.master.name else names
 
     monkeypatch.setattr(run, "silent", silent)
-    monkeypatch.setattr(run, "Pool", lambda *_: contextlib.nullcontext(SimpleNamespace(settings=None, warn=None)))
+    monkeypatch.setattr(Session, "fork", lambda session: contextlib.nullcontext(session))
     made = Boards(tmp_path)
     return made
 

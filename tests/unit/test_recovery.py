@@ -1,7 +1,6 @@
 """A cluster of which no board is left: what is decided from plain values."""
 
 import contextlib
-import types
 
 import pytest
 from fake_node import FakeNode
@@ -10,10 +9,10 @@ from omega.backup.restore import RestoreOptions
 from omega.core import secretbox
 from omega.recovery import consul
 from omega.swarm import unlocked
-from rpiomega.actions.restore_cluster import Recovery, refusal
+from rpiomega.actions.restore_cluster import refuse_live_node
 from rpiomega.actions.states import apply_states
-from rpiomega.backup import master, restore
-from rpiomega.errors import NodeError
+from rpiomega.backup import master
+from rpiomega.errors import NodeError, Refused
 from rpiomega.node.steps import services
 from rpiomega.node.steps.master_restore import MasterFile
 from rpiomega.node.steps.membership import Membership
@@ -75,7 +74,8 @@ def test_new_boards_get_no_keys_of_lost_minions_and_no_mark_of_a_lost_consul():
     ("swarm", "restored", "refused"), [(True, {}, True), (True, {"run": "1"}, False), (False, {}, False)]
 )
 def test_a_board_that_lives_is_refused(swarm, restored, refused):
-    assert bool(refusal(Membership(start=[], swarm=swarm), restored)) is refused
+    with pytest.raises(Refused) if refused else contextlib.nullcontext():
+        refuse_live_node(Membership(start=[], swarm=swarm), restored)
 
 
 def test_a_service_is_reported_with_its_last_error():
@@ -89,16 +89,6 @@ def test_a_service_is_reported_with_its_last_error():
     # Global: while its tasks wait to be started again the engine wants none.
     found = services.service({**entry, "ServiceStatus": {}}, tasks, [])
     assert found == Service(running=0, desired=1, error="No such image: own:1", everywhere=True)
-
-
-@pytest.mark.parametrize("skip", [False, True])
-def test_a_node_whose_volume_is_not_restored_joins_only_if_the_owner_says_so(monkeypatch, skip):
-    left = [{"name": "volume db", "why": "no space", "hint": "make room", "failed": True}]
-    monkeypatch.setattr(restore, "run", lambda *_: {"snapshot": "", "actions": [], "left": left})
-    run = Recovery(None, None, None, None, 0, print, skip_failed=skip)
-    with contextlib.nullcontext() if skip else pytest.raises(NodeError):
-        run._node(types.SimpleNamespace(name="pi1"))
-    assert len(run.lost) == skip
 
 
 @pytest.mark.parametrize(

@@ -1,12 +1,14 @@
 """`rpiomega remove`: what is refused, and what the user has to say for it to go on."""
 
+from types import SimpleNamespace
+
 import pytest
 from click.testing import CliRunner
 
 from rpiomega.actions.remove import Known, Master, Options, Removal
 from rpiomega.commands import cli
 from rpiomega.errors import NodeError
-from rpiomega.site.load import load
+from rpiomega.remote.session import Session
 
 SITE = """\
 rpiomega:
@@ -48,7 +50,7 @@ def known(answers=False, swarm=(), published="x", **consul):
 
 def check(seen, **options):
     """None if it may go on, else what is said."""
-    run = Removal(None, None, "w", Options(**options), None, print)
+    run = Removal(SimpleNamespace(site=None, site_file=None, say=print), "w", Options(**options), None)
     try:
         return run.check(seen)
     except NodeError as error:
@@ -104,5 +106,5 @@ class Salt(Master):
 
 def test_another_manager_acts_for_a_node_that_the_site_file_keeps(site_file):
     site_file.write_text(SITE.replace("w: {address: 192.168.1.11}", "w: {address: 192.168.1.11, roles: [manager]}"))
-    run = Removal(load(site_file), site_file, "w", Options(stays=True), Salt(), print)
+    run = Removal(Session(site_file), "w", Options(stays=True), Salt())
     assert run.look().manager == "m"

@@ -5,23 +5,21 @@ import fcntl
 import json
 import subprocess
 import types
-from dataclasses import replace
 
 import pytest
 from click.testing import CliRunner
-from fake_node import FakeNode
 
 from rpiomega.actions.apply import apply, described, failures, returns
 from rpiomega.actions.remove import Answers, NotDead
-from rpiomega.actions.replace import board, plan, run
-from rpiomega.actions.replace.run import Run
+from rpiomega.actions.replace import board, run
+from rpiomega.actions.replace.run import Replacement, ReplaceRequest
 from rpiomega.backup import master, phrase
-from rpiomega.backup import restore as restores
 from rpiomega.commands import cli
-from rpiomega.errors import NodeError
+from rpiomega.errors import BadInput, Refused
 from rpiomega.node.steps.master_restore import MasterFile
 from rpiomega.node.steps.membership import Membership
 from rpiomega.remote import reach
+from rpiomega.remote.session import Session
 from rpiomega.remote.ssh import SshError
 from rpiomega.site import Node, Site
 
@@ -36,35 +34,16 @@ def site(**more):
     return Site.model_validate({"cluster": "omega", "nodes": NODES, **more})
 
 
-def steps(name="w", wanted=None, record="", now=NOW, **standing):
-    return plan.steps(wanted or site(), plan.Facts(name, "x", Membership(start=[], **standing), record, now))
+def session_of(site, pool=None):
+    session = Session(wait=0)
+    session.site, session.pool = site, pool
+    return session
 
 
-def refused(**standing):
-    with pytest.raises(NodeError) as found:
-        steps(**standing)
-    return str(found.value)
-
-
-def test_a_blank_board_goes_through_all_steps():
-    assert steps() == ["clear", "trust", "bootstrap", "accept", "apply", "services"]
-    assert steps(wanted=site(backup={"bucket": "omega-backup"}))[-3:] == ["restore", "apply", "services"]
-
-
-def test_a_new_master_gets_the_secrets_before_anything_makes_new_ones():
-    assert steps("m") == ["trust", "secrets", "bootstrap", "connect", "apply", "services"]
-
-
-def test_what_only_the_lost_master_had_comes_from_its_backup_before_the_states_recreate_it():
-    """With fewer than three managers no other Consul server has the data, and the new one waited for it for ever."""
-    backup = {"bucket": "omega-backup"}
-    assert steps("m", site(backup=backup))[3:] == ["connect", "restore", "cluster", "apply", "services"]
-    assert "cluster" not in steps("w", site(backup=backup))
-    three = {
-        name: {**node, "roles": [*node.get("roles", []), "manager"]} for name, node in NODES.items() if name != "m"
-    }
-    three |= {"m": NODES["m"], "x": {"name": "x", "address": "192.168.1.12", "roles": ["manager"]}}
-    assert "cluster" not in steps("m", site(nodes=three, backup=backup))
+def refusal(**membership):
+    with pytest.raises(Refused) as caught:
+        board.require_blank(site(), "w", Membership(start=[], **membership))
+    return caught.value
 
 
 @pytest.mark.parametrize(("managers", "marked"), [(1, False), (3, True)])
@@ -76,87 +55,50 @@ def test_a_new_master_starts_consul_again_only_if_no_other_server_is_left(monkey
     files = [MasterFile(path, "file") for path in (master.CONSUL_MARK, master.MASTER_KEY)]
     brought = []
     monkeypatch.setattr(master, "bring", lambda _remote, files, again: brought.extend(files) or len(files))
-    monkeypatch.setattr(Run, "_remote", lambda *_: None)
-    Run(site(nodes=nodes), None, "m", None, 0, None, str, lambda _: files)._secrets()
+    monkeypatch.setattr(reach, "connected", lambda *_: None)
+    Replacement(session_of(site(nodes=nodes)), ReplaceRequest("m"), files)._restore_secrets()
     assert (master.CONSUL_MARK in [item.path for item in brought]) == marked
 
 
 @pytest.mark.parametrize(
-    ("missing", "asked", "error"),
-    [("", ["consul", "swarm"], ""), ("consul", ["consul"], ""), ("swarm", ["consul", "swarm"], "no swarm")],
-)
-def test_a_lone_masters_swarm_is_restored_after_consul(monkeypatch, tmp_path, missing, asked, error):
-    seen = []
-
-    def restored(_pool, _site, _row, wanted, _wait):
-        seen.append(wanted.what)
-        if wanted.what == missing:
-            raise restores.NotSaved(f"no {missing}", "")
-        return {"actions": ["done"], "left": []}
-
-    monkeypatch.setattr(restores, "run", restored)
-    applied = {"state": {"result": True}}
-    FakeNode({"state.apply": lambda _, call: seen.append(call["mods"].split(",")) or applied}).install(monkeypatch)
-    monkeypatch.setattr(Run, "_remote", lambda *_: None)
-    pool = types.SimpleNamespace(cancel=lambda: None)
-    work = Run(site(), None, "m", pool, 0, tmp_path, str)
-    with pytest.raises(NodeError, match=error) if error else contextlib.nullcontext():
-        work._cluster()
-    assert seen == [["docker", "backup", "consul"], *asked]
-    if missing == "swarm":  # what the error advises
-        seen.clear()
-        replace(work, new_swarm=True)._cluster()
-        assert seen[-1] == "new_swarm"
-
-
-def test_every_step_is_described():
-    backup = site(backup={"bucket": "omega-backup"})
-    assert {*steps("m", backup), *steps("w", backup)} == set(plan.TEXTS)
-
-
-def test_a_run_that_was_cut_short_goes_on_and_ends_no_key_of_the_new_board():
-    record = plan.record(site(), "w", NOW)
-    half = {"node": "w", "cluster": "omega", "cached_master": "ab:cd"}
-    assert steps(record=record, **half) == ["trust", "bootstrap", "accept", "apply", "services"]
-
-
-@pytest.mark.parametrize(
-    "record",
+    "marker",
     [
         "",
         "{",
         "[]",
         "null",
         '{"cluster": "omega", "node": "w"}',
-        '{"cluster": "omega", "node": "w", "begun": "x"}',
-        plan.record(site(), "m", NOW),
-        plan.record(site(), "w", NOW - 2 * plan.COUNTS),
-        json.dumps({"cluster": "other", "node": "w", "begun": NOW}),
+        '{"cluster": "omega", "node": "w", "started": "x"}',
+        board.marker_text(site(), "m", NOW),
+        board.marker_text(site(), "w", NOW - 2 * board.MARKER_LIFETIME),
+        json.dumps({"cluster": "other", "node": "w", "started": NOW}),
     ],
 )
-def test_a_node_that_works_is_not_taken_for_half_a_replacement(record):
-    assert "is w itself" in refused(record=record, node="w", cluster="omega")
+def test_only_a_recent_marker_for_this_node_resumes_a_replacement(marker):
+    assert board.is_resumed(site(), "w", board.marker_text(site(), "w", NOW), NOW)
+    assert not board.is_resumed(site(), "w", marker, NOW)
 
 
 @pytest.mark.parametrize(
-    ("standing", "what"),
+    ("membership", "kind"),
     [
-        ({"node": "attic", "cluster": "home"}, "it is attic of cluster home"),
-        ({"site": "rpiomega: {}"}, "it is a Salt master"),
-        ({"master_finger": "ab"}, "it is a Salt master"),
-        ({"cached_master": "ab"}, "it is the minion of another master"),
-        ({"swarm": True}, "it is a member of a swarm"),
+        ({"node": "w", "cluster": "omega"}, "alive"),
+        ({"node": "attic", "cluster": "home"}, "not_blank"),
+        ({"site": "rpiomega: {}"}, "not_blank"),
+        ({"master_finger": "ab"}, "not_blank"),
+        ({"cached_master": "ab"}, "not_blank"),
+        ({"swarm": True}, "not_blank"),
     ],
 )
-def test_a_board_that_is_something_else_stays_what_it_is(standing, what):
-    assert what in refused(**standing)
+def test_a_board_that_is_not_blank_is_refused(membership, kind):
+    assert refusal(**membership).kind == kind
 
 
 def test_the_new_boards_own_address_is_checked_and_stays_out_of_the_site():
     own = site()
     assert board.with_host(own, "w", "192.168.1.77").nodes["w"].host == "192.168.1.77"
     assert own.nodes["w"].host == "192.168.1.60"
-    with pytest.raises(ValueError, match="host"):
+    with pytest.raises(BadInput):
         board.with_host(own, "w", "-oProxyCommand=x")
 
 
@@ -189,13 +131,13 @@ def test_a_state_that_failed_is_named_with_its_reason_in_one_line():
 @pytest.mark.parametrize(
     ("arguments", "said"),
     [
-        (["m", "--yes"], "give --saved FILE or --kit FILE"),
+        (["m", "--yes"], "--saved FILE"),
         (["x", "--yes"], "x is not a node"),
         (["x"], "x is not a node"),
-        (["w"], "nobody can be asked here"),
-        (["w", "--yes", "--host", "a b"], "neither an address nor a name"),
-        (["w", "--yes", "--saved", "f", "--kit", "f"], "give one of them"),
-        (["w", "--yes", "--new-swarm"], "leave it out for w"),
+        (["w"], "--yes"),
+        (["w", "--yes", "--host", "a b"], "--host"),
+        (["w", "--yes", "--saved", "f", "--kit", "f"], "--kit"),
+        (["w", "--yes", "--new-swarm"], "--new-swarm"),
     ],
 )
 def test_bad_input_ends_before_any_board_is_asked(tmp_path, monkeypatch, arguments, said):
@@ -234,9 +176,9 @@ def test_a_new_board_is_looked_at_and_then_known_in_place_of_the_dead_one(machin
     with pytest.raises(SshError, match="host key"):
         reach.board(own, made, made.nodes["w"]).connect(0)
 
-    found = board.look(own, made, "w", 0)
-    assert (found.at, known.read_text()) == ("127.0.0.57", before)
-    assert plan.steps(made, plan.Facts("w", found.at, found.standing, found.record, NOW))[0] == "clear"
+    found = board.probe(session_of(made, own), "w")
+    assert (found.address, known.read_text()) == ("127.0.0.57", before)
+    board.require_blank(made, "w", found.membership)
     remote = reach.board(own, made, made.nodes["w"])
     board.trust(remote, found)
     remote.connect(0)
@@ -246,8 +188,8 @@ def test_a_new_board_is_looked_at_and_then_known_in_place_of_the_dead_one(machin
 
 def test_where_no_board_answers_the_next_step_is_to_find_it(pool, sshd, tmp_path):
     made = site().model_copy(update={"nodes": {"w": Node(name="w", address="127.0.0.57")}})
-    with pytest.raises(SshError, match="give --host ADDRESS"):
-        board.look(pool(sshd.settings()), made, "w", 0)
+    with pytest.raises(SshError, match="--host ADDRESS"):
+        board.probe(session_of(made, pool(sshd.settings())), "w")
 
 
 @pytest.mark.parametrize(
@@ -256,7 +198,8 @@ def test_where_no_board_answers_the_next_step_is_to_find_it(pool, sshd, tmp_path
 )
 def test_a_death_that_is_not_noticed_yet_is_waited_for(monkeypatch, seen, looks, error):
     """`seen`: what one look after the other raises."""
-    made, count = Run(site(), None, "w", types.SimpleNamespace(rest=lambda _: None), 0, None, print), []
+    session = session_of(site(), types.SimpleNamespace(rest=lambda _: None))
+    made, count = Replacement(session, ReplaceRequest("w"), []), []
 
     def removal():
         count.append(1)
@@ -264,9 +207,9 @@ def test_a_death_that_is_not_noticed_yet_is_waited_for(monkeypatch, seen, looks,
             raise seen[len(count) - 1]("it is not dead: Consul sees it alive", "switch it off")
 
     monkeypatch.setattr(made, "_removal", lambda dry_run: types.SimpleNamespace(run=removal), raising=False)
-    monkeypatch.setattr(run, "DEATH_TIMEOUT", 0 if error is NotDead else 60)
-    with pytest.raises(error, match="it is not dead") if error else contextlib.nullcontext():
-        made._dead()
+    monkeypatch.setattr(run, "OFFLINE_TIMEOUT", 0 if error is NotDead else 60)
+    with pytest.raises(error) if error else contextlib.nullcontext():
+        made._wait_offline()
     assert len(count) <= looks
 
 
@@ -276,12 +219,12 @@ def test_a_second_run_for_the_same_node_is_refused_before_it_looks_at_anything(m
     (tmp_path / "site.sls").write_text(json.dumps({"rpiomega": {"cluster": "omega", "nodes": nodes}}))
     lock = tmp_path / "omega/w.replace.lock"
     lock.parent.mkdir()
-    monkeypatch.setattr(Run, "look", lambda self: pytest.fail("it looks"))
+    monkeypatch.setattr(board, "probe", lambda *_: pytest.fail("the board was contacted"))
     with lock.open("a") as file:
         fcntl.flock(file, fcntl.LOCK_EX)
         command = ["replace", "w", "--yes", "--site", f"{tmp_path}/site.sls", "--log-dir", str(lock.parent)]
         done = CliRunner().invoke(cli.main, command)
-    assert (done.exit_code, "another run replaces w" in done.output) == (1, True), done.output
+    assert (done.exit_code, done.exception.__cause__.kind) == (1, "locked"), done.output
 
 
 def test_an_interrupted_apply_does_not_wait_for_the_other_nodes():

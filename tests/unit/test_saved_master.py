@@ -1,6 +1,5 @@
 """The master in one encrypted file: what is in it, and which files are refused before anything is written."""
 
-import contextlib
 import io
 import os
 import stat
@@ -13,12 +12,12 @@ from click.testing import CliRunner
 from fake_node import FakeNode
 
 from rpiomega.backup.saved import master, sealed
-from rpiomega.commands import cli, saved_master
+from rpiomega.commands import cli
 from rpiomega.errors import NodeError
 from rpiomega.node import saved as node_saved
 from rpiomega.node.board import Board
 from rpiomega.node.steps.master_saved import MasterSaved
-from rpiomega.site import load
+from rpiomega.remote import reach
 
 PHRASE = "correct horse battery staple"
 SITE = """\
@@ -90,11 +89,7 @@ def place(tmp_path, monkeypatch):
     (tmp_path / "phrase").chmod(0o600)
     found = types.SimpleNamespace(path=tmp_path, remote=Remote(dict(FILES)), file=tmp_path / "saved")
 
-    @contextlib.contextmanager
-    def connected(site_file, *_):
-        yield load(site_file), found.remote
-
-    monkeypatch.setattr(saved_master, "connected", connected)
+    monkeypatch.setattr(reach, "connected", lambda *_: found.remote)
     FakeNode({MasterSaved: "d"}).install(monkeypatch)
 
     def rpiomega(*arguments, phrase="phrase"):
@@ -122,7 +117,7 @@ def test_a_master_is_saved_for_its_owner_alone_and_read_back(place):
     assert "/srv/rpiomega/files/web/compose.yml" in paths
     assert "/etc/salt/master.d/rpiomega.conf" not in paths, "the bootstrap writes it"
     assert saved.site == SITE
-    assert "it is whole" in place.rpiomega("save-master", "saved", "--check").output
+    assert place.rpiomega("save-master", "saved", "--check").exit_code == 0
     assert sorted(os.listdir(place.path)) == ["phrase", "saved", "site.sls"]
 
 

@@ -9,9 +9,9 @@ import pytest
 from click.testing import CliRunner
 from rich.console import Console
 
-from rpiomega.commands import status
+from rpiomega.commands import cli
 from rpiomega.errors import NodeError
-from rpiomega.health.status import evaluate, render, view
+from rpiomega.health.status import evaluate, gather, render, view
 from rpiomega.node import schema
 from rpiomega.node.backup import BackupState
 from rpiomega.node.steps import services
@@ -390,12 +390,9 @@ def test_a_master_with_another_site_file_is_a_warning(site, facts, tmp_path, mon
     said = {name: schema.decode(ClusterStatus, fact, name) for name, fact in facts.items()}
 
     def findings(served):
-        def gather(pool, bulk, site, facts, backups, wait):
-            facts |= {**said, "m": dataclasses.replace(said["m"], site=served)}
-            return True
-
-        monkeypatch.setattr(status, "gather", gather)
-        done = CliRunner().invoke(status.status, ["--site", str(file), "--json", "--log-dir", str(tmp_path)])
+        answers = {**said, "m": dataclasses.replace(said["m"], site=served)}
+        monkeypatch.setattr(gather, "_query", lambda _session, row: (answers[row.name], None))
+        done = CliRunner().invoke(cli.main, ["status", "--site", str(file), "--json", "--log-dir", str(tmp_path)])
         return [one["check"] for one in json.loads(done.output)["findings"]]
 
     assert findings(f"# with a comment\n{file.read_text()}") == findings("") == []

@@ -25,6 +25,7 @@ from rpiomega.node import schema
 from rpiomega.node.steps.volume import VolumeLook
 from rpiomega.node.volume.place import Volume
 from rpiomega.remote import reach
+from rpiomega.remote.session import Session
 
 MB = 1_000_000
 PIN = "node.labels.rpiomega.volume.data==here"
@@ -229,7 +230,7 @@ def test_who_waited_for_another_run_does_not_copy_what_that_one_has_moved(monkey
     monkeypatch.setattr(volumes, "Orders", Orders)
     monkeypatch.setattr(volumes.Move, "_remote", lambda self, name: None)
     manager = type("Managers", (), {"one": lambda self, source: "b"})()
-    move = volumes.Move(None, None, Wanted(("data",), "b"), "a", looks(a=HERE, b=NONE), 1, print, {})
+    move = volumes.Move(Session(), Wanted(("data",), "b"), "a", looks(a=HERE, b=NONE), {})
     with pytest.raises(NodeError, match="another run has moved"):
         move.run(manager)
 
@@ -273,7 +274,7 @@ def test_the_services_own_changes_after_the_pause_are_blamed_on_no_other_program
     monkeypatch.setattr(volumes.Move, "_peers", lambda self, *_: (None, None))
     monkeypatch.setattr(volumes.Move, "_pass", copied)
     manager = type("Managers", (), {"one": lambda self, source: "b"})()
-    move = volumes.Move(None, None, Wanted(("data",), "b"), "a", looks(a=HERE, b=NONE), 1, print, {"services": ["db"]})
+    move = volumes.Move(Session(), Wanted(("data",), "b"), "a", looks(a=HERE, b=NONE), {"services": ["db"]})
     with pytest.raises(NodeError, match="give a longer --pause"):
         move.run(manager)
 
@@ -284,7 +285,7 @@ def test_the_old_data_is_deleted_only_once_the_services_run(late, kept, monkeypa
     monkeypatch.setattr(volumes, "change", lambda *arguments: done.append(arguments[-2:]) or "data.moved")
     result = {"late": late, "volumes": {"data": {}}}
     wanted = Wanted(("data",), "b", delete_old=True)
-    volumes.Move(None, None, wanted, "a", {}, 1, print, result)._retire("data")
+    volumes.Move(Session(), wanted, "a", {}, result)._retire("data")
     assert result["volumes"]["data"]["kept"] == kept
     assert (("delete", "data.moved") in done) == (not late)
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import contextlib
 import json
 import threading
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from typing import Any
 
 from rpiomega.actions.remove import Master
@@ -13,24 +13,17 @@ from rpiomega.errors import NodeError, Stopped
 from rpiomega.node.steps.maintenance import MaintenanceFollow
 from rpiomega.remote import reach
 from rpiomega.remote.node import Node
-from rpiomega.remote.ssh import Pool
-from rpiomega.site import Site
+from rpiomega.remote.session import Session
 
 LONGEST = 6 * 3600  # seconds: services and tasks move one after the other, and there may be hundreds
 
 
 class Managers:
-    """
-    The swarm's managers, over SSH to the master.
+    """The swarm's managers, over SSH to the master."""
 
-    :param wait: seconds to wait for SSH
-    :param say: gets each line on how far it is
-    """
-
-    def __init__(self, pool: Pool, site: Site, wait: float, say: Callable[[str], None]) -> None:
-        self.pool, self.site, self.say = pool, site, say
-        remote = reach.master(pool, site, wait)
-        self.master = Master(remote, site.master.name)
+    def __init__(self, session: Session) -> None:
+        self.pool, self.site, self.say = session.pool, session.site, session.say
+        self.master = Master(session.master().remote, self.site.master.name)
 
     def one(self, rather_not: str = "") -> str:
         """Return the name of a manager that answers, `rather_not` only if there is no other. Raise NodeError."""

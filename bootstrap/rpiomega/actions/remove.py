@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import json
 import shlex
-from collections.abc import Callable
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
@@ -17,6 +16,7 @@ from rpiomega.errors import NodeError, last_line
 from rpiomega.node.steps.formula import SiteFile
 from rpiomega.provision import preflight
 from rpiomega.remote.node import Node
+from rpiomega.remote.session import Session
 from rpiomega.remote.ssh import Remote
 from rpiomega.site import Site
 from rpiomega.site.document import TOP, Document
@@ -131,13 +131,11 @@ def _last(text: str) -> str:
 
 
 class Removal:
-    """One run. `say` gets each line for the user."""
+    """One run."""
 
-    def __init__(
-        self, site: Site, site_file: Path, name: str, options: Options, master: Master, say: Callable[[str], None]
-    ):
-        self.site, self.site_file, self.name, self.options = site, site_file, name, options
-        self.master, self._say = master, say
+    def __init__(self, session: Session, name: str, options: Options, master: Master):
+        self.site, self.site_file, self.name, self.options = session.site, session.site_file, name, options
+        self.master, self._say = master, session.say
 
     def say(self, text: str) -> None:
         """Say one line about the node."""

@@ -6,9 +6,7 @@ interrupted run, whatever is left of either. A single node first leaves swarm, C
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from dataclasses import dataclass
-from pathlib import Path
 
 from rpiomega.actions.remove import Master, Options, Removal, in_site
 from rpiomega.actions.waves import Seen, Turns, order
@@ -16,11 +14,11 @@ from rpiomega.errors import NodeError
 from rpiomega.node.steps.cluster import ClusterStatus
 from rpiomega.node.steps.reset import Reset, ResetResult
 from rpiomega.provision import preflight
-from rpiomega.remote import reach
 from rpiomega.remote.bulk import Bulk, Row
 from rpiomega.remote.node import Node
 from rpiomega.remote.report import count
-from rpiomega.remote.ssh import Pool, Remote, SshError
+from rpiomega.remote.session import Session
+from rpiomega.remote.ssh import Remote, SshError
 from rpiomega.site import Node as SiteNode
 from rpiomega.site import Site
 
@@ -46,8 +44,9 @@ def packages(site: Site, node: SiteNode) -> list[str]:
     return list(dict.fromkeys([*extra, *node.packages, *(name for role in node.roles for name in roles.get(role, []))]))
 
 
-def whole(pool: Pool, site: Site, bulk: Bulk, seen: Seen, wanted: Wanted) -> dict[str, ResetResult] | None:
-    """Reset all nodes that answer, the master last; return node -> its answer, None if interrupted."""
+def whole(session: Session, bulk: Bulk, seen: Seen, wanted: Wanted) -> dict[str, ResetResult]:
+    """Reset all nodes that answer, the master last; return node -> its answer. Raise Stopped if interrupted."""
+    site, pool = session.site, session.pool
     done: dict[str, ResetResult] = {}
     turns = Turns(order(site, list(bulk.rows), seen.leader), pool)
     if not wanted.dry_run and not wanted.delete_data:
@@ -59,8 +58,9 @@ def whole(pool: Pool, site: Site, bulk: Bulk, seen: Seen, wanted: Wanted) -> dic
         step = Reset(packages(site, site.nodes[row.name]), wanted.delete_data, leave_swarm=True)
         done[row.name] = Node(seen.remotes[row.name], row.event).step(step, wanted.dry_run)
 
-    finished = bulk.run(one if wanted.dry_run else lambda row: turns.take(row, one), pool.cancel)
-    return done if finished else None
+    if not bulk.run(one if wanted.dry_run else lambda row: turns.take(row, one), pool.cancel):
+        bulk.check()
+    return done
 
 
 def _snapshot(site: Site, bulk: Bulk, seen: Seen) -> None:
@@ -77,11 +77,10 @@ def _snapshot(site: Site, bulk: Bulk, seen: Seen) -> None:
 
 
 class One:
-    """The reset of one node while the others stay. `say` gets each line for the user."""
+    """The reset of one node while the others stay."""
 
-    def __init__(self, pool: Pool, site: Site, site_file: Path, name: str, wanted: Wanted, say: Callable[[str], None]):
-        self.pool, self.site, self.site_file, self.name = pool, site, site_file, name
-        self.wanted, self.say = wanted, say
+    def __init__(self, session: Session, name: str, wanted: Wanted):
+        self.session, self.site, self.name, self.wanted = session, session.site, name, wanted
         self.left = False  # the others do not expect it any more
 
     def refuse_master(self) -> None:
@@ -92,10 +91,9 @@ class One:
             hint = "`rpiomega move-master NODE` makes another node the master first; `rpiomega reset --all` resets all"
             raise NodeError(cause, f"{hint}; --force if the others are gone")
 
-    def run(self, row: Row, wait: float) -> ResetResult:
+    def run(self, row: Row) -> ResetResult:
         """Let the node leave the others in good order, then reset it; return its answer."""
-        row.start("ssh")
-        remote = reach.connected(self.pool, self.site, self.name, wait, row.log)
+        remote = self.session.node(self.name, row).remote
         member = preflight.membership(remote).node
         if member not in ("", self.name):
             cause = f"the machine at {remote.at} is {member}, not {self.name}"
@@ -103,9 +101,9 @@ class One:
         alone = len(self.site.nodes) == 1 or self.name == self.site.master.name
         if member and not alone and not self.wanted.force:
             row.start("leave")
-            self._leave(wait)
+            self._leave()
         elif not (member or alone or self.wanted.force):
-            self.left = self._forgotten(wait)
+            self.left = self._forgotten()
         step = Reset(
             packages(self.site, self.site.nodes[self.name]),
             self.wanted.delete_data,
@@ -113,11 +111,10 @@ class One:
         )
         return Node(remote, row.event).step(step, self.wanted.dry_run)
 
-    def _leave(self, wait: float) -> None:
+    def _leave(self) -> None:
         master = self.site.master
-        remote: Remote = reach.board(self.pool, self.site, master)
         try:
-            remote.connect(wait)
+            remote = self.session.master().remote
         except NodeError as error:
             cause = f"the master {master.name} does not answer ({error.cause}), so it cannot leave in good order"
             raise NodeError(cause, "bring the master back, or --force, or `rpiomega reset --all`") from None
@@ -126,14 +123,12 @@ class One:
 
     def _removal(self, master: Remote) -> Removal:
         options = Options(dry_run=self.wanted.dry_run, stays=True)
-        return Removal(self.site, self.site_file, self.name, options, Master(master, self.site.master.name), self.say)
+        return Removal(self.session, self.name, options, Master(master, self.site.master.name))
 
-    def _forgotten(self, wait: float) -> bool:
+    def _forgotten(self) -> bool:
         """Return whether the cluster has nothing any more of a node that is already reset; False if that is unknown."""
-        remote = reach.board(self.pool, self.site, self.site.master)
         try:
-            remote.connect(wait)
-            return self._removal(remote).look().nothing
+            return self._removal(self.session.master().remote).look().nothing
         except NodeError:
             return False
 
@@ -141,7 +136,7 @@ class One:
         """Return what remains for the user, one line each."""
         if len(self.site.nodes) == 1:
             return []
-        line = "" if self.wanted.at else in_site(self.site, self.site_file, self.name)
+        line = "" if self.wanted.at else in_site(self.site, self.session.site_file, self.name)
         lines = [f"delete its entry at {line}, or `rpiomega bootstrap {self.name}` takes it in again"] if line else []
         if not self.left and self.name != self.site.master.name:
             lines.append(f"rpiomega remove {self.name} --force-dead   # the others still expect it")

@@ -7,17 +7,50 @@ the boards of the one before have accepted the command: after the next start ser
 from __future__ import annotations
 
 from omega.core.polling import NotYet, TimedOut, until
-from rpiomega.actions.waves import Seen, Turns, order
-from rpiomega.errors import NodeError
-from rpiomega.health.status.view import Picture, Quorum
+from rpiomega.actions.waves import Seen, Turns, look, order
+from rpiomega.errors import ChecksFailed, NodeError, Refused
+from rpiomega.health.status.view import Picture, Quorum, compose
 from rpiomega.remote.bulk import Bulk, Row
 from rpiomega.remote.report import count
-from rpiomega.remote.ssh import Pool, Remote, SshError
-from rpiomega.site import Site
+from rpiomega.remote.session import Session
+from rpiomega.remote.ssh import Remote, SshError
 
 COMMAND = "systemd-run --quiet --collect --on-active=1 systemctl poweroff"
 HIDDEN = "the ProxyCommand of its SSH connection does not tell whether it is off"
 TIMEOUT = 150.0  # seconds until a board is off: Docker gives its containers some, systemd its units 90
+
+
+def shutdown(session: Session, names: list[str] | None, force: bool) -> None:
+    """Power nodes off after a confirmation, and wait until they are off.
+
+    :param names: None: the whole cluster
+    :param force: also if the remaining nodes lose a quorum
+    :raises Refused: ``quorum``
+    :raises NodesFailed, ChecksFailed: a node is not known to be off
+    """
+    session.require_confirmable()
+    site, seen = session.site, look(session)
+    if names and not force and (cause := refusal(compose(site, seen.facts, seen.errors), names)):
+        hint = (
+            "bring the other nodes back (`rpiomega status`), or add --force; `rpiomega shutdown` powers off all nodes"
+        )
+        raise Refused("quorum", f"{', '.join(names)}: not switched off: {cause}", hint)
+    ordered = [name for wave in order(site, names or list(site.nodes), seen.leader) for name in wave]
+    session.say(f"to be powered off, in this order: {', '.join(ordered)}")
+    session.say(*(f"  {line}" for line in stops(seen, ordered, everything=names is None)))
+    unreachable = [name for name in ordered if name in seen.errors]
+    session.warn(*(f"{name}: unreachable: {seen.errors[name].cause}" for name in unreachable))
+    reachable = [name for name in ordered if name in seen.remotes]
+    if not reachable:
+        raise ChecksFailed
+    if not session.confirm():
+        return
+    bulk = power_off(session, reachable, seen)
+    summary = f"{count(len(reachable) - len(bulk.errors), 'node')} off"
+    session.say(f"{summary}; not known to be off: {', '.join(unreachable)}" if unreachable else summary)
+    bulk.check()
+    if unreachable:
+        raise ChecksFailed
 
 
 def refusal(seen: Picture, names: list[str]) -> str:
@@ -53,9 +86,9 @@ def stops(seen: Seen, names: list[str], everything: bool) -> list[str]:
     return lines
 
 
-def run(pool: Pool, site: Site, bulk: Bulk, seen: Seen) -> bool:
-    """Power all nodes of `bulk` off and wait until they are off; return False if interrupted."""
-    turns = Turns(order(site, list(bulk.rows), seen.leader), pool)
+def power_off(session: Session, names: list[str], seen: Seen) -> Bulk:
+    """Power nodes off in waves, and wait until they are off. Raise Stopped if interrupted."""
+    turns = Turns(order(session.site, names, seen.leader), session.pool)
 
     def send(row: Row) -> None:
         if row.name not in seen.remotes:
@@ -67,7 +100,7 @@ def run(pool: Pool, site: Site, bulk: Bulk, seen: Seen) -> bool:
         row.start("waiting until it is off")
         _off(seen.remotes[row.name])
 
-    return bulk.run(one, pool.cancel)
+    return session.run(names, one, all_at_once=True)
 
 
 def _send(row: Row, remote: Remote) -> None:

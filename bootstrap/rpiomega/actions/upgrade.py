@@ -13,7 +13,6 @@ import threading
 import time
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
-from pathlib import Path
 from typing import Any
 
 from rpiomega.errors import NodeError, Stopped
@@ -22,6 +21,7 @@ from rpiomega.provision import preflight
 from rpiomega.provision.reboot import reboot
 from rpiomega.remote.bulk import Bulk, Row
 from rpiomega.remote.node import Node
+from rpiomega.remote.session import Session
 from rpiomega.remote.ssh import Remote, classify, shell
 from rpiomega.site import Site
 
@@ -45,8 +45,9 @@ class Options:
 class Upgrade:
     """One run. `remote` is the connected master."""
 
-    def __init__(self, site: Site, site_file: Path, remote: Remote, options: Options):
-        self.site, self.site_file, self.remote, self.options = site, site_file, remote, options
+    def __init__(self, session: Session, options: Options):
+        self.site, self.site_file, self.options = session.site, session.site_file, options
+        self.remote: Remote = session.master().remote
         self.error: BaseException | None = None
         self._events: dict[str, queue.Queue[dict[str, Any] | BaseException | None]] = {}
         self._last: dict[str, str] = {}

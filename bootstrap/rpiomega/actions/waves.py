@@ -7,9 +7,10 @@ from collections.abc import Callable
 
 from rpiomega.errors import NodeError, Stopped
 from rpiomega.node.steps.cluster import ClusterStatus, ReadClusterStatus
-from rpiomega.remote import reach
-from rpiomega.remote.bulk import Bulk, Row
+from rpiomega.remote.bulk import Row
 from rpiomega.remote.node import Node
+from rpiomega.remote.report import count
+from rpiomega.remote.session import Session
 from rpiomega.remote.ssh import Pool, Remote
 from rpiomega.site import Site
 
@@ -44,19 +45,18 @@ class Seen:
         return next((own.get(node.id, "") for node in nodes if node.leader), "")
 
 
-def look(pool: Pool, site: Site, bulk: Bulk, wait: float) -> Seen | None:
-    """Ask all nodes of `bulk` at once what they know of the cluster. Return None if interrupted."""
+def look(session: Session) -> Seen:
+    """Query all nodes at once for their view of the cluster. Raise Stopped if interrupted."""
     seen = Seen()
+    session.warn(f"querying {count(len(session.site.nodes), 'node')}...")
 
     def ask(row: Row) -> None:
-        row.start("ssh")
-        remote = reach.connected(pool, site, row.name, wait, row.log)
+        remote = session.node(row.name, row).remote
         seen.remotes[row.name] = remote
         seen.facts[row.name] = Node(remote, row.event).step(ReadClusterStatus(), dry_run=True)
 
-    finished = bulk.run(ask, pool.cancel)
-    seen.errors = {row.name: row.error for row in bulk.failed() if row.error}
-    return seen if finished else None
+    seen.errors = session.run(session.site.nodes, ask, quiet=True, all_at_once=True).errors
+    return seen
 
 
 class Turns:

@@ -12,8 +12,8 @@ from rpiomega.remote import reach
 from rpiomega.remote.bulk import Row
 from rpiomega.remote.node import Node
 from rpiomega.remote.report import count, local, printable, size
-from rpiomega.remote.ssh import Pool, shell
-from rpiomega.site import Site
+from rpiomega.remote.session import Session
+from rpiomega.remote.ssh import shell
 
 START_TIMEOUT = 300  # seconds until a service runs again
 # Functions of `cluster_restore`. They need the pillar, and so the master; the other restores work without it.
@@ -85,17 +85,16 @@ def moment(text: str, now: float | None = None) -> float:
     return seconds
 
 
-def run(pool: Pool, site: Site, row: Row, request: RestoreRequest, wait: float) -> dict[str, Any]:
+def run(session: Session, row: Row, request: RestoreRequest) -> dict[str, Any]:
     """Restore, or with `dry_run` ask what would be done; return the result of the formula's `backup_restore`.
 
-    :param wait: seconds to wait for SSH, also after a connection was lost
     :raises BadInput: what the user typed is wrong
     :raises NodeError: it failed; SshError, Stopped
     """
-    result = call(Node.connect(pool, site, row, wait), request)
+    result = call(session.node(row.name, row), request)
     for service in dict.fromkeys(result.get("stopped") or ()):
         row.start("start services")
-        if cause := _start(pool, site, row, service):
+        if cause := _start(session, row, service):
             hint = f"on a manager: docker service ps --no-trunc {service}; docker service update --force {service}"
             left = {"name": f"service {service}", "why": f"it does not run again: {cause}", "hint": hint}
             result.setdefault("left", []).append({**left, "failed": True})
@@ -104,13 +103,13 @@ def run(pool: Pool, site: Site, row: Row, request: RestoreRequest, wait: float) 
     return result
 
 
-def _start(pool: Pool, site: Site, row: Row, service: str) -> str:
+def _start(session: Session, row: Row, service: str) -> str:
     """Have a manager replace the tasks of a service, and wait until they run; return why they do not, else ""."""
     update = shell("timeout", str(START_TIMEOUT), "docker", "service", "update", "--force", "--quiet", "--", service)
     cause = "the site has no manager"
-    for manager in site.managers:
+    for manager in session.site.managers:
         try:
-            remote = reach.connected(pool, site, manager.name, 10, row.log)
+            remote = reach.connected(session.pool, session.site, manager.name, 10, row.log)
             done = remote.run(remote.as_root(update), timeout=START_TIMEOUT + 30)
         except NodeError as error:
             cause = f"{manager.name}: {error.cause}"

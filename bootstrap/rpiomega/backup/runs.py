@@ -13,21 +13,18 @@ from rpiomega.health.doctor.backup import failure, next_proof, next_step
 from rpiomega.node.backup import UNITS
 from rpiomega.node.steps.backup import BackupFollow, BackupFollowResult, BackupStart
 from rpiomega.remote.bulk import Row
-from rpiomega.remote.node import Node
 from rpiomega.remote.report import printable
-from rpiomega.remote.ssh import Pool
-from rpiomega.site import Site
+from rpiomega.remote.session import Session
 
 
-def run(pool: Pool, site: Site, row: Row, what: str, wait: float, results: dict[str, dict[str, Any]]) -> None:
+def run(session: Session, row: Row, what: str, results: dict[str, dict[str, Any]]) -> None:
     """Start a backup or a drill on a node, or attach to the one that runs, and follow it to its end.
 
     :param what: ``backup`` or ``drill``
-    :param wait: seconds to wait for SSH, also after a connection was lost
     :param results: gets the run's result (see state.json) under the node's name, also that of a run that failed
     :raises NodeError: it failed or ended without a result; SshError, Stopped
     """
-    node = Node.connect(pool, site, row, wait)
+    node = session.node(row.name, row)
     started = node.step(BackupStart(what))
     if started.attached:
         row.notes.append(f"a {what} was running already: this is its result")

@@ -1,18 +1,205 @@
-"""`rpiomega backup`: encrypted backups of every node to Backblaze B2, and the proof that they can be restored."""
+"""`rpiomega backup` and its subcommands."""
 
 from __future__ import annotations
 
+import shlex
+import sys
+from pathlib import Path
+from typing import Any
+
 import click
 
-from rpiomega.commands import backup_keys, backup_runs
+from rpiomega.actions import backup as backups
+from rpiomega.actions import kit as kits
+from rpiomega.backup import render
+from rpiomega.backup.account import Account, from_file
+from rpiomega.backup.init import Init, Options
+from rpiomega.backup.sizes import stored_sizes
+from rpiomega.commands import options
+from rpiomega.errors import BadInput, ChecksFailed, on_interrupt
+from rpiomega.remote import report
+from rpiomega.remote.session import Session
+
+QUERY_WAIT = 5.0  # seconds to wait for SSH: a dead node must not delay the result of the others
 
 
 @click.group()
 def backup() -> None:
-    """Back up all nodes to Backblaze B2, show what is saved, and prove that it can be restored."""
+    """Back up to Backblaze B2, and inspect and test the backups."""
 
 
-for _command in (backup_runs.now, backup_runs.status, backup_runs.list_, backup_runs.drill):
-    backup.add_command(_command)
-for _command in (backup_keys.init, backup_keys.kit, backup_keys.past):
-    backup.add_command(_command)
+@backup.command()
+@options.nodes
+@options.connection()
+@options.as_json
+@options.pass_session
+def now(session: Session, nodes: tuple[str, ...]) -> None:
+    """Back up all nodes, or those named, and wait for the result.
+
+    The backups continue on the nodes if this command is interrupted or loses its connection. Run it again to reattach.
+    """
+    with on_interrupt("Backups that have started continue: `rpiomega backup now` reattaches."):
+        _run(session, nodes, "backup")
+
+
+@backup.command()
+@options.nodes
+@options.connection()
+@options.as_json
+@options.pass_session
+def drill(session: Session, nodes: tuple[str, ...]) -> None:
+    """Restore the newest backups into a scratch folder, and verify them.
+
+    Changes neither the services nor the backups.
+    """
+    with on_interrupt("Drills that have started continue: `rpiomega backup drill` reattaches."):
+        _run(session, nodes, "drill")
+
+
+def _run(session: Session, nodes: tuple[str, ...], job: str) -> None:
+    results, bulk = backups.run(session, session.select(nodes), job)
+    if session.as_json:
+        errors = {name: {"cause": error.cause, "hint": error.hint} for name, error in bulk.errors.items()}
+        options.print_json({"results": results, "errors": errors})
+    else:
+        for name, result in results.items():
+            session.say(f"{name}: {render.ended(job, result)}")
+            if job == "backup":
+                session.say(*(f"  {line}" for line in render.lines(result, failed=False)))
+        session.say(*report.notes(bulk))
+    bulk.check()
+
+
+@backup.command()
+@options.nodes
+@options.connection(wait=QUERY_WAIT)
+@options.as_json
+@options.pass_session
+def status(session: Session, nodes: tuple[str, ...]) -> None:
+    """Show each node's last backup and drill, what is and is not backed up, and the size of its repository.
+
+    Needs neither B2 nor Salt. Exits with 1 if it finds an error; warnings do not change the exit code.
+    """
+    names = session.select(nodes)
+    facts, findings = backups.status(session, names)
+    sizes = stored_sizes(names, facts, session.site)
+    if session.as_json:
+        click.echo(render.as_json(names, facts, findings, sizes))
+    else:
+        render.status(session.console, names, facts, findings, sizes)
+    if any(finding.severity == "error" for finding in findings):
+        raise ChecksFailed
+
+
+@backup.command(name="list")
+@options.nodes
+@options.connection(wait=QUERY_WAIT)
+@options.as_json
+@click.option("--node", "named", multiple=True, metavar="NODE", help="Only this node. The same as NODE.")
+@click.option("--volume", default="", metavar="NAME", help="Only snapshots that contain this volume.")
+@click.option("--at", type=options.Moment(), help="Only the newest up to this time: 2026-11-28, or '2026-11-28 14:30'.")
+@options.pass_session
+def list_(session: Session, nodes: tuple[str, ...], named: tuple[str, ...], volume: str, at: float | None) -> None:
+    """List the snapshots of all nodes, or of those named, oldest first.
+
+    --at shows the snapshots that a restore with the same --at would use.
+    """
+    snapshots, bulk = backups.list_snapshots(session, session.select(nodes + named), volume, at)
+    if session.as_json:
+        options.print_json(snapshots)
+    else:
+        render.snapshots(session.console, snapshots)
+    if bulk.errors:
+        session.warn(
+            f"not listed: the snapshots of {', '.join(bulk.errors)}. Each node lists its own repository; "
+            "to recover a lost node: rpiomega replace NODE"
+        )
+    bulk.check()
+
+
+@backup.command()
+@options.connection()
+@options.dry_run
+@click.option(
+    "--admin-key-file",
+    type=click.Path(path_type=Path, dir_okay=False),
+    help="A file with `key_id: ...` and `key: ...`, mode 0600; default: prompt. The key stays on this machine.",
+)
+@click.option("--rotate", is_flag=True, help="Replace all keys; the recovery phrase stays the same.")
+@click.option("--change-bucket", is_flag=True, help="Apply the site file's settings to the cluster's existing bucket.")
+@options.pass_session
+def init(session: Session, admin_key_file: Path | None, rotate: bool, change_bucket: bool) -> None:
+    """Create the bucket and its keys at Backblaze B2, and copy the keys to the master.
+
+    The command is idempotent. Run it again after an interruption, and after adding a node to the site file.
+    """
+    session.require_backups()
+    admin_key = from_file(admin_key_file) if admin_key_file else _prompt_admin_key()
+    account = Account(*admin_key, endpoint=session.site.b2.endpoint)
+    request = Options(session.dry_run, rotate, change_bucket)
+    run = Init(session.site, account, session.master().remote, request, session.say)
+    changed = run.run()
+    session.say(*(f"note: {note}" for note in run.notes))
+    if not changed:
+        session.say("the bucket, its keys and the master's files match the site file: nothing to do")
+    elif not session.dry_run:
+        session.say("next: rpiomega bootstrap, to send the site file; on the master: sudo salt '*' state.apply")
+        session.say(f"      then here: rpiomega backup kit{session.site_option}")
+
+
+def _prompt_admin_key() -> tuple[str, str]:
+    click.echo("Enter the account's admin key (Backblaze web console, Application Keys). It is not stored.")
+    try:
+        return click.prompt("key ID"), click.prompt("key", hide_input=True)
+    except click.Abort:
+        if sys.stdin.isatty():
+            raise
+        raise BadInput("cannot ask for the admin key without a terminal", "add --admin-key-file FILE") from None
+
+
+@backup.command()
+@options.connection()
+@click.option(
+    "--out",
+    type=click.Path(path_type=Path, dir_okay=False, allow_dash=True),
+    help="The file to write, mode 0600 (`-`: standard output). The QR code goes to FILE.svg.",
+)
+@click.option("--overwrite", is_flag=True, help="Replace an existing file.")
+@click.option("--check", type=options.Kit(), help="Test that this kit opens every repository.")
+@options.pass_session
+def kit(session: Session, out: Path | None, overwrite: bool, check: dict[str, Any] | None) -> None:
+    """Write the recovery kit: one page that opens every backup after master and workstation are lost.
+
+    --check opens every repository with nothing but the kit. It uses this machine's restic, and downloads restic if
+    necessary.
+    """
+    if check and (out or overwrite):
+        raise click.UsageError("--check cannot be combined with --out or --overwrite")
+    if check:
+        kits.check(session, check)
+    elif str(out) == "-":
+        click.echo(kits.render(session)[0], nl=False)
+    else:
+        page, qr_code = kits.write(session, out, overwrite)
+        test = f"rpiomega backup kit{session.site_option} --check {page}"
+        session.say(f"{page} and {qr_code}: print them, then test them: {test}")
+        session.say("then delete the files from this machine")
+
+
+@backup.command()
+@click.argument("node")
+@click.option("--at", type=options.Moment(), required=True, help="2026-11-28 (end of the day), or '2026-11-28 14:30'.")
+@click.option("--into", required=True, type=click.Path(path_type=Path, file_okay=False), help="Folder for the copy.")
+@click.option("--kit", type=options.Kit(), help="Use a recovery kit instead of the master's keys.")
+@options.connection()
+@options.pass_session
+def past(session: Session, node: str, at: float, into: Path, kit: dict[str, Any] | None) -> None:
+    """Download NODE's repository as it was at an earlier time.
+
+    Recovers a repository that an attacker or a mistake deleted or overwrote, from the older file versions in the
+    bucket. Changes nothing at B2. The folder is a restic repository; its password is the recovery phrase.
+    """
+    into = into.resolve()
+    copied = kits.download_repository(session, node, at, into, kit)
+    session.say(f"{copied['files']} files, {copied['bytes']} bytes; {copied['later']} newer versions were left out")
+    session.say(f"next: restic -r {shlex.quote(str(into))} --no-lock snapshots   # the password is the recovery phrase")

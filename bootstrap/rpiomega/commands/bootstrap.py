@@ -3,80 +3,75 @@
 from __future__ import annotations
 
 import json
-import sys
-from collections.abc import Callable
-from pathlib import Path
+from typing import Any
 
 import click
 
-from rpiomega.commands.options import exit_code, over_ssh, ready
-from rpiomega.errors import NodeError
+from omega.core.errors import Failure
+from rpiomega.commands import options
+from rpiomega.commands.cli import exit_code
+from rpiomega.errors import Stopped
 from rpiomega.provision.bootstrap import Bootstrap, Options
-from rpiomega.provision.salt_builds import Cache, default_folder
 from rpiomega.remote import report
 from rpiomega.remote.bulk import Bulk
-from rpiomega.remote.ssh import Pool
-from rpiomega.site import Site
+from rpiomega.remote.session import Session
 
 
 @click.command()
-@over_ssh
-@click.option("--dry-run", is_flag=True, help="Show what would change; change nothing.")
-@click.option("--new-master", is_flag=True, help="Let minions of another master change to this site's.")
-@click.option(
-    "--limit", multiple=True, metavar="NODE", help="Only this node; patterns as in the shell. The same as NODE."
-)
-@click.option("--json", "as_json", is_flag=True, help="Events as JSON lines on standard output.")
-@click.option("--renew-identity", is_flag=True, help="Renew a copied card's identity also on a member of a swarm.")
-@click.option("--reboot", is_flag=True, help="Reboot boards that need it, and see that they come back.")
-def bootstrap(
-    site_file: Path,
-    nodes: tuple[str, ...],
-    ssh_config: Path | None,
-    log_dir: Path | None,
-    jobs: int,
-    wait: float,
-    dry_run: bool,
-    limit: tuple[str, ...],
-    as_json: bool,
-    **options: bool,
-) -> None:
-    """Prepare all boards (or those named): host name, boot flags, clock, address, Salt.
+@options.nodes
+@options.connection()
+@options.dry_run
+@options.as_json
+@click.option("--new-master", is_flag=True, help="Let minions of another master switch to this site's master.")
+@click.option("--limit", multiple=True, metavar="NODE", help="Only this node or shell pattern. The same as NODE.")
+@click.option("--renew-identity", is_flag=True, help="Renew the identity of a cloned card, even on a swarm member.")
+@click.option("--reboot", is_flag=True, help="Reboot the boards that need it, and wait for them.")
+@options.pass_session
+def bootstrap(session: Session, nodes: tuple[str, ...], limit: tuple[str, ...], **flags: bool) -> None:
+    """Prepare the boards and install Salt.
 
-    Safe to run again at any time: each board reports what it still lacks, so a run that was cut short is
-    resumed by the next one.
+    Sets the hostname, boot flags, clock and address of all nodes, or of those named. The command is idempotent: run it
+    again to resume an interrupted run. --json prints one event per line.
     """
-    connection = ready(site_file, nodes + limit, ssh_config, log_dir, jobs)
-    sys.exit(carry_out(site_file, connection, Options(dry_run, wait=wait, **options), as_json))
+    bulk = session.bulk(session.select(nodes + limit))
+    if session.as_json:
+        bulk.on_event = _print_event
+    run = Bootstrap(session, Options(**flags))
+    try:
+        run.run(bulk)
+        _print_result(session, run, bulk)
+        bulk.check()
+    except (Failure, Stopped) as error:
+        if session.as_json:
+            _print_event({"event": "finished", "exit": exit_code(error)})
+        raise
+    _print_summary(session, run, bulk)
+    if session.as_json:
+        _print_event({"event": "finished", "exit": 0})
 
 
-def carry_out(
-    site_file: Path,
-    connection: tuple[Site, Pool, Bulk],
-    options: Options,
-    as_json: bool = False,
-    show: Callable[[Bulk, Bootstrap, NodeError | None], None] = report.bootstrap,
-) -> int:
-    """Bootstrap the nodes of a connection (see `ready`), print how it went, and return the exit code.
+def _print_event(event: dict[str, Any]) -> None:
+    click.echo(json.dumps(event))
 
-    :param show: prints it: takes the Bulk, the Bootstrap and the error that ended it, None for none
-    """
-    site, pool, bulk = connection
-    if as_json:
-        bulk = bulk.aside(jobs=bulk.jobs)
-        bulk.on_event = lambda event: click.echo(json.dumps(event))
-    run = Bootstrap(site, site_file, pool, Cache(default_folder()), options)
-    finished = error = None
-    with pool:
-        try:
-            finished = run.run(bulk)
-        except NodeError as failure:
-            error = failure
-    bulk.close()
-    show(bulk, run, error)
-    code = exit_code(bulk, finished is False, error)
-    if as_json:
+
+def _print_result(session: Session, run: Bootstrap, bulk: Bulk) -> None:
+    if session.dry_run:
+        session.say(*report.diffs(bulk))
+    session.say(*report.notes(bulk))
+    report.keys(session.console, run.keys)
+    if session.as_json:
         for key in run.keys:
-            click.echo(json.dumps({"event": "key", "node": key.name, "state": key.state, "minion": key.own}))
-        click.echo(json.dumps({"event": "finished", "exit": code}))
-    return code
+            _print_event({"event": "key", "node": key.name, "state": key.state, "minion": key.own})
+
+
+def _print_summary(session: Session, run: Bootstrap, bulk: Bulk) -> None:
+    changed = sum(bool(row.changed) for row in bulk.rows.values())
+    seconds = max(row.seconds for row in bulk.rows.values())
+    verb = "would change" if session.dry_run else "changed"
+    session.say(f"{report.count(len(bulk.rows), 'node')}, {changed} {verb}, {seconds:.0f} s")
+    if any(key.state == "waiting" for key in run.keys):
+        session.say("next: `rpiomega accept` here, or `sudo salt-key -A` on the master once the fingerprints match")
+    elif not session.dry_run:
+        # Even without changes now, an interrupted run may have delivered some.
+        condition = "" if changed else ", if that has not been done since your last change"
+        session.say(f"next: on the master: sudo salt '*' state.apply{condition}")

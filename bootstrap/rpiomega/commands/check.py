@@ -2,21 +2,21 @@
 
 from __future__ import annotations
 
-from pathlib import Path
-
 import click
 
-from rpiomega.commands.options import SITE, read_site
+from rpiomega.commands import options
 from rpiomega.remote import report
+from rpiomega.remote.session import Session
 from rpiomega.site import checks
 
 
 @click.command()
-@SITE
-def check(site_file: Path) -> None:
-    """Check the site file."""
-    site = read_site(site_file)
+@options.site
+@options.pass_session
+def check(session: Session) -> None:
+    """Validate the site file."""
+    site = session.site
     for warning in checks.warnings(site):
-        click.echo(f"{site_file}: note: {warning}", err=True)
+        session.warn(f"{session.site_file}: note: {warning}")
     nodes, managers = report.count(len(site.nodes), "node"), report.count(len(site.managers), "manager")
-    click.echo(f"{site_file}: cluster {site.cluster}: {nodes}, {managers}, master {site.master.name}")
+    session.say(f"{session.site_file}: cluster {site.cluster}: {nodes}, {managers}, master {site.master.name}")

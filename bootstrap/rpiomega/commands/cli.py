@@ -1,111 +1,170 @@
-"""The `rpiomega` command: one file for each subcommand in `commands`; what happens is in the modules they call."""
+"""The `rpiomega` command group: the list of subcommands, and the only place that turns errors into exit codes."""
 
 from __future__ import annotations
 
 import errno
-import importlib
 import os
+import pkgutil
 import sys
-from typing import Any
+from collections import UserDict
+from collections.abc import Iterator
+from typing import Any, NoReturn
 
 import click
 
-from rpiomega.commands import version
-from rpiomega.commands.accept import accept
-from rpiomega.commands.backup import backup
-from rpiomega.commands.bootstrap import bootstrap
-from rpiomega.commands.check import check
-from rpiomega.commands.doctor import doctor
-from rpiomega.commands.firstboot import firstboot
-from rpiomega.commands.init import init
-from rpiomega.commands.maintenance import maintenance
-from rpiomega.commands.move_master import move_master
-from rpiomega.commands.rebalance import rebalance
-from rpiomega.commands.remove import remove
-from rpiomega.commands.replace import replace
-from rpiomega.commands.reset import reset
-from rpiomega.commands.restore import restore
-from rpiomega.commands.roster import roster
-from rpiomega.commands.saved_master import restore_saved, save_master
-from rpiomega.commands.scan import scan
-from rpiomega.commands.shutdown import shutdown
-from rpiomega.commands.status import status
-from rpiomega.commands.upgrade import upgrade
-from rpiomega.commands.verify import verify
-from rpiomega.commands.volume import volume
+from omega.core.errors import Failure
+from rpiomega.errors import BadInput, ChecksFailed, NodesFailed, Stopped
 
-# The commands by what an owner wants to do, in the order of `rpiomega --help`.
-SECTIONS: dict[str, tuple[click.Command, ...]] = {
-    "Set up": (init, scan, firstboot, check, bootstrap, accept, roster),
-    "Look": (status, doctor, verify),
-    "Keep it going": (upgrade, maintenance, rebalance, volume, backup, restore),
-    "Boards come and go": (replace, remove, move_master, reset, shutdown, save_master, restore_saved),
+# Section of --help -> command -> summary. `rpiomega NAME` is the function NAME of `rpiomega.commands.NAME`, unless
+# LOCATIONS has another. The summaries repeat the first sentence of each docstring so that --help needs no imports;
+# a test compares them.
+SECTIONS = {
+    "Set up": {
+        "init": "Create the site file.",
+        "scan": "List the boards on the local network.",
+        "firstboot": "Write the first-boot files for a node's SD card.",
+        "check": "Validate the site file.",
+        "bootstrap": "Prepare the boards and install Salt.",
+        "accept": "Verify the minions' keys and accept them on the master.",
+        "roster": "Print a roster for salt-ssh.",
+    },
+    "Inspect": {
+        "status": "Show nodes, services, quorums and problems.",
+        "doctor": "Diagnose hardware, network and software problems.",
+        "verify": "Check that the nodes match the site file.",
+    },
+    "Operate": {
+        "upgrade": "Upgrade the nodes, one at a time.",
+        "maintenance": "Drain a node for maintenance, or return it to service.",
+        "rebalance": "Spread the tasks of services evenly over the nodes.",
+        "volume": "Move Docker volumes between nodes.",
+        "backup": "Back up to Backblaze B2, and inspect and test the backups.",
+        "restore": "Restore files, volumes, a node or the cluster from backups.",
+    },
+    "Manage nodes": {
+        "replace": "Replace a dead node with a blank board.",
+        "remove": "Remove a node from the cluster.",
+        "move-master": "Move the Salt master to another node.",
+        "reset": "Undo the bootstrap on a node or on the whole cluster.",
+        "shutdown": "Power off the cluster or some of its nodes.",
+        "save-master": "Save the master's secrets and keys to an encrypted file.",
+        "restore-master": "Restore the master's secrets and keys from a saved file.",
+    },
+    "Try it without a board": {
+        "lab": "Run virtual Pis on this machine.",
+    },
+}
+LOCATIONS = {
+    "lab": "rpiomega_lab.command:lab",
+    "save-master": "rpiomega.commands.saved_master:save_master",
+    "restore-master": "rpiomega.commands.saved_master:restore_saved",
 }
 
 
-def _version(context: click.Context, _parameter: click.Parameter, wanted: bool) -> None:
-    if wanted:
+class LazyCommands(UserDict[str, Any]):
+    """The subcommands by name. A subcommand's module is imported when the subcommand is looked up."""
+
+    def __getitem__(self, name: str) -> click.Command:
+        if name not in self:
+            raise KeyError(name)
+        function = name.replace("-", "_")
+        try:
+            return pkgutil.resolve_name(LOCATIONS.get(name, f"rpiomega.commands.{function}:{function}"))
+        except ModuleNotFoundError as error:
+            if name != "lab":
+                raise
+            raise Failure(f"rpiomega lab needs the package `{error.name}`", "pip install 'rpiomega[lab]'") from None
+
+
+def exit_code(error: BaseException) -> int:
+    """Return the exit code for an error: 130 interrupted, 2 bad input, otherwise 1."""
+    from rpiomega.site.errors import SiteError  # its package imports pydantic
+
+    if isinstance(error, Stopped):
+        return 130
+    errors = list(error.errors.values()) if isinstance(error, NodesFailed) else [error]
+    return 2 if all(isinstance(each, (BadInput, SiteError)) for each in errors) else 1
+
+
+def _message(error: BaseException) -> Iterator[str]:
+    """Yield the lines that describe an error."""
+    if isinstance(error, Stopped):
+        if isinstance(error.__cause__, NodesFailed):
+            yield from _message(error.__cause__)
+        yield "interrupted"
+    elif isinstance(error, NodesFailed):
+        for name, each in error.errors.items():
+            yield from _failure(each.cause, each.hint, name, each.step)
+            yield f"  log:  {error.log_folder / name}.log"
+    elif isinstance(error, OSError):
+        full = error.errno == errno.ENOSPC
+        hint = "free some space, then run the command again" if full else "check the path and the disk"
+        yield from _failure(error.strerror or str(error), hint, str(error.filename or ""))
+    elif isinstance(error, Failure) and not isinstance(error, ChecksFailed):
+        yield from _failure(error.cause, error.hint, error.subject)
+    yield from getattr(error, "__notes__", ())
+
+
+def _failure(cause: str, hint: str, *context: str) -> Iterator[str]:
+    yield ": ".join(filter(None, [*context, cause]))
+    if hint:
+        yield f"  next: {hint}"
+
+
+def _exit(error: BaseException) -> NoReturn:
+    try:
+        sys.stdout.flush()
+    except OSError:  # Python would flush again at exit, and print a traceback
+        os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
+    for line in _message(error):
+        click.echo(line, err=True)
+    raise SystemExit(exit_code(error)) from error
+
+
+class Commands(click.Group):
+    """The group of all commands."""
+
+    def main(self, *arguments: Any, **options: Any) -> Any:
+        """Run the command line; print an expected error on standard error, and exit with its code."""
+        try:
+            return super().main(*arguments, **options)
+        except (Failure, Stopped, OSError) as error:
+            _exit(error)
+
+    def invoke(self, context: click.Context) -> Any:
+        """Run the subcommand. Raise Stopped for an interrupt, which click would turn into exit code 1."""
+        try:
+            return super().invoke(context)
+        except (KeyboardInterrupt, EOFError, click.Abort) as interrupt:
+            stopped = Stopped()
+            stopped.__notes__ = getattr(interrupt, "__notes__", [])
+            raise stopped from None
+
+    def format_commands(self, context: click.Context, formatter: click.HelpFormatter) -> None:
+        """Write the commands section by section."""
+        for title, summaries in SECTIONS.items():
+            with formatter.section(title):
+                formatter.write_dl(list(summaries.items()))
+
+
+def _print_version(context: click.Context, _parameter: click.Parameter, given: bool) -> None:
+    if given:
+        from rpiomega.provision import version
+
         click.echo(f"rpiomega {version.text()}")
         context.exit()
 
 
-class Commands(click.Group):
-    """The group of all commands. An interrupted command ends with exit code 130, also at a prompt."""
-
-    def main(self, *arguments: Any, **options: Any) -> Any:
-        """Do what click does; a full disk, behind standard output or elsewhere, is an error of one line as well."""
-        try:
-            return super().main(*arguments, **options)
-        except OSError as error:
-            if error.errno != errno.ENOSPC:
-                raise
-            try:
-                sys.stdout.flush()
-            except OSError:  # Python would try it again at its end, and complain
-                os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
-            click.echo(f"{error.filename or 'output'}: {error.strerror}; free some space, run it again", err=True)
-            sys.exit(1)
-
-    def invoke(self, context: click.Context) -> Any:
-        """Run the command that the arguments name."""
-        try:
-            return super().invoke(context)
-        except (KeyboardInterrupt, EOFError, click.Abort):
-            click.echo("\ninterrupted", err=True)
-            context.exit(130)
-
-    def format_commands(self, context: click.Context, formatter: click.HelpFormatter) -> None:
-        """Write the commands section by section, those without a section last."""
-        placed = {command.name for commands in SECTIONS.values() for command in commands}
-        rest = tuple(command for name, command in self.commands.items() if name not in placed)
-        for title, commands in {**SECTIONS, "Try it without a board": rest}.items():
-            with formatter.section(title):
-                formatter.write_dl([(str(one.name), one.get_short_help_str(120)) for one in commands])
-
-
-@click.group(cls=Commands, context_settings={"help_option_names": ["-h", "--help"]})
-@click.option("--version", is_flag=True, is_eager=True, expose_value=False, callback=_version, help="Show the version.")
+@click.group(
+    cls=Commands,
+    commands=LazyCommands({name: None for section in SECTIONS.values() for name in section}),
+    context_settings={"help_option_names": ["-h", "--help"]},
+)
+@click.option(
+    "--version", is_flag=True, is_eager=True, expose_value=False, callback=_print_version, help="Show the version."
+)
 def main() -> None:
-    """Turn Raspberry Pis into one cluster. Exit codes: 0 done, 1 a node failed, 2 bad input, 130 interrupted."""
+    """Turn Raspberry Pis into one cluster.
 
-
-def _add_lab() -> None:
-    """Add `rpiomega lab` if what it needs is installed; say what is missing otherwise."""
-    try:
-        lab = importlib.import_module("rpiomega_lab.command").lab
-    except ImportError as error:
-        missing = error.name or str(error)
-
-        @main.command(name="lab", context_settings={"ignore_unknown_options": True})
-        @click.argument("arguments", nargs=-1)
-        def missing_lab(arguments: tuple[str, ...]) -> None:
-            """Virtual Pis on this machine (not installed)."""
-            raise click.ClickException(f"rpiomega lab needs `{missing}`: pip install 'rpiomega[lab]'")
-
-    else:
-        main.add_command(lab)
-
-
-for _command in (command for commands in SECTIONS.values() for command in commands):
-    main.add_command(_command)
-_add_lab()
+    Exit codes of all commands: 0 success, 1 failed or refused, 2 bad input, 130 interrupted.
+    """

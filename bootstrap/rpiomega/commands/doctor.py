@@ -2,85 +2,40 @@
 
 from __future__ import annotations
 
-import sys
 import time
-from typing import TYPE_CHECKING
 
 import click
 
-from rpiomega.commands.options import over_ssh, ready, waits
-from rpiomega.health.doctor import report
-from rpiomega.health.doctor.finding import Finding
-from rpiomega.health.doctor.fix import Fixer
-from rpiomega.health.doctor.run import Doctor
-from rpiomega.remote.bulk import Bulk
-
-if TYPE_CHECKING:
-    from pathlib import Path
-
-    from rpiomega.remote.ssh import Pool
-    from rpiomega.site import Site
+from rpiomega.commands import options
+from rpiomega.errors import ChecksFailed, Stopped
+from rpiomega.health.doctor import report as render
+from rpiomega.health.doctor.diagnose import diagnose
+from rpiomega.remote.session import Session
 
 
 @click.command()
-@waits(0)
-@over_ssh
+@options.nodes
+@options.connection(wait=0)
+@options.as_json
 @click.option("--fix", is_flag=True, help="Repair what is safe to repair: clock, boot flags, kernel modules.")
-@click.option("--strict", is_flag=True, help="Warnings count as errors.")
-@click.option("--json", "as_json", is_flag=True, help="Findings and all facts as JSON on standard output.")
-def doctor(
-    site_file: Path,
-    nodes: tuple[str, ...],
-    ssh_config: Path | None,
-    log_dir: Path | None,
-    jobs: int,
-    wait: float,
-    fix: bool,
-    strict: bool,
-    as_json: bool,
-) -> None:
-    """Examine all nodes (or those named) side by side; name what is wrong, why it matters, and the hint.
+@click.option("--strict", is_flag=True, help="Treat warnings as errors.")
+@options.pass_session
+def doctor(session: Session, nodes: tuple[str, ...], fix: bool, strict: bool) -> None:
+    """Diagnose hardware, network and software problems.
 
-    Changes nothing without --fix. Exit codes: 0 nothing worse than a warning, 1 an error was found (with --strict
-    also a warning) or a node could not be examined, 2 bad input, 130 interrupted.
+    Examines all nodes, or those named, and prints each problem with its effect and a hint. Changes nothing without
+    --fix. Exits with 1 if it finds an error or cannot examine a node.
     """
-    site, pool, bulk = ready(site_file, nodes, ssh_config, log_dir, jobs)
-    out, bulk = bulk.console, bulk.aside()
-    began = time.monotonic()
-    fixed: dict[str, list[str]] = {}
-    with pool:
-        examined, finished = _examine(site, pool, bulk, wait)
-        findings = examined.findings(bulk)
-        fixer = Fixer(site, pool, findings)
-        if finished and fix and fixer.wanted:
-            repair = bulk.aside(fixer.wanted)
-            finished = fixer.run(repair)
-            fixed = fixer.done
-            repair.close()
-            if finished:
-                bulk = bulk.aside()
-                examined, finished = _examine(site, pool, bulk, wait)
-                findings = examined.findings(bulk) + _not_fixed(repair)
-    seconds = time.monotonic() - began
-    bulk.close()
-    if as_json:
-        click.echo(report.as_json(findings, examined, fixed, seconds))
+    started = time.monotonic()
+    result = diagnose(session, session.select(nodes), fix)
+    seconds = time.monotonic() - started
+    if session.as_json:
+        click.echo(render.as_json(result.findings, result.doctor, result.fixed, seconds))
     else:
-        for node, steps in fixed.items():
-            out.print(f"fixed {node}: {' '.join(steps) or 'nothing'}", highlight=False)
-        report.text(out, findings, len(examined.facts), seconds, finished)
-    bad = ("error", "warning") if strict else ("error",)
-    sys.exit(130 if not finished else int(any(found.severity in bad for found in findings)))
-
-
-def _examine(site: Site, pool: Pool, bulk: Bulk, wait: float) -> tuple[Doctor, bool]:
-    doctor = Doctor(site, pool, wait)
-    return doctor, doctor.run(bulk)
-
-
-def _not_fixed(repair: Bulk) -> list[Finding]:
-    return [
-        Finding(row.name, f"fix-{row.error.step}", "error", row.error.cause, "it could not be fixed", row.error.hint)
-        for row in repair.failed()
-        if row.error
-    ]
+        session.say(*(f"fixed {node}: {' '.join(steps) or 'nothing'}" for node, steps in result.fixed.items()))
+        render.text(session.console, result.findings, len(result.doctor.facts), seconds, result.finished)
+    if not result.finished:
+        raise Stopped
+    failing = ("error", "warning") if strict else ("error",)
+    if any(finding.severity in failing for finding in result.findings):
+        raise ChecksFailed

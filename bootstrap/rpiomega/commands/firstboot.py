@@ -2,64 +2,59 @@
 
 from __future__ import annotations
 
-import sys
 from pathlib import Path
 
 import click
 
-from rpiomega.commands.options import SITE, read_site
-from rpiomega.errors import NodeError
+from rpiomega.commands import options
+from rpiomega.errors import about_node
 from rpiomega.provision.firstboot import settings, write
-from rpiomega.remote import report
-from rpiomega.site.load import unknown_node
+from rpiomega.remote.session import Session
 
 
 @click.command()
 @click.argument("node")
-@SITE
+@options.site
 @click.option("-o", "--output", type=click.Path(path_type=Path, file_okay=False), required=True,
               help="Folder to write to; may be the card's mounted boot partition.")  # fmt: skip
 @click.option("--release", type=click.Choice(list(write.RELEASES)), default="trixie", show_default=True,
               help="The image on the card: Raspberry Pi OS by its Debian name, or Ubuntu.")  # fmt: skip
 @click.option("--key", type=click.Path(path_type=Path, exists=True, dir_okay=False),
               help="The owner's SSH public key; default: that of users.identity.")  # fmt: skip
-def firstboot(node: str, site_file: Path, output: Path, release: str, key: Path | None) -> None:
-    """Write what a blank card's boot partition needs: NODE then comes up with user, key, name and address.
+@options.pass_session
+def firstboot(session: Session, node: str, output: Path, release: str, key: Path | None) -> None:
+    """Write the first-boot files for a node's SD card.
 
-    Exit codes: 0 written, 1 writing failed, 2 bad input.
+    With these files on its boot partition, a blank board starts with the user, SSH key, hostname and address of NODE.
     """
-    site = read_site(site_file)
-    wrong = unknown_node(site, [node])
-    if wrong:
-        raise click.UsageError(wrong)
-    try:
-        made = settings.for_node(site, site.nodes[node], site_file.parent, key)
-        done = write.write(made, release, output)
-    except NodeError as error:
-        click.echo(report.refused(node, error), err=True)
-        sys.exit(1)
-    _say(made, done, output)
+    node = session.select_one(node)
+    with about_node(node):
+        setup = settings.for_node(session.site, session.site.nodes[node], session.site_file.parent, key)
+        written = write.write(setup, release, output)
+    _print_result(session, setup, written, output)
 
 
-def _say(made: settings.FirstBoot, done: write.WriteResult, output: Path) -> None:
-    names = done.names
-    address = f"{made.address}/{made.prefix}" if made.static else "an address by DHCP"
-    login = f"{made.user}@{made.address if made.static else f'{made.name}.local'}"
-    port = f"-p {made.port} " if made.port != 22 else ""
-    click.echo(f"{made.name}: {', '.join(names)} in {output}")
-    click.echo(f"the board comes up as {made.name} with {address} on {made.interface}; log in: ssh {port}{login}")
-    if not made.static:
-        click.echo("note: network.gateway, network.dns or network.manage are not set: no static address", err=True)
-    if made.wifi:
-        where = "network-config" if "network-config" in names else "firstrun.sh"
-        click.echo(f"warning: {output / where} contains the key of the wireless network {made.wifi.ssid}: "
-                   "delete it once the card is written; the card itself keeps it", err=True)  # fmt: skip
-    for note in done.notes:
-        click.echo(f"note: {note}", err=True)
-    if done.mounted:
-        click.echo("next: unmount the card, put it into the board, then `rpiomega bootstrap`")
-    elif write.ADDITION in names:
-        click.echo(f"next: copy firstrun.sh and ssh to the boot partition, add the line of {write.ADDITION} to the end "
-                   "of the one line in its cmdline.txt")  # fmt: skip
+def _print_result(session: Session, setup: settings.FirstBoot, written: write.WriteResult, output: Path) -> None:
+    address = f"{setup.address}/{setup.prefix}" if setup.static else "an address by DHCP"
+    login = f"{setup.user}@{setup.address if setup.static else f'{setup.name}.local'}"
+    port = f"-p {setup.port} " if setup.port != 22 else ""
+    session.say(f"{setup.name}: {', '.join(written.names)} in {output}")
+    session.say(f"the board starts as {setup.name} with {address} on {setup.interface}; log in: ssh {port}{login}")
+    if not setup.static:
+        session.warn("note: network.gateway, network.dns or network.manage are not set: no static address")
+    if setup.wifi:
+        file = output / ("network-config" if "network-config" in written.names else "firstrun.sh")
+        session.warn(
+            f"warning: {file} contains the key of the wireless network {setup.wifi.ssid}: "
+            "delete it once the card is written; the card itself keeps it"
+        )
+    session.warn(*(f"note: {note}" for note in written.notes))
+    if written.mounted:
+        session.say("next: unmount the card, put it into the board, then `rpiomega bootstrap`")
+    elif write.ADDITION in written.names:
+        session.say(
+            f"next: copy firstrun.sh and ssh to the boot partition, and append the content of {write.ADDITION} to the "
+            "single line of its cmdline.txt"
+        )
     else:
-        click.echo("next: copy all of them to the card's boot partition, boot, then `rpiomega bootstrap`")
+        session.say("next: copy these files to the card's boot partition, boot, then `rpiomega bootstrap`")

@@ -9,11 +9,12 @@ from pathlib import Path
 import click
 
 from omega.core import files
-from rpiomega.commands.options import SITE, site_option
+from rpiomega.commands import options
 from rpiomega.errors import NodeError
 from rpiomega.provision.scan import hosts as local_network
 from rpiomega.provision.scan.run import SshLogin, scan
 from rpiomega.remote.report import printable
+from rpiomega.remote.session import Session
 from rpiomega.site import Site, SiteError, template
 from rpiomega.site.load import parse
 
@@ -22,7 +23,7 @@ DEFAULT_PREFIX = 24
 
 
 @click.command()
-@SITE
+@options.site
 @click.option("--host", "hosts", multiple=True, metavar="ADDRESS", help="Current address of a board; repeatable.")
 @click.option("--scan", "use_scan", is_flag=True, help="Use all boards that a scan finds.")
 @click.option("--cluster", default="home", show_default=True, help="Cluster name.")
@@ -36,8 +37,9 @@ DEFAULT_PREFIX = 24
 @click.option("--network", type=IPv4Network, metavar="CIDR", help="The boards' network; default: this machine's.")
 @click.option("--gateway", type=IPv4Address, metavar="ADDRESS", help="Router and name server; default: unchanged.")
 @click.option("--force", is_flag=True, help="Overwrite an existing site file.")
+@options.pass_session
 def init(
-    site_file: Path,
+    session: Session,
     hosts: tuple[str, ...],
     use_scan: bool,
     cluster: str,
@@ -52,6 +54,7 @@ def init(
     Without --host or --scan, scan the network and ask a few questions. The first board becomes the master; with three
     or more boards, the first three become managers. No board is changed.
     """
+    site_file = session.site_file
     if site_file.exists() and not force:
         raise click.UsageError(f"{site_file} already exists: edit it, or add --force to overwrite it")
     if hosts and use_scan:
@@ -71,7 +74,7 @@ def init(
         raise click.ClickException("no board with SSH found: switch the boards on, or add --host ADDRESS for each")
     prefix = network.prefixlen if network else _local_prefix(first_address or boards[0])
     site = _write(site_file, template.render(template.NewSite(cluster, boards, user, prefix, first_address, gateway)))
-    _print_summary(site_file, site)
+    _print_summary(session, site)
 
 
 def _has_terminal() -> bool:
@@ -126,11 +129,12 @@ def _write(site_file: Path, text: str) -> Site:
     return site
 
 
-def _print_summary(site_file: Path, site: Site) -> None:
+def _print_summary(session: Session, site: Site) -> None:
+    site_file = session.site_file
     click.echo(f"Wrote {site_file}:")
     for node in site.nodes.values():
         address = f"{node.host} -> {node.address}" if node.host else node.address
         click.echo(f"  {node.name:15}  {address}  {', '.join(node.roles)}")
     if not site.network.manage:
         click.echo("Reserve these addresses in your router's DHCP settings: they must not change.")
-    click.echo(f"Next: review {site_file}, then run `rpiomega bootstrap{site_option(site_file)}`")
+    click.echo(f"Next: review {site_file}, then run `rpiomega bootstrap{session.site_option}`")

@@ -1,8 +1,19 @@
-"""What the commands share: `--site`, the options of all commands that go to the nodes, and what they make of them."""
+"""The options that configure the `Session`, and parameter types that several commands share.
+
+The options store their values in the session in click's context, so a command takes one argument for all of them::
+
+    @click.command()
+    @options.connection()
+    @options.dry_run
+    @options.pass_session
+    def example(session: Session) -> None:
+"""
 
 from __future__ import annotations
 
-import fnmatch
+import functools
+import json
+import resource
 import signal
 import sys
 from collections.abc import Callable
@@ -11,19 +22,38 @@ from typing import Any, TypeVar
 
 import click
 
-from rpiomega import paths
-from rpiomega.backup import restore
-from rpiomega.errors import NodeError
-from rpiomega.remote import report
-from rpiomega.remote.bulk import Bulk
-from rpiomega.remote.ssh import Pool, Settings
-from rpiomega.site import Site, SiteError, load
-from rpiomega.site.load import unknown_node
+from omega.core.errors import Failure
+from rpiomega.remote.session import SITE_FILE, Session
 
 Command = TypeVar("Command", bound=Callable[..., Any])
 
-SITE_FILE = Path("pillar/site.sls")
-SITE = click.option(
+
+def pass_session(command: Callable[..., None]) -> Callable[..., None]:
+    """Pass the session as the command's first argument, and close the session when the command ends."""
+
+    @functools.wraps(command)
+    def with_session(**parameters: Any) -> None:
+        for number in (signal.SIGTERM, signal.SIGHUP):
+            signal.signal(number, signal.default_int_handler)  # stop in order, as after Ctrl-C
+        # A core dump would contain the secrets that some commands handle.
+        resource.setrlimit(resource.RLIMIT_CORE, (0, resource.getrlimit(resource.RLIMIT_CORE)[1]))
+        with click.get_current_context().ensure_object(Session) as session:
+            command(session, **parameters)
+
+    return with_session
+
+
+def _store(context: click.Context, parameter: click.Parameter, value: object) -> None:
+    setattr(context.ensure_object(Session), str(parameter.name), value)
+
+
+def _session_option(*declarations: str, **settings: Any) -> Callable[[Command], Command]:
+    return click.option(*declarations, callback=_store, expose_value=False, **settings)
+
+
+EXISTING_FILE = click.Path(path_type=Path, dir_okay=False, exists=True)
+
+site = _session_option(
     "--site",
     "site_file",
     type=click.Path(path_type=Path),
@@ -32,15 +62,52 @@ SITE = click.option(
     show_default=True,
     help="The site file.",
 )
+dry_run = _session_option("--dry-run", is_flag=True, help="Show what would change; change nothing.")
+yes = _session_option("--yes", is_flag=True, help="Do not ask for confirmation.")
+as_json = _session_option("--json", "as_json", is_flag=True, help="Print JSON on standard output.")
+nodes = click.argument("nodes", nargs=-1, metavar="[NODE]...")
+
+
+def connection(wait: float = Session.wait) -> Callable[[Command], Command]:
+    """Return a decorator that adds --site, --ssh-config, --log-dir, --jobs and --wait.
+
+    :param wait: the default of --wait, in seconds; short where a dead node must not delay the result
+    """
+    folder = click.Path(path_type=Path, file_okay=False)
+    decorators: list[Callable[[Command], Command]] = [
+        site,
+        _session_option("--ssh-config", type=EXISTING_FILE, help="An ssh_config to use instead of yours."),
+        _session_option("--log-dir", type=folder, envvar="RPIOMEGA_LOGS", help="The folder for the nodes' logs."),
+        _session_option(
+            "--jobs", "-j", type=click.IntRange(1), default=Session.jobs, show_default=True, help="Nodes in parallel."
+        ),
+        _session_option(
+            "--wait", type=click.FloatRange(0), default=wait, show_default=True, help="Seconds to wait for SSH."
+        ),
+    ]
+
+    def decorate(command: Command) -> Command:
+        for decorator in reversed(decorators):
+            command = decorator(command)
+        return command
+
+    return decorate
+
+
+def print_json(result: object) -> None:
+    """Print the result of a command with --json."""
+    click.echo(json.dumps(result, indent=2))
 
 
 class Moment(click.ParamType):  # type: ignore[type-arg]  # older releases of click take no type arguments
-    """The time of `--at`: seconds since 1970, of the workstation's zone unless the text names one."""
+    """A time in the past, in the workstation's time zone unless the text names another."""
 
     name = "time"
 
     def convert(self, value: str | float, param: click.Parameter | None, ctx: click.Context | None) -> float:
-        """Return the time; end the command with exit code 2 if it is none, or in the future."""
+        """Return the time in seconds since 1970."""
+        from rpiomega.backup import restore
+
         if isinstance(value, float):
             return value
         try:
@@ -49,127 +116,18 @@ class Moment(click.ParamType):  # type: ignore[type-arg]  # older releases of cl
             self.fail(str(error), param, ctx)
 
 
-def read_site(path: Path, files: bool = True) -> Site:
-    """Return the site, or end the command with every problem of the file and exit code 2. `files`: as of `load`."""
-    try:
-        return load(path, files)
-    except SiteError as error:
-        click.echo(error, err=True)
-        sys.exit(2)
+class Kit(click.ParamType):  # type: ignore[type-arg]  # as above
+    """A recovery kit in a file, or on standard input (`-`)."""
 
+    name = "file|-"
 
-def site_option(path: Path) -> str:
-    """Return ` --site FILE` for a command that is printed, "" if `path` is the default."""
-    return "" if path == SITE_FILE else f" --site {path}"
+    def convert(self, value: str, param: click.Parameter | None, ctx: click.Context | None) -> dict[str, Any]:
+        """Return the fields of the kit."""
+        from rpiomega.backup import kit
 
-
-def over_ssh(command: Command) -> Command:
-    """Add the arguments and options of all commands that go to the nodes: those that `ready` takes, and `--wait`."""
-    return connection(click.argument("nodes", nargs=-1, metavar="[NODE]...")(command))
-
-
-def connection(command: Command) -> Command:
-    """Add the same options without the argument `nodes`, for a command that takes its nodes in another form."""
-    jobs = click.option("--jobs", "-j", type=click.IntRange(1), default=16, show_default=True, help="Nodes at once.")
-    return jobs(over_master(command))
-
-
-def over_master(command: Command) -> Command:
-    """Add the options of the commands that go to the master alone: those of `over_ssh` without nodes and `--jobs`."""
-    command = SITE(command)
-    file = click.Path(path_type=Path, exists=True, dir_okay=False)
-    command = click.option("--ssh-config", type=file, help="ssh_config to use instead of yours.")(command)
-    logs = click.Path(path_type=Path, file_okay=False)
-    command = click.option("--log-dir", type=logs, envvar="RPIOMEGA_LOGS", help="Folder of the nodes' logs.")(command)
-    seconds = click.FloatRange(0)
-    wait = click.option("--wait", type=seconds, default=60, show_default=True, help="Seconds to wait for SSH.")
-    return wait(command)
-
-
-def waits(seconds: float) -> Callable[[Command], Command]:
-    """Give `--wait` another default (seconds), for a command in which one dead node must not delay the others."""
-
-    def change(command: Command) -> Command:
-        options = command.__click_params__  # type: ignore[attr-defined]  # where click collects them
-        next(each for each in options if each.name == "wait").default = seconds
-        return command
-
-    return change
-
-
-def ready(
-    site_file: Path, nodes: tuple[str, ...], ssh_config: Path | None, log_dir: Path | None, jobs: int
-) -> tuple[Site, Pool, Bulk]:
-    """Return the site, its connection pool and a row for each node; end with exit code 2 if an argument is wrong."""
-    for number in (signal.SIGTERM, signal.SIGHUP):
-        signal.signal(number, signal.default_int_handler)  # ends in order, as Ctrl-C does
-    site = read_site(site_file)
-    nodes = _chosen(site, nodes)
-    wrong = unknown_node(site, nodes)
-    if wrong:
-        raise click.UsageError(wrong)
-    # The master first: the other nodes wait for it, and with few jobs at once it would never begin.
-    names = sorted(nodes or site.nodes, key=lambda name: name != site.master.name)
-    base = site_file.parent
-    users = site.users
-    settings = Settings(
-        user=users.admin,
-        port=users.port,
-        identity=(base / Path(users.identity).expanduser()).resolve() if users.identity else None,
-        known_hosts=(base / Path(users.known_hosts).expanduser()).resolve() if users.known_hosts else None,
-        config=ssh_config,
-    )
-    folder = log_dir or paths.logs(site.cluster)
-    try:
-        bulk = Bulk(dict.fromkeys(names), folder, jobs, report.console())
-    except OSError as error:
-        raise click.UsageError(
-            f"logs cannot be written to {folder}: {error.strerror}; name another folder with --log-dir"
-        ) from None
-    try:
-        return site, Pool(settings, lambda text: click.echo(f"warning: {text}", err=True)), bulk
-    except NodeError as error:
-        raise click.UsageError(f"{error.cause}; {error.hint}") from None
-
-
-def with_backups(
-    site_file: Path, nodes: tuple[str, ...], ssh_config: Path | None, log_dir: Path | None, jobs: int
-) -> tuple[Site, Pool, Bulk]:
-    """Return what `ready` does; end with exit code 2 if the site has no backups."""
-    site, pool, bulk = ready(site_file, nodes, ssh_config, log_dir, jobs)
-    if not site.backup.bucket:
-        bulk.close()
-        pool.close()
-        raise click.UsageError(f"{site_file} has no backups: backup.bucket is empty; docs/backup.md shows how to begin")
-    return site, pool, bulk
-
-
-def asking(whom: int | str) -> None:
-    """Print on standard error who is asked, or how many nodes: one that is off delays the answer."""
-    click.echo(f"asking {whom if isinstance(whom, str) else report.count(whom, 'node')}...", err=True)
-
-
-def answerable(decided: bool = False, as_json: bool = False) -> None:
-    """
-    End with exit code 2 if the command has a question and nobody can answer it, as in a timer or a pipe.
-
-    :param decided: --yes or --dry-run is given: nothing is asked
-    :param as_json: standard output is for JSON, not for a question
-    """
-    if not decided and (as_json or not sys.stdin.isatty()):
-        raise click.UsageError("nobody can be asked here: give --yes, or --dry-run to see what would be done")
-
-
-def exit_code(bulk: Bulk, interrupted: bool, error: NodeError | None) -> int:
-    """Return 130 if the run was interrupted, 1 if `error` or a node's failure ended it, else 0."""
-    if interrupted:
-        return 130
-    return 1 if error or bulk.failed() else 0
-
-
-def _chosen(site: Site, nodes: tuple[str, ...]) -> tuple[str, ...]:
-    """Return the nodes named; a pattern (``rpiomega-*``) stands for those of the site that match it."""
-    found: list[str] = []
-    for name in nodes:
-        found += [known for known in site.nodes if fnmatch.fnmatchcase(known, name)] or [name]
-    return tuple(dict.fromkeys(found))
+        try:
+            return kit.read(sys.stdin.read() if value == "-" else Path(value).read_text(errors="replace"))
+        except OSError as error:
+            self.fail(f"{value}: {error.strerror}", param, ctx)
+        except Failure as error:
+            self.fail(f"{value}: {error.cause}; {error.hint}", param, ctx)

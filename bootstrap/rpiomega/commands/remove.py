@@ -2,80 +2,57 @@
 
 from __future__ import annotations
 
+import dataclasses
 import re
-import sys
-from dataclasses import replace as changed
-from typing import TYPE_CHECKING
 
 import click
 
 from rpiomega.actions.remove import Master, Options, Removal, in_site
-from rpiomega.commands.options import answerable, over_ssh, read_site, ready
-from rpiomega.errors import NodeError
-from rpiomega.remote import reach, report
+from rpiomega.commands import options
+from rpiomega.errors import BadInput, about_node
+from rpiomega.remote.session import Session
 from rpiomega.site.values import Name
-
-if TYPE_CHECKING:
-    from pathlib import Path
 
 
 @click.command()
-@over_ssh
-@click.option("--dry-run", is_flag=True, help="Look, and say what would be done; change nothing.")
-@click.option("--yes", is_flag=True, help="Do not ask.")
-@click.option("--force-dead", is_flag=True, help="The node does not answer and never will again.")
-@click.option("--replace", is_flag=True, help="It stays in the site file: a new board gets this dead node's name.")
-def remove(
-    site_file: Path,
-    nodes: tuple[str, ...],
-    ssh_config: Path | None,
-    log_dir: Path | None,
-    jobs: int,
-    wait: float,
-    dry_run: bool,
-    yes: bool,
-    force_dead: bool,
-    replace: bool,
-) -> None:
-    """Take NODE out of swarm, Consul and Salt. Delete its entry in the site file first.
+@click.argument("name", metavar="NODE")
+@options.connection()
+@options.dry_run
+@options.yes
+@click.option("--force-dead", is_flag=True, help="The node is unreachable and will never return.")
+@click.option("--replace", is_flag=True, help="Keep the node in the site file: a new board gets its name.")
+@options.pass_session
+def remove(session: Session, name: str, force_dead: bool, replace: bool) -> None:
+    """Remove a node from the cluster.
 
-    A node that answers is drained and demoted first, then it leaves. Refused where swarm or Consul would lose the
-    quorum. Run it again if it was interrupted. Exit codes: 0 done, 1 refused or failed, 2 bad input.
+    Delete NODE from the site file first. A reachable node is drained and demoted, then leaves the swarm, Consul and
+    Salt. The command refuses if the swarm or Consul would lose its quorum. Run it again to resume after an
+    interruption.
     """
-    if len(nodes) != 1:
-        raise click.UsageError(f"one node is removed at a time, {len(nodes)} are named: rpiomega remove NODE")
-    name, site = nodes[0], read_site(site_file)
+    _validate(session, name, replace)
+    session.require_confirmable()
+    request = Options(force_dead, replace, session.dry_run)
+    with about_node(name):
+        master = Master(session.master().remote, session.site.master.name)
+        if not (session.yes or session.dry_run):
+            preview = Removal(session, name, dataclasses.replace(request, dry_run=True), master)
+            if preview.run().nothing or not session.confirm():
+                return
+        removal = Removal(session, name, request, master)
+        known = removal.run()
+    if not session.dry_run and not known.nothing:
+        session.say("left to do:", *(f"  {item}" for item in removal.left_to_do(known)))
+
+
+def _validate(session: Session, name: str, replace: bool) -> None:
     if not re.fullmatch(Name.__metadata__[0].func.pattern, name):
-        raise click.UsageError(
-            f"{name} cannot be a node: a name has small letters, digits and hyphens; `rpiomega status` shows the nodes"
-        )
-    line = in_site(site, site_file, name)
+        raise BadInput(f"{name} is not a valid node name", "`rpiomega status` lists the nodes")
+    line = in_site(session.site, session.site_file, name)
     if line and not replace:
-        cause = f"{name} is still in the site file: delete its entry at {line}, then run this again"
-        raise click.UsageError(f"{cause} (a new board for a dead one: --replace)")
+        hint = f"delete its entry at {line}, then run this again; to replace a dead board, add --replace"
+        raise BadInput(f"{name} is still in the site file", hint)
     if replace and not line:
-        raise click.UsageError(f"{name} is not in {site_file}: without --replace it is removed for good")
-    if name == site.master.name:
-        hint = "`rpiomega move-master NODE` makes another node the master first"
-        raise click.UsageError(f"{name} is the master: {hint}; if its card died, see docs/operations.md")
-    answerable(yes or dry_run)
-    site, pool, bulk = ready(site_file, (site.master.name,), ssh_config, log_dir, jobs)
-    bulk.close()
-    options = Options(force_dead, replace, dry_run)
-    with pool:
-        try:
-            remote = reach.master(pool, site, wait)
-            master = Master(remote, site.master.name)
-            run = Removal(site, site_file, name, options, master, click.echo)
-            if not (yes or dry_run):
-                ahead = Removal(site, site_file, name, changed(options, dry_run=True), master, click.echo)
-                if ahead.run().nothing or not click.confirm("go on?"):
-                    sys.exit(0)
-            known = run.run()
-        except NodeError as error:
-            click.echo(report.refused(name, error), err=True)
-            sys.exit(1)
-    if not dry_run and not known.nothing:
-        click.echo("left to do:")
-        for item in run.left_to_do(known):
-            click.echo(f"  {item}")
+        raise BadInput(f"{name} is not in {session.site_file}", "omit --replace to remove it permanently")
+    if name == session.site.master.name:
+        hint = "first run `rpiomega move-master NODE`; if its card died, see docs/operations.md"
+        raise BadInput(f"{name} is the master", hint)

@@ -1,219 +1,146 @@
-"""`rpiomega restore file`, `volume` and `node`."""
+"""`rpiomega restore` and its subcommands."""
 
 from __future__ import annotations
 
-import json
-import sys
-from collections.abc import Callable
-from dataclasses import replace
-from typing import TYPE_CHECKING, Any
+import time
+from typing import Any
 
 import click
 
+from rpiomega.actions import restore as action
+from rpiomega.actions.restore_cluster import restore_cluster
 from rpiomega.backup import restore as restores
 from rpiomega.backup.restore import RestoreRequest
-from rpiomega.commands.options import Command, Moment, answerable, connection, exit_code, with_backups
-from rpiomega.commands.restore_cluster import restore_cluster
+from rpiomega.commands import options
 from rpiomega.commands.restore_master import restore_master
-from rpiomega.errors import BadInput, NodeError
-from rpiomega.node.steps.backup import ReadBackupState
+from rpiomega.errors import ChecksFailed, NodesFailed
 from rpiomega.remote import report
-from rpiomega.remote.bulk import Bulk, Row
-from rpiomega.remote.node import Node
-from rpiomega.remote.ssh import Pool
-from rpiomega.site import Site
+from rpiomega.remote.session import Session
 
-if TYPE_CHECKING:
-    from pathlib import Path
+_at = click.option(
+    "--at", type=options.Moment(), default=0.0, help="Use the newest backup up to this time: '2026-11-28 14:30'."
+)
 
 
 @click.group()
 def restore() -> None:
-    """Restore files, volumes, a node or the whole cluster from the backups. What is in their place is kept."""
+    """Restore files, volumes, a node or the cluster from backups."""
 
 
 restore.add_command(restore_master)
-restore.add_command(restore_cluster)
-
-
-def _options(command: Command) -> Command:
-    text = "The newest snapshot up to then: '2026-11-28 14:30'."
-    command = click.option("--at", type=Moment(), default=0.0, help=text)(command)
-    command = click.option("--dry-run", is_flag=True, help="Show what would be done; write nothing.")(command)
-    command = click.option("--yes", is_flag=True, help="Do not ask.")(command)
-    command = click.option("--json", "as_json", is_flag=True, help="The result as JSON on standard output.")(command)
-    return connection(command)
 
 
 @restore.command()
 @click.argument("source", metavar="NODE:PATH")
-@_options
-@click.option("--to", default="", metavar="FOLDER", help="A folder on the node that gets it instead of its place.")
-@click.option("--force", is_flag=True, help="Do not keep what is in its place.")
-def file(
-    source: str,
-    site_file: Path,
-    ssh_config: Path | None,
-    log_dir: Path | None,
-    jobs: int,
-    wait: float,
-    at: float,
-    dry_run: bool,
-    yes: bool,
-    as_json: bool,
-    to: str,
-    force: bool,
-) -> None:
-    """Restore a file or a folder of a node to its place there, or with --to into another folder.
+@options.connection()
+@options.dry_run
+@options.yes
+@options.as_json
+@_at
+@click.option("--to", default="", metavar="FOLDER", help="Restore into this folder on the node instead.")
+@click.option("--force", is_flag=True, help="Do not keep a copy of the current files.")
+@options.pass_session
+def file(session: Session, source: str, at: float, to: str, force: bool) -> None:
+    """Restore a file or a folder on a node.
 
-    What is in its place and differs is kept as NAME.before-restore-DATE. Exit codes: 0 done, 1 it failed, 2 bad
-    input, 130 interrupted.
+    A current file that differs is kept as NAME.before-restore-DATE.
     """
     try:
         node, path = restores.split(source)
     except ValueError as error:
         raise click.UsageError(str(error)) from None
     if to and not to.startswith("/"):
-        raise click.UsageError(f"{to} is no absolute path: --to names a folder on {node}")
-    wanted = RestoreRequest("file", path=path, to=to, at=at, dry_run=dry_run, force=force)
-    answerable(yes or dry_run, as_json)
-    site, pool, bulk = with_backups(site_file, (node,), ssh_config, log_dir, jobs)
-    _run(site, pool, bulk, wanted, wait, yes, as_json)
+        raise click.UsageError(f"--to must be an absolute path on {node}, not {to}")
+    _restore(session, node, RestoreRequest("file", path=path, to=to, at=at, dry_run=session.dry_run, force=force))
 
 
 @restore.command()
 @click.argument("name", metavar="NAME")
-@_options
-@click.option("--node", default="", metavar="NODE", help="The node of the volume; default: the one that saves it.")
-@click.option("--force", is_flag=True, help="Also while containers use it, or its database runs.")
-def volume(
-    name: str,
-    site_file: Path,
-    ssh_config: Path | None,
-    log_dir: Path | None,
-    jobs: int,
-    wait: float,
-    at: float,
-    dry_run: bool,
-    yes: bool,
-    as_json: bool,
-    node: str,
-    force: bool,
-) -> None:
-    """Restore a Docker volume, or a bind mount by its path, on the node that saved it.
+@options.connection()
+@options.dry_run
+@options.yes
+@options.as_json
+@_at
+@click.option("--node", default="", metavar="NODE", help="The volume's node; default: the node that backs it up.")
+@click.option("--force", is_flag=True, help="Restore even while containers use the volume or its database is running.")
+@options.pass_session
+def volume(session: Session, name: str, at: float, node: str, force: bool) -> None:
+    """Restore a Docker volume, or a bind mount by its path.
 
-    Its data is restored beside the present one, compared with the snapshot's manifest, then exchanged with it; the
-    present one is kept as _data.before-restore-DATE beside it, and containers that use it are restarted. A dump
-    replaces a running database only after that was dumped to a file on the node. Exit codes: 0 done, 1 it failed,
-    2 bad input, 130 interrupted.
+    The data is restored to a staging folder, verified against the snapshot's manifest, then swapped in. The current
+    data is kept as _data.before-restore-DATE, and containers that use the volume are restarted. Before a dump is loaded
+    into a running database, that database is dumped to a file on the node.
     """
     name = name.rstrip("/") or name
-    wanted = RestoreRequest("volume", name=name, at=at, dry_run=dry_run, force=force)
-    nodes = (node,) if node else ()
-    answerable(yes or dry_run, as_json)
-    site, pool, bulk = with_backups(site_file, nodes, ssh_config, log_dir, jobs)
-    if not node:
-        bulk = _where(site, pool, bulk, name, wait)
-    _run(site, pool, bulk, wanted, wait, yes, as_json)
+    _restore(session, node, RestoreRequest("volume", name=name, at=at, dry_run=session.dry_run, force=force))
 
 
 @restore.command()
 @click.argument("name", metavar="NODE")
-@_options
-@click.option("--force", is_flag=True, help="Also volumes that containers use, and running databases.")
-def node(
-    name: str,
-    site_file: Path,
-    ssh_config: Path | None,
-    log_dir: Path | None,
-    jobs: int,
-    wait: float,
-    at: float,
-    dry_run: bool,
-    yes: bool,
-    as_json: bool,
-    force: bool,
-) -> None:
-    """Restore NODE's folders and volumes from its last backup, on the board that took its place.
+@options.connection()
+@options.dry_run
+@options.yes
+@options.as_json
+@_at
+@click.option("--force", is_flag=True, help="Also restore volumes that are in use, and running databases.")
+@options.pass_session
+def node(session: Session, name: str, at: float, force: bool) -> None:
+    """Restore the folders and volumes of NODE on the board that replaced it.
 
-    Without --at this is the last backup of the former card. Folders below /etc are not restored: they are listed, with
-    everything else that is not. What is in their place and differs is kept as NAME.before-restore-DATE. Exit codes:
-    0 done, 1 all or a part failed, 2 bad input, 130 interrupted.
+    Without --at this uses the last backup of the previous card. Folders below /etc are not restored; everything that is
+    skipped is listed. A current file that differs is kept as NAME.before-restore-DATE.
     """
-    wanted = RestoreRequest("node", at=at, dry_run=dry_run, force=force)
-    answerable(yes or dry_run, as_json)
-    site, pool, bulk = with_backups(site_file, (name,), ssh_config, log_dir, jobs)
-    if len(bulk.rows) != 1:
-        raise click.UsageError(f"{name} stands for {len(bulk.rows)} nodes: name one")
-    _run(site, pool, bulk, wanted, wait, yes, as_json)
+    _restore(session, session.select_one(name), RestoreRequest("node", at=at, dry_run=session.dry_run, force=force))
 
 
-def _where(site: Site, pool: Pool, bulk: Bulk, name: str, wait: float) -> Bulk:
-    """Ask all nodes which of them saves a volume; return the Bulk of that one, or end with exit code 2."""
-    states: dict[str, dict[str, Any]] = {}
-    bulk = bulk.aside()
-
-    def ask(row: Row) -> None:
-        states[row.name] = Node.connect(pool, site, row, wait).step(ReadBackupState(), dry_run=True).state
-
-    if not bulk.run(ask, pool.cancel):
-        sys.exit(130)
+def _restore(session: Session, node: str, request: RestoreRequest) -> None:
+    """Run a restore and print its result. An empty `node` means the node that backs up the requested volume."""
+    session.require_confirmable()
+    session.require_backups()
+    node = session.select_one(node) if node else action.find_volume(session, request.name)
     try:
-        node = restores.node_of(name, states)
-    except ValueError as error:
-        silent = ", ".join(row.name for row in bulk.failed())
-        pool.close()
-        raise click.UsageError(f"{error}" + f" (no answer from {silent})" * bool(silent)) from None
-    return bulk.aside([node])
+        result = action.restore(session, node, request)
+    except NodesFailed as failure:
+        if session.as_json:
+            error = failure.errors[node]
+            options.print_json({"node": node, "result": None, "error": {"cause": error.cause, "hint": error.hint}})
+        raise
+    if result is None:
+        return
+    if session.as_json:
+        options.print_json({"node": node, "result": result, "error": None})
+    else:
+        session.say(*restores.lines(node, result))
+        if request.dry_run and (refusal := restores.refusal(request, result)):
+            session.warn(f"{node}: without --dry-run this is refused: {refusal.cause}", f"  next: {refusal.hint}")
+    if restores.failures(result):
+        raise ChecksFailed
 
 
-def _run(site: Site, pool: Pool, bulk: Bulk, wanted: RestoreRequest, wait: float, yes: bool, as_json: bool) -> None:
-    """Preview, ask, restore, print; end with the exit code."""
-    (node,) = bulk.rows
-    result: dict[str, Any] = {}
+@restore.command()
+@click.option("--kit", type=options.Kit(), required=True, help="The recovery kit (`-`: standard input).")
+@options.connection()
+@options.dry_run
+@_at
+@click.option("--new-swarm", is_flag=True, help="Create a new swarm, if the old swarm's state cannot be restored.")
+@click.option("--force", is_flag=True, help="Also replace files on the master that differ; a copy is kept.")
+@click.option("--skip-failed", is_flag=True, help="Continue even if a volume or folder cannot be restored.")
+@options.pass_session
+def cluster(session: Session, kit: dict[str, Any], at: float, new_swarm: bool, force: bool, skip_failed: bool) -> None:
+    """Restore the whole cluster on blank boards, after all nodes were lost.
 
-    def work(what: RestoreRequest) -> Callable[[Row], None]:
-        def one(row: Row) -> None:
-            result.clear()
-            result.update(restores.run(pool, site, row, what, wait))
-
-        return one
-
-    with pool:
-        bulk = bulk.aside()
-        if not (yes or wanted.dry_run):
-            finished = bulk.run(work(replace(wanted, dry_run=True)), pool.cancel)
-            if not finished or bulk.failed():
-                _end(bulk, node, finished, {}, as_json)
-            click.echo("\n".join(restores.lines(node, result)))
-            refused = restores.refusal(wanted, result)
-            if refused:
-                click.echo(f"{node}: {refused.cause}\n  next: {refused.hint}", err=True)
-                sys.exit(1)
-            if not click.confirm("go on?"):
-                sys.exit(0)
-            # What was shown is what is restored, also if a newer snapshot is made meanwhile.
-            wanted = replace(wanted, at=wanted.at or result["time"])
-            bulk = bulk.aside()
-        finished = bulk.run(work(wanted), pool.cancel)
-    _end(bulk, node, finished, result, as_json, restores.refusal(wanted, result) if wanted.dry_run and result else None)
-
-
-def _end(
-    bulk: Bulk, node: str, finished: bool, result: dict[str, Any], as_json: bool, refused: NodeError | None = None
-) -> None:
-    """End with the exit code; `refused`: why the restore that was previewed would not be done now."""
-    (row,) = bulk.rows.values()
-    bulk.close()
-    if as_json:
-        error = {"cause": row.error.cause, "hint": row.error.hint} if row.error else None
-        click.echo(json.dumps({"node": node, "result": result or None, "error": error}, indent=2))
-    elif result and not row.error and finished:
-        click.echo("\n".join(restores.lines(node, result)))
-        if refused:
-            click.echo(f"{node}: as it is now, this is refused: {refused.cause}\n  next: {refused.hint}", err=True)
-    if not finished:
-        click.echo(f"a restore that has started continues on {node}: systemctl list-units 'rpiomega-job-*'", err=True)
-    report.failures(bulk, None)
-    failed = restores.failures(result) if finished and not row.error else []
-    sys.exit(2 if isinstance(row.error, BadInput) else exit_code(bulk, not finished, None) or int(bool(failed)))
+    You need only the recovery kit: a missing site file and the files that it names are restored, and restic is
+    downloaded. The blank boards must have the addresses of the lost nodes, or those that the site file gives as `host`.
+    Run the command again to resume after an interruption. Exits with 1 if data is lost or a service is down.
+    """
+    started = time.monotonic()
+    problems = restore_cluster(session, kit, at=at, new_swarm=new_swarm, force=force, skip_failed=skip_failed)
+    if session.dry_run:
+        return
+    site, option = session.site, session.site_option
+    session.say(*(f"lost: {line}" for line in problems))
+    nodes = report.count(len(site.nodes), "node")
+    session.say(f"cluster {site.cluster}: {nodes} restored in {time.monotonic() - started:.0f} s")
+    session.say(f"next: rpiomega status{option}; rpiomega backup now{option}")
+    if problems:
+        raise ChecksFailed

@@ -3,19 +3,18 @@
 from __future__ import annotations
 
 import ipaddress
-import json
-import sys
 from pathlib import Path
 
 import click
 from rich.table import Table
 
-from rpiomega.commands.options import SITE
-from rpiomega.errors import NodeError
+from rpiomega.commands import options
+from rpiomega.errors import ChecksFailed
 from rpiomega.provision.scan.run import ScannedHost, SshLogin
-from rpiomega.provision.scan.run import scan as found_on
+from rpiomega.provision.scan.run import scan as scan_networks
 from rpiomega.remote import report
-from rpiomega.site import SiteError, load
+from rpiomega.remote.session import Session
+from rpiomega.site import SiteError
 
 
 def _network(_context: click.Context, _parameter: click.Parameter, values: tuple[str, ...]) -> list[str]:
@@ -28,53 +27,46 @@ def _network(_context: click.Context, _parameter: click.Parameter, values: tuple
 
 
 @click.command()
-@SITE
+@options.site
 @click.option("--network", "networks", multiple=True, callback=_network, metavar="NET",
-              help="Where to look, as 192.168.1.0/24; default: this machine's networks.")  # fmt: skip
+              help="The network to scan, such as 192.168.1.0/24; default: this machine's networks.")  # fmt: skip
 @click.option("--timeout", type=click.FloatRange(0.5, 60), default=3, show_default=True, help="Seconds to listen.")
-@click.option("--user", help="SSH user for gathering facts; default: users.admin of the site file, else pi.")
-@click.option("--all", "everything", is_flag=True, help="List hosts that do not look like boards as well.")
-@click.option("--json", "as_json", is_flag=True, help="JSON on standard output.")
-def scan(
-    site_file: Path, networks: list[str], timeout: float, user: str | None, everything: bool, as_json: bool
-) -> None:
-    """List boards on the local network: name, model, system, address, and whether SSH answers.
+@click.option("--user", help="The SSH login for the boards; default: users.admin of the site file, else pi.")
+@click.option("--all", "everything", is_flag=True, help="Also list hosts that are not boards.")
+@options.as_json
+@options.pass_session
+def scan(session: Session, networks: list[str], timeout: float, user: str | None, everything: bool) -> None:
+    """List the boards on the local network.
 
-    Works without a site file, and does not use one that has mistakes. Changes nothing and remembers no host key. Exit
-    codes: 0 boards found, 1 none found or no network, 2 bad input.
+    Shows the name, model, system, address and SSH status of each board. Needs no site file, and ignores an invalid one.
+    Changes nothing and stores no host key. Exits with 1 if it finds no board.
     """
     site = None
     try:
-        site = load(site_file) if site_file.exists() else None
+        site = session.site if session.site_file.exists() else None
     except SiteError as error:
-        click.echo(f"warning: the site file has mistakes and is not used:\n{error}", err=True)
+        session.warn(f"warning: ignoring the invalid site file:\n{error}")
     users = site.users if site else None
-    identity = (site_file.parent / Path(users.identity).expanduser()) if users and users.identity else None
+    identity = (session.site_file.parent / Path(users.identity).expanduser()) if users and users.identity else None
     login = SshLogin(user or (users.admin if users else "pi"), identity, users.port if users else 22)
-    try:
-        found = found_on(networks, timeout, login, site)
-    except NodeError as error:
-        click.echo(f"{error.cause}\n  next: {error.hint}", err=True)
-        sys.exit(1)
-    shown = [item for item in found if everything or item.board]
-    if as_json:
-        click.echo(json.dumps([item.as_dict() for item in shown], indent=2))
+    hosts = scan_networks(networks, timeout, login, site)
+    shown = [host for host in hosts if everything or host.board]
+    if session.as_json:
+        options.print_json([host.as_dict() for host in shown])
     else:
-        _print(shown, len(found))
-    sys.exit(0 if shown else 1)
-
-
-def _print(shown: list[ScannedHost], hosts: int) -> None:
-    out = report.console()
-    table = Table("address", "name", "board", "system", "ssh", "node", "network card", box=None)
-    for item in shown:
-        board = item.model or item.vendor
-        system = f"{item.system} {item.machine}".strip() or item.banner
-        ssh = f"{item.ssh}, {item.login}" if item.login else item.ssh
-        table.add_row(item.address, " ".join(item.names), board, system, ssh, item.node, item.mac)
-    if shown:
-        out.print(table)
-    count = len(shown)
-    out.print(f"{count} board{'s' if count != 1 else ''} among {hosts} hosts that answered", highlight=False)
+        _print_table(session, shown, len(hosts))
     if not shown:
-        out.print("  next: are the boards on, and in this network? `--all` lists every host", highlight=False)
+        raise ChecksFailed
+
+
+def _print_table(session: Session, shown: list[ScannedHost], total: int) -> None:
+    table = Table("address", "name", "board", "system", "ssh", "node", "network card", box=None)
+    for host in shown:
+        system = f"{host.system} {host.machine}".strip() or host.banner
+        ssh = f"{host.ssh}, {host.login}" if host.login else host.ssh
+        table.add_row(host.address, " ".join(host.names), host.model or host.vendor, system, ssh, host.node, host.mac)
+    if shown:
+        session.console.print(table)
+    session.say(f"{report.count(len(shown), 'board')} among {total} hosts that answered")
+    if not shown:
+        session.say("  next: check that the boards are on and in this network; `--all` lists every host")

@@ -5,25 +5,23 @@ from __future__ import annotations
 from rpiomega.errors import NodeError
 from rpiomega.node.steps.keys import Accept, Finger
 from rpiomega.provision.keys import SILENT, UNSYNCED, Key, blame, compare, fail, silent, unsynced
-from rpiomega.remote import reach
 from rpiomega.remote.bulk import Bulk, Row
-from rpiomega.remote.node import Node
-from rpiomega.remote.ssh import Pool
-from rpiomega.site import Site
+from rpiomega.remote.session import Session
 
 KEYS_TIMEOUT = 15.0
 
 
-def accept(site: Site, pool: Pool, bulk: Bulk, wait: float) -> list[Key]:
+def accept(session: Session, bulk: Bulk) -> list[Key]:
     """Compare and accept the keys of the nodes of `bulk`; return them as they are afterwards.
 
     A node that does not answer or has no key fails in its row; so does one whose key is not the master's, and one whose
     minion does not answer the master within ANSWER_TIMEOUT: `salt '*'` would leave it out.
     """
+    site, pool = session.site, session.pool
     fingers: dict[str, str] = {}
 
     def ask(row: Row) -> None:
-        finger = Node.connect(pool, site, row, wait).step(Finger())
+        finger = session.node(row.name, row).step(Finger())
         if not finger:
             raise NodeError("its Salt minion has no key yet", f"run `rpiomega bootstrap {row.name}` first")
         fingers[row.name] = finger
@@ -33,8 +31,7 @@ def accept(site: Site, pool: Pool, bulk: Bulk, wait: float) -> list[Key]:
     keys = compare(pool, site, fingers, KEYS_TIMEOUT)
     good = {key.name: key.own for key in keys if key.state == "waiting"}
     if good:
-        remote = reach.connected(pool, site, site.master.name, wait)
-        Node(remote).step(Accept(good))
+        session.master().step(Accept(good))
     for name in silent(pool, site, sorted(key.name for key in keys if key.state in ("waiting", "accepted"))):
         fail(bulk.rows[name], NodeError(*SILENT, "keys"))
     if good:

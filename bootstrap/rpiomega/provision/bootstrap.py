@@ -29,11 +29,11 @@ from rpiomega.provision import formula, prepare, static_address
 from rpiomega.provision.keys import SILENT, UNSYNCED, Key, blame, compare, silent, unsynced
 from rpiomega.provision.preflight import Gate
 from rpiomega.provision.reboot import reboot
-from rpiomega.provision.salt_builds import Cache
-from rpiomega.remote import reach
+from rpiomega.provision.salt_builds import Cache, default_folder
 from rpiomega.remote.bulk import Bulk, Row
 from rpiomega.remote.node import Node, Outcomes
-from rpiomega.remote.ssh import Pool, Remote, shell
+from rpiomega.remote.session import Session
+from rpiomega.remote.ssh import Remote, shell
 from rpiomega.site import Node as SiteNode
 from rpiomega.site import Site
 
@@ -45,13 +45,11 @@ RESTARTING = {"salt", "formula", "master"}  # steps that restart the master if t
 KEYS_TIMEOUT = 60.0
 
 
-@dataclass
+@dataclass(frozen=True)
 class Options:
     """What the user asked for besides the site file."""
 
-    dry_run: bool = False
     new_master: bool = False
-    wait: float = 60.0
     renew_identity: bool = False
     reboot: bool = False
     standby: bool = False  # install the master, the only node of the run, and do not start it
@@ -60,18 +58,19 @@ class Options:
 class Bootstrap:
     """One run over some nodes of a site."""
 
-    def __init__(self, site: Site, site_file: Path, pool: Pool, cache: Cache, options: Options):
-        self.site = site
-        self.site_file = site_file
-        self.pool = pool
-        self.cache = cache
-        self.options = options
+    def __init__(self, session: Session, options: Options | None = None, cache: Cache | None = None):
+        self.session = session
+        self.site = session.site
+        self.site_file = session.site_file
+        self.pool = session.pool
+        self.cache = cache or Cache(default_folder())
+        self.options = options or Options()
         self.master_finger: Future[str] = Future()
         self.fingers: dict[str, str] = {}
         self.keys: list[Key] = []
         self.reboots: dict[str, str] = {}
         self.identities = prepare.Identities()
-        self.gate = Gate(site, pool, options.wait, options.new_master, options.renew_identity)
+        self.gate = Gate(self.site, self.pool, session.wait, self.options.new_master, self.options.renew_identity)
         self._failed_builds: dict[str, list[str]] = {}
 
     def run(self, bulk: Bulk) -> bool:
@@ -84,7 +83,7 @@ class Bootstrap:
         )
         self.gate.open({name: row.log for name, row in bulk.rows.items()})
         finished = bulk.run(self._node, self._stop)
-        if finished and not self.options.dry_run and self.fingers and not self.master_finger.exception():
+        if finished and not self.session.dry_run and self.fingers and not self.master_finger.exception():
             self._compare(bulk)
         return finished
 
@@ -115,7 +114,7 @@ class Bootstrap:
             self.reboots[row.name] = "; ".join(reasons)
         if self.site.network.manage:
             remote = self._address(remote, row, node)
-        if reasons and self.options.reboot and not self.options.dry_run:
+        if reasons and self.options.reboot and not self.session.dry_run:
             row.start("reboot")
             row.notes.append(f"rebooted: {self.reboots.pop(row.name)}")
             remote = reboot(remote, node, self.site.network.manage)
@@ -152,15 +151,15 @@ class Bootstrap:
         """
         reason, same = "", self.identities.claim(name, own)
         if same or not own.machine_id or not own.host_keys:
-            reason = prepare.renew(node, same, self.options.renew_identity, self.options.dry_run).reboot
+            reason = prepare.renew(node, same, self.options.renew_identity, self.session.dry_run).reboot
         if self.site.system.ssh_passwords == "off":
-            prepare.harden(node, self.site.users.admin, self.options.dry_run)
+            prepare.harden(node, self.site.users.admin, self.session.dry_run)
         return reason
 
     def _address(self, remote: Remote, row: Row, node: SiteNode) -> Remote:
         """Bring the node to its static address, before Salt gets an address; return the connection there."""
         job = static_address.step(self.site, node, self.site_file.parent)
-        remote, said = static_address.settle(remote, row.event, job, self.options.dry_run)
+        remote, said = static_address.settle(remote, row.event, job, self.session.dry_run)
         if said:
             row.notes.append(said)
         return remote
@@ -193,13 +192,13 @@ class Bootstrap:
         return {key: text for key, text in texts.items() if text}
 
     def _job(self, remote: Remote, row: Row, steps: list[Step[Any]]) -> Outcomes:
-        return Node(remote, row.event).steps(steps, self.options.dry_run)
+        return Node(remote, row.event).steps(steps, self.session.dry_run)
 
     def _salt(self, remote: Remote, row: Row, found: SaltKind, is_master: bool) -> list[Step[Any]]:
         """Return the steps that install Salt; first upload the build of another board of this kind, if there is one."""
         wanted, name = _salt_wanted(self.site), found.key
         step = Salt(found.kind, wanted.version, is_master, wanted.repository, name)
-        if step.kind == "onedir" or found.installed or self.options.dry_run:
+        if step.kind == "onedir" or found.installed or self.session.dry_run:
             return [step]
         row.start("salt (waiting for another node's build)" if self.cache.lock(name).locked() else "salt")
         with self.cache.lock(name):
@@ -243,7 +242,7 @@ class Bootstrap:
         site = self.site
         files = []
         for path, file in self._files():
-            if file.name in found.files and not self.options.dry_run:
+            if file.name in found.files and not self.session.dry_run:
                 row.start(f"sending {file.name}")
                 file = replace(file, incoming=f"{INCOMING}/{file.name}")
                 remote.upload(path, file.incoming)
@@ -257,7 +256,7 @@ class Bootstrap:
         if here.dirty:
             row.notes.append("the formula has changes that are not committed: the master gets the last commit")
         step = replace(step, commit=here.commit)
-        if found.formula != here.commit and not self.options.dry_run:
+        if found.formula != here.commit and not self.session.dry_run:
             step = replace(step, bundle=f"{INCOMING}/formula.bundle")
             with tempfile.TemporaryDirectory(prefix="rpiomega-") as folder:
                 remote.upload(here.bundle(Path(folder), site.formula.branch), step.bundle)
@@ -275,16 +274,15 @@ class Bootstrap:
         except NodeError as error:
             cause = f"the master {name} failed ({error.cause})"
             raise NodeError(cause, "repair the master, then run the bootstrap again", "minion") from None
-        if not finger and not self.options.dry_run:
+        if not finger and not self.session.dry_run:
             raise NodeError(f"the master {name} has no key yet", f"run `rpiomega bootstrap {name}` first", "minion")
         return finger
 
     def _ask_master(self) -> None:
         """Learn the master's fingerprint when the master itself is not among the nodes of this run."""
         try:
-            remote = reach.connected(self.pool, self.site, self.site.master.name, self.options.wait)
-            data = Node(remote).step(ReadInventory(_salt_wanted(self.site)), dry_run=True)
-            self.master_finger.set_result(data.master_finger)
+            inventory = self.session.master().step(ReadInventory(_salt_wanted(self.site)), dry_run=True)
+            self.master_finger.set_result(inventory.master_finger)
         except BaseException as error:  # noqa: BLE001 - raised in the workers that wait for the result
             if not self.master_finger.done():  # Ctrl-C has ended the wait for it
                 self.master_finger.set_exception(error)

@@ -1,4 +1,4 @@
-"""Many nodes side by side: a limit on how many at once, a live table or plain lines, a log per node."""
+"""Parallel work on nodes: a concurrency limit, a live table or plain lines, and a log file for each node."""
 
 from __future__ import annotations
 
@@ -18,20 +18,44 @@ from rich.console import Console
 from rich.live import Live
 from rich.table import Table
 
-from rpiomega.errors import NodeError, Stopped
+from rpiomega.errors import NodeError, NodesFailed, Stopped
 
-LARGEST = 5_000_000  # bytes of a node's log; the next command renames a larger one to .log.1 and begins a new one
+MAX_LOG_SIZE = 5_000_000  # bytes; a larger log is rotated to NAME.log.1 when it is next opened
 STYLES = {"failed": "red", "done": "green", "stopped": "yellow"}
 
 
-class Row:
-    """What is known about one node; its methods are called by the node's worker."""
+class Log:
+    """A log file that only its owner can read. `error`: why a line could not be written; empty if all were."""
 
-    def __init__(self, name: str, log_file: Path, say: Callable[[str], None], tell: Callable[[dict[str, Any]], None]):
+    def __init__(self, path: Path):
+        self.path = path
+        self.error = ""
+        with contextlib.suppress(OSError):  # there is no log yet, or another command has just rotated it
+            if path.stat().st_size > MAX_LOG_SIZE:
+                path.replace(f"{path}.1")
+
+    def write(self, line: str) -> None:
+        """Append a line with a timestamp. Never raises: a full disk must not leave a node half configured."""
+        try:
+            handle = os.open(self.path, os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o600)
+            # Diffs of a node's files may contain invalid UTF-8.
+            with open(handle, "a", encoding="utf-8", errors="backslashreplace") as file:
+                file.write(f"{time.strftime('%Y-%m-%d %H:%M:%S')} {line}\n")
+        except OSError as error:
+            self.error = error.strerror or str(error)
+
+
+class Row:
+    """The progress and result of one node. The node's worker calls its methods.
+
+    `state`: waiting, running, done, failed or stopped. `changed`: the steps that changed something; `diffs`: their
+    diffs. `notes`: messages to print when the run has ended.
+    """
+
+    def __init__(self, name: str, log_file: Path, say: Callable[[str], None], emit: Callable[[dict[str, Any]], None]):
         self.name = name
-        self.tell = tell
         self.step = ""
-        self.detail = ""  # how far the step is
+        self.detail = ""  # progress within the step
         self.state = "waiting"
         self.error: NodeError | None = None
         self.changed: list[str] = []
@@ -39,33 +63,25 @@ class Row:
         self.diffs: dict[str, list[str]] = {}
         self.began = self.ended = 0.0
         self.log_file = log_file
+        self._log = Log(log_file)
         self._group = ""
         self._say = say
-        log_file.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
-        with contextlib.suppress(FileNotFoundError):  # there is no log yet, or another command has just renamed it
-            if log_file.stat().st_size > LARGEST:
-                log_file.replace(f"{log_file}.1")
-        handle = os.open(log_file, os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o600)
-        # A line of a board's file may have bytes that are no text.
-        self._log = os.fdopen(handle, "a", encoding="utf-8", errors="backslashreplace")
+        self._emit = emit
 
     def log(self, line: str) -> None:
         """Write a line to the node's log file."""
-        try:
-            self._log.write(f"{time.strftime('%Y-%m-%d %H:%M:%S')} {line}\n")
-            self._log.flush()
-        except OSError as error:  # a full disk here is no reason to leave the node half done
-            note = f"{self.log_file} is not complete: {error.strerror}"
-            self.notes += [note] * (note not in self.notes)
+        self._log.write(line)
+        if self._log.error:
+            self._note(f"{self.log_file} is incomplete: {self._log.error}")
 
     def start(self, step: str) -> None:
-        """Say that a step begins."""
+        """Record that a step has started."""
         self.step, self.detail = step, ""
         self.log(f"== {step}")
 
     def event(self, event: dict[str, Any]) -> None:
-        """Handle an event of the job on the board: write it to the log, and update the row."""
-        self.tell({"node": self.name, **event})
+        """Log an event of a job on the node, and update the row."""
+        self._emit({"node": self.name, **event})
         kind, step = event["event"], event.get("step", "")
         if kind == "log":
             self.log(event["text"])
@@ -81,6 +97,10 @@ class Row:
         elif kind in ("failed", "cancelled"):
             self.log(f"{kind} {step}: {event.get('cause', '')}; {event.get('hint', '')}")
 
+    def _note(self, note: str) -> None:
+        if note not in self.notes:
+            self.notes.append(note)
+
     def _done(self, step: str, event: dict[str, Any]) -> None:
         self.log(f"{step}: {event['status']} ({event['seconds']} s)")
         for line in event["diff"]:
@@ -90,8 +110,7 @@ class Row:
             self.diffs.setdefault(step, []).extend(event["diff"])
             self._say(f"{self.name}: {step}: {event['status']} ({event['seconds']} s)")
         for note in event["notes"]:
-            if note not in self.notes:
-                self.notes.append(note)
+            self._note(note)
 
     def _progress(self, event: dict[str, Any]) -> None:
         """Handle the progress of a step: the live table shows each percent, plain lines only each new group."""
@@ -103,24 +122,19 @@ class Row:
         percent = event.get("percent")
         self.detail = f"{group} {percent:.0f} %" if percent else group
 
-    def close(self) -> None:
-        """Close the log."""
-        with contextlib.suppress(OSError):  # what `log` could not write is tried once more
-            self._log.close()
-
     @property
     def seconds(self) -> float:
-        """Return how long the node has been worked on."""
+        """The time spent on the node."""
         return (self.ended or time.monotonic()) - self.began if self.began else 0.0
 
 
 def joined(*parts: str) -> str:
-    """Return the parts of a line with colons between them, without those that are empty."""
+    """Join the non-empty parts with colons."""
     return ": ".join(filter(None, parts))
 
 
 def _stop(futures: list[Future[None]], on_interrupt: Callable[[], None]) -> None:
-    """Let no worker begin another step. `timeout` and some shells send Ctrl-C's signal twice, milliseconds apart."""
+    """Keep the workers from starting another step. `timeout` and some shells send SIGINT twice, milliseconds apart."""
     while True:
         with contextlib.suppress(KeyboardInterrupt):
             on_interrupt()
@@ -130,52 +144,78 @@ def _stop(futures: list[Future[None]], on_interrupt: Callable[[], None]) -> None
 
 
 class Bulk:
-    """Runs a function per node and shows how it goes."""
+    """Runs a function for each node and shows the progress. `Session.run` and `Session.bulk` create it."""
 
     def __init__(self, names: Iterable[str], log_folder: Path, jobs: int, console: Console):
         self.console = console
         self.live = console.is_terminal
-        self.lines = not self.live  # whether to print one for each step that changed something, and for each node's end
+        self.print_lines = not self.live  # one for each step that changed something, and one when a node ends
         self.on_event: Callable[[dict[str, Any]], None] | None = None
-        self.rows = {name: Row(name, log_folder / f"{name}.log", self._line, self._tell) for name in names}
+        self.rows = {name: Row(name, log_folder / f"{name}.log", self._line, self._emit) for name in names}
+        self.log_folder = log_folder
         self.jobs = jobs
+        self.interrupted = False
         self._lock = threading.Lock()
-        self._unheard: Future[None] = Future()  # done once the reader of the output has gone away
+        self._output_closed: Future[None] = Future()
 
     def run(self, work: Callable[[Row], None], on_interrupt: Callable[[], None]) -> bool:
         """Call `work(row)` for every node, `jobs` at a time, in the order given; return False if interrupted.
 
-        NodeError ends that node alone. Ctrl-C, or a reader of the output that goes away (``| head``), calls
-        `on_interrupt` and waits until all workers have ended.
+        An error ends only its node. Ctrl-C, or a closed output (``| head``), calls `on_interrupt` and waits until all
+        workers have ended.
         """
         with ThreadPoolExecutor(max_workers=self.jobs) as workers:
             futures = []
             try:
                 for row in self.rows.values():
-                    futures.append(workers.submit(self._one, work, row))
+                    futures.append(workers.submit(self._run_node, work, row))
                 with self._display():
-                    self._until_ended(futures)
+                    self._wait(futures)
             except KeyboardInterrupt:
                 _stop(futures, on_interrupt)
-                text = "interrupted: waiting until the boards have finished what cannot be stopped halfway"
-                self._out(self.console.print, text)
+                self.interrupted = True
+                self._output(self.console.print, "stopping: waiting for steps that cannot be interrupted")
                 wait(futures)
-                return False
-        return True
+        return not self.interrupted
 
-    def _until_ended(self, futures: list[Future[None]]) -> None:
+    @property
+    def errors(self) -> dict[str, NodeError]:
+        """The error of each node that failed."""
+        return {name: row.error for name, row in self.rows.items() if row.error}
+
+    def failed(self) -> list[Row]:
+        """Return the rows of the nodes that failed, were stopped or never started."""
+        return [row for row in self.rows.values() if row.state != "done"]
+
+    def check(self) -> None:
+        """Raise unless every node succeeded.
+
+        :raises Stopped: the run was interrupted; its `__cause__` is the NodesFailed, if nodes had failed by then
+        :raises NodesFailed: a node failed
+        """
+        failure = NodesFailed(self.errors, self.log_folder) if self.errors else None
+        if failure and not self.interrupted:
+            raise failure
+        if self.interrupted or self.failed():
+            stopped = Stopped()
+            for row in self.failed():
+                if row.step and not row.error:
+                    stopped.add_note(f"{row.name}: stopped during {row.step}")
+            raise stopped from failure
+
+    def _wait(self, futures: list[Future[None]]) -> None:
         ended: SimpleQueue[Future[None]] = SimpleQueue()
-        for future in (*futures, self._unheard):
+        for future in (*futures, self._output_closed):
             future.add_done_callback(ended.put)
         pending = set(futures)
         while pending:
             # With a timeout: a signal that arrives just before this thread blocks does not wake it.
             with contextlib.suppress(Empty):
                 pending.discard(ended.get(timeout=1))
-            if self._unheard.done():
+            if self._output_closed.done():
                 raise KeyboardInterrupt
 
-    def _one(self, work: Callable[[Row], None], row: Row) -> None:
+    def _run_node(self, work: Callable[[Row], None], row: Row) -> None:
         row.began, row.state = time.monotonic(), "running"
         row.log(f"=== run of {time.strftime('%Y-%m-%d %H:%M:%S %z')}")
         try:
@@ -184,71 +224,53 @@ class Bulk:
             self._line(f"{row.name}: done ({row.seconds:.1f} s)")
         except NodeError as error:
             error.step = error.step or row.step
-            error.cause = error.cause.removeprefix(f"{row.name}: ")  # each line begins with it
+            error.cause = error.cause.removeprefix(f"{row.name}: ")  # the message begins with the name anyway
             row.error, row.state = error, "failed"
             row.log(f"FAILED {error.step}: {error}")
-            self._line(joined(row.name, error.step, "FAILED", error.cause))
+            self._line(joined(row.name, error.step, "FAILED"))
         except Stopped:
             row.state = "stopped"
             row.log("stopped by the user")
-        except Exception as error:  # noqa: BLE001 - one node's trouble must not end the others
+        except Exception as error:  # noqa: BLE001 - an error on one node must not end the others
             row.log(traceback.format_exc())
-            row.error = NodeError(f"{type(error).__name__}: {error}", "this is a defect of rpiomega", row.step)
+            row.error = NodeError(f"{type(error).__name__}: {error}", "this is a bug in rpiomega", row.step)
             row.state = "failed"
         finally:
             row.ended = time.monotonic()
             end = {"node": row.name, "event": "end", "state": row.state, "seconds": round(row.seconds, 1)}
             if row.error:
                 end |= {"step": row.error.step, "cause": row.error.cause, "hint": row.error.hint}
-            self._tell(end)
+            self._emit(end)
 
-    def failed(self) -> list[Row]:
-        """Return the rows that did not end well."""
-        return [row for row in self.rows.values() if row.state != "done"]
-
-    def aside(self, names: Iterable[str] = (), jobs: int = 0, looks: bool = False) -> Bulk:
-        """Close this Bulk; return a new one that shows its progress on standard error, by default all nodes at once.
-
-        For commands whose standard output is their result, or whose nodes depend on each other.
-
-        :param looks: without a terminal print no lines, because the command itself prints what it found
-        """
-        folder = next(iter(self.rows.values())).log_file.parent
-        self.close()
-        terminal = sys.stderr.isatty()
-        console = Console(stderr=True) if terminal else Console(stderr=True, width=200, force_terminal=False)
-        names = list(names or self.rows)
-        bulk = Bulk(names, folder, jobs or len(names), console)
-        bulk.lines = bulk.lines and not looks
-        return bulk
-
-    def close(self) -> None:
-        """Close all logs."""
-        for row in self.rows.values():
-            row.close()
-
-    def _tell(self, event: dict[str, Any]) -> None:
-        """Pass an event to the caller's handler; log lines of commands are for the log alone."""
+    def _emit(self, event: dict[str, Any]) -> None:
+        """Pass an event to `on_event`. The output of programs goes only to the log."""
         if self.on_event and event["event"] != "log":
-            self._out(self.on_event, {"time": round(time.time(), 3), **event})
+            self._output(self.on_event, {"time": round(time.time(), 3), **event})
 
     def _line(self, text: str) -> None:
-        if self.lines:
-            self._out(self.console.print, text, markup=False, highlight=False, soft_wrap=True)
+        if self.print_lines:
+            self._output(self.console.print, text, markup=False, highlight=False, soft_wrap=True)
 
-    def _out(self, write: Callable[..., None], *what: Any, **how: Any) -> None:
+    def _output(self, write: Callable[..., None], *arguments: Any, **options: Any) -> None:
         with self._lock:
-            if self._unheard.done():
+            if self._output_closed.done():
                 return
             try:
-                write(*what, **how)
+                write(*arguments, **options)
             except (BrokenPipeError, SystemExit):  # rich turns a BrokenPipeError into SystemExit
-                self._unheard.set_result(None)
+                self._output_closed.set_result(None)
 
-    def _display(self) -> Live | _Nothing:
+    def _display(self) -> contextlib.AbstractContextManager[object]:
         if not self.live:
-            return _Nothing()
-        return Live(get_renderable=self._table, console=self.console, refresh_per_second=4)
+            return contextlib.nullcontext()
+        # Lines that are printed meanwhile appear above the table, unless their stream is a file or a pipe.
+        return Live(
+            get_renderable=self._table,
+            console=self.console,
+            refresh_per_second=4,
+            redirect_stdout=sys.stdout.isatty(),
+            redirect_stderr=sys.stderr.isatty(),
+        )
 
     def _table(self) -> Table:
         table = Table("node", "step", "state", "changed", "s", box=None)
@@ -257,11 +279,3 @@ class Bulk:
             step = f"{row.step} {row.detail}".strip()
             table.add_row(row.name, step, state, " ".join(row.changed), f"{row.seconds:.0f}")
         return table
-
-
-class _Nothing:
-    def __enter__(self) -> _Nothing:
-        return self
-
-    def __exit__(self, *_: object) -> None:
-        pass

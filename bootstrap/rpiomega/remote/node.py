@@ -11,11 +11,9 @@ from rpiomega.errors import CallError, NodeError
 from rpiomega.node import schema
 from rpiomega.node.step import Step
 from rpiomega.node.steps.call import Call, CallResult, Request
-from rpiomega.remote import agent, reach
-from rpiomega.remote.bulk import Row
+from rpiomega.remote import agent
 from rpiomega.remote.report import printable
-from rpiomega.remote.ssh import Pool, Remote, SshError
-from rpiomega.site import Site
+from rpiomega.remote.ssh import Remote, SshError
 
 Result = TypeVar("Result")
 Event = dict[str, Any]
@@ -51,7 +49,7 @@ class Outcomes:
 
 
 class Node:
-    """A node that the workstation is connected to.
+    """A node that the workstation is connected to; see `Session.node`.
 
     Its methods raise SshError if the connection fails, and Stopped after Ctrl-C.
 
@@ -64,12 +62,6 @@ class Node:
         self.remote = remote
         self.on_event = on_event or (lambda event: None)
         self.wait = wait
-
-    @classmethod
-    def connect(cls, pool: Pool, site: Site, row: Row, wait: float) -> Node:
-        """Connect to the node of a row, which gets its events and log lines. Raise SshError after `wait` seconds."""
-        row.start("ssh")
-        return cls(reach.connected(pool, site, row.name, wait, row.log), row.event, wait)
 
     def step(self, step: Step[Result], dry_run: bool = False) -> Result:
         """Run one step and return its result; see `steps`."""

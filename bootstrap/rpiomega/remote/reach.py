@@ -75,15 +75,6 @@ def connected(pool: Pool, site: Site, name: str, wait: float, log: Callable[[str
     return found
 
 
-def master(pool: Pool, site: Site, wait: float) -> Board:
-    """Do the same for the master. The SshError names it, because the user may have named another node."""
-    try:
-        return connected(pool, site, site.master.name, wait)
-    except SshError as error:
-        error.subject = site.master.name
-        raise
-
-
 @dataclass
 class Board(Remote):
     """A node over SSH. `seen`: what is known of the machine, once connected."""

@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import json
 import time
-from collections.abc import Callable
 from dataclasses import dataclass, field
 from pathlib import Path
 
@@ -28,11 +27,11 @@ from rpiomega.node.steps.membership import HELD, KEPT, TAKEOVER, Membership
 from rpiomega.provision import preflight
 from rpiomega.provision.bootstrap import Bootstrap, Options
 from rpiomega.provision.keys import silent
-from rpiomega.provision.salt_builds import Cache, default_folder
-from rpiomega.remote import reach, report
-from rpiomega.remote.bulk import Bulk, Row
+from rpiomega.remote import report
+from rpiomega.remote.bulk import Row
 from rpiomega.remote.node import Node
-from rpiomega.remote.ssh import Pool, Remote, shell
+from rpiomega.remote.session import Session
+from rpiomega.remote.ssh import Remote, shell
 from rpiomega.site import Site
 
 ALLOWED = "/run/rpiomega-master"
@@ -75,17 +74,17 @@ for port in sys.argv[2:]:
 
 @dataclass
 class Run:
-    """One run. `site`: its master is the new one; `say` gets each line for the user."""
+    """One run. The master of the session's site is the new one."""
 
-    site: Site
-    site_file: Path
-    pool: Pool
-    wait: float
-    logs: Path
-    say: Callable[[str], None]
+    session: Session
     found: dict[str, Membership] = field(default_factory=dict)
     old: str = ""
     working: str = ""  # the node whose master answers now, "" if none does; printed after an error
+
+    @property
+    def site(self) -> Site:
+        """Return the site."""
+        return self.session.site
 
     @property
     def new(self) -> str:
@@ -107,26 +106,20 @@ class Run:
         return found
 
     def _ask(self) -> None:
-        bulk = Bulk(self.site.nodes, self.logs, len(self.site.nodes), report.console())
-
         def ask(row: Row) -> None:
-            row.start("ssh")
-            remote = reach.connected(self.pool, self.site, row.name, min(self.wait, 10), row.log)
+            remote = self.session.node(row.name, row, min(self.session.wait, 10)).remote
             self.found[row.name] = preflight.membership(remote)
 
-        finished = bulk.run(ask, self.pool.cancel)
-        bulk.close()
-        if not finished:
-            raise Stopped
+        bulk = self.session.run(self.site.nodes, ask, quiet=True)
         for row in bulk.failed():
             if row.name == self.new and row.error:
                 raise row.error
-            self.say(f"{row.name}: does not answer, and is left out; once it does, run the same command again")
+            self.session.say(f"{row.name}: does not answer, and is left out; once it does, run the same command again")
 
     def do(self, todo: Plan) -> None:
         """Carry the steps out. Raise NodeError at the first that cannot be done, Stopped if interrupted."""
         for number, step in enumerate(todo.steps, 1):
-            self.say(f"step {number} of {len(todo.steps)}: {todo.text(step, self.new)}")
+            self.session.say(f"step {number} of {len(todo.steps)}: {todo.text(step, self.new)}")
             {
                 "copy": self._copy,
                 "switch": self._switch,
@@ -172,7 +165,7 @@ class Run:
         """Start the new master, and make it the master for good once its own minion has answered it."""
         self._root(self.new, f"touch {ALLOWED}")
         self._bootstrap([self.new])
-        if silent(self.pool, self.site, [self.new]):
+        if silent(self.session.pool, self.site, [self.new]):
             cause = f"the new master's own minion does not answer it on {self.new}"
             raise NodeError(cause, f"see `journalctl -u salt-master -u salt-minion` on {self.new}")
         self._root(self.new, f"{self._record('done')} && {FREE}")
@@ -189,19 +182,19 @@ class Run:
         self._bootstrap([self.new, *[name for name in self.found if name != self.new]])
 
     def _apply(self) -> None:
-        quiet = silent(self.pool, self.site, list(self.found))
+        quiet = silent(self.session.pool, self.site, list(self.found))
         for name in quiet:
-            self.say(f"{name}: does not answer the new master, and is left out: rpiomega doctor {name}")
+            self.session.say(f"{name}: does not answer the new master, and is left out: rpiomega doctor {name}")
         there = [name for name in self.found if name not in quiet]
         remote = self._remote(self.new)
         # The schedule of state `repo`, which a former master has; others say that they have none.
         others = [name for name in there if name != self.new]
         if others:
             Master(remote, self.new).ask(others, "schedule.delete", "rpiomega-formula")
-        failed = {name: problems for name, problems in apply(remote, there, self.say).items() if problems}
+        failed = {name: problems for name, problems in apply(remote, there, self.session.say).items() if problems}
         for name, problems in failed.items():
             for problem in problems:
-                self.say(f"{name}: FAILED: {problem}")
+                self.session.say(f"{name}: FAILED: {problem}")
         if failed or quiet:
             cause = f"states are not applied on {', '.join([*failed, *quiet])}"
             raise NodeError(cause, "correct that, then run the same command again")
@@ -224,13 +217,13 @@ class Run:
         """Make the old master the only one again. Where one of the two does not answer both stay as they are."""
         try:
             # Ctrl-C has ended the connections of the other pool, which opens no new ones.
-            with Pool(self.pool.settings, self.pool.warn) as self.pool:
+            with self.session.fork() as self.session:
                 self._remote(self.old)  # it has to answer before the copy is given up, which may be all that is left
                 self._aside()
                 self._root(self.old, FREE)
             self.working = self.old
         except (NodeError, Stopped) as error:
-            self.say(f"{self.old} and {self.new} stay as they are: {error}")
+            self.session.say(f"{self.old} and {self.new} stay as they are: {error}")
 
     def _refuse_alive(self) -> None:
         """Raise NodeError if any node reaches the old master, which does not answer this workstation."""
@@ -257,7 +250,7 @@ class Run:
         if gone:
             self._root(self.new, shell("rm", "-f", "--", *gone))
         written = data.written
-        self.say(f"{self.new}: {report.count(len(written), 'file')} written")
+        self.session.say(f"{self.new}: {report.count(len(written), 'file')} written")
 
     def _gather(self, *options: str) -> None:
         """Copy GATHERED from the old master to the new one; `options`: for the tar that reads it."""
@@ -276,10 +269,10 @@ class Run:
         return f"(umask 022; mkdir -p /etc/rpiomega; echo {text} > {TAKEOVER}.new) && mv {TAKEOVER}.new {TAKEOVER}"
 
     def _bootstrap(self, names: list[str], standby: bool = False) -> None:
-        options = Options(wait=self.wait, standby=standby)
-        run = Bootstrap(self.site, self.site_file, self.pool, Cache(default_folder()), options)
-        with report.Rows(Bulk(names, self.logs, len(names), report.console())) as rows:
-            rows.ended(run.run(rows.bulk))
+        bulk = self.session.bulk(names)
+        Bootstrap(self.session, Options(standby=standby)).run(bulk)
+        self.session.say(*report.notes(bulk))
+        bulk.check()
 
     def _root(self, name: str, script: str) -> None:
         done = self._remote(name).run(Remote.as_root(script), timeout=180)
@@ -288,7 +281,7 @@ class Run:
             raise NodeError(f"{name}: {said}", "correct that, then run the same command again")
 
     def _remote(self, name: str) -> Remote:
-        return reach.connected(self.pool, self.site, name, self.wait)
+        return self.session.node(name).remote
 
 
 def _own(item: MasterFile) -> bool:

@@ -1,255 +1,197 @@
-"""Carries out the steps of a replacement. A step that was done before changes nothing."""
+"""`rpiomega replace`: a blank board takes the place of a dead node."""
 
 from __future__ import annotations
 
+import contextlib
 import time
-from collections.abc import Callable, Iterable
-from dataclasses import dataclass
+from collections.abc import Iterator
+from dataclasses import dataclass, field
 from pathlib import Path
+from typing import Any
 
+from omega.core import files as core_files
 from omega.core.polling import NotYet, TimedOut, until
+from rpiomega.actions import master_files
 from rpiomega.actions.apply import apply
 from rpiomega.actions.managers import Managers
+from rpiomega.actions.recovery import Recovery
 from rpiomega.actions.remove import Answers, Master, NotDead, Removal
-from rpiomega.actions.remove import Options as Removing
-from rpiomega.actions.replace import board, plan
-from rpiomega.actions.restore_cluster import STATES, services
-from rpiomega.actions.states import apply_states
+from rpiomega.actions.remove import Options as RemovalOptions
+from rpiomega.actions.replace import board
 from rpiomega.backup import master
-from rpiomega.backup import restore as restores
-from rpiomega.errors import NodeError
-from rpiomega.node.steps.backup import ReadBackupState
+from rpiomega.backup.restore import NotSaved
+from rpiomega.errors import BadInput, NodeError, Refused
 from rpiomega.node.steps.master_restore import MasterFile
 from rpiomega.provision.accept import accept
-from rpiomega.provision.bootstrap import Bootstrap, Options
 from rpiomega.provision.keys import silent
-from rpiomega.provision.salt_builds import Cache, default_folder
 from rpiomega.remote import reach, report
-from rpiomega.remote.bulk import Bulk, Row
-from rpiomega.remote.node import Node
-from rpiomega.remote.ssh import Pool, Remote, shell
-from rpiomega.site import Site
+from rpiomega.remote.bulk import Row
+from rpiomega.remote.phases import AnyPhase, NodePhase, Phase, run_phases
+from rpiomega.remote.session import Session
+from rpiomega.remote.ssh import Remote, shell
+from rpiomega.site import Site, load
+from rpiomega.site.load import unknown_node
 
-# Seconds until swarm and Consul have noticed that a board is off, with time to spare.
-DEATH_TIMEOUT = 180.0
-# Takes a connection to the new board; returns the lost master's files for it.
-Files = Callable[[Remote], list[MasterFile]]
+# Seconds until the swarm and Consul report a node as down, with a margin.
+OFFLINE_TIMEOUT = 180.0
+FAILURE_HINT = (
+    "fix the cause; the next run restores only these. To let the node join without them, on the master: "
+    "sudo salt '*' state.apply"
+)
 
 
-@dataclass
-class Run:
-    """One run. `files`: of a lost master; `new_swarm`: give up its swarm; `say` gets each line for the user."""
+@dataclass(frozen=True)
+class ReplaceRequest:
+    """The arguments of `rpiomega replace`.
 
-    site: Site
-    site_file: Path
+    :param host: the new board's current address; empty: where the site file expects the node
+    :param saved: for the master: a file from `rpiomega save-master`, which `passphrase_file` opens
+    :param kit: for the master: the recovery kit, instead of `saved`
+    :param new_swarm: for a master that was the only manager: create a new swarm instead of restoring the old one
+    """
+
     name: str
-    pool: Pool
-    wait: float
-    logs: Path
-    say: Callable[[str], None]
-    files: Files | None = None
+    host: str = ""
+    saved: Path | None = None
+    passphrase_file: Path | None = None
+    kit: dict[str, Any] | None = field(default=None, repr=False)
     new_swarm: bool = False
 
-    def look(self) -> tuple[board.New, list[str]]:
-        """Return the new board and the steps that remain. Changes nothing. Raise NodeError if it cannot be done."""
-        new = board.look(self.pool, self.site, self.name, self.wait)
-        steps = plan.steps(self.site, plan.Facts(self.name, new.at, new.standing, new.record, time.time()))
-        return new, steps
 
-    def preview(self, steps: list[str]) -> None:
-        """If step `clear` remains, wait until the old board is known to be off, and print what would be deleted."""
-        if "clear" in steps:
-            self._dead()
+def replace(session: Session, request: ReplaceRequest) -> bool:
+    """Replace a node; return False after a dry run or if the user declined.
 
-    def do(self, new: board.New, steps: list[str]) -> None:
-        """Carry out the steps. Raise NodeError at the first that cannot be done, Stopped if interrupted."""
-        for number, step in enumerate(steps, 1):
-            self.say(f"{self.name}: step {number} of {len(steps)}: {plan.TEXTS[step]}")
-            {
-                "clear": self._clear,
-                "trust": lambda: self._trust(new),
-                "secrets": self._secrets,
-                "bootstrap": self._bootstrap,
-                "accept": self._accept,
-                "connect": self._connect,
-                "cluster": self._cluster,
-                "apply": self._apply,
-                "restore": self._restore,
-                "services": self._services,
-            }[step]()
-        board.end(self._remote(self.name))
+    :raises BadInput: the request does not fit the node
+    :raises Refused: ``alive``, ``not_blank`` (see `board.require_blank`); ``locked``: another run replaces the node
+    :raises Failure: a phase failed, or services are down afterwards
+    """
+    site_missing = not session.site_file.exists()
+    if not site_missing:
+        _validate(load(session.site_file, files=False), request)
+    session.require_confirmable()
+    files = _read_master_files(session, request)
+    if files and site_missing and session.dry_run:
+        session.say(f"cannot check the board without {session.site_file}")
+        return False
+    _validate(session.site, request)
+    session.site = board.with_host(session.site, request.name, request.host)
+    replacement = Replacement(session, request, files)
+    with _run_lock(session, request.name):
+        if not run_phases(session, replacement.phases(), confirm=True):
+            return False
+    recovery = replacement.recovery
+    session.say(*(f"note: {line}" for line in recovery.lost))
+    if recovery.down:
+        cause = f"{request.name} is replaced, but {report.count(len(recovery.down), 'service')} did not start"
+        raise NodeError(cause, "rpiomega status")
+    return True
 
-    # -- steps ---------------------------------------------------------------------------------------------
 
-    def _clear(self) -> None:
-        self._removal().run()
+def _validate(site: Site, request: ReplaceRequest) -> None:
+    name, has_source = request.name, request.saved or request.kit
+    if problem := unknown_node(site, [name]):
+        raise BadInput(problem)
+    if name == site.master.name and not has_source:
+        hint = "give --saved FILE or --kit FILE; if you have neither, see docs/operations.md, The master's card died"
+        raise BadInput(f"{name} is the master", hint)
+    if name != site.master.name and has_source:
+        raise BadInput(f"{name} is not the master", "omit --saved and --kit")
+    if request.new_swarm and not (site.backup.bucket and name == site.master.name and site.managers == [site.master]):
+        raise BadInput("--new-swarm is only for a master with backups that was the only manager", "omit --new-swarm")
 
-    def _trust(self, new: board.New) -> None:
-        remote = reach.board(self.pool, self.site, self.site.nodes[self.name], any_mark=True)
-        board.trust(remote, new)
-        remote.connect(self.wait)
-        # From here on the board is the replacement: the next run does not take it for the dead one.
-        board.begin(remote, plan.record(self.site, self.name, time.time()))
-        self.say(f"{self.name}: host key {new.finger} is known for it now")
 
-    def _secrets(self) -> None:
-        remote = self._remote(self.name)
-        assert self.files, "the command refuses a master without them"
-        written = master.bring(remote, master.for_site(self.site, self.files(remote)), again=True)
-        self.say(f"{self.name}: {report.count(written, 'file')} written" if written else f"{self.name}: all is there")
+def _read_master_files(session: Session, request: ReplaceRequest) -> list[MasterFile]:
+    """Return the lost master's verified files, and restore a missing site file. Other nodes have no such files."""
+    if request.saved:
+        saved = master_files.open_saved(session, request.saved, request.passphrase_file)
+        session.say(f"{request.saved}: master {saved.name} of cluster {saved.cluster}, saved {saved.when}")
+        master_files.restore_saved_site(session, saved)
+        return saved.files
+    if request.kit:
+        return master_files.read_backup(session, request.kit, 0)[0].files
+    return []
 
-    def _bootstrap(self) -> None:
-        options = Options(wait=self.wait, reboot=True)
-        run = Bootstrap(self.site, self.site_file, self.pool, Cache(default_folder()), options)
-        with self._rows([self.name]) as rows:
-            rows.ended(run.run(rows.bulk))
 
-    def _accept(self) -> None:
-        with self._rows([self.name]) as rows:
-            accept(self.site, self.pool, rows.bulk, self.wait)
-            rows.ended(not self.pool.stop.is_set())
+@contextlib.contextmanager
+def _run_lock(session: Session, name: str) -> Iterator[None]:
+    """Refuse a second run for the same node on this machine."""
+    with (session.log_folder / f"{name}.replace.lock").open("a") as file:
+        cause = f"another run is replacing {name}"
+        core_files.lock(file, 1, lambda _: Refused("locked", cause, "wait until it ends, or interrupt it"))
+        yield
 
-    def _connect(self) -> None:
-        """Let the minions of all other nodes connect to the new master, and accept their keys there."""
-        others = [name for name in self.site.nodes if name != self.name]
-        there = []
-        # A minion may wait minutes for an answer of the old master, whose power went off without closing connections.
-        for name in others:
-            try:
-                self._remote(name, 0).run(Remote.as_root("systemctl restart salt-minion"))
-                there.append(name)
-            except NodeError as error:
-                self.say(f"{name}: is left out: {error.cause}")
-        if there:
-            self._keys(there)
-        for name in silent(self.pool, self.site, there):
-            self.say(f"{name}: does not answer the master yet: rpiomega doctor {name}")
 
-    def _keys(self, names: list[str]) -> None:
-        """Accept keys that are new or have changed since the master was saved, if their boards have the same ones."""
-        with self._rows(names) as rows:
-            found = accept(self.site, self.pool, rows.bulk, self.wait)
-        stale = [key.name for key in found if key.state == "mismatch"]
-        if stale:
-            command = shell("salt-key", "--yes", "--delete", ",".join(stale))
-            self._remote(self.name).run(Remote.as_root(command), timeout=120)
-            self.say(f"{', '.join(stale)}: got a new key since the master was saved; it is accepted by its fingerprint")
-            for name in stale:
-                self._remote(name).run(Remote.as_root("systemctl restart salt-minion"))
-            with self._rows(stale) as rows:
-                accept(self.site, self.pool, rows.bulk, self.wait)
+class Replacement:
+    """The phases of one replacement. `files`: those of the lost master, if the node is the master."""
 
-    def _cluster(self) -> None:
-        """Restore Consul's data, and the swarm if the master was its only manager, before a state makes a new one."""
-        parts = ["consul"]
-        if self.site.swarm.enabled and self.site.managers == [self.site.master]:
-            parts.append("new_swarm" if self.new_swarm else "swarm")
+    new_board: board.NewBoard  # set by the first phase
 
-        def work(row: Row) -> None:
-            apply_states(Node(self._remote(row.name), row.event, self.wait), [*STATES, "consul"])
-            for what in parts:
-                try:
-                    done = restores.run(self.pool, self.site, row, restores.RestoreRequest(what), self.wait)
-                except restores.NotSaved as error:
-                    if what != "consul":
-                        raise
-                    row.notes.append(f"Consul and the swarm start without their former data: {error.cause}")
-                    return
-                row.notes += [*done["actions"], *(f"{one['name']}: {one['why']}" for one in done["left"])]
+    def __init__(self, session: Session, request: ReplaceRequest, files: list[MasterFile]):
+        self.session, self.site = session, session.site
+        self.name, self.new_swarm, self.files = request.name, request.new_swarm, files
+        self.recovery = Recovery(session, FAILURE_HINT)
+        self.resumed = False
 
-        with self._rows([self.name]) as rows:
-            rows.ended(rows.bulk.run(work, self.pool.cancel))
+    def phases(self) -> list[AnyPhase]:
+        """Return the phases. The node joins the swarm in "Apply the states", so all data is restored before that."""
+        site, recovery, nodes = self.site, self.recovery, [self.name]
+        is_master = self.name == site.master.name
+        trust = Phase("Trust the new board's host key", self._trust)
+        phases: list[AnyPhase] = [Phase("Check the new board", self._check_board, read_only=True)]
+        if is_master:
+            phases += [
+                trust,
+                Phase("Restore the master's secrets and keys", self._restore_secrets),
+                recovery.bootstrap(nodes),
+                Phase("Reconnect the other nodes to the master", self._reconnect_minions),
+            ]
+        else:
+            # In a resumed run, the credentials under this name already belong to the new board.
+            phases += [
+                Phase("Check that the old board is off", self._wait_offline, done=self._is_resumed, read_only=True),
+                Phase("Revoke the old board's Consul token, secrets and Salt key", self._revoke, done=self._is_resumed),
+                trust,
+                recovery.bootstrap(nodes),
+                recovery.accept(nodes),
+            ]
+        if site.backup.bucket:
+            phases += [recovery.install(nodes), recovery.restore_data(nodes)]
+        if site.backup.bucket and is_master and master.alone(site):
+            phases += [
+                recovery.install(nodes, with_consul=nodes),
+                NodePhase("Restore Consul and the swarm", nodes, self._restore_cluster_state),
+            ]
+        phases.append(Phase("Apply the states on the node and on the managers", self._apply))
+        if site.swarm.enabled:
+            phases += [
+                Phase("End the node's maintenance, if any", self._end_maintenance),
+                recovery.wait_for_services(lambda: Managers(self.session).one(self.name)),
+            ]
+        phases.append(Phase("Mark the replacement as complete", self._finish))
+        return phases
 
-    def _apply(self) -> None:
-        site = self.site
-        wanted = dict.fromkeys([self.name, site.master.name, *(node.name for node in site.managers)])
-        quiet = silent(self.pool, site, list(wanted))
-        if self.name in quiet:
-            raise NodeError(
-                "its minion does not answer the master", f"rpiomega doctor {self.name}, then run the same command again"
-            )
-        for name in quiet:
-            self.say(f"{name}: does not answer the master, and is left out")
-        there = [name for name in wanted if name not in quiet]
-        failed = apply(self._remote(site.master.name), there, self.say)
-        for name, problems in failed.items():
-            for problem in problems:
-                self.say(f"{name}: FAILED: {problem}")
-        if failed[self.name]:
-            raise NodeError(
-                f"{report.count(len(failed[self.name]), 'state')} failed",
-                "correct that, then run the same command again",
-            )
+    def _is_resumed(self) -> bool:
+        return self.resumed
 
-    def _restore(self) -> None:
-        """Restore folders and volumes, while the board is not in the swarm yet."""
-        data = Node(self._remote(self.name)).step(ReadBackupState(), dry_run=True)
-        restored = data.state.get("restored") or {}
-        wanted, result = restores.remaining(restored), {}
-        if wanted is None:
-            self.say(f"{self.name}: its folders and volumes are back since the run before")
-            return
+    def _check_board(self) -> None:
+        self.new_board = new = board.probe(self.session, self.name)
+        self.resumed = board.is_resumed(self.site, self.name, new.marker, time.time())
+        if not self.resumed:
+            board.require_blank(self.site, self.name, new.membership)
+        self.session.say(f"{self.name}: the new board is at {new.address}, host key {new.fingerprint}")
 
-        def work(row: Row) -> None:
-            apply_states(Node(self._remote(row.name), row.event, self.wait), STATES)
-            try:
-                result.update(restores.run(self.pool, self.site, row, wanted, self.wait))
-            except restores.NotSaved as error:
-                if wanted.only:
-                    raise
-                row.notes.append(f"nothing to restore: {error.cause}")
+    def _removal(self, dry_run: bool) -> Removal:
+        salt_master = Master(self.session.master().remote, self.site.master.name)
+        return Removal(self.session, self.name, RemovalOptions(replace=True, dry_run=dry_run), salt_master)
 
-        with self._rows([self.name]) as rows:
-            rows.ended(rows.bulk.run(work, self.pool.cancel))
-        if not result:
-            return
-        for line in restores.lines(self.name, result):
-            self.say(line)
-        if failures := restores.failures(result):
-            hint = (
-                "correct that, then run the same command again: it restores these alone. To let the node join without "
-                "them, on the master: sudo salt '*' state.apply"
-            )
-            raise NodeError(f"not restored: {', '.join(failures)}", hint)
+    def _wait_offline(self) -> None:
+        """Wait until the swarm and Consul report the old board as down, then print what will be revoked.
 
-    def _services(self) -> None:
-        """End the node's maintenance, if it is in one, and list the services once they run."""
-        managers = Managers(self.pool, self.site, self.wait, self.say)
-        if self.name in managers.call("swarm.maintenance"):
-            self.say(managers.call("swarm.undrain", self.name, node=self.name)["comment"])
-        manager, lines, down = managers.one(self.name), list[str](), list[str]()
-
-        def work(row: Row) -> None:
-            lines[:], down[:] = services(self._remote(manager), row)
-
-        with self._rows([manager]) as rows:
-            rows.ended(rows.bulk.run(work, self.pool.cancel))
-        for line in lines:
-            self.say(line)
-        if down:
-            board.end(self._remote(self.name))
-            raise NodeError(
-                f"{self.name} is replaced, but {report.count(len(down), 'service')} down", "rpiomega status"
-            )
-
-    # -- parts ---------------------------------------------------------------------------------------------
-
-    def _removal(self, dry_run: bool = False) -> Removal:
-        master = Master(self._remote(self.site.master.name), self.site.master.name)
-        options = Removing(replace=True, dry_run=dry_run)
-        return Removal(self.site, self.site_file, self.name, options, master, self.say)
-
-    def _dead(self) -> None:
-        """Print what would be deleted of the old board, as soon as swarm and Consul have noticed that it is off.
-
-        :raises NotDead: they do not, or its minion answers
+        :raises NotDead: they do not within OFFLINE_TIMEOUT, or the old board's minion responds
         """
         removal = self._removal(dry_run=True)
-        self.say(
-            f"{self.name}: waiting until swarm and Consul report the old board as off (at most {DEATH_TIMEOUT:g} s)"
-        )
 
-        def look() -> bool:
+        def probe() -> bool:
             try:
                 removal.run()
             except Answers:
@@ -258,13 +200,82 @@ class Run:
                 raise NotYet(error.cause) from None
             return True
 
-        def failure(late: TimedOut) -> NodeError:
-            return NotDead(late.seen, "switch the old board off, then run this again")
+        def failure(timeout: TimedOut) -> NodeError:
+            return NotDead(timeout.seen, "switch the old board off, then run this again")
 
-        until(look, DEATH_TIMEOUT, pause=5.0, failure=failure, sleep=self.pool.rest)
+        self.session.say(f"{self.name}: waiting up to {OFFLINE_TIMEOUT:g} s for the swarm and Consul to report it down")
+        until(probe, OFFLINE_TIMEOUT, pause=5.0, failure=failure, sleep=self.session.pool.rest)
 
-    def _remote(self, name: str, wait: float | None = None) -> Remote:
-        return reach.connected(self.pool, self.site, name, self.wait if wait is None else wait)
+    def _revoke(self) -> None:
+        self._removal(dry_run=False).run()
 
-    def _rows(self, names: Iterable[str]) -> report.Rows:
-        return report.Rows(Bulk(names, self.logs, 1, report.console()))
+    def _trust(self) -> None:
+        remote = reach.board(self.session.pool, self.site, self.site.nodes[self.name], any_mark=True)
+        board.trust(remote, self.new_board)
+        remote.connect(self.session.wait)
+        board.write_marker(remote, board.marker_text(self.site, self.name, time.time()))
+
+    def _restore_secrets(self) -> None:
+        written = master.bring(self.session.master().remote, master.for_site(self.site, self.files), again=True)
+        self.session.say(f"{self.name}: {report.count(written, 'file')} written")
+
+    def _reconnect_minions(self) -> None:
+        reachable = []
+        for name in self.site.nodes:
+            if name == self.name:
+                continue
+            try:
+                # The old master lost power without closing its connections, so a minion may wait minutes for it.
+                self.session.node(name, wait=0).remote.run(Remote.as_root("systemctl restart salt-minion"))
+                reachable.append(name)
+            except NodeError as error:
+                self.session.say(f"{name}: skipped: {error.cause}")
+        if reachable:
+            self._accept_changed_keys(reachable)
+        for name in silent(self.session.pool, self.site, reachable):
+            self.session.say(f"{name}: does not respond to the master yet: rpiomega doctor {name}")
+
+    def _accept_changed_keys(self, names: list[str]) -> None:
+        """Accept the keys that are new or have changed since the master was saved, by their fingerprints."""
+        session = self.session
+        stale = [key.name for key in accept(session, session.bulk(names)) if key.state == "mismatch"]
+        if not stale:
+            return
+        session.say(f"{', '.join(stale)}: the Salt key has changed since the master was saved; accepting the new key")
+        session.master().remote.run(
+            Remote.as_root(shell("salt-key", "--yes", "--delete", ",".join(stale))), timeout=120
+        )
+        for name in stale:
+            session.node(name).remote.run(Remote.as_root("systemctl restart salt-minion"))
+        accept(session, session.bulk(stale))
+
+    def _restore_cluster_state(self, row: Row) -> None:
+        """Restore Consul, and the swarm if the master was its only manager, before the states create new ones."""
+        try:
+            self.recovery.restore_state(row, "consul")
+        except NotSaved as error:
+            self.recovery.lost.append(f"Consul and the swarm start without their data: {error.cause}")
+            return
+        if self.site.swarm.enabled and self.site.managers == [self.site.master]:
+            self.recovery.restore_state(row, "new_swarm" if self.new_swarm else "swarm")
+
+    def _apply(self) -> None:
+        session, site = self.session, self.site
+        targets = list(dict.fromkeys([self.name, site.master.name, *(node.name for node in site.managers)]))
+        unresponsive = silent(session.pool, site, targets)
+        if self.name in unresponsive:
+            raise NodeError(f"{self.name} does not respond to the master", f"rpiomega doctor {self.name}")
+        session.say(*(f"{name}: skipped: does not respond to the master" for name in unresponsive))
+        failures = apply(session.master().remote, [name for name in targets if name not in unresponsive], session.say)
+        for name, problems in failures.items():
+            session.warn(*(f"{name}: FAILED: {problem}" for problem in problems))
+        if failures[self.name]:
+            raise NodeError(f"{report.count(len(failures[self.name]), 'state')} failed", subject=self.name)
+
+    def _end_maintenance(self) -> None:
+        managers = Managers(self.session)
+        if self.name in managers.call("swarm.maintenance"):
+            self.session.say(managers.call("swarm.undrain", self.name, node=self.name)["comment"])
+
+    def _finish(self) -> None:
+        board.remove_marker(self.session.node(self.name).remote)

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import contextlib
 import time
-from collections.abc import Callable
 from dataclasses import dataclass, replace
 from typing import Any
 
@@ -14,37 +13,46 @@ from rpiomega.actions.volume.peer import Peer
 from rpiomega.actions.volume.plan import Looks, Wanted, lines, problems, source_of
 from rpiomega.actions.volume.process import AGAIN
 from rpiomega.errors import BadInput, NodeError
-from rpiomega.node.steps.volume import VolumeChange
-from rpiomega.remote import reach
-from rpiomega.remote.node import Node
+from rpiomega.node.steps.volume import VolumeChange, VolumeLook
+from rpiomega.node.volume.place import Volume
+from rpiomega.remote.bulk import Row
 from rpiomega.remote.report import count, size
-from rpiomega.remote.ssh import Pool
-from rpiomega.site import Site
+from rpiomega.remote.session import Session
+from rpiomega.remote.ssh import Remote
 
 SHORT = 15.0  # seconds: after a pass that is not longer, the services are stopped for the last one
 PASSES = 4
 
 
-def carry_out(
-    pool: Pool,
-    site: Site,
-    wanted: Wanted,
-    looks: Looks,
-    wait: float,
-    say: Callable[[str], None],
-    goes_on: Callable[[], bool],
-) -> dict[str, Any]:
+def move(session: Session, wanted: Wanted) -> dict[str, Any]:
+    """Find the volumes on the nodes, and move them; return as `carry_out` does."""
+    session.require_confirmable()
+    session.require_swarm()
+    looks: dict[str, dict[str, Volume]] = {}
+
+    def query(row: Row) -> None:
+        looks[row.name] = session.node(row.name, row).step(VolumeLook([*wanted.volumes]), dry_run=True)
+
+    for name, error in session.run(session.select(), query, quiet=True).errors.items():
+        if name in (wanted.target, wanted.source):
+            error.subject = name
+            raise error
+        session.say(f"{name} is unreachable, and is left out")
+    return carry_out(session, wanted, looks)
+
+
+def carry_out(session: Session, wanted: Wanted, looks: Looks) -> dict[str, Any]:
     """
-    Move volumes; return what `Move.run` does, or only what would move if `goes_on()` says no.
+    Move volumes; return what `Move.run` does, or only what would move if the user declines.
 
     :param looks: of all nodes that answer
     :raises BadInput, NodeError: with the next step
     """
-    sources = {name: source_of(name, wanted, looks, {*site.nodes} - {*looks}) for name in wanted.volumes}
+    sources = {name: source_of(name, wanted, looks, {*session.site.nodes} - {*looks}) for name in wanted.volumes}
     for name in [name for name, node in sources.items() if node == wanted.target]:
         if looks[sources.pop(name)][name].copy and not wanted.preview:
-            change(pool, site, wanted.target, wait, "settle", name)
-        say(f"{name}: is on {wanted.target}: nothing to do")
+            change(session, wanted.target, "settle", name)
+        session.say(f"{name}: is on {wanted.target}: nothing to do")
     if len({*sources.values()}) > 1:
         each = ", ".join(f"{name} on {node}" for name, node in sources.items())
         raise BadInput(f"they are on several nodes: {each}", "move them one after the other")
@@ -52,43 +60,39 @@ def carry_out(
     if not sources:
         return result
     wanted, source = replace(wanted, volumes=tuple(sources)), next(iter(sources.values()))
-    managers = Managers(pool, site, wait, say)
+    managers = Managers(session)
     plan = managers.call("swarm.volume_plan", volumes=[*sources], source=source, target=wanted.target)
     hindered = problems(wanted, source, looks, plan)
     if hindered:
         raise NodeError("; ".join(hindered), "correct that, then run the same command again")
     for line in lines(wanted, source, looks, plan):
-        say(line)
+        session.say(line)
     result.update({"from": source, "services": plan["moves"]})
-    if wanted.preview or not goes_on():
+    if not session.confirm():
         return result
-    return Move(pool, site, wanted, source, looks, wait, say, result, plan["arrived"]).run(managers)
+    return Move(session, wanted, source, looks, result, plan["arrived"]).run(managers)
 
 
-def change(pool: Pool, site: Site, node: str, wait: float, do: str, name: str) -> str:
+def change(session: Session, node: str, do: str, name: str) -> str:
     """Let a board change a volume (`do`: see `VolumeChange`); return the name under which it is kept."""
-    remote = reach.connected(pool, site, node, wait)
-    return Node(remote).step(VolumeChange(do, name))
+    return session.node(node).step(VolumeChange(do, name))
 
 
 @dataclass
 class Move:
-    """One run. `say` gets each line for the user; `result`: from, to, services, volumes; `arrived`: whether the
+    """One run. `result`: from, to, services, volumes; `arrived`: whether the
     services were on the new node already.
     """
 
-    pool: Pool
-    site: Site
+    session: Session
     wanted: Wanted
     source: str
     looks: Looks
-    wait: float
-    say: Callable[[str], None]
     result: dict[str, Any]
     arrived: bool = False
 
-    def _remote(self, name: str) -> reach.Board:
-        return reach.connected(self.pool, self.site, name, self.wait)
+    def _remote(self, name: str) -> Remote:
+        return self.session.node(name).remote
 
     def run(self, managers: Managers) -> dict[str, Any]:
         """Move the volumes; return `result` with stopped (seconds), late (services that do not run yet), and for each
@@ -100,24 +104,24 @@ class Move:
         arguments = {"source": self.source, "target": wanted.target, "pause": wanted.pause}
         orders = Orders(self._remote(manager), manager, volumes=[*wanted.volumes], **arguments)
         try:
-            plan = orders.wait("plan", self.wait + ENDING)
+            plan = orders.wait("plan", self.session.wait + ENDING)
             self.result.update(services=plan["moves"], late="")
             copied = all(self.looks[wanted.target][name].copy == self.source for name in wanted.volumes)
             if plan["arrived"] and not self.arrived:  # while this one waited for the lock
                 raise NodeError(f"another run has moved the services to {wanted.target} meanwhile", AGAIN)
             if plan["arrived"] and copied:
-                self.say(f"its services run on {wanted.target} since the interrupted run")
+                self.session.say(f"its services run on {wanted.target} since the interrupted run")
             else:
                 self._copied(orders, plan["images"])
             for name in wanted.volumes:
                 self._retire(name)
-            if self.site.backup.bucket:
-                self.say(
+            if self.session.site.backup.bucket:
+                self.session.say(
                     f"the backup of {wanted.target} lacks the moved data; next: rpiomega backup now {wanted.target}"
                 )
         finally:
             if not orders.close():
-                self.say("no manager confirms that its services run: see `rpiomega status`")
+                self.session.say("no manager confirms that its services run: see `rpiomega status`")
         return self.result
 
     def _copied(self, orders: Orders, images: list[str]) -> None:
@@ -132,7 +136,7 @@ class Move:
             orders.give("stop", "stopped")
             began = time.monotonic()
             if services:
-                self.say(f"stopped {services}")
+                self.session.say(f"stopped {services}")
             try:
                 for name, (reads, writes) in ends.items():
                     self._pass(name, reads, writes, True)
@@ -145,7 +149,7 @@ class Move:
         self.result["late"] = orders.give("start", "started", 2 * ENDING + 60)["late"]
         self.result["stopped"] = round(time.monotonic() - began, 1) if services else 0.0
         if services:
-            self.say(f"started {services} on {target}, after {self.result['stopped']} s")
+            self.session.say(f"started {services} on {target}, after {self.result['stopped']} s")
 
     def _peers(self, name: str, images: list[str], peers: contextlib.ExitStack) -> tuple[Peer, Peer]:
         """Return the processes that read and write a volume. The reader has the digests of what is copied already."""
@@ -158,7 +162,7 @@ class Move:
         while "ready" not in (found := writes.read()[0]):
             reads.write(found, last=False)
         for why in found["missing"]:
-            self.say(f"{target}: {why}; if the swarm cannot get it either, the services go back")
+            self.session.say(f"{target}: {why}; if the swarm cannot get it either, the services go back")
         return reads, writes
 
     def _pass(self, name: str, reads: Peer, writes: Peer, quiet: bool) -> float:
@@ -177,19 +181,19 @@ class Move:
         seconds = time.monotonic() - began
         what = "the last changes" if quiet else "while services go on"
         many = f"{size(sent)} of {count(found['files'], 'file')} ({size(found['bytes'])})"
-        self.say(f"{name}: copied and compared {what}: {many}, {seconds:.1f} s")
+        self.session.say(f"{name}: copied and compared {what}: {many}, {seconds:.1f} s")
         return seconds
 
     def _retire(self, name: str) -> None:
         """Rename or delete the old volume; it is never deleted while services do not run on the new node."""
-        where = self.pool, self.site, self.source, self.wait
+        where = self.session, self.source
         kept = change(*where, "retire", name)
-        change(self.pool, self.site, self.wanted.target, self.wait, "settle", name)
+        change(self.session, self.wanted.target, "settle", name)
         delete = self.wanted.delete_old and not self.result["late"]
         self.result["volumes"][name]["kept"] = "" if delete else kept
         if kept and delete:
             change(*where, "delete", kept)
-            self.say(f"{name}: removed from {self.source}")
+            self.session.say(f"{name}: removed from {self.source}")
         elif kept:
             remove = f"to remove it, on {self.source}: sudo docker volume rm {kept}"
-            self.say(f"{name}: the old data is the volume {kept}; {remove}")
+            self.session.say(f"{name}: the old data is the volume {kept}; {remove}")

@@ -1,0 +1,68 @@
+"""Runs and queries the backups of several nodes."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from rpiomega.backup import runs, snapshots
+from rpiomega.errors import NodeError
+from rpiomega.health.doctor.backup import check
+from rpiomega.health.doctor.finding import Finding, ordered
+from rpiomega.node.backup import BackupState
+from rpiomega.node.steps.backup import ReadBackupState
+from rpiomega.remote.bulk import Bulk, Row
+from rpiomega.remote.session import Session
+
+
+def run(session: Session, names: list[str], job: str) -> tuple[dict[str, dict[str, Any]], Bulk]:
+    """Run a ``backup`` or a ``drill`` on nodes.
+
+    :return: the result of each node that has one, even if its run failed; and the Bulk, for the caller to check
+    """
+    session.require_backups()
+    results: dict[str, dict[str, Any]] = {}
+    bulk = session.bulk(names)
+    bulk.run(lambda row: runs.run(session, row, job, results), session.pool.cancel)
+    return results, bulk
+
+
+def read_state(session: Session, row: Row) -> BackupState:
+    """Return the backup state of a row's node. Takes no lock on the node."""
+    return session.node(row.name, row).step(ReadBackupState(), dry_run=True)
+
+
+def read_states(session: Session, names: list[str]) -> tuple[dict[str, BackupState], dict[str, NodeError]]:
+    """Return the backup state of each reachable node, and the error of each other node."""
+    states: dict[str, BackupState] = {}
+
+    def query(row: Row) -> None:
+        states[row.name] = read_state(session, row)
+
+    return states, session.run(names, query, quiet=True).errors
+
+
+def status(session: Session, names: list[str]) -> tuple[dict[str, BackupState], list[Finding]]:
+    """Return the backup state of each reachable node, and the findings, the most severe first."""
+    session.require_backups()
+    states, errors = read_states(session, names)
+    findings = [
+        Finding(name, "reach", "error", error.cause, "the state of its backups is unknown", error.hint)
+        for name, error in errors.items()
+    ]
+    for name, state in states.items():
+        findings += check(name, state, session.site)
+    return states, ordered(findings)
+
+
+def list_snapshots(
+    session: Session, names: list[str], volume: str, at: float | None
+) -> tuple[dict[str, list[dict[str, Any]]], Bulk]:
+    """Return the snapshots of each reachable node (see `snapshots.chosen`), and the Bulk, for the caller to check."""
+    session.require_backups()
+    listed: dict[str, list[dict[str, Any]]] = {}
+
+    def query(row: Row) -> None:
+        listed[row.name] = snapshots.chosen(snapshots.of_node(session.node(row.name, row)), volume, at)
+
+    bulk = session.run(names, query, quiet=True)
+    return {name: listed[name] for name in names if name in listed}, bulk

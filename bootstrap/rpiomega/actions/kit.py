@@ -1,0 +1,107 @@
+"""Writes and checks the recovery kit, and downloads an earlier state of a repository with its key."""
+
+from __future__ import annotations
+
+import json
+import re
+import time
+from pathlib import Path
+from typing import Any
+
+from omega.core.files import replacing
+from rpiomega.backup import kit as kits
+from rpiomega.backup import opening, restic_program
+from rpiomega.backup.account import Account
+from rpiomega.errors import BadInput, ChecksFailed, NodeError, Refused
+from rpiomega.node import backup_kit
+from rpiomega.node.steps.backup_secrets import BackupKit
+from rpiomega.remote import report
+from rpiomega.remote.session import Session
+
+
+def render(session: Session) -> tuple[str, str]:
+    """Return the kit's page, and its QR code as SVG."""
+    fields, formula = kits.fields(session.master().remote), session.site.formula
+    return kits.page(fields, time.time(), kits.source(formula.remote, formula.branch)), kits.code(fields)
+
+
+def write(session: Session, path: Path | None, overwrite: bool) -> tuple[Path, Path]:
+    """Write the page and the QR code with mode 0600; return their paths.
+
+    :param path: of the page; None: rpiomega-kit-CLUSTER.txt
+    :raises NodeError: a file exists, and `overwrite` is not set
+    """
+    page = path or Path(f"rpiomega-kit-{session.site.cluster}.txt")
+    files = page, page.with_name(f"{page.name}.svg")
+    for file in files:
+        if file.exists() and not overwrite:
+            raise NodeError(f"{file} already exists", "name another file with --out, or add --overwrite")
+    for file, content in zip(files, render(session), strict=True):
+        with replacing(str(file.absolute())) as stream:
+            stream.write(content.encode())
+    return files
+
+
+def check(session: Session, kit: dict[str, Any]) -> None:
+    """Open every repository with the kit alone, then record the check on the master if it is reachable.
+
+    :raises ChecksFailed: a repository did not open
+    :raises Refused: ``stale``: the master has a newer key, phrase or list of nodes
+    """
+    program = restic_program.path(session.say)
+    session.say(f"opening {len(kit['nodes'])} repositories with this machine's restic ({program})")
+    repositories = opening.here(kit, program)
+    for repository in repositories:
+        if repository.cause:
+            session.warn(f"{repository.node}: {repository.cause}", f"  next: {repository.hint}")
+        else:
+            session.say(f"{repository.node}: opens, {report.count(repository.snapshots, 'snapshot')}")
+    if any(repository.cause for repository in repositories):
+        raise ChecksFailed
+    try:
+        current = session.master().step(BackupKit(backup_kit.digest(kit), int(time.time())))
+    except NodeError as error:
+        session.say(f"cannot ask the master whether this kit is current: {error.cause}")
+        return
+    if not current:
+        missing = [name for name in session.site.nodes if name not in kit["nodes"]]
+        reason = f"it lacks {', '.join(missing)}" if missing else "the key, the phrase or the nodes have changed"
+        raise Refused("stale", f"this kit opens its repositories, but is stale: {reason}", "rpiomega backup kit")
+    session.say(f"the kit is complete and current; {session.site.master.name} recorded the check")
+
+
+def download_repository(
+    session: Session, node: str, at: float, folder: Path, kit: dict[str, Any] | None
+) -> dict[str, int]:
+    """Download a node's repository as it was at a time. An interrupted download is resumed.
+
+    :param at: seconds since 1970
+    :param kit: None: use the master's key
+    :return: ``files`` and ``bytes`` downloaded; ``later``: the number of newer file versions
+    :raises NodeError: the folder has other content, or the repository did not exist at that time
+    """
+    if not re.fullmatch(r"[a-z0-9][a-z0-9-]*", node):
+        raise BadInput(f"{report.printable(node)} is not a valid node name")
+    kit = kit or kits.fields(session.master().remote)
+    endpoint = session.site.b2.endpoint if session.site_file.exists() else ""
+    account, bucket = Account(kit["key_id"], kit["key"], endpoint), kit["bucket"]
+    marker = _start_download(folder, {"bucket": bucket, "node": node, "at": at})
+    result = account.ask(
+        "fetch_at", f"bucket {bucket}", name=bucket, prefix=f"hosts/{node}/", at=at, folder=str(folder)
+    )
+    if not result["files"]:
+        raise NodeError(f"the bucket had no files of {node} at that time", "choose a later time, or another node")
+    marker.unlink()
+    return result
+
+
+def _start_download(folder: Path, request: dict[str, Any]) -> Path:
+    """Create the folder; return the path of a marker beside it that exists until the download is complete."""
+    if not folder.name:
+        raise NodeError("cannot download into /", "name a new folder with --into")
+    marker, text = folder.with_name(f"{folder.name}.partial"), json.dumps(request)
+    folder.mkdir(mode=0o700, parents=True, exist_ok=True)
+    if any(folder.iterdir()) and not (marker.is_file() and marker.read_text() == text):
+        raise NodeError(f"{folder} is not empty", "name a new folder with --into")
+    marker.write_text(text)
+    return marker

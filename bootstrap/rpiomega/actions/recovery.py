@@ -1,0 +1,148 @@
+"""The phases that `rpiomega replace` and `rpiomega restore cluster` share.
+
+Both must restore the folders and volumes of a node before the node joins the swarm. Otherwise a service could start on
+an empty volume.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Sequence
+from dataclasses import dataclass, field
+from typing import Any
+
+from rpiomega.actions.backup import read_state
+from rpiomega.actions.states import apply_states
+from rpiomega.backup import restore
+from rpiomega.errors import NodeError
+from rpiomega.node.steps.services import Services
+from rpiomega.provision.accept import accept
+from rpiomega.provision.bootstrap import Bootstrap, Options
+from rpiomega.remote import report
+from rpiomega.remote.bulk import Row
+from rpiomega.remote.phases import NodePhase, Phase
+from rpiomega.remote.session import Session
+
+# The states that a node needs before its data can be restored. They do not join the swarm.
+RESTORE_STATES = ["docker", "backup"]
+# The restore of a node's data lists these as skipped; other phases or other nodes restore them.
+RESTORED_ELSEWHERE = ("swarm", "consul", "salt", "volume rpiomega-consul")
+SERVICES_TIMEOUT = 240.0
+
+
+@dataclass
+class Recovery:
+    """Builds the shared phases, and collects what they could not bring back.
+
+    :param failure_hint: the next step if a folder or volume cannot be restored
+    :param at: restore the newest backups up to this time, in seconds since 1970; 0: the newest
+    :param skip_failed: continue even if a folder or volume cannot be restored
+    """
+
+    session: Session
+    failure_hint: str
+    at: float = 0.0
+    skip_failed: bool = False
+    lost: list[str] = field(default_factory=list)  # one line for each item that was not restored
+    down: list[str] = field(default_factory=list)  # one line for each service that is not running
+    _restored: dict[str, dict[str, Any]] = field(default_factory=dict)
+
+    def bootstrap(self, names: Sequence[str]) -> Phase:
+        """Return the phase that bootstraps nodes, and reboots those that need it."""
+
+        def run() -> None:
+            bulk = self.session.bulk(names)
+            Bootstrap(self.session, Options(reboot=True)).run(bulk)
+            self.session.say(*report.notes(bulk))
+            bulk.check()
+
+        return Phase("Bootstrap: hostname, address, boot flags, Salt", run)
+
+    def accept(self, names: Sequence[str]) -> Phase:
+        """Return the phase that accepts the nodes' Salt keys by their fingerprints."""
+
+        def run() -> None:
+            bulk = self.session.bulk(names)
+            accept(self.session, bulk)
+            self.session.say(*report.notes(bulk))
+            bulk.check()
+
+        return Phase("Accept the Salt keys", run)
+
+    def install(self, names: Sequence[str], with_consul: Collection[str] = ()) -> NodePhase:
+        """Return the phase that installs what a restore needs; on the nodes `with_consul`, Consul too."""
+
+        def run(row: Row) -> None:
+            self.apply(row, [*RESTORE_STATES, "consul"] if row.name in with_consul else RESTORE_STATES)
+
+        title = "Install Docker, restic and Consul" if with_consul else "Install Docker and restic"
+        return NodePhase(title, names, run, done=lambda name: name not in with_consul and self._has_data(name))
+
+    def restore_data(self, names: Sequence[str]) -> NodePhase:
+        """Return the phase that restores the nodes' folders and volumes."""
+        return NodePhase("Restore folders and volumes", names, self._restore_data, done=self._has_data)
+
+    def wait_for_services(self, manager: Callable[[], str]) -> Phase:
+        """Return the phase that waits for the services and lists them. `manager()` returns the node to query."""
+        return Phase("Wait for the services", lambda: self.session.run([manager()], self._wait_for_services).check())
+
+    def apply(self, row: Row, states: Sequence[str] = ()) -> None:
+        """Apply states on a row's node; by default the highstate."""
+        apply_states(self.session.node(row.name, row), states)
+
+    def read_restored(self, row: Row) -> dict[str, Any]:
+        """Return the node's record of an earlier restore on this card; empty if there was none."""
+        self._restored[row.name] = read_state(self.session, row).state.get("restored") or {}
+        return self._restored[row.name]
+
+    def restore_state(self, row: Row, component: str) -> None:
+        """Restore ``consul`` or ``swarm`` from the node's backup; ``new_swarm`` discards the old swarm's records.
+
+        :raises NotSaved: no backup contains the component
+        """
+        result = self._restore(row, restore.RestoreRequest(component, at=self.at))
+        self.lost += [f"{item['name']}: {item['why']}; next: {item['hint']}" for item in result["left"]]
+
+    def _has_data(self, name: str) -> bool:
+        return restore.remaining(self._restored.get(name, {})) is None
+
+    def _restore_data(self, row: Row) -> None:
+        # Data that an earlier run restored may have been in use since, so it is newer than its backup.
+        request = restore.remaining(self.read_restored(row), self.at)
+        if request is None:
+            self.session.say(f"{row.name}: folders and volumes: already restored")
+            return
+        try:
+            result = self._restore(row, request)
+        except restore.NotSaved as error:
+            if request.only:
+                raise
+            self.lost.append(f"{row.name}: starts without data: {error.cause}")
+            return
+        failed = [item for item in result.get("left") or () if item["failed"]]
+        if failed and not self.skip_failed:
+            raise NodeError(f"not restored: {', '.join(item['name'] for item in failed)}", self.failure_hint)
+        self.lost += [f"{row.name}: {item['name']}: {item['why']}; next: {item['hint']}" for item in failed]
+
+    def _restore(self, row: Row, request: restore.RestoreRequest) -> dict[str, Any]:
+        session = self.session
+        result = restore.run(session, row, request)
+        if result["snapshot"]:
+            skipped = [item for item in result.get("left") or () if item["name"] not in RESTORED_ELSEWHERE]
+            session.say(*restore.lines(row.name, {**result, "left": skipped}))
+        else:  # there was nothing to restore
+            session.say(*(f"{row.name}: {action}" for action in result["actions"]))
+        return result
+
+    def _wait_for_services(self, row: Row) -> None:
+        result = self.session.node(row.name, row).step(Services(SERVICES_TIMEOUT))
+        if not result.services:
+            return
+        table = [("SERVICE", "NODE", "STATE")]
+        for name, service in sorted(result.services.items()):
+            state = f"{service.running} of {service.desired} running"
+            if service.running < service.desired:
+                state = f"down ({state}): {service.error or 'no error reported'}"
+                self.down.append(f"service {name}: {state}; next: rpiomega status")
+            table.append((name, ", ".join(sorted(result.hostnames[node] for node in service.nodes)) or "-", state))
+        widths = [max(len(line[column]) for line in table) for column in (0, 1)]
+        self.session.say(*(f"{name:{widths[0]}}  {nodes:{widths[1]}}  {state}" for name, nodes, state in table))

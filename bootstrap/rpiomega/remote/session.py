@@ -1,0 +1,221 @@
+"""The session: the options, site, SSH connections and output of one run of a command."""
+
+from __future__ import annotations
+
+import dataclasses
+import fnmatch
+import getpass
+import socket
+import sys
+from collections.abc import Callable, Iterable
+from functools import cached_property
+from pathlib import Path
+
+from rich.console import Console
+
+from rpiomega import paths
+from rpiomega.errors import BadInput
+from rpiomega.remote import reach, report
+from rpiomega.remote.bulk import Bulk, Row
+from rpiomega.remote.node import Node
+from rpiomega.remote.ssh import Pool, Settings, SshError
+from rpiomega.site import Site, load
+from rpiomega.site.load import unknown_node
+
+SITE_FILE = Path("pillar/site.sls")
+
+
+@dataclasses.dataclass
+class Session:
+    """The first argument of every action. As a context manager it closes the SSH connections on exit.
+
+    `site`, `pool` and `log_folder` are created on first use. Assign `site` to work with a site that differs from the
+    file.
+
+    :param ssh_config: replaces the user's ssh_config
+    :param log_dir: replaces the default `log_folder`
+    :param jobs: maximum number of nodes that `run` works on in parallel
+    :param wait: seconds to wait for a node's SSH server
+    :param dry_run: the action must not change anything
+    :param yes: do not ask for confirmation
+    :param as_json: standard output is reserved for the result; messages and progress go to standard error
+    """
+
+    site_file: Path = SITE_FILE
+    ssh_config: Path | None = None
+    log_dir: Path | None = None
+    jobs: int = 16
+    wait: float = 60.0
+    dry_run: bool = False
+    yes: bool = False
+    as_json: bool = False
+
+    def __enter__(self) -> Session:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        if "pool" in vars(self):
+            self.pool.close()
+
+    def fork(self) -> Session:
+        """Return a session with the same options and site, and its own connections.
+
+        An interrupted session opens no more connections, so a rollback needs a fork.
+        """
+        other = dataclasses.replace(self)
+        other.site = self.site
+        return other
+
+    # -- the site ------------------------------------------------------------------------------------------
+
+    @cached_property
+    def site(self) -> Site:
+        """The validated site file. Raises SiteError."""
+        return load(self.site_file)
+
+    @property
+    def site_option(self) -> str:
+        """`` --site FILE`` for the commands in hints; empty for the default site file."""
+        return "" if self.site_file == SITE_FILE else f" --site {self.site_file}"
+
+    @property
+    def user(self) -> str:
+        """USER@HOST of the person who runs the command, for the cluster's records."""
+        return f"{getpass.getuser()}@{socket.gethostname()}"
+
+    def select(self, patterns: Iterable[str] = ()) -> list[str]:
+        """Return the nodes that match names or shell patterns; all nodes if none is given.
+
+        The master comes first: other nodes wait for it, so with a low `jobs` it must not wait for a free worker.
+
+        :raises BadInput: a pattern matches no node
+        """
+        names = []
+        for pattern in patterns:
+            names += [name for name in self.site.nodes if fnmatch.fnmatchcase(name, pattern)] or [pattern]
+        if problem := unknown_node(self.site, names):
+            raise BadInput(problem)
+        return sorted(dict.fromkeys(names or self.site.nodes), key=lambda name: name != self.site.master.name)
+
+    def select_one(self, pattern: str) -> str:
+        """Return the node that matches a name or shell pattern. Raise BadInput unless exactly one node matches."""
+        names = self.select([pattern])
+        if len(names) > 1:
+            raise BadInput(f"{pattern} matches several nodes: {', '.join(names)}", "name a single node")
+        return names[0]
+
+    def require_backups(self) -> None:
+        """Raise BadInput unless the site has a backup bucket."""
+        if not self.site.backup.bucket:
+            raise BadInput(f"{self.site_file} has no backups: backup.bucket is empty", "see docs/backup.md")
+
+    def require_swarm(self) -> None:
+        """Raise BadInput unless the site runs a swarm."""
+        if not self.site.swarm.enabled:
+            raise BadInput(f"{self.site_file} has `swarm: {{enabled: false}}`: there are no services to move")
+
+    # -- nodes ---------------------------------------------------------------------------------------------
+
+    @cached_property
+    def pool(self) -> Pool:
+        """The SSH connections."""
+        users = self.site.users
+
+        def resolved(path: str) -> Path | None:
+            return (self.site_file.parent / Path(path).expanduser()).resolve() if path else None
+
+        settings = Settings(
+            users.admin, users.port, resolved(users.identity), resolved(users.known_hosts), self.ssh_config
+        )
+        return Pool(settings, lambda text: self.warn(f"warning: {text}"))
+
+    def node(self, name: str, row: Row | None = None, wait: float | None = None) -> Node:
+        """Connect to a node.
+
+        :param row: the node's row in a `run`, which gets the node's events and log lines
+        :param wait: seconds to wait for SSH, in place of the session's
+        :raises SshError: with the node's name as `subject`
+        """
+        if row:
+            row.start("ssh")
+        wait = self.wait if wait is None else wait
+        try:
+            remote = reach.connected(self.pool, self.site, name, wait, row.log if row else lambda line: None)
+        except SshError as error:
+            error.subject = name
+            raise
+        return Node(remote, row.event if row else None, wait)
+
+    def master(self) -> Node:
+        """Connect to the Salt master. Raise SshError."""
+        return self.node(self.site.master.name)
+
+    def run(
+        self, names: Iterable[str], work: Callable[[Row], None], *, quiet: bool = False, all_at_once: bool = False
+    ) -> Bulk:
+        """Call `work(row)` for each node in parallel, and show the progress. The options are those of `bulk`.
+
+        An error on one node does not stop the others: call `check()` on the result, or read its `errors`.
+
+        :raises Stopped: the user interrupted the run
+        """
+        bulk = self.bulk(names, quiet=quiet, all_at_once=all_at_once)
+        if not bulk.run(work, self.pool.cancel):
+            bulk.check()
+        return bulk
+
+    def bulk(self, names: Iterable[str], *, quiet: bool = False, all_at_once: bool = False) -> Bulk:
+        """Return a Bulk that has not run yet, for callers that need more control than `run` gives.
+
+        :param quiet: for queries: show progress only on a terminal, on standard error
+        :param all_at_once: ignore `jobs`, because the nodes wait for each other
+        """
+        names = list(names)
+        jobs = max(len(names), 1) if all_at_once else self.jobs
+        bulk = Bulk(names, self.log_folder, jobs, report.console(stderr=True) if quiet else self.console)
+        if quiet:
+            bulk.print_lines = False
+        return bulk
+
+    # -- the user ------------------------------------------------------------------------------------------
+
+    @cached_property
+    def log_folder(self) -> Path:
+        """The folder of the nodes' logs. Raises BadInput if it cannot be created."""
+        folder = self.log_dir or paths.logs(self.site.cluster)
+        try:
+            folder.mkdir(parents=True, exist_ok=True, mode=0o700)
+        except OSError as error:
+            raise BadInput(f"cannot create {folder}: {error.strerror}", "name another folder with --log-dir") from None
+        return folder
+
+    @property
+    def console(self) -> Console:
+        """A console for tables, on the same stream as `say`."""
+        return report.console(stderr=self.as_json)
+
+    def say(self, *lines: str) -> None:
+        """Print lines on standard output, or on standard error with `as_json`. Workers of `run` may call this."""
+        report.write(sys.stderr if self.as_json else sys.stdout, lines)
+
+    def warn(self, *lines: str) -> None:
+        """Print lines on standard error."""
+        report.write(sys.stderr, lines)
+
+    def require_confirmable(self) -> None:
+        """Raise BadInput if `confirm` would have to ask and cannot. Call this before contacting any node."""
+        if self.yes or self.dry_run:
+            return
+        if self.as_json or not sys.stdin.isatty():
+            reason = "with --json" if self.as_json else "without a terminal"
+            raise BadInput(f"cannot ask for confirmation {reason}", "add --yes, or --dry-run to preview the changes")
+
+    def confirm(self) -> bool:
+        """Return whether to make the changes: False in a dry run, True with `yes`, otherwise the user's answer.
+
+        :raises BadInput: see `require_confirmable`
+        """
+        self.require_confirmable()
+        if self.dry_run:
+            return False
+        return self.yes or input("Continue? [y/N] ").strip().lower() in ("y", "yes")

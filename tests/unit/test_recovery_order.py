@@ -1,0 +1,170 @@
+"""`replace` and `restore cluster` on fake nodes: secrets and data are restored before any state can recreate them."""
+
+import time
+from types import SimpleNamespace
+
+import pytest
+from fake_node import FakeNode
+
+from rpiomega.actions import recovery, restore_cluster
+from rpiomega.actions.replace import board, run
+from rpiomega.backup import master, restore
+from rpiomega.errors import NodesFailed
+from rpiomega.node.backup import BackupState
+from rpiomega.node.steps.backup import ReadBackupState
+from rpiomega.node.steps.membership import Membership
+from rpiomega.node.steps.services import Services
+from rpiomega.provision import preflight
+from rpiomega.remote import reach
+from rpiomega.remote.phases import run_phases
+from rpiomega.remote.session import Session
+from rpiomega.site import Site
+
+PREPARE, CONSUL = "docker,backup", "docker,backup,consul"
+
+
+class Cluster:
+    """`events`: (node, operation) in order; the node is "*" for an operation on the cluster."""
+
+    def __init__(self):
+        self.events, self.restored, self.failed, self.not_saved, self.marker = [], {}, [], "", ""
+
+    def of(self, name):
+        return [operation for node, operation in self.events if node in (name, "*")]
+
+    def record(self, operation, result=None):
+        return lambda *_, **__: self.events.append(("*", operation)) or result
+
+    def apply(self, node, arguments):
+        self.events.append((node.remote.name, arguments["mods"] or "highstate"))
+        return {"state": {"result": True}}
+
+    def restore(self, _session, row, request):
+        self.events.append((row.name, request.what))
+        if request.what == self.not_saved:
+            raise restore.NotSaved("no snapshot")
+        left = self.failed if request.what == "node" else []
+        return {
+            "snapshot": "",
+            "actions": [],
+            "left": [{"name": name, "why": "", "hint": "", "failed": True} for name in left],
+        }
+
+
+@pytest.fixture
+def cluster(monkeypatch):
+    cluster, blank = Cluster(), Membership(start=[])
+
+    def connect(_pool, _site, node, *_, **__):
+        return SimpleNamespace(name=node.name, connect=lambda wait: None)
+
+    def bootstrap(_self, bulk):
+        cluster.record("bootstrap")()
+        bulk.run(lambda row: None, None)
+
+    FakeNode(
+        {
+            "state.apply": cluster.apply,
+            ReadBackupState: lambda *_: BackupState(state={"restored": cluster.restored}),
+            Services: cluster.record("services", SimpleNamespace(services={})),
+        }
+    ).install(monkeypatch)
+    monkeypatch.setattr(reach, "board", connect)
+    monkeypatch.setattr(preflight, "membership", lambda _remote: blank)
+    monkeypatch.setattr(board, "probe", lambda *_: board.NewBoard("", [], "", blank, cluster.marker))
+    monkeypatch.setattr(restore, "run", cluster.restore)
+    monkeypatch.setattr(master, "bring", cluster.record("secrets", 0))
+    monkeypatch.setattr(recovery.Bootstrap, "run", bootstrap)
+    monkeypatch.setattr(recovery, "accept", lambda _session, bulk: bulk.run(lambda row: None, None))
+    monkeypatch.setattr(run, "Managers", lambda _session: SimpleNamespace(one=str, call=lambda _function: {}))
+    for method in ("wait_offline", "revoke", "trust", "reconnect_minions", "apply", "finish"):
+        monkeypatch.setattr(run.Replacement, f"_{method}", cluster.record(method))
+    return cluster
+
+
+@pytest.fixture
+def session(tmp_path):
+    with Session(log_dir=tmp_path, yes=True) as session:
+        session.site = site()
+        yield session
+
+
+def site(managers=1, bucket="home-backup"):
+    nodes = {name: {"name": name, "address": f"10.0.0.{number}"} for number, name in enumerate("mwx", 1)}
+    for name in "mwx"[:managers]:
+        nodes[name]["roles"] = ["master", "manager"] if name == "m" else ["manager"]
+    return Site.model_validate({"cluster": "home", "nodes": nodes, "backup": {"bucket": bucket} if bucket else {}})
+
+
+def replace(session, name, **options):
+    run_phases(session, run.Replacement(session, run.ReplaceRequest(name, **options), []).phases(), confirm=True)
+
+
+def restore_all(session, new_swarm=False, skip_failed=False):
+    shared = recovery.Recovery(session, "", skip_failed=skip_failed)
+    run_phases(session, restore_cluster.phases(shared, [], new_swarm, force=False))
+    return shared
+
+
+WORKER = ["wait_offline", "revoke", "trust", "bootstrap"]
+MASTER = ["trust", "secrets", "bootstrap", "reconnect_minions"]
+JOIN = ["apply", "services", "finish"]
+
+
+@pytest.mark.parametrize(
+    ("name", "options", "before_joining"),
+    [
+        ("w", {}, [*WORKER, PREPARE, "node"]),
+        ("w", {"bucket": ""}, WORKER),
+        ("m", {}, [*MASTER, PREPARE, "node", CONSUL, "consul", "swarm"]),
+        ("m", {"managers": 3}, [*MASTER, PREPARE, "node"]),
+    ],
+)
+def test_a_replaced_node_joins_after_its_data_is_restored(cluster, session, name, options, before_joining):
+    session.site = site(**options)
+    replace(session, name)
+    assert cluster.of(name) == before_joining + JOIN
+
+
+def test_a_resumed_replacement_keeps_the_new_boards_keys_and_data(cluster, session):
+    cluster.marker, cluster.restored = board.marker_text(session.site, "w", time.time()), {"run": "1"}
+    replace(session, "w")
+    assert cluster.of("w") == ["trust", "bootstrap", PREPARE, *JOIN]
+
+
+def test_a_dry_run_of_replace_changes_nothing(cluster, session):
+    session.dry_run = True
+    replace(session, "w")
+    assert cluster.of("w") == ["wait_offline"]
+
+
+def test_a_master_without_a_backup_of_consul_starts_a_new_cluster(cluster, session):
+    cluster.not_saved = "consul"
+    replace(session, "m")
+    assert cluster.of("m")[-4:] == ["consul", *JOIN]
+
+
+def test_a_master_without_a_backup_of_the_swarm_needs_new_swarm(cluster, session):
+    cluster.not_saved = "swarm"
+    with pytest.raises(NodesFailed):
+        replace(session, "m")
+    assert "apply" not in cluster.of("m")
+    replace(session, "m", new_swarm=True)
+    assert cluster.of("m")[-4:] == ["new_swarm", *JOIN]
+
+
+@pytest.mark.parametrize("swarm", ["swarm", "new_swarm"])
+def test_a_cluster_is_restored_before_the_highstate(cluster, session, swarm):
+    restore_all(session, new_swarm=swarm == "new_swarm")
+    assert cluster.of("m") == ["secrets", "bootstrap", CONSUL, "node", "consul", swarm, "highstate", "services"]
+    assert cluster.of("w") == ["secrets", "bootstrap", PREPARE, "node", "highstate", "services"]
+
+
+def test_a_node_whose_volume_is_not_restored_joins_only_with_skip_failed(cluster, session):
+    cluster.failed = ["volume db"]
+    with pytest.raises(NodesFailed):
+        restore_all(session)
+    with pytest.raises(NodesFailed):
+        replace(session, "w")
+    assert not {"highstate", "apply"}.intersection(cluster.of("w"))
+    assert len(restore_all(session, skip_failed=True).lost) == len(session.site.nodes)
