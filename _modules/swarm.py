@@ -1,15 +1,14 @@
 """
-Look at this node's Docker Swarm, and change single things of it. The state module `swarm` decides what is needed.
+Inspect and change this node's Docker Swarm. The state module `swarm` builds the cluster.
 
-Needs the Python package `docker` and an engine only when a function is called, so the module loads before either
-is there. The engine is the local one, unix:///var/run/docker.sock; another with `swarm.docker_url` in the
-minion's configuration, or `base_url` in a call.
+The Python package `docker` and a running engine are needed only when a function is called, so the module loads before
+either is installed. The default engine is unix:///var/run/docker.sock; override it with `swarm.docker_url` in the
+minion configuration or with the argument `base_url`.
 
-No function returns or takes a join token, an unlock key or a CA key: what a function returns is kept in the
-job cache, and its arguments are readable by every minion. No function uses force.
+No function accepts or returns a join token, an unlock key or a CA key, because returns are stored in the job cache and
+arguments are visible to every minion.
 
-Errors are CommandExecutionError with the cause and the next step. The engine answers 503 to several causes, so /info
-tells them apart: in no swarm, not a manager, no leader, locked, broken or still joining.
+Errors are raised as CommandExecutionError, with the cause and a hint.
 """
 
 from salt.exceptions import CommandExecutionError, SaltInvocationError
@@ -48,11 +47,11 @@ def info(base_url=None):
     """
     Return this node's state and role in a swarm, from its own engine.
 
-    :param base_url: the engine's socket; default `swarm.docker_url` of the minion's configuration, then the local one
-    :return: dict: state (inactive, pending, active, locked, error), role (manager, worker or ""), node_id, cluster_id,
-        address, managers (addresses known), leaderless (bool), certificate_expires (ISO 8601 in UTC, or None),
-        description (one clause)
-    :raises CommandExecutionError: no engine answers
+    :param base_url: the engine's socket; default: the minion setting `swarm.docker_url`, or the local socket
+    :return: dict: state (inactive, pending, active, locked or error), role (manager, worker or ""), node_id,
+        cluster_id, address, managers (known addresses), leaderless (bool), certificate_expires (ISO 8601 in UTC, or
+        None), description (the state in words)
+    :raises CommandExecutionError: the engine is unreachable
 
     CLI Example:
 
@@ -79,9 +78,9 @@ def is_manager(base_url=None):
     """
     Return whether this node is a manager of a swarm, with or without a leader.
 
-    :param base_url: the engine's socket; default `swarm.docker_url` of the minion's configuration, then the local one
+    :param base_url: the engine's socket; default: the minion setting `swarm.docker_url`, or the local socket
     :return: True or False
-    :raises CommandExecutionError: no engine answers
+    :raises CommandExecutionError: the engine is unreachable
 
     CLI Example:
 
@@ -97,10 +96,10 @@ def nodes(base_url=None):
     """
     Return all nodes of the swarm, as a manager sees them.
 
-    :param base_url: the engine's socket; default `swarm.docker_url` of the minion's configuration, then the local one
+    :param base_url: the engine's socket; default: the minion setting `swarm.docker_url`, or the local socket
     :return: list of dicts: id, hostname, role, availability, state, address, leader, reachable (managers; None for
         workers), labels
-    :raises CommandExecutionError: no engine answers; this node is no manager; the swarm has no leader
+    :raises CommandExecutionError: the engine is unreachable; this node is not a manager; the swarm has no leader
 
     CLI Example:
 
@@ -116,11 +115,11 @@ def node_inspect(name, base_url=None):
     """
     Return the engine's full description of a node; on a manager.
 
-    :param name: hostname, if only one node has it, or NodeID
-    :param base_url: the engine's socket; default `swarm.docker_url` of the minion's configuration, then the local one
-    :return: dict: the engine's own, with ID, Spec, Description, Status, ManagerStatus
-    :raises CommandExecutionError: no engine answers; this node is no manager; the swarm has no leader; no such node, or
-        several of that name
+    :param name: a unique hostname, or a NodeID
+    :param base_url: the engine's socket; default: the minion setting `swarm.docker_url`, or the local socket
+    :return: dict: the engine's response, with ID, Spec, Description, Status and ManagerStatus
+    :raises CommandExecutionError: the engine is unreachable; this node is not a manager; the swarm has no leader; the
+        node is unknown or ambiguous
 
     CLI Example:
 
@@ -137,9 +136,9 @@ def cluster(base_url=None):
     """
     Return the engine's description of the swarm, without its join tokens; on a manager.
 
-    :param base_url: the engine's socket; default `swarm.docker_url` of the minion's configuration, then the local one
-    :return: dict: the engine's own, with ID, Spec, TLSInfo, RootRotationInProgress
-    :raises CommandExecutionError: no engine answers; this node is no manager; the swarm has no leader
+    :param base_url: the engine's socket; default: the minion setting `swarm.docker_url`, or the local socket
+    :return: dict: the engine's response, with ID, Spec, TLSInfo and RootRotationInProgress
+    :raises CommandExecutionError: the engine is unreachable; this node is not a manager; the swarm has no leader
 
     CLI Example:
 
@@ -155,9 +154,9 @@ def services_(base_url=None):
     """
     Return the services of the swarm; on a manager.
 
-    :param base_url: the engine's socket; default `swarm.docker_url` of the minion's configuration, then the local one
+    :param base_url: the engine's socket; default: the minion setting `swarm.docker_url`, or the local socket
     :return: list of dicts: id, name, image, mode ("replicated" or "global"), replicas (int or None)
-    :raises CommandExecutionError: no engine answers; this node is no manager; the swarm has no leader
+    :raises CommandExecutionError: the engine is unreachable; this node is not a manager; the swarm has no leader
 
     CLI Example:
 
@@ -184,12 +183,11 @@ def services_(base_url=None):
 @execution.errors_of_node
 def record():
     """
-    Return what Consul has about the swarm: its permanent record, the election lock's holder, the nodes' entries.
+    Return the swarm's keys in Consul: its permanent record, the holder of the election lock and the memberships.
 
     :return: dict: record (dict or None), holder (name or None), worker_token_for (ClusterID or None), nodes (dict),
         stale (bool: Consul has no leader)
-    :raises CommandExecutionError: Consul does not answer or refuses the token; a key has another value than it
-        should
+    :raises CommandExecutionError: Consul is unreachable or rejects the ACL token; a key has an invalid value
 
     CLI Example:
 
@@ -207,21 +205,23 @@ def record():
     }
 
 
-# -- acts ---------------------------------------------------------------------------------------------------
+# -- changes -------------------------------------------------------------------------------------------------
 
 
 @execution.errors_of_node
 def init(address, base_url=None, **settings):
     """
-    Initialise a swarm on this node, without the cluster's election: only for a node that is in no site file. A node
-    of a cluster becomes a manager by the state `swarm.member`, which cannot make a second swarm.
+    Initialise a standalone swarm on this node, without an election.
+
+    Only for a node that is not in the site file. Cluster nodes use the state `swarm.initialized`, which cannot create a
+    second swarm.
 
     :param address: advertise address; it cannot be changed later
-    :param base_url: the engine's socket; default `swarm.docker_url` of the minion's configuration, then the local one
+    :param base_url: the engine's socket; default: the minion setting `swarm.docker_url`, or the local socket
     :param settings: data_path_addr, data_path_port, default_addr_pool (list), subnet_size, listen_address
     :return: dict: cluster_id, node_id; no token
-    :raises CommandExecutionError: this node belongs to a cluster, or is in a swarm; no engine answers, or it refuses
-        (the error has its message)
+    :raises CommandExecutionError: this node is in the site file or already in a swarm; the engine is unreachable or
+        rejects the request
 
     CLI Example:
 
@@ -232,7 +232,7 @@ def init(address, base_url=None, **settings):
     engine = _engine(base_url)
     if __opts__["id"] in site_nodes.nodes(salt_pillar.site(__pillar__)):
         raise CommandExecutionError(
-            f"{__opts__['id']} belongs to a cluster: apply the state swarm instead, which cannot make a second swarm"
+            f"{__opts__['id']} belongs to a cluster: apply the state swarm instead, which cannot create a second swarm"
         )
     engine.init(address, **{name: value for name, value in settings.items() if not name.startswith("__")})
     local = engine.local()
@@ -242,11 +242,11 @@ def init(address, base_url=None, **settings):
 @execution.errors_of_node
 def leave(base_url=None):
     """
-    Leave the swarm, without force: the engine refuses it to a manager. See also the state `swarm.absent`.
+    Leave the swarm as a worker, without force. For a manager, use the state `swarm.absent`.
 
-    :param base_url: the engine's socket; default `swarm.docker_url` of the minion's configuration, then the local one
+    :param base_url: the engine's socket; default: the minion setting `swarm.docker_url`, or the local socket
     :return: True if this node left, False if it was in no swarm
-    :raises CommandExecutionError: this node is a manager; no engine answers
+    :raises CommandExecutionError: this node is a manager; the engine is unreachable
 
     CLI Example:
 
@@ -263,7 +263,7 @@ def leave(base_url=None):
         raise CommandExecutionError(
             f"{node} is a manager: `salt {node} state.single swarm.absent name=swarm` drains and demotes it first"
             if len(local.managers) > 1
-            else f"{node} is the only manager: `docker swarm leave --force` there deletes the swarm, if that is meant"
+            else f"{node} is the only manager: to delete the swarm, run `docker swarm leave --force` there"
         )
     engine.leave()
     return True
@@ -274,19 +274,19 @@ def node_update(
     name, role=None, availability=None, labels=None, remove_labels=None, replace_labels=False, base_url=None
 ):
     """
-    Change a node's role, availability or labels; all else of its spec stays as it is. On a manager.
+    Change a node's role, availability or labels, and keep the rest of its spec; on a manager.
 
-    :param name: hostname, if only one node has it, or NodeID
+    :param name: a unique hostname, or a NodeID
     :param role: manager or worker
     :param availability: active, pause or drain
     :param labels: mapping; merged into the node's labels
     :param remove_labels: list of label names to remove
-    :param replace_labels: True: `labels` become all labels of the node
-    :param base_url: the engine's socket; default `swarm.docker_url` of the minion's configuration, then the local one
-    :return: dict: what changed, {"role": {"old": .., "new": ..}, ..}; empty if nothing had to
-    :raises CommandExecutionError: no engine answers; this node is no manager; the swarm has no leader; no such node, or
-        several of that name; the demotion would cost the quorum; others changed the node during each attempt
-    :raises SaltInvocationError: a value is not allowed, or not of the right kind
+    :param replace_labels: replace all of the node's labels with `labels`
+    :param base_url: the engine's socket; default: the minion setting `swarm.docker_url`, or the local socket
+    :return: dict: the changes, as {"role": {"old": ..., "new": ...}, ...}; empty if there are none
+    :raises CommandExecutionError: the engine is unreachable; this node is not a manager; the swarm has no leader; the
+        node is unknown or ambiguous; the demotion would lose the quorum; concurrent updates kept conflicting
+    :raises SaltInvocationError: an argument is invalid
 
     CLI Example:
 
@@ -294,25 +294,25 @@ def node_update(
 
         salt rpiomega-master swarm.node_update rpiomega-4 availability=drain
     """
-    wanted = {
+    desired = {
         "role": role,
         "availability": availability,
         "labels": labels,
         "labels_state": settings_node.REPLACE if replace_labels else settings_node.MERGE,
         "labels_to_remove": remove_labels,
     }
-    wrong = settings_node.problem(**wanted)
-    if wrong:
-        raise SaltInvocationError(wrong)
-    return settings_node.apply(_engine(base_url), name, **wanted)
+    invalid = settings_node.problem(**desired)
+    if invalid:
+        raise SaltInvocationError(invalid)
+    return settings_node.apply(_engine(base_url), name, **desired)
 
 
 def promote(name, base_url=None):
     """
-    Make a node a manager. On a manager.
+    Promote a node to manager; on a manager.
 
-    :param name: hostname, if only one node has it, or NodeID
-    :param base_url: the engine's socket; default `swarm.docker_url` of the minion's configuration, then the local one
+    :param name: a unique hostname, or a NodeID
+    :param base_url: the engine's socket; default: the minion setting `swarm.docker_url`, or the local socket
     :return: dict: as `swarm.node_update`
     :raises CommandExecutionError: as `swarm.node_update`
 
@@ -327,10 +327,10 @@ def promote(name, base_url=None):
 
 def demote(name, base_url=None):
     """
-    Make a node a worker; refused where the managers that stay would have no quorum. On a manager.
+    Demote a node to worker, unless the remaining managers would have no quorum; on a manager.
 
-    :param name: hostname, if only one node has it, or NodeID
-    :param base_url: the engine's socket; default `swarm.docker_url` of the minion's configuration, then the local one
+    :param name: a unique hostname, or a NodeID
+    :param base_url: the engine's socket; default: the minion setting `swarm.docker_url`, or the local socket
     :return: dict: as `swarm.node_update`
     :raises CommandExecutionError: as `swarm.node_update`
 
@@ -346,13 +346,13 @@ def demote(name, base_url=None):
 @execution.errors_of_node
 def remove_node(name, base_url=None):
     """
-    Remove the entry of a node that has left the swarm; the engine refuses it for a node that has not. On a manager.
+    Remove the entry of a node that has left the swarm, without force; on a manager.
 
-    :param name: hostname, if only one node has it, or NodeID
-    :param base_url: the engine's socket; default `swarm.docker_url` of the minion's configuration, then the local one
+    :param name: a unique hostname, or a NodeID
+    :param base_url: the engine's socket; default: the minion setting `swarm.docker_url`, or the local socket
     :return: NodeID of the removed entry
-    :raises CommandExecutionError: no engine answers; this node is no manager; the swarm has no leader; no such node, or
-        several of that name; the node has not left, or is a manager
+    :raises CommandExecutionError: the engine is unreachable; this node is not a manager; the swarm has no leader; the
+        node is unknown or ambiguous; the node has not left, or is a manager
 
     CLI Example:
 

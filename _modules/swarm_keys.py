@@ -1,15 +1,14 @@
 """
-Keys, join tokens and the CA of this node's Docker Swarm, and how to make new ones.
+Rotate the join tokens, the unlock key and the CA of this node's Docker Swarm.
 
-Part of the module `swarm`, with the rules of swarm.py: no function returns or takes a token or a key, and errors are
-CommandExecutionError with the next step.
+Part of the execution module `swarm` (see swarm.py). No function accepts or returns a token or a key.
 """
 
 from salt.exceptions import CommandExecutionError
 
 from omega.core import execution
 from omega.core import pillar as salt_pillar
-from omega.swarm import minion
+from omega.swarm import minion, tokens
 from omega.swarm.settings import ca, key
 
 __virtualname__ = "swarm"
@@ -21,7 +20,7 @@ def __virtual__():
 
 
 def _keyring():
-    """Return the keyring of this node, None if the site file says that no key is kept."""
+    """Return this node's keyring, or None if the site file forbids storing the unlock key."""
     spec = (salt_pillar.site(__pillar__).get("swarm") or {}).get("spec") or {}
     return None if spec.get("unlock") == "never" else minion.keyring(__opts__, __pillar__)
 
@@ -29,15 +28,16 @@ def _keyring():
 @execution.errors_of_node
 def rotate_tokens(role, base_url=None):
     """
-    Rotate a join token: nobody can join with the old one any more. A new worker token is written to Consul, where
-    joining nodes read it, so nothing is changed while Consul cannot be written; a manager token is not published. On a
-    manager.
+    Rotate a join token, which revokes the old token; on a manager.
+
+    A new worker token is published in Consul for joining nodes, so it is rotated only while Consul is writable. The
+    manager token is never published. See also the state `swarm.join_tokens_rotated`.
 
     :param role: worker or manager
-    :param base_url: the engine's socket; default `swarm.docker_url` of the minion's configuration, then the local one
+    :param base_url: the engine's socket; default: the minion setting `swarm.docker_url`, or the local socket
     :return: True; never a token
-    :raises CommandExecutionError: another role; no engine or no Consul answers; this node is no manager; the swarm has
-        no leader, or is not the recorded one
+    :raises CommandExecutionError: the role is invalid; the engine or Consul is unreachable; this node is not a manager;
+        the swarm has no leader or is not the recorded swarm
 
     CLI Example:
 
@@ -45,20 +45,22 @@ def rotate_tokens(role, base_url=None):
 
         salt rpiomega-master swarm.rotate_tokens worker
     """
-    ca.rotate_token(_engine(base_url), _store(), role)
+    tokens.rotate(_engine(base_url), _store(), role)
     return True
 
 
 @execution.errors_of_node
 def rotate_unlock_key(base_url=None):
     """
-    Rotate the key of an autolocked swarm, and keep it on this manager. On a manager; run what `next` says at
-    once: until then the other managers have the old key, and would stay locked after a restart.
+    Rotate the unlock key of an autolocked swarm and store the new key on this manager.
 
-    :param base_url: the engine's socket; default `swarm.docker_url` of the minion's configuration, then the local one
+    Run the returned command `next` immediately. Until then the other managers have the old key, and would stay locked
+    after a restart.
+
+    :param base_url: the engine's socket; default: the minion setting `swarm.docker_url`, or the local socket
     :return: dict: outdated (other managers), next (the command); never a key
-    :raises CommandExecutionError: autolock is off; no engine answers; this node is no manager; the swarm has no leader;
-        the file cannot be written
+    :raises CommandExecutionError: autolock is off; the engine is unreachable; this node is not a manager; the swarm has
+        no leader; the file cannot be written
 
     CLI Example:
 
@@ -75,12 +77,12 @@ def rotate_unlock_key(base_url=None):
 @execution.errors_of_node
 def keep_unlock_key(base_url=None):
     """
-    Bring this manager's file with the unlock key up to date, as the state `swarm.cluster` does.
+    Update this manager's stored unlock key, as the state `swarm.cluster` does.
 
-    :param base_url: the engine's socket; default `swarm.docker_url` of the minion's configuration, then the local one
-    :return: why that was needed ("absent", "outdated", "readable by others"), or "" if it was not; never a key
-    :raises CommandExecutionError: the site says that no key is kept; autolock is off; no engine answers; this node is
-        no manager; the swarm has no leader
+    :param base_url: the engine's socket; default: the minion setting `swarm.docker_url`, or the local socket
+    :return: why the update was necessary ("absent", "outdated", "readable by others"), or ""; never a key
+    :raises CommandExecutionError: the site file forbids storing the key; autolock is off; the engine is unreachable;
+        this node is not a manager; the swarm has no leader
 
     CLI Example:
 
@@ -90,18 +92,18 @@ def keep_unlock_key(base_url=None):
     """
     keyring = _keyring()
     if keyring is None:
-        raise CommandExecutionError(f"{__opts__['id']}: the site says swarm.spec.unlock: never, so no key is kept")
+        raise CommandExecutionError(f"{__opts__['id']}: no key is stored, because swarm.spec.unlock is set to never")
     return key.keep(_engine(base_url), keyring)
 
 
 @execution.errors_of_node
 def ca_status(base_url=None):
     """
-    Return whether all nodes have certificates of the swarm's CA. On a manager.
+    Return whether all nodes have certificates from the swarm's current CA; on a manager.
 
-    :param base_url: the engine's socket; default `swarm.docker_url` of the minion's configuration, then the local one
-    :return: dict: finished (bool), progress (one clause), fingerprint (of the CA certificate)
-    :raises CommandExecutionError: no engine answers; this node is no manager; the swarm has no leader
+    :param base_url: the engine's socket; default: the minion setting `swarm.docker_url`, or the local socket
+    :return: dict: finished (bool), progress (in words), fingerprint (of the CA certificate)
+    :raises CommandExecutionError: the engine is unreachable; this node is not a manager; the swarm has no leader
 
     CLI Example:
 
@@ -118,16 +120,16 @@ def ca_status(base_url=None):
 @execution.errors_of_node
 def rotate_ca(timeout=600, even_if_down=False, base_url=None):
     """
-    Make the swarm a new CA, wait until every node has a certificate of it, and write the worker token, which names the
-    CA, to Consul. On a manager. Refused while a node is down, because the rotation could not end, and without
-    Consul.
+    Rotate the swarm's CA, wait until every node has a new certificate, and publish the new worker token; on a manager.
 
-    :param timeout: seconds to wait; after that the rotation goes on in the background
-    :param even_if_down: True: begin although nodes are down
-    :param base_url: the engine's socket; default `swarm.docker_url` of the minion's configuration, then the local one
+    Refused while Consul is unavailable, or while a node is down, because the rotation could not finish.
+
+    :param timeout: seconds to wait; after that the rotation continues in the background
+    :param even_if_down: start the rotation although nodes are down
+    :param base_url: the engine's socket; default: the minion setting `swarm.docker_url`, or the local socket
     :return: dict: old, new (fingerprints of the CA certificates); never a key
-    :raises CommandExecutionError: a node is down; the rotation has not ended within `timeout`; no engine or no Consul
-        answers; this node is no manager; the swarm has no leader, or is not the recorded one
+    :raises CommandExecutionError: a node is down; the rotation timed out; the engine or Consul is unreachable; this
+        node is not a manager; the swarm has no leader or is not the recorded swarm
 
     CLI Example:
 

@@ -1,8 +1,7 @@
 """
-What the managers do for the other nodes of this node's Docker Swarm, and what only an operator starts after a loss.
+Reconcile and remove the nodes of this node's Docker Swarm, and recover the swarm after a loss.
 
-Part of the module `swarm`, with the rules of swarm.py: nothing is forced but by swarm.force_new_cluster, and errors are
-CommandExecutionError with the next step.
+Part of the execution module `swarm` (see swarm.py). Only `swarm.force_new_cluster` uses force.
 """
 
 import functools
@@ -14,7 +13,7 @@ from omega.core import execution
 from omega.core import pillar as salt_pillar
 from omega.services import pinning
 from omega.site import nodes as site_nodes
-from omega.swarm import api, minion, recover
+from omega.swarm import api, minion, recover, tokens
 from omega.swarm import removal as swarm_removal
 from omega.swarm.member import roles
 from omega.swarm.member import run as member_run
@@ -30,8 +29,10 @@ def __virtual__():
 
 def _newest_site():
     """
-    Return `rpiomega` of the pillar as the master compiles it now. The minion's own pillar is as old as its start or its
-    last refresh: after a change of the site file it would lack new managers, and a new node would count as removed.
+    Return `rpiomega` from a freshly compiled pillar.
+
+    The minion's in-memory pillar dates from its last refresh. After a change of the site file it would lack new
+    managers, and a new node would be treated as removed.
     """
     import salt.pillar
 
@@ -45,13 +46,13 @@ def _newest_site():
 @execution.errors_of_node
 def promote_waiting(base_url=None):
     """
-    Promote every node that has role manager in the site, has joined as a worker and published its NodeID in
-    Consul. It may be called at any time.
+    Promote every node that has the role manager in the site file, has joined as a worker, and has published its NodeID.
+    Safe to call at any time.
 
-    :param base_url: the engine's socket; default `swarm.docker_url` of the minion's configuration, then the local one
+    :param base_url: the engine's socket; default: the minion setting `swarm.docker_url`, or the local socket
     :return: dict: promoted (names), waiting (names that cannot be promoted yet), comment
-    :raises CommandExecutionError: no engine or no Consul answers; the swarm has no leader, or is not the recorded one;
-        the pillar has errors
+    :raises CommandExecutionError: the engine or Consul is unreachable; the swarm has no leader, or is not the recorded
+        swarm; the pillar has errors
 
     CLI Example:
 
@@ -63,23 +64,23 @@ def promote_waiting(base_url=None):
     local = engine.local()
     if not local.control:
         return {"promoted": [], "waiting": [], "comment": api.describe(local)}
-    want = member_run.wanted(_newest_site(), __opts__["id"])
-    promoted, waiting = roles.promote_waiting(engine, _store(), want)
+    spec = member_run.member_spec(_newest_site(), __opts__["id"])
+    promoted, waiting = roles.promote_waiting(engine, _store(), spec)
     return {"promoted": promoted, "waiting": waiting, "comment": api.describe(local)}
 
 
 @execution.errors_of_node
 def removal(node, base_url=None):
     """
-    Return what is left of a node in the swarm; on a manager.
+    Return the entries and data that a node still has in the swarm; on a manager.
 
     :param node: the node's name
-    :param base_url: the engine's socket; default `swarm.docker_url` of the minion's configuration, then the local one
-    :return: dict: cluster_id, published (its NodeID, "" if it has left, None if Consul does not know it), entries (list
-        of dicts: id, state, role, availability, recorded, refused: why it must stay a manager, or ""), data ({service:
-        its data} that only this node has)
-    :raises CommandExecutionError: no engine answers; this node is no manager; the swarm has no leader; Consul does not
-        answer
+    :param base_url: the engine's socket; default: the minion setting `swarm.docker_url`, or the local socket
+    :return: dict: cluster_id, published (its NodeID, "" if it has left, None if Consul has no key for it), entries
+        (list of dicts: id, state, role, availability, recorded, refused: why it cannot be demoted, or ""), data
+        ({service: description} of data that exists only on this node)
+    :raises CommandExecutionError: the engine is unreachable; this node is not a manager; the swarm has no leader;
+        Consul is unreachable
 
     CLI Example:
 
@@ -87,23 +88,24 @@ def removal(node, base_url=None):
 
         salt rpiomega-master swarm.removal rpiomega-4
     """
-    return swarm_removal.look(_engine(base_url), _store(), str(node))
+    return swarm_removal.inspect(_engine(base_url), _store(), str(node))
 
 
 @execution.errors_of_node
 def drop(node, dead=False, timeout=60, base_url=None):
     """
-    Remove the entries of a node that has left by `swarm.absent`, and its key in Consul; on a manager. It removes
-    only entries that are down and whose NodeID the node published itself, and a manager's only if the others keep the
-    quorum.
+    Remove the entries and Consul keys of a node that has left with `swarm.absent`; on a manager.
+
+    Only entries that are down and whose NodeID the node itself published are removed, and a manager's entry only if the
+    quorum is preserved.
 
     :param node: the node's name
-    :param dead: the node is lost for ever: remove the entry of the NodeID it published last, too
+    :param dead: the node is permanently lost, so also remove the entry with its current NodeID
     :param timeout: seconds to wait until the swarm sees the node as down
-    :param base_url: the engine's socket; default `swarm.docker_url` of the minion's configuration, then the local one
+    :param base_url: the engine's socket; default: the minion setting `swarm.docker_url`, or the local socket
     :return: list of the NodeIDs whose entries were removed
-    :raises CommandExecutionError: no engine answers; this node is no manager; the swarm has no leader; Consul does not
-        answer; the node has not left or is not down in time; the quorum would be lost
+    :raises CommandExecutionError: the engine is unreachable; this node is not a manager; the swarm has no leader;
+        Consul is unreachable; the node has not left or is not down in time; the quorum would be lost
 
     CLI Example:
 
@@ -117,11 +119,14 @@ def drop(node, dead=False, timeout=60, base_url=None):
 @execution.errors_of_node
 def reconcile_nodes(base_url=None):
     """
-    Promote the nodes that wait for it (`promote_waiting`), then do what the state `swarm.nodes_managed` does. The
-    master's reactor calls this on the managers when a node has joined; it may be called at any time.
+    Promote waiting nodes, then run `swarm.worker_token_published`, `swarm.nodes_managed` and
+    `swarm.join_tokens_rotated` without waiting.
 
-    :param base_url: the engine's socket; default `swarm.docker_url` of the minion's configuration, then the local one
-    :return: dict: result (False: not done, see comment), promoted, waiting (names), changes (dict), comment
+    The master's reactor calls this on the managers when a node has joined or its token was rejected. Safe to call at
+    any time: the tokens are not rotated while other nodes are still joining.
+
+    :param base_url: the engine's socket; default: the minion setting `swarm.docker_url`, or the local socket
+    :return: dict: result (False on failure), promoted and waiting (names), changes (dict), comment
     :raises CommandExecutionError: as `swarm.promote_waiting`
 
     CLI Example:
@@ -134,27 +139,35 @@ def reconcile_nodes(base_url=None):
     if not _engine(base_url).local().control:
         return {"result": True, **done, "changes": {}}
     site = _newest_site()
-    # Many nodes may join at once, and each join calls this: a new join token would refuse those still joining.
     engine, store = _engine(base_url), _store()
     confirm = functools.partial(pinning.confirm, engine, store, pinning.Peers.of_minion(globals(), store))
-    run = nodes_run.Reconciler(engine, store, site, gather=None, confirm_data=confirm)
-    result, comment = run.run()
-    return {"result": result, **done, "changes": run.changes, "comment": comment}
-
-
-look_after = reconcile_nodes  # the name until 0.2
+    runs = [
+        tokens.WorkerTokenPublisher(engine, store, site),
+        nodes_run.Reconciler(engine, store, site, gather=0, confirm_data=confirm),
+        # Every join calls this function, and a rotation would lock out the nodes that are still joining.
+        tokens.JoinTokenRotator(engine, store, site, defer_while_joining=True),
+    ]
+    changes, comments = {}, []
+    for run in runs:
+        result, comment = run.run()
+        changes.update(run.changes)
+        if not result:
+            return {"result": False, **done, "changes": changes, "comment": comment}
+        comments.append(comment)
+    return {"result": True, **done, "changes": changes, "comment": "\n".join(dict.fromkeys(comments))}
 
 
 @execution.errors_of_node
 def bootstrap_takeover(node):
     """
-    Cancel the recorded attempt of `node` to initialise the swarm, so that another manager of the site can do it. Only
-    for a node that was lost for ever during that attempt: if it comes back, it may have a swarm of its own. Refused
-    while the node is alive in Consul or answers on the swarm port.
+    Cancel the unfinished bootstrap of `node`, so that another manager can initialise the swarm.
 
-    :param node: name of the node that the record in Consul names; anything else is refused
-    :return: dict: the record before and after
-    :raises CommandExecutionError: no such attempt is open; the node shows a sign of life; Consul does not answer
+    Use this only if the node was permanently lost during the bootstrap: if it returns, it may have a swarm of its own.
+    Refused while the node is alive in Consul or listens on the swarm port.
+
+    :param node: name of the node in the swarm record (see `swarm.record`)
+    :return: dict: old and new, the record before and after
+    :raises CommandExecutionError: the node has no unfinished bootstrap or is still alive; Consul is unreachable
 
     CLI Example:
 
@@ -171,20 +184,22 @@ def bootstrap_takeover(node):
 @execution.errors_of_node
 def force_new_cluster(confirm, base_url=None):
     """
-    Make this manager the only one of its swarm, after all others are lost for ever: the last resort (see
-    docs/operations.md). The swarm keeps its ClusterID, workers and services. Consul must have a leader.
+    Restart the swarm with this node as its only manager, after all other managers are permanently lost.
 
-    Refused while any other manager of the site or of the swarm answers on its swarm port or is alive in Consul, while
-    the swarm has a leader, and with autolock on. The managers given up are written to the swarm's record, with a
-    raised fence, and removed from the node list; a board that comes back with its old state is refused by
-    `swarm.member`. Services with data on a lost node are pinned to it, so that none starts on an empty volume. The
-    engine is restarted if it does not listen on the gossip port afterwards.
+    This is the last resort (see docs/operations.md). The swarm keeps its ClusterID, workers and services. Refused while
+    Consul has no leader, while the swarm has a leader, while another manager is alive in Consul or listens on its swarm
+    port, and with autolock on.
 
-    :param confirm: ClusterID of the swarm, as `swarm.info` shows it: to make sure that this is meant
-    :param base_url: the engine's socket; default `swarm.docker_url` of the minion's configuration, then the local one
-    :return: dict: cluster_id, fence ({"old", "new"}), given_up (NodeIDs), removed (hostnames taken out of the node
-        list), left (hostnames still in it, because services wait for their data: `rpiomega replace` or `remove`)
-    :raises CommandExecutionError: one of the refusals above; no engine or no Consul answers; no leader after 120 s
+    The lost managers are recorded in Consul and removed from the node list, and `swarm.member` rejects a board that
+    returns with its old state. Services with data on a lost node are pinned to that node, so that none starts with an
+    empty volume. The engine is restarted if it does not listen on the gossip port afterwards.
+
+    :param confirm: the swarm's ClusterID, as shown by `swarm.info`
+    :param base_url: the engine's socket; default: the minion setting `swarm.docker_url`, or the local socket
+    :return: dict: cluster_id, fence ({"old", "new"}), lost_managers (NodeIDs), removed (hostnames removed from the node
+        list), left (hostnames still listed because services wait for their data: see `rpiomega replace` and `rpiomega
+        remove`)
+    :raises CommandExecutionError: one of the refusals above; the engine or Consul is unreachable; no leader after 120 s
 
     CLI Example:
 
@@ -192,8 +207,8 @@ def force_new_cluster(confirm, base_url=None):
 
         salt rpiomega-2 swarm.force_new_cluster 3r2dgmckb8y29xdxrmqveo21n
     """
-    want = member_run.wanted(salt_pillar.site(__pillar__), __opts__["id"])
+    spec = member_run.member_spec(salt_pillar.site(__pillar__), __opts__["id"])
     engine, consul = _engine(base_url), functools.partial(client.from_salt, __opts__, __pillar__)
     restart = functools.partial(engine_lock.restart_unhealthy, __opts__["id"], consul, engine.base_url)
     pin = functools.partial(pinning.pin_in_place, engine)
-    return recover.Survivor(engine, _store(), want.others, restart=restart, pin=pin).run(confirm)
+    return recover.QuorumRecovery(engine, _store(), spec.others, restart=restart, pin=pin).run(confirm)

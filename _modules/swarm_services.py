@@ -62,7 +62,7 @@ def drain(node, reason="", until="", timeout=600, stop=False, by="", test=False,
     """
     about = {
         "reason": " ".join(str(reason).split()),
-        "until": swarm_maintenance.ends(str(until or "")),
+        "until": swarm_maintenance.parse_end(str(until or "")),
         "by": by or __opts__["id"],
     }
     run = life_drain.Drain(_engine(base_url), _store(), str(node), about, timeout, stop)

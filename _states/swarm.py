@@ -1,9 +1,22 @@
 """
-Membership of this node in the cluster's Docker Swarm.
+Form the cluster's Docker Swarm and manage its join tokens.
 
-`swarm.member` brings a node into the role that the site's pillar gives it: it initialises the swarm if the
-cluster has none, joins it, or waits to be promoted. It can run on all nodes at the same moment, in any order:
-Consul decides who initialises. `swarm.absent` takes a node out, and only where it is called.
+salt/swarm/init.sls applies these states to all nodes at the same time. The nodes coordinate through Consul:
+
+========================== ======== ==================================================================================
+State                      Runs on  Ensures that
+========================== ======== ==================================================================================
+``initialized``            all      one elected manager has created the swarm and published the first worker token
+``joined``                 all      the node has fetched the worker token from Consul and joined with it
+``member``                 all      the node has its role (managers promote by NodeID) and a healthy membership
+``worker_token_published`` managers the token in Consul is the swarm's current worker token
+``nodes_managed``          all      availability and labels match the site file, and unknown nodes get no tasks
+``join_tokens_rotated``    managers both tokens were rotated after the last change of the membership
+========================== ======== ==================================================================================
+
+Every node joins with the worker token, which is stored in the Consul key ``rpiomega/swarm/worker-token`` and protected
+by ACLs. The manager token is never used and never leaves the managers' engines. No token appears in the pillar, in a
+state's arguments or return, in a log, or in the job cache.
 """
 
 import functools
@@ -14,9 +27,9 @@ from omega.removal import node as removal_node
 from omega.services import pinning
 from omega.site import nodes as site_nodes
 from omega.swarm import absent as swarm_absent
-from omega.swarm import minion, returns
+from omega.swarm import minion, returns, tokens
 from omega.swarm.api import WORKER
-from omega.swarm.member import loop
+from omega.swarm.member import loop, plan
 from omega.swarm.member import run as member_run
 from omega.swarm.nodes import run as nodes_run
 from omega.swarm.record import Store
@@ -28,19 +41,79 @@ def __virtual__():
     return "swarm"
 
 
-def _notify(node):
-    """Send the event on which the master's reactor calls the managers. Without a master nothing is sent."""
-    if __opts__.get("file_client") == "local" or __opts__.get("local"):
-        return
-    managers = site_nodes.with_role(salt_pillar.site(__pillar__), "manager")
-    __salt__["event.send"](member_run.JOINED_EVENT, {"node": node, "managers": managers})
+def initialized(
+    name,
+    timeouts=None,
+    min_free_mb=500,
+    listen_addr=None,
+    data_path_addr=None,
+    data_path_port=None,
+    default_addr_pool=None,
+    subnet_size=None,
+    base_url=None,
+):
+    """
+    Ensure that the cluster has exactly one swarm, and publish its first worker token.
+
+    The nodes with the role manager hold an election in Consul, and all other nodes wait for the result. The winner runs
+    `swarm init`, records the ClusterID, and publishes the worker token before it releases the election lock. The record
+    is permanent, so no node can initialise a second swarm. An existing swarm without a record is adopted.
+
+    :param name: name of the cluster; informational
+    :param timeouts: as for `swarm.member`
+    :param min_free_mb: MiB that must be free in the engine's data directory
+    :param listen_addr: address or interface on which the engine listens for swarm traffic; default: all
+    :param data_path_addr: address or interface for traffic between containers
+    :param data_path_port: UDP port for that traffic; default: 4789
+    :param default_addr_pool: list of subnets for overlay networks
+    :param subnet_size: prefix length of each overlay network
+    :param base_url: as for `swarm.member`
+    :return: state return; on the winner, changes has `swarm`
+
+    .. code-block:: yaml
+
+        swarm.initialized:
+          swarm.initialized:
+            - name: omega
+            - timeouts: {bootstrap: 600}
+    """
+    settings = {
+        "listen_address": listen_addr,
+        "data_path_addr": data_path_addr,
+        "data_path_port": data_path_port,
+        "default_addr_pool": default_addr_pool,
+        "subnet_size": subnet_size,
+    }
+    return _converge(name, timeouts, base_url, goal=plan.swarm_initialized, swarm=settings, min_free_mb=min_free_mb)
 
 
-def _restart(base_url):
-    """Return the function that restarts this node's engine, for a run of `swarm.member`."""
-    url = minion.url(__opts__, __pillar__, base_url)
-    consul = functools.partial(client.from_salt, __opts__, __pillar__)
-    return lambda node: engine_lock.restart_unhealthy(node, consul, url)
+def joined(name, timeouts=None, min_free_mb=500, listen_addr=None, data_path_addr=None, base_url=None):
+    """
+    Ensure that this node has joined the swarm, with the worker token fetched from Consul.
+
+    The node fetches the token with its own Consul ACL token, tries each manager in turn, and then publishes its NodeID.
+    The token is held in memory only, and is fetched again for every attempt, so a rotation during the join is harmless.
+    If a manager rejects the token, the node also asks the managers, through the master's reactor, to publish the
+    current token. Future managers join as workers too; `swarm.member` has them promoted.
+
+    :param name: name of the cluster; informational
+    :param timeouts: as for `swarm.member`
+    :param min_free_mb: as for `swarm.initialized`
+    :param listen_addr: as for `swarm.initialized`
+    :param data_path_addr: as for `swarm.initialized`
+    :param base_url: as for `swarm.member`
+    :return: state return; after a join, changes has `swarm` and `published`
+
+    .. code-block:: yaml
+
+        swarm.joined:
+          swarm.joined:
+            - name: omega
+            - require:
+              - swarm: swarm.initialized
+    """
+    settings = {"listen_address": listen_addr, "data_path_addr": data_path_addr}
+    return _converge(name, timeouts, base_url, goal=plan.node_joined, swarm=settings, min_free_mb=min_free_mb)
 
 
 def member(
@@ -50,15 +123,7 @@ def member(
     address=None,
     managers=None,
     base_url=None,
-    bootstrap_timeout=300,
-    initializer_timeout=45,
-    join_timeout=120,
-    promote_timeout=120,
-    gather_timeout=30,
-    engine_timeout=60,
-    consul_timeout=15,
-    election_timeout=25,
-    clock_timeout=90,
+    timeouts=None,
     listen_addr=None,
     data_path_addr=None,
     data_path_port=None,
@@ -70,55 +135,57 @@ def member(
     unlock_key_file=None,
 ):
     """
-    Make sure that this node is a member of the cluster's swarm, in its role.
+    Ensure that this node is a healthy member of the cluster's swarm, in its role.
 
-    Nothing is forced: a node that is in another swarm, whose swarm state is locked or broken, whose address is not the
-    site's, whose certificate has expired, or whose role would cost the swarm its quorum, is refused with the reason
-    and the hint. A node whose entry in the node list was removed by hand, as the managers have marked in Consul, leaves
-    and joins again. A run that could not finish (result False) says what it waited for; the next run goes on from
-    there.
+    A manager promotes the nodes that wait for it, and steps down if its role is now worker. A locked manager is
+    unlocked with its stored key, and a node whose entry was removed from the node list leaves and rejoins. Because a
+    repair can need it, this state also does the work of `swarm.initialized` and `swarm.joined` when necessary.
 
-    :param name: name of the cluster; a label only
-    :param role: `manager` or `worker`; default: the node's roles in pillar rpiomega:nodes
-    :param node: name of this node; default: the minion ID. The engine's hostname must be the same
-    :param address: address to advertise; default: the node's address in pillar. Changed later only with `readdress`
-    :param managers: mapping {name: address} of all nodes with role manager; default: from pillar
-    :param base_url: the engine's socket; default `swarm.docker_url` of the minion's configuration, then
-        unix:///var/run/docker.sock
-    :param bootstrap_timeout: seconds to wait until another node has initialised the swarm
-    :param initializer_timeout: seconds to wait for a node that began to initialise and was interrupted
-    :param join_timeout: seconds to try to join, over all managers
-    :param promote_timeout: seconds to wait until a manager promotes this node; as a manager: seconds to wait
-        for managers-to-be that are joining right now, so that they are promoted within this run
-    :param gather_timeout: seconds to wait, after this very run initialised or recorded the swarm, for managers-to-be
-        that Consul sees alive and that have not begun to join
-    :param engine_timeout: seconds to retry while the engine does not answer, as while it restarts
-    :param consul_timeout: seconds to retry while Consul does not answer
-    :param election_timeout: seconds to retry while Consul has no leader
-    :param clock_timeout: seconds to wait, before this node initialises or joins the swarm, until its clock is
-        synchronised; after that it goes on, unless another node has written to Consul at a later time
-    :param listen_addr: address or interface the engine listens on for other managers; default: all
-    :param data_path_addr: address or interface for the traffic between containers
-    :param data_path_port: UDP port of it, only used when the swarm is initialised; default 4789
-    :param default_addr_pool: subnets for overlay networks, only used when the swarm is initialised
-    :param subnet_size: prefix length of each of them, only used when the swarm is initialised
-    :param min_free_mb: MiB that must be free in the engine's data folder before this node is taken into the swarm or
-        made a manager
-    :param readdress: True: a node whose address changed leaves and joins again, as a new node of the swarm; a manager
-        only while all others can be reached, and only after its demotion
-    :param rejoin: True: a node whose certificate expired leaves and joins again, as a new node of the swarm; a manager
-        only while the others are a quorum without it
-    :param unlock_key_file: file with the key that unlocks a manager of an autolocked swarm, readable by root only;
-        default `swarm.unlock_key_file` of the minion's configuration, then /etc/rpiomega/secrets/swarm/unlock-key
-    :return: Salt's state return; changes may have swarm, published, role, promoted, worker token and more, each {old,
-        new} or a list of names
+    Nothing is forced. The state fails with a hint if the node is in another swarm, its swarm state is broken, its
+    address has changed, its certificate has expired, or its demotion would lose the quorum. After a timeout, the next
+    run continues where this one stopped.
+
+    :param name: name of the cluster; informational
+    :param role: `manager` or `worker`; default: from the node's roles in the pillar
+    :param node: name of this node, which must equal the engine's hostname; default: the minion ID
+    :param address: advertise address; default: the node's address in the pillar
+    :param managers: {name: address} of all nodes with the role manager; default: from the pillar
+    :param base_url: the engine's socket; default: the minion setting `swarm.docker_url`, or unix:///var/run/docker.sock
+    :param timeouts: mapping of seconds to wait, with any of these keys (defaults in parentheses):
+
+        - bootstrap (300): for another node to initialise the swarm
+        - initializer (45): for a node whose initialisation was interrupted
+        - join (120): for a manager to accept this node
+        - promote (120): for this node's promotion; on a manager, for joining managers to promote
+        - gather (30): after initialising the swarm, for managers that are alive but have not started to join
+        - engine (60): for an engine that is unreachable, as during a restart
+        - consul (15): for an unreachable Consul agent
+        - election (25): for Consul to elect a leader
+        - clock (90): for time synchronisation before an init or a join. The node then continues, unless timestamps in
+          Consul prove that its clock is behind
+        - notice (20): for the engine of a demoted manager to notice the demotion, before it is restarted
+
+    :param listen_addr: as for `swarm.initialized`
+    :param data_path_addr: as for `swarm.initialized`
+    :param data_path_port: as for `swarm.initialized`
+    :param default_addr_pool: as for `swarm.initialized`
+    :param subnet_size: as for `swarm.initialized`
+    :param min_free_mb: MiB that must be free in the engine's data directory before this node joins or is promoted
+    :param readdress: let a node whose address has changed leave and rejoin with a new NodeID. A manager is demoted
+        first, and only while all other managers are reachable
+    :param rejoin: let a node whose certificate has expired leave and rejoin with a new NodeID. A manager does so only
+        while the other managers have a quorum
+    :param unlock_key_file: file with the unlock key, readable by root only; default: the minion setting
+        `swarm.unlock_key_file`, or /etc/rpiomega/secrets/swarm/unlock-key
+    :return: state return; changes can have swarm, published, role, promoted and others, each {old, new} or a list of
+        node names
 
     .. code-block:: yaml
 
-        swarm:
+        swarm.member:
           swarm.member:
             - name: omega
-            - promote_timeout: 60
+            - timeouts: {promote: 60}
 
     .. code-block:: bash
 
@@ -131,58 +198,98 @@ def member(
         "default_addr_pool": default_addr_pool,
         "subnet_size": subnet_size,
     }
-    timeouts = member_run.Timeouts(
-        bootstrap=bootstrap_timeout,
-        initializer=initializer_timeout,
-        join=join_timeout,
-        promote=promote_timeout,
-        gather=gather_timeout,
-        engine=engine_timeout,
-        consul=consul_timeout,
-        election=election_timeout,
-        clock=clock_timeout,
+    return _converge(
+        name,
+        timeouts,
+        base_url,
+        node=node,
+        unlock_key_file=unlock_key_file,
+        role=role,
+        address=address,
+        managers=managers,
+        swarm=settings,
+        readdress=readdress,
+        rejoin=rejoin,
+        min_free_mb=min_free_mb,
     )
-    allowed = {"readdress": readdress, "rejoin": rejoin, "min_free_mb": min_free_mb}
 
-    def make():
-        site = salt_pillar.site(__pillar__)
-        want = member_run.wanted(site, node or __opts__["id"], role, address, managers, settings, **allowed)
-        keyring = minion.keyring(__opts__, __pillar__, unlock_key_file)
-        how = {"timeouts": timeouts, "notify": _notify, "keyring": keyring, "restart": _restart(base_url)}
-        return member_run.Run(_engine(base_url), _store(want.node), want, **how)
 
-    def act(run):
-        if __opts__["test"]:
-            result, comment, run.changes = loop.predict(run)
-            return result, comment
-        result = loop.apply(run)
-        if "swarm" in run.changes and run.want.role == WORKER:
-            _notify(run.want.node)
-        return result
+def worker_token_published(name, timeout=30, base_url=None):
+    """
+    Ensure that Consul has the swarm's current worker token, so that new nodes can join.
 
-    return returns.carried_out(__opts__, name, make, act, node)
+    The published token becomes outdated when it is rotated by hand (`docker swarm join-token --rotate worker`) or when
+    a CA rotation finishes in the background. The token is written under a Consul lock, so the state can run on all
+    managers at once. It does nothing on a worker, and only warns while Consul has no leader.
+
+    :param name: name of the cluster; informational
+    :param timeout: seconds to retry while the engine or Consul is unreachable
+    :param base_url: as for `swarm.member`
+    :return: state return; changes can have `worker token`, which never contains the token
+
+    .. code-block:: bash
+
+        salt rpiomega-master state.single swarm.worker_token_published omega
+    """
+
+    def create():
+        return tokens.WorkerTokenPublisher(_engine(base_url), _store(), salt_pillar.site(__pillar__), timeout)
+
+    return returns.run_state(__opts__, name, create)
+
+
+def join_tokens_rotated(name, timeout=30, base_url=None):
+    """
+    Ensure that the join tokens were rotated after the last change of the swarm's membership.
+
+    The worker token is rotated after a node has joined or left, and the manager token after the set of managers has
+    changed. A token that a new or removed node has seen is thereby revoked. One manager rotates under a Consul lock,
+    publishes the new worker token, and records the membership; the other managers then find nothing to do.
+
+    Apply this state after `swarm.nodes_managed`, which waits for nodes that are still joining. A node that is later
+    still does not delay the rotation: it fetches the new token. The state does nothing on a worker, and only warns
+    while Consul has no leader. To rotate a token unconditionally, call the function `swarm.rotate_tokens`.
+
+    :param name: name of the cluster; informational
+    :param timeout: seconds to retry while the engine or Consul is unreachable
+    :param base_url: as for `swarm.member`
+    :return: state return; changes can have `rotated`, the list of roles whose tokens were rotated
+
+    .. code-block:: yaml
+
+        swarm.join_tokens_rotated:
+          swarm.join_tokens_rotated:
+            - name: omega
+            - require:
+              - swarm: swarm.nodes_managed
+    """
+
+    def create():
+        return tokens.JoinTokenRotator(_engine(base_url), _store(), salt_pillar.site(__pillar__), timeout)
+
+    return returns.run_state(__opts__, name, create)
 
 
 def nodes_managed(name, node=None, base_url=None, gather_timeout=20, timeout=30):
     """
-    Make sure that the nodes of the swarm are as the site says. A manager does this for all, a worker nothing.
+    Ensure that the swarm's node list matches the site file. Managers do the work, and can all do so at once.
 
-    Availability and labels of the site's nodes come from pillar (`rpiomega:nodes:<node>:availability` and `labels`,
-    `rpiomega:swarm:labels`). A node is identified by the NodeID it has published, not by its hostname. If a board
-    was reinstalled, its availability and labels move from the stale entry to the new one, and the stale entry is
-    removed, as are entries of interrupted joins. The label of a service's data counts on the new entry only once that
-    node has the data. A node that the site does not know is paused, one that was taken out
-    of the site file is drained, and both are reported; nothing that answers is removed. A node of the site whose NodeID
-    is not in the node list is reported and marked in Consul, so that its `swarm.member` joins again; on that node the
-    result is False. When nodes have joined or left, the join tokens are rotated. May run on all managers at once.
+    Nodes are identified by their published NodeID, not by their hostname.
 
-    :param name: name of the cluster; a label only
+    - Availability and labels come from the pillar (`rpiomega:nodes:<node>`, `rpiomega:swarm:labels`).
+    - A reinstalled board inherits the availability and labels of its old entry, which is then removed. A data label
+      takes effect only once the data is found on the node.
+    - Entries of interrupted joins are removed. An entry that is up is never removed.
+    - An unknown node is paused, and a node that was deleted from the site file is drained. Both are reported.
+    - A node whose entry is missing is marked in Consul, so that its `swarm.member` rejoins. The state fails there.
+
+    :param name: name of the cluster; informational
     :param node: name of this node; default: the minion ID
-    :param base_url: the engine's socket, as for `swarm.member`
-    :param gather_timeout: seconds to wait for nodes that are joining right now, so that the tokens are rotated once
-    :param timeout: seconds to retry while the engine or Consul does not answer
-    :return: Salt's state return; changes: availability and labels by node, removed, forgotten in Consul, not in the
-        node list, join tokens (no token is in it)
+    :param base_url: as for `swarm.member`
+    :param gather_timeout: seconds to wait for nodes that are still joining, so that one apply covers all of them
+    :param timeout: seconds to retry while the engine or Consul is unreachable
+    :return: state return; changes can have availability and labels by node, `removed`, `promoted`, `forgotten in
+        Consul` and `not in the node list`
 
     .. code-block:: yaml
 
@@ -193,38 +300,79 @@ def nodes_managed(name, node=None, base_url=None, gather_timeout=20, timeout=30)
               - swarm: swarm.member
     """
 
-    def make():
+    def create():
         engine, store = _engine(base_url), _store(node)
         confirm = functools.partial(pinning.confirm, engine, store, pinning.Peers.of_minion(globals(), store))
         return nodes_run.Reconciler(engine, store, salt_pillar.site(__pillar__), gather_timeout, timeout, confirm)
 
-    return returns.carried_out(__opts__, name, make, node=node)
-
-
-tended = nodes_managed  # the name until 0.2
+    return returns.run_state(__opts__, name, create, node=node)
 
 
 def absent(name, node=None, base_url=None, drain_timeout=120, demote_timeout=60):
     """
-    Make sure that this node is in no swarm. Only `swarm.clean` includes it; a plain `state.apply` never does.
+    Ensure that this node is in no swarm. Only `swarm.clean` includes this state; a plain `state.apply` never does.
 
-    A manager is drained, demoted and then leaves, and only while the managers that stay can keep the quorum;
-    the last manager is refused. A worker leaves; its tasks are started elsewhere. Nothing is forced.
+    A worker leaves, and its tasks are rescheduled. A manager is drained and demoted first, and only if the remaining
+    managers keep the quorum; the last manager is refused. Nothing is forced.
 
-    :param name: name of the cluster; a label only
+    :param name: name of the cluster; informational
     :param node: name of this node; default: the minion ID
-    :param base_url: the engine's socket, as for `swarm.member`
-    :param drain_timeout: seconds until the tasks of a manager have moved away
-    :param demote_timeout: seconds until the demotion of a manager has taken effect
-    :return: Salt's state return; changes may have availability, role, published, swarm
+    :param base_url: as for `swarm.member`
+    :param drain_timeout: seconds to wait until a manager's tasks have moved to other nodes
+    :param demote_timeout: seconds to wait until a manager's demotion has taken effect
+    :return: state return; changes can have availability, role, published and swarm
 
     .. code-block:: bash
 
         salt rpiomega-4 state.single swarm.absent omega
     """
 
-    def make():
+    def create():
         store = Store(removal_node.clients(__opts__, __pillar__), node or __opts__["id"])
-        return swarm_absent.Leaver(_engine(base_url), store, drain_timeout, demote_timeout)
+        return swarm_absent.LeaveRun(_engine(base_url), store, drain_timeout, demote_timeout)
 
-    return returns.carried_out(__opts__, name, make, node=node)
+    return returns.run_state(__opts__, name, create, node=node)
+
+
+def _converge(name, timeouts, base_url, goal=lambda facts: "", node=None, unlock_key_file=None, **desired):
+    """Run the membership loop up to `goal` (default: to its end). `desired` overrides the pillar's values."""
+
+    def create():
+        spec = member_run.member_spec(salt_pillar.site(__pillar__), node or __opts__["id"], **desired)
+        return member_run.MemberRun(
+            _engine(base_url),
+            _store(spec.node),
+            spec,
+            timeouts=member_run.Timeouts.parse(timeouts),
+            notify=_notify_managers,
+            keyring=minion.keyring(__opts__, __pillar__, unlock_key_file),
+            restart=functools.partial(_restart_engine, base_url),
+            goal=goal,
+            shared=__context__.setdefault("swarm.progress", member_run.SharedProgress()),
+        )
+
+    def execute(run):
+        if __opts__["test"]:
+            result, comment, run.changes = loop.predict(run)
+            return result, comment
+        run.shared.predicted = None  # a prediction for a `prereq` is outdated by this run
+        result = loop.apply(run)
+        if "swarm" in run.changes and run.spec.role == WORKER:
+            _notify_managers(run.spec.node)
+        return result
+
+    return returns.run_state(__opts__, name, create, execute, node)
+
+
+def _notify_managers(node):
+    """Send the event that makes the master's reactor call the managers. A masterless minion sends nothing."""
+    if __opts__.get("file_client") == "local" or __opts__.get("local"):
+        return
+    managers = site_nodes.with_role(salt_pillar.site(__pillar__), "manager")
+    __salt__["event.send"](member_run.JOINED_EVENT, {"node": node, "managers": managers})
+
+
+def _restart_engine(base_url, node):
+    """Restart this node's engine; return an error message or None."""
+    consul = functools.partial(client.from_salt, __opts__, __pillar__)
+    return engine_lock.restart_unhealthy(node, consul, minion.url(__opts__, __pillar__, base_url))

@@ -1,6 +1,4 @@
-"""
-Settings of the cluster's Docker Swarm and of its nodes: a part of the module `swarm`, see swarm.py.
-"""
+"""Manage the settings of the cluster's Docker Swarm and its nodes. Part of the state module `swarm` (swarm.py)."""
 
 from omega.swarm import minion, returns, waits
 from omega.swarm.api import SwarmError
@@ -44,36 +42,39 @@ def cluster(
     unlock_key_file=None,
 ):
     """
-    Make sure that the swarm has these settings; what is not given stays as it is. To be applied to all nodes: the
-    first manager makes a change, the others find it done; a worker only deletes an unlock key that it had as a manager.
+    Ensure that the swarm has these settings. Settings that are not given keep their values.
 
-    :param name: name of the cluster; a label only. The swarm itself is always called `default`
-    :param autolock: True: a manager that restarts needs the unlock key; False: it does not
-    :param unlock: with autolock: `keep` a copy of the key on each manager, so that it can unlock itself, or `never`
-    :param task_history: finished tasks kept per slot of a service; -1: all
-    :param heartbeat_tick: seconds between two heartbeats of the Raft leader
-    :param election_tick: seconds without one until a new leader is elected; above heartbeat_tick
-    :param snapshot_interval: Raft log entries between two snapshots
-    :param keep_old_snapshots: older snapshots kept
-    :param log_entries_for_slow_followers: log entries kept beyond a snapshot
-    :param dispatcher_heartbeat: period of the nodes' heartbeats: seconds or "5s"
-    :param cert_expiry: life of the nodes' certificates: seconds or "90d", "2160h"; an hour at least
-    :param external_cas: list of {url, protocol (cfssl), options, ca_cert (PEM)}; it replaces the swarm's list
-    :param ca_force_rotate: counter; a higher number than the swarm's makes a new CA once
-    :param signing_ca_cert: path, on the manager, of a CA certificate (PEM) that the swarm shall use
-    :param signing_ca_key: path of its key, readable by its owner only
-    :param ca_timeout: seconds to wait until every node has a certificate of the new CA, if this run began to rotate it
-    :param even_if_down: True: begin to rotate the CA although nodes are down, and do not wait for its end
+    Apply it to all nodes. The first manager makes the change and the others find nothing to do. A worker only deletes
+    an unlock key that it stored as a manager.
+
+    :param name: name of the cluster; informational. Docker always names the swarm `default`
+    :param autolock: whether a manager needs the unlock key after a restart
+    :param unlock: with autolock, `keep` stores the key on each manager so that it can unlock itself; `never` does not
+    :param task_history: number of finished tasks to keep per service slot; -1 keeps all
+    :param heartbeat_tick: seconds between heartbeats of the Raft leader
+    :param election_tick: seconds without a heartbeat before an election; must be above heartbeat_tick
+    :param snapshot_interval: number of Raft log entries between snapshots
+    :param keep_old_snapshots: number of old snapshots to keep
+    :param log_entries_for_slow_followers: number of log entries to keep after a snapshot
+    :param dispatcher_heartbeat: interval of the nodes' heartbeats, in seconds or as "5s"
+    :param cert_expiry: lifetime of node certificates, in seconds or as "90d"; at least one hour
+    :param external_cas: list of {url, protocol (cfssl), options, ca_cert (PEM)}; replaces the swarm's list
+    :param ca_force_rotate: counter; a value above the swarm's rotates the CA once
+    :param signing_ca_cert: path on the manager of a CA certificate (PEM) for the swarm to use
+    :param signing_ca_key: path of its key, which only its owner may be able to read
+    :param ca_timeout: seconds to wait for a CA rotation that this run started
+    :param even_if_down: start a CA rotation although nodes are down, and do not wait for it
     :param labels: labels of the swarm
-    :param labels_state: `merge` them into those there are, or `replace` all
+    :param labels_state: `merge` with the existing labels, or `replace` them
     :param labels_to_remove: names of labels to remove
-    :param data_path_addr: as for `swarm.member`, like the next three: cannot be changed, a difference is a warning
-    :param data_path_port: see there
-    :param default_addr_pool: see there
-    :param subnet_size: see there
-    :param base_url: the engine's socket, as for `swarm.member`
-    :param unlock_key_file: where the unlock key is kept; default as for `swarm.member`
-    :return: Salt's state return; changes maps a setting, ca, unlock key or worker token to {old, new}; no key is in it
+    :param data_path_addr: as for `swarm.initialized`; immutable, so a difference is only a warning
+    :param data_path_port: likewise
+    :param default_addr_pool: likewise
+    :param subnet_size: likewise
+    :param base_url: as for `swarm.member`
+    :param unlock_key_file: as for `swarm.member`
+    :return: state return; changes maps each setting, `ca`, `unlock key` and `worker token` to {old, new}, without
+        secrets
 
     .. code-block:: yaml
 
@@ -84,10 +85,10 @@ def cluster(
             - cert_expiry: 30d
     """
     given = dict(locals())
-    return returns.carried_out(
+    return returns.run_state(
         __opts__,
         name,
-        lambda: settings_run.Cluster(
+        lambda: settings_run.SettingsRun(
             _engine(base_url),
             {key: given[key] for key in spec.NAMES},
             minion.keyring(__opts__, __pillar__, unlock_key_file),
@@ -112,16 +113,16 @@ def node(
     base_url=None,
 ):
     """
-    Make sure that one node of the swarm has this role, availability and labels; what is not given stays. On a manager.
+    Ensure that a node has this role, availability and labels; on a manager. Omitted settings keep their values.
 
     :param name: hostname, if only one node has it, or NodeID
-    :param role: `manager` or `worker`; a demotion that would cost the swarm its quorum is refused
+    :param role: `manager` or `worker`; a demotion that would lose the quorum is refused
     :param availability: `active`, `pause` or `drain`
-    :param labels: mapping
-    :param labels_state: `merge` them into those the node has, or `replace` all
-    :param labels_to_remove: names of labels to remove; a name that is also in `labels` stays
-    :param base_url: the engine's socket, as for `swarm.member`
-    :return: Salt's state return; changes may have role, availability, labels
+    :param labels: mapping of label names to values
+    :param labels_state: `merge` with the node's labels, or `replace` them
+    :param labels_to_remove: names of labels to remove; `labels` takes precedence
+    :param base_url: as for `swarm.member`
+    :return: state return; changes can have role, availability and labels
 
     .. code-block:: yaml
 
@@ -130,7 +131,7 @@ def node(
             - availability: active
             - labels: {disk: ssd}
     """
-    wanted = {
+    desired = {
         "role": role,
         "availability": availability,
         "labels": labels,
@@ -141,7 +142,7 @@ def node(
     test = __opts__["test"]
     try:
         engine = _engine(base_url)
-        changes = waits.retried(lambda: settings_node.apply(engine, name, test=test, **wanted), engine, test)
+        changes = waits.retried(lambda: settings_node.apply(engine, name, test=test, **desired), engine, test)
     except SwarmError as error:
         if test and error.kind in ("inactive", "pending"):
             comment = f"{__opts__['id']}: would change once swarm.member has made it a manager ({error})"
@@ -149,5 +150,5 @@ def node(
         return returns.failed(__opts__, ret, __opts__["id"], error)
     would = "would change" if test else "changed"
     ret["changes"], ret["result"] = changes, None if changes and test else True
-    ret["comment"] = f"{name}: {would} {', '.join(changes)}" if changes else f"{name} is as wanted"
+    ret["comment"] = f"{name}: {would} {', '.join(changes)}" if changes else f"{name} is in the desired state"
     return ret

@@ -65,7 +65,7 @@ def stack(
         placement = pinning.Pinning(engine, store, pinning.Peers.of_minion(globals(), store))
         return stack_run.StackDeployment(engine, store, name, compose, _fetch, placement, **options)
 
-    return returns.carried_out(__opts__, name, create_operation)
+    return returns.run_state(__opts__, name, create_operation)
 
 
 def stack_absent(name, timeout=300, base_url=None):
@@ -84,9 +84,7 @@ def stack_absent(name, timeout=300, base_url=None):
         web:
           swarm.stack_absent: []
     """
-    return returns.carried_out(
-        __opts__, name, lambda: stack_run.StackRemoval(_engine(base_url), _store(), name, timeout)
-    )
+    return returns.run_state(__opts__, name, lambda: stack_run.StackRemoval(_engine(base_url), _store(), name, timeout))
 
 
 def _fetch(source, path):

@@ -88,8 +88,9 @@ site:
     every: 0
   swarm:
     enabled: true
-    bootstrap_timeout: 300
-    promote_timeout: 120
+    timeouts:
+      bootstrap: 300
+      promote: 120
     min_free_mb: 500
     readdress: false
     data_path_addr: ''

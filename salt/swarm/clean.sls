@@ -1,4 +1,4 @@
-{#- Undoes the state swarm, in good order. The only manager stays: the swarm would be lost with it. docs/reset.md -#}
+{#- Reverts the state swarm. The last manager does not leave, because that would delete the swarm. See docs/reset.md. -#}
 {% from 'rpiomega/map.jinja' import omega with context %}
 swarm.left:
   swarm.absent:

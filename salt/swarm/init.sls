@@ -1,8 +1,8 @@
 {% from 'rpiomega/map.jinja' import omega, roles with context %}
 {% set swarm = omega.swarm %}
-{#- Fixed once the node is in the swarm: `swarm.member` takes them, `swarm.cluster` warns of a later difference. -#}
-{% macro fixed() %}
-    {%- for key in ['data_path_addr', 'data_path_port', 'default_addr_pool', 'subnet_size'] if swarm[key] %}
+{#- Immutable once the node is in the swarm; `swarm.cluster` warns if the site file later differs. -#}
+{% macro immutable(keys=['data_path_addr', 'data_path_port', 'default_addr_pool', 'subnet_size']) %}
+    {%- for key in keys if swarm[key] %}
     - {{ key }}: {{ swarm[key] | json }}
     {%- endfor %}
 {%- endmacro %}
@@ -10,22 +10,60 @@
 include:
   - consul
 
+# The managers elect one node, which runs `swarm init` and publishes the first worker token in Consul.
+swarm.initialized:
+  swarm.initialized:
+    - name: {{ omega.cluster | json }}
+    - timeouts: {{ swarm.timeouts | json }}
+    - min_free_mb: {{ swarm.min_free_mb }}
+    {{- immutable() }}
+    - require:
+      - consul_agent: consul.ready
+
+# Every other node fetches the worker token from Consul and joins with it.
+swarm.joined:
+  swarm.joined:
+    - name: {{ omega.cluster | json }}
+    - timeouts: {{ swarm.timeouts | json }}
+    - min_free_mb: {{ swarm.min_free_mb }}
+    {{- immutable(['data_path_addr']) }}
+    - require:
+      - swarm: swarm.initialized
+
+# Managers are promoted by NodeID, so the manager token is never needed.
 swarm.member:
   swarm.member:
     - name: {{ omega.cluster | json }}
-    - bootstrap_timeout: {{ omega.swarm.bootstrap_timeout }}
-    - promote_timeout: {{ omega.swarm.promote_timeout }}
-    - min_free_mb: {{ omega.swarm.min_free_mb }}
-    - readdress: {{ omega.swarm.readdress }}
-    {{- fixed() }}
+    - timeouts: {{ swarm.timeouts | json }}
+    - min_free_mb: {{ swarm.min_free_mb }}
+    - readdress: {{ swarm.readdress }}
+    {{- immutable() }}
     - require:
-      - consul_agent: consul.ready
+      - swarm: swarm.joined
+{%- if 'manager' in roles %}
+
+# Replaces an outdated token in Consul, before the next state waits for nodes that need it to join.
+swarm.worker_token_published:
+  swarm.worker_token_published:
+    - name: {{ omega.cluster | json }}
+    - require:
+      - swarm: swarm.member
+{%- endif %}
 
 swarm.nodes_managed:
   swarm.nodes_managed:
     - name: {{ omega.cluster | json }}
     - require:
       - swarm: swarm.member
+{%- if 'manager' in roles %}
+
+# Revokes the tokens once nodes have joined, left or changed their role.
+swarm.join_tokens_rotated:
+  swarm.join_tokens_rotated:
+    - name: {{ omega.cluster | json }}
+    - require:
+      - swarm: swarm.nodes_managed
+{%- endif %}
 
 swarm.cluster:
   swarm.cluster:
@@ -33,10 +71,10 @@ swarm.cluster:
     {%- for key, value in swarm.spec.items() if value is not none %}
     - {{ key }}: {{ value | json }}
     {%- endfor %}
-    {{- fixed() }}
+    {{- immutable() }}
     - require:
       - swarm: swarm.member
-{#- Ends a maintenance at its recorded time, also if nobody applies states. #}
+{#- Ends each maintenance at its scheduled time, even if no states are applied. #}
 {%- if 'manager' in roles and not opts.get('rpiomega_masterless') %}
 
 swarm.maintenance:
@@ -50,7 +88,7 @@ swarm.maintenance:
     - maxrunning: 1
 {%- elif opts.file_client != 'local' and 'rpiomega-maintenance' in
     salt['schedule.list'](return_yaml=False, offline=True) %}
-{#- This node was a manager before. #}
+{#- This node is no longer a manager. #}
 
 swarm.maintenance:
   schedule.absent:

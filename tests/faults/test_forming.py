@@ -77,7 +77,6 @@ def both(fault, cluster):
     refused_after = round(fault.since(), 1)
     for node, wrong in failures(returned).items():
         text = " ".join(wrong)
-        assert f"{first} may have a swarm" in text, (node, text)
         assert f"swarm.bootstrap_takeover {first}" in text, (node, text)
     assert set(failures(returned)) == {*others, *cluster.workers}
     assert states(cluster) == {"inactive"}

@@ -124,7 +124,7 @@ def test_f42_a_managers_disk_is_full(fault, cluster):
     cluster.wait("Consul to have a leader", 30, lambda: cluster.look([worker])[worker]["leader"])
     promoted = cluster.member(worker, "role=manager")
     assert promoted["result"] is False
-    assert "it stays a worker: only" in promoted["comment"], promoted["comment"]
+    assert "swarm.min_free_mb" in promoted["comment"], promoted["comment"]
     leave(fault, cluster, worker)
     joined = cluster.member(worker)
     assert joined["result"] is False

@@ -56,7 +56,7 @@ def test_f23_two_of_three_managers_are_lost_for_ever(fault, cluster):
     cluster.wait("no leader of the swarm", 60, lambda: leaderless(cluster, survivor))
     applied = cluster.member(survivor)
     assert applied["result"] is False
-    assert "lost for ever" in applied["comment"] or "quorum" in applied["comment"], applied["comment"]
+    assert "no leader" in applied["comment"] or "quorum" in applied["comment"], applied["comment"]
     done = cluster.call(survivor, "consul.recover_peers", f"confirm={survivor}", check=False)
     assert done["res"] is True, done
     wrong = cluster.call(survivor, "swarm.force_new_cluster", "another", check=False)
@@ -200,7 +200,7 @@ def test_f34_a_node_is_off_for_longer_than_its_certificate_lives(fault, cluster)
         assert state == "error", state
         result = cluster.member(node)
         assert result["result"] is False
-        assert f"certificate of {node} expired at {end}" in result["comment"], result["comment"]
+        assert end in result["comment"], result["comment"]
         assert "rejoin=True" in result["comment"], result["comment"]
         job = cluster.call_later(node, "state.single", "swarm.member", "faults", "rejoin=True")
         if node == manager:

@@ -62,7 +62,7 @@ def test_f20_a_blocked_port_is_named_with_its_peer(fault, cluster):
         fault.begins(f"{port}/tcp of every manager blocked for {node}, which wants to join")
         for manager in cluster.managers:
             fault.rule(node, f"OUTPUT -d {cluster.address(manager)} -p tcp --dport {port} -j DROP")
-        result = cluster.member(node, "join_timeout=5")
+        result = cluster.member(node, 'timeouts={"join": 5}')
         took = fault.since()
         assert result["result"] is False
         for manager in cluster.managers:

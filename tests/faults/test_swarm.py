@@ -233,7 +233,7 @@ def test_g03_a_worker_removed_by_hand_leaves_and_joins_again(fault, cluster):
     (found,) = findings(cluster, "unlisted")
     assert (found["node"], found["severity"], lost in found["what"]) == (node, "error", True), found
     said = reconciled(cluster)
-    assert f"the node list has no entry {lost}" in said["comment"], said
+    assert (said["result"], lost in said["comment"]) == (True, True), said
     cluster.must_apply(node)
     fault.recovers(
         f"{node} to be listed as ready",
@@ -268,7 +268,7 @@ def test_g07_entries_that_broken_joins_left_are_removed(fault, cluster):
     assert (young["result"], young["changes"], nameless(cluster)) == (True, {}, left), young
     first = min(left)
     cluster.run(manager, f"docker node rm {first}")
-    aged = reconciled(cluster, patch="import omega.swarm.nodes.plan as plan; plan.JOIN_ENDS = 1")
+    aged = reconciled(cluster, patch="import omega.swarm.nodes.plan as plan; plan.JOIN_EXPIRY = 1")
     assert aged["result"] is True and len(aged["changes"]["removed"]) == 2, aged
     fault.recovers("no entry without a hostname", lambda: not nameless(cluster))
     assert findings(cluster, "unfinished-join") == []
@@ -289,12 +289,12 @@ def test_g09_a_hostname_changed_by_hand_is_named_and_pauses_nobody(fault, cluste
     cluster.wait("the swarm to see the hostname", 90, lambda: entry()["name"] == "kitchen" and up(entry()))
     said = reconciled(cluster)
     assert (said["result"], said["changes"], entry()["availability"]) == (True, {}, "active"), said
-    assert f"{node} calls itself kitchen" in said["comment"], said
+    assert f"set-hostname {node}" in said["comment"], said
     (found,) = findings(cluster, "hostname")
     assert (found["node"], f"sudo hostnamectl set-hostname {node}" in found["hint"]) == (node, True), found
     cluster.run(node, back)
     fault.recovers("the swarm to see its own name again", lambda: entry()["name"] == node and up(entry()))
-    assert "calls itself" not in reconciled(cluster)["comment"]
+    assert "set-hostname" not in reconciled(cluster)["comment"]
     assert findings(cluster, "hostname") == []
 
 

@@ -9,6 +9,7 @@ from swarm_catalog import Catalog
 from swarm_site import Site, until
 
 from omega.consul import client as consul_client
+from omega.swarm import tokens
 from omega.swarm.api import Engine
 from omega.swarm.nodes import run as nodes_run
 from omega.swarm.record import NODES, Store
@@ -49,6 +50,7 @@ def site(formed, kv):
         else:
             engine.update_node(node.id, lambda spec: {**spec, "Availability": "active", "Labels": {}})
     reconcile(site, "pi1")
+    run_all(rotator(site, "pi1"))
     return site
 
 
@@ -62,20 +64,36 @@ def published(kv, name):
     return kv.get(NODES + name).json()
 
 
-def reconciler(site, name, **options):
+def _manager_run(kind, site, name, **options):
     store = Store(consul_client.connect(site.consul_url, site.tokens[name]), name)
-    options = {"gather": 0, "patience": 5, **options}
-    return nodes_run.Reconciler(Engine(site.dockerds[name].base_url), store, site.pillar["rpiomega"], **options)
+    return kind(Engine(site.dockerds[name].base_url), store, site.pillar["rpiomega"], **{"timeout": 5, **options})
 
 
-def reconcile(site, *names, **options):
-    """Reconcile on these managers side by side; the one run if there is one, else all."""
-    runs = [reconciler(site, name, **options) for name in names]
+def reconciler(site, name, **options):
+    return _manager_run(nodes_run.Reconciler, site, name, **{"gather": 0, **options})
+
+
+def publisher(site, name):
+    return _manager_run(tokens.WorkerTokenPublisher, site, name)
+
+
+def rotator(site, name, **options):
+    return _manager_run(tokens.JoinTokenRotator, site, name, **options)
+
+
+def run_all(*runs):
+    """Execute the runs in parallel and assert that they succeed; return them, each with its `comment`."""
     with ThreadPoolExecutor(len(runs)) as pool:
         results = list(pool.map(lambda run: run.run(), runs))
     for run, (result, comment) in zip(runs, results):
         assert result is True, comment
         run.comment = comment
+    return list(runs)
+
+
+def reconcile(site, *names, **options):
+    """Reconcile on these managers in parallel; return the run, or a list of the runs if there are several."""
+    runs = run_all(*(reconciler(site, name, **options) for name in names))
     return runs[0] if len(runs) == 1 else runs
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 import shutil
 import subprocess
 import sys
@@ -140,6 +141,20 @@ class Site:
         runs = {name: self.member(name, **kwargs) for name in names or self.roles}
         return {name: run.result() for name, run in runs.items()}
 
+    def apply_sls(self, test: bool = False) -> dict[str, dict[str, dict]]:
+        """
+        Apply the membership and token states of salt/swarm/init.sls to all nodes at once: {node: {state: return}}.
+        """
+        listed = re.findall(r"(?m)^  swarm\.(\w+):$", (ROOT / "salt/swarm/init.sls").read_text())
+        sls = {state: {f"swarm.{state}": [{"name": "omega"}]} for state in listed[: listed.index("cluster")]}
+        for name in self.roles:
+            (self.root / name / "states" / "form.sls").write_text(yaml.safe_dump(sls, sort_keys=False))
+        runs = {name: self.call(name, "state.apply", "form", test=test) for name in self.roles}
+        return {
+            name: {ret["__id__"]: ret for key, ret in run.result().items() if key.startswith("swarm_|-")}
+            for name, run in runs.items()
+        }
+
     def form(self, **settings) -> None:
         """
         What `apply` does on all nodes, without a salt-call: for tests whose subject comes after it.
@@ -152,8 +167,8 @@ class Site:
 
     def _form(self, name: str, settings: dict) -> tuple[bool, str]:
         store = Store(consul_client.connect(self.consul_url, self.tokens[name]), name)
-        want = member_run.wanted(self.pillar["rpiomega"], name, swarm=settings)
-        return loop.apply(member_run.Run(Engine(self.dockerds[name].base_url), store, want))
+        spec = member_run.member_spec(self.pillar["rpiomega"], name, swarm=settings)
+        return loop.apply(member_run.MemberRun(Engine(self.dockerds[name].base_url), store, spec))
 
     def sockets(self) -> dict[str, str]:
         return {name: self.dockerds[name].base_url for name in self.roles}

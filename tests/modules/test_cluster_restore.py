@@ -88,7 +88,7 @@ def hand_made_database(engine, daemons, node):
     container = ContainerSpec(stack_site.IMAGE, stack_site.SLEEP, mounts=["db:/data"], stop_grace_period=10**9)
     engine.api.create_service(TaskTemplate(container, placement=[f"node.hostname=={node}"], networks=["host"]), "db")
     until(lambda: [task for task in engine.listed("tasks") if task["Status"]["State"] == "running"], 60, "its task")
-    engine.update_service("db", maintenance.unconstrained(f"node.hostname=={node}"))
+    engine.update_service("db", maintenance.remove_constraints(f"node.hostname=={node}"))
     return Data(VOLUME, "db")
 
 

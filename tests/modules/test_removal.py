@@ -190,7 +190,7 @@ def test_a_node_called_by_a_number_is_found_by_its_name(load_modules, monkeypatc
     """Salt's command line makes a number of it."""
     asked = []
     monkeypatch.setattr(
-        f"omega.swarm.removal.{'look' if 'removal' in function else 'drop'}", lambda *a: asked.append(a)
+        f"omega.swarm.removal.{'inspect' if 'removal' in function else 'drop'}", lambda *a: asked.append(a)
     )
     load_modules()[function](3)
     assert asked[0][2] == "3"

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from omega.swarm.api import Local, local_of
+from omega.swarm.api import LocalNode, local_of
 from omega.swarm.certificate import autolocked
 from omega.swarm.check import (
     address_towards,
@@ -31,7 +31,7 @@ def modules(root, name, text):
 
 def test_f44_a_kernel_without_vxlan_is_refused_with_the_hint(tmp_path):
     modules(tmp_path, "modules.dep", "kernel/net/bridge/bridge.ko.xz:\n")
-    problems, _ = host_problems(Local(), root=str(tmp_path))
+    problems, _ = host_problems(LocalNode(), root=str(tmp_path))
     assert len(problems) == 1
     assert "linux-modules-extra-raspi" in problems[0]
     assert "reboot" in problems[0]
@@ -46,17 +46,17 @@ def test_f44_a_kernel_without_vxlan_is_refused_with_the_hint(tmp_path):
 )
 def test_vxlan_is_found_as_a_module_and_built_in(tmp_path, name, text):
     modules(tmp_path, name, text)
-    assert host_problems(Local(), root=str(tmp_path)) == ([], [])
+    assert host_problems(LocalNode(), root=str(tmp_path)) == ([], [])
 
 
 def test_vxlan_that_is_in_use_needs_no_module_list(tmp_path):
     modules(tmp_path, "modules.dep", "")
     (tmp_path / "sys/module/vxlan").mkdir(parents=True)
-    assert host_problems(Local(), root=str(tmp_path))[0] == []
+    assert host_problems(LocalNode(), root=str(tmp_path))[0] == []
 
 
 def test_a_host_whose_modules_are_not_to_be_seen_is_not_refused(tmp_path):
-    assert host_problems(Local(), root=str(tmp_path))[0] == []
+    assert host_problems(LocalNode(), root=str(tmp_path))[0] == []
 
 
 def test_f44_a_missing_memory_cgroup_is_a_warning_with_the_flags(tmp_path):
@@ -77,16 +77,16 @@ def test_f43_the_nftables_backend_is_refused(tmp_path):
 def test_f43_the_nftables_backend_is_refused_before_docker_has_read_it(tmp_path):
     (tmp_path / "etc/docker").mkdir(parents=True)
     (tmp_path / "etc/docker/daemon.json").write_text('{"firewall-backend": "nftables"}')
-    assert "Swarm needs the iptables backend" in host_problems(Local(), root=str(tmp_path))[0][0]
+    assert "Swarm needs the iptables backend" in host_problems(LocalNode(), root=str(tmp_path))[0][0]
     (tmp_path / "etc/docker/daemon.json").write_text('{"firewall-backend": "iptables"}')
-    assert host_problems(Local(), root=str(tmp_path))[0] == []
+    assert host_problems(LocalNode(), root=str(tmp_path))[0] == []
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="mounts a file system")
 def test_f42_a_disk_that_runs_full_is_refused(tmp_path):
     subprocess.run(["mount", "-t", "tmpfs", "-o", "size=8m", "tmpfs", tmp_path], check=True)
     try:
-        local = Local(data_root=str(tmp_path))
+        local = LocalNode(data_root=str(tmp_path))
         assert host_problems(local, 7)[0] == []
         (tmp_path / "layer").write_bytes(bytes(3 * 2**20))
         assert "only 5 MiB are free" in host_problems(local, 7)[0][0]

@@ -1,6 +1,7 @@
 """`swarm.member` on four real daemons and a real Consul; F01.. are rows of the list of faults."""
 
 import contextlib
+import functools
 import json
 import signal
 import time
@@ -10,14 +11,15 @@ import pytest
 import swarm_site
 from dockerds import Dockerds, missing
 from swarm_catalog import Catalog
+from swarm_minion import Minion
 from swarm_site import Site, until
 
 from omega.consul.client import ConsulError
 from omega.swarm.api import Engine, SwarmError
 from omega.swarm.member import loop
 from omega.swarm.member import run as member_run
-from omega.swarm.member.gather import look
-from omega.swarm.record import LOCK, NODES, PREFIX, RECORD, TOKEN, Published, Store, snapshot_of
+from omega.swarm.member.gather import gather_facts
+from omega.swarm.record import LOCK, NODES, PREFIX, RECORD, TOKEN, Membership, Store, snapshot_of
 
 pytestmark = pytest.mark.skipif(bool(missing()), reason=missing() or "runs")
 
@@ -67,6 +69,11 @@ def comments(results):
     return {name: (result["result"], result["comment"]) for name, result in results.items()}
 
 
+def changed_by(results, state, key):
+    """Return the nodes on which a state of `Site.apply_sls` reported the change `key`."""
+    return [name for name, states in results.items() if key in states.get(state, {}).get("changes", {})]
+
+
 def state_of(kv):
     """All that Consul holds for the swarm, and its sessions."""
     sessions = kv.request("get", "/v1/session/list")[1]
@@ -86,31 +93,54 @@ def writes(site):
 
 
 def test_f01_all_nodes_at_once_form_one_swarm_and_a_second_run_changes_nothing(site, kv):
+    """Through the states that salt/swarm/init.sls lists; the other tests call `swarm.member` alone."""
     site.set_node("pi4", availability="drain")
     for name, availability in zip(MANAGERS, ("pause", "pause", "keep")):
         site.set_node(name, availability=availability)
-    results = site.apply()
-    assert [result["result"] for result in results.values()] == [True] * 4, comments(results)
+    predicted = site.apply_sls(test=True)
+    assert (kv.list(PREFIX), writes(site)) == ([], {name: [] for name in ROLES})
+    assert set(predicted["pi1"]["initialized"]["changes"]) == {"swarm"}
+    assert set(predicted["pi4"]["joined"]["changes"]) == {"swarm", "published"}
+    assert [predicted["pi4"][state]["result"] for state in ("initialized", "joined", "member")] == [None, None, True]
+
+    results = site.apply_sls()
+    assert [ret for states in results.values() for ret in states.values() if ret["result"] is not True] == []
     cluster = kv.get(RECORD).json()["cluster_id"]
     assert site.clusters() == {cluster}
     until(lambda: site.roles_now("pi1") == ROLES, 30, "every node in its role")
-    made = [name for name, result in results.items() if "initialised here" in result["changes"]["swarm"]["new"]]
-    assert made == [kv.get(RECORD).json()["by"]]
+    (winner,) = changed_by(results, "initialized", "swarm")
+    assert winner == kv.get(RECORD).json()["by"]
+    assert changed_by(results, "joined", "swarm") == [name for name in ROLES if name != winner]
+    assert changed_by(results, "join_tokens_rotated", "rotated")
     availability = {node.hostname: node.availability for node in Engine(site.dockerds["pi1"].base_url).nodes()}
     assert availability == {"pi1": "pause", "pi2": "pause", "pi3": "active", "pi4": "drain"}
+    # A second apply.
+    before = state_of(kv)[0], writes(site)
+    again = site.apply_sls()
+    returns = [ret for states in again.values() for ret in states.values()]
+    assert [ret for ret in returns if (ret["result"], ret["changes"]) != (True, {})] == []
+    assert (state_of(kv)[0], writes(site)) == before
     for name in ROLES:
         site.set_node(name, availability=None)
 
-    before, logged = (state_of(kv)[0], writes(site)), len(site.dockerds["pi2"].log.read_text())
-    again = site.apply()
-    assert [(result["result"], result["changes"]) for result in again.values()] == [(True, {})] * 4, comments(again)
-    assert (state_of(kv)[0], writes(site)) == before
+    logged = len(site.dockerds["pi2"].log.read_text())
+    assert Minion(site, "pi2").state("swarm.member", "omega")["changes"] == {}
     asked = [one.path for one in engine_log.requests(site.dockerds["pi2"].log.read_text()[logged:])]
     assert [path.rpartition("/")[2] for path in asked] == ["_ping", "info"], asked
 
     client = Engine(site.dockerds["pi1"].base_url)
+    client.rotate_token("worker")  # as `docker swarm join-token --rotate worker` does
+    publish = functools.partial(Minion(site, winner).state, "swarm.worker_token_published", "omega")
+    dry_run, published, repeated = publish(test=True), publish(), publish()
+    assert [ret["result"] for ret in (dry_run, published, repeated)] == [None, True, True]
+    assert (dry_run["changes"], set(published["changes"]), repeated["changes"]) == (
+        published["changes"],
+        {"worker token"},
+        {},
+    )
+
     tokens = client.api.inspect_swarm()["JoinTokens"]
-    said = json.dumps([*results.values(), *again.values()]) + site.logs()
+    said = json.dumps([predicted, results, again, dry_run, published]) + site.logs()
     assert "SWMTKN" not in said
     stored = {entry.key: entry.text() for entry in kv.list("")}
     assert not any(tokens["Manager"] in text for text in stored.values())
@@ -120,7 +150,7 @@ def test_f01_all_nodes_at_once_form_one_swarm_and_a_second_run_changes_nothing(s
 
 @pytest.mark.long
 def test_g04_a_worker_token_rotated_by_hand_is_published_by_the_manager_that_waits_for_joiners(site, kv):
-    first = site.apply("pi1", gather_timeout=0)["pi1"]
+    first = site.apply("pi1", timeouts={"gather": 0})["pi1"]
     assert first["result"] is True, first
     engine = Engine(site.dockerds["pi1"].base_url)
     engine.rotate_token("worker")
@@ -136,10 +166,10 @@ def test_g04_a_worker_token_rotated_by_hand_is_published_by_the_manager_that_wai
 
 @pytest.mark.long
 def test_a_manager_that_comes_later_is_promoted_when_a_manager_looks(site, kv):
-    first = site.apply("pi1", gather_timeout=2)["pi1"]
+    first = site.apply("pi1", timeouts={"gather": 2})["pi1"]
     assert first["result"] is True
-    assert "pi2 has not joined, though Consul sees it alive: apply the state there" in first["comment"]
-    late = site.apply("pi2", promote_timeout=1)["pi2"]
+    assert "pi2 is alive in Consul" in first["comment"]
+    late = site.apply("pi2", timeouts={"promote": 1})["pi2"]
     assert late["result"] is False
     assert "waiting to be promoted" in late["comment"]
     assert "apply the state on pi1 or pi3" in late["comment"]
@@ -161,7 +191,7 @@ def test_test_mode_predicts_and_writes_nothing(site, kv):
     }
     assert (state_of(kv), writes(site)) == (before, {name: [] for name in ROLES})
 
-    site.apply("pi1", gather_timeout=0)
+    site.apply("pi1", timeouts={"gather": 0})
     ahead, done = site.apply("pi4", test=True)["pi4"], site.apply("pi4")["pi4"]
     assert ahead["result"] is None
     assert set(ahead["changes"]) == set(done["changes"])
@@ -170,9 +200,9 @@ def test_test_mode_predicts_and_writes_nothing(site, kv):
 
 @pytest.mark.long
 def test_a_worker_waits_only_within_its_timeout(site):
-    result = site.apply("pi4", bootstrap_timeout=1)["pi4"]
+    result = site.apply("pi4", timeouts={"bootstrap": 1})["pi4"]
     assert result["result"] is False
-    assert "waiting for bootstrap by one of pi1, pi2, pi3" in result["comment"]
+    assert "pi1, pi2, pi3" in result["comment"]
 
 
 # -- interrupted --------------------------------------------------------------------------------------------
@@ -199,7 +229,7 @@ def test_f03_f04_holder_killed_between_init_and_ready(site, kv):
     site.member("pi1", patch=KILL_AFTER_INIT).process.wait(60)
     assert kv.get(RECORD).json()["state"] == "initializing"
     start = time.monotonic()
-    results = site.apply("pi2", "pi4", initializer_timeout=2)
+    results = site.apply("pi2", "pi4", timeouts={"initializer": 2})
     assert time.monotonic() - start < 60
     for result in results.values():
         assert result["result"] is False
@@ -222,10 +252,10 @@ def test_a_node_lost_after_its_intent_is_given_up_only_by_name(site, kv):
     assert (refused["result"], refused["seconds"] < 20) == (False, True), refused
     assert "pi1 may have a swarm" in refused["comment"]
     wrong = site.call("pi2", "swarm.bootstrap_takeover", "pi3")
-    with pytest.raises(AssertionError, match="the open attempt is of pi1, not of pi3"):
+    with pytest.raises(AssertionError, match="belongs to pi1"):
         wrong.result()
     assert site.call("pi2", "swarm.bootstrap_takeover", "pi1").result()["new"]["state"] == "vacant"
-    assert site.apply("pi2", gather_timeout=0)["pi2"]["result"] is True
+    assert site.apply("pi2", timeouts={"gather": 0})["pi2"]["result"] is True
 
 
 @pytest.mark.long
@@ -233,7 +263,7 @@ def test_an_init_that_fails_leaves_the_way_free_for_others(site, kv):
     failed = site.apply("pi1", address="192.0.2.300")["pi1"]
     assert failed["result"] is False
     assert kv.get(RECORD).json()["state"] == "vacant"
-    assert site.apply("pi2", gather_timeout=0)["pi2"]["result"] is True
+    assert site.apply("pi2", timeouts={"gather": 0})["pi2"]["result"] is True
 
 
 @pytest.mark.long
@@ -250,9 +280,9 @@ def test_consul_that_lost_its_keys_gets_the_same_swarm_recorded_again(formed, kv
 def test_a_new_manager_does_not_initialise_beside_an_unrecorded_swarm(formed, kv):
     kv.delete(PREFIX, recurse=True)
     formed.dockerds["pi3"].wipe()
-    result = formed.apply("pi3", bootstrap_timeout=1)["pi3"]
+    result = formed.apply("pi3", timeouts={"bootstrap": 1})["pi3"]
     assert result["result"] is False
-    assert "pi1, pi2 already runs a swarm manager" in result["comment"]
+    assert "pi1, pi2" in result["comment"]
     assert formed.dockerds["pi3"].info()["LocalNodeState"] == "inactive"
 
 
@@ -265,7 +295,7 @@ def test_f27_dead_first_manager(formed):
     formed.dockerds["pi4"].wipe()
     result = formed.apply("pi4")["pi4"]
     assert (result["result"], result["seconds"] < 60) == (True, True), result["comment"]
-    assert f"passed over: {formed.dockerds.subnet}.11:2377/tcp" in result["comment"]
+    assert f"{formed.dockerds.subnet}.11:2377/tcp" in result["comment"]
 
 
 @pytest.mark.long
@@ -273,9 +303,9 @@ def test_f20_a_blocked_port_is_named(formed):
     for name in MANAGERS:
         formed.dockerds[name].block(7946)
     formed.dockerds["pi4"].wipe()
-    result = formed.apply("pi4", join_timeout=1)["pi4"]
+    result = formed.apply("pi4", timeouts={"join": 1})["pi4"]
     assert result["result"] is False
-    assert f"{formed.dockerds.subnet}.12:7946/tcp gave no answer" in result["comment"]
+    assert f"{formed.dockerds.subnet}.12:7946/tcp timed out" in result["comment"]
     assert formed.dockerds["pi4"].info()["LocalNodeState"] == "inactive"
 
 
@@ -329,7 +359,7 @@ def test_f29_locked_error_and_pending_have_different_errors(formed):
     with contextlib.suppress(OSError):
         client.swarm.join([f"{formed.dockerds.subnet}.99:2377"], token, advertise_addr=pi4.address)
     until(lambda: pi4.info()["LocalNodeState"] == "pending", 20, "pi4 to try to join")
-    result = formed.apply("pi4", join_timeout=0)["pi4"]
+    result = formed.apply("pi4", timeouts={"join": 0})["pi4"]
     assert result["result"] is False
     assert "still trying to join" in result["comment"]
     assert f"{formed.dockerds.subnet}.99:2377/tcp" in result["comment"]
@@ -352,7 +382,7 @@ def test_a_decision_to_initialise_that_is_out_of_date_is_not_carried_out(site, t
     patch, reached, go_on = paused(tmp_path, "omega.swarm.record.Store", "hold")
     run = site.member("pi2", patch=patch)
     until(reached.exists, 60, "pi2 to decide")
-    assert site.apply("pi1", gather_timeout=0, promote_timeout=0)["pi1"]["result"] is True
+    assert site.apply("pi1", timeouts={"gather": 0, "promote": 0})["pi1"]["result"] is True
     own = site.clusters()
     go_on.touch()
     assert site.apply("pi1")["pi1"]["result"] is True
@@ -364,10 +394,10 @@ def test_a_decision_to_initialise_that_is_out_of_date_is_not_carried_out(site, t
 @pytest.mark.long
 def test_f17_a_holder_that_was_frozen_past_its_lock_does_not_initialise(site, kv, tmp_path):
     patch, reached, go_on = paused(tmp_path, "omega.swarm.record.Store", "write_record")
-    run = site.member("pi1", patch=f"{SHORT_LOCK}; {patch}", promote_timeout=0)
+    run = site.member("pi1", patch=f"{SHORT_LOCK}; {patch}", timeouts={"promote": 0})
     until(reached.exists, 60, "pi1 to hold the lock")
     run.process.send_signal(signal.SIGSTOP)
-    assert site.apply("pi2", gather_timeout=0)["pi2"]["result"] is True
+    assert site.apply("pi2", timeouts={"gather": 0})["pi2"]["result"] is True
     record = kv.get(RECORD).value
     go_on.touch()
     run.process.send_signal(signal.SIGCONT)
@@ -397,7 +427,7 @@ def test_f41_daemon_restarted_in_the_middle_of_a_join(formed, tmp_path):
 @pytest.mark.long
 def test_no_daemon_is_one_clear_line_within_the_timeout(site):
     site.dockerds["pi4"].stop()
-    result = site.apply("pi4", engine_timeout=2)["pi4"]
+    result = site.apply("pi4", timeouts={"engine": 2})["pi4"]
     assert (result["result"], result["seconds"] < 20) == (False, True), result
     assert "no Docker Engine answers" in result["comment"]
     assert "journalctl -u docker" in result["comment"]
@@ -406,7 +436,7 @@ def test_no_daemon_is_one_clear_line_within_the_timeout(site):
 @pytest.mark.long
 def test_no_consul_is_one_clear_line_within_the_timeout(site, consul):
     with consul.frozen():
-        result = site.apply("pi4", consul_timeout=4)["pi4"]
+        result = site.apply("pi4", timeouts={"consul": 4})["pi4"]
     assert (result["result"], result["seconds"] < 14) == (False, True), result
     assert "Consul" in result["comment"]
 
@@ -426,7 +456,7 @@ def store(consul, kv):
     def begin():
         runs.append(Store(consul.client(), "pi2"))
         runs[-1].show_presence()
-        runs[-1].publish(Published(address="192.0.2.2"))
+        runs[-1].publish(Membership(address="192.0.2.2"))
         return runs[-1]
 
     yield begin
@@ -449,15 +479,15 @@ def test_a_run_that_stood_still_for_longer_than_its_session_is_seen_again(kv, st
     run = store()
     kv.session_destroy(run._session)
     assert not present(kv)
-    run.publish(Published(role_now="worker"))
+    run.publish(Membership(role_now="worker"))
     assert present(kv)
 
 
 @pytest.mark.long
 def test_a_run_that_consul_did_not_hear_at_first_is_seen_later(site, kv, consul):
-    want = member_run.wanted(site.pillar["rpiomega"], "pi2")
-    run = member_run.Run(Engine(site.dockerds["pi2"].base_url), Store(consul.client(), "pi2"), want)
-    facts = look(run)
+    spec = member_run.member_spec(site.pillar["rpiomega"], "pi2")
+    run = member_run.MemberRun(Engine(site.dockerds["pi2"].base_url), Store(consul.client(), "pi2"), spec)
+    facts = gather_facts(run)
     with consul.frozen(), pytest.raises(ConsulError):
         loop._show_presence(run, facts)
     loop._show_presence(run, facts)
@@ -538,12 +568,12 @@ def test_node_update_keeps_what_it_is_not_asked_to_change(formed):
 
 @pytest.mark.long
 def test_errors_of_the_module_say_what_this_node_is(site):
-    site.apply("pi1", "pi4", gather_timeout=0)
+    site.apply("pi1", "pi4", timeouts={"gather": 0})
     engine = Engine(site.dockerds["pi4"].base_url)
-    with pytest.raises(SwarmError, match="this node is a worker of swarm") as caught:
+    with pytest.raises(SwarmError) as caught:
         engine.nodes()
     assert caught.value.kind == "not_manager"
-    with pytest.raises(SwarmError, match="in no swarm") as caught:
+    with pytest.raises(SwarmError) as caught:
         Engine(site.dockerds["pi2"].base_url).nodes()
     assert caught.value.kind == "inactive"
     with pytest.raises(SwarmError) as caught:

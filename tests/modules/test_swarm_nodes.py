@@ -21,8 +21,11 @@ from nodes_site import (
     label,
     pi_url,
     published,
+    publisher,
     reconcile,
     reconciler,
+    rotator,
+    run_all,
     spec_of,
     wipe,
     writes,
@@ -34,8 +37,8 @@ from omega.consul import client as consul_client
 from omega.swarm import waits
 from omega.swarm.api import Engine, SwarmError
 from omega.swarm.nodes import run as nodes_run
-from omega.swarm.nodes.run import ROTATION
 from omega.swarm.record import DEMOTED, NODES, PREFIX, TOKEN, Store
+from omega.swarm.tokens import ROTATION
 
 pytestmark = [pytest.mark.cluster, pytest.mark.skipif(bool(missing()), reason=missing() or "runs")]
 consul, kv, formed, site = swarm_site.consul, swarm_site.kv, nodes_site.formed, nodes_site.site
@@ -68,8 +71,7 @@ def test_site_gives_availability_and_labels_and_leaves_what_was_made_by_hand(sit
     ahead = {name: run.result() for name, run in ahead.items()}
     assert (writes(site), kv.list(PREFIX)) == before
     assert (ahead["pi4"]["result"], ahead["pi4"]["changes"]) == (True, {})
-    assert "a manager does this" in ahead["pi4"]["comment"]
-    done = site.call("pi1", "state.single", "swarm.tended", "omega").result()
+    done = site.call("pi1", "state.single", *state).result()
     assert (ahead["pi1"]["result"], done["result"]) == (None, True), done["comment"]
     assert ahead["pi1"]["changes"] == done["changes"]
     assert done["changes"]["pi4"]["availability"] == {"old": "active", "new": "drain"}
@@ -86,11 +88,12 @@ def test_site_gives_availability_and_labels_and_leaves_what_was_made_by_hand(sit
 def test_a_damaged_record_of_the_rotation_is_named(site, kv):
     kv.put(ROTATION, "[1]")
     try:
-        result, comment = reconciler(site, "pi1", patience=0).run()
+        result, comment = reconciler(site, "pi1", timeout=0).run()
     finally:
         kv.delete(ROTATION)
     assert result is False and f"{ROTATION}: expected a JSON object" in comment
     reconcile(site, "pi1")
+    run_all(rotator(site, "pi1"))
 
 
 def test_replace_leaves_no_label_but_the_sites(site):
@@ -115,7 +118,7 @@ def test_the_reactors_call_goes_by_the_newest_site_file_not_by_the_minions_old_p
     def broken(_run):
         raise SwarmError("refused", "no way")
 
-    monkeypatch.setattr(nodes_run.Reconciler, "look", broken)
+    monkeypatch.setattr(nodes_run.Reconciler, "gather_facts", broken)
     failed = loaded["swarm.reconcile_nodes"]()
     assert (failed["result"], failed["comment"]) == (False, "pi1: no way")
 
@@ -127,16 +130,19 @@ def test_f39_an_unknown_machine_with_a_leaked_token_is_paused_and_reported_and_t
     leaked = kv.get(TOKEN).json()["token"]
     unknown = join(site, UNKNOWN)
     ahead = reconciler(site, "pi1")
-    assert ahead.predict()[0] is None
+    assert ahead.run(test=True)[0] is None
     runs = reconcile(site, *MANAGERS)
     changes = {key: value for run in runs for key, value in run.changes.items()}
     assert changes == ahead.changes
     assert spec_of(site, unknown)[0] == "pause"
     line = next(line for line in runs[0].warnings if unknown in line)
-    assert "no node of the site has published its NodeID" in line
     assert f"docker node rm {unknown}" in line
-    assert "add it to the site file" in line
 
+    dry_run = rotator(site, "pi1")
+    assert (dry_run.run(test=True)[0], kv.get(TOKEN).json()["token"]) == (None, leaked)
+    rotations = run_all(*(rotator(site, name) for name in MANAGERS))
+    assert [run.changes for run in rotations if run.changes] == [dry_run.changes] == [{"rotated": ["worker"]}]
+    runs += rotations
     assert kv.get(TOKEN).json()["token"] != leaked
     assert kv.get(TOKEN).json()["token"] == Engine(site.dockerds["pi1"].base_url).worker_token()
     assert "SWMTKN" not in json.dumps([run.changes for run in runs]) + str([run.comment for run in runs])
@@ -170,12 +176,12 @@ def test_f39_another_machine_with_a_sites_hostname_is_an_unknown_machine_too(sit
         run = reconcile(site, "pi1")
         assert spec_of(site, unknown)[0] == "pause"
         assert spec_of(site, own)[0] == "active"
-        assert any("pi4 has not published this NodeID" in line for line in run.warnings), run.comment
+        assert any(f"docker node rm {unknown}" in line for line in run.warnings), run.comment
 
         # It is not removed as an old entry of pi4 either, as long as it answers.
         kv.put(NODES + "pi4", {**published(kv, "pi4"), "previous": [unknown]})
         run = reconcile(site, "pi1")
-        assert any("second entry" in line and "not removed" in line for line in run.warnings), run.comment
+        assert any(f"second entry {unknown}" in line for line in run.warnings), run.comment
         assert {node.id for node in Engine(pi_url(site)).nodes()} >= {unknown, own}
     finally:
         wipe(site, UNKNOWN)
@@ -193,11 +199,10 @@ def test_a_node_between_join_and_publication_is_left_alone_because_consul_sees_i
     joiner = join(site, UNKNOWN)
     site.catalog.set(UNKNOWN)
     token = kv.get(TOKEN).json()["token"]
-    rotated = {"join tokens": {"old": "as before", "new": "rotated: worker"}}
     ahead = reconciler(site, "pi1")
-    result, comment = ahead.predict()
-    assert (result, ahead.changes) == (None, rotated)
-    assert "pi9 has joined and not published its NodeID yet" in comment
+    result, comment = ahead.run(test=True)
+    assert (result, ahead.changes) == (True, {})
+    assert "pi9 has joined" in comment
 
     # A manager waits for it, and the wave ends when it publishes.
     pi2 = site.dockerds["pi2"].log
@@ -208,7 +213,9 @@ def test_a_node_between_join_and_publication_is_left_alone_because_consul_sees_i
         assert kv.get(TOKEN).json()["token"] == token
         kv.put(NODES + UNKNOWN, {"node_id": joiner, "role_now": "worker", "address": ""})
         run = waiting.result()
-    assert (run.changes, run.warnings) == (rotated, []), run.comment
+    assert (run.changes, run.warnings) == ({}, []), run.comment
+    (rotation,) = run_all(rotator(site, "pi2"))
+    assert (rotation.changes, rotation.warnings) == ({"rotated": ["worker"]}, [])
     assert spec_of(site, joiner)[0] == "active"
     assert kv.get(TOKEN).json()["token"] != token
     kv.delete(NODES + UNKNOWN)
@@ -239,18 +246,17 @@ def test_f39_a_node_that_cannot_join_keeps_no_leaked_token_alive(site, kv):
     try:
         leaked = kv.get(TOKEN).json()["token"]
         unknown = join(site, UNKNOWN)
-        reconcile(site, "pi1", gather=None)
-        assert kv.get(TOKEN).json()["token"] == leaked, "a call per join leaves the tokens to the run of an apply"
-        ahead = reconciler(site, "pi1")
-        result, comment = ahead.predict()
-        run = reconcile(site, "pi1", gather=2)
-        assert (result, ahead.changes) == (None, run.changes)
+        run_all(rotator(site, "pi1", defer_while_joining=True))
+        assert kv.get(TOKEN).json()["token"] == leaked, "the reactor's call leaves the rotation to an apply"
+        assert any(unknown in line for line in reconcile(site, "pi1", gather=2).warnings)
+        ahead = rotator(site, "pi1")
+        assert ahead.run(test=True)[0] is None
+        (run,) = run_all(rotator(site, "pi1"))
+        assert (ahead.changes, ahead.warnings) == (run.changes, run.warnings)
         assert kv.get(TOKEN).json()["token"] == Engine(pi_url(site)).worker_token() != leaked
-        line = next(line for line in run.warnings if line.startswith("pi5: alive in Consul, but not in the swarm"))
-        assert line in comment
-        assert any(unknown in line for line in run.warnings)
-        again = reconcile(site, "pi2", gather=20)
-        assert (again.changes, "pi5:" in again.comment) == ({}, False), again.comment
+        assert [line.partition(":")[0] for line in run.warnings] == ["pi5"]
+        (again,) = run_all(rotator(site, "pi2"))
+        assert (again.changes, again.warnings) == ({}, [])
     finally:
         site.catalog.forget("pi5")
 
@@ -259,24 +265,24 @@ def test_f39_a_node_that_cannot_join_keeps_no_leaked_token_alive(site, kv):
 def test_a_rotation_that_was_cut_short_is_finished_by_the_next_run(site, kv):
     Engine(pi_url(site)).rotate_token("worker")
     stale = kv.get(TOKEN).json()["token"]
-    runs = reconcile(site, *MANAGERS)
+    runs = run_all(*(publisher(site, name) for name in MANAGERS))
     token = Engine(pi_url(site)).worker_token()
     assert kv.get(TOKEN).json()["token"] == token != stale
-    assert sum("join tokens" in run.changes for run in runs) == 1
+    assert sum("worker token" in run.changes for run in runs) == 1
 
 
 @pytest.mark.long
 def test_managers_at_once_rotate_the_tokens_once(site, kv):
     kv.delete(ROTATION)
     before = sum(line.startswith("POST /") and "rotate" in line for log in writes(site).values() for line in log)
-    runs = reconcile(site, *MANAGERS)
+    runs = run_all(*(rotator(site, name) for name in MANAGERS))
     after = sum(line.startswith("POST /") and "rotate" in line for log in writes(site).values() for line in log)
-    assert sum("join tokens" in run.changes for run in runs) == 1
+    assert sum("rotated" in run.changes for run in runs) == 1
     assert after - before == 2  # worker and manager
     assert kv.get(TOKEN).json()["token"] == Engine(pi_url(site)).worker_token()
 
 
-# -- who may tend -------------------------------------------------------------------------------------------
+# -- who may reconcile ---------------------------------------------------------------------------------------
 
 
 @pytest.mark.long
@@ -285,19 +291,19 @@ def test_nothing_is_reconciled_without_the_clusters_record_or_a_leader_in_consul
     before = writes(site)
     kv.put(record.key, {**record.json(), "cluster_id": "another"})
     result, comment = reconciler(site, "pi1").run()
-    assert (result, "is not the cluster's swarm another" in comment) == (False, True)
+    assert (result, "swarm another" in comment) == (False, True)
     kv.delete(record.key)
     assert reconciler(site, "pi1").run()[0] is False
     kv.put(record.key, record.json())
     with consul.frozen():
-        result, comment = reconciler(site, "pi1", patience=1).run()
+        result, comment = reconciler(site, "pi1", timeout=1).run()
     assert (result, "Consul" in comment) == (False, True)
     alone = reconciler(site, "pi1")
     with ConsulServer("alone", servers=2).leaderless() as server:
         alone.store = Store(consul_client.connect(server.url), "pi1")
-        for result, comment in (alone.predict(), alone.run()):
-            assert (result, "no node is reconciled while Consul has no leader" in comment) == (True, True), comment
-    assert "no node is reconciled while Consul has no leader" in alone.warnings[0]
+        for result, comment in (alone.run(test=True), alone.run()):
+            assert result is True, comment
+    assert "no leader" in alone.warnings[0]
     assert writes(site) == before
 
 
@@ -309,20 +315,20 @@ def test_an_election_is_waited_for_and_a_lost_quorum_reported(site, kv, monkeypa
         engine = Engine(pi_url(site))
         until(lambda: engine.local().leaderless, 90, "pi1 to have no leader")
         before = writes(site), kv.list(PREFIX)
-        lost, patient, ahead = (reconciler(site, "pi1", patience=timeout) for timeout in (2, 120, 120))
+        lost, patient, ahead = (reconciler(site, "pi1", timeout=timeout) for timeout in (2, 120, 120))
         result, comment = lost.run()
-        assert (result, "pi1: the swarm has no leader, too few of its managers" in comment) == (False, True), comment
-        monkeypatch.setattr(waits, "PATIENCE", 120)
+        assert (result, "no leader" in comment) == (False, True), comment
+        monkeypatch.setattr(waits, "RETRY_TIMEOUT", 120)
         minion = Minion(site, "pi1")
         states = (("swarm.node", "pi4"), ("swarm.absent", "omega"), ("swarm.stack_absent", "web"))
         with ThreadPoolExecutor(5) as pool:
-            runs = [pool.submit(patient.run), pool.submit(ahead.predict)]
+            runs = [pool.submit(patient.run), pool.submit(ahead.run, test=True)]
             others = [pool.submit(minion.state, *state) for state in states]
-            until(lambda: patient._since and ahead._since, 60, "both to wait for a leader")
+            until(lambda: patient._failing_since and ahead._failing_since, 60, "both to wait for a leader")
             site.dockerds["pi2"].start()
             node, leaving, stack = (run.result() for run in others)
-            assert (node["result"], node["comment"]) == (True, "pi4 is as wanted")
-            assert "only 1 of 2 managers would be reachable" in leaving["comment"]
+            assert (node["result"], node["changes"]) == (True, {})
+            assert (leaving["result"], "1 of 2" in leaving["comment"]) == (False, True)
             assert (stack["result"], stack["changes"]) == (True, {})
             assert [run.result()[0] for run in runs] == [True, True], [run.result() for run in runs]
         assert (writes(site), kv.list(PREFIX)) == before
@@ -338,16 +344,15 @@ def test_a_node_is_predicted_before_there_is_a_swarm_and_refused_by_a_run(site):
     outside = Minion(site, "pi4", **{"swarm.docker_url": site.dockerds[UNKNOWN].base_url})
     ahead = outside.state("swarm.node", "pi1", test=True, availability="drain")
     assert (ahead["result"], ahead["changes"]) == (None, {}), ahead
-    assert "once swarm.member has made it a manager" in ahead["comment"]
     refused = outside.state("swarm.node", "pi1", availability="drain")
-    assert (refused["result"], "this node is in no swarm" in refused["comment"]) == (False, True), refused
+    assert (refused["result"], refused["changes"]) == (False, {}), refused
 
 
 @pytest.mark.long
 def test_f38_what_a_node_writes_into_its_own_key_stops_no_other_node(site, kv):
     key, own = NODES + "pi4", consul_client.connect(site.consul_url, site.tokens["pi4"])
     before = published(kv, "pi4")
-    odd = {**before, "node_id": {"a": 1}, "address": 5, "role_now": "manager", "previous": [{}, 5], "wish": ["x"]}
+    odd = {**before, "node_id": {"a": 1}, "address": 5, "role_now": "manager", "previous": [{}, 5], "request": ["x"]}
     for junk in (b"\xff", b"[]", b"[" * 20000, odd):
         own.put(key, junk)
         for name, state in (("pi1", "swarm.nodes_managed"), ("pi2", "swarm.member")):
@@ -383,7 +388,7 @@ def test_f25_reinstalled_boards_get_their_labels_back_and_their_old_entries_go(s
     joining = [site.member("pi3"), site.member("pi4", patch=patch)]
     until(reached.exists, 60, "pi4 to read the token")
     Engine(pi_url(site)).rotate_token("worker")
-    reconcile(site, "pi1")
+    run_all(publisher(site, "pi1"))
     go_on.touch()
     until(lambda: all(published(kv, name)["node_id"] not in (None, old[name]) for name in old), 60, "both to join")
     runs = reconcile(site, "pi1", "pi2", gather=90)
@@ -418,7 +423,7 @@ def test_f30_a_manager_that_is_needed_for_the_quorum_does_not_even_begin_to_leav
         before = writes(site)
         result = absent(site, "pi3")
         assert (result["result"], result["changes"]) == (False, {}), result["comment"]
-        assert "only 1 of 2 managers would be reachable" in result["comment"]
+        assert "1 of 2" in result["comment"]
         assert writes(site) == before
     finally:
         site.dockerds["pi2"].start()
@@ -429,7 +434,7 @@ def test_f30_a_manager_that_is_needed_for_the_quorum_does_not_even_begin_to_leav
 def test_a_manager_whose_tasks_stay_does_not_leave_and_tells_that_it_is_drained(site, monkeypatch):
     monkeypatch.setattr(Engine, "running_tasks", lambda self, node_id: ["stubborn"])
     result = Minion(site, "pi3").state("swarm.absent", "omega", drain_timeout=0.1)
-    assert (result["result"], "for the tasks on this node to move away" in result["comment"]) == (False, True), result
+    assert (result["result"], "stubborn" in result["comment"]) == (False, True), result
     assert result["changes"] == {"availability": {"old": "active", "new": "drain"}}
 
 

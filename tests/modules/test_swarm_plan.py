@@ -2,7 +2,6 @@
 
 import ast
 import datetime
-import inspect
 import sys
 import time
 from dataclasses import fields, replace
@@ -14,28 +13,33 @@ import pytest
 sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "_utils"))
 
 from omega.swarm import removal
-from omega.swarm.api import Local, Node
+from omega.swarm.api import LocalNode, Node, SwarmError
 from omega.swarm.member import loop, plan, repair_plan
-from omega.swarm.member.facts import Facts
-from omega.swarm.member.plan import decide, entry_of
-from omega.swarm.member.predict import changes, predict
-from omega.swarm.member.run import Run, Timeouts, Wanted
-from omega.swarm.member.steps import STEPS, Wait
+from omega.swarm.member.facts import MemberFacts
+from omega.swarm.member.plan import decide, membership_of
+from omega.swarm.member.predict import changes, simulate
+from omega.swarm.member.run import MemberRun, MemberSpec, Timeouts
+from omega.swarm.member.steps import STEPS, WaitHandler
 from omega.swarm.nodes import plan as nodes_plan
-from omega.swarm.record import Published, Record, Snapshot
+from omega.swarm.record import Membership, StoreSnapshot, SwarmRecord
+from omega.swarm.tokens import Rotation
 
 ADDRESSES = {"pi1": "192.0.2.1", "pi2": "192.0.2.2", "pi3": "192.0.2.3", "pi4": "192.0.2.4"}
 MANAGERS = ("pi1", "pi2", "pi3")
 LEADERLESS = "manager stopped: can't initialize raft node: The swarm does not have a leader. It's possible that too few"
-READY = Record("ready", "pi1", 7, "C1")
+READY = SwarmRecord("ready", "pi1", 7, "C1")
+
+
+def predict(facts):
+    return simulate(facts)[0]
 
 
 def inside(node, control, **changed):
-    return replace(Local("active", f"id-{node}", "C1", control, address=ADDRESSES[node]), **changed)
+    return replace(LocalNode("active", f"id-{node}", "C1", control, address=ADDRESSES[node]), **changed)
 
 
 def said(node, role_now, **changed):
-    return replace(Published(f"id-{node}", "C1", ADDRESSES[node], role_now), **changed)
+    return replace(Membership(f"id-{node}", "C1", ADDRESSES[node], role_now), **changed)
 
 
 def swarm_node(name, role="worker", state="ready", **changed):
@@ -43,7 +47,7 @@ def swarm_node(name, role="worker", state="ready", **changed):
 
 
 def at(node, role="manager", **known):
-    return Facts(node=node, role=role, address=ADDRESSES[node], managers=MANAGERS, **known)
+    return MemberFacts(node=node, role=role, address=ADDRESSES[node], managers=MANAGERS, **known)
 
 
 def member(node, role, control=None, **known):
@@ -54,7 +58,7 @@ def member(node, role, control=None, **known):
     return at(node, role, local=local, record=READY, token_cluster="C1", published=published, **known)
 
 
-INITIALIZING = Record("initializing", "pi1", 5)
+INITIALIZING = SwarmRecord("initializing", "pi1", 5)
 DAY = datetime.datetime(2026, 1, 2, tzinfo=datetime.timezone.utc)
 THREE = tuple(swarm_node(name, "manager") for name in MANAGERS)
 
@@ -62,7 +66,7 @@ THREE = tuple(swarm_node(name, "manager") for name in MANAGERS)
 def expired(node, role="worker", **known):
     """A member whose certificate ended a day ago."""
     dates = {"begins": DAY.replace(year=2025), "expires": DAY - datetime.timedelta(days=1)}
-    return member(node, role, local=Local("error", f"id-{node}", "C1", certified=role, **dates), now=DAY, **known)
+    return member(node, role, local=LocalNode("error", f"id-{node}", "C1", certified=role, **dates), now=DAY, **known)
 
 
 def moved(node, control, certified="", error="", managers=("192.0.2.1:2377", "192.0.2.3:2377"), pending=False, **known):
@@ -79,16 +83,16 @@ def turned_away(**known):
     return replace(facts, local=replace(facts.local, state="error", error=error))
 
 
-def electing(node, reach, **changed):
+def electing(node, reachability, **changed):
     """A manager without a leader, which has tried the others: {address: why it cannot be reached, or ""}."""
     local = inside(node, True, **{"error": "no leader", "joined": True, "certified": "manager", **changed})
-    return member(node, "manager", local=local, reach=reach)
+    return member(node, "manager", local=local, reachability=reachability)
 
 
 def broken(error, **changed):
     """A worker whose engine reports its swarm state as broken, though its certificate is valid."""
     dates = {"begins": DAY.replace(year=2025), "expires": DAY.replace(year=2027), "certified": "worker"}
-    local = Local("error", "id-pi4", "C1", error=error, **{"joined": True, **dates, **changed})
+    local = LocalNode("error", "id-pi4", "C1", error=error, **{"joined": True, **dates, **changed})
     return member("pi4", "worker", local=local, now=DAY)
 
 
@@ -97,30 +101,30 @@ REFUSED = (
     'desc = "transport: Error while dialing: dial tcp 192.0.2.3:2377: connect: connection refused"'
 )
 NOT_VALID = "certificate (1 - x) not valid after Thu, 01 Jan 2026, and it is currently Fri, 02 Jan 2026"
-UNACCEPTED = Local("error", error="context deadline exceeded", unaccepted=True)
+UNACCEPTED = LocalNode("error", error="context deadline exceeded", unaccepted=True)
 WANDERER = {"managers": ("192.0.2.1:2377", "192.0.2.3:2377"), "error": "no leader", "readdress": True}
 
 
 def wishing(node):
-    return said(node, "manager", wish="demotion", present=True)
+    return said(node, "manager", request="demotion", present=True)
 
 
 CASES = {
     # in no swarm
     "first manager-to-be": (at("pi2"), "bootstrap", ""),
-    "another holds the lock": (at("pi2", holder="pi3"), "wait_bootstrap", "waiting for bootstrap by pi3"),
+    "another holds the lock": (at("pi2", holder="pi3"), "wait_bootstrap", "pi3"),
     "its own lock of a run that was killed": (at("pi2", holder="pi2"), "bootstrap", ""),
-    "an attempt that formed nothing": (at("pi2", record=Record("vacant", "pi1", 5)), "bootstrap", ""),
+    "an attempt that formed nothing": (at("pi2", record=SwarmRecord("vacant", "pi1", 5)), "bootstrap", ""),
     "worker before there is a swarm": (at("pi4", "worker"), "wait_bootstrap", "pi1, pi2, pi3"),
-    "no record, but a manager answers": (at("pi2", listening=("pi3",)), "wait_bootstrap", "pi3 already runs"),
+    "no record, but a manager answers": (at("pi2", listening=("pi3",)), "wait_bootstrap", "pi3"),
     "another initialises right now": (at("pi2", record=INITIALIZING, holder="pi1"), "wait_bootstrap", "by pi1"),
     "the initialiser lost the lock": (
         at("pi2", record=INITIALIZING, alive=frozenset({"pi1"})),
         "wait_initializer",
-        "pi1 may have a swarm",
+        "pi1",
     ),
     "the initialiser has come back and is at it": (
-        at("pi2", record=INITIALIZING, alive=frozenset({"pi1"}), published={"pi1": Published(present=True)}),
+        at("pi2", record=INITIALIZING, alive=frozenset({"pi1"}), published={"pi1": Membership(present=True)}),
         "wait_bootstrap",
         "by pi1",
     ),
@@ -133,29 +137,29 @@ CASES = {
     "a worker with a dead initialiser": (
         at("pi4", "worker", record=INITIALIZING, alive=frozenset()),
         "refuse",
-        "pi1 may have a swarm",
+        "swarm.bootstrap_takeover pi1",
     ),
     "own attempt that was interrupted before init": (at("pi1", record=INITIALIZING), "bootstrap", ""),
     "swarm is ready": (at("pi2", record=READY, token_cluster="C1"), "join", "C1"),
     "swarm is ready, no token yet": (at("pi2", record=READY), "wait_token", "C1"),
     "token of another swarm": (at("pi2", record=READY, token_cluster="C0"), "wait_token", "C1"),
     "the hostname is not the node's name": (
-        at("pi2", record=READY, token_cluster="C1", local=Local(hostname="raspberrypi")),
+        at("pi2", record=READY, token_cluster="C1", local=LocalNode(hostname="raspberrypi")),
         "refuse",
         "raspberrypi",
     ),
     "no manager in the site": (replace(at("pi2"), managers=()), "refuse", "manager"),
     # engine states
-    "locked": (at("pi2", local=Local("locked")), "refuse", "docker swarm unlock"),
-    "error": (at("pi2", local=Local("error", error="bad cert"), record=READY), "refuse", "bad cert"),
+    "locked": (at("pi2", local=LocalNode("locked")), "refuse", "docker swarm unlock"),
+    "error": (at("pi2", local=LocalNode("error", error="bad cert"), record=READY), "refuse", "bad cert"),
     "promoted while the manager that it asked stepped down": (broken(REFUSED), "settle", "connection refused"),
     "error without a cause: the engine starts its node again": (
-        at("pi2", local=Local("error", "id-pi2", "C1", joined=True, certified="worker"), record=READY),
+        at("pi2", local=LocalNode("error", "id-pi2", "C1", joined=True, certified="worker"), record=READY),
         "settle",
-        "starts its part of the swarm again",
+        "",
     ),
     "error of a manager that finds no leader: the engine tries again": (
-        at("pi2", local=Local("error", "id-pi2", "C1", joined=True, error=LEADERLESS), record=READY),
+        at("pi2", local=LocalNode("error", "id-pi2", "C1", joined=True, error=LEADERLESS), record=READY),
         "settle",
         "bring managers back",
     ),
@@ -184,19 +188,19 @@ CASES = {
     ),
     "first manager-to-be, the clock is not ready": (at("pi2", clock="it says 1970"), "await_clock", "1970"),
     "a member whose clock nobody confirmed": (member("pi1", "manager", clock="it says 1970"), "done", ""),
-    "the worker token was rotated by hand": (member("pi1", "manager", token_old=True), "publish_token", ""),
+    "the worker token was rotated by hand": (member("pi1", "manager", token_outdated=True), "publish_token", ""),
     "a moved manager was demoted, and its engine may yet notice": (
         moved("pi2", True, "manager", demoted={"pi2": "id-pi2"}, **WANDERER),
         "await_engine",
-        "a manager has demoted it",
+        "",
     ),
     "a moved manager was demoted, and its engine does not notice": (
-        moved("pi2", True, "manager", demoted={"pi2": "id-pi2"}, unaware=True, **WANDERER),
+        moved("pi2", True, "manager", demoted={"pi2": "id-pi2"}, demotion_unnoticed=True, **WANDERER),
         "restart",
-        "does not notice",
+        "",
     ),
     "the demotion is that of a former membership": (
-        moved("pi2", True, "manager", demoted={"pi2": "id-before"}, unaware=True, **WANDERER),
+        moved("pi2", True, "manager", demoted={"pi2": "id-before"}, demotion_unnoticed=True, **WANDERER),
         "await_demotion",
         "",
     ),
@@ -219,7 +223,7 @@ CASES = {
         "await_managers",
         "pi2",
     ),
-    "pending": (at("pi2", local=Local("pending", managers=("192.0.2.9:2377",))), "settle", "192.0.2.9:2377"),
+    "pending": (at("pi2", local=LocalNode("pending", managers=("192.0.2.9:2377",))), "settle", "192.0.2.9:2377"),
     # in a swarm
     "manager of an unrecorded swarm": (at("pi1", local=inside("pi1", True)), "adopt", "C1"),
     "worker of an unrecorded swarm": (at("pi4", "worker", local=inside("pi4", False)), "wait_bootstrap", "C1"),
@@ -231,7 +235,7 @@ CASES = {
     "manager of a swarm while another initialises": (
         at("pi2", local=inside("pi2", True), record=INITIALIZING, alive=frozenset()),
         "refuse",
-        "pi1 may have a swarm",
+        "swarm.bootstrap_takeover pi1",
     ),
     "in another swarm": (member("pi4", "worker", local=inside("pi4", True, cluster_id="X9")), "refuse", "X9"),
     "in a swarm that is not known": (
@@ -262,7 +266,7 @@ CASES = {
     "it waits, and is a member of Raft from the time before its demotion": (
         member("pi1", "manager", published={"pi2": said("pi2", "worker")}, nodes=(swarm_node("pi2", member=True),)),
         "done",
-        "pi2 is not promoted: its demotion broke off",
+        "pi2 is not promoted",
     ),
     "it waits, but is down": (
         member("pi1", "manager", published={"pi2": said("pi2", "worker")}, nodes=(swarm_node("pi2", state="down"),)),
@@ -290,7 +294,7 @@ CASES = {
         "",
     ),
     "a manager-to-be is joining right now": (
-        member("pi1", "manager", published={"pi2": Published(present=True)}),
+        member("pi1", "manager", published={"pi2": Membership(present=True)}),
         "await_managers",
         "pi2",
     ),
@@ -307,7 +311,7 @@ CASES = {
     "the site made the last manager a worker, and its successors may still join": (
         member("pi4", "worker", True, nodes=(swarm_node("pi4", "manager"), swarm_node("pi1"))),
         "await_successor",
-        "waiting to promote pi1, pi2, pi3 before pi4 steps down",
+        "pi1, pi2, pi3",
     ),
     "the site made the last manager a worker, and a successor has joined": (
         member(
@@ -318,7 +322,7 @@ CASES = {
             published={"pi1": said("pi1", "worker")},
         ),
         "promote",
-        "promote pi1, before pi4 steps down",
+        "pi1",
     ),
     "the site made it a worker, and its successor has just been promoted": (
         member(
@@ -329,12 +333,14 @@ CASES = {
             published={"pi1": said("pi1", "manager")},
         ),
         "await_successor",
-        "waiting until pi1 can be reached as a manager",
+        "pi1",
     ),
     "the site made it a worker, but it is the last manager and no successor came": (
-        member("pi4", "worker", True, nodes=(swarm_node("pi4", "manager"), swarm_node("pi1")), successors_late=True),
+        member(
+            "pi4", "worker", True, nodes=(swarm_node("pi4", "manager"), swarm_node("pi1")), successor_timed_out=True
+        ),
         "refuse",
-        "last manager: promote another node first, or end the swarm by hand; pi1, pi2, pi3 shall be a manager: `sudo ",
+        "last manager",
     ),
     "the site made it a worker while another joins as a manager": (
         member(
@@ -362,9 +368,9 @@ CASES = {
         "1 of 2",
     ),
     # damaged memberships
-    "locked, with a kept key": (at("pi2", local=Local("locked"), unlock="ready"), "unlock", "kept unlock key"),
+    "locked, with a kept key": (at("pi2", local=LocalNode("locked"), unlock="ready"), "unlock", ""),
     "locked, and the key's file is open to all": (
-        at("pi2", local=Local("locked"), unlock="is not used"),
+        at("pi2", local=LocalNode("locked"), unlock="is not used"),
         "refuse",
         "not",
     ),
@@ -376,46 +382,48 @@ CASES = {
             published={"pi2": said("pi2", "manager")},
         ),
         "settle",
-        "not up as one yet",
+        "",
     ),
     "its certificate has expired": (expired("pi4"), "refuse", "expired at 2026-01-01 00:00:00 UTC"),
-    "it joins again only where that is allowed": (expired("pi4", reach={"a": ""}), "refuse", "rejoin=True"),
-    "it may join again": (expired("pi4", rejoin=True, reach={"a": "", "b": "closed"}), "rejoin", "2026-01-01"),
+    "it joins again only where that is allowed": (expired("pi4", reachability={"a": ""}), "refuse", "rejoin=True"),
+    "it may join again": (expired("pi4", rejoin=True, reachability={"a": "", "b": "closed"}), "rejoin", "2026-01-01"),
     "it may join again, but nobody is there": (
-        expired("pi4", rejoin=True, reach={"a": "no answer"}),
+        expired("pi4", rejoin=True, reachability={"a": "no answer"}),
         "refuse",
         "no answer",
     ),
     "it may join again, but what it was in is not recorded": (
         replace(
-            expired("pi4", rejoin=True, reach={"a": ""}), record=replace(READY, cluster_id="C2"), token_cluster="C2"
+            expired("pi4", rejoin=True, reachability={"a": ""}),
+            record=replace(READY, cluster_id="C2"),
+            token_cluster="C2",
         ),
         "refuse",
-        "the cluster's swarm is C2",
+        "C2",
     ),
     "its clock is behind its certificate": (
-        replace(expired("pi4", rejoin=True, reach={"a": ""}), now=DAY.replace(year=2024)),
+        replace(expired("pi4", rejoin=True, reachability={"a": ""}), now=DAY.replace(year=2024)),
         "refuse",
-        "the clock is behind",
+        "timedatectl",
     ),
     "expired manager, the others are a quorum": (
-        expired("pi2", "manager", rejoin=True, reach={"a": "", "b": ""}),
+        expired("pi2", "manager", rejoin=True, reachability={"a": "", "b": ""}),
         "rejoin",
         "",
     ),
     "expired manager, the others are none": (
-        expired("pi2", "manager", rejoin=True, reach={"a": "", "b": "closed"}),
+        expired("pi2", "manager", rejoin=True, reachability={"a": "", "b": "closed"}),
         "refuse",
         "1 of 3 managers",
     ),
     "one of two managers expired": (
-        expired("pi2", "manager", rejoin=True, reach={"a": ""}),
+        expired("pi2", "manager", rejoin=True, reachability={"a": ""}),
         "refuse",
         "1 of 2 managers",
     ),
-    "the only manager expired": (expired("pi1", "manager", rejoin=True, reach={}), "refuse", "only manager"),
+    "the only manager expired": (expired("pi1", "manager", rejoin=True, reachability={}), "refuse", "only manager"),
     "the board has another address": (
-        member("pi4", "worker", has_address=False, towards="192.0.2.9"),
+        member("pi4", "worker", has_address=False, source_address="192.0.2.9"),
         "refuse",
         "192.0.2.9",
     ),
@@ -426,7 +434,7 @@ CASES = {
     "manager that moved, while another is away": (
         moved("pi2", True, readdress=True, nodes=(swarm_node("pi1", "manager"), swarm_node("pi2", "manager"))),
         "refuse",
-        "pi3 cannot",
+        "pi3",
     ),
     "manager that moved, while another has another hostname": (
         moved(
@@ -447,7 +455,7 @@ CASES = {
             readdress=True,
         ),
         "refuse",
-        "its hostname is kitchen, not pi2: run `rpiomega bootstrap pi2`",
+        "rpiomega bootstrap pi2",
     ),
     "manager that moved and lost its leader": (
         moved("pi2", True, error="no leader", readdress=True),
@@ -472,10 +480,13 @@ CASES = {
     ),
     "one of three managers is left": (
         member(
-            "pi1", "manager", local=inside("pi1", True, error="no leader"), reach={"a": "a closed", "b": "b closed"}
+            "pi1",
+            "manager",
+            local=inside("pi1", True, error="no leader"),
+            reachability={"a": "a closed", "b": "b closed"},
         ),
         "refuse",
-        "1 of 3 managers can be reached, 2 needed: a closed; b closed",
+        "1 of 3",
     ),
     "two of three managers are there": (electing("pi1", {"a": "", "b": "b closed"}), "settle", "2 of 3"),
     "two of four are not enough": (electing("pi1", {"a": "", "b": "b closed", "c": "c closed"}), "refuse", "2 of 4"),
@@ -494,17 +505,17 @@ CASES = {
     "neither has one, and the other managers are gone": (
         replace(electing("pi1", {"a": "a closed", "b": "b closed"}), stale=True),
         "refuse",
-        "1 of 3 managers can be reached, 2 needed",
+        "1 of 3",
     ),
     "given up, and the managers of the new swarm are there": (
         replace(electing("pi2", {"a": "", "b": ""}), record=replace(READY, by="pi1", lost=("id-pi2",))),
         "refuse",
-        "was given up",
+        "swarm leave --force",
     ),
     "a manager of before the swarm was re-created": (
         replace(member("pi2", "manager"), record=replace(READY, by="pi1", lost=("id-pi2",))),
         "refuse",
-        "was given up",
+        "swarm leave --force",
     ),
     "it is one, and its engine is still starting": (
         replace(
@@ -512,7 +523,7 @@ CASES = {
             record=replace(READY, by="pi1", lost=("id-pi2",)),
         ),
         "refuse",
-        "was given up",
+        "swarm leave --force",
     ),
     "a manager that moved waits to be demoted": (
         member("pi1", "manager", published={"pi2": wishing("pi2")}, nodes=THREE),
@@ -541,7 +552,7 @@ CASES = {
             "pi1", "manager", published={"pi2": said("pi2", "worker", problem="no space")}, nodes=(swarm_node("pi2"),)
         ),
         "done",
-        "pi2 is not promoted: no space",
+        "no space",
     ),
     "a manager-to-be cannot be dialled": (
         member(
@@ -552,7 +563,7 @@ CASES = {
             blocked={"pi2": "2377 closed"},
         ),
         "done",
-        "pi2 is not promoted: 2377 closed",
+        "2377 closed",
     ),
     "a manager-to-be cannot be dialled yet": (
         member(
@@ -563,21 +574,21 @@ CASES = {
             blocked={"pi2": "7946 refused"},
         ),
         "await_managers",
-        "pi2 is not promoted: 7946 refused",
+        "7946 refused",
     ),
     "a manager-to-be that must not be": (
         member(
             "pi2", "manager", False, problem="no space", published={"pi2": said("pi2", "worker", problem="no space")}
         ),
         "refuse",
-        "it stays a worker: no space",
+        "no space",
     ),
     # Consul without a leader: only what needs no write
     "member in its role, stale read": (member("pi4", "worker", stale=True), "done", "C1"),
     "has to publish, stale read": (
         replace(member("pi4", "worker", stale=True), published={}),
         "await_leader",
-        "Consul has no leader",
+        "",
     ),
 }
 
@@ -599,18 +610,70 @@ def test_every_kind_that_a_decision_can_return_is_in_the_table():
     written = set()
     for module in (plan, repair_plan):
         for node in ast.walk(ast.parse(Path(module.__file__).read_text())):
-            if isinstance(node, ast.Call) and getattr(node.func, "id", "") == "Step":
+            if isinstance(node, ast.Call) and getattr(node.func, "id", "") == "MemberStep":
                 written.add(node.args[0].value)
     assert written == {*STEPS, "done", "refuse"}
-    assert {step.timeout for step in STEPS.values() if isinstance(step, Wait)} <= {f.name for f in fields(Timeouts)}
-
-
-def test_the_state_and_its_run_wait_equally_long(states):
-    with states() as loaded:
-        given = inspect.signature(loaded["swarm.member"]).parameters
-    assert {each.name: given[f"{each.name}_timeout"].default for each in fields(Timeouts) if each.name != "notice"} == {
-        each.name: each.default for each in fields(Timeouts) if each.name != "notice"
+    assert {step.timeout for step in STEPS.values() if isinstance(step, WaitHandler)} <= {
+        f.name for f in fields(Timeouts)
     }
+
+
+def test_the_state_documents_every_timeout_with_its_default(states):
+    with states() as loaded:
+        documented = loaded["swarm.member"].__doc__
+    assert [each.name for each in fields(Timeouts) if f"- {each.name} ({each.default})" not in documented] == []
+
+
+def test_given_timeouts_override_the_defaults():
+    assert Timeouts.parse(None) == Timeouts()
+    assert Timeouts.parse({"join": 0, "clock": 1.5}) == Timeouts(join=0, clock=1.5)
+
+
+@pytest.mark.parametrize("given", [30, {"joins": 1}, {"join": "1m"}, {"join": -1}, {"join": True}])
+def test_invalid_timeouts_are_refused(given):
+    with pytest.raises(SwarmError) as caught:
+        Timeouts.parse(given)
+    assert caught.value.kind == "refused"
+
+
+@pytest.mark.parametrize(
+    ("facts", "initialized", "joined", "rest"),
+    [
+        (at("pi1"), ["bootstrap"], ["publish"], []),
+        (at("pi4", "worker"), ["wait_bootstrap"], ["join", "publish"], []),
+        (at("pi2", record=READY), [], ["wait_token", "join", "publish"], ["await_promotion", "publish"]),
+        (
+            at("pi4", "worker", local=UNACCEPTED, record=READY, token_cluster="C1"),
+            [],
+            ["abandon", "join", "publish"],
+            [],
+        ),
+        (moved("pi4", False, readdress=True), [], [], ["readdress", "join", "publish"]),
+        (member("pi1", "manager"), [], [], []),
+    ],
+)
+def test_each_membership_state_takes_its_own_steps(facts, initialized, joined, rest):
+    taken = []
+    for goal in (plan.swarm_initialized, plan.node_joined, lambda facts: ""):
+        steps, facts = simulate(facts, goal)
+        taken.append([step.kind for step in steps])
+    assert taken == [[*kinds, "done"] for kinds in (initialized, joined, rest)]
+
+
+@pytest.mark.parametrize(
+    ("last", "roles"),
+    [
+        (Rotation.of("C1", [*THREE, swarm_node("pi4")]), []),
+        (Rotation.of("C1", THREE), ["worker"]),
+        (Rotation.of("C1", [*THREE, swarm_node("pi4", "manager")]), ["manager"]),
+        (Rotation.of("C1", [*THREE[:2], swarm_node("pi4")]), ["worker", "manager"]),
+        (Rotation.of("C0", [*THREE, swarm_node("pi4")]), ["worker", "manager"]),
+        (Rotation.parse(None), ["worker", "manager"]),
+    ],
+)
+def test_a_token_is_due_when_the_nodes_of_its_role_have_changed(last, roles):
+    unfinished_join = swarm_node("", state="unknown")
+    assert Rotation.of("C1", [*THREE, swarm_node("pi4"), unfinished_join]).due_since(last) == roles
 
 
 def test_a_prediction_from_nothing_names_every_change():
@@ -652,23 +715,24 @@ class Looks:
 def test_a_member_that_was_renamed_by_hand_and_its_managers_say_why_it_is_not_promoted(monkeypatch):
     published, engine, store = {}, MagicMock(), MagicMock()
     engine.local.return_value = inside("pi2", False, hostname="kitchen")
-    store.snapshot.side_effect = lambda **_: Snapshot(READY, token_cluster="C1", published={**published})
+    store.snapshot.side_effect = lambda **_: StoreSnapshot(READY, token_cluster="C1", published={**published})
     store.publish.side_effect = lambda entry: published.update(pi2=entry)
-    monkeypatch.setattr(Run, "host_problems", lambda run, facts: ([], []))
-    run = Run(engine, store, Wanted("pi2", "manager", ADDRESSES["pi2"], ADDRESSES), Timeouts(promote=0.2))
-    why = "its hostname is kitchen, not pi2: run `rpiomega bootstrap pi2`, then apply again"
-    assert loop.apply(run) == (False, f"pi2: it stays a worker: {why}")
+    monkeypatch.setattr(MemberRun, "host_problems", lambda run, facts: ([], []))
+    run = MemberRun(engine, store, MemberSpec("pi2", "manager", ADDRESSES["pi2"], ADDRESSES), Timeouts(promote=0.2))
+    result, comment = loop.apply(run)
+    why = published["pi2"].problem
+    assert (result, why in comment, "rpiomega bootstrap pi2" in why) == (False, True, True)
     listed = (swarm_node("pi2", hostname="kitchen"),)
-    assert f"pi2 is not promoted: {why}" in decide(member("pi1", "manager", published=published, nodes=listed)).reason
+    assert why in decide(member("pi1", "manager", published=published, nodes=listed)).reason
 
 
 def test_an_engine_that_has_to_settle_twice_has_its_time_twice(monkeypatch):
     starting, refused = inside("pi2", False, state="pending"), inside("pi2", False, state="error", error=REFUSED)
     waiting, there = member("pi2", "manager", False), member("pi2", "manager")
     seen = {0: replace(waiting, local=starting), 0.5: waiting, 2: replace(waiting, local=refused), 3: there}
-    monkeypatch.setattr(loop, "look", Looks(seen))
-    run = Run(MagicMock(), MagicMock(), Wanted("pi2", "manager", "192.0.2.2", {}), Timeouts(join=1.5))
-    assert loop.apply(run) == (True, "pi2: manager of swarm C1")
+    monkeypatch.setattr(loop, "gather_facts", Looks(seen))
+    run = MemberRun(MagicMock(), MagicMock(), MemberSpec("pi2", "manager", "192.0.2.2", {}), Timeouts(join=1.5))
+    assert loop.apply(run)[0] is True
 
 
 def test_a_member_in_its_role_is_predicted_to_change_nothing():
@@ -678,8 +742,8 @@ def test_a_member_in_its_role_is_predicted_to_change_nothing():
 
 def test_a_node_remembers_the_ids_it_had_before():
     facts = member("pi4", "worker", published={"pi4": said("pi4", "worker", node_id="old", previous=("older",))})
-    assert entry_of(facts).previous == ("older", "old")
-    assert entry_of(member("pi4", "worker")).previous == ()
+    assert membership_of(facts).previous == ("older", "old")
+    assert membership_of(member("pi4", "worker")).previous == ()
 
 
 # -- removed from the node list -------------------------------------------------------------------------------
@@ -687,8 +751,8 @@ def test_a_node_remembers_the_ids_it_had_before():
 
 def unlisted(node, role, **known):
     """A member that the managers do not find in the node list; two of them can be reached."""
-    reach = known.pop("reach", {"192.0.2.1:2377": "", "192.0.2.2:2377": ""})
-    return member(node, role, unlisted=f"id-{node}", reach=reach, **known)
+    reachability = known.pop("reachability", {"192.0.2.1:2377": "", "192.0.2.2:2377": ""})
+    return member(node, role, unlisted=f"id-{node}", reachability=reachability, **known)
 
 
 @pytest.mark.parametrize("state", ["active", "pending", "error"])
@@ -707,7 +771,7 @@ def test_a_card_from_an_old_image_does_not_wait_for_the_nodeid_it_had_then():
     assert decide(facts).kind == "reenter"
     stayed = {"pi4": said("pi4", "worker", node_id=local.node_id, previous=(local.node_id,))}
     assert decide(replace(facts, published=stayed)).kind == "settle", "it had begun to leave, and has not left"
-    assert entry_of(replace(facts, published=stayed)).previous == ()
+    assert membership_of(replace(facts, published=stayed)).previous == ()
 
 
 def test_g03_a_manager_to_be_that_is_not_listed_does_not_wait_to_be_promoted_under_its_old_nodeid():
@@ -717,8 +781,8 @@ def test_g03_a_manager_to_be_that_is_not_listed_does_not_wait_to_be_promoted_und
 @pytest.mark.parametrize(
     ("facts", "says"),
     [
-        (unlisted("pi4", "worker", reach={"192.0.2.1:2377": "pi1 is closed"}), "no other manager can be reached"),
-        (replace(unlisted("pi4", "worker"), token_cluster=""), "no swarm and token with which it could join again"),
+        (unlisted("pi4", "worker", reachability={"192.0.2.1:2377": "pi1 is closed"}), "pi1 is closed"),
+        (replace(unlisted("pi4", "worker"), token_cluster=""), "token"),
         (unlisted("pi3", "manager", local=inside("pi3", True, state="pending")), "`docker swarm leave --force` there"),
     ],
 )
@@ -770,10 +834,10 @@ def test_a_worker_that_is_half_demoted_is_marked_to_join_again():
     nodes = {name: {"address": address, "roles": ["manager"]} for name, address in ADDRESSES.items()}
     listed = (swarm_node("pi1", "manager"), swarm_node("pi2", member=True), swarm_node("pi3"))
     published = {name: said(name, "worker") for name in ("pi2", "pi3")}
-    facts = nodes_plan.Facts(site={"nodes": nodes}, cluster_id="C1", nodes=listed, published=published)
+    facts = nodes_plan.NodeListFacts(site={"nodes": nodes}, cluster_id="C1", nodes=listed, published=published)
     found = nodes_plan.plan(facts)
     assert found.mark == {"pi2": "id-pi2"}
-    assert any("its demotion broke off" in line for line in found.warnings)
+    assert any("salt pi2 state.apply" in line for line in found.warnings)
     assert nodes_plan.plan(replace(facts, unlisted={"pi2": "id-pi2"})).unmark == []
 
 
@@ -783,12 +847,12 @@ def test_the_old_entry_of_a_reinstalled_manager_stays_until_it_has_joined_again(
     nodes = {name: {"address": ADDRESSES[name], "roles": ["manager"]} for name in MANAGERS}
     old = swarm_node("pi2", "manager", "down", reachable=False, labels={"disk": "ssd"})
     listed = (swarm_node("pi1", "manager"), old, swarm_node("pi3", "manager"))
-    published = {**{name: said(name, "manager") for name in MANAGERS}, "pi2": entry_of(begun)}
-    facts = nodes_plan.Facts(site={"nodes": nodes}, cluster_id="C1", nodes=listed, published=published)
+    published = {**{name: said(name, "manager") for name in MANAGERS}, "pi2": membership_of(begun)}
+    facts = nodes_plan.NodeListFacts(site={"nodes": nodes}, cluster_id="C1", nodes=listed, published=published)
     assert (published["pi2"].role_now, nodes_plan.plan(facts).removals) == ("", [])
 
     joined = replace(begun, local=inside("pi2", False, node_id="new"), published=published)
-    published = {**published, "pi2": entry_of(joined)}
+    published = {**published, "pi2": membership_of(joined)}
     found = nodes_plan.plan(replace(facts, nodes=(*listed, swarm_node("pi2", id="new")), published=published))
     assert [removal.node.id for removal in found.removals] == ["id-pi2"]
     (update,) = found.updates

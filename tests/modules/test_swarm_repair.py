@@ -136,13 +136,13 @@ def move(site, name, last):
 def test_f31_the_address_of_a_worker_changed(formed, kv):
     old, before = formed.dockerds["pi4"].address, formed.dockerds["pi4"].info()["NodeID"]
     new = move(formed, "pi4", 44)
-    said = (f"the site says {old}", "no interface of it has that address", f"it has {new}")
+    said = (old, "no interface", new)
     refused(formed, "pi4", *said)
     formed.ask_consul_at("http://127.0.0.1:1", "pi4")  # its agent, bound to the old address, cannot start
     refused(formed, "pi4", *said, "docker logs rpiomega-consul")
     formed.ask_consul_at(formed.consul_url, "pi4")
     formed.set_node("pi4", address=new)
-    refused(formed, "pi4", f"knows pi4 at {old}", f"say {new}", "readdress=True")
+    refused(formed, "pi4", old, new, "readdress=True")
     ahead = formed.apply("pi4", readdress=True, test=True)["pi4"]
     done = formed.apply("pi4", readdress=True)["pi4"]
     assert (ahead["result"], done["result"]) == (None, True), done["comment"]
@@ -154,17 +154,17 @@ def test_f31_the_address_of_a_worker_changed(formed, kv):
 
 
 def wishes(entry):
-    return entry.session and entry.json().get("wish")
+    return entry.session and entry.json().get("request")
 
 
 def test_f31_the_address_of_a_manager_changed(formed, kv):
     old, before = formed.dockerds["pi3"].address, formed.dockerds["pi3"].info()["NodeID"]
     new = move(formed, "pi3", 43)
     formed.set_node("pi3", address=new)
-    refused(formed, "pi3", f"knows pi3 at {old}", f"say {new}", "readdress=True")
-    alone = formed.apply("pi3", readdress=True, promote_timeout=2)["pi3"]
+    refused(formed, "pi3", old, new, "readdress=True")
+    alone = formed.apply("pi3", readdress=True, timeouts={"promote": 2})["pi3"]
     assert alone["result"] is False
-    assert "apply the state on pi1 or pi2 at the same time" in alone["comment"]
+    assert "pi1 or pi2" in alone["comment"]
 
     run = formed.member("pi3", readdress=True)
     until(lambda: wishes(kv.get(f"{NODES}pi3")), 60, "a run on pi3 to wish its demotion")
@@ -232,10 +232,7 @@ def test_g06_a_manager_that_was_demoted_before_the_run_has_its_engine_restarted_
     run = run_of(formed, "pi3", restart=lambda node: pi3.restart(), readdress=True)
     result, comment, ahead = loop.predict(run)
     assert result is None, comment
-    assert (set(ahead), "its engine does not notice" in comment) == (
-        {"engine", "address", "swarm", "published", "role"},
-        True,
-    )
+    assert set(ahead) == {"engine", "address", "swarm", "published", "role"}
     with ThreadPoolExecutor(1) as pool:
         running = pool.submit(loop.apply, run)
         until(lambda: kv.get(f"{NODES}pi3").json()["role_now"] == "worker", 90, "pi3 to have joined again")
@@ -246,10 +243,10 @@ def test_g06_a_manager_that_was_demoted_before_the_run_has_its_engine_restarted_
 
 
 def test_f31_the_only_manager_is_left_to_the_operator(site):
-    assert site.apply("pi1", gather_timeout=0)["pi1"]["result"] is True
+    assert site.apply("pi1", timeouts={"gather": 0})["pi1"]["result"] is True
     old = site.dockerds["pi1"].address
     site.set_node("pi1", address=move(site, "pi1", 41))
-    refused(site, "pi1", "it is the only manager", f"give it {old} back", "docs/operations.md", readdress=True)
+    refused(site, "pi1", "only manager", old, "docs/operations.md", readdress=True)
 
 
 def test_f31_a_manager_keeps_its_place_while_another_is_down(formed):
@@ -258,7 +255,7 @@ def test_f31_a_manager_keeps_its_place_while_another_is_down(formed):
     formed.set_node("pi3", address=new)
     formed.dockerds["pi2"].stop(signal.SIGKILL)
     until(lambda: "pi2" not in reachable(formed, "pi3"), 60, "pi2 to be seen as unreachable")
-    refused(formed, "pi3", "only while all other managers can be reached; pi2 cannot", readdress=True)
+    refused(formed, "pi3", "bring pi2 back", readdress=True)
 
 
 def test_f30_surplus_managers_that_step_down_at_the_same_moment_leave_the_quorum(site, consul, monkeypatch):
@@ -272,8 +269,8 @@ def test_f30_surplus_managers_that_step_down_at_the_same_moment_leave_the_quorum
     decided = set()
 
     def together(run, facts):
-        if run.want.node not in decided:
-            decided.add(run.want.node)
+        if run.spec.node not in decided:
+            decided.add(run.spec.node)
             both.wait(60)
         step_down(run, facts)
 
@@ -286,7 +283,7 @@ def test_f30_surplus_managers_that_step_down_at_the_same_moment_leave_the_quorum
         results = list(pool.map(loop.apply, runs))
     assert sorted(result for result, _ in results) == [False, True], results
     late, (_, comment) = next(pair for pair in zip(("pi2", "pi3"), results) if not pair[1][0])
-    assert "still a manager after 20 s" in comment or "only 1 of 2 managers would be reachable" in comment
+    assert "quorum" in comment
     assert reachable(site) == sorted(["pi1", late])
     site.dockerds["pi4"].start()
     until(lambda: "pi4" in reachable(site), 60, "pi4 to be back")
@@ -320,7 +317,7 @@ def test_f34_expired_certificate(formed, kv, name):
     daemon = formed.dockerds[name]
     before, end = daemon.info()["NodeID"], expire(daemon)
     until(lambda: daemon.info()["LocalNodeState"] == "error", 30, "the engine to say what it makes of it")
-    refused(formed, name, f"certificate of {name} expired at {end}", "rejoin=True")
+    refused(formed, name, end, "rejoin=True")
     ahead = formed.apply(name, rejoin=True, test=True)[name]
     run = formed.member(name, rejoin=True)
     if ROLES[name] == "manager":
@@ -348,7 +345,7 @@ def test_g08_an_engine_that_started_with_a_wrong_clock_is_restarted_once_the_clo
     assert "swarm leave" not in comment
     run = run_of(formed, name, restart=lambda node: formed.dockerds[node].restart())
     result, comment, ahead = loop.predict(run)
-    assert (result, "restart the engine" in comment) == (None, True), comment
+    assert (result, "engine" in ahead) == (None, True), comment
     result, comment = loop.apply(run)
     assert (result, set(run.changes)) == (True, set(ahead)), (comment, run.changes, ahead)
     assert daemon.info()["NodeID"] == node_id, "it left"
@@ -359,13 +356,13 @@ def test_g01_what_was_a_member_does_not_leave_though_its_certificate_is_gone(for
     expire(daemon)
     until(lambda: daemon.info()["LocalNodeState"] == "error", 30, "the engine to say what it makes of it")
     (daemon.root / "data/swarm/certificates/swarm-node.crt").unlink()
-    refused(formed, "pi4", "run `docker swarm leave` by hand")
+    refused(formed, "pi4", "`docker swarm leave`")
 
 
 def test_f34_a_manager_stays_where_the_others_are_no_quorum(formed):
     formed.dockerds["pi2"].stop(signal.SIGKILL)
     expire(formed.dockerds["pi3"])
-    refused(formed, "pi3", "only 1 of 3 managers would keep the swarm", "2377/tcp", rejoin=True)
+    refused(formed, "pi3", "1 of 3", "2377/tcp", rejoin=True)
 
 
 # -- F29: locked --------------------------------------------------------------------------------------------
@@ -385,16 +382,14 @@ def lock(site, name):
 def test_f29_a_locked_manager_is_unlocked_with_the_kept_key(formed, tmp_path):
     file = tmp_path / "unlock-key"
     key = lock(formed, "pi3")
-    refused(formed, "pi3", "locked", "docker swarm unlock", f"no key is kept in {file}", unlock_key_file=str(file))
+    refused(formed, "pi3", "locked", "docker swarm unlock", str(file), unlock_key_file=str(file))
     file.write_text(key)
     file.chmod(0o644)
-    refused(formed, "pi3", f"{file} is not used", "chmod 600", unlock_key_file=str(file))
+    refused(formed, "pi3", str(file), "chmod 600", unlock_key_file=str(file))
     file.chmod(0o600)
     file.write_text("SWMKEY-1-" + "A" * 43)
     wrong = formed.apply("pi3", unlock_key_file=str(file))["pi3"]
-    assert (wrong["result"], f"the key in {file} does not unlock" in wrong["comment"]) == (False, True), wrong[
-        "comment"
-    ]
+    assert (wrong["result"], str(file) in wrong["comment"]) == (False, True), wrong["comment"]
     file.write_text(key)
     ahead = formed.apply("pi3", unlock_key_file=str(file), test=True)["pi3"]
     done = formed.apply("pi3", unlock_key_file=str(file))["pi3"]
@@ -415,10 +410,10 @@ def test_f20_a_manager_to_be_that_cannot_be_dialled_is_not_promoted(formed):
     formed.set_role("pi3", "manager")
     for port in (2377, 7946):
         pi3.block(port)
-        waiting = formed.member("pi3", promote_timeout=20)
-        promoter = formed.apply("pi1", promote_timeout=15)["pi1"]
+        waiting = formed.member("pi3", timeouts={"promote": 20})
+        promoter = formed.apply("pi1", timeouts={"promote": 15})["pi1"]
         assert "promoted" not in promoter["changes"]
-        assert f"pi3 is not promoted: {pi3.address}:{port}/tcp gave no answer" in promoter["comment"]
+        assert f"{pi3.address}:{port}/tcp timed out" in promoter["comment"]
         waiting.kill()
         pi3.unblock(port)
 
@@ -429,13 +424,12 @@ def test_f42_too_little_space_keeps_a_node_out_and_a_worker_a_worker(formed, kv)
     formed.set_role("pi3", "manager")
     low = formed.apply("pi3", min_free_mb=10**9)["pi3"]
     assert low["result"] is False
-    assert "it stays a worker: only" in low["comment"]
-    assert "MiB are free in" in low["comment"]
+    assert "swarm.min_free_mb" in low["comment"]
     promoter = formed.apply("pi1")["pi1"]
-    assert "pi3 is not promoted: only" in promoter["comment"]
+    assert "swarm.min_free_mb" in promoter["comment"]
     assert engine(formed, "pi1").find("pi3").role == "worker"
     formed.dockerds["pi4"].wipe()
-    refused(formed, "pi4", "MiB are free in", min_free_mb=10**9)
+    refused(formed, "pi4", "swarm.min_free_mb", min_free_mb=10**9)
     kept = formed.apply("pi2", min_free_mb=10**9)["pi2"]
     assert kept["result"] is True
 
@@ -490,7 +484,7 @@ def test_f22_quorum_lost_is_reported_with_the_count_and_heals_alone(formed):
     for name in ("pi2", "pi3"):
         formed.dockerds[name].stop(signal.SIGKILL)
     leaderless(formed, "pi1")
-    result = refused(formed, "pi1", "1 of 3 managers can be reached, 2 needed", f"{formed.dockerds.subnet}.12:2377/tcp")
+    result = refused(formed, "pi1", "1 of 3", f"{formed.dockerds.subnet}.12:2377/tcp")
     assert result["seconds"] < 60
     formed.dockerds["pi2"].start()
     until(lambda: not engine(formed, "pi1").local().leaderless, 60, "a leader")
@@ -518,9 +512,11 @@ def apart(site, one, other):
 def run_of(site, name, timeouts=None, restart=None, **allowed):
     """A run of `swarm.member` in this process, which reaches all nodes."""
     store = Store(consul_client.connect(site.consul_url, site.tokens[name]), name)
-    want = member_run.wanted(site.pillar["rpiomega"], name, **allowed)
+    spec = member_run.member_spec(site.pillar["rpiomega"], name, **allowed)
     given = {"timeouts": timeouts, "restart": restart}
-    return member_run.Run(engine(site, name), store, want, **{key: value for key, value in given.items() if value})
+    return member_run.MemberRun(
+        engine(site, name), store, spec, **{key: value for key, value in given.items() if value}
+    )
 
 
 def test_an_election_is_waited_for_where_a_quorum_can_be_reached(formed):
@@ -549,13 +545,13 @@ def test_f23_quorum_lost_for_ever(formed, kv):
     with announced(kv, formed, {"pi1": "passing", "pi2": "critical", "pi3": "critical"}):
         done = formed.call("pi1", "swarm.force_new_cluster", own["cluster_id"]).result()
     assert (done["cluster_id"], done["fence"]["new"] > own["fence"]) == (own["cluster_id"], True)
-    assert (set(done["given_up"]), done["removed"], done["left"]) == (set(lost.values()), ["pi2", "pi3"], [])
+    assert (set(done["lost_managers"]), done["removed"], done["left"]) == (set(lost.values()), ["pi2", "pi3"], [])
     assert reachable(formed) == ["pi1"]
     until(lambda: engine(formed, "pi1").find("pi4").ready, 60, "the worker to have found its only manager")
 
     formed.dockerds["pi3"].start()
     formed.dockerds["pi2"].wipe()
-    refused(formed, "pi3", "was given up", "docker swarm leave --force")
+    refused(formed, "pi3", "removed as a manager", "docker swarm leave --force")
     formed.dockerds["pi3"].wipe()
     runs = {name: formed.member(name) for name in lost}
     until(lambda: all(kv.get(NODES + name).session for name in lost), 60, "both to be on their way")

@@ -97,6 +97,18 @@ def test_what_the_site_does_not_set_is_not_given_to_the_state(render):
     assert not {"data_path_addr", "data_path_port", "default_addr_pool", "subnet_size"} & set(made["swarm.member"][1])
 
 
+def test_managers_publish_and_rotate_the_tokens_and_every_node_joins(render, states):
+    manager, worker = render("pi1", timeouts={"promote": 45}, data_path_addr="eth1", subnet_size=26), render("pi2")
+    order = ["initialized", "joined", "member", "worker_token_published", "nodes_managed", "join_tokens_rotated"]
+    assert [function for function, _ in manager.values()][:6] == [f"swarm.{state}" for state in order]
+    assert list(worker) == ["swarm.initialized", "swarm.joined", "swarm.member", "swarm.nodes_managed", "swarm.cluster"]
+    for function, given in list(manager.values())[:6]:
+        assert set(given) - {"require"} <= set(inspect.signature(states[function]).parameters)
+    for state in order[:3]:
+        given = manager[f"swarm.{state}"][1]
+        assert (given["timeouts"], given["data_path_addr"]) == ({"bootstrap": 300, "promote": 45}, "eth1")
+
+
 def test_every_setting_of_the_site_reaches_its_state_by_a_name_it_knows(render, states):
     schema = yaml.safe_load((ROOT / "salt" / "rpiomega" / "site.yaml").read_text())["site"]["swarm"]
     assert set(EVERY_SETTING) == set(schema["spec"])
@@ -122,18 +134,13 @@ def test_every_setting_of_the_site_reaches_its_state_by_a_name_it_knows(render, 
 def test_every_function_and_state_is_documented(states, load_modules):
     loaded = load_modules()
     functions = {name: loaded[name] for name in loaded if name.startswith("swarm.")}
-    assert {"swarm.info", "swarm.rotate_ca", "swarm.reconcile_nodes", "swarm.look_after"} < set(functions)
-    named = ("member", "nodes_managed", "tended", "absent", "cluster", "node", "stack", "stack_absent")
+    assert {"swarm.info", "swarm.rotate_ca", "swarm.reconcile_nodes"} < set(functions)
+    named = ["initialized", "joined", "member", "worker_token_published", "join_tokens_rotated", "nodes_managed"]
+    named += ["absent", "cluster", "node", "stack", "stack_absent"]
     for function in [*functions.values(), *(states[f"swarm.{name}"] for name in named)]:
         own = [f":param {parameter}:" for parameter in inspect.signature(function).parameters]
         more = ["CLI Example:", ":raises CommandExecutionError:"] if function in functions.values() else []
         assert [text for text in [*own, ":return:", *more] if text not in function.__doc__] == [], function
-
-
-def test_names_of_earlier_versions_are_the_same_states_and_functions(loaded):
-    states, functions = loaded
-    assert states["swarm.tended"].__doc__ == states["swarm.nodes_managed"].__doc__
-    assert functions["swarm.look_after"].__doc__ == functions["swarm.reconcile_nodes"].__doc__
 
 
 @pytest.mark.parametrize(

@@ -306,7 +306,7 @@ def test_wrong_names_and_options_are_named(minions, monkeypatch):
         refused = deploy(minions["pi1"], **kwargs)
         assert (refused["result"], refused["changes"]) == (False, {})
         assert said in refused["comment"]
-    monkeypatch.setattr(waits, "PATIENCE", 0)
+    monkeypatch.setattr(waits, "RETRY_TIMEOUT", 0)
     outside = minions["pi1"].state("swarm.stack", "web", compose=small(), base_url="unix:///no/docker.sock")
     assert "no Docker Engine answers at unix:///no/docker.sock" in outside["comment"]
 

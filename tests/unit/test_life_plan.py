@@ -233,24 +233,24 @@ class Removing:
 @pytest.mark.parametrize(("looks", "moves"), [(1, {}), (2, {}), (3, {}), (4, {"web": 1}), (9, {"web": 1})])
 def test_a_service_that_is_removed_meanwhile_does_not_end_the_spreading(looks, moves, monkeypatch):
     lock = SimpleNamespace(check=lambda: None)
-    monkeypatch.setattr(maintenance, "moving", lambda store: contextlib.nullcontext(lock))
+    monkeypatch.setattr(maintenance, "tasks_lock", lambda store: contextlib.nullcontext(lock))
     done = rebalance.Rebalance(Removing(looks), None, timeout=5).run()
     assert (done["result"], done["moves"]) == (True, moves)
 
 
 def test_the_end_of_a_maintenance():
-    assert maintenance.ends("") == ""
-    left = maintenance.moment(maintenance.ends("1h30m")) - maintenance.now()
+    assert maintenance.parse_end("") == ""
+    left = maintenance.parse_time(maintenance.parse_end("1h30m")) - maintenance.now()
     assert datetime.timedelta(minutes=89) < left < datetime.timedelta(minutes=91)
-    assert maintenance.ends("2126-01-02T18:00:00+02:00") == "2126-01-02T16:00:00Z"
+    assert maintenance.parse_end("2126-01-02T18:00:00+02:00") == "2126-01-02T16:00:00Z"
     for wrong in ("tomorrow", "2 h", "2020-01-01", "0s", "2026-13-45"):
         with pytest.raises(SwarmError, match="until"):
-            maintenance.ends(wrong)
+            maintenance.parse_end(wrong)
 
 
 def test_a_node_in_maintenance_keeps_what_holds_it_back():
     site = {"swarm": {"labels": "replace"}, "nodes": {"a": {"availability": "active", "labels": {"disk": "hdd"}}}}
-    change = labels.in_maintenance(labels.settings(site, "a"))
+    change = labels.in_maintenance(labels.from_site(site, "a"))
     now = {"Availability": "drain", "Labels": {labels.MAINTENANCE: "id-a", "old": "1"}}
     after = change(now)
     assert after["Availability"] == "drain"

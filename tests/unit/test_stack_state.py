@@ -35,7 +35,7 @@ def spec(placement=None, mode=None, **template):
 
 
 HELD = {
-    "maintenance": maintenance.constrained(maintenance.here("n1")),
+    "maintenance": maintenance.add_constraint(maintenance.wait_constraint("n1")),
     "backup": lambda one: stopping.stopped(one, stopping.Mark("pi3", 7, 2, 9.0)),
     "volume": moves.stopped(moves.Mark(("data",), 7, 2, 9.0)),
 }

@@ -5,7 +5,7 @@ from types import SimpleNamespace
 import pytest
 
 from omega.consul.client import ConsulError
-from omega.swarm.absent import Leaver
+from omega.swarm.absent import LeaveRun
 
 
 class Store:
@@ -22,7 +22,7 @@ def engine(state):
 
 def test_a_node_that_has_left_needs_no_consul_to_say_so():
     """Its agent goes right after that, and each repetition asked it."""
-    result, said = Leaver(engine("inactive"), Store()).run()
+    result, said = LeaveRun(engine("inactive"), Store()).run()
     assert (result, "pi3 is in no swarm" in said) == (True, True)
     with pytest.raises(ConsulError):
-        Leaver(engine("active"), Store()).run()
+        LeaveRun(engine("active"), Store()).run()

@@ -18,6 +18,6 @@ def test_a_folder_made_for_the_key_is_closed_and_one_of_others_stays_as_it_is(tm
 def test_a_key_that_cannot_be_written_is_reported_without_it(tmp_path):
     (tmp_path / "file").touch()
     path = tmp_path / "file/unlock-key"
-    with pytest.raises(SwarmError, match=f"not kept in {path}: .*keep_unlock_key") as caught:
+    with pytest.raises(SwarmError, match=f"{path}: .*keep_unlock_key") as caught:
         Keyring(str(path)).keep("SWMKEY-1-x")
     assert "SWMKEY" not in str(caught.value)

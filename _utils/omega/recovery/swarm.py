@@ -24,10 +24,10 @@ from omega.docker.service import Service
 from omega.recovery import source
 from omega.services import pinning
 from omega.swarm import check
-from omega.swarm.api import Engine, Local, SwarmError, describe
+from omega.swarm.api import Engine, LocalNode, SwarmError, describe
 from omega.swarm.certificate import autolocked
 from omega.swarm.record import PREFIX, READY, Store
-from omega.swarm.recover import Survivor, ensure_gossip
+from omega.swarm.recover import QuorumRecovery, ensure_gossip
 from omega.swarm.settings.key import KEY_FILE, Keyring
 from omega.swarm.unlocked import unlock
 
@@ -93,8 +93,10 @@ class SwarmRestore:
         # After an interrupted restore, only the stored unlock key shows that the swarm is autolocked.
         locked = self.autolock or self.keyring.exists()
         pin = functools.partial(self._pin, report)
-        survivor = Survivor(self.engine, self.store, self.managers, autolock=locked, restart=self._restart, pin=pin)
-        report["actions"].append(f"remove {len(survivor.run(cluster_id)['given_up'])} lost managers")
+        survivor = QuorumRecovery(
+            self.engine, self.store, self.managers, autolock=locked, restart=self._restart, pin=pin
+        )
+        report["actions"].append(f"remove {len(survivor.run(cluster_id)['lost_managers'])} lost managers")
         self.store.client.wait_ready(START_TIMEOUT)  # the recovery may have restarted Docker
         return report
 
@@ -129,7 +131,7 @@ class SwarmRestore:
             raise RestoreError("not_found", "Consul has no record of the swarm", hint, "swarm")
         return str(record.cluster_id)
 
-    def _restore_state(self, local: Local) -> dict[str, Any]:
+    def _restore_state(self, local: LocalNode) -> dict[str, Any]:
         """Restore the swarm directory in Docker's data root, keeping the current one."""
         snapshot = source.select_snapshot(self.repository, "swarm", self.options, self.dirs)
         saved = next(path for path in snapshot["paths"] if not path.endswith(f"/{manifest.NAME}"))

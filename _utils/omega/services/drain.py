@@ -25,7 +25,7 @@ from omega.swarm.api import Engine, Node, SwarmError, describe
 from omega.swarm.maintenance import DRAINED, DRAINING, ENDING, Maintenance
 from omega.swarm.nodes.labels import DRAIN, HELD, PAUSE
 from omega.swarm.stack.tasks import STOPPED, UPDATING
-from omega.swarm.waits import closing, retried
+from omega.swarm.waits import reconnecting, retried
 
 if TYPE_CHECKING:
     from omega.consul.lock import Lock
@@ -67,7 +67,7 @@ class Drain:
         if test:
             _, _, found = retried(self._decide, self.engine)
             return self._result(None, found, f"{self.name} would be drained")
-        with maintenance.moving(self.store) as lock:
+        with maintenance.tasks_lock(self.store) as lock:
             node, known, found = retried(self._decide, self.engine)
             record = self._begin(lock, node, known)
             if record.state == DRAINED and node.availability == DRAIN and not found.ids:
@@ -87,7 +87,7 @@ class Drain:
         node = maintenance.find(self.engine, published, self.name)
         if node is None:
             raise SwarmError("not_found", f"the swarm has no node {self.name}; `rpiomega status` shows the nodes")
-        self.name = maintenance.named(published, node)
+        self.name = maintenance.record_name(published, node)
         absent = {one.node_id: name for name, one in known.items() if name != self.name}
         view = views.look(self.engine)
         problem = decisions.quorum_problem(view.nodes.values(), node, absent)
@@ -109,7 +109,7 @@ class Drain:
             return maintenance.write(lock, known, **about, **({"state": DRAINING} if known.state == ENDING else {}))
         index, held = known.index if known else 0, node.labels.get(HELD, "")
         fresh = Maintenance(self.name, node.id, node.availability, held=held, index=index)
-        return maintenance.write(lock, fresh, since=maintenance.stamp(maintenance.now()), **about)
+        return maintenance.write(lock, fresh, since=maintenance.format_time(maintenance.now()), **about)
 
     # -- moving --------------------------------------------------------------------------------------------
 
@@ -152,7 +152,7 @@ class Drain:
 
         :raises SwarmError: "refused": it does not start elsewhere
         """
-        ours, before = maintenance.away(node.id), self._updates.get(service.id)
+        ours, before = maintenance.evict_constraint(node.id), self._updates.get(service.id)
         stopped = service.update in STOPPED or service.update.startswith("rollback")
         if stopped and before is not None and service.started_update != before:
             raise SwarmError("refused", f"service {service.name} does not start on another node{service.why()}")
@@ -161,13 +161,13 @@ class Drain:
         if service.update in UPDATING and not over:
             return False
         if not service.on(node.id):
-            self.engine.update_service(service.id, maintenance.unconstrained(ours))
+            self.engine.update_service(service.id, maintenance.remove_constraints(ours))
             return True
         # Update it again if its owner has deployed it meanwhile, which removes our constraint.
         again = before is not None and service.placeable and ours not in constraints_of(service.spec)
         if again or before is None and len(self._updates) < AT_ONCE:
             self._updates[service.id] = service.started_update
-            self.engine.update_service(service.id, maintenance.constrained(ours) if service.placeable else _renewed)
+            self.engine.update_service(service.id, maintenance.add_constraint(ours) if service.placeable else _renewed)
         return False
 
     # -- draining ------------------------------------------------------------------------------------------
@@ -185,17 +185,17 @@ class Drain:
         self._give(node, DRAIN, record)
         if node.ready:
             self._until(lambda: self._ended(node), f"the tasks on {self.name} to end")
-        late = until_clear(closing(lambda: self._late(found), self.engine), min(SETTLE, self._left())) or {}
+        late = until_clear(reconnecting(lambda: self._late(found), self.engine), min(SETTLE, self._left())) or {}
         record = maintenance.write(lock, record, state=DRAINED, progress="")
         return record, late if isinstance(late, dict) else {}
 
     def _give(self, node: Node, availability: str, record: Maintenance) -> None:
-        change = maintenance.withdrawn(availability, record)
+        change = maintenance.mark_node(availability, record)
         retried(lambda: self.engine.update_node(node.id, change), self.engine)
 
     def _bind(self, service_id: str, node: Node) -> None:
         """Bind a service to the node, so that it waits until the node is back."""
-        change = maintenance.constrained(maintenance.here(node.id))
+        change = maintenance.add_constraint(maintenance.wait_constraint(node.id))
         with maintenance.unless_removed():
             retried(lambda: self.engine.update_service(service_id, change), self.engine)
 
@@ -225,7 +225,7 @@ class Drain:
         return max(0.0, self._end - time.monotonic())
 
     def _until(self, look: Callable[[], bool], what: str) -> None:
-        until(closing(look, self.engine), self._left(), what)
+        until(reconnecting(look, self.engine), self._left(), what)
 
     def _undone(self, lock: Lock, error: Exception) -> SwarmError:
         """Give the node back to service; return the error to raise."""

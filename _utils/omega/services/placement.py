@@ -96,7 +96,7 @@ def with_container_labels(spec: Spec) -> Spec:
 def pinned(spec: Spec, data: Iterable[Data]) -> Spec:
     """Return a spec with the constraints of this data after its own."""
     wanted = list(dict.fromkeys([*constraints_of(spec), *sorted(one.constraint for one in data)]))
-    return maintenance.placed(spec, wanted) if wanted else spec
+    return maintenance.with_constraints(spec, wanted) if wanted else spec
 
 
 def check_label(spec: Spec) -> None:

@@ -23,7 +23,7 @@ from omega.services.view import Load, Service, View
 from omega.swarm import maintenance
 from omega.swarm.api import Engine, SwarmError, describe
 from omega.swarm.stack.tasks import STOPPED, UPDATING
-from omega.swarm.waits import closing, retried
+from omega.swarm.waits import reconnecting, retried
 
 if TYPE_CHECKING:
     from omega.consul.lock import Lock
@@ -114,7 +114,7 @@ class Rebalance:
             moves, stays = plan(views.look(self.engine), self.every)
             return _result(None if moves else True, moves, stays, "would move")
         done: collections.Counter[str] = collections.Counter()
-        with maintenance.moving(self.store) as lock:
+        with maintenance.tasks_lock(self.store) as lock:
             self._finish(lock)
             while True:
                 view = retried(lambda: views.look(self.engine), self.engine)
@@ -166,7 +166,7 @@ class Rebalance:
         return len(service.wanted) <= service.replicas
 
     def _until(self, look: Callable[[], bool], what: str) -> None:
-        until(closing(look, self.engine), max(0.0, self._end - time.monotonic()), what)
+        until(reconnecting(look, self.engine), max(0.0, self._end - time.monotonic()), what)
 
 
 def more(spec: dict[str, Any]) -> dict[str, Any]:

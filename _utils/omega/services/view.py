@@ -22,7 +22,7 @@ class Service(stack_tasks.Service):
         self.template = self.spec["TaskTemplate"]
         self.wanted = [task for task in tasks if task["DesiredState"] == "running"]
         self.started_update = (attrs.get("UpdateStatus") or {}).get("StartedAt") or ""
-        self.constraints = [one for one in self.constraints if not maintenance.ours(one)]  # its owner's
+        self.constraints = [one for one in self.constraints if not maintenance.is_constraint(one)]  # its owner's
 
     def on(self, node_id: str) -> list[dict[str, Any]]:
         """Return the tasks that the managers want to run on a node."""
@@ -39,7 +39,7 @@ class Service(stack_tasks.Service):
 
     @property
     def placeable(self) -> bool:
-        """Whether constraints can be added for a while (see omega.swarm.maintenance.constrained)."""
+        """Whether constraints can be added for a while (see omega.swarm.maintenance.add_constraint)."""
         return "Placement" in self.template
 
     @property

@@ -1,8 +1,8 @@
 """
-Take this node out of its swarm, without force: drain it, demote it, publish in Consul that it leaves, leave.
+Remove this node from its swarm without force: drain, demote, update its membership in Consul, leave.
 
-It publishes, in its own key in Consul, that it is in no swarm and which NodeID it had. A node that has left keeps its
-entry for ever (moby#24106); the managers remove it in `swarm.nodes_managed`.
+Docker keeps the entry of a node that has left (moby#24106). The node therefore publishes its former NodeID in Consul,
+and the managers remove that entry in `swarm.nodes_managed`.
 """
 
 from __future__ import annotations
@@ -11,15 +11,20 @@ from collections.abc import Callable
 from typing import Any
 
 from omega.consul.client import ConsulError
-from omega.swarm.api import MANAGER, WORKER, Engine, Local, SwarmError, demotion_problem, describe
+from omega.swarm.api import MANAGER, WORKER, Engine, LocalNode, SwarmError, demotion_problem, describe
 from omega.swarm.member.plan import PREVIOUS
 from omega.swarm.nodes import labels as spec
-from omega.swarm.record import Published, Store
+from omega.swarm.record import Membership, Store
 from omega.swarm.waits import retried, wait
 
 
-class Leaver:
-    """One run of `swarm.absent`."""
+class LeaveRun:
+    """
+    One run of the state `swarm.absent`.
+
+    :param drain_timeout: seconds to wait until a manager's tasks have moved to other nodes
+    :param demote_timeout: seconds to wait until a manager's demotion has taken effect
+    """
 
     def __init__(self, engine: Engine, store: Store, drain_timeout: float = 120, demote_timeout: float = 60) -> None:
         self.engine, self.store = engine, store
@@ -28,15 +33,16 @@ class Leaver:
         self.warnings: list[str] = []
 
     def run(self, test: bool = False) -> tuple[bool | None, str]:
-        """Return (result, comment); what was done, or with `test` would be, is in `changes`."""
-        local, refused = retried(self._look, self.engine, test)
+        """Leave the swarm, or with `test` only predict it. Return (result, comment) and fill `changes`."""
+        local, refused = retried(self._preflight, self.engine, test)
         if refused:
             return False, refused
         node = self.store.node
         try:
             before = self._published()
         except ConsulError as error:
-            # An interrupted removal may have removed Consul's agent; before that the node has left and published it.
+            # An interrupted removal may have uninstalled the Consul agent. By then the node had left and published
+            # that.
             if test or local.state != "inactive" or error.kind != "unreachable":
                 raise
             return True, f"{node} is in no swarm; Consul could not be updated: {error.cause}"
@@ -44,8 +50,8 @@ class Leaver:
             if not before.node_id:
                 return True, f"{node} is in no swarm"
             self._withdraw(before, before.node_id, test)
-            would = "would record that" if test else "records that now"
-            return None if test else True, f"{node} is in no swarm; its key in Consul {would}"
+            verb = "would be" if test else "was"
+            return None if test else True, f"{node} is in no swarm; its membership in Consul {verb} cleared"
         if local.control and test:
             self._predict_step_down(local)
         elif local.control:
@@ -59,7 +65,8 @@ class Leaver:
             return None, f"{node} would {order} swarm {local.cluster_id}"
         return True, f"{node} has left swarm {local.cluster_id}"
 
-    def _look(self) -> tuple[Local, str]:
+    def _preflight(self) -> tuple[LocalNode, str]:
+        """Return the local node, and the reason why it must not leave ("" if it may)."""
         local = self.engine.local()
         if local.leaderless:
             raise SwarmError("no_leader", describe(local))
@@ -68,25 +75,25 @@ class Leaver:
         problem = demotion_problem(self.engine.nodes(), local.node_id) if local.control else ""
         return local, f"{self.store.node} stays in swarm {local.cluster_id}: {problem}" if problem else ""
 
-    def _published(self) -> Published:
-        return self.store.snapshot().published.get(self.store.node) or Published()
+    def _published(self) -> Membership:
+        return self.store.snapshot().published.get(self.store.node) or Membership()
 
-    def _withdraw(self, before: Published, node_id: str, test: bool) -> None:
-        """Publish that this node is in no swarm and that `node_id` was its own."""
+    def _withdraw(self, before: Membership, node_id: str, test: bool) -> None:
+        """Publish that this node is in no swarm, with `node_id` as a former NodeID."""
         if not test:
             previous = tuple(dict.fromkeys([*before.previous, node_id]))[-PREVIOUS:]
-            self.store.publish(Published(address=before.address, previous=previous))
+            self.store.publish(Membership(address=before.address, previous=previous))
         if before.role_now or before.node_id:
             self.changes["published"] = {"old": before.role_now or None, "new": None}
 
-    def _predict_step_down(self, local: Local) -> None:
+    def _predict_step_down(self, local: LocalNode) -> None:
         availability = self.engine.find(local.node_id).availability
         if availability != spec.DRAIN:
             self.changes["availability"] = {"old": availability, "new": spec.DRAIN}
         self.changes["role"] = {"old": MANAGER, "new": WORKER}
 
-    def _step_down(self, local: Local) -> None:
-        before, after = self.engine.update_node(local.node_id, spec.holding(spec.DRAIN))
+    def _step_down(self, local: LocalNode) -> None:
+        before, after = self.engine.update_node(local.node_id, spec.hold(spec.DRAIN))
         if before is not after:
             self.changes["availability"] = {"old": before["Availability"], "new": spec.DRAIN}
         self._until(
@@ -96,7 +103,7 @@ class Leaver:
         )
         refused = demotion_problem(self.engine.nodes(), local.node_id)
         if refused:
-            raise SwarmError("refused", f"drained, but it stays in the swarm: {refused}")
+            raise SwarmError("refused", f"the node was drained but cannot leave the swarm: {refused}")
         self.engine.update_node(local.node_id, lambda spec: {**spec, "Role": WORKER})
         self.changes["role"] = {"old": MANAGER, "new": WORKER}
         # The engine stops being a manager after it has left the Raft membership (swarmkit: manager/role_manager.go).
@@ -106,7 +113,9 @@ class Leaver:
             "the demotion to take effect",
         )
 
-    def _until(self, look: Callable[[], str], timeout: float, what: str) -> None:
-        last = wait(look, timeout, self.engine)
-        if last:
-            raise SwarmError("refused", f"waited {timeout:g} s for {what}: {last}; run again")
+    def _until(self, probe: Callable[[], str], timeout: float, description: str) -> None:
+        problem = wait(probe, timeout, self.engine)
+        if problem:
+            raise SwarmError(
+                "refused", f"timed out after {timeout:g} s waiting for {description}: {problem}; run again"
+            )

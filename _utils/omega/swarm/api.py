@@ -1,16 +1,15 @@
 """
-Swarm calls to one Docker Engine, with one kind of error that says which state the node is in.
+Client for the swarm endpoints of one Docker Engine. Every failure is a SwarmError whose `kind` names the cause.
 
-Facts of the engine that shape this file:
+Engine behaviour that this module depends on:
 
-- 503 means both "not a manager" and "no leader"; only /info tells them apart (LocalNodeState,
-  ControlAvailable, Error). On a manager without a leader /info itself may take 20 s, its inner time-out
-  (measured on 20.10), so it gets INFO_TIMEOUT.
-- A worker's /info has no ClusterID. The node's certificate does: subject O is the cluster, OU the role, CN
-  the NodeID (swarmkit ca/certificates.go; measured on 20.10).
-- `node update` replaces the whole spec, labels too, and needs the version just read; a concurrent update is
-  refused as "update out of sequence". So every update here is read, merge, write, and again if refused.
-- `swarm update` fills what is left out with defaults: send the spec as it was read.
+- Status 503 means both "not a manager" and "no leader"; only /info tells them apart (LocalNodeState, ControlAvailable,
+  Error). On a manager without a leader /info itself can take 20 s (measured on 20.10), hence INFO_TIMEOUT.
+- A worker's /info has no ClusterID, but its node certificate does: subject O is the ClusterID, OU the role and CN the
+  NodeID (swarmkit ca/certificates.go; measured on 20.10).
+- `node update` replaces the entire spec, including labels, and requires the current version; a concurrent update fails
+  with "update out of sequence". Every update here is therefore a read-modify-write that is retried on a conflict.
+- `swarm update` resets omitted fields to their defaults, so the complete spec must be sent.
 """
 
 from __future__ import annotations
@@ -23,7 +22,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 from omega.core import dockerd
 from omega.docker import engine as docker_engine
 from omega.swarm.certificate import certificate, never_member, started_with
-from omega.swarm.model import MANAGER, WORKER, Local, Node, SwarmError, demotion_problem, describe, local_of
+from omega.swarm.model import MANAGER, WORKER, LocalNode, Node, SwarmError, demotion_problem, describe, local_of
 
 if TYPE_CHECKING:
     from docker import APIClient, DockerClient
@@ -34,7 +33,7 @@ __all__ = [
     "WORKER",
     "Change",
     "Engine",
-    "Local",
+    "LocalNode",
     "Node",
     "SwarmError",
     "demotion_problem",
@@ -44,7 +43,7 @@ __all__ = [
 
 SOCKET = docker_engine.SOCKET
 INFO_TIMEOUT = 25
-ACT_TIMEOUT = 40  # the engine answers `join` and `init` within 20 s
+JOIN_TIMEOUT = 40  # the engine answers `join` and `init` within 20 s
 CONFLICT_RETRIES = 5
 PORT = 2377
 
@@ -54,9 +53,9 @@ Change = Callable[[dict[str, Any]], dict[str, Any]]  # takes a decoded spec, ret
 
 class Engine:
     """
-    The Docker Engine behind one socket. Connects at the first call, so it can be made without a daemon.
+    The Docker Engine behind one socket. The connection is opened lazily, so the daemon need not be running yet.
 
-    "Managers only": the engine of a worker refuses the call.
+    Methods marked "managers only" raise SwarmError("not_manager") on a worker.
     """
 
     def __init__(self, base_url: str | None = None, timeout: float = INFO_TIMEOUT) -> None:
@@ -64,7 +63,7 @@ class Engine:
         self._connected: DockerClient | None = None
 
     def close(self) -> None:
-        """Give up the connection; the next call makes a new one."""
+        """Close the connection; the next call reconnects."""
         if self._connected:
             self._connected.close()
             self._connected = None
@@ -89,39 +88,39 @@ class Engine:
             raise self._failure(what, error, explain) from None
         except requests.exceptions.ReadTimeout:
             self.close()
-            raise SwarmError("timeout", f"{what}: the engine at {self.base_url} gave no answer in time") from None
+            raise SwarmError("timeout", f"{what}: the request to the engine at {self.base_url} timed out") from None
         except (requests.exceptions.RequestException, docker.errors.DockerException, OSError) as error:
             self.close()
             cause = f"no Docker Engine answers at {self.base_url}; see `journalctl -u docker`"
             raise SwarmError("no_daemon", f"{what}: {cause} ({type(error).__name__})") from None
 
     def _failure(self, what: str, error: APIError, explain: bool) -> SwarmError:
-        said = " ".join(str(error.explanation or error).split())
+        message = " ".join(str(error.explanation or error).split())
         if error.status_code == 404:
-            return SwarmError("not_found", f"{what}: {said}")
-        if "update out of sequence" in said:
-            return SwarmError("conflict", f"{what}: {said}")
-        if "lost leader status" in said:  # an election in the middle of this very call: it may have been carried out
-            return SwarmError("no_leader", f"{what}: {said}")
-        if explain and "code = DeadlineExceeded" in said:  # the other managers were too slow to agree
-            hint = "see the network between the managers with `rpiomega doctor`"
-            return SwarmError("timeout", f"{what}: the swarm's managers did not agree in time ({said}); {hint}")
+            return SwarmError("not_found", f"{what}: {message}")
+        if "update out of sequence" in message:
+            return SwarmError("conflict", f"{what}: {message}")
+        if "lost leader status" in message:  # an election interrupted this request, which may have been applied
+            return SwarmError("no_leader", f"{what}: {message}")
+        if explain and "code = DeadlineExceeded" in message:  # Raft did not commit the change in time
+            hint = "check the network between the managers with `rpiomega doctor`"
+            return SwarmError("timeout", f"{what}: the managers timed out committing the change ({message}); {hint}")
         if explain:
             local = self.local()
             kind = "no_leader" if local.leaderless else local.state if local.state != "active" else ""
             kind = kind or ("" if local.control else "not_manager")
             if kind and error.status_code in (406, 500, 503):
                 return SwarmError(kind, f"{what}: {describe(local)}")
-        return SwarmError("api", f"{what}: {said}")
+        return SwarmError("api", f"{what}: {message}")
 
-    # -- reading -------------------------------------------------------------------------------------------
+    # -- queries ---------------------------------------------------------------------------------------------
 
     def info(self) -> dict[str, Any]:
-        """Decoded /info."""
+        """Return the decoded /info response."""
         return self._call("reading /info", self.api.info, explain=False)
 
-    def local(self) -> Local:
-        """Local of this node."""
+    def local(self) -> LocalNode:
+        """Return this node's swarm state, from /info and the node certificate."""
         info = self.info()
         state = dockerd.swarm_state(info.get("Swarm") or {})
         folder = info.get("DockerRootDir") or ""
@@ -129,22 +128,22 @@ class Engine:
         return local_of(info, cert, state in ("pending", "error") and never_member(folder))
 
     def nodes(self) -> list[Node]:
-        """All nodes of the swarm; managers only."""
+        """Return all nodes of the swarm; managers only."""
         return [Node.of(item) for item in self.raw_nodes()]
 
     def raw_nodes(self) -> list[dict[str, Any]]:
-        """Decoded node descriptions; managers only."""
+        """Return the engine's decoded descriptions of all nodes; managers only."""
         return self._call("listing the nodes", self.api.nodes)
 
     def inspect_node(self, node_id: str) -> dict[str, Any]:
-        """Decoded node description by NodeID."""
+        """Return the decoded description of the node with this NodeID; managers only."""
         return self._call(f"inspecting node {node_id}", self.api.inspect_node, node_id)
 
     def find(self, name: str | int) -> Node:
         """
-        The Node that `name` means: a NodeID, or a hostname that only one node has.
+        Return the node with this NodeID or hostname; managers only.
 
-        :raises SwarmError: "not_found"; "refused" if several nodes have that hostname
+        :raises SwarmError: "not_found"; "refused" if several nodes have the hostname
         """
         name, nodes = str(name), self.nodes()  # Salt's command line passes digits as a number
         found = [node for node in nodes if node.id == name] or [node for node in nodes if node.hostname == name]
@@ -152,28 +151,31 @@ class Engine:
             raise SwarmError("not_found", f"the swarm has no node {name}")
         if len(found) > 1:
             listed = ", ".join(f"{node.id} ({node.state})" for node in found)
-            raise SwarmError("refused", f"several nodes are called {name}, give the ID: {listed}")
+            raise SwarmError("refused", f"several nodes have the hostname {name}, specify the NodeID: {listed}")
         return found[0]
 
     def cluster(self) -> dict[str, Any]:
-        """Decoded cluster description without its join tokens; managers only."""
+        """Return the decoded description of the swarm without its join tokens; managers only."""
         attrs = dict(self._call("inspecting the swarm", self.api.inspect_swarm))
         attrs.pop("JoinTokens", None)
         return attrs
 
     def services(self) -> list[dict[str, Any]]:
-        """Decoded service descriptions; managers only."""
+        """Return the decoded descriptions of all services; managers only."""
         return self._call("listing the services", self.api.services)
 
     def listed(self, kind: str, filters: dict[str, Any] | None = None, **more: bool) -> list[dict[str, Any]]:
         """
-        Decoded descriptions of all "services", "tasks", "secrets", "configs" or "networks" that pass the engine's
-        filters, as {"label": "a=b"}; managers only. `status=True` with services: how many tasks run.
+        Return the decoded descriptions of all objects of one kind; managers only.
+
+        :param kind: "services", "tasks", "secrets", "configs" or "networks"
+        :param filters: the engine's filters, such as {"label": "a=b"}
+        :param more: further query parameters; `status=True` adds task counts to services
         """
         return self._call(f"listing the {kind}", getattr(self.api, kind), filters=filters or {}, **more)
 
     def network_id(self, name: str) -> str | None:
-        """ID of the swarm's network of that name, None if there is none."""
+        """Return the ID of the swarm-scoped network `name`, or None if it does not exist."""
         try:
             return self._call("inspecting a network", self.api.inspect_network, name, scope="swarm")["Id"]
         except SwarmError as error:
@@ -182,50 +184,50 @@ class Engine:
             return None
 
     def network(self, identity: str) -> dict[str, Any]:
-        """Decoded description of a network on this node, with the tasks that its engine knows there (`Services`)."""
+        """Return the verbose description of a network, with the tasks that this engine knows in it (`Services`)."""
         return self._call(f"inspecting network {identity}", self.api.inspect_network, identity, verbose=True)
 
     def remove(self, kind: str, identity: str) -> None:
-        """Remove one item of "services", "secrets", "configs" or "networks" by its ID."""
+        """Remove an object by ID. `kind` is "services", "secrets", "configs" or "networks"."""
         self._call(f"removing {kind[:-1]} {identity}", getattr(self.api, f"remove_{kind[:-1]}"), identity)
 
     def running_tasks(self, node_id: str) -> list[str]:
-        """IDs of the tasks that a node is still to run, those of global services included; managers only."""
+        """Return the IDs of a node's tasks whose desired state is running, including global ones; managers only."""
         filters = {"node": node_id, "desired-state": "running"}
         return [task["ID"] for task in self._call("listing the tasks", self.api.tasks, filters)]
 
     def plain_containers(self, but: str = "") -> list[str]:
-        """Names, sorted, of this node's running containers that no service started, without the one called `but`."""
+        """Return the sorted names of this node's running standalone containers, except the container `but`."""
         found = self._call("listing the containers", self.api.containers, explain=False)
-        own = [one for one in found if "com.docker.swarm.task.id" not in (one.get("Labels") or {})]
-        names = {(one.get("Names") or [one["Id"][:12]])[0].lstrip("/") for one in own}
+        standalone = [item for item in found if "com.docker.swarm.task.id" not in (item.get("Labels") or {})]
+        names = {(item.get("Names") or [item["Id"][:12]])[0].lstrip("/") for item in standalone}
         return sorted(names - {but})
 
     def worker_token(self) -> str:
-        """The join token for workers. For this project's own use: never return it to a caller of Salt."""
+        """Return the worker join token; managers only. It is a secret: never log it or return it to Salt."""
         return self._call("reading the swarm", self.api.inspect_swarm)["JoinTokens"]["Worker"]
 
-    # -- acting --------------------------------------------------------------------------------------------
+    # -- changes ---------------------------------------------------------------------------------------------
 
     def unlock(self, key: str) -> None:
-        """Unlock the swarm state of this manager; the key is in no message."""
+        """Unlock this manager's swarm state. The key is masked in error messages."""
         try:
-            self._acting("unlocking the swarm state", "/swarm/unlock", {"UnlockKey": key}, explain=True)
+            self._post("unlocking the swarm state", "/swarm/unlock", {"UnlockKey": key}, explain=True)
         except SwarmError as error:
             raise SwarmError(error.kind, str(error).replace(key, "[key]")) from None
 
-    def _acting(self, what: str, path: str, body: dict[str, Any], explain: bool = False) -> None:
-        # After a failed init or join /info says only "inactive" (the engine drops the node): its answer says why.
+    def _post(self, what: str, path: str, body: dict[str, Any], explain: bool = False) -> None:
+        # After a failed init or join /info only reports "inactive", so the cause must be taken from the response.
         def send() -> None:
             url = self.api._url(path)
-            answer = self.api._post_json(url, body, timeout=ACT_TIMEOUT)
+            answer = self.api._post_json(url, body, timeout=JOIN_TIMEOUT)
             self.api._raise_for_status(answer)
 
         return self._call(what, send, explain=explain)
 
     def init(self, address: str, **settings: Any) -> None:
         """
-        Make this node the first manager of a new swarm.
+        Initialise a new swarm with this node as its first manager.
 
         :param address: advertise address, host or host:port; it cannot be changed later (swarmkit#642)
         :param settings: data_path_addr, data_path_port, default_addr_pool, subnet_size, listen_address, availability,
@@ -243,15 +245,16 @@ class Engine:
             "AutoLockManagers": False,
             "Availability": settings.get("availability") or "",
         }
-        self._acting("initialising the swarm", "/swarm/init", body)
+        self._post("initialising the swarm", "/swarm/init", body)
 
-    def force_new_cluster(self, local: Local, autolock: bool = False) -> None:
+    def force_new_cluster(self, local: LocalNode, autolock: bool = False) -> None:
         """
-        Make this manager the only one of its swarm, which keeps its ClusterID, nodes and services. If another manager
-        is alive, there are two swarms afterwards: the caller has to exclude that. The engine keeps its advertised
-        address (docker/for-linux#523), but not the others, so they are sent again.
+        Restart the swarm with this node as its only manager, keeping the ClusterID, nodes and services.
 
-        :param autolock: True: the swarm has autolock on; without this the engine would switch it off
+        The caller must ensure that no other manager is alive, or the swarm splits in two. The engine keeps its
+        advertise address (docker/for-linux#523) but not its other addresses, so those are sent again.
+
+        :param autolock: whether autolock is enabled; the engine would otherwise disable it
         """
         former = started_with(local.data_root)
         body = {
@@ -262,7 +265,7 @@ class Engine:
             "Spec": {"EncryptionConfig": {"AutoLockManagers": autolock}},
             "ForceNewCluster": True,
         }
-        self._acting("making this manager the only one", "/swarm/init", body)
+        self._post("forcing a new cluster", "/swarm/init", body)
 
     def join(
         self,
@@ -274,9 +277,10 @@ class Engine:
         availability: str | None = "",
     ) -> None:
         """
-        Ask to join through one manager (the engine uses only the first of several: moby#26646). Returns when joined.
+        Join the swarm through one manager; the engine would use only the first of several (moby#26646).
 
-        :raises SwarmError: "api" also if the engine goes on in the background, as it does after 20 s: see `local`
+        :raises SwarmError: "api" if the join fails, and also after 20 s when the engine continues it in the background;
+            `local` tells the two apart
         """
         body = {
             "ListenAddr": listen_address or f"0.0.0.0:{PORT}",
@@ -286,22 +290,23 @@ class Engine:
             "JoinToken": token,
             "Availability": availability or "",
         }
-        self._acting(f"joining through {manager}", "/swarm/join", body)
+        self._post(f"joining through {manager}", "/swarm/join", body)
 
     def leave(self) -> None:
-        """Leave the swarm without force: the engine refuses that to a manager."""
+        """Leave the swarm without force. The engine rejects this on a manager."""
         self._call("leaving the swarm", self.api.leave_swarm, force=False)
 
     def remove_node(self, node_id: str) -> None:
-        """Remove the entry of a node that has left, never by force."""
+        """Remove the entry of a node that is down, without force."""
         self._call(f"removing node {node_id}", self.api.remove_node, node_id, force=False)
 
     def update_node(self, node_id: str, change: Change) -> tuple[dict[str, Any], dict[str, Any]]:
         """
-        Change a node's spec: read, `change(spec)` (a decoded spec; returns the new one), write.
+        Update a node's spec by read-modify-write.
 
-        :return: (spec before, spec after); nothing is sent if they are equal
-        :raises SwarmError: "conflict" if others changed the node each time in between
+        :param change: takes the decoded spec and returns the new spec
+        :return: (old spec, new spec); no request is sent if they are equal
+        :raises SwarmError: "conflict" if every attempt collided with a concurrent update
         """
 
         def update() -> tuple[dict[str, Any], dict[str, Any]]:
@@ -313,21 +318,21 @@ class Engine:
             self._call(f"updating node {node_id}", self.api.update_node, node_id, attrs["Version"]["Index"], after)
             return before, after
 
-        return _despite_conflicts(update, CONFLICT_RETRIES)
+        return _retry_conflicts(update, CONFLICT_RETRIES)
 
     def inspect_service(self, service_id: str) -> dict[str, Any]:
-        """Decoded service description by ID or name."""
+        """Return the decoded description of the service with this ID or name."""
         return self._call(f"inspecting service {service_id}", self.api.inspect_service, service_id)
 
     def update_service(self, service_id: str, change: Change) -> tuple[dict[str, Any], dict[str, Any]]:
         """
-        Change a service's spec: read, `change(spec)` (a copy of the decoded spec; returns the new one), write.
+        Update a service's spec by read-modify-write.
 
-        `change` must not take `Placement` out: a manager's engine ends in a panic when it compares such a spec with a
-        task that has one, and so does the next leader (swarmkit, orchestrator/task.go: nodeMatches; seen on 20.10).
-
-        :return: (spec before, spec after); nothing is sent if they are equal
-        :raises SwarmError: "conflict" if others changed the service each time in between; "not_found"
+        :param change: takes a copy of the decoded spec and returns the new spec. It must not remove `Placement`: the
+            leader panics when it compares such a spec with a task that has a placement, and so does the next leader
+            (swarmkit orchestrator/task.go, nodeMatches; seen on 20.10)
+        :return: (old spec, new spec); no request is sent if they are equal
+        :raises SwarmError: "conflict" if every attempt collided with a concurrent update; "not_found"
         """
 
         def update() -> tuple[dict[str, Any], dict[str, Any]]:
@@ -345,19 +350,20 @@ class Engine:
             self._call(f"updating service {before['Name']}", send)
             return before, after
 
-        return _despite_conflicts(update, CONFLICT_RETRIES)
+        return _retry_conflicts(update, CONFLICT_RETRIES)
 
     def update_swarm(
         self, change: Change, retries: int = CONFLICT_RETRIES, what: str = "updating the swarm", **rotate: bool
     ) -> tuple[dict[str, Any], dict[str, Any]]:
         """
-        Change the swarm's spec: read, `change(spec)` (a copy of the decoded spec; returns the new one), write the
-        complete spec, because the engine gives defaults to what is left out.
+        Update the swarm's spec by read-modify-write.
 
-        :param retries: attempts in all; between two of them the spec is read and changed again
-        :param rotate: rotateWorkerToken, rotateManagerToken, rotateManagerUnlockKey: True to rotate
-        :return: (spec before, spec after); nothing is sent if they are equal and nothing is to be rotated
-        :raises SwarmError: "conflict" if others changed the swarm each time in between
+        :param change: takes a copy of the decoded spec and returns the complete new spec
+        :param retries: total number of attempts
+        :param what: description of the operation, for error messages
+        :param rotate: rotateWorkerToken, rotateManagerToken or rotateManagerUnlockKey, set to True
+        :return: (old spec, new spec); no request is sent if they are equal and nothing is rotated
+        :raises SwarmError: "conflict" if every attempt collided with a concurrent update
         """
 
         def update() -> tuple[dict[str, Any], dict[str, Any]]:
@@ -374,20 +380,20 @@ class Engine:
             self._call(what, send)
             return before, after
 
-        return _despite_conflicts(update, retries)
+        return _retry_conflicts(update, retries)
 
     def rotate_token(self, role: str) -> None:
-        """Make the join token of `role` (manager or worker) a new one; tokens given out before stop working."""
+        """Rotate the join token of `role` (manager or worker), which revokes the previous token."""
         rotate: dict[str, Any] = {f"rotate{role.capitalize()}Token": True}
         self.update_swarm(lambda spec: spec, what=f"rotating the {role} token", **rotate)
 
     def unlock_key(self) -> str:
-        """The key that unlocks managers, "" without autolock; managers only. Never return it to a caller of Salt."""
+        """Return the unlock key, or "" without autolock; managers only. Never log it or return it to Salt."""
         return self._call("reading the unlock key", self.api.get_unlock_key).get("UnlockKey") or ""
 
 
-def _despite_conflicts(update: Callable[[], T], attempts: int) -> T:
-    """Return what `update()` returns, called again if somebody else has changed the same in between."""
+def _retry_conflicts(update: Callable[[], T], attempts: int) -> T:
+    """Return the result of `update()`, retrying when it collides with a concurrent update."""
     for attempt in range(1, attempts):
         try:
             return update()

@@ -1,4 +1,4 @@
-"""Read a swarm node's files without its engine: certificate, lock, and the addresses it was started with."""
+"""Read the swarm files in the engine's data directory: node certificate, key encryption and start parameters."""
 
 from __future__ import annotations
 
@@ -17,9 +17,12 @@ def _path(root_dir: str, name: str) -> str:
 
 def certificate(root_dir: str) -> dict[str, Any]:
     """
-    Return {"node_id", "role", "cluster_id", "begins", "expires"} of the node certificate below the engine's data
-    folder; empty if there is none, or none that can be read. In its subject CN is the NodeID, OU the role, O the
-    ClusterID (swarmkit ca/certificates.go); it begins an hour before it was made.
+    Return {"node_id", "role", "cluster_id", "begins", "expires"} of the node certificate; {} if it cannot be read.
+
+    In the subject, CN is the NodeID, OU the role and O the ClusterID. The certificate is backdated by an hour (swarmkit
+    ca/certificates.go).
+
+    :param root_dir: the engine's data directory
     """
     try:
         from cryptography import x509
@@ -38,22 +41,22 @@ def certificate(root_dir: str) -> dict[str, Any]:
         "node_id": subject(NameOID.COMMON_NAME),
         "role": subject(NameOID.ORGANIZATIONAL_UNIT_NAME).replace("swarm-", ""),
         "cluster_id": subject(NameOID.ORGANIZATION_NAME),
-        "begins": _moment(cert, "not_valid_before"),
-        "expires": _moment(cert, "not_valid_after"),
+        "begins": _parse_time(cert, "not_valid_before"),
+        "expires": _parse_time(cert, "not_valid_after"),
     }
 
 
-def _moment(cert: Certificate, name: str) -> datetime.datetime:
+def _parse_time(cert: Certificate, name: str) -> datetime.datetime:
     found = getattr(cert, f"{name}_utc", None)  # cryptography 42 and later
     return found or getattr(cert, name).replace(tzinfo=datetime.timezone.utc)
 
 
 def never_member(root_dir: str) -> bool:
     """
-    Whether the engine's swarm folder shows that this node never was a member: a join has begun and has not succeeded.
+    Return whether the engine's files show a join attempt that no manager has accepted.
 
-    The engine saves the node certificate as soon as a manager has accepted the node. It opens its list of tasks, and a
-    manager its log, only after that (swarmkit node/node.go). False where the folder cannot be seen.
+    The engine saves the node certificate as soon as a manager accepts the node, and only then creates its task database
+    and Raft log (swarmkit node/node.go). False if the directory is not visible.
     """
     folder = os.path.join(root_dir, "swarm")
     traces = (_path(root_dir, "swarm-node.crt"), os.path.join(folder, "worker"), os.path.join(folder, "raft"))
@@ -62,8 +65,9 @@ def never_member(root_dir: str) -> bool:
 
 def started_with(root_dir: str) -> dict[str, Any]:
     """
-    Return the parameters of the engine's join or init: ListenAddr, DataPathAddr, DataPathPort and more
-    (docker-state.json; moby daemon/cluster/noderunner.go); empty if it cannot be read.
+    Return the parameters of the engine's init or join (ListenAddr, DataPathAddr, ...); {} if they cannot be read.
+
+    Source: docker-state.json, written by moby daemon/cluster/noderunner.go.
     """
     try:
         with open(os.path.join(root_dir, "swarm", "docker-state.json"), encoding="utf-8") as file:
@@ -75,8 +79,9 @@ def started_with(root_dir: str) -> dict[str, Any]:
 
 def autolocked(root_dir: str) -> bool | None:
     """
-    Whether the node's key is encrypted with an unlock key: then the swarm has autolock on. None if that is not
-    known. (The PEM label shows it; measured on 20.10.)
+    Return whether the node's key is encrypted, which means that autolock is enabled; None if it cannot be read.
+
+    The PEM label shows the encryption (measured on 20.10).
     """
     try:
         with open(_path(root_dir, "swarm-node.key"), encoding="ascii") as file:

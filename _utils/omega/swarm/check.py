@@ -1,8 +1,8 @@
 """
-Find what is wrong with a node before it joins a swarm: ports, address, space, kernel, firewall backend.
+Preflight checks for joining a swarm: ports, address, disk space, kernel modules and firewall backend.
 
-7946/udp and 4789/udp cannot be seen from outside: the services there do not answer unknown senders. Only traffic in an
-overlay network shows that they work.
+7946/udp and 4789/udp cannot be probed, because their listeners ignore unknown senders. Only traffic in an overlay
+network proves that they are open.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from omega.core.polling import until_clear
 from omega.docker import config
 
 if TYPE_CHECKING:
-    from omega.swarm.api import Local
+    from omega.swarm.api import LocalNode
 
 SETTINGS = "/etc/docker/daemon.json"
 CONTROL, GOSSIP = 2377, 7946
@@ -36,19 +36,19 @@ def split(address: str, port: int = CONTROL) -> tuple[str, int]:
 
 
 def with_port(address: str) -> str:
-    """Return `address` with the swarm port, if it has none of its own."""
+    """Return `address` as host:port, with the swarm port as the default."""
     host, port = split(address)
     return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
 
 
 def unreachable(address: str, port: int, timeout: float = CONNECT_TIMEOUT) -> str:
-    """Return why `address`:`port`/tcp cannot be reached, empty if it can. `address` may carry another port."""
+    """Probe a TCP port; return why it is unreachable, or "". A port in `address` is ignored."""
     host = split(address)[0]
     where = f"{host}:{port}/tcp"
     try:
         socket.create_connection((host, port), timeout).close()
     except socket.timeout:
-        return f"{where} gave no answer within {timeout:g} s (blocked by a firewall, or the host is down)"
+        return f"{where} timed out after {timeout:g} s (blocked by a firewall, or the host is down)"
     except ConnectionRefusedError:
         return f"{where} refused the connection (nothing listens there)"
     except OSError as error:
@@ -57,18 +57,18 @@ def unreachable(address: str, port: int, timeout: float = CONNECT_TIMEOUT) -> st
 
 
 def gossip_closed(address: str) -> str:
-    """Wait for the gossip port of an engine that has just started its swarm node; return "" or why it is closed."""
+    """Wait for the gossip port of an engine that has just started; return why it is closed, or ""."""
     return until_clear(lambda: unreachable(address, GOSSIP), GOSSIP_TIMEOUT) or ""
 
 
 def manager_unreachable(address: str, timeout: float = CONNECT_TIMEOUT) -> str:
-    """Return why no node can join through the manager at `address`, empty if it seems possible."""
+    """Probe the swarm port and the gossip port of a manager; return why one is unreachable, or ""."""
     port = split(address)[1]
     return unreachable(address, port, timeout) or unreachable(address, GOSSIP, timeout)
 
 
 def managers_unreachable(addresses: Collection[str], timeout: float = CONNECT_TIMEOUT) -> dict[str, str]:
-    """Return {address: why no node can join through it, or ""} in the given order; all are tried side by side."""
+    """Probe managers in parallel; return {address: why it is unreachable, or ""} in the given order."""
     if not addresses:
         return {}
     with ThreadPoolExecutor(len(addresses)) as pool:
@@ -78,8 +78,11 @@ def managers_unreachable(addresses: Collection[str], timeout: float = CONNECT_TI
 
 def not_dialable(addresses: Mapping[str, str], timeout: float = CONNECT_TIMEOUT) -> dict[str, str]:
     """
-    Return {name: why it cannot be a manager, or ""} of {name: address}: the swarm port must let connections through,
-    though nothing may listen there yet, and 7946/tcp must answer. All are tried side by side.
+    Probe manager candidates in parallel; return {name: why it cannot be promoted, or ""}.
+
+    The swarm port must not be filtered, though nothing listens on it before the promotion. 7946/tcp must be open.
+
+    :param addresses: {name: address}
     """
 
     def problem(address: str) -> str:
@@ -94,7 +97,7 @@ def not_dialable(addresses: Mapping[str, str], timeout: float = CONNECT_TIMEOUT)
 
 
 def has_address(host: str) -> bool | None:
-    """Whether an interface of this host has that IP address; None if `host` is no IP address, or that is not known."""
+    """Return whether a local interface has the IP address `host`; None if unknown or if `host` is no IP address."""
     family = socket.AF_INET6 if ":" in host else socket.AF_INET
     try:
         socket.inet_pton(family, host)
@@ -106,7 +109,7 @@ def has_address(host: str) -> bool | None:
 
 
 def address_towards(host: str) -> str:
-    """Return the address this host would use to reach `host`, "" without a route. Nothing is sent."""
+    """Return the source address that this host uses to reach `host`, or "" without a route. Sends no packet."""
     family = socket.AF_INET6 if ":" in host else socket.AF_INET
     try:
         with socket.socket(family, socket.SOCK_DGRAM) as probe:
@@ -117,7 +120,7 @@ def address_towards(host: str) -> str:
 
 
 def answering(addresses: Mapping[str, str], timeout: float = 1.0) -> tuple[str, ...]:
-    """Return the keys of {name: address} whose address takes connections on the swarm port."""
+    """Return the names in {name: address} that accept connections on the swarm port."""
     if not addresses:
         return ()
     with ThreadPoolExecutor(len(addresses)) as pool:
@@ -125,12 +128,12 @@ def answering(addresses: Mapping[str, str], timeout: float = 1.0) -> tuple[str, 
         return tuple(name for name, problem in zip(addresses, results) if not problem)
 
 
-def host_problems(local: Local, min_free_mb: int = 0, root: str = "/") -> tuple[list[str], list[str]]:
+def host_problems(local: LocalNode, min_free_mb: int = 0, root: str = "/") -> tuple[list[str], list[str]]:
     """
-    Return (problems, warnings) of this host: what makes a swarm impossible, and what limits it.
+    Return (problems, warnings) of this host. A problem prevents swarm membership; a warning limits a feature.
 
-    :param min_free_mb: MiB that must be free where the engine keeps its data
-    :param root: where /etc, /sys and /lib/modules are looked for
+    :param min_free_mb: MiB that must be free in the engine's data directory
+    :param root: directory that contains etc, sys and lib/modules
     """
     problems, warnings = [], []
     settings = _settings(root)
@@ -153,7 +156,7 @@ def host_problems(local: Local, min_free_mb: int = 0, root: str = "/") -> tuple[
 
 
 def space_problem(folder: str, min_free_mb: int) -> str:
-    """Return why too little is free on the file system of `folder`, empty if enough is free or that is not known."""
+    """Return a message if the file system of `folder` has less than `min_free_mb` MiB free, otherwise ""."""
     try:
         disk = os.statvfs(folder)
     except OSError:
@@ -162,13 +165,13 @@ def space_problem(folder: str, min_free_mb: int) -> str:
     if free >= min_free_mb:
         return ""
     return (
-        f"only {free} MiB are free in {folder}, and a manager whose disk is full harms the whole swarm: free space "
-        f"(`docker system df`) until there are {min_free_mb} (site key swarm.min_free_mb)"
+        f"only {free} MiB are free in {folder}, and a full disk on a manager can stop the swarm: free at least "
+        f"{min_free_mb} MiB (see `docker system df`; site key swarm.min_free_mb)"
     )
 
 
 def _settings(root: str) -> dict[str, Any]:
-    """Return the settings in daemon.json: the engine may not have been restarted since they were written."""
+    """Return the settings in daemon.json, which the running engine may not have loaded yet."""
     try:
         return config.parse(SETTINGS, files.read(os.path.join(root, SETTINGS.lstrip("/"))))
     except (OSError, config.ConfigError):

@@ -1,12 +1,15 @@
 """
-A node in maintenance: what Consul records of it, what marks it in the swarm, and how it comes back into service.
+Node maintenance: its record in Consul, its labels and constraints in the swarm, and the return to service.
 
-The record is written before anything is changed, so anybody can finish or undo what a caller that died has begun.
-The node gets a label whose value is its NodeID. A placement constraint against that label moves a service's tasks off
-this node and restarts no other: the engine replaces a task whose constraints alone have changed only if its node does
-not meet them (swarmkit, orchestrator/task.go: IsTaskDirty; measured on 20.10), in the service's own update order. A
-constraint for the label makes a service wait for this node, where its data is. Once the label is gone neither
-constraint has an effect, even if `docker service rollback` brings the first one back.
+The record is written before any change, so that another run can finish or undo an interrupted one. The node gets a
+label whose value is its NodeID, and services get one of two placement constraints on that label:
+
+- The evict constraint (`!=`) moves a service's tasks off the node, in the service's update order, and restarts no other
+  task: when only the constraints change, the engine replaces just the tasks whose node violates them (swarmkit
+  orchestrator/task.go, IsTaskDirty; measured on 20.10).
+- The wait constraint (`==`) makes a service wait for the node that has its data.
+
+Once the label is removed neither constraint has any effect, even if `docker service rollback` restores the first.
 """
 
 from __future__ import annotations
@@ -27,47 +30,47 @@ from omega.core.polling import until_clear
 from omega.swarm import owner
 from omega.swarm.api import Change, Engine, Node, SwarmError
 from omega.swarm.nodes import labels
-from omega.swarm.record import PREFIX, Published, Store
+from omega.swarm.record import PREFIX, Membership, Store
 from omega.swarm.settings.node import AVAILABILITIES
 from omega.swarm.settings.spec import seconds
-from omega.swarm.waits import closing, retried
+from omega.swarm.waits import reconnecting, retried
 
 log = logging.getLogger(__name__)
 
 KEYS = PREFIX + "maintenance/"  # <name>: the JSON value of a Maintenance
-LOCK = PREFIX + "tasks-lock"  # for moving tasks between nodes
-BACK = 30.0  # seconds in which the swarm gives a ready node the tasks that waited for it
+LOCK = PREFIX + "tasks-lock"  # held while tasks are moved between nodes
+RESCHEDULE_TIMEOUT = 30.0  # seconds for the swarm to schedule waiting tasks on a node that is ready
 DRAINING, DRAINED, ENDING = "draining", "drained", "ending"
-# {state: availabilities that this project sets in it}; any other availability was set by the owner.
-OURS = {DRAINING: (labels.PAUSE, labels.DRAIN), DRAINED: (labels.DRAIN,), ENDING: ()}
+# {state: availabilities that rpiomega sets in that state}. Any other availability was set by the owner.
+MANAGED_AVAILABILITIES = {DRAINING: (labels.PAUSE, labels.DRAIN), DRAINED: (labels.DRAIN,), ENDING: ()}
 
 
 @dataclass(frozen=True)
 class Maintenance:
-    """What Consul records of a node in maintenance."""
+    """The Consul record of a node in maintenance."""
 
     name: str
     node_id: str
-    availability: str  # the node's before the maintenance, which it gets back at the end
-    held: str = ""  # the value of its label labels.HELD before the maintenance
+    availability: str  # before the maintenance; restored at its end
+    held: str = ""  # value of the label labels.HELD before the maintenance
     state: str = DRAINING
     reason: str = ""
     since: str = ""  # ISO 8601, UTC
-    until: str = ""  # the same; "" for no end
+    until: str = ""  # ISO 8601, UTC; "" if open-ended
     by: str = ""
-    progress: str = ""  # what is being done
-    index: int = 0  # its ModifyIndex
+    progress: str = ""  # the current step, for display
+    index: int = 0  # ModifyIndex of the key
 
     def value(self) -> dict[str, Any]:
         """Return the JSON value to write."""
         return {key: value for key, value in vars(self).items() if key not in ("name", "index")}
 
-    def over(self, now: datetime.datetime) -> bool:
-        """Return whether its end has passed."""
-        return bool(self.until) and moment(self.until) <= now
+    def has_expired(self, now: datetime.datetime) -> bool:
+        """Return whether the scheduled end has passed."""
+        return bool(self.until) and parse_time(self.until) <= now
 
     def text(self) -> str:
-        """Return "in maintenance since ..." for the reader."""
+        """Return the description "in maintenance since ..." for messages."""
         end = f", until {self.until}" if self.until else ""
         by = f" by {self.by}" if self.by else ""
         return f"in maintenance since {self.since}{end}{by}" + (f": {self.reason}" if self.reason else "")
@@ -78,23 +81,23 @@ def now() -> datetime.datetime:
     return datetime.datetime.now(datetime.timezone.utc)
 
 
-def stamp(time: datetime.datetime) -> str:
-    """Return a time as the record contains it: "2026-01-02T18:00:00Z"."""
+def format_time(time: datetime.datetime) -> str:
+    """Format a time for the record, as in "2026-01-02T18:00:00Z"."""
     return time.astimezone(datetime.timezone.utc).isoformat(timespec="seconds").replace("+00:00", "Z")
 
 
-def moment(text: str) -> datetime.datetime:
-    """Return the time of such a text. Raise ValueError if it is none; without a zone it is UTC."""
+def parse_time(text: str) -> datetime.datetime:
+    """Parse an ISO 8601 time, UTC by default. Raise ValueError if it is invalid."""
     found = datetime.datetime.fromisoformat(text.replace("Z", "+00:00"))
     return found if found.tzinfo else found.replace(tzinfo=datetime.timezone.utc)
 
 
-def ends(text: str) -> str:
+def parse_end(text: str) -> str:
     """
-    Return the end of a maintenance as the record has it, "" for none.
+    Return the end of a maintenance in the record's format; "" if `text` is empty.
 
-    :param text: a time, or a span from now as ``2h`` or ``1d12h30m``
-    :raises SwarmError: "refused": it is neither, or in the past
+    :param text: a time, or a duration from now such as ``2h`` or ``1d12h30m``
+    :raises SwarmError: "refused" if `text` is invalid or in the past
     """
     if not text:
         return ""
@@ -102,16 +105,17 @@ def ends(text: str) -> str:
         if text[:1].isdigit() and "-" not in text:
             end = now() + datetime.timedelta(seconds=seconds("until", text))
         else:
-            end = moment(text)
+            end = parse_time(text)
     except (SwarmError, ValueError, OverflowError):
-        raise SwarmError("refused", f"until {text}: write a time as 2026-01-02T18:00:00Z, or a span as 2h") from None
+        message = f"until {text}: write a time as 2026-01-02T18:00:00Z, or a duration as 2h"
+        raise SwarmError("refused", message) from None
     if end <= now():
         raise SwarmError("refused", f"until {text} is in the past; give a later time")
-    return stamp(end)
+    return format_time(end)
 
 
-def recorded(entries: Iterable[Entry]) -> dict[str, Maintenance]:
-    """Return {name: Maintenance} of Consul's entries; invalid entries are left out."""
+def parse_records(entries: Iterable[Entry]) -> dict[str, Maintenance]:
+    """Parse Consul entries into {name: Maintenance}; invalid entries are logged and skipped."""
     found = {}
     for entry in entries:
         name = entry.key[len(KEYS) :] if entry.key.startswith(KEYS) else ""
@@ -120,43 +124,47 @@ def recorded(entries: Iterable[Entry]) -> dict[str, Maintenance]:
         try:
             data = entry.json()
             known = {key: str(data.get(key) or "") for key in Maintenance("", "", "").value()}
-            one = Maintenance(name=name, index=entry.modify_index, **known)
-            if one.state not in OURS or not one.node_id or one.availability not in AVAILABILITIES:
+            record = Maintenance(name=name, index=entry.modify_index, **known)
+            if (
+                record.state not in MANAGED_AVAILABILITIES
+                or not record.node_id
+                or record.availability not in AVAILABILITIES
+            ):
                 raise ValueError("a value is missing")
-            if one.until:
-                moment(one.until)
+            if record.until:
+                parse_time(record.until)
         except (ConsulError, AttributeError, ValueError) as error:
-            log.warning("Consul key %s is not one of a maintenance (%s): delete it", entry.key, error)
+            log.warning("Consul key %s is not a valid maintenance record (%s): delete it", entry.key, error)
             continue
-        found[name] = one
+        found[name] = record
     return found
 
 
 def records(client: Client) -> dict[str, Maintenance]:
     """Return {name: Maintenance} of all nodes in maintenance."""
-    return recorded(client.list(KEYS))
+    return parse_records(client.list(KEYS))
 
 
 def write(lock: Lock, record: Maintenance, **changed: str) -> Maintenance:
-    """Write the record with these values under the lock; return it as it is now."""
+    """Write the record with the `changed` fields under the lock; return the updated record."""
     record = replace(record, **changed)  # type: ignore[arg-type]  # no caller changes `index`
     return replace(record, index=lock.write(KEYS + record.name, record.value(), record.index))
 
 
 @contextlib.contextmanager
-def moving(store: Store, wait: float = consul_lock.WAIT) -> Iterator[Lock]:
-    """Hold the lock for moving tasks between nodes; ConsulError("timeout") names the node that has it."""
+def tasks_lock(store: Store, wait: float = consul_lock.WAIT) -> Iterator[Lock]:
+    """Hold the lock for moving tasks between nodes. After `wait` seconds ConsulError("timeout") names its holder."""
     with consul_lock.hold(store.client, LOCK, store.node, wait=wait) as lock:
         yield lock
 
 
-def named(published: Mapping[str, Published], node: Node) -> str:
-    """Return the name under which a node's maintenance is recorded: the site's, else its hostname."""
+def record_name(published: Mapping[str, Membership], node: Node) -> str:
+    """Return the name under which a node's maintenance is recorded: its name in the site file, or its hostname."""
     return owner.current(published, node) or node.hostname or node.id
 
 
-def find(engine: Engine, published: Mapping[str, Published], name: str) -> Node | None:
-    """Return the swarm's Node that the site's node `name` is: by the NodeID it published, else by its hostname."""
+def find(engine: Engine, published: Mapping[str, Membership], name: str) -> Node | None:
+    """Return the swarm node for a site node `name`, matched by its published NodeID or else by hostname."""
     nodes = engine.nodes()
     own = [node for node in nodes if owner.current(published, node) == name]
     own = own or [node for node in nodes if owner.same_host(name, node.hostname) and node.state != "down"]
@@ -164,81 +172,86 @@ def find(engine: Engine, published: Mapping[str, Published], name: str) -> Node 
     return own[0] if own else None
 
 
-# -- the marks --------------------------------------------------------------------------------------------------
+# -- labels and constraints ----------------------------------------------------------------------------------
 
 
-def away(node_id: str) -> str:
+def evict_constraint(node_id: str) -> str:
     """Return the constraint that moves tasks off a node in maintenance."""
     return f"node.labels.{labels.MAINTENANCE}!={node_id}"
 
 
-def here(node_id: str) -> str:
+def wait_constraint(node_id: str) -> str:
     """Return the constraint that makes a service wait for a node in maintenance."""
     return f"node.labels.{labels.MAINTENANCE}=={node_id}"
 
 
-def ours(constraint: str) -> bool:
-    """Return whether a constraint is one of any node's maintenance."""
+def is_constraint(constraint: str) -> bool:
+    """Return whether a constraint belongs to the maintenance of any node."""
     return constraint.startswith(f"node.labels.{labels.MAINTENANCE}")
 
 
-def awaited(constraints: Iterable[str], resting: Iterable[str]) -> str:
+def awaited_node(constraints: Iterable[str], in_maintenance: Iterable[str]) -> str:
     """
-    Return the NodeID of the node in maintenance for which a service with these constraints waits, "" if for none.
+    Return the NodeID of the node in maintenance that a service with these constraints waits for, or "".
 
-    :param resting: as `resting` returns it; a constraint for another node, left by a rollback, has no effect
+    :param in_maintenance: result of `node_ids`; a constraint for another node, left by a rollback, has no effect
     """
-    ends = {here(node_id): node_id for node_id in resting}
-    return next((ends[one] for one in constraints if one in ends), "")
+    by_constraint = {wait_constraint(node_id): node_id for node_id in in_maintenance}
+    return next((by_constraint[constraint] for constraint in constraints if constraint in by_constraint), "")
 
 
-def of_any(constraint: str, resting: Iterable[str]) -> bool:
-    """Return whether a constraint is one of the maintenance of these nodes; `resting`: as of `awaited`."""
-    return any(constraint in (here(node_id), away(node_id)) for node_id in resting)
+def is_constraint_for(constraint: str, in_maintenance: Iterable[str]) -> bool:
+    """Return whether a constraint belongs to the maintenance of one of the nodes with these NodeIDs."""
+    return any(constraint in (wait_constraint(node_id), evict_constraint(node_id)) for node_id in in_maintenance)
 
 
-def resting(nodes: Iterable[Node]) -> set[str]:
-    """Return the NodeIDs of those that are marked as in maintenance."""
+def node_ids(nodes: Iterable[Node]) -> set[str]:
+    """Return the NodeIDs of the nodes that carry the maintenance label."""
     return {node.id for node in nodes if node.labels.get(labels.MAINTENANCE) == node.id}
 
 
-def constrained(constraint: str) -> Change:
+def add_constraint(constraint: str) -> Change:
     """
-    Return the change that adds a placement constraint to a service's spec. A spec without `Placement` is not changed:
-    a tool that later sends it again would crash the managers' engines (see omega.swarm.api.Engine.update_service).
+    Return a change that adds a placement constraint to a service's spec.
+
+    A spec without `Placement` is left unchanged: a tool that later resubmits the original spec would crash the managers
+    (see omega.swarm.api.Engine.update_service).
     """
 
     def change(spec: dict[str, Any]) -> dict[str, Any]:
         found = constraints_of(spec)
         unplaced = "Placement" not in spec["TaskTemplate"]
-        return spec if unplaced or constraint in found else placed(spec, [*found, constraint])
+        return spec if unplaced or constraint in found else with_constraints(spec, [*found, constraint])
 
     return change
 
 
-def unconstrained(*unwanted: str) -> Change:
-    """Return the change that takes these constraints out of a service's spec."""
+def remove_constraints(*unwanted: str) -> Change:
+    """Return a change that removes these placement constraints from a service's spec."""
 
     def change(spec: dict[str, Any]) -> dict[str, Any]:
         found = constraints_of(spec)
         left = [constraint for constraint in found if constraint not in unwanted]
-        return spec if left == found else placed(spec, left)
+        return spec if left == found else with_constraints(spec, left)
 
     return change
 
 
-def placed(spec: dict[str, Any], wanted: list[str]) -> dict[str, Any]:
-    """Return a service's spec with these placement constraints instead of its own."""
+def with_constraints(spec: dict[str, Any], constraints: list[str]) -> dict[str, Any]:
+    """Return a service's spec with its placement constraints replaced."""
     placement = dict(spec["TaskTemplate"].get("Placement") or {})
     placement.pop("Constraints", None)
-    placement.update({"Constraints": wanted} if wanted else {})
+    if constraints:
+        placement["Constraints"] = constraints
     return {**spec, "TaskTemplate": {**spec["TaskTemplate"], "Placement": placement}}
 
 
-def withdrawn(availability: str, record: Maintenance) -> Change:
+def mark_node(availability: str, record: Maintenance) -> Change:
     """
-    Return the change that marks a node as in maintenance and sets its availability. The label labels.HELD has the
-    availability of before: with it the managers release the node if the record is lost with Consul's data.
+    Return a change that labels a node as in maintenance and sets its availability.
+
+    The label labels.HELD stores the previous availability, so the managers can restore it even if Consul loses the
+    record.
     """
 
     def change(spec: dict[str, Any]) -> dict[str, Any]:
@@ -248,8 +261,8 @@ def withdrawn(availability: str, record: Maintenance) -> Change:
     return change
 
 
-def returned(record: Maintenance) -> Change:
-    """Return the change that gives a node the availability and the labels that it has after the maintenance."""
+def restore_node(record: Maintenance) -> Change:
+    """Return a change that restores the availability and labels that a node had before its maintenance."""
 
     def change(spec: dict[str, Any]) -> dict[str, Any]:
         marks = (labels.MAINTENANCE, labels.HELD)
@@ -260,46 +273,50 @@ def returned(record: Maintenance) -> Change:
     return change
 
 
-# -- the end ----------------------------------------------------------------------------------------------------
+# -- ending a maintenance ------------------------------------------------------------------------------------
 
 
 def end(engine: Engine, store: Store, lock: Lock, record: Maintenance) -> list[str]:
     """
-    Bring a node back into service: the availability it had, its services' own constraints, no mark, no record.
+    Return a node to service: restore its availability, and remove the constraints, the label and the record.
 
-    :param lock: the one of `moving`
-    :return: names of the services that wait for this node, because it is not ready: the record stays for them, and the
-        same call later ends it
+    :param lock: the held `tasks_lock`
+    :return: names of the services that still wait for the node because it is not ready. In that case the record stays,
+        and a later call completes the work
     """
     node = find(engine, store.snapshot().published, record.name)
     if record.state != ENDING:
-        # What its owner has set meanwhile stays.
-        kept = node.availability if node and node.availability not in OURS[record.state] else record.availability
+        # Keep an availability that the owner has set during the maintenance.
+        kept = (
+            node.availability
+            if node and node.availability not in MANAGED_AVAILABILITIES[record.state]
+            else record.availability
+        )
         record = write(lock, record, state=ENDING, availability=kept, progress="")
     if node is None:
-        _release(engine, lock, record.node_id)
+        _remove_all_constraints(engine, lock, record.node_id)
         store.client.delete(KEYS + record.name)
         return []
-    # Before the node is active: the managers then stop tasks whose constraints it does not meet (swarmkit,
+    # This must precede activating the node, when the managers stop tasks whose constraints it violates (swarmkit
     # manager/orchestrator/constraintenforcer).
-    _stay(engine, lock, record.node_id)
+    _cancel_evictions(engine, lock, record.node_id)
     waiting = _waiting(engine, record.node_id)
     if waiting and record.availability != labels.DRAIN:
-        # Also a node that was paused had these tasks, and gets them only while it is active.
+        # Only an active node is assigned tasks, so a node that was paused is activated briefly too.
         lock.check()
-        engine.update_node(node.id, withdrawn(labels.ACTIVE, record))
-        left = until_clear(closing(lambda: _unassigned(engine, node, waiting), engine), BACK)
-        if left and not any(one.id == node.id and one.ready for one in engine.nodes()):
+        engine.update_node(node.id, mark_node(labels.ACTIVE, record))
+        unassigned = until_clear(reconnecting(lambda: _unassigned(engine, node, waiting), engine), RESCHEDULE_TIMEOUT)
+        if unassigned and not any(other.id == node.id and other.ready for other in engine.nodes()):
             return sorted(waiting.values())
-    _release(engine, lock, record.node_id)
+    _remove_all_constraints(engine, lock, record.node_id)
     lock.check()
-    engine.update_node(node.id, returned(record))
+    engine.update_node(node.id, restore_node(record))
     store.client.delete(KEYS + record.name)
     return []
 
 
 def finish(engine: Engine, store: Store, lock: Lock, name: str) -> list[str]:
-    """Do `end` for the node of that name, again while the engine restarts or the managers do not agree in time."""
+    """Call `end` for the node `name`, retrying while the engine restarts or the managers time out."""
 
     def once() -> list[str]:
         record = records(store.client).get(name)
@@ -308,51 +325,59 @@ def finish(engine: Engine, store: Store, lock: Lock, name: str) -> list[str]:
     return retried(once, engine)
 
 
-def _stay(engine: Engine, lock: Lock, node_id: str) -> None:
+def _cancel_evictions(engine: Engine, lock: Lock, node_id: str) -> None:
     """
-    Let services that were to move off a node stay there. While a service has its old task here and a new one elsewhere,
-    both meet its own constraints, and the engine keeps either. So a service that runs on this node alone first gets the
-    constraint `here`: then the engine keeps the old task.
+    Remove the evict constraint from services, keeping the tasks that have not left the node yet.
+
+    While a service has its old task on the node and a new task elsewhere, both satisfy its own constraints and the
+    engine may keep either. A service that runs only on this node therefore gets the wait constraint first, which makes
+    the engine keep the old task.
     """
     for service in engine.services():
-        if away(node_id) not in constraints_of(service["Spec"]):
+        if evict_constraint(node_id) not in constraints_of(service["Spec"]):
             continue
         tasks = engine.listed("tasks", {"service": service["ID"], "desired-state": "running"})
         running = {task.get("NodeID") for task in tasks if task["Status"]["State"] == "running"}
         lock.check()
         with unless_removed():
             engine.update_service(
-                service["ID"], unconstrained(away(node_id)) if running != {node_id} else _back(node_id)
+                service["ID"],
+                remove_constraints(evict_constraint(node_id))
+                if running != {node_id}
+                else _wait_instead_of_evict(node_id),
             )
             if running == {node_id}:
-                until_clear(closing(functools.partial(_elsewhere, engine, service["ID"], node_id), engine), BACK)
+                until_clear(
+                    reconnecting(functools.partial(_tasks_elsewhere, engine, service["ID"], node_id), engine),
+                    RESCHEDULE_TIMEOUT,
+                )
 
 
-def _back(node_id: str) -> Change:
-    """Return the change that replaces the constraint `away` of a service's spec by `here`."""
-    return lambda spec: constrained(here(node_id))(unconstrained(away(node_id))(spec))
+def _wait_instead_of_evict(node_id: str) -> Change:
+    """Return a change that replaces a service's evict constraint with the wait constraint."""
+    return lambda spec: add_constraint(wait_constraint(node_id))(remove_constraints(evict_constraint(node_id))(spec))
 
 
-def _elsewhere(engine: Engine, service_id: str, node_id: str) -> str:
-    """IDs of a service's tasks that are to run, or to get ready, on other nodes or on none yet."""
+def _tasks_elsewhere(engine: Engine, service_id: str, node_id: str) -> str:
+    """Return the IDs of a service's live tasks that are on other nodes or unassigned, separated by commas."""
     live = ("ready", "running")
     tasks = engine.listed("tasks", {"service": service_id})
-    return ", ".join(one["ID"] for one in tasks if one["DesiredState"] in live and one.get("NodeID") != node_id)
+    return ", ".join(task["ID"] for task in tasks if task["DesiredState"] in live and task.get("NodeID") != node_id)
 
 
-def _release(engine: Engine, lock: Lock, node_id: str) -> None:
-    """Take the constraints of a node's maintenance out of all services; no task is restarted by that."""
-    unwanted = away(node_id), here(node_id)
+def _remove_all_constraints(engine: Engine, lock: Lock, node_id: str) -> None:
+    """Remove a node's maintenance constraints from all services. This restarts no task."""
+    unwanted = evict_constraint(node_id), wait_constraint(node_id)
     for service in engine.services():
         if set(unwanted) & set(constraints_of(service["Spec"])):
             lock.check()
             with unless_removed():
-                engine.update_service(service["ID"], unconstrained(*unwanted))
+                engine.update_service(service["ID"], remove_constraints(*unwanted))
 
 
 @contextlib.contextmanager
 def unless_removed() -> Iterator[None]:
-    """Context manager: ignore that the owner has removed the service meanwhile."""
+    """Suppress the error for a service that the owner has removed in the meantime."""
     try:
         yield
     except SwarmError as error:
@@ -361,41 +386,45 @@ def unless_removed() -> Iterator[None]:
 
 
 def _waiting(engine: Engine, node_id: str) -> dict[str, str]:
-    """{ID: name} of the services that wait for a node."""
+    """Return {ID: name} of the services that wait for a node."""
     services = engine.services()
-    return {one["ID"]: one["Spec"]["Name"] for one in services if here(node_id) in constraints_of(one["Spec"])}
+    return {
+        item["ID"]: item["Spec"]["Name"]
+        for item in services
+        if wait_constraint(node_id) in constraints_of(item["Spec"])
+    }
 
 
 def _unassigned(engine: Engine, node: Node, services: dict[str, str]) -> str:
-    """Names of the services that the swarm has given no task on this node yet."""
+    """Return the names of the services that have no task on the node yet, separated by commas."""
     tasks = engine.listed("tasks", {"node": node.id, "desired-state": "running"})
-    placed = {task["ServiceID"] for task in tasks}
-    return ", ".join(name for service, name in services.items() if service not in placed)
+    assigned = {task["ServiceID"] for task in tasks}
+    return ", ".join(name for service, name in services.items() if service not in assigned)
 
 
-def due(record: Maintenance, node: Node | None, time: datetime.datetime) -> bool:
-    """Return whether a maintenance is to be ended now. node: the swarm's Node of that name, None if there is none."""
+def is_due(record: Maintenance, node: Node | None, time: datetime.datetime) -> bool:
+    """Return whether a maintenance should be ended at `time`. `node` is None if the swarm has no such node."""
     if record.state == ENDING:  # its services wait for a node that was not ready
         return node is None or node.ready
-    return record.over(time)
+    return record.has_expired(time)
 
 
 def end_due(engine: Engine, store: Store) -> list[str]:
-    """End each maintenance that is due; return the names of the nodes. Nothing is done while others move tasks."""
+    """End every maintenance that is due, unless the tasks lock is held; return the names of the nodes."""
     known = records(store.client)
     if not known or not engine.local().control:
         return []
     published, done = store.snapshot().published, []
     for name, record in known.items():
-        if due(record, find(engine, published, name), now()) and end_if_free(engine, store, name):
+        if is_due(record, find(engine, published, name), now()) and try_end(engine, store, name):
             done.append(name)
     return done
 
 
-def end_if_free(engine: Engine, store: Store, name: str) -> bool:
-    """End the maintenance of a node unless somebody else is moving tasks; return whether it is over."""
+def try_end(engine: Engine, store: Store, name: str) -> bool:
+    """End a node's maintenance unless another run holds the tasks lock; return whether it has ended."""
     try:
-        with moving(store, wait=1) as lock:
+        with tasks_lock(store, wait=1) as lock:
             return name in records(store.client) and not finish(engine, store, lock, name)
     except ConsulError as error:
         if error.kind != "timeout":
@@ -406,13 +435,15 @@ def end_if_free(engine: Engine, store: Store, name: str) -> bool:
 
 def undrain(engine: Engine, store: Store, name: str, test: bool = False) -> dict[str, Any]:
     """
-    End the maintenance of a node; return {"node", "result", "comment", "availability", "waits"}.
+    End the maintenance of a node.
 
-    :param test: only say what would be done
+    :param test: only report what would be done
+    :return: {"node", "result", "comment", "availability", "waits"}; `waits` lists the services that wait for the node
+    :raises SwarmError: "not_found" if there is neither such a node nor a record of it
     """
     published = store.snapshot().published
     node = find(engine, published, name)
-    name = named(published, node) if node else name
+    name = record_name(published, node) if node else name
     record = records(store.client).get(name)
     if record is None:
         if node is None:
@@ -422,13 +453,18 @@ def undrain(engine: Engine, store: Store, name: str, test: bool = False) -> dict
     if test:
         comment = f"{name} would get its availability {record.availability} back"
         return {"node": name, "result": None, "comment": comment, "availability": record.availability, "waits": []}
-    with moving(store) as lock:
+    with tasks_lock(store) as lock:
         waits = finish(engine, store, lock, name)
     node = find(engine, store.snapshot().published, name)
-    now_is = node.availability if node else ""
-    comment = f"{name} is back, its availability is {now_is}" if node else f"{name} is not in the swarm any more"
-    if node and not node.ready:
-        comes = "it takes services again once it is on" if now_is == "active" else f"its availability is {now_is}"
-        comment = f"{name} does not answer: {comes}"
-        comment += f", and {', '.join(waits)} wait for it" * bool(waits)
-    return {"node": name, "result": True, "comment": comment, "availability": now_is, "waits": waits}
+    availability = node.availability if node else ""
+    if node is None:
+        comment = f"{name} is not in the swarm any more"
+    elif node.ready:
+        comment = f"{name} is back, its availability is {availability}"
+    elif availability == labels.ACTIVE:
+        comment = f"{name} does not answer: it takes services again once it is on"
+    else:
+        comment = f"{name} does not answer: its availability is {availability}"
+    if node and not node.ready and waits:
+        comment += f", and {', '.join(waits)} wait for it"
+    return {"node": name, "result": True, "comment": comment, "availability": availability, "waits": waits}

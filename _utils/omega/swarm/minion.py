@@ -1,4 +1,4 @@
-"""Make what the functions and states `swarm` work with, from a minion's configuration and pillar."""
+"""Create the clients that the `swarm` functions and states use, from a minion's configuration and pillar."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from omega.swarm.settings import key
 
 
 def url(opts: dict[str, Any], pillar: dict[str, Any], base_url: str | None = None) -> str:
-    """Return the engine's socket: the argument, minion configuration `swarm.docker_url`, or the local one."""
+    """Return the engine's URL: `base_url`, the minion setting `swarm.docker_url`, or the local socket."""
     return base_url or salt_pillar.setting(opts, pillar, "swarm.docker_url") or SOCKET
 
 
@@ -28,14 +28,15 @@ def store(opts: dict[str, Any], pillar: dict[str, Any], node: str | None = None)
 
 
 def keyring(opts: dict[str, Any], pillar: dict[str, Any], path: str | None = None) -> key.Keyring:
-    """Return the Keyring of this minion. `path`: its key file; None: as omega.swarm.settings.key.path_of returns it."""
+    """Return the Keyring of this minion; see omega.swarm.settings.key.path_of for the default `path`."""
     return key.Keyring(key.path_of(opts, pillar, path))
 
 
 def of_module(module: Mapping[str, Any]) -> tuple[Callable[..., Engine], Callable[..., Store]]:
-    """Return two functions for a module of Salt: its minion's `engine`, given a URL or None, and its `store`.
+    """
+    Return the factories `engine(base_url=None)` and `store(node=None)` for a Salt module.
 
-    :param module: the module's globals(); Salt adds __opts__ and __pillar__ to them when it loads the module
+    :param module: the module's globals(), to which Salt's loader adds __opts__ and __pillar__
     """
     return (
         lambda base_url=None: engine(module["__opts__"], module["__pillar__"], base_url),

@@ -1,4 +1,4 @@
-"""This node and the swarm's nodes, as their engines describe them, and what follows from their states. Pure."""
+"""Data model of the local node and the swarm's nodes, as the engine describes them. No I/O."""
 
 from __future__ import annotations
 
@@ -16,36 +16,36 @@ WORKER, MANAGER = "worker", "manager"
 
 class SwarmError(KindOfFailure):
     """
-    A swarm call failed; str() is one line with the cause and the next step, never a token.
+    A swarm operation failed. The message is one line with the cause and a hint, and never contains a token.
 
-    kind: "no_daemon", "timeout", "inactive", "pending", "locked", "error", "not_manager", "no_leader",
-    "not_found", "conflict", "refused" (this project's own rule) or "api" (anything else the engine said).
+    `kind` is "no_daemon", "timeout", "inactive", "pending", "locked", "error", "not_manager", "no_leader", "not_found",
+    "conflict", "refused" (by a check of rpiomega) or "api" (any other error from the engine).
     """
 
     TRANSIENT = frozenset({"no_daemon", "timeout", "pending", "no_leader", "conflict"})
 
 
 @dataclass(frozen=True)
-class Local:
+class LocalNode:
     """This node as its own engine describes it. state: inactive, pending, active, locked or error."""
 
     state: str = "inactive"
     node_id: str = ""
     cluster_id: str = ""
-    control: bool = False
+    control: bool = False  # ControlAvailable: the node runs as a manager
     error: str = ""
     address: str = ""
     hostname: str = ""
     managers: tuple[str, ...] = ()
     joined: bool = False  # a node certificate exists
     warnings: tuple[str, ...] = ()
-    engine: dict[str, Any] = field(default_factory=dict, hash=False)  # what engine_fit judges of its /info
+    engine: dict[str, Any] = field(default_factory=dict, hash=False)  # the fields of /info that engine_fit checks
     data_root: str = ""
-    image_root: str = ""  # folder of its images, if that is not below data_root
+    image_root: str = ""  # image directory, if it is outside data_root
     certified: str = ""  # role in the node certificate
-    begins: datetime.datetime | None = None  # of the node certificate
+    begins: datetime.datetime | None = None  # validity period of the node certificate
     expires: datetime.datetime | None = None
-    unaccepted: bool = False  # in "pending" or "error", and its files show that no manager has accepted it yet
+    unaccepted: bool = False  # a join is pending or has failed, and no manager has accepted the node
 
     @property
     def leaderless(self) -> bool:
@@ -70,64 +70,66 @@ class Node:
     address: str = ""
     leader: bool = False
     reachable: bool = False
-    member: bool = False  # of Raft: a manager, or one whose demotion has not ended
+    member: bool = False  # a Raft member: a manager, or a node whose demotion is incomplete
     labels: dict[str, str] = field(default_factory=dict)
     created: datetime.datetime | None = None  # by the leader's clock
 
     @property
     def ready(self) -> bool:
-        """Whether the node's engine answers the managers."""
+        """Whether the managers receive the node's heartbeats."""
         return self.state == "ready"
 
     @property
     def half_demoted(self) -> bool:
         """
-        A worker that is still a member of Raft: it was demoted while the swarm had no leader, and became a manager once
-        more before its engine heard of that. Since that engine has lost the member's log, it would end at each start
-        with "tocommit is out of range" if it were promoted (moby#29180; seen on 26.1.5).
+        Whether this is a worker that is still a Raft member.
+
+        This happens when a node is demoted while the swarm has no leader, and rejoins Raft before its engine learns of
+        the demotion. The engine has lost its Raft log, so after a promotion it would crash at every start with
+        "tocommit is out of range" (moby#29180; seen on 26.1.5).
         """
         return self.role == WORKER and self.member
 
     @classmethod
     def of(cls, attrs: dict[str, Any]) -> Node:
-        """Node of one decoded item of the engine's answer."""
+        """Create a Node from the engine's decoded description."""
         spec, manager = attrs.get("Spec") or {}, attrs.get("ManagerStatus") or {}
         state = (attrs.get("Status") or {}).get("State", "")
-        # A manager that force-new-cluster has given up keeps its role, and cannot be demoted: it is not in Raft.
-        given_up = state == "down" and not manager
+        # A manager that force-new-cluster removed from Raft keeps its role in the spec, and cannot be demoted.
+        evicted = state == "down" and not manager
         return cls(
             id=attrs["ID"],
             hostname=(attrs.get("Description") or {}).get("Hostname", ""),
-            role=WORKER if given_up else spec.get("Role", ""),
+            role=WORKER if evicted else spec.get("Role", ""),
             availability=spec.get("Availability", ""),
             state=state,
             address=(attrs.get("Status") or {}).get("Addr", ""),
             leader=bool(manager.get("Leader")),
-            # The stale entry of a reinstalled board stays "reachable", because the board answers at its address, but
-            # it does not vote any more (seen on 20.10).
+            # The stale entry of a reinstalled board stays "reachable", because its address answers, but it no longer
+            # votes (seen on 20.10).
             reachable=manager.get("Reachability") == "reachable" and state != "down",
             member=bool(manager),
             labels=spec.get("Labels") or {},
-            created=_moment(attrs.get("CreatedAt")),
+            created=_parse_time(attrs.get("CreatedAt")),
         )
 
 
-def _moment(text: Any) -> datetime.datetime | None:
-    """Return the time, to the second, of the engine's "2026-01-02T03:04:05.678901234Z"; None if it is no time."""
+def _parse_time(text: Any) -> datetime.datetime | None:
+    """Parse an engine timestamp such as "2026-01-02T03:04:05.678901234Z" to the second; None if invalid."""
     try:
         return datetime.datetime.fromisoformat(f"{text[:19]}+00:00")
     except (TypeError, ValueError):
         return None
 
 
-def describe(local: Local) -> str:
-    """Return one clause on the state of this node, with what to do if it is not a usable one."""
+def describe(local: LocalNode) -> str:
+    """Describe this node's swarm state for a message, with a hint if the state is unhealthy."""
     if local.state == "locked":
         return "the swarm state of this node is locked: run `docker swarm unlock` on this node with the unlock key"
     if local.state == "error":
         return (
             f"the engine reports its swarm state as broken: {local.error or 'no cause given'}; see "
-            "`journalctl -u docker`; to give up this node's membership run `docker swarm leave` by hand"
+            "`journalctl -u docker`; to discard this node's membership, run `docker swarm leave` on it"
         )
     if local.state == "pending":
         where = ", ".join(local.managers) or "no manager known"
@@ -136,44 +138,45 @@ def describe(local: Local) -> str:
         return "this node is in no swarm"
     if local.leaderless:
         return (
-            f"the swarm has no leader, too few of its managers are reachable ({local.error}); "
-            "bring managers back: the swarm then recovers"
+            f"the swarm has no leader: too few managers are reachable ({local.error}); "
+            "bring managers back online and the swarm recovers by itself"
         )
     return f"this node is a {local.role} of swarm {local.cluster_id or '(unknown)'}"
 
 
 def demotion_problem(nodes: Iterable[Node], node_id: str) -> str:
     """
-    Return why the manager `node_id` cannot be demoted, empty if it can: of the managers that stay, a majority
-    must be reachable. (swarmkit refuses some of these, after the call: manager/controlapi/node.go.)
+    Return why the manager `node_id` cannot be demoted, or "". The remaining managers must have a quorum.
 
-    :param nodes: Nodes of the whole swarm
+    swarmkit itself rejects only some of these cases (manager/controlapi/node.go).
+
+    :param nodes: all nodes of the swarm
     """
-    # An entry without a hostname is of a join that has not ended: no member of Raft yet.
-    stay = [node for node in nodes if node.role == MANAGER and node.id != node_id and node.hostname]
-    if not stay:
-        return "it is the last manager: promote another node first, or end the swarm by hand"
-    reachable = [node for node in stay if node.reachable]
-    if not quorum.has_quorum(len(reachable), len(stay)):
+    # An entry without a hostname belongs to an unfinished join, and is not a Raft member yet.
+    remaining = [node for node in nodes if node.role == MANAGER and node.id != node_id and node.hostname]
+    if not remaining:
+        return "it is the last manager: promote another node first, or dissolve the swarm manually"
+    reachable = sum(node.reachable for node in remaining)
+    if not quorum.has_quorum(reachable, len(remaining)):
         return (
-            f"without it only {len(reachable)} of {len(stay)} managers would be reachable, and the quorum lost: bring "
-            "the others back or promote another node first"
+            f"the swarm would lose its quorum, with only {reachable} of {len(remaining)} managers reachable: bring "
+            "the other managers back or promote another node first"
         )
     return ""
 
 
-def local_of(info: dict[str, Any], cert: dict[str, Any], unaccepted: bool = False) -> Local:
+def local_of(info: dict[str, Any], cert: dict[str, Any], unaccepted: bool = False) -> LocalNode:
     """
-    Return the Local of this node.
+    Build the LocalNode from the engine's data.
 
     :param info: decoded /info
-    :param cert: as omega.swarm.certificate.certificate returns it
-    :param unaccepted: its files show that no manager has accepted it yet
+    :param cert: result of omega.swarm.certificate.certificate
+    :param unaccepted: result of omega.swarm.certificate.never_member
     """
     swarm = info.get("Swarm") or {}
     state = dockerd.swarm_state(swarm)
     cluster_id = (swarm.get("Cluster") or {}).get("ID") or cert.get("cluster_id", "")
-    return Local(
+    return LocalNode(
         state=state,
         node_id=swarm.get("NodeID") or cert.get("node_id", ""),
         cluster_id="" if state == "inactive" else cluster_id,

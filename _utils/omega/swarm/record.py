@@ -1,10 +1,11 @@
 """
-The swarm's keys in Consul, by which the cluster's nodes agree on one swarm.
+The swarm's keys in Consul, through which the nodes agree on a single swarm.
 
-The key `record` says which node makes the swarm: "initializing" is written before `swarm init`, "ready" with the
-ClusterID after it. It is created only once, by the holder of the election lock, and never deleted, so two nodes can
-never initialise at the same time. "vacant" marks an attempt that certainly made no swarm. The worker token is the only
-secret in these keys; no manager token is ever written.
+The key `record` names the node that initialises the swarm. The holder of the election lock writes "initializing" before
+`swarm init`, and "ready" with the ClusterID afterwards. The key is never deleted, so a second node cannot initialise
+another swarm. "vacant" marks an attempt that is known to have created no swarm.
+
+The worker token is the only secret in these keys. The manager token is never stored.
 """
 
 from __future__ import annotations
@@ -31,28 +32,28 @@ TOKEN = policies.WORKER_TOKEN
 ROTATION_LOCK = PREFIX + "rotation-lock"
 ROTATION_WAIT = 20.0  # seconds to wait for another manager that rotates the tokens
 NODES = PREFIX + "nodes/"
-UNLISTED = PREFIX + "unlisted/"  # <name>: {"node_id"}, a NodeID that the node has to give up: it joins again
+UNLISTED = PREFIX + "unlisted/"  # <name>: {"node_id"}, a NodeID that the node must discard before it rejoins
 DEMOTED = PREFIX + "demoted/"
-PRESENCE_TTL = 10  # seconds, Consul's minimum: a run that was killed is gone for the others after at most twice that
+PRESENCE_TTL = 10  # seconds, Consul's minimum; the session of a killed run expires within twice this time
 PRESENCE_RENEW = 4
 INITIALIZING, READY, VACANT = "initializing", "ready", "vacant"
 
 
 @dataclass(frozen=True)
-class Record:
+class SwarmRecord:
     """Consul's record of the cluster's swarm."""
 
     state: str  # INITIALIZING, READY or VACANT
     by: str  # name of the node that wrote it
-    fence: int  # of the lock under which it was written
+    fence: int  # fencing token of the lock under which it was written
     cluster_id: str = ""
     at: str = ""  # when it was written, by that node's clock
-    index: int = 0  # its ModifyIndex
-    # NodeIDs of managers that were given up when the swarm was re-created from one survivor (swarm.force_new_cluster).
+    index: int = 0  # ModifyIndex of the key
+    # NodeIDs of the managers that swarm.force_new_cluster removed.
     lost: tuple[str, ...] = ()
 
     def value(self) -> dict[str, Any]:
-        """The JSON value to write."""
+        """Return the JSON value to write."""
         value = {
             "state": self.state,
             "by": self.by,
@@ -64,21 +65,21 @@ class Record:
 
 
 @dataclass(frozen=True)
-class Published:
-    """What a node publishes of itself."""
+class Membership:
+    """The swarm membership that a node publishes under its own key in Consul."""
 
     node_id: str = ""
     cluster_id: str = ""
     address: str = ""
     role_now: str = ""  # worker, manager, or empty while it is not in the swarm
     previous: tuple[str, ...] = ()  # NodeIDs this node had before
-    present: bool = False  # its run is going on
-    problem: str = ""  # why it must not be promoted
-    wish: str = ""  # "demotion" while its run waits for that
-    at: str = field(default="", compare=False)  # when it wrote that, by its clock
+    present: bool = False  # a state run is in progress on the node (a session holds the key)
+    problem: str = ""  # why the node must not be promoted
+    request: str = ""  # "demotion" while the node waits for a manager to demote it
+    at: str = field(default="", compare=False)  # time of the write, by the node's clock
 
     def value(self) -> dict[str, Any]:
-        """The JSON value to write."""
+        """Return the JSON value to write."""
         value = {
             "node_id": self.node_id or None,
             "cluster_id": self.cluster_id or None,
@@ -87,21 +88,22 @@ class Published:
             "previous": list(self.previous),
             "at": _now(),
         }
-        return {**value, **{key: text for key, text in (("problem", self.problem), ("wish", self.wish)) if text}}
+        optional = {"problem": self.problem, "request": self.request}
+        return {**value, **{key: text for key, text in optional.items() if text}}
 
 
 @dataclass(frozen=True)
-class Snapshot:
-    """All keys at one moment."""
+class StoreSnapshot:
+    """The contents of all the swarm's keys, from a single read."""
 
-    record: Record | None = None
-    holder: str = ""  # who has the election lock
+    record: SwarmRecord | None = None
+    holder: str = ""  # name of the node that holds the election lock
     token_cluster: str = ""  # ClusterID of the swarm that the worker token belongs to
-    published: dict[str, Published] = field(default_factory=dict)  # by name
-    stale: bool = False  # Consul has no leader: this is what one server knows
-    unlisted: dict[str, str] = field(default_factory=dict)  # {name: NodeID} that a node has to give up: it joins again
+    published: dict[str, Membership] = field(default_factory=dict)  # by name
+    stale: bool = False  # read from one server, because Consul has no leader
+    unlisted: dict[str, str] = field(default_factory=dict)  # {name: NodeID that the node must discard}
     token: str = field(default="", repr=False)  # the worker token, never to be logged or returned
-    # {name: NodeID} of managers that others demoted to let them join again
+    # {name: NodeID} of managers that were demoted so that they can rejoin
     demoted: dict[str, str] = field(default_factory=dict)
 
 
@@ -110,10 +112,10 @@ def _now() -> str:
 
 
 def _fence(lock: Lock) -> int:
-    return cast(int, lock.fence)  # a lock that is held has one
+    return cast(int, lock.fence)  # always set while the lock is held
 
 
-def _record(entry: Entry) -> Record:
+def _record(entry: Entry) -> SwarmRecord:
     data = entry.document()
     if data.get("state") not in (INITIALIZING, READY, VACANT):
         raise ConsulError("bad_request", f"Consul key {entry.key}: unknown state {data.get('state')!r}")
@@ -121,7 +123,7 @@ def _record(entry: Entry) -> Record:
         raise ConsulError("bad_request", f"Consul key {entry.key}: initializing without the node (`by`)")
     if data["state"] == READY and not data.get("cluster_id"):
         raise ConsulError("bad_request", f"Consul key {entry.key}: ready without a cluster_id")
-    return Record(
+    return SwarmRecord(
         data["state"],
         str(data.get("by") or ""),
         int(data.get("fence") or 0),
@@ -132,22 +134,22 @@ def _record(entry: Entry) -> Record:
     )
 
 
-def _published(entry: Entry) -> Published:
-    """Return a node's Published; an invalid entry counts as empty, so that one node cannot stop all others."""
+def _published(entry: Entry) -> Membership:
+    """Parse a node's membership. An invalid value counts as empty, so that one node cannot block the others."""
     try:
         data = entry.document()
     except ConsulError as error:
         log.warning("%s; `swarm.member` on that node rewrites it", error)
         data = {}
-    names = ("node_id", "cluster_id", "address", "role_now", "problem", "wish", "at")
-    said = {name: data[name] for name in names if isinstance(data.get(name), str)}
+    names = ("node_id", "cluster_id", "address", "role_now", "problem", "request", "at")
+    values = {name: data[name] for name in names if isinstance(data.get(name), str)}
     former = data["previous"] if isinstance(data.get("previous"), list) else []
     previous = tuple(node_id for node_id in former if isinstance(node_id, str))
-    return Published(**said, previous=previous, present=bool(entry.session))
+    return Membership(**values, previous=previous, present=bool(entry.session))
 
 
-def snapshot_of(entries: Iterable[Entry], stale: bool = False) -> Snapshot:
-    """Return the Snapshot of Consul's entries below PREFIX."""
+def snapshot_of(entries: Iterable[Entry], stale: bool = False) -> StoreSnapshot:
+    """Parse Consul's entries below PREFIX. Raise ConsulError if the record is invalid."""
     record, holder, token_cluster, token = None, "", "", ""
     published, unlisted, demoted = {}, {}, {}
     for entry in entries:
@@ -164,7 +166,7 @@ def snapshot_of(entries: Iterable[Entry], stale: bool = False) -> Snapshot:
             unlisted[entry.key[len(UNLISTED) :]] = _published(entry).node_id
         elif entry.key.startswith(DEMOTED):
             demoted[entry.key[len(DEMOTED) :]] = entry.text()
-    return Snapshot(
+    return StoreSnapshot(
         record=record,
         holder=holder,
         token_cluster=token_cluster,
@@ -177,17 +179,15 @@ def snapshot_of(entries: Iterable[Entry], stale: bool = False) -> Snapshot:
 
 
 class Store:
-    """The swarm's keys, read and written for `node`."""
+    """Access to the swarm's keys in Consul on behalf of `node`."""
 
     def __init__(self, client: Client, node: str) -> None:
         self.client, self.node = client, node
         self._session: str | None = None
-        self._over = threading.Event()
+        self._stop_renewing = threading.Event()
 
-    def snapshot(self, stale_allowed: bool = False) -> Snapshot:
-        """
-        Return a Snapshot by one consistent read. If Consul has no leader, and with `stale_allowed`, by a stale read.
-        """
+    def snapshot(self, stale_allowed: bool = False) -> StoreSnapshot:
+        """Read all keys consistently. With `stale_allowed`, fall back to a stale read if Consul has no leader."""
         try:
             return snapshot_of(self.client.list(PREFIX))
         except ConsulError as error:
@@ -200,38 +200,37 @@ class Store:
         return consul_lock.hold(self.client, LOCK, self.node, wait=wait)
 
     def hold_rotation(self) -> AbstractContextManager[Lock]:
-        """Context manager: the lock under which the worker token is rotated, and its copy in Consul written."""
+        """Return a context manager for the lock under which the worker token is rotated and published."""
         return consul_lock.hold(self.client, ROTATION_LOCK, self.node, wait=ROTATION_WAIT)
 
-    def record(self) -> Record | None:
-        """Record, None if there is none."""
+    def record(self) -> SwarmRecord | None:
+        """Return the swarm record, or None if there is none."""
         entry = self.client.get(RECORD)
         return _record(entry) if entry else None
 
-    def write_record(self, lock: Lock, state: str, cluster_id: str = "", before: Record | None = None) -> Record:
+    def write_record(
+        self, lock: Lock, state: str, cluster_id: str = "", before: SwarmRecord | None = None
+    ) -> SwarmRecord:
         """
-        Write the record under the lock in place of `before` (None: there must be none); returns the new one.
+        Replace the record `before` (None: create it) under the lock; return the new record.
 
-        :raises ConsulError: "conflict" if it has changed, "lost" if the lock is not ours any more
+        :raises ConsulError: "conflict" if the record has changed or is final, "lost" if the lock was lost
         """
         if before and before.state == READY:
-            raise ConsulError("conflict", f"Consul key {RECORD}: swarm {before.cluster_id} is recorded for good")
-        return self._replace(lock, before, Record(state, self.node, _fence(lock), cluster_id, _now()))
+            raise ConsulError("conflict", f"Consul key {RECORD}: swarm {before.cluster_id} is permanently recorded")
+        return self._replace(lock, before, SwarmRecord(state, self.node, _fence(lock), cluster_id, _now()))
 
-    def raise_fence(self, lock: Lock, before: Record, lost: Iterable[str]) -> Record:
-        """
-        Replace the ready record `before` by one of the same swarm, with this node's name and the lock's fence, in which
-        the managers with the NodeIDs `lost` are given up, too. Return the new record.
-        """
-        given_up = tuple(dict.fromkeys([*before.lost, *lost]))
-        return self._replace(lock, before, replace(before, by=self.node, fence=_fence(lock), at=_now(), lost=given_up))
+    def raise_fence(self, lock: Lock, before: SwarmRecord, lost: Iterable[str]) -> SwarmRecord:
+        """Add the NodeIDs `lost` to the record's removed managers, with this lock's fence; return the new record."""
+        removed = tuple(dict.fromkeys([*before.lost, *lost]))
+        return self._replace(lock, before, replace(before, by=self.node, fence=_fence(lock), at=_now(), lost=removed))
 
-    def take_back(self, lock: Lock, record: Record, lost: tuple[str, ...]) -> Record:
-        """Replace the record by one in which only the managers with the NodeIDs `lost` are given up; return it."""
+    def reset_lost(self, lock: Lock, record: SwarmRecord, lost: tuple[str, ...]) -> SwarmRecord:
+        """Reset the record's removed managers to `lost`, which undoes `raise_fence`; return the new record."""
         return self._replace(lock, record, replace(record, lost=lost))
 
     @staticmethod
-    def _replace(lock: Lock, before: Record | None, new: Record) -> Record:
+    def _replace(lock: Lock, before: SwarmRecord | None, new: SwarmRecord) -> SwarmRecord:
         return replace(new, index=lock.write(RECORD, new.value(), before.index if before else 0))
 
     def write_token(self, token: str, cluster_id: str) -> None:
@@ -239,23 +238,23 @@ class Store:
         self.client.put(TOKEN, {"token": token, "cluster_id": cluster_id})
 
     def token(self, cluster_id: str) -> str | None:
-        """The worker token of `cluster_id`, or None. For this project's own use: never return it."""
+        """Fetch the worker token of swarm `cluster_id`, or None. It is a secret: never log it or return it to Salt."""
         entry = self.client.get(TOKEN)
         data = entry.document() if entry else {}
         return data.get("token") if data.get("cluster_id") == cluster_id else None
 
     def write_demoted(self, name: str, node_id: str) -> None:
-        """Record for node `name` that its NodeID was demoted: its engine may not learn that from the swarm."""
+        """Record that the node `name` was demoted, because its engine may not learn that from the swarm."""
         self.client.put(f"{DEMOTED}{name}", node_id)
 
     def forget_demoted(self, name: str) -> None:
-        """Delete what `write_demoted` wrote."""
+        """Delete the key that `write_demoted` wrote."""
         self.client.delete(f"{DEMOTED}{name}")
 
-    # -- this node's own entry ------------------------------------------------------------------------------
+    # -- this node's membership ------------------------------------------------------------------------------
 
     def show_presence(self) -> None:
-        """Let the others see that this node's run is going on, until `end_presence` or the process has ended."""
+        """Start a session that shows other nodes that this run is in progress, until `end_presence` or exit."""
         if self._session is None:
             name = f"{NODES}{self.node}"
             self._session = self.client.session_create(name, ttl=PRESENCE_TTL, lock_delay=0)
@@ -263,32 +262,33 @@ class Store:
             threading.Thread(target=self._renew, args=arguments, name=f"renew {name}", daemon=True).start()
 
     def _renew(self, client: Client, session: str) -> None:
-        while not self._over.wait(PRESENCE_RENEW):
+        while not self._stop_renewing.wait(PRESENCE_RENEW):
             try:
                 client.session_renew(session)
             except ConsulError as error:
                 if error.kind == "lost":
                     return
-                log.info("%s: its presence is not renewed: %s", self.node, error)
+                log.info("%s: cannot renew the presence session: %s", self.node, error)
 
-    def publish(self, published: Published) -> None:
-        """Write this node's entry; it shows that the run goes on, if `show_presence` was called."""
+    def publish(self, published: Membership) -> None:
+        """Write this node's membership. After `show_presence`, also acquire the key with the run's session."""
         key, value = f"{NODES}{self.node}", published.value()
         try:
-            held = self._session and self._take(key, value)
+            held = self._session and self._acquire(key, value)
         except ConsulError as error:
-            if "invalid session" not in str(error):  # it ended while this process stood still
+            if "invalid session" not in str(error):  # the session expired while this process was suspended
                 raise
             self._session = None
             self.show_presence()
-            held = self._take(key, value)
-        if not held:  # no `show_presence`, or another run on this node took it at this very moment
+            held = self._acquire(key, value)
+        if not held:  # no session, or a concurrent run on this node has just acquired the key
             self.client.put(key, value)
 
-    def _take(self, key: str, value: dict[str, Any]) -> bool:
+    def _acquire(self, key: str, value: dict[str, Any]) -> bool:
         """
-        Write this node's entry and lock it with this run's session; return whether that worked. If a former run still
-        has the entry (it was killed, and its session lives for up to twice the TTL), its session is destroyed first.
+        Write this node's key and acquire it with this run's session; return whether that succeeded.
+
+        The session of a killed run can hold the key for up to twice the TTL, so such a session is destroyed first.
         """
         if self.client.put(key, value, acquire=self._session):
             return True
@@ -298,8 +298,8 @@ class Store:
         return self.client.put(key, value, acquire=self._session)
 
     def end_presence(self) -> None:
-        """End what `show_presence` began; the entry stays."""
-        self._over.set()
+        """Release this node's key and destroy the session. The key's value stays."""
+        self._stop_renewing.set()
         if self._session:
             session, self._session = self._session, None
             entry = self.client.get(f"{NODES}{self.node}")

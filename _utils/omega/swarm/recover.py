@@ -1,10 +1,9 @@
 """
-What only an operator may start, after something is lost for ever: give up an attempt to make the swarm, or make the
-swarm again from the one manager that is left.
+Manual disaster recovery: cancel a lost node's bootstrap, or restart the swarm from its last surviving manager.
 
-`force-new-cluster` with another manager alive makes two swarms with one ClusterID. So every other known manager
-is first checked for a sign of life, and before the act Consul records which ones are given up: `swarm.member` then
-refuses a board that comes back with its old state.
+Running `force-new-cluster` while another manager is alive creates two swarms with one ClusterID. Every other known
+manager is therefore probed first, and the removed managers are recorded in Consul beforehand, so that `swarm.member`
+rejects a board that returns with its old state.
 """
 
 from __future__ import annotations
@@ -17,10 +16,10 @@ from typing import Any, NoReturn, Optional
 from omega.core import service_data
 from omega.core.polling import until_clear
 from omega.swarm import check
-from omega.swarm.api import MANAGER, Engine, Local, Node, SwarmError, describe
+from omega.swarm.api import MANAGER, Engine, LocalNode, Node, SwarmError, describe
 from omega.swarm.certificate import autolocked
-from omega.swarm.record import INITIALIZING, READY, VACANT, Record, Store
-from omega.swarm.waits import until_led
+from omega.swarm.record import INITIALIZING, READY, VACANT, Store, SwarmRecord
+from omega.swarm.waits import wait_for_leader
 
 log = logging.getLogger(__name__)
 
@@ -34,15 +33,16 @@ def _refuse(text: str) -> NoReturn:
 
 def ensure_gossip(engine: Engine, restart: Restart, timeout: float) -> bool:
     """
-    Restart this manager's engine until it listens on the gossip port; return whether it was restarted.
+    Restart this manager's engine until it listens on the gossip port; return whether a restart was needed.
 
-    `force-new-cluster` and `unlock` stop the engine's swarm node and start a new one at once. If libnetwork handles the
-    stop after the start, as it may on a busy CPU, its event loop ends for good (moby#36860; libnetwork/controller.go:
-    SetClusterProvider, clusterAgentInit). The swarm then has a leader, but no overlay network works. Measured on 26.1.5
-    with GOMAXPROCS=1: 2 of 25 forced clusters, 19 of 73 unlocks. So one restart is not enough with autolock.
+    `force-new-cluster` and `unlock` stop the engine's swarm node and immediately start a new one. On a busy CPU
+    libnetwork can handle the stop after the start, which ends its event loop permanently (moby#36860;
+    libnetwork/controller.go, SetClusterProvider and clusterAgentInit). The swarm then has a leader but no working
+    overlay network. Measured on 26.1.5 with GOMAXPROCS=1: 2 of 25 forced clusters and 19 of 73 unlocks, so with
+    autolock one restart is not always enough.
 
-    :param restart: restarts the engine, and unlocks it if need be
-    :param timeout: seconds until the engine leads the swarm after a restart
+    :param restart: restarts the engine and unlocks it if necessary; returns an error message or None
+    :param timeout: seconds to wait for a leader after each restart
     :raises SwarmError: "error" if the port stays closed
     """
     address, restarts = engine.local().address, 0
@@ -54,39 +54,39 @@ def ensure_gossip(engine: Engine, restart: Restart, timeout: float) -> bool:
             raise SwarmError("error", f"this manager leads the swarm, but no node can join it: {problem}", hint)
         restarts += 1
         engine.close()
-        until_led(engine, timeout, "a restart of the engine", functools.partial(SwarmError, "no_leader"))
+        wait_for_leader(engine, timeout, "a restart of the engine", functools.partial(SwarmError, "no_leader"))
     return restarts > 0
 
 
-def take_over(store: Store, node: str, address: str | None) -> tuple[Record, Record]:
+def take_over(store: Store, node: str, address: str | None) -> tuple[SwarmRecord, SwarmRecord]:
     """
-    Mark the open attempt of `node` to initialise the swarm as given up; returns (Record before, Record after).
+    Cancel the unfinished bootstrap of `node`; return (old record, new record).
 
-    :param address: the node's address in the site, None if the site has it no more
-    :raises SwarmError: "refused" if no attempt of that node is open, or if the node shows any sign of life
+    :param address: the node's address in the site file, or None if it is no longer listed
+    :raises SwarmError: "refused" if that node has no unfinished bootstrap, or if it is still alive
     """
     with store.hold() as lock:
         before = store.record()
         if before is None or before.state != INITIALIZING:
-            _refuse("nothing to take over: no node's attempt to initialise is open")
+            _refuse("nothing to take over: no bootstrap is in progress")
         if before.by != node:
-            _refuse(f"the open attempt is of {before.by}, not of {node}")
+            _refuse(f"the unfinished bootstrap belongs to {before.by}, not to {node}")
         if node in store.client.alive():
-            _refuse(f"{node} is alive in Consul: apply the state swarm there, that ends its attempt either way")
+            _refuse(f"{node} is alive in Consul: apply the state swarm there to finish or cancel its bootstrap")
         if address and check.answering({node: address}):
             _refuse(f"{address}:{check.CONTROL} answers, so {node} runs a swarm: apply the state swarm there")
         return before, store.write_record(lock, VACANT, before=before)
 
 
-class Survivor:
+class QuorumRecovery:
     """
-    One call of `swarm.force_new_cluster` on the manager that is left.
+    One run of `swarm.force_new_cluster` on the surviving manager.
 
-    :param managers: {name: address} of the other managers of the site
-    :param timeout: seconds until it leads the swarm
-    :param autolock: the swarm has autolock on, and this manager's key was decrypted (omega.swarm.unlocked)
-    :param restart: restarts this node's engine; returns what went wrong, or None
-    :param pin: pins the services with data to their nodes, before the swarm starts them elsewhere
+    :param managers: {name: address} of the other managers in the site file
+    :param timeout: seconds to wait until this manager is the leader
+    :param autolock: autolock is enabled, and this manager's key has been decrypted (omega.swarm.unlocked)
+    :param restart: restarts this node's engine; returns an error message or None
+    :param pin: pins services with local data to their nodes before the swarm can reschedule them
     """
 
     def __init__(
@@ -96,7 +96,7 @@ class Survivor:
         managers: Mapping[str, str],
         timeout: float = 120,
         autolock: bool = False,
-        restart: Restart = lambda: "no way to restart it is known",
+        restart: Restart = lambda: "no restart function is configured",
         pin: Callable[[], object] = lambda: None,
     ) -> None:
         self.engine, self.store, self.managers, self.timeout = engine, store, managers, timeout
@@ -104,42 +104,38 @@ class Survivor:
 
     def run(self, confirm: str) -> dict[str, Any]:
         """
-        Make this manager the only one of swarm `confirm`.
+        Restart the swarm whose ClusterID is `confirm` with this node as its only manager.
 
-        :return: dict: cluster_id, fence (old, new), given_up (NodeIDs), removed (hostnames), left (those still listed)
-        :raises SwarmError: "refused" with the reason, before anything was done
-        :raises ConsulError: another node holds the lock, or it was lost
+        :return: dict: cluster_id, fence ({"old", "new"}), lost_managers (NodeIDs removed from Raft), removed (hostnames
+            removed from the node list), left (hostnames that are still listed)
+        :raises SwarmError: "refused" if a preflight check fails; nothing has been changed
+        :raises ConsulError: another node holds the lock, or the lock was lost
         """
-        local, others = self._entitled(confirm)
+        local, others = self._preflight(confirm)
         with self.store.hold() as lock:
             before = self._record(confirm)
-            self._alone(others)
+            self._require_sole_survivor(others)
             after = self.store.raise_fence(lock, before, [node_id for node_id, _ in others if node_id])
             lock.check()
             try:
                 self.engine.force_new_cluster(local, self.autolock)
             except SwarmError as error:
-                if error.kind == "api":  # refused, so the others are the swarm's managers as before
-                    self.store.take_back(lock, after, before.lost)
+                if error.kind == "api":  # the engine rejected the request, so the other managers are still members
+                    self.store.reset_lost(lock, after, before.lost)
                 raise
-            self._settled(confirm)
+            self._wait_until_leader(confirm)
         self.pin()
         self.store.write_token(self.engine.worker_token(), confirm)
         self.engine.rotate_token(MANAGER)
-        removed, left = self._clear(
-            [
-                one["ID"]
-                for one in self.engine.raw_nodes()
-                if one["Spec"]["Role"] == MANAGER and one["ID"] != local.node_id
-            ]
-        )
+        managers = [node["ID"] for node in self.engine.raw_nodes() if node["Spec"]["Role"] == MANAGER]
+        removed, left = self._remove_lost_managers([node_id for node_id in managers if node_id != local.node_id])
         ensure_gossip(self.engine, self.restart, self.timeout)
         fences = {"old": before.fence, "new": after.fence}
-        given_up = [node_id for node_id in after.lost if node_id not in before.lost]
-        return {"cluster_id": confirm, "fence": fences, "given_up": given_up, "removed": removed, "left": left}
+        lost = [node_id for node_id in after.lost if node_id not in before.lost]
+        return {"cluster_id": confirm, "fence": fences, "lost_managers": lost, "removed": removed, "left": left}
 
-    def _entitled(self, confirm: str) -> tuple[Local, list[tuple[str, str]]]:
-        """Return (Local, [(NodeID or "", address)] of all other known managers); refuse if this node may not act."""
+    def _preflight(self, confirm: str) -> tuple[LocalNode, list[tuple[str, str]]]:
+        """Check that this node may proceed; return it and [(NodeID or "", address)] of all other known managers."""
         info = self.engine.info()
         local = self.engine.local()
         if confirm != local.cluster_id:
@@ -147,12 +143,12 @@ class Survivor:
         # After a restart a manager without a leader stays "pending" (moby daemon/cluster/noderunner.go).
         restarted = local.state == "pending" and local.control
         if not restarted and (local.state != "active" or not local.control):
-            _refuse(f"{describe(local)}; only a manager that is left can do this")
+            _refuse(f"{describe(local)}; run this on a surviving manager")
         if not restarted and not local.leaderless:
-            _refuse(f"swarm {confirm} has a leader: nothing is lost for ever; remove single managers by swarm.demote")
+            _refuse(f"swarm {confirm} has a leader and needs no recovery; remove single managers with swarm.demote")
         locks = autolocked(local.data_root)
         if locks or locks is None:
-            why = "autolock is on" if locks else f"whether autolock is on cannot be read below {local.data_root}"
+            why = "autolock is on" if locks else f"cannot read the autolock state in {local.data_root}"
             _refuse(f"{why}, and force-new-cluster breaks a locked swarm (moby#36852): restore a manager instead")
         peers = (info.get("Swarm") or {}).get("RemoteManagers") or []
         others = [(peer["NodeID"], peer["Addr"]) for peer in peers if peer["NodeID"] != local.node_id]
@@ -161,41 +157,42 @@ class Survivor:
                 others.append((entry.node_id, check.with_port(entry.address)))
         return local, others + [("", check.with_port(address)) for address in self.managers.values()]
 
-    def _record(self, confirm: str) -> Record:
+    def _record(self, confirm: str) -> SwarmRecord:
         record = self.store.record()
         if record is None or record.state != READY or record.cluster_id != confirm:
             held = f"{record.state} {record.cluster_id}".strip() if record else "nothing"
-            _refuse(f"Consul's record must be of swarm {confirm}, it says {held}")
+            _refuse(f"the record in Consul must name swarm {confirm}, but it contains {held}")
         return record
 
-    def _alone(self, others: list[tuple[str, str]]) -> None:
-        """Refuse if any other manager shows a sign of life."""
+    def _require_sole_survivor(self, others: list[tuple[str, str]]) -> None:
+        """Refuse if any other manager is alive in Consul or listens on its swarm port."""
         seen = self.store.client.alive()
         if self.store.node not in seen:
             _refuse(
-                f"Consul does not see {self.store.node} itself alive, so the others may be alive, too: repair it first"
+                f"Consul does not list {self.store.node} itself as alive, so its view is unreliable: repair it first"
             )
         alive = sorted(set(self.managers) & seen)
         if alive:
             _refuse(
-                f"{', '.join(alive)} alive in Consul: start Docker there (`systemctl start docker`), a swarm whose "
-                "majority is back recovers; or, if its swarm state is lost, keep it off until this is done"
+                f"{', '.join(alive)} alive in Consul: start Docker there (`systemctl start docker`), because the swarm "
+                "recovers once a majority is back; if the swarm state there is lost, switch the board off first"
             )
         addresses = dict.fromkeys(address for _, address in others)
         answering = check.answering({address: address for address in addresses}, check.CONNECT_TIMEOUT)
         if answering:
             _refuse(f"{', '.join(answering)} answers on the swarm port, so this is not the only manager left")
 
-    def _settled(self, cluster_id: str) -> None:
+    def _wait_until_leader(self, cluster_id: str) -> None:
         no_leader = functools.partial(SwarmError, "no_leader")
-        now = until_led(self.engine, self.timeout, "force-new-cluster", no_leader).cluster_id
+        now = wait_for_leader(self.engine, self.timeout, "force-new-cluster", no_leader).cluster_id
         if now != cluster_id:
             raise SwarmError("error", f"the engine now manages swarm {now}, not {cluster_id}")
 
-    def _clear(self, node_ids: Collection[str]) -> tuple[list[str], list[str]]:
+    def _remove_lost_managers(self, node_ids: Collection[str]) -> tuple[list[str], list[str]]:
         """
-        Take the given-up managers out of the node list, once the engine sees them as down. An entry with labels of data
-        stays: the node's next board inherits them. Return (hostnames removed, hostnames left).
+        Remove the lost managers from the node list once they are down; return (hostnames removed, hostnames left).
+
+        An entry with data labels stays, so that the replacement board inherits them.
         """
 
         def lost() -> list[Node]:
@@ -203,7 +200,7 @@ class Survivor:
 
         until_clear(lambda: [node for node in lost() if node.state != "down"], self.timeout)
         removed = [
-            one for one in lost() if one.state == "down" and not any(map(service_data.is_node_label, one.labels))
+            node for node in lost() if node.state == "down" and not any(map(service_data.is_node_label, node.labels))
         ]
         for node in removed:
             self.engine.remove_node(node.id)

@@ -1,4 +1,4 @@
-"""Find and remove a node's entries in the swarm, but none that answers, and none that the quorum needs."""
+"""Inspect and remove a node's entries in the swarm. Entries that are up or needed for the quorum are kept."""
 
 from __future__ import annotations
 
@@ -9,25 +9,26 @@ from omega.consul.policies import STOP, STOPPED
 from omega.core import service_data
 from omega.swarm import maintenance, owner
 from omega.swarm.api import MANAGER, WORKER, Change, Engine, Node, SwarmError, demotion_problem
-from omega.swarm.record import NODES, UNLISTED, Published, Store
+from omega.swarm.record import NODES, UNLISTED, Membership, Store
 from omega.swarm.waits import wait
 
-DEMOTED = 30.0  # seconds until a demoted manager is out of the Raft membership
+DEMOTION_TIMEOUT = 30.0  # seconds to wait until a demoted manager has left Raft
 
 
-def look(engine: Engine, store: Store, name: str) -> dict[str, Any]:
+def inspect(engine: Engine, store: Store, name: str) -> dict[str, Any]:
     """
-    Return what the swarm and Consul know of node `name`: {"cluster_id", "published" (None or its NodeID, "" if it has
-    left), "entries": [{id, state, role, availability, recorded, refused}]}. recorded: the node itself published that
-    NodeID; refused: why it cannot be demoted, "" if it can. "data": {service: its data} that is on this node only.
+    Return what the swarm and Consul still hold of the node `name`.
 
-    :param engine: Engine of a manager
+    :param engine: the engine of a manager
+    :return: dict: cluster_id; published (its NodeID, "" if it has left, None if Consul has no key); data ({service:
+        description} of data that exists only on this node); entries (list of dicts: id, state, role, availability,
+        recorded: the node itself published this NodeID, refused: why it cannot be demoted, or "")
     """
     published = store.snapshot().published
     entry = published.get(name)
-    own = entry or Published()
+    own = entry or Membership()
     nodes = engine.nodes()
-    entries = [node for node in nodes if (_whose(published, node) or node.hostname) == name]
+    entries = [node for node in nodes if (_owner_name(published, node) or node.hostname) == name]
     return {
         "data": _data(engine, entries),
         "cluster_id": engine.local().cluster_id,
@@ -38,7 +39,7 @@ def look(engine: Engine, store: Store, name: str) -> dict[str, Any]:
                 "state": node.state,
                 "role": node.role,
                 "availability": node.availability,
-                "recorded": _whose(published, node) == name,
+                "recorded": _owner_name(published, node) == name,
                 "refused": demotion_problem(nodes, node.id) if node.role == MANAGER else "",
             }
             for node in entries
@@ -47,7 +48,7 @@ def look(engine: Engine, store: Store, name: str) -> dict[str, Any]:
 
 
 def _data(engine: Engine, entries: list[Node]) -> dict[str, str]:
-    """Return {name: its data} of the services that are pinned to these entries, or run only there."""
+    """Return {service: description of its data} for services that are pinned to these entries or run only there."""
     found, tasks = {}, engine.listed("tasks", {"desired-state": "running"})
     for service in engine.services():
         spec, data = service["Spec"], service_data.of_service(service["Spec"])
@@ -60,21 +61,21 @@ def _data(engine: Engine, entries: list[Node]) -> dict[str, str]:
 
 def drop(engine: Engine, store: Store, name: str, dead: bool = False, timeout: float = 60) -> list[str]:
     """
-    Remove the entries of node `name` that it published itself, and its key in Consul; returns their NodeIDs.
+    Remove the entries that the node `name` has published, and its keys in Consul; return the removed NodeIDs.
 
-    :param dead: True: the node is lost; remove the entry of the NodeID it published last, too
-    :param timeout: seconds until the swarm sees them as down
-    :raises SwarmError: "refused" if one answers, if it has not left, or if the quorum would be lost
+    :param dead: the node is permanently lost, so also remove the entry with its current NodeID
+    :param timeout: seconds to wait until each entry is down
+    :raises SwarmError: "refused" if the node has not left, an entry is still up, or the quorum would be lost
     """
     published = store.snapshot().published
     entry = published.get(name)
     if entry is None:
         return []
-    wanted = [node for node in engine.nodes() if _whose(published, node) == name]
-    if not dead and any(node.id == entry.node_id for node in wanted):
+    entries = [node for node in engine.nodes() if _owner_name(published, node) == name]
+    if not dead and any(node.id == entry.node_id for node in entries):
         cause = f"Consul has no record that {name} left the swarm"
         raise SwarmError("refused", f"{cause}: apply swarm.absent there, or pass dead=True if the board is lost")
-    for node in wanted:
+    for node in entries:
         _until_down(engine, node, timeout)
         remove(engine, node)
     _end_maintenance(engine, store, name)
@@ -83,17 +84,17 @@ def drop(engine: Engine, store: Store, name: str, dead: bool = False, timeout: f
     for key in (STOP + name, f"{STOP}{name}/request", STOPPED + name):
         store.client.delete(key)
     store.forget_demoted(name)
-    return [node.id for node in wanted]
+    return [node.id for node in entries]
 
 
 def _end_maintenance(engine: Engine, store: Store, name: str) -> None:
-    """Delete the record of a removed node's maintenance, and the constraints that services got for it."""
+    """Delete a removed node's maintenance record and the related service constraints."""
     if name in maintenance.records(store.client):
-        with maintenance.moving(store) as lock:
+        with maintenance.tasks_lock(store) as lock:
             maintenance.finish(engine, store, lock, name)
 
 
-def _whose(published: Mapping[str, Published], node: Node) -> str:
+def _owner_name(published: Mapping[str, Membership], node: Node) -> str:
     return owner.current(published, node) or owner.former(published, node)
 
 
@@ -110,17 +111,19 @@ def _until_down(engine: Engine, node: Node, timeout: float) -> None:
 
 def remove(engine: Engine, node: Node) -> bool:
     """
-    Remove one entry (Node), after a demotion if it is a manager's; return whether it was still there. Nothing is
-    forced: the engine refuses to remove a node that answers, or a member of Raft.
+    Remove an entry from the node list, demoting a manager first; return False if it was already gone.
+
+    Nothing is forced, so the engine rejects the removal of a node that is up or still a Raft member.
     """
     try:
         if node.role == MANAGER or node.member:
             refused = demotion_problem(engine.nodes(), node.id)
             if refused:
-                raise SwarmError("refused", f"the entry {node.id} of {owner.shown(node)} stays: {refused}")
+                raise SwarmError("refused", f"cannot remove the entry {node.id} of {owner.shown(node)}: {refused}")
             # A worker that is still a member of Raft (Node.half_demoted) has to be promoted and demoted once more.
-            for role in [MANAGER] * (node.role != MANAGER) + [WORKER]:
-                engine.update_node(node.id, _with_role(role))
+            if node.role != MANAGER:
+                engine.update_node(node.id, _with_role(MANAGER))
+            engine.update_node(node.id, _with_role(WORKER))
         _until_no_raft_member(engine, node.id)
         engine.remove_node(node.id)
     except SwarmError as error:
@@ -136,6 +139,7 @@ def _with_role(role: str) -> Change:
 
 def _until_no_raft_member(engine: Engine, node_id: str) -> None:
     # The engine shows a ManagerStatus as long as the node is a member (swarmkit: manager/role_manager.go).
-    last = wait(lambda: engine.inspect_node(node_id).get("ManagerStatus") and "in Raft", DEMOTED, engine)
-    if last:
-        raise SwarmError("refused", f"node {node_id} is demoted, and after {DEMOTED:g} s still: {last}; run again")
+    if wait(lambda: engine.inspect_node(node_id).get("ManagerStatus") and "in Raft", DEMOTION_TIMEOUT, engine):
+        raise SwarmError(
+            "refused", f"node {node_id} is still a Raft member {DEMOTION_TIMEOUT:g} s after its demotion; run again"
+        )

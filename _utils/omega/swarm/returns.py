@@ -1,4 +1,4 @@
-"""What the states `swarm` return to Salt."""
+"""Build the return dictionaries of the `swarm` states."""
 
 from __future__ import annotations
 
@@ -9,25 +9,26 @@ from omega.core.errors import KindOfFailure
 from omega.swarm import waits
 
 
-def carried_out(
+def run_state(
     opts: Mapping[str, Any],
     name: str,
-    make: Callable[[], Any],
-    act: Callable[[Any], tuple[bool | None, str]] | None = None,
+    create: Callable[[], Any],
+    execute: Callable[[Any], tuple[bool | None, str]] | None = None,
     node: str | None = None,
 ) -> dict[str, Any]:
     """
-    Return a state's return.
+    Execute a run and return the state's return dictionary. Changes are reported even if the run fails.
 
     :param opts: the state module's __opts__
-    :param make: called without arguments, returns the run, which has `changes` and `warnings`
-    :param act: called with the run, returns (result, comment); default: its method `run`, called with test
+    :param create: returns the run, an object with `changes` and `warnings`
+    :param execute: takes the run and returns (result, comment); default: `run.run(test)`
+    :param node: node name for error messages; default: the minion ID
     """
     ret: dict[str, Any] = {"name": name, "result": False, "changes": {}, "comment": ""}
     try:
-        run = make()
+        run = create()
         try:
-            ret["result"], ret["comment"] = act(run) if act else run.run(opts["test"])
+            ret["result"], ret["comment"] = execute(run) if execute else run.run(opts["test"])
         finally:
             ret["changes"] = run.changes
     except KindOfFailure as error:
@@ -38,8 +39,8 @@ def carried_out(
 
 
 def failed(opts: Mapping[str, Any], ret: dict[str, Any], node: str, error: KindOfFailure) -> dict[str, Any]:
-    """Return `ret` with the error. With test=True the states before this one may yet install Docker and Consul."""
-    missing = opts["test"] and waits.not_there_yet(error)
+    """Return `ret` with the error. With test=True a missing Docker or Consul is no failure: earlier states add it."""
+    missing = opts["test"] and waits.missing_service(error)
     if missing:
         return {**ret, "result": None, "comment": f"{node}: would be done once {missing} runs ({error})"}
     return {**ret, "comment": f"{node}: {error}"}

@@ -1,12 +1,13 @@
-"""Decrypt the saved state of an autolocked manager, so that its engine starts without the unlock key.
+"""
+Decrypt the saved state of an autolocked manager, so that its engine starts without the unlock key.
 
-An engine cannot make a locked manager the only one of its swarm (moby#36852), and without the other managers the lock
-cannot be switched off. So key and headers in the file of the node's key are decrypted here. Once the swarm has a
-leader again, the engine encrypts the file with the swarm's unlock key, which stays the same (swarmkit
-manager/manager.go, updateKEK).
+`force-new-cluster` fails on a locked manager (moby#36852), and autolock cannot be disabled without a quorum. This
+module therefore decrypts the node's key file directly. Once the swarm has a leader again, the engine re-encrypts the
+file with the unchanged unlock key (swarmkit manager/manager.go, updateKEK).
 
-The file (swarmkit ca/keyreadwriter.go, manager/deks.go): PEM, PKCS #8 with the unlock key's bytes as its password; the
-headers RAFT_KEYS are keys of the Raft log, each a MaybeEncryptedRecord (api/types.proto): 1 algorithm, 2 data, 3 nonce.
+File format (swarmkit ca/keyreadwriter.go, manager/deks.go): PEM with a PKCS #8 key whose password is the bytes of the
+unlock key. The headers RAFT_KEYS hold the keys of the Raft log, each as a MaybeEncryptedRecord (api/types.proto) with
+the fields 1 algorithm, 2 data and 3 nonce.
 """
 
 from __future__ import annotations
@@ -23,15 +24,16 @@ from omega.core.secretbox import decrypt
 from omega.swarm.certificate import autolocked
 
 PREFIX = "SWMKEY-1-"  # swarmkit manager/encryption/encryption.go: HumanReadableKey
-RAFT_KEYS = ("raft-dek", "raft-dek-pending")  # the second while the log changes from one to the other
+RAFT_KEYS = ("raft-dek", "raft-dek-pending")  # the second exists during a key rotation
 SECRETBOX = 1  # MaybeEncryptedRecord.Algorithm: NACLSecretboxSalsa20Poly1305
 _PEM = re.compile(r"-----BEGIN ENCRYPTED PRIVATE KEY-----\n((?:[\w-]+: .*\n)*)\n?([A-Za-z0-9+/=\n]+)-----END")
 
 
 def unlock(root_dir: str, keys: Iterable[str]) -> bool:
-    """Decrypt the node's key below an engine's data folder with the first unlock key that fits.
+    """
+    Decrypt the node's key file with the first matching unlock key; return whether the state is now unlocked.
 
-    Return whether the state is not locked now.
+    :param root_dir: the engine's data directory
     """
     if not autolocked(root_dir):
         return True
@@ -44,7 +46,7 @@ def unlock(root_dir: str, keys: Iterable[str]) -> bool:
 
 
 def decrypted(text: str, key: str) -> str:
-    """Return the text of a node's key file without its encryption, "" if the unlock key does not fit."""
+    """Return the decrypted text of a node's key file, or "" if the unlock key does not match."""
     from cryptography.hazmat.primitives import serialization
 
     found = _PEM.search(text)
@@ -64,7 +66,7 @@ def decrypted(text: str, key: str) -> str:
                 return ""
             # An unencrypted record has the algorithm 0, which protobuf leaves out.
             headers[name] = base64.b64encode(bytes([0x12, len(dek)]) + dek).decode()
-    # The engine takes a key of the swarm's only if its version is newer (manager/deks.go, MaybeUpdateKEK).
+    # The engine adopts the swarm's unlock key only if its version is newer (manager/deks.go, MaybeUpdateKEK).
     headers["kek-version"] = "0"
     pem = loaded.private_bytes(
         serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, serialization.NoEncryption()
@@ -82,7 +84,7 @@ def _bytes(text: str) -> bytes:
 
 
 def _record(data: bytes) -> dict[int, Any]:
-    """Return {field: value} of a protobuf message with short fields: numbers and bytes."""
+    """Decode a protobuf message whose numbers and lengths each fit into one byte; return {field: value}."""
     found: dict[int, Any] = {}
     at = 0
     while at + 1 < len(data):

@@ -1,4 +1,4 @@
-"""Waits, retries and timeouts for the runs of the swarm's states."""
+"""Polling and retry helpers for the swarm states."""
 
 from __future__ import annotations
 
@@ -10,90 +10,90 @@ from typing import TypeVar
 from omega.consul.client import ConsulError
 from omega.core.errors import Failure, KindOfFailure
 from omega.core.polling import NotYet, TimedOut, until, until_clear
-from omega.swarm.api import Engine, Local, SwarmError, describe
+from omega.swarm.api import Engine, LocalNode, SwarmError, describe
 
 log = logging.getLogger(__name__)
 
 T = TypeVar("T")
 
-POLL = 0.5
-PATIENCE = 30.0  # seconds for an engine that restarts and a swarm that elects its leader
-CONTEND = 5.0  # seconds in one attempt for the lock; then the record is looked at again
+POLL_INTERVAL = 0.5  # seconds
+RETRY_TIMEOUT = 30.0  # seconds to retry while the engine restarts or the swarm elects a leader
+LOCK_ATTEMPT_TIMEOUT = 5.0  # seconds per attempt to acquire the election lock; the record is read again in between
 
 
-class Failed(Failure):
-    """A timeout has passed; the text says what was waited for and what was seen last."""
+class StepFailed(Failure):
+    """A step of `swarm.member` failed or timed out, and retrying in this run would not help."""
 
 
-def not_there_yet(error: KindOfFailure) -> str:
-    """Return "Docker" or "Consul" if the error says that it does not run here, else ""."""
+def missing_service(error: KindOfFailure) -> str:
+    """Return "Docker" or "Consul" if the error means that this service is not running here, otherwise ""."""
     return {"no_daemon": "Docker", "unreachable": "Consul"}.get(error.kind, "")
 
 
-def retried(act: Callable[[], T], engine: Engine, test: bool = False) -> T:
+def retried(action: Callable[[], T], engine: Engine, test: bool = False) -> T:
     """
-    Return `act()`, called again while the engine restarts or the swarm elects its leader. With `test` a missing engine
-    is not waited for: a state before this one may have to install Docker first.
+    Return `action()`, retrying while the engine restarts or the swarm elects a leader.
 
-    :param engine: the one that `act` asks
-    :raises SwarmError: an error that does not pass by waiting, or that is still there after PATIENCE seconds
+    :param engine: the engine that `action` uses; it reconnects after an error
+    :param test: do not wait for a missing engine, which an earlier state may not have installed yet
+    :raises SwarmError: a permanent error, or a transient error that lasts for RETRY_TIMEOUT seconds
     """
 
-    def passing(error: BaseException) -> bool:
-        if not isinstance(error, SwarmError) or test and not_there_yet(error):
+    def is_transient(error: BaseException) -> bool:
+        if not isinstance(error, SwarmError) or test and missing_service(error):
             return False
-        return error.transient and error.kind != "conflict"  # on a conflict omega.swarm.api has tried again already
+        return error.transient and error.kind != "conflict"  # omega.swarm.api has already retried conflicts
 
-    # In a tuple, which is always true: `until` would take a false result for "not finished".
-    return until(closing(lambda: (act(),), engine), PATIENCE, retry_on=passing, failure=lambda late: late.error)[0]
+    # The result is wrapped in a tuple because `until` treats a false value as "not finished".
+    probe = reconnecting(lambda: (action(),), engine)
+    return until(probe, RETRY_TIMEOUT, retry_on=is_transient, failure=lambda timed_out: timed_out.error)[0]
 
 
-def wait(look: Callable[[], str | None], timeout: float, engine: Engine) -> str:
+def wait(probe: Callable[[], str | None], timeout: float, engine: Engine) -> str:
     """
-    Call `look` until it returns nothing; return "", or after `timeout` seconds the problem it returned last. An engine
-    that restarts and a swarm that elects its leader are waited for, too.
+    Poll until `probe` reports no problem; return "", or the last problem after `timeout` seconds.
 
-    :param engine: the one that `look` asks
+    :param engine: the engine that `probe` uses; its transient errors are retried
     """
-    return until_clear(closing(look, engine), timeout) or ""
+    return until_clear(reconnecting(probe, engine), timeout) or ""
 
 
-def until_led(engine: Engine, timeout: float, what: str, error: Callable[[str], Exception]) -> Local:
+def wait_for_leader(engine: Engine, timeout: float, what: str, error: Callable[[str], Exception]) -> LocalNode:
     """
-    Return the Local of this manager once its engine has a leader and knows the ClusterID.
+    Wait until this manager has a leader and knows its ClusterID; return its state.
 
-    :param what: has been done before, for the error's text
-    :param error: takes that text, returns the error to raise after `timeout` seconds
+    :param what: the preceding operation, for the error message
+    :param error: creates the exception to raise after `timeout` seconds, from its message
     """
 
-    def led() -> Local:
+    def probe() -> LocalNode:
         local = engine.local()
         if not local.control or not local.cluster_id or local.leaderless:
             raise NotYet(describe(local))
         return local
 
     def failure(late: TimedOut) -> Exception:
-        return error(f"after {what}: {late.seen} ({late.timeout:g} s have passed)")
+        return error(f"after {what}: {late.seen} (timed out after {late.timeout:g} s)")
 
-    return until(led, timeout, retry_on=(), failure=failure)
+    return until(probe, timeout, retry_on=(), failure=failure)
 
 
-def closing(look: Callable[[], T], engine: Engine) -> Callable[[], T]:
-    """Return `look`, which asks `engine`, so that after an error the next look makes a new connection."""
+def reconnecting(probe: Callable[[], T], engine: Engine) -> Callable[[], T]:
+    """Wrap `probe` so that `engine` reconnects after a SwarmError."""
 
-    def looked() -> T:
+    def wrapper() -> T:
         try:
-            return look()
+            return probe()
         except SwarmError:
             engine.close()
             raise
 
-    return looked
+    return wrapper
 
 
 @contextlib.contextmanager
-def logged(what: str) -> Iterator[None]:
-    """Context manager: log an error of the block instead of raising it, so that the run goes on."""
+def best_effort(what: str) -> Iterator[None]:
+    """Log an error in the block as a warning instead of raising it."""
     try:
         yield
     except (SwarmError, ConsulError, OSError) as error:

@@ -6,7 +6,7 @@ from typing import Literal
 
 from pydantic import Field
 
-from rpiomega.site.swarm import Stacks, SwarmSpec
+from rpiomega.site.swarm import Stacks, SwarmSpec, SwarmTimeouts
 from rpiomega.site.values import (
     AccountFile,
     Branch,
@@ -200,15 +200,7 @@ class Swarm(Section):
     """Docker Swarm."""
 
     enabled: bool = Field(True, description="Form a swarm.")
-    bootstrap_timeout: int = Field(
-        300,
-        ge=30,
-        le=3600,
-        description="Seconds to wait for the first manager, which may still be installing Docker.",
-    )
-    promote_timeout: int = Field(
-        120, ge=30, le=3600, description="Seconds that a manager node waits for its promotion."
-    )
+    timeouts: SwarmTimeouts = SwarmTimeouts()
     min_free_mb: int = Field(
         500, ge=0, le=1000000, description="Free disk space in MiB that a join or promotion requires."
     )

@@ -18,6 +18,15 @@ class ExternalCA(Section):
     ca_cert: str = Field("", description="CA certificate (PEM), if different from the swarm's.")
 
 
+class SwarmTimeouts(Section):
+    """Seconds that a node waits while the swarm forms."""
+
+    bootstrap: int = Field(
+        300, ge=30, le=3600, description="For the first manager, which may still be installing Docker."
+    )
+    promote: int = Field(120, ge=30, le=3600, description="For its promotion, on a node with the role manager.")
+
+
 class SwarmSpec(Section):
     """Swarm-wide settings. Omitted settings are unmanaged."""
 

@@ -80,7 +80,7 @@ def started(mark: Mark, constraints: Sequence[str]) -> Callable[[dict[str, Any]]
         _own(spec, mark)
         labels = {key: value for key, value in spec["Labels"].items() if key != LABEL}
         mode = {"Replicated": {"Replicas": dockerd.replicas(spec) or mark.replicas}}
-        return {**maintenance.placed(spec, list(constraints)), "Labels": labels, "Mode": mode}
+        return {**maintenance.with_constraints(spec, list(constraints)), "Labels": labels, "Mode": mode}
 
     return change
 

@@ -26,9 +26,9 @@ from omega.services.volume.plan import Move, Plan
 from omega.services.volume.settle import LOCK, settle
 from omega.swarm import maintenance
 from omega.swarm.api import Engine, Node, SwarmError
-from omega.swarm.record import PREFIX, Published, Store
+from omega.swarm.record import PREFIX, Membership, Store
 from omega.swarm.stack.declared import Declared
-from omega.swarm.waits import closing, retried
+from omega.swarm.waits import reconnecting, retried
 
 ENDING = 240.0  # seconds until the last task has ended
 STARTING = 300.0  # seconds until all tasks run on the new node
@@ -60,7 +60,7 @@ class Mover:
         published = store.snapshot().published
         self.source, self.target = (self._node(published, name) for name in (source, target))
 
-    def _node(self, published: dict[str, Published], name: str) -> Node:
+    def _node(self, published: dict[str, Membership], name: str) -> Node:
         node = retried(lambda: maintenance.find(self.engine, published, name), self.engine)
         if node is None:
             raise SwarmError("not_found", f"the swarm has no node {name}; `rpiomega status` shows the nodes")
@@ -110,7 +110,7 @@ class Mover:
 
     def _paused(self, run: int, orders: Orders, tell: Callable[..., None], pause: float) -> None:
         """Stop the services, wait for the copy, start them."""
-        with maintenance.moving(self.store):
+        with maintenance.tasks_lock(self.store):
             found = self.plan()
             if found.refused:
                 listed = "; ".join(f"service {name}: {why}" for name, why in found.refused.items())
@@ -145,7 +145,7 @@ class Mover:
                 raise NotYet(f"{len(left)} tasks still run")
             return True
 
-        until(closing(ended, self.engine), ENDING, "the services' tasks to end", failure=_refused)
+        until(reconnecting(ended, self.engine), ENDING, "the services' tasks to end", failure=_refused)
 
     def _start(self, moves: Iterable[Move], marks: Mapping[str, Mark]) -> str:
         """
@@ -160,7 +160,9 @@ class Mover:
             raise SwarmError("refused", "its services were started again where they were by another manager")
         names = {move.id: move.name for move in moves}
         try:
-            until(closing(lambda: self._runs(names), self.engine), STARTING, "the services to run", failure=_refused)
+            until(
+                reconnecting(lambda: self._runs(names), self.engine), STARTING, "the services to run", failure=_refused
+            )
         except SwarmError as error:
             if not self._begun(names):
                 self._stop(marks)

@@ -59,7 +59,7 @@ def plan(view: View, names: Collection[str], source: Node, target: Node, declare
     users = [service for service in view.services.values() if {*names} & {*mounts(service.template)}]
     there = []
     for service in sorted(users, key=lambda one: one.name):
-        before = tuple(one for one in constraints_of(service.spec) if not maintenance.ours(one))
+        before = tuple(one for one in constraints_of(service.spec) if not maintenance.is_constraint(one))
         there.append(_fits(before, view.raw[target.id]) and not _fits(before, view.raw[source.id]))
         given = declared.get(service.name)
         own = given.constraints if given else rebound(before, view.raw[source.id], view.raw[target.id])
@@ -121,8 +121,8 @@ def _hindrance(service: Service, view: View, source: Node, there: bool) -> str:
         return f"it is {'global' if service.mode == 'global' else 'a job'}, and cannot be moved to one node"
     if not service.placeable:
         return "it was made without `Placement` and cannot be bound to a node; create it with `docker service create`"
-    resting = maintenance.resting(view.nodes.values())
-    if any(maintenance.of_any(constraint, resting) for constraint in constraints_of(service.spec)):
+    resting = maintenance.node_ids(view.nodes.values())
+    if any(maintenance.is_constraint_for(constraint, resting) for constraint in constraints_of(service.spec)):
         return "its node is in maintenance; `rpiomega maintenance NODE --end`, then run the same command again"
     if BACKUP in labels:
         return "it is stopped for a backup; wait for its end"

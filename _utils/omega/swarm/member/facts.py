@@ -1,4 +1,4 @@
-"""The facts from which a node decides on its next step in the swarm, and that step."""
+"""Inputs and output of the decisions of `swarm.member`: desired membership, gathered facts and next step."""
 
 from __future__ import annotations
 
@@ -7,22 +7,22 @@ from dataclasses import dataclass, field
 from typing import Any, cast
 
 from omega.swarm import check
-from omega.swarm.api import Local, Node
-from omega.swarm.record import Published, Record, Snapshot
+from omega.swarm.api import LocalNode, Node
+from omega.swarm.record import Membership, StoreSnapshot, SwarmRecord
 
 
 @dataclass(frozen=True)
-class Step:
-    """The one thing that a node does next."""
+class MemberStep:
+    """The next step that a node takes."""
 
     kind: str  # one of omega.swarm.member.steps.STEPS, "done" or "refuse"
-    reason: str  # one clause for the reader
-    names: tuple[str, ...] = ()  # other nodes that it is about
+    reason: str  # a phrase for the state's comment
+    names: tuple[str, ...] = ()  # the other nodes involved
 
 
 @dataclass(frozen=True)
-class Wanted:
-    """What the pillar says and the caller allows."""
+class MemberSpec:
+    """The desired membership of a node, from the pillar and the state's arguments."""
 
     node: str
     role: str
@@ -31,84 +31,80 @@ class Wanted:
     swarm: dict[str, Any] = field(default_factory=dict)  # settings for `swarm init` and a join
     readdress: bool = False  # a node whose address has changed may leave and join again
     rejoin: bool = False  # a node whose certificate has expired may leave and join again
-    min_free_mb: int = 0  # free space below which a node is not taken into the swarm or made a manager
+    min_free_mb: int = 0  # MiB that must be free before the node joins or is promoted
 
     @property
     def others(self) -> dict[str, str]:
-        """{name: address} of the managers-to-be but this node."""
+        """{name: address} of the other nodes with the role manager."""
         return {name: address for name, address in self.managers.items() if name != self.node}
 
     @property
     def other_names(self) -> str:
-        """The names of `others` for a sentence."""
+        """The names of `others`, joined for a message."""
         return " or ".join(self.others) or "a manager"
 
 
 @dataclass(frozen=True)
-class Facts:
-    """Everything a decision is made from. Made by keywords only; `of` fills in what one look at this node gives."""
+class MemberFacts:
+    """All inputs of a decision. Create it with keyword arguments or with `of`."""
 
-    # What the site says and the caller allows.
+    # Desired state.
     node: str  # this node's name
-    role: str  # the role it should have
-    address: str  # the address it should have, with or without a port
+    role: str  # desired role
+    address: str  # desired advertise address, with or without a port
     managers: tuple[str, ...] = ()  # names of the nodes with role manager, in the site's order
     readdress: bool = False  # a node whose address has changed may leave and join again
     rejoin: bool = False  # a node whose certificate has expired may leave and join again
 
-    # What this node's engine, clock and interfaces say.
-    local: Local = field(default_factory=Local)  # its engine's part in a swarm
-    now: datetime.datetime | None = None  # its clock
-    clock: str = ""  # why that cannot be trusted yet
-    has_address: bool | None = None  # whether an interface has `address`; None: not asked
-    towards: str = ""  # the address it has towards the managers, where it lacks `address`
-    problem: str = ""  # why it must not become a manager
-    unlock: str = ""  # of a locked swarm state: "ready" if there is a key to try, else why there is none
+    # Local engine, clock and network interfaces.
+    local: LocalNode = field(default_factory=LocalNode)  # the engine's swarm state
+    now: datetime.datetime | None = None  # local time
+    clock: str = ""  # why the local time cannot be trusted yet
+    has_address: bool | None = None  # whether an interface has `address`; None if unknown
+    source_address: str = ""  # source address towards the managers, if the node lacks `address`
+    problem: str = ""  # why the node must not be promoted
+    unlock: str = ""  # if locked: "ready" when a stored key is available, otherwise why none is
 
-    # What Consul contains.
-    record: Record | None = None  # the record of the swarm's birth
-    holder: str = ""  # who has the lock of the election
+    # Consul.
+    record: SwarmRecord | None = None
+    holder: str = ""  # name of the node that holds the election lock
     token_cluster: str = ""  # ClusterID of the swarm that the worker token belongs to
-    token_old: bool = False  # the worker token is not the swarm's
-    published: dict[str, Published] = field(default_factory=dict)  # by name
-    unlisted: str = ""  # the NodeID that this node has to give up, as the managers have marked it
+    token_outdated: bool = False  # the published worker token differs from the swarm's
+    published: dict[str, Membership] = field(default_factory=dict)  # by name
+    unlisted: str = ""  # a NodeID that the managers have marked for this node to discard
     demoted: dict[str, str] = field(default_factory=dict)  # {name: NodeID} of managers that others demoted
-    stale: bool = False  # Consul has no leader, this is what one server knows
-    alive: frozenset[str] | None = None  # names of the nodes that Consul sees alive; None: not asked
+    stale: bool = False  # read from one server, because Consul has no leader
+    alive: frozenset[str] | None = None  # names of the nodes that are alive in Consul; None if not queried
 
-    # What other nodes say.
-    nodes: tuple[Node, ...] = ()  # the swarm's node list, where it was needed
-    listening: tuple[str, ...] = ()  # names of managers-to-be that answer on the swarm port
-    # {address: why it cannot be reached, or ""} of the other managers; None: not asked
-    reach: dict[str, str] | None = None
+    # Other nodes.
+    nodes: tuple[Node, ...] = ()  # the swarm's node list, if a decision needs it
+    listening: tuple[str, ...] = ()  # names of manager candidates that listen on the swarm port
+    # {address: why it is unreachable, or ""} of the other managers; None if not probed
+    reachability: dict[str, str] | None = None
     blocked: dict[str, str] = field(default_factory=dict)  # {name: why it cannot be promoted}
 
-    # What this run has done and seen so far.
-    expected: frozenset[str] = frozenset()  # names that Consul sees alive, for which a run waits after its bootstrap
-    successors_late: bool = False  # it has waited long enough for other managers, before this node steps down
-    unaware: bool = False  # others demoted this manager, and its engine has had the time to notice
-    restarted: bool = False  # it has restarted the engine
+    # Progress of this run.
+    expected: frozenset[str] = frozenset()  # live nodes to wait for after this node's bootstrap
+    successor_timed_out: bool = False  # the wait for managers to replace this node has timed out
+    demotion_unnoticed: bool = False  # this manager was demoted, and its engine should have noticed by now
+    restarted: bool = False  # this run has restarted the engine
 
     @classmethod
-    def of(cls, want: Wanted, local: Local, snapshot: Snapshot, **more: Any) -> Facts:
-        """
-        Return the Facts of one look at this node.
-
-        :param more: further fields
-        """
+    def of(cls, spec: MemberSpec, local: LocalNode, snapshot: StoreSnapshot, **more: Any) -> MemberFacts:
+        """Combine the desired membership, the engine's state and Consul's keys; `more` sets further fields."""
         return cls(
-            node=want.node,
-            role=want.role,
-            address=want.address,
-            managers=tuple(want.managers),
-            readdress=want.readdress,
-            rejoin=want.rejoin,
+            node=spec.node,
+            role=spec.role,
+            address=spec.address,
+            managers=tuple(spec.managers),
+            readdress=spec.readdress,
+            rejoin=spec.rejoin,
             local=local,
             record=snapshot.record,
             holder=snapshot.holder,
             token_cluster=snapshot.token_cluster,
             published=snapshot.published,
-            unlisted=snapshot.unlisted.get(want.node, ""),
+            unlisted=snapshot.unlisted.get(spec.node, ""),
             demoted=snapshot.demoted,
             stale=snapshot.stale,
             **more,
@@ -120,11 +116,11 @@ class Facts:
         return check.split(self.address)[0]
 
     @property
-    def known_record(self) -> Record:
-        """`record`, for the decisions and steps that `plan.decide` reaches only if there is one."""
-        return cast(Record, self.record)
+    def known_record(self) -> SwarmRecord:
+        """`record`, for decisions and steps that `plan.decide` reaches only when a record exists."""
+        return cast(SwarmRecord, self.record)
 
     @property
-    def own(self) -> Published:
-        """This node's published entry; an empty one if there is none."""
-        return self.published.get(self.node) or Published()
+    def own(self) -> Membership:
+        """This node's published membership; empty if it has published none."""
+        return self.published.get(self.node) or Membership()

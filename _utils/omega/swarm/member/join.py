@@ -1,4 +1,4 @@
-"""The step of `swarm.member` that takes this node into the swarm, through one manager after the other."""
+"""The join step: fetch the worker token from Consul and try each manager in turn."""
 
 from __future__ import annotations
 
@@ -10,88 +10,95 @@ from omega.core.polling import until_clear
 from omega.swarm import check
 from omega.swarm.api import MANAGER, SwarmError
 from omega.swarm.member import repair_plan
-from omega.swarm.waits import CONTEND, POLL, Failed, logged
+from omega.swarm.waits import LOCK_ATTEMPT_TIMEOUT, POLL_INTERVAL, StepFailed, best_effort
 
 if TYPE_CHECKING:
-    from omega.swarm.member.facts import Facts, Step, Wanted
-    from omega.swarm.member.run import Run
+    from omega.swarm.member.facts import MemberFacts, MemberSpec, MemberStep
+    from omega.swarm.member.run import MemberRun
 
-TOKEN_AGAIN = 10.0  # seconds until a token that was refused is tried again, should Consul have no other one by then
-# Errors for a wrong token: a manager's for its secret, this node's engine's for its digest of the CA (swarmkit
+TOKEN_RETRY_INTERVAL = 10.0  # seconds before a rejected token is retried if Consul still has no other
+# Errors for an invalid token: from the manager for its secret, from the local engine for its CA digest (swarmkit
 # ca/server.go, ca/certificates.go).
-_REFUSED = re.compile(r"valid join token is necessary|invalid join token|remote CA does not match fingerprint")
+_REJECTED = re.compile(r"valid join token is necessary|invalid join token|remote CA does not match fingerprint")
 
 
-def addresses(facts: Facts, want: Wanted) -> list[str]:
-    """Return addresses to join through, with the swarm port: those that managers have published, then the site's."""
+def addresses(facts: MemberFacts, spec: MemberSpec) -> list[str]:
+    """Return the managers' addresses with the swarm port: first the published ones, then those in the site file."""
     published = [
         entry.address
         for name, entry in facts.published.items()
         if entry.role_now == MANAGER and entry.cluster_id == facts.known_record.cluster_id and name != facts.node
     ]
-    hosts = dict.fromkeys([*filter(None, published), *want.others.values()])
+    hosts = dict.fromkeys([*filter(None, published), *spec.others.values()])
     return [check.with_port(host) for host in hosts]
 
 
-def join(run: Run, facts: Facts, _step: Step) -> None:
-    """Join through the first manager that accepts this node; raise Failed if none has within the timeout."""
-    run.refuse_unfit(facts)
+def join(run: MemberRun, facts: MemberFacts, _step: MemberStep) -> None:
+    """
+    Fetch the worker token and try to join through each manager.
+
+    If the attempt fails, the loop calls this step again, and the token is fetched again. A rejected token is also
+    reported to the managers, which then publish the current token.
+
+    :raises StepFailed: no manager has accepted this node within the join timeout
+    """
+    run.preflight(facts)
     token = run.store.token(facts.known_record.cluster_id) or ""
-    if token and token == run.refused_token and not run.over("token", TOKEN_AGAIN):
-        time.sleep(2 * POLL)
+    if token and token == run.rejected_token and not run.timed_out("token", TOKEN_RETRY_INTERVAL):
+        time.sleep(2 * POLL_INTERVAL)
         return
     run.since.pop("token", None)
     problems: list[str] = []
-    for address, closed in check.managers_unreachable(addresses(facts, run.want) if token else []).items():
+    for address, closed in check.managers_unreachable(addresses(facts, run.spec) if token else []).items():
         problem = closed or _join_through(run, address, token)
         if not problem:
             if problems:
-                run.notes.append(f"passed over: {'; '.join(problems)}")
+                run.notes.append(f"skipped managers: {'; '.join(problems)}")
             return
         problems.append(problem)
         if not closed and run.engine.local().state != "inactive":
-            return  # it goes on in the background: look again
-        if token == run.refused_token:
+            return  # the join continues in the background
+        if token == run.rejected_token:
             break
-    if token and token == run.refused_token:
-        with logged("notifying the managers that the worker token in Consul is not the swarm's"):
+    if token and token == run.rejected_token:
+        with best_effort("notifying the managers that the published worker token was rejected"):
             run.notify(facts.node)
-    if run.over("join", run.timeouts.join):
+    if run.timed_out("join", run.timeouts.join):
         tried = "; ".join(problems) or "no manager's address is known"
-        raise Failed(
-            f"{facts.node}: no manager of swarm {facts.known_record.cluster_id} could be joined within "
-            f"{run.timeouts.join:g} s: {tried}; {_hint(run, facts, tried)}"
+        raise StepFailed(
+            f"{facts.node}: could not join swarm {facts.known_record.cluster_id} within {run.timeouts.join:g} s: "
+            f"{tried}; {_hint(run, facts, tried)}"
         )
-    time.sleep(2 * POLL)
+    time.sleep(2 * POLL_INTERVAL)
 
 
-def _hint(run: Run, facts: Facts, tried: str) -> str:
-    if run.refused_token:
-        return f"apply the state on {run.want.other_names}, which publishes the swarm's token, at the same time"
-    if repair_plan.by_clock(tried):
-        return f"the clock of {facts.node} says {facts.now:%Y-%m-%d %H:%M:%S} UTC: set it (`timedatectl`), run again"
-    return "see that a manager runs and that 2377/tcp, 7946/tcp+udp and 4789/udp are open between the nodes"
+def _hint(run: MemberRun, facts: MemberFacts, tried: str) -> str:
+    if run.rejected_token:
+        return f"apply the state on {run.spec.other_names} to publish the current token, then run again"
+    if repair_plan.is_clock_error(tried):
+        return f"the time on {facts.node} is {facts.now:%Y-%m-%d %H:%M:%S} UTC: set it (`timedatectl`) and run again"
+    return "check that a manager is running and that 2377/tcp, 7946/tcp+udp and 4789/udp are open between the nodes"
 
 
-def _join_through(run: Run, address: str, token: str) -> str:
-    """Join; return why it failed, empty if it did not."""
+def _join_through(run: MemberRun, address: str, token: str) -> str:
+    """Join through one manager; return the reason for a failure, or ""."""
     try:
-        run.asked = address
-        settings = (run.want.swarm.get(key) for key in ("data_path_addr", "listen_address", "availability"))
-        run.engine.join(address, token, run.want.address, *settings)
+        run.join_address = address
+        settings = (run.spec.swarm.get(key) for key in ("data_path_addr", "listen_address", "availability"))
+        run.engine.join(address, token, run.spec.address, *settings)
         return ""
     except SwarmError as error:
         if error.kind not in ("api", "timeout"):
             raise
         last = str(error).replace(token, "[token]")
-    if _REFUSED.search(last):
-        run.refused_token = token
-        last = f"{address} refuses the worker token in Consul, it has been changed since ({last})"
-    until_clear(lambda: run.engine.local().state == "pending", 4 * CONTEND, retry_on=())
+    if _REJECTED.search(last):
+        run.rejected_token = token
+        last = f"{address} rejected the published worker token, which has been rotated since ({last})"
+    until_clear(lambda: run.engine.local().state == "pending", 4 * LOCK_ATTEMPT_TIMEOUT, retry_on=())
     local = run.engine.local()
     if local.state in ("pending", "error") and local.unaccepted:
         run.engine.leave()
         if local.state == "pending":
-            return f"{address} answers but does not accept this node ({last})"
+            return f"{address} is reachable but does not accept this node ({last})"
         return f"{address} did not accept this node in time ({local.error or last})"
     return "" if local.state == "active" else last

@@ -1,98 +1,106 @@
 """
-Bring this node into the swarm as its pillar says: look, decide (omega.swarm.member.plan), act, look again.
+The control loop of the membership states: gather facts, decide (omega.swarm.member.plan), act, repeat.
 
-Every wait has a timeout of its own (Timeouts) and ends with what was seen last. A daemon that restarts or a Consul
-without a leader for a moment is retried within a timeout; nothing is ever forced.
+`swarm.member` runs the loop to its end. `swarm.initialized` and `swarm.joined` stop it at an earlier goal. Every wait
+has its own timeout, and a restarting engine or a Consul election is retried within it. Nothing is forced.
 """
 
 from __future__ import annotations
 
 import logging
 import time
+from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
 from omega.consul.client import ConsulError
 from omega.swarm.api import MANAGER, SwarmError
 from omega.swarm.member import plan
 from omega.swarm.member import predict as prediction
-from omega.swarm.member.gather import look
-from omega.swarm.member.steps import STEPS, Act
-from omega.swarm.waits import POLL, Failed, logged, not_there_yet
+from omega.swarm.member.gather import gather_facts
+from omega.swarm.member.steps import STEPS, ActionHandler
+from omega.swarm.waits import POLL_INTERVAL, StepFailed, best_effort, missing_service
 
 if TYPE_CHECKING:
-    from omega.swarm.member.facts import Facts, Step
-    from omega.swarm.member.run import Run
+    from omega.swarm.member.facts import MemberFacts, MemberStep
+    from omega.swarm.member.run import MemberRun
 
 log = logging.getLogger(__name__)
 
-LONGEST_CALL = 5  # seconds of one request to a daemon that does not answer, rounded up
+LONGEST_CALL = 5  # seconds that a request to an unresponsive daemon takes, rounded up
 
 
-def apply(run: Run) -> tuple[bool, str]:
-    """Do what is needed; return (result, comment). What was changed is in `run.changes`, also after a failure."""
+def apply(run: MemberRun) -> tuple[bool, str]:
+    """Take steps until the run's goal is reached; return (result, comment). `run.changes` is set even on failure."""
     try:
         return _apply(run)
-    except (Failed, SwarmError, ConsulError) as error:
+    except (StepFailed, SwarmError, ConsulError) as error:
         return False, str(error)
     finally:
-        with logged("ending this node's presence in Consul"):
+        with best_effort("ending this node's presence session in Consul"):
             run.store.end_presence()
         run.engine.close()
 
 
-def predict(run: Run) -> tuple[bool | None, str, dict[str, Any]]:
+def predict(run: MemberRun) -> tuple[bool | None, str, dict[str, Any]]:
     """
-    Return what `apply` would do now: (result, comment, changes) for test=True. Writes nothing.
+    Return the (result, comment, changes) that `apply` would produce, for test=True. Writes nothing.
 
-    :raises SwarmError, ConsulError: where there is no engine or no Consul (yet), and where waiting does not help
+    :raises SwarmError, ConsulError: the engine or Consul is not running, or an error is permanent
     """
     try:
-        facts = _look_patiently(run)
-    except Failed as error:
+        facts = _facts_for_prediction(run)
+    except StepFailed as error:
         return False, str(error), {}
     finally:
         run.engine.close()
+    if reached := run.goal(facts):
+        return True, f"{facts.node}: {reached}", {}
     problems, run.warnings = run.host_problems(facts)
     if problems and facts.local.state == "inactive":
         return False, f"{facts.node}: {'; '.join(problems)}", {}
-    steps = prediction.predict(facts)
+    steps, predicted = prediction.simulate(facts, run.goal)
     *ahead, last = steps
-    if last.kind == "refuse" and not any(isinstance(STEPS[step.kind], Act) for step in ahead):
+    if last.kind == "refuse" and not any(isinstance(STEPS[step.kind], ActionHandler) for step in ahead):
         return False, f"{facts.node}: {last.reason}", {}
+    run.shared.predicted = predicted
     changes = prediction.changes(facts, steps)
-    if not changes:
+    if not changes and not run.goal(predicted):
         return True, _comment(run, last, facts), {}
     reasons = "; then ".join(step.reason for step in ahead)
     return None, f"{facts.node} would: {reasons}", changes
 
 
-def _look_patiently(run: Run) -> Facts:
-    """Return the Facts; look again while the engine restarts, or while the swarm or Consul elects a leader."""
+def _facts_for_prediction(run: MemberRun) -> MemberFacts:
+    """Return the facts that the preceding state predicted, or else gather them, waiting out restarts and elections."""
+    if run.shared.predicted:
+        return replace(run.shared.predicted, readdress=run.spec.readdress, rejoin=run.spec.rejoin)
     while True:
         began = time.monotonic()
         try:
-            facts = look(run)
+            facts = gather_facts(run)
             step = plan.decide(facts)
-            if step.kind != "settle" or not facts.local.leaderless:
+            if run.goal(facts) or step.kind != "settle" or not facts.local.leaderless:
                 return facts
-            STEPS[step.kind].do(run, facts, step)  # what a run does then depends on the node list
+            STEPS[step.kind].do(run, facts, step)  # the prediction needs the node list, and so a leader
         except (SwarmError, ConsulError) as error:
-            if not_there_yet(error):
+            if missing_service(error):
                 raise
             _pause(run, error, began)
 
 
-def _apply(run: Run) -> tuple[bool, str]:
+def _apply(run: MemberRun) -> tuple[bool, str]:
     while True:
         began = time.monotonic()
         try:
-            facts = look(run)
+            facts = gather_facts(run)
             step = plan.decide(facts)
-            if run.asked and facts.local.state == "active":  # the engine went on in the background
-                new = f"member of {facts.local.cluster_id}, joined through {run.asked}"
+            if run.join_address and facts.local.state == "active":  # the join may have completed in the background
+                new = f"member of {facts.local.cluster_id}, joined through {run.join_address}"
                 run.changes.setdefault("swarm", {"old": "inactive", "new": new})
             if facts.local.state == "active" and step.kind != "settle":
-                run.since.pop("settle", None)  # the next time that its engine has to settle is another one
+                run.since.pop("settle", None)  # a later wait for the engine gets a new timeout
+            if reached := run.goal(facts):
+                return True, "; ".join([f"{facts.node}: {reached}", *run.notes])
             if step.kind not in STEPS:
                 run.warnings += run.host_problems(facts)[1]
                 run.notes += plan.missed(facts, run.expected)
@@ -107,37 +115,37 @@ def _apply(run: Run) -> tuple[bool, str]:
             _pause(run, error, began)
 
 
-def _comment(run: Run, step: Step, facts: Facts) -> str:
+def _comment(run: MemberRun, step: MemberStep, facts: MemberFacts) -> str:
     text = f"{facts.node}: {step.reason}"
     if facts.stale:
-        text += " (read stale: Consul has no leader, bring back its servers)"
+        text += " (stale read: Consul has no leader, bring its servers back)"
     return "; ".join([text, *run.notes])
 
 
-def _pause(run: Run, error: SwarmError | ConsulError, began: float) -> None:
-    """Pause before the next attempt. Raise Failed if an attempt as long as this one would end after the timeout."""
-    # A lock that was lost or a key that somebody else wrote first: look again, the decision may be another one.
+def _pause(run: MemberRun, error: SwarmError | ConsulError, began: float) -> None:
+    """Sleep before a retry. Raise StepFailed if another attempt of the same duration would exceed the timeout."""
+    # After a lost lock or a concurrent write, the decision is made again from fresh facts.
     if not error.transient and error.kind not in ("lost", "conflict"):
         raise error
     kind = "engine" if isinstance(error, SwarmError) else "consul"
     timeout = getattr(run.timeouts, "election" if kind == "consul" and error.kind == "no_leader" else kind)
     now = time.monotonic()
-    took = min(now - began, LONGEST_CALL)  # only the last call of a longer step has failed
+    took = min(now - began, LONGEST_CALL)  # in a longer step, only the last request has failed
     since = run.since.setdefault(kind, now - took)
     if now + took - since > timeout:
-        raise Failed(f"{run.want.node}: {error} (tried for {now - since:.0f} s)")
-    log.info("%s: %s; trying again", run.want.node, error)
+        raise StepFailed(f"{run.spec.node}: {error} (tried for {now - since:.0f} s)")
+    log.info("%s: %s; trying again", run.spec.node, error)
     run.engine.close()
-    time.sleep(2 * POLL)
+    time.sleep(2 * POLL_INTERVAL)
 
 
-def _show_presence(run: Run, facts: Facts) -> None:
-    """Show the other managers that this run goes on: they wait for it and promote this node."""
+def _show_presence(run: MemberRun, facts: MemberFacts) -> None:
+    """Show the managers that this candidate's run is in progress, so that they wait for it and promote it."""
     if facts.role != MANAGER or run.present:
         return
     run.store.show_presence()
     run.first_role = facts.own.role_now or None
     known = facts.local.control or facts.local.state in ("locked", "pending", "error")
     known = known and not facts.local.unaccepted
-    run.store.publish(facts.own if known and facts.own.node_id else plan.entry_of(facts))
+    run.store.publish(facts.own if known and facts.own.node_id else plan.membership_of(facts))
     run.present = True

@@ -1,170 +1,199 @@
 """
-What a node has to do next to become the swarm member that its pillar says: pure decisions, no calls.
+Decide the next step towards a node's desired swarm membership. No I/O.
 
-`decide(facts)` returns the one next Step. `loop` carries it out, looks again and decides again, until the step is
-"done" or "refuse". `predict` runs the same decisions ahead for test=True; `repair_plan` contains those for a node
-whose membership is damaged; `steps` is the table of what each step is.
+`decide(facts)` returns one step. The module `loop` executes it and decides again until the step is "done" or "refuse",
+and `predict` simulates the same sequence for test=True. `repair_plan` has the decisions for a damaged membership, and
+`steps` maps each kind of step to its implementation.
+
+A "candidate" is a node with the role manager in the site file that is not a manager yet.
 """
 
 from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from omega.swarm.api import MANAGER, WORKER, Local, demotion_problem, describe
+from omega.swarm.api import MANAGER, WORKER, LocalNode, demotion_problem, describe
 from omega.swarm.member import repair_plan
-from omega.swarm.member.facts import Facts, Step
-from omega.swarm.record import INITIALIZING, READY, VACANT, Published
+from omega.swarm.member.facts import MemberFacts, MemberStep
+from omega.swarm.record import INITIALIZING, READY, VACANT, Membership
 
 if TYPE_CHECKING:
     from collections.abc import Container
 
-PREVIOUS = 5  # former NodeIDs an entry remembers
+PREVIOUS = 5  # number of former NodeIDs that a membership keeps
 
 
-def decide(facts: Facts) -> Step:
-    """Return the next Step for these facts."""
+def decide(facts: MemberFacts) -> MemberStep:
+    """Return the next step for these facts."""
     step = _decide(facts)
     if facts.stale and step.kind == "await_managers":
-        return Step("done", step.reason)
+        return MemberStep("done", step.reason)
     if facts.stale and step.kind not in ("done", "refuse", "settle"):
-        return Step("await_leader", f"{step.reason}: not while Consul has no leader")
+        return MemberStep("await_leader", f"{step.reason}: not possible while Consul has no leader")
     return step
 
 
-def _decide(facts: Facts) -> Step:
+def _decide(facts: MemberFacts) -> MemberStep:
+    """Return the next step, assuming that Consul has a leader."""
     local = facts.local
     if facts.role not in (MANAGER, WORKER):
-        return Step("refuse", f"{facts.node} has neither role manager nor worker in the site's nodes")
+        return MemberStep("refuse", f"{facts.node} has neither the role manager nor worker in the site file")
     if not facts.managers:
-        return Step("refuse", "no node has role manager in the site's nodes")
+        return MemberStep("refuse", "no node has the role manager in the site file")
     if facts.record is not None and local.node_id in facts.record.lost:
-        return repair_plan.given_up(facts)
+        return repair_plan.removed_manager(facts)
     if local.state == "locked":
         return repair_plan.locked(facts)
-    if repair_plan.out_of_date(facts):
+    if repair_plan.certificate_invalid(facts):
         return repair_plan.expired(facts)
     if repair_plan.not_listed(facts):
         return repair_plan.removed(facts)
     if local.state == "error":
         return repair_plan.broken(facts)
     if local.state == "pending" and not repair_plan.keeps_old_address(facts):
-        return Step("settle", describe(local))
+        return MemberStep("settle", describe(local))
     if local.state in ("active", "pending"):
         return _member(facts)
     return _outside(facts)
 
 
+# -- goals at which a run can stop early: each describes the goal once it is reached, and returns "" before ---
+
+
+def swarm_initialized(facts: MemberFacts) -> str:
+    """The goal of `swarm.initialized`: Consul records the cluster's swarm."""
+    if facts.record is None or facts.record.state != READY:
+        return ""
+    return f"swarm {facts.record.cluster_id} is initialised"
+
+
+def node_joined(facts: MemberFacts) -> str:
+    """The goal of `swarm.joined`: this node has a membership. Checking and repairing it is left to `swarm.member`."""
+    local = facts.local
+    if local.state == "inactive" or local.unaccepted:
+        return ""
+    if local.node_id != facts.own.node_id and decide(facts).kind in ("settle", "publish"):
+        return ""  # The managers pause a node until it has published its new NodeID.
+    return f"has joined swarm {local.cluster_id or '(unknown)'}"
+
+
 # -- in a swarm ---------------------------------------------------------------------------------------------
 
 
-def _member(facts: Facts) -> Step:
+def _member(facts: MemberFacts) -> MemberStep:
     local, record = facts.local, facts.record
     if record is None or record.state == VACANT:
         if facts.role == MANAGER and local.control:
-            return Step("adopt", f"record the existing swarm {local.cluster_id}")
-        return Step("wait_bootstrap", f"in swarm {local.cluster_id}, which no manager has recorded in Consul yet")
+            return MemberStep("adopt", f"record the existing swarm {local.cluster_id}")
+        return MemberStep("wait_bootstrap", f"in swarm {local.cluster_id}, which no manager has recorded in Consul yet")
     if record.state == INITIALIZING:
         if record.by == facts.node and local.control:
-            return Step("complete", f"finish the record of swarm {local.cluster_id}, initialised here before")
+            return MemberStep(
+                "complete", f"complete the record of swarm {local.cluster_id}, which this node initialised"
+            )
         return _other_initializer(facts)
     if not local.cluster_id:
-        return Step("refuse", f"the swarm of {facts.node} is not known: its node certificate cannot be read")
+        return MemberStep("refuse", f"cannot identify the swarm of {facts.node}: its node certificate is unreadable")
     if local.cluster_id != record.cluster_id:
-        return Step(
+        return MemberStep(
             "refuse",
             f"{facts.node} is in swarm {local.cluster_id}, but the cluster's swarm is {record.cluster_id}; if that "
             f"is a mistake, {_leaving(local)}, then apply again",
         )
     if repair_plan.address_differs(facts):
-        step = _for_others(facts) if local.control and not local.leaderless else None
+        step = _step_for_others(facts) if local.control and not local.leaderless else None
         return step or repair_plan.with_old_address(facts)
     if local.leaderless:
         return repair_plan.without_leader(facts)
     if not local.control and local.certified == facts.own.role_now == MANAGER:
-        return Step("settle", f"{facts.node} is a manager by its certificate, and its engine is not up as one yet")
+        return MemberStep(
+            "settle", f"{facts.node} has a manager certificate, and its engine is still starting as a manager"
+        )
     return _manager(facts) if local.control else _worker(facts)
 
 
-def _leaving(local: Local) -> str:
+def _leaving(local: LocalNode) -> str:
     if not local.control:
         return "run `docker swarm leave` there"
-    # Without --force the engine refuses it to a manager.
-    return "move its services and run `docker swarm leave --force` there (its last manager deletes that swarm)"
+    # The engine lets a manager leave only with --force.
+    return "move its services and run `docker swarm leave --force` there (on the last manager this deletes that swarm)"
 
 
-def _manager(facts: Facts) -> Step:
+def _manager(facts: MemberFacts) -> MemberStep:
     if facts.role == WORKER:
         return _surplus_manager(facts)
-    if facts.token_cluster != facts.known_record.cluster_id or facts.token_old:
-        return Step("publish_token", "publish the token with which workers join")
+    if facts.token_cluster != facts.known_record.cluster_id or facts.token_outdated:
+        return MemberStep("publish_token", "publish the worker token")
     if outdated(facts):
-        return Step("publish", "publish this node's membership")
-    reason = "; ".join([f"manager of swarm {facts.local.cluster_id}", *held_back(facts)])
-    return _for_others(facts) or Step("done", reason)
+        return MemberStep("publish", "publish this node's membership")
+    reason = "; ".join([f"manager of swarm {facts.local.cluster_id}", *promotion_problems(facts)])
+    return _step_for_others(facts) or MemberStep("done", reason)
 
 
-def _for_others(facts: Facts) -> Step | None:
-    """What this manager does for others; None if nothing."""
+def _step_for_others(facts: MemberFacts) -> MemberStep | None:
+    """Return this manager's next step on behalf of other nodes, or None."""
     released = releasable(facts)
     if released:
-        return Step("release", f"demote {', '.join(released)}, which joins again with its new address", released)
+        return MemberStep(
+            "release", f"demote {', '.join(released)} so that it can rejoin with its new address", released
+        )
     ready = waiting(facts)
     if ready:
-        return Step("promote", f"promote {', '.join(ready)}", ready)
+        return MemberStep("promote", f"promote {', '.join(ready)}", ready)
     joining = _joining(facts)
     if joining:
-        text = f"promote those that are joining right now: {', '.join(joining)}"
-        return Step("await_managers", "; ".join([text, *held_back(facts)]), joining)
+        text = f"promote the managers that are joining: {', '.join(joining)}"
+        return MemberStep("await_managers", "; ".join([text, *promotion_problems(facts)]), joining)
     return None
 
 
-def held_back(facts: Facts) -> list[str]:
-    """Return one clause for each manager-to-be that cannot be promoted: its name and the reason."""
+def promotion_problems(facts: MemberFacts) -> list[str]:
+    """Return a message for each candidate that cannot be promoted, with the reason."""
     half = {node.id for node in facts.nodes if node.half_demoted}
     reasons = {
         name: facts.blocked.get(name)
         or facts.published[name].problem
-        or ("its demotion broke off, it has to join again" if facts.published[name].node_id in half else "")
+        or ("its demotion was interrupted, so it must rejoin" if facts.published[name].node_id in half else "")
         for name in candidates(facts)
     }
     return [f"{name} is not promoted: {reason}" for name, reason in reasons.items() if reason]
 
 
-def missed(facts: Facts, expected: Container[str]) -> list[str]:
-    """Return one clause for each of these managers-to-be that has not joined and whose run is not seen."""
-    entries = {name: facts.published.get(name, Published()) for name in facts.managers if name in expected}
+def missed(facts: MemberFacts, expected: Container[str]) -> list[str]:
+    """Return a message for each expected candidate that has not joined and has no run in progress."""
+    entries = {name: facts.published.get(name, Membership()) for name in facts.managers if name in expected}
     missing = [name for name, entry in entries.items() if not entry.role_now and not entry.present]
-    return [f"{name} has not joined, though Consul sees it alive: apply the state there" for name in missing]
+    return [f"{name} is alive in Consul but has not joined: apply the state there" for name in missing]
 
 
-def _surplus_manager(facts: Facts) -> Step:
-    """
-    Return the next Step of a manager that the site calls a worker: it steps down, after the promotion of nodes that the
-    same change of the site file makes managers.
-    """
+def _surplus_manager(facts: MemberFacts) -> MemberStep:
+    """Return the next step of a manager whose desired role is worker: promote its successors, then step down."""
     ready = waiting(facts)
     if ready:
-        return Step("promote", f"promote {', '.join(ready)}, before {facts.node} steps down", ready)
+        return MemberStep("promote", f"promote {', '.join(ready)}, before {facts.node} steps down", ready)
     problem = demotion_problem(facts.nodes, facts.local.node_id)
-    alone = all(node.role != MANAGER or node.id == facts.local.node_id for node in facts.nodes)
-    awaited = _unproblematic(facts) if alone else _joining(facts)
+    is_last = all(node.role != MANAGER or node.id == facts.local.node_id for node in facts.nodes)
+    awaited = _eligible_candidates(facts) if is_last else _joining(facts)
     unreached = _unreached_managers(facts) if problem else ()
-    if unreached and not facts.successors_late:
-        text = f"waiting until {', '.join(unreached)} can be reached as a manager, before {facts.node} steps down"
-        return Step("await_successor", text, unreached)
-    if awaited and not facts.successors_late:
+    if unreached and not facts.successor_timed_out:
+        text = f"waiting until {', '.join(unreached)} is a reachable manager, before {facts.node} steps down"
+        return MemberStep("await_successor", text, unreached)
+    if awaited and not facts.successor_timed_out:
         text = f"waiting to promote {', '.join(awaited)} before {facts.node} steps down"
-        return Step("await_successor", text, awaited)
+        return MemberStep("await_successor", text, awaited)
     if problem:
-        reasons = [f"{facts.node} stays a manager, though the site says worker: {problem}", *held_back(facts)]
+        reasons = [
+            f"cannot demote {facts.node} to worker as the site file requires: {problem}",
+            *promotion_problems(facts),
+        ]
         if awaited:
-            reasons.append(f"{', '.join(awaited)} shall be a manager: `sudo salt '*' state.apply` on the master")
-        return Step("refuse", "; ".join(reasons))
-    return Step("demote", f"demote {facts.node} to worker, as the site says")
+            reasons.append(f"to promote {', '.join(awaited)}, run `sudo salt '*' state.apply` on the master")
+        return MemberStep("refuse", "; ".join(reasons))
+    return MemberStep("demote", f"demote {facts.node} to worker")
 
 
-def _unreached_managers(facts: Facts) -> tuple[str, ...]:
-    """Managers that the leader does not reach, on nodes that answer: their engines have just been promoted."""
+def _unreached_managers(facts: MemberFacts) -> tuple[str, ...]:
+    """Return the managers that are ready but not reachable in Raft, as they are just after a promotion."""
     return tuple(
         node.hostname
         for node in facts.nodes
@@ -172,76 +201,78 @@ def _unreached_managers(facts: Facts) -> tuple[str, ...]:
     )
 
 
-def _unproblematic(facts: Facts) -> tuple[str, ...]:
-    """Managers-to-be that have not published why they cannot be one. Their runs may begin later than this one."""
+def _eligible_candidates(facts: MemberFacts) -> tuple[str, ...]:
+    """Return the candidates that have published no problem. Their runs may start later than this one."""
     others = [name for name in facts.managers if name != facts.node]
-    return tuple(name for name in others if not facts.published.get(name, Published()).problem)
+    return tuple(name for name in others if not facts.published.get(name, Membership()).problem)
 
 
-def _worker(facts: Facts) -> Step:
+def _worker(facts: MemberFacts) -> MemberStep:
     if outdated(facts):
-        return Step("publish", "publish this node's membership")
+        return MemberStep("publish", "publish this node's membership")
     if facts.role == MANAGER and facts.problem:
-        return Step("refuse", f"it stays a worker: {facts.problem}")
+        return MemberStep("refuse", f"cannot be promoted: {facts.problem}")
     if facts.role == MANAGER:
         others = ", ".join(name for name in facts.managers if name != facts.node)
-        return Step("await_promotion", f"waiting to be promoted by a manager ({others or 'none in the site'})")
-    return Step("done", f"worker of swarm {facts.local.cluster_id}")
+        return MemberStep("await_promotion", f"waiting to be promoted by a manager ({others or 'none in the site'})")
+    return MemberStep("done", f"worker of swarm {facts.local.cluster_id}")
 
 
-def outdated(facts: Facts) -> bool:
-    """Whether this node's entry differs from what its engine says."""
+def outdated(facts: MemberFacts) -> bool:
+    """Return whether this node's published membership differs from its engine's state."""
     own, local = facts.own, facts.local
-    published = (own.node_id, own.cluster_id, own.address, own.role_now, own.problem, own.wish)
+    published = (own.node_id, own.cluster_id, own.address, own.role_now, own.problem, own.request)
     return published != (local.node_id, local.cluster_id, facts.address, local.role, facts.problem, "")
 
 
-def candidates(facts: Facts) -> tuple[str, ...]:
-    """Return the names of managers-to-be whose entries say worker of this very swarm."""
+def candidates(facts: MemberFacts) -> tuple[str, ...]:
+    """Return the candidates that have published themselves as workers of this swarm."""
     return tuple(
         name
         for name in facts.managers
         if name != facts.node
-        and facts.published.get(name, Published()).role_now == WORKER
+        and facts.published.get(name, Membership()).role_now == WORKER
         and facts.published[name].cluster_id == facts.local.cluster_id
     )
 
 
-def waiting(facts: Facts) -> tuple[str, ...]:
+def waiting(facts: MemberFacts) -> tuple[str, ...]:
     """
-    Return the candidates that a manager may promote now: the swarm's node with the published NodeID has the same
-    hostname, answers and is a worker, and no reason against its promotion is known.
+    Return the candidates that can be promoted now.
+
+    The node with the published NodeID must be a ready worker with the candidate's hostname and no known problem.
     """
     nodes = {node.id: node for node in facts.nodes}
 
-    def fits(name: str) -> bool:
+    def is_promotable(name: str) -> bool:
         node, entry = nodes.get(facts.published[name].node_id), facts.published[name]
         fit = node and node.hostname == name and node.ready and node.role == WORKER and not node.half_demoted
         return bool(fit) and not entry.problem and name not in facts.blocked
 
-    return tuple(name for name in candidates(facts) if fits(name))
+    return tuple(name for name in candidates(facts) if is_promotable(name))
 
 
-def demotion_requests(facts: Facts) -> tuple[str, ...]:
-    """Return the names of nodes whose run waits to be demoted."""
+def demotion_requests(facts: MemberFacts) -> tuple[str, ...]:
+    """Return the names of the nodes that are waiting to be demoted."""
     return tuple(
         name
         for name, entry in facts.published.items()
         if name != facts.node
-        and entry.wish == repair_plan.DEMOTION
+        and entry.request == repair_plan.DEMOTION
         and entry.present
         and entry.cluster_id == facts.local.cluster_id
     )
 
 
-def releasable(facts: Facts) -> tuple[str, ...]:
+def releasable(facts: MemberFacts) -> tuple[str, ...]:
     """
-    Return the first of `demotion_requests` that is a manager and can be demoted without a loss of the quorum, or that
-    was demoted by hand, which Consul does not record yet; () if there is none.
+    Return at most one node of `demotion_requests` to demote now.
+
+    The node is either a manager that the quorum can spare, or was demoted manually without a record in Consul.
     """
     nodes = {node.id: node for node in facts.nodes}
 
-    def may(name: str) -> bool:
+    def is_releasable(name: str) -> bool:
         node = nodes.get(facts.published[name].node_id)
         if not node or node.hostname != name:
             return False
@@ -249,18 +280,18 @@ def releasable(facts: Facts) -> tuple[str, ...]:
             return facts.demoted.get(name) != node.id
         return not demotion_problem(facts.nodes, node.id)
 
-    return tuple(name for name in demotion_requests(facts) if may(name))[:1]
+    return tuple(name for name in demotion_requests(facts) if is_releasable(name))[:1]
 
 
-def _joining(facts: Facts) -> tuple[str, ...]:
-    """Managers-to-be whose run is going on, or that are expected, and that are no managers yet."""
+def _joining(facts: MemberFacts) -> tuple[str, ...]:
+    """Return the candidates that are expected or have a run in progress."""
 
     def is_joining(name: str) -> bool:
         entry = facts.published.get(name)
         if entry and entry.problem:
             return False
         if entry and entry.role_now == MANAGER and entry.cluster_id == facts.local.cluster_id:
-            return bool(entry.wish and entry.present)
+            return bool(entry.request and entry.present)
         return name in facts.expected or bool(entry and entry.present)
 
     return tuple(name for name in facts.managers if name != facts.node and is_joining(name))
@@ -269,66 +300,68 @@ def _joining(facts: Facts) -> tuple[str, ...]:
 # -- in no swarm --------------------------------------------------------------------------------------------
 
 
-def _outside(facts: Facts) -> Step:
+def _outside(facts: MemberFacts) -> MemberStep:
     record = facts.record
     if renamed := repair_plan.other_hostname(facts):
-        return Step("refuse", renamed)
+        return MemberStep("refuse", renamed)
     if facts.has_address is False:
         return repair_plan.without_address(facts)
     if record is not None and record.state == READY:
         if facts.token_cluster != record.cluster_id:
-            return Step("wait_token", f"waiting for a manager to publish the token of swarm {record.cluster_id}")
-        return _clock_first(facts) or Step("join", f"join swarm {record.cluster_id} as worker")
+            return MemberStep("wait_token", f"waiting for a manager to publish the token of swarm {record.cluster_id}")
+        return _clock_wait(facts) or MemberStep("join", f"join swarm {record.cluster_id} as worker")
     if record is not None and record.state == INITIALIZING and record.by != facts.node:
         return _other_initializer(facts)
     if facts.role != MANAGER:
-        return Step("wait_bootstrap", f"waiting for bootstrap by {_bootstrapper(facts)}")
+        return MemberStep("wait_bootstrap", f"waiting for bootstrap by {_bootstrapper(facts)}")
     if facts.holder and facts.holder != facts.node:
-        return Step("wait_bootstrap", f"waiting for bootstrap by {facts.holder}")
+        return MemberStep("wait_bootstrap", f"waiting for bootstrap by {facts.holder}")
     if facts.listening:
-        return Step(
+        return MemberStep(
             "wait_bootstrap",
             f"{', '.join(facts.listening)} already runs a swarm manager, but Consul has no record of a swarm: "
-            f"waiting for the state to run there",
+            f"waiting for the state to be applied there",
         )
-    return _clock_first(facts) or Step("bootstrap", "initialise the swarm, unless another manager-to-be does first")
+    return _clock_wait(facts) or MemberStep("bootstrap", "initialise the swarm, unless another node wins the election")
 
 
-def _clock_first(facts: Facts) -> Step | None:
-    return Step("await_clock", f"waiting until the clock is synchronised: {facts.clock}") if facts.clock else None
+def _clock_wait(facts: MemberFacts) -> MemberStep | None:
+    return MemberStep("await_clock", f"waiting until the clock is synchronised: {facts.clock}") if facts.clock else None
 
 
-def _bootstrapper(facts: Facts) -> str:
+def _bootstrapper(facts: MemberFacts) -> str:
     return facts.holder or f"one of {', '.join(facts.managers)}"
 
 
-def _other_initializer(facts: Facts) -> Step:
+def _other_initializer(facts: MemberFacts) -> MemberStep:
     by = facts.known_record.by
     if facts.holder == by != facts.node or (by in facts.published and facts.published[by].present):
-        return Step("wait_bootstrap", f"waiting for bootstrap by {by}")
+        return MemberStep("wait_bootstrap", f"waiting for bootstrap by {by}")
     message = (
-        f"{by} may have a swarm: it recorded that it initialises one and has not finished; recover {by} and "
-        f"apply the state there, or, if {by} is lost for ever, run swarm.bootstrap_takeover {by} on a manager"
+        f"{by} may have a swarm: it started to initialise one and did not finish; recover {by} and apply the "
+        f"state there, or, if {by} is permanently lost, run swarm.bootstrap_takeover {by} on a manager"
     )
     if facts.alive is not None and by not in facts.alive:
-        return Step("refuse", message)
-    return Step("wait_initializer", message)
+        return MemberStep("refuse", message)
+    return MemberStep("wait_initializer", message)
 
 
-# -- what it publishes --------------------------------------------------------------------------------------
+# -- the published membership --------------------------------------------------------------------------------
 
 
-def entry_of(facts: Facts, wish: str = "") -> Published:
+def membership_of(facts: MemberFacts, request: str = "") -> Membership:
     """
-    Return the Published that this node should have written. Until it has joined (again) it keeps its last NodeID: the
-    managers take a node without one for one that has left, and remove its entry with the labels that it shall inherit.
+    Return the membership that this node should publish.
+
+    Until the node has rejoined, it keeps its last NodeID. Without one the managers would assume that it has left, and
+    remove its old entry together with the labels that the new entry should inherit.
     """
     local, own = facts.local, facts.own
     node_id = local.node_id or own.node_id
-    previous = tuple(one for one in own.previous if one != node_id)  # it had begun to leave, and has stayed
+    previous = tuple(former for former in own.previous if former != node_id)  # after an aborted leave
     if own.node_id and own.node_id != node_id:
         previous = (*previous, own.node_id)[-PREVIOUS:]
-    return Published(
+    return Membership(
         node_id=node_id,
         cluster_id=local.cluster_id,
         address=facts.address,
@@ -336,5 +369,5 @@ def entry_of(facts: Facts, wish: str = "") -> Published:
         previous=previous,
         present=own.present,
         problem=facts.problem,
-        wish=wish,
+        request=request,
     )

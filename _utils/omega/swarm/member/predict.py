@@ -1,31 +1,40 @@
-"""What a run of `swarm.member` would do if each step succeeds: the decisions of `plan`, for test=True."""
+"""Simulate a run of the membership states for test=True, assuming that every step succeeds."""
 
 from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
+from omega.swarm.member.facts import MemberFacts, MemberStep
 from omega.swarm.member.plan import decide
 from omega.swarm.member.steps import STEPS
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable
+    from collections.abc import Callable, Iterable
 
-    from omega.swarm.member.facts import Facts, Step
-
-LONGEST = 12  # steps; a run without a fault takes fewer
+MAX_STEPS = 12  # more than any successful run takes
 
 
-def predict(facts: Facts) -> list[Step]:
-    """Return the Steps a run would take if each succeeds, the last one "done" or "refuse"."""
-    steps = [decide(facts)]
-    while steps[-1].kind in STEPS and len(steps) < LONGEST:
-        facts = STEPS[steps[-1].kind].after(facts, steps[-1])
-        steps.append(decide(facts))
-    return steps
+def simulate(
+    facts: MemberFacts, goal: Callable[[MemberFacts], str] = lambda facts: ""
+) -> tuple[list[MemberStep], MemberFacts]:
+    """
+    Return the steps that a run would take, ending in "done" or "refuse", and the facts after them.
+
+    :param goal: ends the run early, as MemberRun.goal does
+    """
+    steps: list[MemberStep] = []
+    while len(steps) < MAX_STEPS:
+        reached = goal(facts)
+        step = MemberStep("done", reached) if reached else decide(facts)
+        steps.append(step)
+        if step.kind not in STEPS:
+            break
+        facts = STEPS[step.kind].after(facts, step)
+    return steps, facts
 
 
-def changes(facts: Facts, steps: Iterable[Step]) -> dict[str, Any]:
-    """Return the changes that these predicted steps would make, keyed as a run's changes are."""
+def changes(facts: MemberFacts, steps: Iterable[MemberStep]) -> dict[str, Any]:
+    """Return the changes of the predicted steps, with the keys that a real run uses."""
     found = {}
     for step in steps:
         if step.kind in STEPS:

@@ -1,20 +1,18 @@
-"""
-One run of `swarm.member` on one node: its goal, the objects that it works with, and its state between two steps.
-"""
+"""One run of a membership state on one node: its desired membership, clients, timeouts and progress."""
 
 from __future__ import annotations
 
 import time
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, fields
 from typing import TYPE_CHECKING, Any, Callable
 
 from omega.core import clock as core_clock
 from omega.site import nodes as site_nodes
 from omega.swarm import check
 from omega.swarm.api import MANAGER, WORKER, Engine, SwarmError
-from omega.swarm.member.facts import Facts, Wanted
+from omega.swarm.member.facts import MemberFacts, MemberSpec
 from omega.swarm.nodes.labels import KEEP
-from omega.swarm.waits import Failed
+from omega.swarm.waits import StepFailed
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -27,22 +25,48 @@ JOINED_EVENT = "rpiomega/swarm/joined"
 
 @dataclass(frozen=True)
 class Timeouts:
-    """Seconds that the parts of a run may take."""
+    """Timeouts of the membership states in seconds; `swarm.member` documents each key."""
 
-    bootstrap: float = 300  # until another node has initialised the swarm
-    # Until a node that recorded its intent and was interrupted comes back: its lock outlives it by TTL and lock-delay.
-    initializer: float = 45
+    bootstrap: float = 300
+    initializer: float = 45  # the lock of an interrupted run outlives it by the session's TTL and the lock-delay
     join: float = 120
-    promote: float = 120  # until this node is promoted; also: until those that are joining right now are
-    gather: float = 30  # after this run recorded the swarm, for managers-to-be that Consul sees alive
-    engine: float = 60  # of an engine that does not answer
-    consul: float = 15  # of a Consul that does not answer
-    election: float = 25  # of a Consul without a leader: after its leader's restart it takes 20 until there is another
-    clock: float = 90  # until the clock is synchronised, before an init or a join
-    notice: float = 20  # until the engine of a manager that was demoted has noticed it
+    promote: float = 120
+    gather: float = 30
+    engine: float = 60
+    consul: float = 15
+    election: float = 25  # Consul needs up to 20 s to elect a leader after the old leader restarts
+    clock: float = 90
+    notice: float = 20
+
+    @classmethod
+    def parse(cls, given: object) -> Timeouts:
+        """
+        Return the defaults, overridden by a state's argument `timeouts`.
+
+        :raises SwarmError: "refused" for an unknown key, or a value that is not a non-negative number
+        """
+        if given is None:
+            return cls()
+        if not isinstance(given, dict):
+            raise SwarmError("refused", f"timeouts {given!r}: must be a mapping, such as {{join: 300}}")
+        known = [each.name for each in fields(cls)]
+        for key, seconds in given.items():
+            if key not in known:
+                raise SwarmError("refused", f"timeouts: unknown key {key}; valid keys: {', '.join(known)}")
+            if isinstance(seconds, bool) or not isinstance(seconds, (int, float)) or seconds < 0:
+                raise SwarmError("refused", f"timeouts.{key} {seconds!r}: must be a number of seconds, 0 or more")
+        return cls(**given)
 
 
-def wanted(
+@dataclass
+class SharedProgress:
+    """Progress that the membership states of one `state.apply` pass on to each other."""
+
+    bootstrapped_at: float = 0.0  # monotonic time at which this node recorded the swarm; 0 if it did not
+    predicted: MemberFacts | None = None  # with test=True: the facts after the steps that earlier states would take
+
+
+def member_spec(
     site: dict[str, Any],
     node: str,
     role: str | None = None,
@@ -50,12 +74,13 @@ def wanted(
     managers: Mapping[str, str] | None = None,
     swarm: Mapping[str, Any] | None = None,
     **allowed: Any,
-) -> Wanted:
+) -> MemberSpec:
     """
-    Return the Wanted of `node` from the site's pillar; arguments that are given replace the pillar's values.
+    Return the desired membership of `node` from the pillar. Arguments that are given override the pillar.
 
-    :param allowed: readdress, rejoin, min_free_mb, as in Wanted
-    :raises SwarmError: "refused" naming the key that is missing
+    :param swarm: settings for `swarm init` and for a join
+    :param allowed: readdress, rejoin and min_free_mb, as in MemberSpec
+    :raises SwarmError: "refused", naming the missing pillar key
     """
     entry = site_nodes.nodes(site).get(node) or {}
     if role is None:
@@ -69,55 +94,57 @@ def wanted(
     address = address or entry.get("address")
     if not address:
         raise SwarmError("refused", f"no address for {node}: rpiomega:nodes:{node}:address of the site's pillar")
-    # Sent with the join, so that a node to be drained or paused gets no task before a manager sets its availability.
+    # Sent with the join, so that a drained or paused node gets no task before a manager sets its availability.
     availability = entry.get("availability")
     swarm = {**(swarm or {}), "availability": "" if availability == KEEP else availability}
-    return Wanted(node=node, role=role, address=str(address), managers=dict(managers), swarm=swarm, **allowed)
+    return MemberSpec(node=node, role=role, address=str(address), managers=dict(managers), swarm=swarm, **allowed)
 
 
 @dataclass
-class Run:
-    """One run on one node; omega.swarm.member.loop carries it out."""
+class MemberRun:
+    """One run on one node, which omega.swarm.member.loop executes."""
 
     engine: Engine
     store: Store
-    want: Wanted
+    spec: MemberSpec
     timeouts: Timeouts = field(default_factory=Timeouts)
-    # Called with this node's name when it waits for a manager; best effort.
+    # Called with this node's name when it is waiting for a manager; best effort.
     notify: Callable[[str], None] = lambda node: None
-    keyring: Keyring | None = None  # with the unlock key, if there may be one
-    # Called with this node's name, restarts its engine; returns what went wrong in words, or None.
-    restart: Callable[[str], str | None] = lambda node: "this run has no way to restart it"
+    keyring: Keyring | None = None  # stored unlock keys
+    # Called with this node's name to restart its engine; returns an error message or None.
+    restart: Callable[[str], str | None] = lambda node: "no restart function is configured"
     synchronised: Callable[[], bool | None] = core_clock.synchronised
+    # Ends the run early by returning a description of the reached goal. By default the run continues to "done".
+    goal: Callable[[MemberFacts], str] = lambda facts: ""
+    shared: SharedProgress = field(default_factory=SharedProgress)
 
-    # What it returns.
+    # Results.
     changes: dict[str, Any] = field(default_factory=dict)
-    notes: list[str] = field(default_factory=list)  # clauses for the comment
+    notes: list[str] = field(default_factory=list)  # additions to the comment
     warnings: list[str] = field(default_factory=list)
 
-    # What it remembers.
-    since: dict[str, float] = field(default_factory=dict)  # {what it waits for: when that began}
-    looked: bool = False  # it has looked at this node before
-    present: bool = False  # the other managers see that it is going on
-    first_role: str | None = None  # the role this node had published before the run
-    clock_trusted: bool = False  # it goes on, though nobody has confirmed the clock
-    bootstrapped: float = 0.0  # when it recorded the swarm
-    expected: set[str] = field(default_factory=set)  # names of the managers-to-be that it waited for after that
-    asked: str = ""  # address of the manager through which it has asked to join
-    refused_token: str = ""  # worker token that a manager has refused
-    restarted: bool = False  # it has restarted the engine
-    successors_late: bool = False  # it has waited long enough for other managers, before this node steps down
+    # Progress.
+    since: dict[str, float] = field(default_factory=dict)  # {name of a wait: monotonic time at which it started}
+    gathered: bool = False  # facts have been gathered at least once
+    present: bool = False  # the presence session has been started
+    first_role: str | None = None  # the role that this node had published before the run
+    clock_trusted: bool = False  # the run continues with an unsynchronised clock
+    expected: set[str] = field(default_factory=set)  # candidates that the run waited for after its bootstrap
+    join_address: str = ""  # address of the manager used for the last join attempt
+    rejected_token: str = field(default="", repr=False)  # the last worker token that a manager rejected
+    restarted: bool = False  # the engine has been restarted
+    successor_timed_out: bool = False  # the wait for managers to replace this node has timed out
 
-    def over(self, what: str, timeout: float) -> bool:
+    def timed_out(self, what: str, timeout: float) -> bool:
         """Return whether `timeout` seconds have passed since the first call for `what`."""
         return time.monotonic() - self.since.setdefault(what, time.monotonic()) > timeout
 
-    def host_problems(self, facts: Facts) -> tuple[list[str], list[str]]:
+    def host_problems(self, facts: MemberFacts) -> tuple[list[str], list[str]]:
         """Return (problems, warnings) of this host, as omega.swarm.check.host_problems."""
-        return check.host_problems(facts.local, self.want.min_free_mb)
+        return check.host_problems(facts.local, self.spec.min_free_mb)
 
-    def refuse_unfit(self, facts: Facts) -> None:
-        """Raise Failed if this host is not fit for a swarm."""
+    def preflight(self, facts: MemberFacts) -> None:
+        """Raise StepFailed if this host fails a preflight check."""
         problems = self.host_problems(facts)[0]
         if problems:
-            raise Failed(f"{facts.node}: {'; '.join(problems)}")
+            raise StepFailed(f"{facts.node}: {'; '.join(problems)}")

@@ -1,7 +1,7 @@
 """
-The table of all steps of `swarm.member`: what carries each out, its timeout, and what it results in.
+The table of the steps of `swarm.member`: the implementation, timeout and predicted outcome of each.
 
-`omega.swarm.member.plan` decides which step comes next; "done" and "refuse" end a run and are no steps.
+`omega.swarm.member.plan` decides which step comes next. "done" and "refuse" end a run and are not in the table.
 """
 
 from __future__ import annotations
@@ -13,46 +13,48 @@ from typing import TYPE_CHECKING, Any, Callable
 from omega.swarm.api import MANAGER, WORKER
 from omega.swarm.member import bootstrap, join, outcome, repair, roles, waiting
 from omega.swarm.member.outcome import NEW
-from omega.swarm.waits import POLL
+from omega.swarm.waits import POLL_INTERVAL
 
 if TYPE_CHECKING:
-    from omega.swarm.member.facts import Facts, Step
-    from omega.swarm.member.run import Run
+    from omega.swarm.member.facts import MemberFacts, MemberStep
+    from omega.swarm.member.run import MemberRun
 
 
 @dataclass(frozen=True)
-class Act:
-    """A step that writes."""
+class ActionHandler:
+    """A step that changes the engine or Consul."""
 
-    do: Callable[[Run, Facts, Step], None]  # carries it out
-    after: Callable[[Facts, Step], Facts]  # returns the Facts after it
-    # Returns the changes that test=True shows: (facts before the first step, step).
-    change: Callable[[Facts, Step], dict[str, Any]] = lambda facts, step: {}
+    do: Callable[[MemberRun, MemberFacts, MemberStep], None]  # executes the step
+    after: Callable[[MemberFacts, MemberStep], MemberFacts]  # returns the predicted facts after the step
+    # Returns the changes that test=True reports, from (facts before the first step, step).
+    change: Callable[[MemberFacts, MemberStep], dict[str, Any]] = lambda facts, step: {}
 
 
 @dataclass(frozen=True)
-class Wait:
-    """A step that waits for another node, for this node's engine or for its clock."""
+class WaitHandler:
+    """A step that waits for another node, for the local engine or for the clock."""
 
-    timeout: str  # the field of Timeouts
-    after: Callable[[Facts, Step], Facts]  # as in Act
-    change: Callable[[Facts, Step], dict[str, Any]] = lambda facts, step: {}  # as in Act
-    hint: Callable[[Run, Facts], str] = lambda run, facts: ""  # returns what to do next, once the timeout has passed
-    # Called at each look within the timeout.
-    meanwhile: Callable[[Run, Facts, Step, bool], None] = lambda run, facts, step, first: None
-    expired: Callable[[Run, Facts, Step, Wait], Step | None] = waiting.fail  # called once the timeout has passed
+    timeout: str  # name of a field of Timeouts
+    after: Callable[[MemberFacts, MemberStep], MemberFacts]  # as in ActionHandler
+    change: Callable[[MemberFacts, MemberStep], dict[str, Any]] = lambda facts, step: {}  # as in ActionHandler
+    hint: Callable[[MemberRun, MemberFacts], str] = lambda run, facts: ""  # returns the hint for the timeout error
+    # Called at each poll before the timeout; the last argument is True at the first poll.
+    on_poll: Callable[[MemberRun, MemberFacts, MemberStep, bool], None] = lambda run, facts, step, first: None
+    expired: Callable[[MemberRun, MemberFacts, MemberStep, WaitHandler], MemberStep | None] = (
+        waiting.fail
+    )  # called once the timeout has passed
 
-    def seconds(self, run: Run) -> float:
-        """Return the timeout in this run."""
+    def seconds(self, run: MemberRun) -> float:
+        """Return the timeout of this step in seconds."""
         return getattr(run.timeouts, self.timeout)
 
-    def do(self, run: Run, facts: Facts, step: Step) -> Step | None:
-        """Pause within the timeout; after it return what `expired` does: None to look again, else the last Step."""
+    def do(self, run: MemberRun, facts: MemberFacts, step: MemberStep) -> MemberStep | None:
+        """Sleep for one poll, or call `expired` after the timeout. Return None to continue, or the final step."""
         first = step.kind not in run.since
-        if run.over(step.kind, self.seconds(run)):
+        if run.timed_out(step.kind, self.seconds(run)):
             return self.expired(run, facts, step, self)
-        self.meanwhile(run, facts, step, first)
-        time.sleep(POLL)
+        self.on_poll(run, facts, step, first)
+        time.sleep(POLL_INTERVAL)
         return None
 
 
@@ -60,88 +62,94 @@ def _changed(key: str, old: str | None, new: str) -> dict[str, Any]:
     return {key: {"old": old, "new": new}}
 
 
-def _found(facts: Facts, _step: Step) -> dict[str, Any]:
+def _recorded(facts: MemberFacts, _step: MemberStep) -> dict[str, Any]:
     return _changed("swarm", "not recorded", f"manager of {facts.local.cluster_id}")
 
 
-def _moved(facts: Facts, _step: Step) -> dict[str, Any]:
+def _moved(facts: MemberFacts, _step: MemberStep) -> dict[str, Any]:
     return _changed("address", facts.local.address, facts.address)
 
 
-STEPS: dict[str, Act | Wait] = {
-    # A swarm for the cluster.
-    "bootstrap": Act(
+STEPS: dict[str, ActionHandler | WaitHandler] = {
+    # Initialising the swarm.
+    "bootstrap": ActionHandler(
         bootstrap.bootstrap,
         outcome.bootstrapped,
         lambda facts, step: _changed("swarm", "inactive", f"manager of {NEW}, initialised here"),
     ),
-    "complete": Act(bootstrap.complete, outcome.recorded, _found),
-    "adopt": Act(bootstrap.adopt, outcome.recorded, _found),
-    "publish_token": Act(
+    "complete": ActionHandler(bootstrap.complete, outcome.recorded, _recorded),
+    "adopt": ActionHandler(bootstrap.adopt, outcome.recorded, _recorded),
+    "publish_token": ActionHandler(
         bootstrap.publish_token,
         outcome.token_published,
         lambda facts, step: _changed("worker token", facts.token_cluster or None, "published"),
     ),
-    "wait_bootstrap": Wait(
+    "wait_bootstrap": WaitHandler(
         "bootstrap",
         outcome.others_bootstrapped,
         hint=lambda run, facts: "see the result of the state on the managers, then run again",
     ),
-    "wait_initializer": Wait("initializer", outcome.others_bootstrapped),
-    # Its members.
-    "await_clock": Wait("clock", outcome.clock_trusted, hint=waiting.set_clock, expired=waiting.trust_clock),
-    "await_leader": Wait("election", outcome.led, hint=lambda run, facts: "bring back its servers, run again"),
-    "wait_token": Wait("promote", outcome.token_published),
-    "join": Act(
+    "wait_initializer": WaitHandler("initializer", outcome.others_bootstrapped),
+    # Joining.
+    "await_clock": WaitHandler("clock", outcome.clock_trusted, hint=waiting.clock_hint, expired=waiting.trust_clock),
+    "await_leader": WaitHandler(
+        "election", outcome.consul_has_leader, hint=lambda run, facts: "bring back its servers, run again"
+    ),
+    "wait_token": WaitHandler("promote", outcome.token_published),
+    "join": ActionHandler(
         join.join,
         outcome.joined,
         lambda facts, step: _changed("swarm", "inactive", f"member of {outcome.cluster_of(facts)}"),
     ),
-    "settle": Wait(
+    "settle": WaitHandler(
         "join",
         outcome.settled,
-        hint=waiting.see_connections,
-        meanwhile=waiting.leave_if_unaccepted,
-        expired=repair.restart_if_silent,
+        hint=waiting.connection_hint,
+        on_poll=waiting.leave_if_unaccepted,
+        expired=repair.restart_if_stalled,
     ),
-    "publish": Act(
+    "publish": ActionHandler(
         bootstrap.publish,
         outcome.published,
         lambda facts, step: _changed("published", facts.own.role_now or None, facts.role),
     ),
     # Roles.
-    "promote": Act(roles.promote, outcome.promoted, lambda facts, step: {"promoted": list(step.names)}),
-    "release": Act(roles.demote_others, outcome.released, lambda facts, step: {"demoted": list(step.names)}),
-    "demote": Act(roles.demote_own, outcome.demoted, lambda facts, step: _changed("role", MANAGER, WORKER)),
-    "await_promotion": Wait(
+    "promote": ActionHandler(roles.promote, outcome.promoted, lambda facts, step: {"promoted": list(step.names)}),
+    "release": ActionHandler(roles.demote_others, outcome.released, lambda facts, step: {"demoted": list(step.names)}),
+    "demote": ActionHandler(roles.demote_own, outcome.demoted, lambda facts, step: _changed("role", MANAGER, WORKER)),
+    "await_promotion": WaitHandler(
         "promote",
         outcome.promoted_itself,
         lambda facts, step: _changed("role", WORKER, MANAGER),
-        hint=waiting.be_promoted,
-        meanwhile=waiting.request_managers,
+        hint=waiting.promotion_hint,
+        on_poll=waiting.request_managers,
     ),
-    "await_managers": Wait(
+    "await_managers": WaitHandler(
         "promote",
         outcome.managers_joined,
-        meanwhile=waiting.remember_expected,
+        on_poll=waiting.remember_expected,
         expired=waiting.end_without_managers,
     ),
-    "await_successor": Wait("promote", outcome.succeeded, expired=waiting.decide_without_successors),
+    "await_successor": WaitHandler("promote", outcome.successors_promoted, expired=waiting.decide_without_successors),
     # Repairs.
-    "unlock": Act(repair.unlock, outcome.unlocked, lambda facts, step: _changed("swarm state", "locked", "unlocked")),
-    "abandon": Act(
+    "unlock": ActionHandler(
+        repair.unlock, outcome.unlocked, lambda facts, step: _changed("swarm state", "locked", "unlocked")
+    ),
+    "abandon": ActionHandler(
         repair.abandon,
         outcome.abandoned,
-        lambda facts, step: _changed("swarm state", "a join that failed", "inactive"),
+        lambda facts, step: _changed("swarm state", "failed join", "inactive"),
     ),
-    "restart": Act(
+    "restart": ActionHandler(
         repair.restart, outcome.restarted, lambda facts, step: _changed("engine", facts.local.error, "restarted")
     ),
-    "rejoin": Act(repair.rejoin, outcome.left, lambda facts, step: _changed("certificate", "expired", NEW)),
-    "reenter": Act(repair.reenter, outcome.left, lambda facts, step: _changed("NodeID", facts.local.node_id, NEW)),
-    "readdress": Act(repair.readdress, outcome.left, _moved),
-    "await_demotion": Wait(
-        "promote", outcome.left, _moved, hint=waiting.be_demoted, meanwhile=waiting.request_demotion
+    "rejoin": ActionHandler(repair.rejoin, outcome.left, lambda facts, step: _changed("certificate", "expired", NEW)),
+    "reenter": ActionHandler(
+        repair.reenter, outcome.left, lambda facts, step: _changed("NodeID", facts.local.node_id, NEW)
     ),
-    "await_engine": Wait("promote", outcome.left, _moved, hint=lambda run, facts: waiting.SEE_ENGINE),
+    "readdress": ActionHandler(repair.readdress, outcome.left, _moved),
+    "await_demotion": WaitHandler(
+        "promote", outcome.left, _moved, hint=waiting.demotion_hint, on_poll=waiting.request_demotion
+    ),
+    "await_engine": WaitHandler("promote", outcome.left, _moved, hint=lambda run, facts: waiting.ENGINE_LOG_HINT),
 }

@@ -1,7 +1,7 @@
 """
-The spec that a node of the swarm gets: pure functions from a decoded spec to the new one.
+Compute a node's availability and labels, as pure functions from a decoded node spec to the new spec.
 
-Labels of our own record on the node itself what an earlier run did there, so every manager knows it.
+rpiomega's own labels record on the node what earlier runs have set, so that every manager has that information.
 """
 
 from __future__ import annotations
@@ -15,13 +15,13 @@ from omega.site import nodes as site_nodes
 if TYPE_CHECKING:
     from omega.swarm.api import Node
 
-GIVEN = "rpiomega.given"  # names of the labels that the site file gave, separated by spaces
-HELD = "rpiomega.held"  # "<availability now>:<availability before>" of a node this project holds back
+GIVEN = "rpiomega.given"  # names of the labels that came from the site file, separated by spaces
+HELD = "rpiomega.held"  # "<current availability>:<previous availability>" of a node that rpiomega paused or drained
 MAINTENANCE = "rpiomega.maintenance"  # the NodeID of a node in maintenance: see omega.swarm.maintenance
 OWN = (GIVEN, HELD, MAINTENANCE)
 ACTIVE, PAUSE, DRAIN, KEEP = "active", "pause", "drain", "keep"
 
-Spec = dict[str, Any]  # of a node, decoded
+Spec = dict[str, Any]  # a decoded node spec
 Change = Callable[[Spec], Spec]
 
 
@@ -30,8 +30,8 @@ def of(node: Node) -> Spec:
     return {"Role": node.role, "Availability": node.availability, "Labels": dict(node.labels)}
 
 
-def holding(availability: str) -> Change:
-    """Return the change that holds a node back: pause or drain, remembering what it was. Never weakens a drain."""
+def hold(availability: str) -> Change:
+    """Return a change that pauses or drains a node and records its previous availability. A drain is kept."""
 
     def change(spec: Spec) -> Spec:
         if spec["Availability"] in (availability, DRAIN):
@@ -43,61 +43,61 @@ def holding(availability: str) -> Change:
     return change
 
 
-def _released(availability: str, labels: dict[str, str]) -> str:
-    """Return the availability a node had before it was held back, unless somebody has changed it since."""
+def _availability_before_hold(availability: str, labels: dict[str, str]) -> str:
+    """Return the availability from before the hold, unless the owner has changed it since."""
     now, _, before = labels.get(HELD, "").partition(":")
     return before if now == availability and before else availability
 
 
-def released(spec: Spec) -> Spec:
-    """Return the spec of a node that is held back no more."""
+def release(spec: Spec) -> Spec:
+    """Return the spec with the hold removed."""
     own = dict(spec.get("Labels") or {})
-    availability = _released(spec["Availability"], own)
+    availability = _availability_before_hold(spec["Availability"], own)
     return {**spec, "Availability": availability, "Labels": {key: own[key] for key in own if key != HELD}}
 
 
-def inheriting(former: Sequence[Node]) -> Change:
-    """Return the change that gives a node what its `former` entries had; what it has itself wins."""
+def inherit(former: Sequence[Node]) -> Change:
+    """Return a change that copies the settings of a node's `former` entries; its own settings take precedence."""
 
     def change(spec: Spec) -> Spec:
-        spec = released(spec)
+        spec = release(spec)
         own, availability, labels = spec["Labels"], spec["Availability"], {}
         given = set(own.get(GIVEN, "").split())
         for old in former:
-            # A new entry may be a blank board: no service starts there before a manager has seen its data.
+            # The new entry may be a blank board: no service may start there before a manager has found its data.
             labels.update(
                 {key: MISSING if is_node_label(key) else value for key, value in old.labels.items() if key not in OWN}
             )
             given |= set(old.labels.get(GIVEN, "").split())
             if availability == ACTIVE:
-                availability = _released(old.availability, old.labels)
+                availability = _availability_before_hold(old.availability, old.labels)
         labels.update(own)
-        return {**spec, "Availability": availability, "Labels": _marked(labels, given)}
+        return {**spec, "Availability": availability, "Labels": _with_given_label(labels, given)}
 
     return change
 
 
-def settings(site: dict[str, Any], name: str, former: Sequence[Node] = ()) -> Change:
-    """Return the change that gives a known node what the site says, over what its `former` entries had."""
+def from_site(site: dict[str, Any], name: str, former: Sequence[Node] = ()) -> Change:
+    """Return a change that applies the site file's availability and labels, on top of the inherited ones."""
     entry = site_nodes.nodes(site).get(name) or {}
-    wanted = {key: str(value) for key, value in (entry.get("labels") or {}).items()}
+    desired = {key: str(value) for key, value in (entry.get("labels") or {}).items()}
     replace = (site.get("swarm") or {}).get("labels") == "replace"
-    wanted_availability = entry.get("availability") or KEEP
+    desired_availability = entry.get("availability") or KEEP
 
     def change(spec: Spec) -> Spec:
-        spec = inheriting(former)(spec)
+        spec = inherit(former)(spec)
         given = spec["Labels"].get(GIVEN, "").split()
         kept = {
             key: value for key, value in spec["Labels"].items() if is_node_label(key) or not (replace or key in given)
         }
-        availability = spec["Availability"] if wanted_availability == KEEP else wanted_availability
-        return {**spec, "Availability": availability, "Labels": _marked({**kept, **wanted}, wanted)}
+        availability = spec["Availability"] if desired_availability == KEEP else desired_availability
+        return {**spec, "Availability": availability, "Labels": _with_given_label({**kept, **desired}, desired)}
 
     return change
 
 
 def in_maintenance(change: Change) -> Change:
-    """Return `change` for a node in maintenance: its labels follow the site, what holds it back stays as it is."""
+    """Adapt `change` to a node in maintenance, whose availability and maintenance labels must not change."""
 
     def changed(spec: Spec) -> Spec:
         after, own = change(spec), spec.get("Labels") or {}
@@ -107,7 +107,7 @@ def in_maintenance(change: Change) -> Change:
     return changed
 
 
-def _marked(labels: dict[str, str], given: Collection[str]) -> dict[str, str]:
-    """Return the labels with GIVEN added, the names of those that the site file gave."""
+def _with_given_label(labels: dict[str, str], given: Collection[str]) -> dict[str, str]:
+    """Return the labels with GIVEN set to the names in `given`."""
     labels = {key: value for key, value in labels.items() if key != GIVEN}
     return {**labels, GIVEN: " ".join(sorted(given))} if given else labels

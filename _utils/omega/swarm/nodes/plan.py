@@ -1,68 +1,55 @@
 """
-What the managers do for the whole swarm: pure decisions, no calls.
+Plan the reconciliation of the swarm's node list with the site file. No I/O.
 
-`plan(facts)` returns which entries of the swarm's node list are changed or removed, whether the join tokens are due for
-rotation, and what a person should know. The run carries it out and plans again, until the plan is empty.
+`plan(facts)` returns the entries to update or remove and the findings to report. The caller executes the plan and plans
+again until nothing is left to do.
 
-An entry is known by the NodeID that a node of the site has published (omega.swarm.owner), not by its hostname.
+An entry is identified by the NodeID that a node has published (omega.swarm.owner), not by its hostname.
 """
 
 from __future__ import annotations
 
 import datetime
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any
 
 from omega.site import nodes as site_nodes
 from omega.swarm import maintenance, owner
 from omega.swarm.api import MANAGER, WORKER, Node, demotion_problem
 from omega.swarm.nodes import labels as spec
+from omega.swarm.tokens import Rotation, missing_nodes
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
     from omega.swarm.maintenance import Maintenance
-    from omega.swarm.record import Published
+    from omega.swarm.record import Membership
 
-# Seconds after which a join that left an entry without a hostname has ended: `swarm.member` gives up after 120.
-JOIN_ENDS = 600
-
-
-@dataclass(frozen=True)
-class Rotation:
-    """NodeIDs of all nodes, and of the managers, at the last rotation of the join tokens."""
-
-    cluster_id: str = ""
-    nodes: frozenset[str] = frozenset()
-    managers: frozenset[str] = frozenset()
-
-    def value(self) -> dict[str, Any]:
-        """The JSON value to write."""
-        return {"cluster_id": self.cluster_id, "nodes": sorted(self.nodes), "managers": sorted(self.managers)}
+# Seconds after which an entry without a hostname counts as a failed join; `swarm.member` times out after 120.
+JOIN_EXPIRY = 600
 
 
 @dataclass(frozen=True)
-class Facts:
-    """Everything a plan is made from. Made by keywords only."""
+class NodeListFacts:
+    """All inputs of a plan. Create it with keyword arguments."""
 
     site: dict[str, Any]  # the pillar's `rpiomega`
-    cluster_id: str  # the engine's swarm
+    cluster_id: str  # ClusterID of the local engine's swarm
     nodes: tuple[Node, ...]  # the swarm's node list
-    now: datetime.datetime | None = None  # this node's clock
-    # What Consul contains.
-    published: dict[str, Published] = field(default_factory=dict)  # by name
-    # {name: address} of the nodes that it sees alive, where they are needed
+    now: datetime.datetime | None = None  # local time
+    # From Consul.
+    published: dict[str, Membership] = field(default_factory=dict)  # by name
+    # {name: address} of the live nodes; queried only if `needs_alive_nodes`
     alive: dict[str, str] = field(default_factory=dict)
-    unlisted: dict[str, str] = field(default_factory=dict)  # {name: NodeID} marked there: they have to join again
-    rotation: Rotation = field(default_factory=Rotation)  # the last one
-    token_known: bool = True  # it contains the present worker token
+    unlisted: dict[str, str] = field(default_factory=dict)  # {name: NodeID} of nodes that are marked to rejoin
+    rotation: Rotation = field(default_factory=Rotation)  # the membership at the last token rotation
     maintenance: dict[str, Maintenance] = field(default_factory=dict)  # by name
-    tried: frozenset[str] = frozenset()  # names of those whose maintenance this run has tried to end
+    tried: frozenset[str] = frozenset()  # nodes whose maintenance this run has already tried to end
 
 
 @dataclass(frozen=True)
-class Update:
-    """`change` (a decoded spec -> the new one) is applied to one node; `why` is one clause."""
+class NodeUpdate:
+    """An update of one node's spec, with the reason."""
 
     node: Node
     change: spec.Change
@@ -70,222 +57,218 @@ class Update:
 
 
 @dataclass(frozen=True)
-class Removal:
-    """The entry of a node that has left or was re-created; `why` is one clause."""
+class NodeRemoval:
+    """The removal of an obsolete entry, with the reason."""
 
     node: Node
     why: str
 
 
 @dataclass
-class Plan:
-    """findings: one line each, for the reader; warnings: those of them that a person has to act on."""
+class NodeListPlan:
+    """The changes to make and the findings to report. `warnings` are the findings that need the owner's action."""
 
-    updates: list[Update] = field(default_factory=list)
-    removals: list[Removal] = field(default_factory=list)
-    forget: list[str] = field(default_factory=list)  # names whose key in Consul is no longer needed
-    # {name: NodeID} that the swarm's node list lacks; the node reads it
+    updates: list[NodeUpdate] = field(default_factory=list)
+    removals: list[NodeRemoval] = field(default_factory=list)
+    forget: list[str] = field(default_factory=list)  # nodes whose key in Consul is obsolete
+    # {name: NodeID} of nodes to mark in Consul, so that they rejoin
     mark: dict[str, str] = field(default_factory=dict)
-    unmark: list[str] = field(default_factory=list)  # names whose mark does not apply any more
-    back: list[str] = field(default_factory=list)  # names of nodes whose maintenance is over
+    unmark: list[str] = field(default_factory=list)  # nodes whose mark is obsolete
+    end_maintenance: list[str] = field(default_factory=list)  # nodes whose maintenance is due to end
     findings: list[str] = field(default_factory=list)
     warnings: list[str] = field(default_factory=list)
-    rotate: tuple[str, ...] = ()  # roles whose tokens are due
-    early: str = ""  # the finding if they are rotated before every node has joined
-    republish: bool = False  # Consul contains another worker token than the swarm
-    awaited: tuple[str, ...] = ()  # what a run that has time may wait for, one clause each
+    awaited: tuple[str, ...] = ()  # events that are worth a short wait, such as a join in progress
 
     @property
-    def acts(self) -> bool:
-        """Whether there is anything to write."""
-        changed = self.updates or self.removals or self.forget or self.mark or self.unmark or self.back
-        return bool(changed or self.rotate or self.republish)
+    def has_changes(self) -> bool:
+        """Whether the plan changes anything."""
+        return bool(self.updates or self.removals or self.forget or self.mark or self.unmark or self.end_maintenance)
 
     def warn(self, line: str) -> None:
-        """Add a finding that a person has to act on."""
+        """Add a finding that needs the owner's action."""
         self.findings.append(line)
         self.warnings.append(line)
 
 
-def plan(facts: Facts, waits: bool = False) -> Plan:
-    """
-    Return the Plan for these facts.
-
-    :param waits: the join tokens are rotated only once the nodes that are joining right now have joined, so that a wave
-        of joins needs one rotation
-    """
-    found = Plan()
+def plan(facts: NodeListFacts) -> NodeListPlan:
+    """Return the plan for these facts."""
+    result = NodeListPlan()
     for node in facts.nodes:
-        _judge(facts, node, found)
-    leaving = {removal.node.id for removal in found.removals}
+        _evaluate(facts, node, result)
+    leaving = {removal.node.id for removal in result.removals}
     staying = [node for node in facts.nodes if node.id not in leaving]
     for name, entry in facts.published.items():
         if name not in site_nodes.nodes(facts.site) and not _refers(facts, name, entry, staying):
-            found.forget.append(name)
-    _lost(facts, found)
-    _maintained(facts, found)
-    _tokens(facts, found, waits)
-    return found
+            result.forget.append(name)
+    _plan_rejoins(facts, result)
+    _plan_maintenance(facts, result)
+    # Wait for joining nodes only after a change, so that a node that can never join does not slow down every apply.
+    if _membership_changed(facts):
+        missing = missing_nodes(facts.site, facts.nodes, facts.published, facts.alive)
+        result.awaited += tuple(f"{name} to join in its role" for name in missing)
+    return result
 
 
-def asks_who_is_alive(facts: Facts) -> bool:
-    """Return whether the plan for these facts depends on which nodes Consul sees alive."""
-    in_order = all(_owner(facts, node) in site_nodes.nodes(facts.site) for node in facts.nodes)
-    return not in_order or bool(due(facts, Plan()))
+def needs_alive_nodes(facts: NodeListFacts) -> bool:
+    """Return whether the plan depends on which nodes are alive in Consul."""
+    all_known = all(_owner(facts, node) in site_nodes.nodes(facts.site) for node in facts.nodes)
+    return not all_known or _membership_changed(facts)
 
 
-def with_alive(facts: Facts, alive: dict[str, str]) -> Facts:
-    """Return the facts with the answer of Consul."""
-    return replace(facts, alive=alive)
+def _membership_changed(facts: NodeListFacts) -> bool:
+    return Rotation.of(facts.cluster_id, facts.nodes) != facts.rotation
 
 
-def member(facts: Facts, name: str) -> Node | None:
-    """Return the swarm's Node that the site's or a former node `name` has published, None if there is none."""
+def member(facts: NodeListFacts, name: str) -> Node | None:
+    """Return the entry whose NodeID the node `name` has published, or None."""
     return next((node for node in facts.nodes if name and _owner(facts, node) == name), None)
 
 
-def label(facts: Facts, node: Node) -> str:
-    """Return how an entry is named to the reader: as the node it is, else by its hostname and NodeID."""
+def label(facts: NodeListFacts, node: Node) -> str:
+    """Return an entry's name for messages: the node's name, or else its hostname and NodeID."""
     return _owner(facts, node) or f"{owner.shown(node)} ({node.id})"
 
 
-def _owner(facts: Facts, node: Node) -> str:
+def _owner(facts: NodeListFacts, node: Node) -> str:
     return owner.current(facts.published, node, site_nodes.nodes(facts.site))
 
 
-def _refers(facts: Facts, name: str, entry: Published, nodes: Iterable[Node]) -> bool:
-    """Return whether the key of `name` is needed to tell to which node one of these entries belongs."""
+def _refers(facts: NodeListFacts, name: str, entry: Membership, nodes: Iterable[Node]) -> bool:
+    """Return whether the Consul key of `name` is needed to identify one of these entries."""
     mine = [node for node in nodes if node.id in (entry.node_id, *entry.previous)]
     return any((_owner(facts, node) or _former_owner(facts, node) or name) == name for node in mine)
 
 
-def _former_owner(facts: Facts, node: Node) -> str:
+def _former_owner(facts: NodeListFacts, node: Node) -> str:
     return owner.former(facts.published, node, site_nodes.nodes(facts.site))
 
 
 # -- one node -----------------------------------------------------------------------------------------------
 
 
-def _judge(facts: Facts, node: Node, found: Plan) -> None:
+def _evaluate(facts: NodeListFacts, node: Node, result: NodeListPlan) -> None:
     name, before = _owner(facts, node), _former_owner(facts, node)
     if name:
-        (_known if name in site_nodes.nodes(facts.site) else _surplus)(facts, node, name, found)
+        (_plan_known if name in site_nodes.nodes(facts.site) else _plan_surplus)(facts, node, name, result)
     elif before:
-        _former(facts, node, before, found)
+        _plan_former(facts, node, before, result)
     elif not node.hostname and not node.ready:
-        _unfinished_join(facts, node, found)
+        _plan_unfinished_join(facts, node, result)
     elif _publishers(facts, node):
         names = " and ".join(_publishers(facts, node))
-        found.warn(
-            f"{owner.shown(node)} ({node.id}) is left as it is: {names} have published this NodeID, and its hostname "
-            f"is none of these names: apply the states on {names}, each then publishes its own"
+        result.warn(
+            f"{owner.shown(node)} ({node.id}) is left unchanged: {names} have all published this NodeID, and none "
+            f"matches its hostname: apply the states on {names} so that each publishes its own NodeID"
         )
     elif node.hostname in site_nodes.nodes(facts.site) and _seen_in_consul(facts, node):
-        found.findings.append(f"{node.hostname} has joined and not published its NodeID yet: apply the states on it")
+        result.findings.append(f"{node.hostname} has joined and not published its NodeID yet: apply the states on it")
     else:
-        _unknown(node, node.hostname in site_nodes.nodes(facts.site), found)
+        _plan_unknown(node, node.hostname in site_nodes.nodes(facts.site), result)
 
 
-def _publishers(facts: Facts, node: Node) -> list[str]:
+def _publishers(facts: NodeListFacts, node: Node) -> list[str]:
     return [name for name, entry in facts.published.items() if entry.node_id == node.id]
 
 
-def _seen_in_consul(facts: Facts, node: Node) -> bool:
+def _seen_in_consul(facts: NodeListFacts, node: Node) -> bool:
     """
-    Whether Consul shows that the machine at this node's address is the site's node of that name: its agent there has
-    that node's own token. So a node is not held back between its join and its publication.
+    Return whether Consul lists the site's node with this hostname at this entry's address.
+
+    The agent there authenticates with that node's token. This keeps a node from being paused between its join and the
+    publication of its NodeID.
     """
     return node.ready and facts.alive.get(node.hostname) == node.address != ""
 
 
-def _known(facts: Facts, node: Node, name: str, found: Plan) -> None:
-    former = _formers(facts, node, name)
-    change = spec.settings(facts.site, name, former)
+def _plan_known(facts: NodeListFacts, node: Node, name: str, result: NodeListPlan) -> None:
+    former = _former_entries(facts, node, name)
+    change = spec.from_site(facts.site, name, former)
     if node.hostname and not owner.same_host(name, node.hostname):
-        found.warn(
-            f"{name} calls itself {node.hostname}: it counts as {name}, whose NodeID it has, but placement by "
-            f"node.hostname does not find it; on that board: `sudo hostnamectl set-hostname {name}` (the swarm sees it "
-            "within a minute)"
+        result.warn(
+            f"{name} has the hostname {node.hostname}: it is recognised by its NodeID, but constraints on "
+            f"node.hostname do not match it; run `sudo hostnamectl set-hostname {name}` on that board (the swarm "
+            "notices within a minute)"
         )
-    why = "as the site file says"
+    why = "set in the site file"
     if former:
-        why = f"with what its old entry {former[0].id} had"
+        why = f"inherited from its old entry {former[0].id}"
     elif spec.HELD in node.labels:
-        why = "it is a known node of the site"
+        why = "the node is in the site file"
     record = facts.maintenance.get(name)
     if record is not None and record.node_id == node.id:
         change = spec.in_maintenance(change)
-    _update(node, change, why, found)
+    _update(node, change, why, result)
 
 
-def _maintained(facts: Facts, found: Plan) -> None:
-    """Report the nodes in maintenance; plan the end of each maintenance that is over."""
+def _plan_maintenance(facts: NodeListFacts, result: NodeListPlan) -> None:
+    """Plan the end of each maintenance that is due, and report the others."""
     for name, record in facts.maintenance.items():
         node = member(facts, name)
         gone = node is None and name not in site_nodes.nodes(facts.site)
-        if name not in facts.tried and (gone or maintenance.due(record, node, facts.now or maintenance.now())):
-            found.back.append(name)
+        if name not in facts.tried and (gone or maintenance.is_due(record, node, facts.now or maintenance.now())):
+            result.end_maintenance.append(name)
         else:
-            found.findings.append(f"{name} is {record.text()}")
+            result.findings.append(f"{name} is {record.text()}")
 
 
-def _formers(facts: Facts, node: Node, name: str) -> list[Node]:
-    """Return the entries that the node `name` had before its present one, `node`."""
+def _former_entries(facts: NodeListFacts, node: Node, name: str) -> list[Node]:
+    """Return the former entries of the node `name`, whose current entry is `node`."""
     return [old for old in facts.nodes if node.ready and old.state == "down" and _former_owner(facts, old) == name]
 
 
-def _update(node: Node, change: spec.Change, why: str, found: Plan) -> None:
+def _update(node: Node, change: spec.Change, why: str, result: NodeListPlan) -> None:
     if change(spec.of(node)) != spec.of(node):
-        found.updates.append(Update(node, change, why))
+        result.updates.append(NodeUpdate(node, change, why))
 
 
-def _surplus(facts: Facts, node: Node, name: str, found: Plan) -> None:
+def _plan_surplus(facts: NodeListFacts, node: Node, name: str, result: NodeListPlan) -> None:
     line = f"{name} is not in the site file any more: `rpiomega remove {name}` takes it out of the cluster"
-    found.warn(f"{line}; until then it is drained" if node.ready else f"{line}; it is down")
-    _update(node, spec.holding(spec.DRAIN), "not in the site file any more", found)
+    result.warn(f"{line}; until then it is drained" if node.ready else f"{line}; it is down")
+    _update(node, spec.hold(spec.DRAIN), "not in the site file any more", result)
 
 
-def _unknown(node: Node, in_site: bool, found: Plan) -> None:
+def _plan_unknown(node: Node, in_site: bool, result: NodeListPlan) -> None:
     line = f"{owner.shown(node)} ({node.id}, {node.address or 'no address'}, {node.state}) is in the swarm, but "
     if in_site:
         line += f"the site's {node.hostname} has not published this NodeID: it gets no new tasks until it does"
-        line += f"; if it is not that board, or an old entry of it: {_eviction(node)}"
+        line += f"; if it is not that board, or an old entry of it: {_removal_hint(node)}"
     else:
         line += "no node of the site has published its NodeID: it gets no new tasks; to keep it, add it to the site "
-        line += f"file and bootstrap it; to remove it: {_eviction(node)}"
-    found.warn(line)
-    _update(node, spec.holding(spec.PAUSE), "unknown to the site", found)
+        line += f"file and bootstrap it; to remove it: {_removal_hint(node)}"
+    result.warn(line)
+    _update(node, spec.hold(spec.PAUSE), "unknown to the site", result)
 
 
-def _eviction(node: Node) -> str:
-    # The engine removes no manager, and lets none leave.
+def _removal_hint(node: Node) -> str:
+    # The engine neither removes a manager nor lets it leave.
     demoted = f"docker node demote {node.id} && " if node.role == MANAGER else ""
     if node.state == "down":
         return f"`{demoted}docker node rm {node.id}` on a manager"
     return (
-        f"`{demoted}docker node update --availability drain {node.id}` on a manager (what runs there moves away), "
+        f"`{demoted}docker node update --availability drain {node.id}` on a manager to move its tasks away, "
         f"`docker swarm leave` on that machine or switch it off, then `docker node rm {node.id}`"
     )
 
 
-def _unfinished_join(facts: Facts, node: Node, found: Plan) -> None:
+def _plan_unfinished_join(facts: NodeListFacts, node: Node, result: NodeListPlan) -> None:
     """
-    Plan for an entry without a hostname: remove it once its join must have ended. A manager adds the entry when a node
-    asks for its certificate, before that node's engine reports (swarmkit ca/server.go). It has no tasks, so it is not
-    paused.
+    Plan the removal of an entry without a hostname once its join must have failed.
+
+    A manager creates the entry when a node requests its certificate, before that node's engine reports a hostname
+    (swarmkit ca/server.go). The entry has no tasks, so it need not be paused.
     """
     age = (facts.now - node.created).total_seconds() if facts.now and node.created else 0
-    if age < JOIN_ENDS:
-        found.findings.append(
-            f"a node is still joining (entry {node.id}, no hostname yet); if the join does not end, the entry is "
-            f"removed {JOIN_ENDS // 60} minutes after it began"
+    if age < JOIN_EXPIRY:
+        result.findings.append(
+            f"a node is still joining (entry {node.id}, no hostname yet); if the join does not finish, the entry is "
+            f"removed {JOIN_EXPIRY // 60} minutes after it began"
         )
         return
-    found.removals.append(Removal(node, f"its join has not ended in {age / 60:.0f} minutes, no engine reports as it"))
+    result.removals.append(NodeRemoval(node, f"its join has not finished in {age / 60:.0f} minutes"))
 
 
-def _lost(facts: Facts, found: Plan) -> None:
-    """Mark nodes that have to join again: in this swarm as their engines say, but not as its node list does."""
+def _plan_rejoins(facts: NodeListFacts, result: NodeListPlan) -> None:
+    """Mark the nodes that must rejoin, because their published membership contradicts the node list."""
     listed, marked = {node.id: node for node in facts.nodes}, {}
     for name, entry in facts.published.items():
         here = entry.node_id and entry.role_now and entry.cluster_id == facts.cluster_id
@@ -293,93 +276,35 @@ def _lost(facts: Facts, found: Plan) -> None:
             continue
         node = listed.get(entry.node_id)
         if node is None:
-            why = f"{name} is in the swarm as its own engine says, but the node list has no entry {entry.node_id} "
-            why += "(somebody removed it): it gets no tasks"
+            why = f"{name} gets no tasks: its entry {entry.node_id} was removed from the node list"
         elif entry.role_now == WORKER and node.half_demoted:
-            why = f"{name} is not promoted: its demotion broke off"
+            why = f"{name} cannot be promoted: its demotion was interrupted"
         else:
             continue
         marked[name] = entry.node_id
-        found.warn(f"{why}; on the master: `sudo salt {name} state.apply`, it leaves and joins again")
-    found.mark = {name: node_id for name, node_id in marked.items() if facts.unlisted.get(name) != node_id}
-    found.unmark = [name for name in facts.unlisted if name not in marked]
+        result.warn(f"{why}; run `sudo salt {name} state.apply` on the master to let it rejoin")
+    result.mark = {name: node_id for name, node_id in marked.items() if facts.unlisted.get(name) != node_id}
+    result.unmark = [name for name in facts.unlisted if name not in marked]
 
 
-def _former(facts: Facts, node: Node, name: str, found: Plan) -> None:
+def _plan_former(facts: NodeListFacts, node: Node, name: str, result: NodeListPlan) -> None:
     entry, replacement = facts.published[name], member(facts, name)
     if node.state != "down":
         if replacement is not None:
-            found.awaited += (f"the old entry {node.id} of {name} to be seen as down",)
-            found.warn(
-                f"{name} has a second entry {node.id}, which the swarm sees as {node.state}: it is not removed; if it "
-                f"stays, another board runs with an older copy of the card of {name}: take that off"
+            result.awaited += (f"the old entry {node.id} of {name} to be seen as down",)
+            result.warn(
+                f"{name} has a second entry {node.id} in the state {node.state}, which is not removed; if this "
+                f"persists, another board is running from an old copy of the card of {name}: switch it off"
             )
         return
     if replacement is not None and not replacement.ready:
-        found.findings.append(f"the old entry {node.id} of {name} stays until {name} is back")
+        result.findings.append(f"the old entry {node.id} of {name} stays until {name} is back")
         return
     if replacement is None and entry.node_id:
         return
     refused = demotion_problem(facts.nodes, node.id) if node.role == MANAGER else ""
     if refused:
-        found.warn(f"the old entry {node.id} of {name} stays, it counts as a manager: {refused}")
+        result.warn(f"cannot remove the old manager entry {node.id} of {name}: {refused}")
         return
     why = f"{name} is now {replacement.id}" if replacement else f"{name} has left"
-    found.removals.append(Removal(node, why))
-
-
-def _role(site: dict[str, Any], name: str) -> str:
-    return MANAGER if MANAGER in site_nodes.roles(site, name) else WORKER
-
-
-# -- tokens -------------------------------------------------------------------------------------------------
-
-
-def after(facts: Facts, found: Plan) -> Rotation:
-    """Return the Rotation that the swarm would have if its tokens were rotated after this plan."""
-    removed = {removal.node.id for removal in found.removals}
-    # An entry without a hostname is no member yet, and would change the set when it becomes one.
-    nodes = [node for node in facts.nodes if node.id not in removed and (node.hostname or node.ready)]
-    managers = frozenset(node.id for node in nodes if node.role == MANAGER)
-    return Rotation(facts.cluster_id, frozenset(node.id for node in nodes), managers)
-
-
-def missing(facts: Facts) -> tuple[str, ...]:
-    """Return the names of the site's nodes that Consul sees alive and that are not in the swarm as they should be."""
-    found = []
-    for name in site_nodes.nodes(facts.site):
-        role, node = _role(facts.site, name), member(facts, name)
-        if name in facts.alive and (node is None or not node.ready or (role == MANAGER and node.role != MANAGER)):
-            found.append(name)
-    return tuple(found)
-
-
-def due(facts: Facts, found: Plan) -> tuple[str, ...]:
-    """Return the roles whose tokens were last rotated before a node joined, left, or was promoted or demoted."""
-    now, last = after(facts, found), facts.rotation
-    other = last.cluster_id != facts.cluster_id
-    roles = (WORKER,) if other or now.nodes != last.nodes else ()
-    return roles + ((MANAGER,) if other or now.managers != last.managers else ())
-
-
-def _tokens(facts: Facts, found: Plan, waits: bool) -> None:
-    roles = due(facts, found)
-    names = missing(facts) if roles else ()
-    if names and waits:
-        found.awaited += tuple(f"{name} to be in the swarm as the site says" for name in names)
-        roles = ()
-    elif names:
-        # A node that cannot join must not keep a leaked token alive; one that is joining reads the token at each try.
-        found.early = (
-            f"{', '.join(names)}: alive in Consul, but not in the swarm as the site says; the join tokens are "
-            "rotated all the same: apply the states there"
-        )
-    found.rotate = roles
-    found.republish = not facts.token_known and WORKER not in roles
-
-
-def read_rotation(data: dict[str, Any] | None) -> Rotation:
-    """Return the Rotation of its JSON value."""
-    data = data or {}
-    nodes, managers = (frozenset(data.get(key) or ()) for key in ("nodes", "managers"))
-    return Rotation(data.get("cluster_id") or "", nodes, managers)
+    result.removals.append(NodeRemoval(node, why))

@@ -1,10 +1,9 @@
 """
-The unlock key of an autolocked swarm, as a file on each manager.
+Store the unlock key of an autolocked swarm in a file on each manager.
 
-An autolocked manager that restarts stays locked until it is given the key, so a power cut would lock the whole
-swarm. Each manager therefore keeps the key it reads from its own engine (the engine gives it to managers only)
-in KEY_FILE, and `swarm.member` unlocks the manager with it. The key before the last rotation stays in a second
-file: an engine that restarts during a rotation may still be locked with it.
+An autolocked manager stays locked after a restart until it receives the key, so a power cut would lock the entire
+swarm. Each manager therefore stores the key from its own engine in KEY_FILE, and `swarm.member` unlocks with it. The
+previous key is kept in a second file, because an engine that restarts during a rotation may still need it.
 """
 
 from __future__ import annotations
@@ -27,18 +26,18 @@ def path_of(opts: dict[str, Any], pillar: dict[str, Any], path: str | None = Non
 
 
 class Keyring:
-    """The key file at `path`, which only root can read; so is its folder, if this class has to make it."""
+    """The unlock key file at `path`. Only root can read it, and its directory if this class creates that."""
 
     def __init__(self, path: str = KEY_FILE) -> None:
         self.path = path
 
     def keys(self) -> list[str]:
-        """Return the keys to try when the engine is locked, the likeliest first; often just one, or none."""
+        """Return the stored keys, the current one first."""
         found = (files.read(path) for path in (self.path, self.path + PREVIOUS))
         return [text.strip() for text in found if text and text.strip()]
 
     def problem(self, key: str) -> str:
-        """Return why the file is not what it should be ("absent", "outdated", "readable by others"), or ""."""
+        """Return why the file needs to be rewritten ("absent", "outdated", "readable by others"), or ""."""
         kept = (files.read(self.path) or "").strip()
         if not kept:
             return "absent"
@@ -48,18 +47,18 @@ class Keyring:
 
     def keep(self, key: str) -> None:
         """
-        Write `key`; what the file held before becomes the previous key.
+        Store `key`, and keep the file's former content as the previous key.
 
-        :raises SwarmError: "refused" if it cannot be written
+        :raises SwarmError: "refused" if the file cannot be written
         """
         try:
             self._write(key)
         except OSError as error:
-            cause = f"the unlock key is not kept in {self.path}: {error.strerror}"
+            cause = f"cannot write the unlock key to {self.path}: {error.strerror}"
             hint = (
-                "correct that, then run `sudo salt NODE swarm.keep_unlock_key` on the master, else this manager stays "
+                "correct that and run `sudo salt NODE swarm.keep_unlock_key` on the master, or this manager will "
+                "stay locked after a restart"
             )
-            hint += "locked after a restart"
             raise SwarmError("refused", f"{cause}; {hint}") from None
 
     def _write(self, key: str) -> None:
@@ -73,11 +72,11 @@ class Keyring:
         files.write(self.path, key + "\n", 0o600)
 
     def exists(self) -> bool:
-        """Whether any key is kept."""
+        """Return whether any key is stored."""
         return any(os.path.exists(path) for path in (self.path, self.path + PREVIOUS))
 
     def forget(self) -> None:
-        """Delete what is kept."""
+        """Delete the stored keys."""
         for path in (self.path, self.path + PREVIOUS):
             with contextlib.suppress(FileNotFoundError):
                 os.unlink(path)
@@ -85,12 +84,12 @@ class Keyring:
 
 def rotate(engine: Engine, keyring: Keyring | None = None) -> list[str]:
     """
-    Rotate the swarm's unlock key; if there is a keyring, keep the new key on this node.
+    Rotate the swarm's unlock key, and store the new key in `keyring` if one is given.
 
-    :return: hostnames of the other managers, whose files have the old key until `keep` has run there
-    :raises SwarmError: "refused" without autolock
+    :return: hostnames of the other managers, which have the old key until `keep` runs there
+    :raises SwarmError: "refused" if autolock is disabled
     """
-    _locked(engine)
+    _require_autolock(engine)
     engine.update_swarm(lambda spec: spec, what="rotating the unlock key", rotateManagerUnlockKey=True)
     if keyring:
         keyring.keep(engine.unlock_key())
@@ -99,8 +98,8 @@ def rotate(engine: Engine, keyring: Keyring | None = None) -> list[str]:
 
 
 def keep(engine: Engine, keyring: Keyring) -> str:
-    """Bring the key file of this manager up to date; returns why that was needed, "" if it was not."""
-    _locked(engine)
+    """Update this manager's key file; return why that was necessary, or "" if it was current."""
+    _require_autolock(engine)
     key = engine.unlock_key()
     problem = keyring.problem(key)
     if problem:
@@ -108,7 +107,7 @@ def keep(engine: Engine, keyring: Keyring) -> str:
     return problem
 
 
-def _locked(engine: Engine) -> None:
+def _require_autolock(engine: Engine) -> None:
     spec = engine.cluster()["Spec"]
     if not (spec.get("EncryptionConfig") or {}).get("AutoLockManagers"):
         raise SwarmError("refused", "the swarm is not autolocked, so there is no unlock key: set swarm.spec.autolock")

@@ -19,7 +19,7 @@ def problem(
     labels_state: object = MERGE,
     labels_to_remove: object = None,
 ) -> str:
-    """Return what is wrong with these arguments, one clause that names the argument; "" if nothing is."""
+    """Validate the arguments; return a message that names the first invalid one, or ""."""
     if role not in (None, MANAGER, WORKER):
         return f"role {role!r}: must be manager or worker"
     if availability not in (None, *AVAILABILITIES):
@@ -40,8 +40,9 @@ def merged_labels(
     labels_to_remove: Iterable[str] | None = None,
 ) -> dict[str, str]:
     """
-    Return the labels that result. Values become strings. With `replace` only those given are left. A label
-    that is both given and to be removed stays.
+    Return the resulting labels, with all values as strings.
+
+    With `labels_state` "replace", only the given labels remain. `labels` takes precedence over `labels_to_remove`.
     """
     given = {str(name): plain_yaml.text(value) for name, value in (labels or {}).items()}
     kept = {} if labels_state == REPLACE else current or {}
@@ -57,7 +58,7 @@ def changed(
     labels_state: str = MERGE,
     labels_to_remove: Iterable[str] | None = None,
 ) -> dict[str, Any]:
-    """Return a node's decoded spec with what is given changed and all else as it was."""
+    """Return a node's decoded spec with the given settings applied."""
     if labels is None and labels_state == MERGE and not labels_to_remove:
         after = dict(spec)
     else:
@@ -68,7 +69,7 @@ def changed(
 
 
 def differences(before: dict[str, Any], after: dict[str, Any]) -> dict[str, dict[str, Any]]:
-    """Return {"role": {"old": .., "new": ..}, ..} of two decoded specs; empty if they say the same."""
+    """Return the differences between two decoded specs, as {"role": {"old": ..., "new": ...}, ...}."""
     return {
         key.lower(): {"old": before.get(key), "new": after.get(key)}
         for key in ("Role", "Availability", "Labels")
@@ -76,24 +77,24 @@ def differences(before: dict[str, Any], after: dict[str, Any]) -> dict[str, dict
     }
 
 
-def apply(engine: Engine, name: str, test: bool = False, **wanted: Any) -> dict[str, dict[str, Any]]:
+def apply(engine: Engine, name: str, test: bool = False, **desired: Any) -> dict[str, dict[str, Any]]:
     """
-    Change the node `name` (hostname, if only one node has it, or NodeID) and return the differences; with `test`
-    those that would be made, and nothing is sent.
+    Update the node `name` (a unique hostname or a NodeID) and return the differences.
 
-    :param wanted: role, availability, labels, labels_state, labels_to_remove as for `changed`
-    :raises SwarmError: "refused" for wrong arguments, or a demotion that would cost the swarm its quorum;
-        "not_found"; "conflict" if others changed the node each time in between
+    :param test: only compute the differences
+    :param desired: role, availability, labels, labels_state and labels_to_remove, as for `changed`
+    :raises SwarmError: "refused" for invalid arguments or a demotion that would lose the quorum; "not_found";
+        "conflict" if every attempt collided with a concurrent update
     """
-    wrong = problem(**wanted)
-    if wrong:
-        raise SwarmError("refused", wrong)
+    invalid = problem(**desired)
+    if invalid:
+        raise SwarmError("refused", invalid)
     node = engine.find(name)
-    if wanted.get("role") == WORKER and node.role == MANAGER:
+    if desired.get("role") == WORKER and node.role == MANAGER:
         reason = demotion_problem(engine.nodes(), node.id)
         if reason:
-            raise SwarmError("refused", f"{node.hostname} stays a manager: {reason}")
+            raise SwarmError("refused", f"cannot demote {node.hostname}: {reason}")
     if test:
         before = engine.inspect_node(node.id)["Spec"]
-        return differences(before, changed(before, **wanted))
-    return differences(*engine.update_node(node.id, lambda spec: changed(spec, **wanted)))
+        return differences(before, changed(before, **desired))
+    return differences(*engine.update_node(node.id, lambda spec: changed(spec, **desired)))

@@ -1,4 +1,4 @@
-"""One run of `swarm.cluster` on one node: settings, CA, unlock key, and Consul's copy of the worker token."""
+"""The state `swarm.cluster` on one node: swarm settings, CA and unlock key."""
 
 from __future__ import annotations
 
@@ -7,7 +7,8 @@ from collections.abc import Collection
 from typing import TYPE_CHECKING, Any, cast
 
 from omega.consul import client
-from omega.swarm.api import Change, Engine, Local, SwarmError, describe
+from omega.swarm import tokens
+from omega.swarm.api import Change, Engine, LocalNode, SwarmError, describe
 from omega.swarm.certificate import started_with
 from omega.swarm.settings import ca, spec
 from omega.swarm.waits import retried
@@ -16,22 +17,25 @@ if TYPE_CHECKING:
     from omega.swarm.record import Store
     from omega.swarm.settings.key import Keyring
 
-RETRIES = 2  # the update, and once more after a conflict, when the spec has been read again
+RETRIES = 2  # attempts per update: a conflict is retried once
 KEEP, NEVER = "keep", "never"
 
 
-class Cluster:
+class SettingsRun:
     """
-    :param wanted: {name of omega.swarm.settings.spec.NAMES: value}
-    :param fixed: {name: value} of settings that only `swarm init` or a join takes
-    :param addresses: addresses that `data_path_addr` means on this node
+    One run of `swarm.cluster`.
+
+    :param desired: {name in omega.swarm.settings.spec.NAMES: value}
+    :param fixed: {name: value} of the settings that can be set only by `swarm init` or a join
+    :param addresses: the addresses that `data_path_addr` resolves to on this node
     :param signing: (path of a CA certificate, path of its key) on this node, or None
+    :param options: unlock, ca_timeout and even_if_down, as for the state
     """
 
     def __init__(
         self,
         engine: Engine,
-        wanted: dict[str, Any],
+        desired: dict[str, Any],
         keyring: Keyring,
         store: Store,
         fixed: dict[str, Any] | None = None,
@@ -39,7 +43,7 @@ class Cluster:
         signing: tuple[str | None, str | None] | None = None,
         **options: Any,
     ) -> None:
-        self.engine, self.wanted, self.keyring, self.store = engine, wanted, keyring, store
+        self.engine, self.desired, self.keyring, self.store = engine, desired, keyring, store
         self.fixed, self.addresses, self.signing = fixed or {}, addresses, signing
         self.unlock = options.get("unlock") or KEEP
         self.ca_timeout = options.get("ca_timeout", 600)
@@ -48,10 +52,7 @@ class Cluster:
         self.warnings: list[str] = []
 
     def run(self, test: bool = False) -> tuple[bool | None, str]:
-        """
-        (result, comment); what was changed, or with `test` would be, is in `changes`. An engine that restarts and an
-        election are waited for.
-        """
+        """Apply the settings, or with `test` only predict them. Return (result, comment) and fill `changes`."""
         try:
             return retried(lambda: self._run(test), self.engine, test)
         finally:
@@ -70,19 +71,20 @@ class Cluster:
             return False, f"{self.store.node}: {describe(local)}{hint}"
         if not local.control:
             self._forget(test)
-            return self._result(test, f"{self.store.node} is a worker: the managers keep the swarm's settings")
+            return self._result(test, f"{self.store.node} is a worker: only managers apply the swarm's settings")
         authority = self._signing()
         before = ca.fingerprint(ca.root_of(self.engine.cluster()))
-        after, rotates = self._predict(authority) if test else self._settle(authority)
+        after, rotates = self._predict(authority) if test else self._update(authority)
         if rotates:
             self.changes["ca"] = {"old": before, "new": ca.fingerprint(authority[0]) if authority else "a new CA"}
-        self._key(after, test)  # this node's own, which must not wait for all the others
-        # Also a rotation that an interrupted attempt of this run began: the leader renews its certificate, too, and
-        # does not answer for a moment.
-        ends = "ca" in self.changes and not (self.even_if_down and ca.down(self.engine))
-        self._token(local, test, rotating=test and ends)
+        self._key(after, test)  # before the wait for the CA, so that this node can unlock itself meanwhile
+        # `changes` also covers a rotation that an earlier attempt of this run started: the leader is briefly
+        # unavailable while it renews its own certificate.
+        can_finish = "ca" in self.changes and not (self.even_if_down and ca.down(self.engine))
         if not test:
-            self._follow(local, ends)
+            self._await_rotation(can_finish)
+        if can_finish:
+            self._publish_token(local, test)
         self.warnings += spec.fixed_differences(self.engine.cluster(), self.fixed, self._data_path())
         return self._result(test, f"swarm {local.cluster_id} has the settings of the site")
 
@@ -96,9 +98,9 @@ class Cluster:
 
     def _change(self, authority: tuple[str, str] | None) -> Change:
         def change(before: dict[str, Any]) -> dict[str, Any]:
-            after = spec.merged(before, self.wanted)
+            after = spec.merged(before, self.desired)
             if authority:
-                # Sent twice, as by two managers at once, it is one rotation: the engine compares it with its own.
+                # Concurrent managers cause only one rotation: the engine ignores a CA that it already has.
                 certificate, key = authority
                 after["CAConfig"] = {**(after.get("CAConfig") or {}), "SigningCACert": certificate, "SigningCAKey": key}
             return after
@@ -106,14 +108,14 @@ class Cluster:
         return change
 
     def _signing(self) -> tuple[str, str] | None:
-        """(certificate, key) to rotate the CA to; None if none is given or the swarm has it."""
+        """Return the (certificate, key) to rotate the CA to; None if none is given or the swarm already uses it."""
         if not self.signing or not any(self.signing):
             return None
-        if self.wanted.get("ca_force_rotate") is not None:
+        if self.desired.get("ca_force_rotate") is not None:
             raise SwarmError("refused", "signing_ca_cert and ca_force_rotate: give one of them, each rotates the CA")
         certificate = _read("signing_ca_cert", self.signing[0], "BEGIN CERTIFICATE")
         key = _read("signing_ca_key", self.signing[1], "PRIVATE KEY")
-        if os.stat(cast(str, self.signing[1])).st_mode & 0o077:  # `_read` has refused None
+        if os.stat(cast(str, self.signing[1])).st_mode & 0o077:  # `_read` has rejected None
             raise SwarmError("refused", f"signing_ca_key {self.signing[1]}: others can read it; chmod 600 it first")
         has = ca.fingerprint(ca.root_of(self.engine.cluster()))
         return None if has == ca.fingerprint(certificate) else (certificate, key)
@@ -127,8 +129,8 @@ class Cluster:
             ca.refuse_if_down(self.engine, self.even_if_down)
         return after, rotates
 
-    def _settle(self, authority: tuple[str, str] | None) -> tuple[dict[str, Any], bool]:
-        """Update the swarm; return (its spec, whether this update made it rotate its CA)."""
+    def _update(self, authority: tuple[str, str] | None) -> tuple[dict[str, Any], bool]:
+        """Update the swarm; return (new spec, whether the update started a CA rotation)."""
         attrs = self.engine.cluster()
         change = self._change(authority)
         if authority or self._rotates(attrs["Spec"], change(attrs["Spec"])):
@@ -137,17 +139,13 @@ class Cluster:
         self.changes.update(spec.differences(before, after))
         return after, bool(authority) or self._rotates(before, after)
 
-    def _follow(self, local: Local, ends: bool) -> None:
-        """
-        Wait for the rotation of the CA if this run began it and it can end now. For any other one add a warning on how
-        far it is: it goes on without this run.
-        """
-        if ends:
+    def _await_rotation(self, can_finish: bool) -> None:
+        """Wait for a CA rotation that this run started and that can finish. Warn about any other rotation."""
+        if can_finish:
             ca.wait(self.engine, self.ca_timeout)
             self.changes["ca"]["new"] = ca.fingerprint(ca.root_of(self.engine.cluster()))
-            self._token(local)
         elif self.engine.cluster().get("RootRotationInProgress"):
-            hint = "it ends once every node is back or removed (swarm.ca_status), then apply again"
+            hint = "it finishes once every node is back or removed (swarm.ca_status); apply again afterwards"
             self.warnings.append(f"{ca.progress(self.engine)[1]}: {hint}")
 
     @staticmethod
@@ -168,7 +166,7 @@ class Cluster:
             return
         if not test:
             if not key:
-                raise SwarmError("refused", "autolock is on, but the engine gives no unlock key; run again")
+                raise SwarmError("refused", "autolock is on, but the engine returns no unlock key; run again")
             self.keyring.keep(key)
         self.changes["unlock key"] = {"old": problem, "new": f"kept in {self.keyring.path}"}
 
@@ -178,21 +176,23 @@ class Cluster:
             if not test:
                 self.keyring.forget()
 
-    # -- Consul's copy of the worker token -----------------------------------------------------------------
+    # -- worker token --------------------------------------------------------------------------------------
 
-    def _token(self, local: Local, test: bool = False, rotating: bool = False) -> None:
+    def _publish_token(self, local: LocalNode, test: bool) -> None:
+        """Publish the worker token after a CA rotation, which changes the CA digest in the token."""
         try:
-            if not ca.token_outdated(self.engine, self.store, local, rotating):
+            record = self.store.record()
+            if not record or record.cluster_id != local.cluster_id:
                 return
-            if test or ca.publish_token(self.engine, self.store, local.cluster_id):
+            if test or tokens.publish(self.engine, self.store, local.cluster_id):
                 self.changes["worker token"] = {"old": "outdated", "new": "published"}
         except client.ConsulError as error:
-            self.warnings.append(f"whether Consul has the swarm's worker token is not known: {error}")
+            self.warnings.append(f"the new worker token was not published: {error}; apply again")
 
-    # -- what cannot be changed ----------------------------------------------------------------------------
+    # -- immutable settings ----------------------------------------------------------------------------------
 
     def _data_path(self) -> tuple[str, Collection[str]] | None:
-        """(data path address that the engine runs with, those wanted on this node), None if the first is not known."""
+        """Return (the engine's data path address, the desired addresses), or None if the former is unknown."""
         if not self.fixed.get("data_path_addr"):
             return None
         former = started_with(self.engine.info().get("DockerRootDir") or "")
@@ -201,7 +201,7 @@ class Cluster:
 
 def _read(name: str, path: str | None, holds: str) -> str:
     if not path:
-        raise SwarmError("refused", f"{name}: missing; signing_ca_cert and signing_ca_key belong together")
+        raise SwarmError("refused", f"{name}: missing; signing_ca_cert and signing_ca_key must be given together")
     try:
         with open(path, encoding="utf-8") as file:
             text = file.read()

@@ -1,14 +1,14 @@
 """
-The swarm's own settings: from names and values of the site file to the engine's complete spec. Pure.
+Translate the swarm settings of the site file into the engine's spec. No I/O.
 
-Facts of the engine that shape this file (measured on 20.10):
+Engine behaviour that this module depends on (measured on 20.10):
 
-- An update fills what is left out with defaults (moby daemon/cluster/swarm.go, Update), so the spec that is sent
-  is the one that was read, with the wanted values put in. What is not set stays whatever it is.
-- The swarm's name must be "default"; a certificate must live an hour at least. Both are refused by the engine.
-- An election tick that is not above the heartbeat tick is taken by the engine, though Raft cannot work with it:
-  refused here.
-- The engine never returns a signing key, and answers an external CA's certificate only as far as it knows it.
+- An update resets omitted fields to their defaults (moby daemon/cluster/swarm.go, Update), so the desired values are
+  merged into the current spec. Settings that are not given keep their values.
+- The engine rejects a swarm name other than "default", and a certificate lifetime below one hour.
+- The engine accepts an election tick that is not above the heartbeat tick, although Raft cannot work with it. This
+  module rejects it.
+- The engine never returns a signing key, and returns an external CA's certificate only if it has one.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ NANO = 10**9
 UNITS = {"d": 86400, "h": 3600, "m": 60, "s": 1}
 _DURATION = re.compile(r"(\d+d)?(\d+h)?(\d+m)?(\d+s)?")
 
-# name -> (where it is in the spec, least value); what is not set in the site is not touched.
+# name -> (path in the spec, minimum value)
 NUMBERS = {
     "task_history": (("Orchestration", "TaskHistoryRetentionLimit"), -1),
     "snapshot_interval": (("Raft", "SnapshotInterval"), 1),
@@ -48,9 +48,9 @@ FIXED = {"data_path_port": "DataPathPort", "default_addr_pool": "DefaultAddrPool
 
 def seconds(name: str, value: object) -> int:
     """
-    Return a duration in whole seconds: an int is seconds, a text is like "90d", "2160h" or "1h30m".
+    Return a duration in seconds. An integer is seconds; a string has the form "90d", "2160h" or "1h30m".
 
-    :raises SwarmError: "refused" naming the setting
+    :raises SwarmError: "refused", naming the setting
     """
     if isinstance(value, int) and not isinstance(value, bool):
         return value
@@ -61,7 +61,7 @@ def seconds(name: str, value: object) -> int:
 
 
 def shown(name: str, value: Any) -> Any:
-    """Return a value of the spec as it is shown in changes: durations as text, all else as it is."""
+    """Format a spec value for a state's changes: durations as text, other values unchanged."""
     if name not in DURATIONS or not value:
         return value
     rest, text = divmod(value, NANO)[0], ""
@@ -71,11 +71,11 @@ def shown(name: str, value: Any) -> Any:
     return text or f"{value}ns"
 
 
-def _whole(name: str, value: object, least: int) -> int:
+def _integer(name: str, value: object, minimum: int) -> int:
     if isinstance(value, bool) or not isinstance(value, int):
-        raise SwarmError("refused", f"{name} {value!r}: must be a whole number")
-    if value < least:
-        raise SwarmError("refused", f"{name} {value}: must be {least} or more")
+        raise SwarmError("refused", f"{name} {value!r}: must be an integer")
+    if value < minimum:
+        raise SwarmError("refused", f"{name} {value}: must be {minimum} or more")
     return value
 
 
@@ -89,24 +89,24 @@ def _put(spec: dict[str, Any], path: tuple[str, str], value: object) -> None:
     spec[path[0]] = {**(spec.get(path[0]) or {}), path[1]: value}
 
 
-def merged(spec: dict[str, Any], wanted: Mapping[str, Any]) -> dict[str, Any]:
+def merged(spec: dict[str, Any], desired: Mapping[str, Any]) -> dict[str, Any]:
     """
-    Return a copy of the decoded spec with the wanted settings put in; all else as it is.
+    Return a copy of the decoded spec with the desired settings applied.
 
-    :param wanted: {name of NAMES: value}; None means not set
-    :raises SwarmError: "refused" naming the setting that is wrong
+    :param desired: {name in NAMES: value}; None leaves a setting unchanged
+    :raises SwarmError: "refused", naming the invalid setting
     """
     after = copy.deepcopy(spec)
-    unknown = sorted(set(wanted) - set(NAMES))
+    unknown = sorted(set(desired) - set(NAMES))
     if unknown:
-        raise SwarmError("refused", f"unknown setting {', '.join(unknown)}; there are: {', '.join(NAMES)}")
-    given = {name: value for name, value in wanted.items() if value is not None}
-    for name, (path, least) in NUMBERS.items():
+        raise SwarmError("refused", f"unknown setting {', '.join(unknown)}; valid settings: {', '.join(NAMES)}")
+    given = {name: value for name, value in desired.items() if value is not None}
+    for name, (path, minimum) in NUMBERS.items():
         if name in given:
-            _put(after, path, _whole(name, given[name], least))
-    for name, (path, least) in DURATIONS.items():
+            _put(after, path, _integer(name, given[name], minimum))
+    for name, (path, minimum) in DURATIONS.items():
         if name in given:
-            _put(after, path, _whole(name, seconds(name, given[name]), least) * NANO)
+            _put(after, path, _integer(name, seconds(name, given[name]), minimum) * NANO)
     if "autolock" in given:
         if not isinstance(given["autolock"], bool):
             raise SwarmError("refused", f"autolock {given['autolock']!r}: must be true or false")
@@ -121,20 +121,20 @@ def merged(spec: dict[str, Any], wanted: Mapping[str, Any]) -> dict[str, Any]:
 
 def _put_labels(after: dict[str, Any], given: dict[str, Any]) -> None:
     about = {name: given[name] for name in ("labels", "labels_state", "labels_to_remove") if name in given}
-    wrong = labels_of.problem(**about)
-    if wrong:
-        raise SwarmError("refused", wrong)
+    invalid = labels_of.problem(**about)
+    if invalid:
+        raise SwarmError("refused", invalid)
     if "labels" in about or "labels_to_remove" in about:
         after["Labels"] = labels_of.merged_labels(after.get("Labels"), **about)
 
 
-def _put_external(after: dict[str, Any], wanted: Iterable[object]) -> None:
+def _put_external(after: dict[str, Any], desired: Iterable[object]) -> None:
     before = _get(after, EXTERNAL_CAS) or []
-    made = [_external(number, item) for number, item in enumerate(wanted)]
-    if [_comparable(item) for item in made] == [_comparable(item) for item in before]:
+    built = [_external(number, item) for number, item in enumerate(desired)]
+    if [_comparable(item) for item in built] == [_comparable(item) for item in before]:
         return
-    if made:
-        _put(after, EXTERNAL_CAS, made)
+    if built:
+        _put(after, EXTERNAL_CAS, built)
     elif before:
         del after["CAConfig"]["ExternalCAs"]
 
@@ -148,13 +148,13 @@ def _external(number: int, item: object) -> dict[str, Any]:
         raise SwarmError("refused", f"external_cas.{number}: unknown key {unknown[0]}; {allowed}")
     protocol = item.get("protocol") or "cfssl"
     if protocol != "cfssl":
-        raise SwarmError("refused", f"external_cas.{number}: protocol {protocol!r}: the engine knows cfssl only")
-    made = {"Protocol": protocol, "URL": str(item["url"])}
+        raise SwarmError("refused", f"external_cas.{number}: protocol {protocol!r}: only cfssl is supported")
+    built = {"Protocol": protocol, "URL": str(item["url"])}
     if item.get("options"):
-        made["Options"] = {str(key): str(value) for key, value in item["options"].items()}
+        built["Options"] = {str(key): str(value) for key, value in item["options"].items()}
     if item.get("ca_cert"):
-        made["CACert"] = item["ca_cert"].strip() + "\n"
-    return made
+        built["CACert"] = item["ca_cert"].strip() + "\n"
+    return built
 
 
 def _comparable(item: dict[str, Any]) -> dict[str, Any]:
@@ -175,8 +175,8 @@ def _check_counter(before: dict[str, Any], after: dict[str, Any]) -> None:
     if new < old:
         raise SwarmError(
             "refused",
-            f"ca_force_rotate {new}: the swarm is at {old} already, and each other number rotates the CA; write {old} "
-            f"to leave it, {old + 1} to rotate it",
+            f"ca_force_rotate {new}: the swarm's counter is already {old}, and any other value rotates the CA; set "
+            f"{old} to keep the CA or {old + 1} to rotate it",
         )
 
 
@@ -199,34 +199,34 @@ def _readable(name: str, value: Any) -> Any:
 
 
 def fixed_differences(
-    attrs: dict[str, Any], wanted: Mapping[str, Any], data_path: tuple[str, Collection[str]] | None = None
+    attrs: dict[str, Any], desired: Mapping[str, Any], data_path: tuple[str, Collection[str]] | None = None
 ) -> list[str]:
     """
-    Return one line for each setting that differs from the swarm's and cannot be changed any more.
+    Return a warning for each immutable setting whose desired value differs from the swarm's.
 
     :param attrs: the engine's description of the swarm
-    :param wanted: {name: value} of FIXED and data_path_addr; empty values are not looked at
-    :param data_path: (the data path address this node joined with, the addresses that `data_path_addr` means
-        here), None if unknown
+    :param desired: {name: value} for FIXED and data_path_addr; empty values are ignored
+    :param data_path: (the data path address that this node joined with, the addresses that `data_path_addr` resolves
+        to), or None if unknown
     """
     lines = []
     for name, key in FIXED.items():
-        has, want = attrs.get(key), wanted.get(name)
-        if want and has is not None and _same_kind(want) != _same_kind(has):
-            lines.append(f"{name} is {_as_text(has)} in this swarm, the site says {_as_text(want)}: {_ONLY_INIT}")
-    if wanted.get("data_path_addr") and data_path and data_path[0] not in data_path[1]:
+        has, value = attrs.get(key), desired.get(name)
+        if value and has is not None and _normalized(value) != _normalized(has):
+            lines.append(f"{name} is {_as_text(has)} in this swarm, the site says {_as_text(value)}: {_ONLY_INIT}")
+    if desired.get("data_path_addr") and data_path and data_path[0] not in data_path[1]:
         has = data_path[0] or "the advertised address"
         lines.append(
-            f"data_path_addr is {has} on this node, the site says {wanted['data_path_addr']}: a node takes it only "
-            "when it joins; swarm.absent and the next apply make it join again"
+            f"data_path_addr is {has} on this node, the site says {desired['data_path_addr']}: it can be set only when "
+            "a node joins; apply swarm.absent and then the state swarm to rejoin"
         )
     return lines
 
 
-_ONLY_INIT = "it can be set only when a swarm is made: write the present value into the site file"
+_ONLY_INIT = "it can be set only when a swarm is initialised: write the current value into the site file"
 
 
-def _same_kind(value: object) -> list[str] | str:
+def _normalized(value: object) -> list[str] | str:
     return sorted(str(item) for item in value) if isinstance(value, (list, tuple)) else str(value)
 
 

@@ -35,8 +35,8 @@ def hold_reason(spec: dict[str, Any]) -> str:
 def _without_temporary_changes(spec: dict[str, Any], scaled: bool, resting: Collection[str]) -> dict[str, Any]:
     """Return a spec without rpiomega's temporary changes. If `scaled`, drop the replica count too."""
     spec = {"TaskTemplate": {}, **spec}  # the spec is empty if the service has just been removed
-    kept = [constraint for constraint in constraints_of(spec) if not maintenance.of_any(constraint, resting)]
-    result = maintenance.placed(spec, kept) if kept != constraints_of(spec) else dict(spec)
+    kept = [constraint for constraint in constraints_of(spec) if not maintenance.is_constraint_for(constraint, resting)]
+    result = maintenance.with_constraints(spec, kept) if kept != constraints_of(spec) else dict(spec)
     result["Labels"] = {name: value for name, value in (spec.get("Labels") or {}).items() if name not in marks.WHY}
     if scaled:
         result.pop("Mode", None)
@@ -150,7 +150,7 @@ def planned(mutations: list[Mutation], engine: Engine) -> dict[str, dict[str, An
         "configs": {item["ID"]: item for item in engine.listed("configs")},
         "secrets": {item["ID"]: item for item in engine.listed("secrets")},
     }
-    networks, resting = _networks(mutations, engine), maintenance.resting(engine.nodes())
+    networks, resting = _networks(mutations, engine), maintenance.node_ids(engine.nodes())
     differences: dict[str, dict[str, Any]] = {}
     for item in mutations:
         kind = item.kind[:-1]

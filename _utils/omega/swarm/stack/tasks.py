@@ -224,8 +224,8 @@ class Service:
 
     def awaited_node(self) -> str:
         """Return the node in maintenance for which this service waits, by its hostname; "" if it does not wait."""
-        resting = maintenance.resting(self._nodes.values())
-        node_id = maintenance.awaited(self.constraints, resting)
+        resting = maintenance.node_ids(self._nodes.values())
+        node_id = maintenance.awaited_node(self.constraints, resting)
         return self._nodes[node_id].hostname or node_id if node_id else ""
 
     def node_ready(self, node_id: str) -> bool:

@@ -1,0 +1,124 @@
+"""The base class of states that a manager runs for the entire swarm: preflight checks, retries and reporting."""
+
+from __future__ import annotations
+
+import abc
+import logging
+import time
+from typing import Any
+
+from omega.consul.client import ConsulError, Entry
+from omega.site import nodes as site_nodes
+from omega.swarm.api import MANAGER, Engine, LocalNode, SwarmError, describe
+from omega.swarm.record import PREFIX, READY, Store, StoreSnapshot, snapshot_of
+from omega.swarm.waits import POLL_INTERVAL, missing_service
+
+log = logging.getLogger(__name__)
+
+
+class Skipped(Exception):
+    """This node cannot or need not do the work. `result` is the state's result; `warn` also reports a warning."""
+
+    def __init__(self, result: bool, reason: str, warn: bool = False) -> None:
+        super().__init__(reason)
+        self.result, self.warn = result, warn
+
+
+class ManagerRun(abc.ABC):
+    """
+    One run of such a state on one node.
+
+    :param site: the pillar's `rpiomega`
+    :param timeout: seconds to retry while the engine or Consul is unreachable, or the swarm elects a leader
+    """
+
+    def __init__(self, engine: Engine, store: Store, site: dict[str, Any], timeout: float = 30) -> None:
+        self.engine, self.store, self.site, self.timeout = engine, store, site, timeout
+        self.changes: dict[str, Any] = {}
+        self.warnings: list[str] = []
+        self._entries: dict[str, Entry] = {}  # the swarm's keys in Consul, as last read
+        self._failing_since: float | None = None
+
+    def run(self, test: bool = False) -> tuple[bool | None, str]:
+        """
+        Do the work, or with `test` only predict it. Return (result, comment); `changes` is set even on failure.
+
+        :raises SwarmError, ConsulError: only with `test`, where the caller decides whether the error is a failure
+        """
+        try:
+            return self._until_finished(test)
+        except Skipped as skipped:
+            if skipped.warn:
+                self.warnings.append(str(skipped))
+            return skipped.result, f"{self.store.node}: {skipped}"
+        except (SwarmError, ConsulError) as error:
+            if test:
+                raise
+            return False, f"{self.store.node}: {error}"
+        finally:
+            self.engine.close()
+
+    @abc.abstractmethod
+    def _attempt(self, test: bool) -> tuple[bool | None, str] | None:
+        """Gather facts and act on them. Return (result, comment), or None to be called again."""
+
+    def _until_finished(self, test: bool) -> tuple[bool | None, str]:
+        while True:
+            try:
+                outcome = self._attempt(test)
+            except (SwarmError, ConsulError) as error:
+                if test and missing_service(error):
+                    raise
+                self._pause(error)
+                continue
+            if outcome:
+                return outcome
+            self._failing_since = None
+
+    def _pause(self, error: SwarmError | ConsulError) -> None:
+        """Sleep before a retry; raise the error if it is permanent or has lasted for the timeout."""
+        if not error.transient and error.kind not in ("lost", "conflict"):
+            raise error
+        if self._failing_since is None:
+            self._failing_since = time.monotonic()
+        if time.monotonic() - self._failing_since > self.timeout:
+            raise type(error)(error.kind, f"{error} (tried for {self.timeout:g} s)")
+        log.info("%s: %s; trying again", self.store.node, error)
+        self.engine.close()
+        time.sleep(POLL_INTERVAL)
+
+    def _preflight(self) -> tuple[str, StoreSnapshot]:
+        """Return the ClusterID and Consul's keys. Raise Skipped unless this node manages the recorded swarm."""
+        local = self.engine.local()
+        if not local.control:
+            self._check_worker(local)
+            raise Skipped(True, "nothing to do: this node is not a manager")
+        if MANAGER not in site_nodes.roles(self.site, self.store.node):
+            raise Skipped(True, "nothing to do: this node is not a manager in the site file")
+        if local.leaderless:
+            raise SwarmError("no_leader", describe(local))  # usually an election, which ends within the timeout
+        snapshot = snapshot_of(self._read_entries().values())
+        if not snapshot.record or snapshot.record.state != READY:
+            raise Skipped(False, "Consul has no record of the cluster's swarm: apply swarm.initialized first")
+        if snapshot.record.cluster_id != local.cluster_id:
+            raise Skipped(False, f"swarm {local.cluster_id} is not the cluster's swarm {snapshot.record.cluster_id}")
+        return local.cluster_id, snapshot
+
+    def _check_worker(self, local: LocalNode) -> None:
+        """Raise Skipped with a failure if the state must not succeed on this worker. By default it succeeds."""
+        return
+
+    def _read_entries(self) -> dict[str, Entry]:
+        try:
+            self._entries = {entry.key: entry for entry in self.store.client.list(PREFIX)}
+        except ConsulError as error:
+            if error.kind != "no_leader":
+                raise
+            # The swarm works without Consul's leader. An unreachable agent, however, is a fault of this node.
+            raise Skipped(True, f"skipped while Consul has no leader ({error})", warn=True) from None
+        return self._entries
+
+    def _index(self, key: str) -> int:
+        """Return the ModifyIndex of a key as last read, for a check-and-set; 0 if the key did not exist."""
+        entry = self._entries.get(key)
+        return entry.modify_index if entry else 0
