@@ -195,8 +195,8 @@ def test_a_service_that_restarts_on_failure_runs_again(node, daemon, monkeypatch
     shell = functools.partial(subprocess.run, shell=True, env=environment, capture_output=True)
     manager = types.SimpleNamespace(name="pi1", log=None, as_root=str, run=shell)
     monkeypatch.setattr(workstation.reach, "connected", lambda *_: manager)
-    site = types.SimpleNamespace(managers=[manager])
-    assert workstation._start(None, site, manager, second.service.name) == ""
+    session = types.SimpleNamespace(pool=None, site=types.SimpleNamespace(managers=[manager]))
+    assert workstation._start(session, manager, second.service.name) == ""
     assert second.run("sh", "-c", COPY["rpiomega.backup.dump"]) == "saved"
     second.service.remove()
-    assert workstation._start(None, site, manager, second.service.name)
+    assert workstation._start(session, manager, second.service.name)
