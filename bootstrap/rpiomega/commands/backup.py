@@ -181,7 +181,7 @@ def kit(session: Session, out: Path | None, overwrite: bool, check: dict[str, An
         click.echo(kits.render(session)[0], nl=False)
     else:
         page, qr_code = kits.write(session, out, overwrite)
-        test = f"rpiomega backup kit{session.site_option} --check {page}"
+        test = f"rpiomega backup kit --check {page}{session.site_option}"
         session.say(f"{page} and {qr_code}: print them, then test them: {test}")
         session.say("then delete the files from this machine")
 
