@@ -19,8 +19,8 @@ def removal(node):
     Report what Consul and the master's secrets still hold for a node. Run this on the master.
 
     :param node: the node's name
-    :return: dict: in_site, consul (alive, leaving, left, failed, absent), refused (why Consul needs it, or ""), token,
-        policy, secrets (bool each)
+    :return: dict: address (from the site file or Consul, or ""), consul (alive, leaving, left, failed, absent), refused
+        (why Consul needs it, or ""), token, policy, secrets (bool each)
     :raises CommandExecutionError: ``node`` is not a valid name, this is not the master, or Consul is unreachable
 
     CLI Example:

@@ -72,7 +72,7 @@ class Moving:
         (folder / "site.sls").write_text(f"rpiomega:\n  cluster: omega\n  nodes:\n{listed}")
         self.site = load(folder / "site.sls")
         monkeypatch.setattr(reach, "board", lambda pool, site, node, *_: Board(self, node.name))
-        monkeypatch.setattr(volume_life, "Managers", lambda *_: self)
+        monkeypatch.setattr(volume_life, "connect_manager", lambda session, avoid: (self.one(avoid), self))
 
     def _salt_call(self, name):
         main = swarm_site._MAIN.format(utils=str(ROOT / "_utils"), patch="pass")

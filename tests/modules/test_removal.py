@@ -42,8 +42,8 @@ def test_f30_a_dead_server_goes_and_one_that_the_quorum_needs_stays(cluster, tmp
 
     assert "of the others only 1 are healthy voters" in node.look(client, {}, other.name, tmp_path)["refused"]
     seen = node.look(client, {}, dead.name, tmp_path)
+    assert seen.pop("address").startswith("127.")
     assert seen == {
-        "in_site": False,
         "consul": "failed",
         "refused": "",
         "token": True,

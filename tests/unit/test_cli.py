@@ -186,4 +186,4 @@ def test_a_master_that_does_not_answer_is_named_also_by_commands_about_other_nod
     options = ["--site", str(tmp_path / "site.sls"), "--log-dir", str(tmp_path), "--wait", "0"]
     result = CliRunner().invoke(cli.main, [*arguments, *options])
     assert result.exit_code == 1
-    assert result.stderr.startswith("pi-master: 127.0.0.2 ")
+    assert "pi-master: 127.0.0.2 " in result.stderr

@@ -7,9 +7,6 @@ import pytest
 import yaml
 from rich.console import Console
 
-from rpiomega.actions.remove import Options as RemoveOptions
-from rpiomega.actions.remove import Removal
-from rpiomega.errors import NodeError
 from rpiomega.node.steps.membership import Membership
 from rpiomega.provision.bootstrap import Bootstrap
 from rpiomega.provision.preflight import refusals
@@ -168,44 +165,3 @@ def test_no_board_is_touched_if_the_file_is_refused(cluster, pool, tmp_path, tex
     assert "pi-3" in rows[node].error.cause and "rpiomega remove pi-3" in rows[node].error.hint
     for name, row in rows.items():
         assert row.error.cause.startswith("the site file is refused because of ") or "pi-3" in row.error.cause, name
-
-
-class Silent:
-    """
-    A master in the place of `rpiomega.actions.remove.Master`, whose answers are given; `asked`: what it was asked.
-    """
-
-    name = "pi-1"
-
-    def __init__(self, remote, views):
-        self.remote, self.views, self.asked = remote, views, []
-
-    def root(self, *command, **_):
-        return ""
-
-    def ask(self, targets, function, *_, **__):
-        return {name: self.views[function] for name in targets if function in self.views}
-
-    def do(self, target, function, *_):
-        return self.views[function]
-
-
-@pytest.mark.parametrize("why", ["quorum", "another node is gone"])
-def test_a_refused_removal_leaves_the_masters_site_file(cluster, pool, tmp_path, why, monkeypatch):
-    path, server = tmp_path / "site.sls", cluster["pi-1"]
-    left = GONE if why == "quorum" else {"pi-1": PLACES["pi-1"]}
-    path.write_text(described(**left))
-    (server.folder / "root/etc/salt/pki/master/minions/pi-2").write_text("x")
-    settings = Settings(getpass.getuser(), server.port, server.folder / "key", tmp_path / "hosts", None)
-    remote = pool(settings).remote([PLACES["pi-1"]])
-    remote.connect(5)
-    consul = {"consul": "alive", "refused": "it is the last server", "token": True, "policy": True, "secrets": True}
-    views = {"rpiomega.removal": consul, "swarm.removal": {"entries": [], "published": "x"}}
-    delivered = []
-    monkeypatch.setattr(Removal, "_site_file", lambda self: delivered.append(self.name))
-    run = Removal(Session(path), "pi-3", RemoveOptions(), Silent(remote, views))
-    with pytest.raises(
-        NodeError, match="it has to stay" if why == "quorum" else "pi-2 is not in the site file any more"
-    ):
-        run.run()
-    assert delivered == []

@@ -1,14 +1,18 @@
-"""`rpiomega remove`: what is refused, and what the user has to say for it to go on."""
+"""`rpiomega remove`: the preflight checks, and which node runs which phase."""
 
 from types import SimpleNamespace
 
 import pytest
 from click.testing import CliRunner
+from fake_node import FakeNode
 
-from rpiomega.actions.remove import Known, Master, Options, Removal
+from rpiomega.actions.remove import RemovalFacts, RemovalRequest, check_removal
 from rpiomega.commands import cli
-from rpiomega.errors import NodeError
-from rpiomega.remote.session import Session
+from rpiomega.errors import CallError, Refused
+from rpiomega.node.steps.formula import SiteFile
+from rpiomega.node.steps.keys import Answering, DeleteKey, Keys
+from rpiomega.node.steps.membership import Membership, ReadMembership
+from rpiomega.remote import reach
 
 SITE = """\
 rpiomega:
@@ -18,7 +22,9 @@ rpiomega:
     w: {address: 192.168.1.11}
 """
 DOWN = {"id": "x", "state": "down", "role": "worker", "availability": "active", "recorded": True, "refused": ""}
-GONE = {"consul": "absent", "refused": "", "token": False, "policy": False, "secrets": False}
+READY = {**DOWN, "state": "ready"}
+LAST_MANAGER = {**DOWN, "role": "manager", "refused": "the quorum would be lost"}
+GONE = {"address": "", "consul": "absent", "refused": "", "token": False, "policy": False, "secrets": False}
 
 
 @pytest.fixture
@@ -35,7 +41,7 @@ def call(site_file, *arguments):
 def test_a_node_of_the_site_file_is_refused_with_its_line(site_file):
     done = call(site_file, "w")
     assert done.exit_code == 2
-    assert f"delete its entry at {site_file}:5" in done.output
+    assert f"{site_file}:5" in done.output
 
 
 @pytest.mark.parametrize("arguments", [("gone", "--replace"), ("m", "--replace"), ("a b",), ()])
@@ -43,68 +49,154 @@ def test_bad_input_ends_before_anything_is_asked(site_file, arguments):
     assert call(site_file, *arguments).exit_code == 2
 
 
-def known(answers=False, swarm=(), published="x", **consul):
-    view = {"cluster_id": "c", "published": published, "entries": list(swarm)}
-    return Known(True, answers, "m", view, {**GONE, **consul})
+def facts(responds=False, entries=(), published="x", data=None, **consul):
+    swarm = {"published": published, "entries": list(entries), "data": data or {}}
+    return RemovalFacts(True, responds, {**GONE, **consul}, swarm)
 
 
-def check(seen, **options):
-    """None if it may go on, else what is said."""
-    run = Removal(SimpleNamespace(site=None, site_file=None, say=print), "w", Options(**options), None)
-    try:
-        return run.check(seen)
-    except NodeError as error:
-        return str(error)
+@pytest.mark.parametrize(
+    ("node", "option", "kind"),
+    [
+        (facts(True, [READY], consul="alive"), None, None),
+        (facts(entries=[DOWN], consul="failed"), None, "unreachable"),
+        (facts(entries=[DOWN], consul="failed"), "force_dead", None),
+        (facts(entries=[READY]), "force_dead", "alive"),
+        (facts(consul="alive"), "force_dead", "alive"),
+        (facts(entries=[LAST_MANAGER], consul="failed"), "force_dead", "quorum"),
+        (facts(True, refused="only 1 healthy"), None, "quorum"),
+        (facts(True, [READY], data={"db": "volume db"}), None, "data"),
+        (facts(True, [READY], data={"db": "volume db"}), "reset", None),
+        (facts(entries=[DOWN], data={"db": "volume db"}), "force_dead", None),
+        (facts(entries=[DOWN], published="", consul="left", token=True), None, None),  # an interrupted removal
+        (facts(True), "replace", "responds"),
+        (facts(entries=[READY]), "replace", "alive"),
+        (facts(entries=[LAST_MANAGER], consul="failed"), "replace", None),
+        (facts(consul="failed", refused="only 1 healthy"), "replace", "quorum"),
+    ],
+)
+def test_preflight(node, option, kind):
+    request = RemovalRequest("w", **({option: True} if option else {}))
+    if kind is None:
+        check_removal(request, node)
+        return
+    with pytest.raises(Refused) as refused:
+        check_removal(request, node)
+    assert refused.value.kind == kind
 
 
-def test_a_node_that_answers_may_leave():
-    assert check(known(answers=True, swarm=[{**DOWN, "state": "ready"}], consul="alive")) is None
+@pytest.fixture
+def cluster(tmp_path, monkeypatch):
+    """A cluster with a running worker `old` that is no longer in the site file. `changes` lists (node, request)."""
+    monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path))
+    fake = FakeNode(
+        {
+            ReadMembership: Membership(["m"]),
+            Keys: {"old": {"accepted": "aa:bb"}},
+            Answering: [],
+            "rpiomega.removal": {**GONE, "address": "192.168.1.12", "consul": "alive", "token": True},
+            "swarm.is_manager": True,
+            "swarm.removal": {"published": "x", "entries": [READY], "data": {}},
+        }
+    ).install(monkeypatch)
+    fake.changes, fake.marks = [], {"192.168.1.10": "m", "192.168.1.12": "old"}
+    results = {
+        SiteFile: None,
+        "state.single": {"state": {"result": True, "comment": "left"}},
+        "rpiomega.leave_consul": "left",
+        "rpiomega.leave_clock": [],
+        "rpiomega.leave_backup": [],
+        "service.disable": True,
+        "service.stop": True,
+        "swarm.drop": ["x"],
+        "rpiomega.forget": [],
+        DeleteKey: None,
+    }
+    for key, result in results.items():
+        fake.answers[key] = lambda node, _, key=key, result=result: (
+            fake.changes.append((node.remote.name, key)) or result
+        )
+
+    def connected(pool, site, name, *_):
+        address = site.nodes[name].address
+        mark = SimpleNamespace(node=fake.marks[address])
+        return SimpleNamespace(name=name, at=address, seen=SimpleNamespace(mark=mark))
+
+    monkeypatch.setattr(reach, "connected", connected)
+    return fake
 
 
-def test_a_node_that_does_not_answer_goes_only_if_it_is_said_to_be_dead():
-    seen = known(swarm=[DOWN], consul="failed")
-    assert "--force-dead" in check(seen)
-    assert check(seen, force_dead=True) is None
+def test_the_node_leaves_before_its_credentials_are_revoked(cluster, site_file):
+    done = call(site_file, "old", "--yes")
+    assert done.exit_code == 0, done.output
+    assert cluster.changes == [
+        ("m", SiteFile),
+        ("old", "state.single"),
+        ("old", "rpiomega.leave_consul"),
+        ("old", "rpiomega.leave_clock"),
+        ("old", "rpiomega.leave_backup"),
+        ("old", "service.disable"),
+        ("old", "service.stop"),
+        ("m", "swarm.drop"),
+        ("m", "rpiomega.forget"),
+        ("m", DeleteKey),
+    ]
+    assert ("swarm.drop", {"node": "old", "dead": False}) in cluster.sent
+    assert "rpiomega reset old --at 192.168.1.12" in done.output
 
 
-def test_one_that_only_its_minion_is_dead_of_stays_even_then():
-    assert "the swarm sees it as ready" in check(known(swarm=[{**DOWN, "state": "ready"}]), force_dead=True)
-    assert "Consul sees it alive" in check(known(consul="alive"), force_dead=True)
+def test_a_dead_node_is_not_contacted(cluster, site_file):
+    cluster.answers[Answering] = ["old"]
+    cluster.answers["rpiomega.removal"]["consul"] = "failed"
+    cluster.answers["swarm.removal"]["entries"] = [DOWN]
+    del cluster.marks["192.168.1.12"]
+    assert call(site_file, "old", "--yes", "--force-dead").exit_code == 0
+    assert [key for _, key in cluster.changes] == [SiteFile, "swarm.drop", "rpiomega.forget", DeleteKey]
+    assert ("swarm.drop", {"node": "old", "dead": True}) in cluster.sent
 
 
-def test_what_the_quorum_needs_stays():
-    manager = {**DOWN, "role": "manager", "refused": "the quorum would be lost"}
-    assert "it has to stay: the quorum" in check(known(swarm=[manager], consul="failed"), force_dead=True)
-    assert "it has to stay: only 1" in check(known(answers=True, refused="only 1 healthy"))
+@pytest.mark.parametrize("function", ["rpiomega.leave_consul", "swarm.drop", "rpiomega.forget"])
+def test_invalid_arguments_are_not_taken_for_success(cluster, site_file, function):
+    """A minion with outdated modules rejects the arguments of a newer workstation."""
+    cluster.answers[function] = CallError("invalid_arguments", f"{function}: unexpected keyword argument")
+    done = call(site_file, "old", "--yes")
+    assert (done.exit_code, done.exception.__cause__.kind) == (1, "invalid_arguments")
+    assert cluster.sent[-1][0] == function
 
 
-def test_a_removal_that_was_cut_short_goes_on_without_force():
-    assert check(known(published="", swarm=[DOWN], consul="left", token=True)) is None
+@pytest.mark.parametrize("states", [["Passed invalid arguments"], {}, {"state": {"result": False, "comment": "no"}}])
+def test_a_node_that_did_not_leave_the_swarm_stays_in_consul(cluster, site_file, states):
+    cluster.answers["state.single"] = states
+    assert (call(site_file, "old", "--yes").exit_code, cluster.changes) == (1, [("m", SiteFile)])
 
 
-def test_only_a_dead_node_is_replaced_and_a_dead_manager_may_be():
-    assert "it is not dead: its minion answers" in check(known(answers=True), replace=True)
-    manager = {**DOWN, "role": "manager", "refused": "the quorum would be lost"}
-    assert check(known(swarm=[manager], consul="failed"), replace=True) is None
+def test_a_dry_run_changes_nothing(cluster, site_file):
+    assert (call(site_file, "old", "--dry-run").exit_code, cluster.changes) == (0, [])
 
 
-class Salt(Master):
-    """A master whose minions all answer, the last one first."""
-
-    def __init__(self):
-        super().__init__(None, "m")
-
-    def root(self, *command, timeout=60):
-        return ""
-
-    def ask(self, targets, function, *arguments, timeout=0):
-        return {name: {"entries": [], "published": "x"} for name in reversed(targets)}
-
-    def do(self, target, function, *arguments, timeout=0):
-        return {**GONE, "consul": "alive"}
+def test_a_node_that_is_already_removed_changes_nothing(cluster, site_file):
+    cluster.answers |= {
+        Keys: {"old": {}},
+        "rpiomega.removal": GONE,
+        "swarm.removal": {"published": None, "entries": []},
+    }
+    assert (call(site_file, "old", "--yes").exit_code, cluster.changes) == (0, [])
 
 
-def test_another_manager_acts_for_a_node_that_the_site_file_keeps(site_file):
-    site_file.write_text(SITE.replace("w: {address: 192.168.1.11}", "w: {address: 192.168.1.11, roles: [manager]}"))
-    run = Removal(Session(site_file), "w", Options(stays=True), Salt())
-    assert run.look().manager == "m"
+def test_another_machine_at_the_advertised_address_is_not_touched(cluster, site_file):
+    cluster.marks["192.168.1.12"] = "w"
+    done = call(site_file, "old", "--yes")
+    assert (done.exception.__cause__.kind, cluster.changes) == ("identity", [])
+
+
+def test_a_refused_removal_does_not_update_the_masters_site_file(cluster, site_file):
+    cluster.answers["rpiomega.removal"]["refused"] = "it is the last server"
+    done = call(site_file, "old", "--yes")
+    assert (done.exception.__cause__.kind, cluster.changes) == ("quorum", [])
+
+
+def test_a_site_file_that_lacks_a_second_node_does_not_reach_the_master(cluster, site_file):
+    served = SITE + "    old: {address: 192.168.1.12}\n    other: {address: 192.168.1.13}\n"
+    cluster.answers[ReadMembership] = Membership(["m"], site=served, accepted=["m", "w", "old", "other"])
+    done = call(site_file, "old", "--yes")
+    assert (done.exit_code, cluster.changes) == (1, [])
+    assert "rpiomega remove other" in done.output

@@ -10,7 +10,6 @@ import pytest
 from click.testing import CliRunner
 
 from rpiomega.actions.apply import apply, described, failures, returns
-from rpiomega.actions.remove import Answers, NotDead
 from rpiomega.actions.replace import board, run
 from rpiomega.actions.replace.run import Replacement, ReplaceRequest
 from rpiomega.backup import master, phrase
@@ -193,24 +192,23 @@ def test_where_no_board_answers_the_next_step_is_to_find_it(pool, sshd, tmp_path
 
 
 @pytest.mark.parametrize(
-    ("seen", "looks", "error"),
-    [([NotDead, NotDead, None], 3, None), ([Answers], 1, Answers), ([NotDead] * 99, 2, NotDead)],
+    ("refusals", "timeout", "probes", "kind"),
+    [(["alive", "alive", None], 60, 3, None), (["responds"], 60, 1, "responds"), (["alive"], 0, 1, "alive")],
 )
-def test_a_death_that_is_not_noticed_yet_is_waited_for(monkeypatch, seen, looks, error):
-    """`seen`: what one look after the other raises."""
+def test_replace_waits_until_the_old_board_is_reported_as_down(monkeypatch, refusals, timeout, probes, kind):
     session = session_of(site(), types.SimpleNamespace(rest=lambda _: None))
-    made, count = Replacement(session, ReplaceRequest("w"), []), []
+    replacement, seen = Replacement(session, ReplaceRequest("w"), []), []
 
-    def removal():
-        count.append(1)
-        if seen[len(count) - 1]:
-            raise seen[len(count) - 1]("it is not dead: Consul sees it alive", "switch it off")
+    def preflight():
+        seen.append(refusals[len(seen)])
+        if seen[-1]:
+            raise Refused(seen[-1], "the old board is running")
 
-    monkeypatch.setattr(made, "_removal", lambda dry_run: types.SimpleNamespace(run=removal), raising=False)
-    monkeypatch.setattr(run, "OFFLINE_TIMEOUT", 0 if error is NotDead else 60)
-    with pytest.raises(error) if error else contextlib.nullcontext():
-        made._wait_offline()
-    assert len(count) <= looks
+    monkeypatch.setattr(replacement.removal, "preflight", preflight)
+    monkeypatch.setattr(run, "OFFLINE_TIMEOUT", timeout)
+    with pytest.raises(Refused) if kind else contextlib.nullcontext() as raised:
+        replacement._wait_offline()
+    assert (len(seen), raised and raised.value.kind) == (probes, kind)
 
 
 def test_a_second_run_for_the_same_node_is_refused_before_it_looks_at_anything(monkeypatch, tmp_path):

@@ -3,7 +3,6 @@
 import dataclasses
 import json
 import subprocess
-import types
 
 import pytest
 from click.testing import CliRunner
@@ -16,7 +15,6 @@ from omega.services.volume import plan as volume_plan
 from omega.services.volume.marks import READY, STOPPED, Mark
 from omega.swarm.api import Node, SwarmError
 from omega.swarm.stack.declared import Declared
-from rpiomega.actions.managers import Managers
 from rpiomega.actions.volume import run as volumes
 from rpiomega.actions.volume.plan import Wanted, problems, source_of
 from rpiomega.commands import cli
@@ -229,7 +227,7 @@ def test_who_waited_for_another_run_does_not_copy_what_that_one_has_moved(monkey
 
     monkeypatch.setattr(volumes, "Orders", Orders)
     monkeypatch.setattr(volumes.Move, "_remote", lambda self, name: None)
-    manager = type("Managers", (), {"one": lambda self, source: "b"})()
+    manager = "b"
     move = volumes.Move(Session(), Wanted(("data",), "b"), "a", looks(a=HERE, b=NONE), {})
     with pytest.raises(NodeError, match="another run has moved"):
         move.run(manager)
@@ -273,7 +271,7 @@ def test_the_services_own_changes_after_the_pause_are_blamed_on_no_other_program
     monkeypatch.setattr(volumes.Move, "_remote", lambda self, name: Remote())
     monkeypatch.setattr(volumes.Move, "_peers", lambda self, *_: (None, None))
     monkeypatch.setattr(volumes.Move, "_pass", copied)
-    manager = type("Managers", (), {"one": lambda self, source: "b"})()
+    manager = "b"
     move = volumes.Move(Session(), Wanted(("data",), "b"), "a", looks(a=HERE, b=NONE), {"services": ["db"]})
     with pytest.raises(NodeError, match="give a longer --pause"):
         move.run(manager)
@@ -288,25 +286,6 @@ def test_the_old_data_is_deleted_only_once_the_services_run(late, kept, monkeypa
     volumes.Move(Session(), wanted, "a", {}, result)._retire("data")
     assert result["volumes"]["data"]["kept"] == kept
     assert (("delete", "data.moved") in done) == (not late)
-
-
-def test_a_manager_that_is_off_is_not_waited_for_while_the_master_is_one():
-    asked = []
-
-    class Master:
-        name = "a"
-
-        def ask(self, names, function):
-            asked.append(names)
-            return dict.fromkeys(names, True)
-
-    found = Managers.__new__(Managers)
-    found.master, found.site = (
-        Master(),
-        types.SimpleNamespace(managers=[types.SimpleNamespace(name=name) for name in "abc"]),
-    )
-    assert (found.one(), found.one("a")) == ("a", "b")
-    assert asked == [["a"], ["a", "b", "c"]]
 
 
 SITE = "rpiomega:\n  cluster: omega\n  nodes:\n    a: {address: 192.168.1.10, roles: [master, manager]}\n"
@@ -330,16 +309,8 @@ def command(tmp_path, monkeypatch):
         assert fake.dry_runs[-1]
         return dict.fromkeys(step.names, schema.decode(Volume, HERE if node.remote.name == "a" else NONE, "volume"))
 
-    class Managers:
-        def __init__(self, *_):
-            pass
-
-        def call(self, function, **named):
-            return PLAN
-
     monkeypatch.setattr(reach, "board", lambda pool, site, node, *_: Board(node.name))
-    fake = FakeNode({VolumeLook: volumes_of}).install(monkeypatch)
-    monkeypatch.setattr(volumes, "Managers", Managers)
+    fake = FakeNode({VolumeLook: volumes_of, "swarm.is_manager": True, "swarm.volume_plan": PLAN}).install(monkeypatch)
     return lambda *words: CliRunner().invoke(cli.main, ["volume", "move", *words, "--site", str(tmp_path / "site.sls")])
 
 

@@ -46,7 +46,7 @@ def own_token(pillar: dict[str, Any], path: str = consul_agent.CONFIG) -> str | 
 
 def look(client: Client, site: dict[str, Any], name: str, secrets: str = SECRETS) -> dict[str, Any]:
     """
-    Return what the master and Consul know of node `name`: {"in_site", "consul" (alive, leaving, left, failed or
+    Return what the master and Consul know of node `name`: {"address", "consul" (alive, leaving, left, failed or
     "absent"), "refused" (why Consul needs it, "" if not), "token", "policy", "secrets" (bool each)}.
 
     :param client: with the management token
@@ -54,7 +54,7 @@ def look(client: Client, site: dict[str, Any], name: str, secrets: str = SECRETS
     """
     name = _node(name)
     return {
-        "in_site": name in site_nodes.nodes(site),
+        "address": (site_nodes.nodes(site).get(name) or {}).get("address") or _member(client, name).get("Addr", ""),
         "consul": state(client, name),
         "refused": refused(servers.read(client), name),
         "token": bool(tokens(client, name)),
@@ -77,8 +77,13 @@ def _node(name: object) -> str:
 
 def state(client: Client, name: str) -> str:
     """Return a member's state as this agent sees it, "absent" if it does not know it."""
+    member = _member(client, name)
+    return STATES.get(member["Status"], "unknown") if member else "absent"
+
+
+def _member(client: Client, name: str) -> dict[str, Any]:
     members = client.request("get", "/v1/agent/members", action="listing the members")[1] or []
-    return next((STATES.get(member["Status"], "unknown") for member in members if member["Name"] == name), "absent")
+    return next((member for member in members if member["Name"] == name), {})
 
 
 def refused(peers: list[servers.Server], name: str) -> str:

@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any
 
 from omega.consul import servers
 from omega.consul.client import ConsulError
+from omega.core import job
 from omega.core.constraints import constraints_of
 from omega.core.polling import NotYet, TimedOut, until, until_clear
 from omega.services import plan as decisions
@@ -135,7 +136,7 @@ class Drain:
             names = ", ".join(left[one] for one in self._updates) or ", ".join(left.values())
             text = f"moving {names} ({total - len(left)} of {total} moved)"
             if left and text != record.progress:
-                record = maintenance.write(lock, record, progress=text)
+                record = self._report(lock, record, text)
             if len(left) == count:
                 raise NotYet(text)
             return True
@@ -180,7 +181,7 @@ class Drain:
             lock.check()
             self._bind(found.ids[name], node)
         rest = ", ".join([*found.waits, *found.pauses])
-        record = maintenance.write(lock, record, progress=f"stopping {rest}" if rest else "stopping its last tasks")
+        record = self._report(lock, record, f"stopping {rest}" if rest else "stopping the last tasks")
         lock.check()
         self._give(node, DRAIN, record)
         if node.ready:
@@ -188,6 +189,11 @@ class Drain:
         late = until_clear(reconnecting(lambda: self._late(found), self.engine), min(SETTLE, self._left())) or {}
         record = maintenance.write(lock, record, state=DRAINED, progress="")
         return record, late if isinstance(late, dict) else {}
+
+    def _report(self, lock: Lock, record: Maintenance, progress: str) -> Maintenance:
+        """Report progress to the caller, and store it in the record for `rpiomega status`."""
+        job.progress(f"{self.name}: {progress}")
+        return maintenance.write(lock, record, progress=progress)
 
     def _give(self, node: Node, availability: str, record: Maintenance) -> None:
         change = maintenance.mark_node(availability, record)

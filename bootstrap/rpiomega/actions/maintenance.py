@@ -2,12 +2,11 @@
 
 from __future__ import annotations
 
-import contextlib
-from collections.abc import Iterator
 from typing import Any
 
-from rpiomega.actions.managers import LONGEST, Managers
-from rpiomega.errors import about_node, on_interrupt
+from rpiomega.actions.managers import connect_manager
+from rpiomega.errors import NodeError, about_node, on_interrupt
+from rpiomega.remote.report import printable
 from rpiomega.remote.session import Session
 
 
@@ -19,28 +18,35 @@ def drain(session: Session, node: str, duration: str, reason: str, stop: bool, t
     :param timeout: seconds for each service
     :return: the result of `swarm.drain`, and ``containers``: the node's standalone containers, which keep running
     """
-    with about_node(node), _managers(session, undo=f"rpiomega maintenance {node} --end") as managers:
-        options = {"reason": reason, "until": duration, "stop": stop, "test": session.dry_run, "timeout": timeout}
-        result = managers.call("swarm.drain", node, node=node, wait=LONGEST, by=session.user, **options)
-        containers = managers.master.ask([node], "swarm.plain_containers").get(node)
-    return result | {"containers": [str(name) for name in containers] if isinstance(containers, list) else []}
+    arguments = {
+        "node": node,
+        "reason": reason,
+        "until": duration,
+        "stop": stop,
+        "timeout": timeout,
+        "by": session.user,
+    }
+    with about_node(node):
+        result = _call(session, "swarm.drain", arguments, undo=f"rpiomega maintenance {node} --end")
+    return result | {"containers": _standalone_containers(session, node)}
 
 
 def undrain(session: Session, node: str) -> dict[str, Any]:
     """End a node's maintenance; return the result of `swarm.undrain`."""
-    with about_node(node), _managers(session) as managers:
-        return managers.call("swarm.undrain", node, node=node, test=session.dry_run)
+    with about_node(node):
+        return _call(session, "swarm.undrain", {"node": node})
 
 
 def rebalance(session: Session, all_services: bool, timeout: int) -> dict[str, Any]:
     """Spread tasks over the nodes; return the result of `swarm.rebalance`. `timeout`: seconds for each task."""
-    with _managers(session) as managers:
-        return managers.call("swarm.rebalance", wait=LONGEST, all=all_services, test=session.dry_run, timeout=timeout)
+    return _call(session, "swarm.rebalance", {"all": all_services, "timeout": timeout})
 
 
-@contextlib.contextmanager
-def _managers(session: Session, undo: str = "") -> Iterator[Managers]:
-    """Connect to the managers. `undo`: the command that reverts the operation after an interrupt."""
+def _call(session: Session, function: str, arguments: dict[str, Any], undo: str = "") -> dict[str, Any]:
+    """Call a function on a manager, detached, so that a lost connection does not leave services half moved.
+
+    :param undo: the command that reverts the operation after an interrupt
+    """
     session.require_swarm()
     hint = "A manager that has started the operation finishes it."
     if undo:
@@ -50,4 +56,15 @@ def _managers(session: Session, undo: str = "") -> Iterator[Managers]:
         if not session.as_json:
             session.warn("querying the managers...")
     with on_interrupt(hint):
-        yield Managers(session)
+        _, manager = connect_manager(session, avoid=arguments.get("node", ""))
+        return manager.call(function, arguments, test=session.dry_run, detach=not session.dry_run)
+
+
+def _standalone_containers(session: Session, node: str) -> list[str]:
+    """Return the names of the node's containers that belong to no service; none if the node is already off."""
+    try:
+        names = session.node(node, wait=0).call("swarm.plain_containers")
+    except NodeError as error:
+        session.warn(f"{node}: cannot list standalone containers: {error.cause}")
+        return []
+    return [printable(str(name)) for name in names] if isinstance(names, list) else []

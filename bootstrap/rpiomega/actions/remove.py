@@ -1,305 +1,282 @@
-"""`rpiomega remove`: take a node out of the cluster, or clear the way for a new board under a dead one's name.
+"""Removes a node from the swarm, Consul and Salt, or revokes a dead board's credentials for its replacement.
 
-Every step checks first what is left to do and prints one line about it, so the same command resumes an interrupted run.
-Salt on the master carries the steps out. A node that the quorum of the swarm or of Consul needs is not removed.
+The phases are derived from what the cluster still knows of the node, so the same command resumes an interrupted run.
 """
 
 from __future__ import annotations
 
-import json
+import ipaddress
 import shlex
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
-from rpiomega.errors import NodeError, last_line
+from rpiomega.actions.managers import connect_manager
+from rpiomega.errors import NodeError, Refused
 from rpiomega.node.steps.formula import SiteFile
+from rpiomega.node.steps.keys import Answering, DeleteKey, Keys
 from rpiomega.provision import preflight
+from rpiomega.remote import reach
 from rpiomega.remote.node import Node
+from rpiomega.remote.phases import Phase
+from rpiomega.remote.report import printable
 from rpiomega.remote.session import Session
-from rpiomega.remote.ssh import Remote
+from rpiomega.site import Node as SiteNode
 from rpiomega.site import Site
 from rpiomega.site.document import TOP, Document
 
-KEYS = "/etc/salt/pki/master"
-APPLY = "on the master: sudo salt '*' state.apply"
-# Seconds to wait for an answer, if the function only reads and if it changes something.
-LOOK, ACT = 20, 300
-UNASKED = 720  # seconds after which `salt` checks whether the job still runs: its node may have lost power
-
-
-class NotDead(NodeError):
-    """A node that is to be replaced seems to run. Swarm and Consul take up to a minute to notice that one is off."""
-
-
-class Answers(NotDead):
-    """Its minion answers, so waiting does not help."""
+APPLY_HINT = "on the master: sudo salt '*' state.apply"
+QUORUM_HINT = "`rpiomega status` shows both quorums"
+CREDENTIALS = ("token", "policy", "secrets")  # keys in the result of `rpiomega.removal`
 
 
 @dataclass(frozen=True)
-class Options:
-    """force_dead: the node is lost for ever; replace: a new board gets its name; dry_run: look only; stays: its entry
-    in the site file stays, for it is reset and may come back.
+class RemovalRequest:
+    """The node to remove, and how.
+
+    :param force_dead: the node is unreachable and will never return
+    :param replace: a new board gets the node's name, so only the old board's credentials are revoked
+    :param reset: the node is being reset and may return, so it stays in the site file and keeps its data
     """
 
+    name: str
     force_dead: bool = False
     replace: bool = False
-    dry_run: bool = False
-    stays: bool = False
+    reset: bool = False
 
 
-@dataclass
-class Known:
-    """What is known of the node before anything is done."""
+@dataclass(frozen=True)
+class RemovalFacts:
+    """What the cluster knows of a node.
 
-    key: bool = False
-    answers: bool = False
-    manager: str = ""  # the manager that acts
+    :param has_key: the master has a Salt key with the node's name, in any state
+    :param responds: the node's minion responds to the master
+    :param consul: the result of `rpiomega.removal`
+    :param swarm: the result of `swarm.removal`; empty if the site has no swarm
+    """
+
+    has_key: bool
+    responds: bool
+    consul: dict[str, Any]
     swarm: dict[str, Any] = field(default_factory=dict)
-    consul: dict[str, Any] = field(default_factory=dict)
 
     @property
-    def ready(self) -> list[dict[str, Any]]:
-        """Return the swarm's entries of the node that answer the managers."""
-        return [entry for entry in self.swarm.get("entries", []) if entry["state"] == "ready"]
+    def in_swarm(self) -> bool:
+        """Whether the swarm has an entry of the node, or Consul a record of its membership."""
+        return bool(self.swarm.get("entries")) or self.swarm.get("published") is not None
 
     @property
-    def nothing(self) -> bool:
-        """Return whether swarm, Consul and master have nothing of the node any more."""
-        swarm = self.swarm.get("entries") or self.swarm.get("published") is not None
-        consul = self.consul["consul"] != "absent" or self.consul["token"] or self.consul["policy"]
-        return not (self.key or swarm or consul or self.consul["secrets"])
+    def in_consul(self) -> bool:
+        """Whether the node is a member of Consul, or still has credentials."""
+        return self.consul["consul"] != "absent" or any(self.consul[key] for key in CREDENTIALS)
+
+    @property
+    def removed(self) -> bool:
+        """Whether nothing is left of the node."""
+        return not (self.has_key or self.in_swarm or self.in_consul)
 
 
-def in_site(site: Site, site_file: Path, name: str) -> str:
-    """Return where the site file has a node ("FILE:LINE"), "" if it does not have it."""
+def site_entry(site: Site, site_file: Path, name: str) -> str:
+    """Return the location of a node's entry in the site file as ``FILE:LINE``; empty if there is none."""
     if name not in site.nodes:
         return ""
     line = Document(site_file.read_text(encoding="utf-8")).line((TOP, "nodes", name))
     return f"{site_file}:{line}"
 
 
-class Master:
-    """The Salt master over SSH."""
+def check_removal(request: RemovalRequest, facts: RemovalFacts) -> None:
+    """Raise Refused unless the node can be removed safely.
 
-    def __init__(self, remote: Remote, name: str):
-        self.remote, self.name = remote, name
+    The kinds: ``responds`` (the minion of a node to be replaced responds), ``alive`` (only the swarm or Consul reports
+    the node as up; they take up to a minute to notice a power cut), ``quorum``, ``data`` (the node has the only copy
+    of a service's data), ``unreachable`` (`force_dead` is required).
+    """
+    entries = facts.swarm.get("entries", [])
+    signs_of_life = []
+    if any(entry["state"] == "ready" for entry in entries):
+        signs_of_life.append("the swarm reports it as ready")
+    if facts.consul["consul"] == "alive":
+        signs_of_life.append("Consul reports it as alive")
+    evidence = " and ".join(signs_of_life)
 
-    def root(self, *command: str, timeout: float = 60) -> str:
-        """Run a command as root; return what it prints, whatever its exit code."""
-        done = self.remote.run(self.remote.as_root(shlex.join(command)), timeout=timeout)
-        return done.stdout.decode(errors="replace")
-
-    def ask(self, targets: list[str], function: str, *arguments: str, timeout: int = LOOK) -> dict[str, object]:
-        """Call an execution function; return node -> answer of those that gave one."""
-        command = [
-            "salt",
-            "--out=json",
-            "--static",
-            f"--timeout={min(timeout, UNASKED)}",
-            "-L",
-            ",".join(targets),
-            function,
-        ]
-        text = self.root(*command, *arguments, timeout=timeout + 90)
-        try:
-            answers = json.loads(text[text.index("{") :])
-        except ValueError:
-            return {}
-        silent = ("Minion did not return", "No minions matched")
-        return {
-            name: answer
-            for name, answer in answers.items()
-            if answer is not False and not (isinstance(answer, str) and answer.startswith(silent))
-        }
-
-    def do(self, target: str, function: str, *arguments: str, timeout: int = ACT) -> Any:
-        """Call a function on one node that has to succeed; return its answer. Raise NodeError with what it said."""
-        answers = self.ask([target], function, *arguments, timeout=timeout)
-        if target not in answers:
-            raise NodeError(f"{target} gave no answer to {function} within {timeout} s", f"rpiomega doctor {target}")
-        answer = answers[target]
-        if isinstance(answer, str) and (answer.startswith(("ERROR", "The minion function")) or "Traceback" in answer):
-            raise NodeError(_last(answer), "correct that, then run the same command again")
-        if isinstance(answer, str) and "is not available" in answer:
-            raise NodeError(f"{target} does not know {function} yet", APPLY)
-        return answer
+    if request.replace:
+        hint = "switch the old board off, then run the same command again"
+        if facts.responds:
+            raise Refused("responds", "the old board is still running: its minion responds", hint)
+        if signs_of_life:
+            raise Refused("alive", f"the old board seems to be running: {evidence}", hint)
+    # A replaced manager keeps its swarm entry until the new board has joined, so that quorum is not affected.
+    quorum_problems = [] if request.replace else [entry["refused"] for entry in entries]
+    for problem in [*quorum_problems, facts.consul["refused"]]:
+        if problem:
+            raise Refused("quorum", f"cannot remove the node: {problem}", QUORUM_HINT)
+    if facts.responds and facts.swarm.get("data") and not request.reset:
+        hint = "run `rpiomega volume move VOLUME --to NODE` or remove these services, then run the same command again"
+        raise Refused("data", _describe_data(facts), hint)
+    if request.replace or facts.responds:
+        return
+    if signs_of_life:
+        hint = "start salt-minion on the node, or switch the board off and add --force-dead"
+        raise Refused("alive", f"the node's minion does not respond, but {evidence}", hint)
+    has_left = not facts.swarm.get("published") and facts.consul["consul"] in ("absent", "left")
+    if not has_left and not request.force_dead:
+        hint = "switch it on so that it can leave gracefully; if it is permanently lost, add --force-dead"
+        raise Refused("unreachable", "the node does not respond", hint)
 
 
-def _last(text: str) -> str:
-    return last_line(text).removeprefix("ERROR: ").strip()
+def _describe_data(facts: RemovalFacts) -> str:
+    services = ", ".join(f"service {name} ({data})" for name, data in facts.swarm["data"].items())
+    return f"the node has the only copy of the data of {services}"
 
 
 class Removal:
-    """One run."""
+    """One removal. Pass `phases` to the phase runner, or call `preflight` and `revoke` from another action's phases."""
 
-    def __init__(self, session: Session, name: str, options: Options, master: Master):
-        self.site, self.site_file, self.name, self.options = session.site, session.site_file, name, options
-        self.master, self._say = master, session.say
+    # Set by `gather`.
+    facts: RemovalFacts
+    _master: Node
+    _manager: Node
 
-    def say(self, text: str) -> None:
-        """Say one line about the node."""
-        self._say(f"{self.name}: {text}")
+    def __init__(self, session: Session, request: RemovalRequest):
+        self.session, self.site = session, session.site
+        self.request, self.name = request, request.name
+        self._node: Node | None = None  # set by `preflight` if the node can leave gracefully
 
-    def run(self) -> Known:
-        """Do all steps; return what was known before. Raise NodeError at the first that cannot be done."""
-        if not (self.options.replace or self.options.stays):
-            self._refuse_site()
-        known = self.look()
-        if known.nothing:
-            self.say("swarm, Consul and the master have nothing of it: nothing to do")
-            return known
-        self.check(known)
-        if not (self.options.replace or self.options.stays):
-            self._site_file()
-        if self.options.dry_run:
-            self._foretell(known)
-            return known
-        if known.answers and not self.options.replace:
-            self._leave(known)
-        if not self.options.replace:
-            self._drop(known)
-        for line in self.master.do(self.master.name, "rpiomega.forget", self.name) or [
-            "Consul and secrets: nothing left"
-        ]:
-            self.say(str(line))
-        self._key(known)
-        return known
-
-    # -- looking -------------------------------------------------------------------------------------------
-
-    def look(self) -> Known:
-        """Ask the managers, Consul and the master what they have of the node. Changes nothing."""
-        known = Known(bool(self.master.root("find", KEYS, "-path", f"{KEYS}/minions*/{self.name}").strip()))
-        consul = self.master.do(self.master.name, "rpiomega.removal", self.name)
-        known.consul = consul if isinstance(consul, dict) else {}
-        if known.key:
-            known.answers = self.master.ask([self.name], "test.ping", timeout=10).get(self.name) is True
+    def phases(self) -> list[Phase]:
+        """Return the phases. Their errors are NodeError, and those of `check_removal`."""
+        request = self.request
+        check = Phase("Check that the node can be removed", self.preflight, read_only=True)
+        revoke = [
+            Phase("Revoke its Consul token and secrets", self._revoke_consul, done=lambda: not self.facts.in_consul),
+            Phase("Delete its Salt key", self._delete_key, done=lambda: not self.facts.has_key),
+        ]
+        if request.replace:
+            return [check, *revoke]
+        phases = [check]
+        if not request.reset:
+            phases.append(Phase("Copy the site file to the master", self._copy_site, done=lambda: self.facts.removed))
         if self.site.swarm.enabled:
-            # Salt waits 50 s for a minion that is off.
-            managers = [node.name for node in self.site.managers if node.name != self.name or known.answers]
-            views = self.master.ask(managers, "swarm.removal", self.name) if managers else {}
-            good = {name: view for name, view in views.items() if isinstance(view, dict)}
-            if not good:
-                said = "; ".join(_last(str(view)) for view in views.values()) or "none answers"
-                raise NodeError(f"no manager can act: {said}", "rpiomega status says what is wrong with the swarm")
-            # Prefer another manager: once the node itself has left, it has no Consul, which the later steps need.
-            known.manager = next((name for name in good if name != self.name), self.name)
-            known.swarm = good[known.manager]
-        return known
+            phases.append(Phase("Drain the node and leave the swarm", self._leave_swarm, done=self._is_gone))
+        phases.append(Phase("Leave Consul, and disable backups and the minion", self._leave, done=self._is_gone))
+        if self.site.swarm.enabled:
+            phases.append(Phase("Remove its swarm entry", self._remove_entry, done=lambda: not self.facts.in_swarm))
+        return [*phases, *revoke]
 
-    def check(self, known: Known) -> None:
-        """Raise NodeError if the node must stay, or if the command needs another option."""
-        alive = known.consul["consul"] == "alive"
-        signs = ["its minion answers"] * known.answers + ["the swarm sees it as ready"] * bool(known.ready)
-        signs += ["Consul sees it alive"] * alive
-        if self.options.replace and signs:
-            raise (Answers if known.answers else NotDead)(
-                f"it is not dead: {', '.join(signs)}", "switch the old board off, then run this again"
-            )
-        needed = [entry["refused"] for entry in known.swarm.get("entries", []) if entry["refused"]]
-        needed += [known.consul["refused"]] * bool(known.consul["refused"])
-        if needed and not self.options.replace:
-            raise NodeError(f"it has to stay: {needed[0]}", "rpiomega status shows both quorums")
-        if known.consul["refused"]:
-            raise NodeError(f"Consul needs it: {known.consul['refused']}", "rpiomega status shows both quorums")
-        data = [f"service {name} ({what})" for name, what in known.swarm.get("data", {}).items()]
-        if data and known.answers and not self.options.stays:
-            hint = "`rpiomega volume move VOLUME --to NODE`, or remove these services; then run this again"
-            raise NodeError(f"it has the only data of {', '.join(data)}", hint)
-        if data and not (self.options.replace and self.site.backup.bucket):
-            self.say(f"it has the only data of {', '.join(data)}; without it they do not run")
-        if self.options.replace or known.answers:
+    def gather(self) -> RemovalFacts:
+        """Query the master, Consul and a manager about the node; set and return `facts`. Changes nothing."""
+        name, self._master = self.name, self.session.master()
+        has_key = bool(self._master.step(Keys({name: ""}), dry_run=True)[name])
+        consul = self._master.call("rpiomega.removal", node=name)
+        responds = False
+        if has_key:
+            addresses = {name: consul["address"]} | {node.name: node.address for node in self.site.nodes.values()}
+            responds = name not in self._master.step(Answering(addresses, [name], 0), dry_run=True)
+        swarm = {}
+        if self.site.swarm.enabled:
+            # After the node has left, it has no Consul agent, which the later calls need.
+            _, self._manager = connect_manager(self.session, avoid=name)
+            swarm = self._manager.call("swarm.removal", node=name)
+        self.facts = RemovalFacts(has_key, responds, consul, swarm)
+        return self.facts
+
+    def preflight(self) -> None:
+        """Gather the facts, check them, and connect to the node if it responds. Raise as `check_removal` does."""
+        request = self.request
+        if not (request.replace or request.reset):
+            self._check_site_file()
+        facts = self.gather()
+        if facts.removed:
+            self._say("unknown to the swarm, Consul and the master: nothing to do")
             return
-        if signs:
-            hint = "start salt-minion there, or switch the board off and give --force-dead"
-            raise NodeError(f"its minion does not answer, but {' and '.join(signs)}", hint)
-        left = known.swarm.get("published") in (None, "") and known.consul["consul"] in ("absent", "left")
-        if not left and not self.options.force_dead:
-            hint = "switch it on, so that it can leave in good order; if it is lost for ever, give --force-dead"
-            raise NodeError("it does not answer", hint)
+        check_removal(request, facts)
+        if facts.swarm.get("data") and not (request.replace and self.site.backup.bucket):
+            self._say(f"{_describe_data(facts)}; these services do not run without it")
+        if facts.responds:
+            self._node = self._connect()
 
-    def _foretell(self, known: Known) -> None:
-        if known.answers:
-            self.say("would leave the swarm (drained and demoted first, if it is a manager) and Consul")
-            self.say("its boot would no longer wait for a synchronised clock")
-        entries = [entry["id"] for entry in known.swarm.get("entries", []) if entry["recorded"]]
-        if entries and not self.options.replace:
-            self.say(f"its entry {', '.join(entries)} would be removed from the swarm")
-        if known.consul["consul"] not in ("absent", "alive"):
-            self.say(f"would be taken out of Consul, where it is {known.consul['consul']}")
-        what = [word for word in ("token", "policy", "secrets") if known.consul[word]]
-        if what:
-            self.say(f"would lose its {', '.join(what)} on the master and in Consul")
-        if known.key:
-            self.say("its Salt key would be deleted")
+    def revoke(self) -> None:
+        """Revoke the node's Consul token, secrets and Salt key. Call `preflight` first."""
+        self._revoke_consul()
+        self._delete_key()
 
-    # -- steps ---------------------------------------------------------------------------------------------
+    def next_steps(self) -> list[str]:
+        """Return the commands that the user must run after the removal, one per line."""
+        name, users = self.name, self.site.users
+        if self.request.replace:
+            known_hosts = self.session.site_file.parent / Path(users.known_hosts).expanduser()
+            option = f" -f {shlex.quote(str(known_hosts))}" if users.known_hosts else ""
+            hosts = [at if users.port == 22 else f"'[{at}]:{users.port}'" for at in self.site.nodes[name].destinations]
+            return [
+                *(f"ssh-keygen -R {host}{option}   # forget the dead board's host key" for host in hosts),
+                f"rpiomega bootstrap {name} && rpiomega accept {name}",
+                f"{APPLY_HINT}   # restores its labels and removes its old swarm entry",
+            ]
+        steps = ["rpiomega bootstrap   # removes its name from the other nodes", APPLY_HINT]
+        if self.facts.responds:
+            address = self._node.remote.at if self._node else "ADDRESS"
+            steps.append(f"rpiomega reset {name} --at {address}   # or wipe its card: it has the cluster's gossip key")
+        return steps
 
-    def _refuse_site(self) -> None:
-        """Raise NodeError if this site file may not reach the master for another reason than this removal."""
-        name = self.site.master.name
-        found = preflight.refusals(self.site, {name: preflight.membership(self.master.remote)}, leaving=[self.name])
-        for error, _ in found.values():
+    def _say(self, text: str) -> None:
+        self.session.say(f"{self.name}: {printable(text)}")
+
+    def _is_gone(self) -> bool:
+        return self._node is None
+
+    def _check_site_file(self) -> None:
+        """Raise NodeError if the site file has other changes that must not reach the master."""
+        memberships = {self.site.master.name: preflight.membership(self.session.master().remote)}
+        for error, _ in preflight.refusals(self.site, memberships, leaving=[self.name]).values():
             raise error
 
-    def _site_file(self) -> None:
-        """Copy the site file to the master: with the old one, which names the node, the states would add it again."""
-        step = SiteFile(self.site_file.read_text(encoding="utf-8"))
-        done = Node(self.master.remote).steps([step], self.options.dry_run)[SiteFile]
-        if done.diff:
-            would = "would be brought" if self.options.dry_run else "brought"
-            self.say(f"{self.site_file} {would} to the master")
+    def _connect(self) -> Node | None:
+        """Connect to the node. Return None if its address is unknown: then it has never joined Consul or the swarm."""
+        session, name = self.session, self.name
+        if name in self.site.nodes:
+            return session.node(name)
+        try:
+            address = str(ipaddress.IPv4Address(self.facts.consul["address"]))
+        except ValueError:
+            return None
+        nodes = {**self.site.nodes, name: SiteNode(name=name, address=address)}
+        remote = reach.connected(session.pool, self.site.model_copy(update={"nodes": nodes}), name, session.wait)
+        # Consul has the address that the node itself advertises, which could be that of another machine.
+        if not remote.seen or remote.seen.mark.node != name:
+            hint = f"switch {name} off, then add --force-dead"
+            raise Refused("identity", f"the machine at {address} is not {name}", hint)
+        return Node(remote, wait=session.wait)
 
-    def _leave(self, known: Known) -> None:
-        if self.site.swarm.enabled:
-            arguments = ("state.single", "swarm.absent", f"name={self.site.cluster}")
-            state = self.master.do(self.name, *arguments)
-            result = next(iter(state.values())) if isinstance(state, dict) else {"result": False, "comment": str(state)}
-            if not result.get("result"):
-                raise NodeError(str(result.get("comment")), "correct that, then run the same command again")
-            self._say(str(result["comment"]))
-        said = self.master.do(self.name, "rpiomega.leave_consul")
-        self.say(str(said) or "has no Consul agent any more")
-        removed = self.master.do(self.name, "rpiomega.leave_clock")
-        self.say(f"removed {', '.join(removed)}" if removed else "its boot does not wait for the clock")
-        if self.master.do(self.name, "rpiomega.leave_backup"):
-            self.say("backups are off: timers stopped, key removed; the repository stays")
-        self.master.do(self.name, "service.disable", "salt-minion")
-        self.master.root("salt", "--async", "-L", self.name, "service.stop", "salt-minion", "no_block=True")
-        self.say("salt-minion switched off")
+    def _copy_site(self) -> None:
+        """Update the master's site file first: with the old one, the next apply would add the node again."""
+        self._master.step(SiteFile(self.session.site_file.read_text(encoding="utf-8")))
 
-    def _drop(self, known: Known) -> None:
-        if not known.manager:
-            return
-        dead = [] if known.answers else ["dead=True"]
-        removed = self.master.do(known.manager, "swarm.drop", self.name, *dead)
-        self.say(f"entry {', '.join(removed)} removed from the swarm" if removed else "the swarm has no entry of it")
-        others = [entry["id"] for entry in known.swarm["entries"] if entry["id"] not in removed]
-        if others:
-            self.say(f"left alone in the swarm, because it never published them: {', '.join(others)}")
+    def _leave_swarm(self) -> None:
+        assert self._node
+        states = self._node.call("state.single", fun="swarm.absent", name=self.site.cluster, detach=True)
+        # Salt returns a list of errors if it cannot run the state.
+        state = next(iter(states.values())) if isinstance(states, dict) and states else {"comment": states}
+        if state.get("result") is not True:
+            raise NodeError(printable(str(state["comment"])), "fix the cause, then run the same command again")
+        self.session.say(printable(str(state["comment"])))
 
-    def _key(self, known: Known) -> None:
-        if known.key:
-            self.master.root("salt-key", "--yes", "-d", self.name, timeout=120)
-        if self.master.root("find", KEYS, "-path", f"{KEYS}/minions*/{self.name}").strip():
-            raise NodeError("its Salt key is still there", f"on the master: sudo salt-key -d {self.name}")
-        self.say("its Salt key is deleted" if known.key else "has no Salt key")
+    def _leave(self) -> None:
+        assert self._node
+        for function in ("rpiomega.leave_consul", "rpiomega.leave_clock", "rpiomega.leave_backup"):
+            self._node.call(function, detach=True)
+        # Last: a resumed run skips this phase if the minion does not respond.
+        for function in ("service.disable", "service.stop"):
+            if self._node.call(function, name="salt-minion") is not True:
+                raise NodeError("cannot disable the Salt minion", "on the node: systemctl status salt-minion")
 
-    def left_to_do(self, known: Known) -> list[str]:
-        """Return what remains for the user, one line each."""
-        if self.options.replace:
-            file = self.site_file.parent / Path(self.site.users.known_hosts).expanduser()
-            option, port = f" -f {shlex.quote(str(file))}" if self.site.users.known_hosts else "", self.site.users.port
-            names = [at if port == 22 else f"'[{at}]:{port}'" for at in self.site.nodes[self.name].destinations]
-            return [
-                *(f"ssh-keygen -R {name}{option}   # forget the dead board's host key" for name in names),
-                f"rpiomega bootstrap {self.name} && rpiomega accept {self.name}",
-                f"{APPLY}   # its labels come back, its old entry goes",
-            ]
-        lines = ["rpiomega bootstrap   # the others forget its name", APPLY]
-        if known.answers:
-            lines.append(
-                f"rpiomega reset {self.name} --at ADDRESS   # or wipe its card: it contains the cluster's gossip key"
-            )
-        return lines
+    def _remove_entry(self) -> None:
+        removed = self._manager.call("swarm.drop", node=self.name, dead=not self.facts.responds, detach=True)
+        kept = [entry["id"] for entry in self.facts.swarm["entries"] if entry["id"] not in removed]
+        if kept:
+            self._say(f"kept the swarm entries that the node never published as its own: {', '.join(kept)}")
+
+    def _revoke_consul(self) -> None:
+        for action in self._master.call("rpiomega.forget", node=self.name, detach=True):
+            self._say(str(action))
+
+    def _delete_key(self) -> None:
+        self._master.step(DeleteKey(self.name))

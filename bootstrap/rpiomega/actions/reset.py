@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from rpiomega.actions.remove import Master, Options, Removal, in_site
+from rpiomega.actions.remove import Removal, RemovalRequest, site_entry
 from rpiomega.actions.waves import Seen, Turns, order
 from rpiomega.errors import NodeError
 from rpiomega.node.steps.cluster import ClusterStatus
@@ -16,9 +16,10 @@ from rpiomega.node.steps.reset import Reset, ResetResult
 from rpiomega.provision import preflight
 from rpiomega.remote.bulk import Bulk, Row
 from rpiomega.remote.node import Node
+from rpiomega.remote.phases import run_phases
 from rpiomega.remote.report import count
 from rpiomega.remote.session import Session
-from rpiomega.remote.ssh import Remote, SshError
+from rpiomega.remote.ssh import SshError
 from rpiomega.site import Node as SiteNode
 from rpiomega.site import Site
 
@@ -114,21 +115,23 @@ class One:
     def _leave(self) -> None:
         master = self.site.master
         try:
-            remote = self.session.master().remote
+            self.session.master()
         except NodeError as error:
             cause = f"the master {master.name} does not answer ({error.cause}), so it cannot leave in good order"
             raise NodeError(cause, "bring the master back, or --force, or `rpiomega reset --all`") from None
-        self._removal(remote).run()
+        if self.wanted.dry_run and not self.session.dry_run:  # the preview before the confirmation
+            self._removal().preflight()
+        else:
+            run_phases(self.session, self._removal().phases())
         self.left = True
 
-    def _removal(self, master: Remote) -> Removal:
-        options = Options(dry_run=self.wanted.dry_run, stays=True)
-        return Removal(self.session, self.name, options, Master(master, self.site.master.name))
+    def _removal(self) -> Removal:
+        return Removal(self.session, RemovalRequest(self.name, reset=True))
 
     def _forgotten(self) -> bool:
         """Return whether the cluster has nothing any more of a node that is already reset; False if that is unknown."""
         try:
-            return self._removal(self.session.master().remote).look().nothing
+            return self._removal().gather().removed
         except NodeError:
             return False
 
@@ -136,7 +139,7 @@ class One:
         """Return what remains for the user, one line each."""
         if len(self.site.nodes) == 1:
             return []
-        line = "" if self.wanted.at else in_site(self.site, self.session.site_file, self.name)
+        line = "" if self.wanted.at else site_entry(self.site, self.session.site_file, self.name)
         lines = [f"delete its entry at {line}, or `rpiomega bootstrap {self.name}` takes it in again"] if line else []
         if not self.left and self.name != self.site.master.name:
             lines.append(f"rpiomega remove {self.name} --force-dead   # the others still expect it")

@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-import dataclasses
 import re
 
 import click
 
-from rpiomega.actions.remove import Master, Options, Removal, in_site
+from rpiomega.actions.remove import Removal, RemovalRequest, site_entry
 from rpiomega.commands import options
 from rpiomega.errors import BadInput, about_node
+from rpiomega.remote.phases import run_phases
 from rpiomega.remote.session import Session
 from rpiomega.site.values import Name
 
@@ -30,24 +30,17 @@ def remove(session: Session, name: str, force_dead: bool, replace: bool) -> None
     interruption.
     """
     _validate(session, name, replace)
-    session.require_confirmable()
-    request = Options(force_dead, replace, session.dry_run)
+    removal = Removal(session, RemovalRequest(name, force_dead, replace))
     with about_node(name):
-        master = Master(session.master().remote, session.site.master.name)
-        if not (session.yes or session.dry_run):
-            preview = Removal(session, name, dataclasses.replace(request, dry_run=True), master)
-            if preview.run().nothing or not session.confirm():
-                return
-        removal = Removal(session, name, request, master)
-        known = removal.run()
-    if not session.dry_run and not known.nothing:
-        session.say("left to do:", *(f"  {item}" for item in removal.left_to_do(known)))
+        completed = run_phases(session, removal.phases(), confirm=True)
+    if completed and not removal.facts.removed:
+        session.say("Next steps:", *(f"  {step}" for step in removal.next_steps()))
 
 
 def _validate(session: Session, name: str, replace: bool) -> None:
     if not re.fullmatch(Name.__metadata__[0].func.pattern, name):
         raise BadInput(f"{name} is not a valid node name", "`rpiomega status` lists the nodes")
-    line = in_site(session.site, session.site_file, name)
+    line = site_entry(session.site, session.site_file, name)
     if line and not replace:
         hint = f"delete its entry at {line}, then run this again; to replace a dead board, add --replace"
         raise BadInput(f"{name} is still in the site file", hint)

@@ -15,7 +15,6 @@ from pathlib import Path
 from rpiomega.actions.apply import apply
 from rpiomega.actions.move_master import plan
 from rpiomega.actions.move_master.plan import Plan
-from rpiomega.actions.remove import Master
 from rpiomega.backup import master as backups
 from rpiomega.backup.saved import master as saved
 from rpiomega.errors import NodeError, Stopped, last_line
@@ -188,9 +187,9 @@ class Run:
         there = [name for name in self.found if name not in quiet]
         remote = self._remote(self.new)
         # The schedule of state `repo`, which a former master has; others say that they have none.
-        others = [name for name in there if name != self.new]
-        if others:
-            Master(remote, self.new).ask(others, "schedule.delete", "rpiomega-formula")
+        for name in there:
+            if name != self.new:
+                Node(self._remote(name)).call("schedule.delete", name="rpiomega-formula")
         failed = {name: problems for name, problems in apply(remote, there, self.session.say).items() if problems}
         for name, problems in failed.items():
             for problem in problems:

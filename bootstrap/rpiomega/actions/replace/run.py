@@ -10,13 +10,12 @@ from pathlib import Path
 from typing import Any
 
 from omega.core import files as core_files
-from omega.core.polling import NotYet, TimedOut, until
+from omega.core.polling import until
 from rpiomega.actions import master_files
 from rpiomega.actions.apply import apply
-from rpiomega.actions.managers import Managers
+from rpiomega.actions.managers import connect_manager
 from rpiomega.actions.recovery import Recovery
-from rpiomega.actions.remove import Answers, Master, NotDead, Removal
-from rpiomega.actions.remove import Options as RemovalOptions
+from rpiomega.actions.remove import Removal, RemovalRequest
 from rpiomega.actions.replace import board
 from rpiomega.backup import master
 from rpiomega.backup.restore import NotSaved
@@ -130,6 +129,7 @@ class Replacement:
         self.session, self.site = session, session.site
         self.name, self.new_swarm, self.files = request.name, request.new_swarm, files
         self.recovery = Recovery(session, FAILURE_HINT)
+        self.removal = Removal(session, RemovalRequest(self.name, replace=True))
         self.resumed = False
 
     def phases(self) -> list[AnyPhase]:
@@ -165,7 +165,7 @@ class Replacement:
         if site.swarm.enabled:
             phases += [
                 Phase("End the node's maintenance, if any", self._end_maintenance),
-                recovery.wait_for_services(lambda: Managers(self.session).one(self.name)),
+                recovery.wait_for_services(lambda: connect_manager(self.session, avoid=self.name)[0]),
             ]
         phases.append(Phase("Mark the replacement as complete", self._finish))
         return phases
@@ -180,34 +180,28 @@ class Replacement:
             board.require_blank(self.site, self.name, new.membership)
         self.session.say(f"{self.name}: the new board is at {new.address}, host key {new.fingerprint}")
 
-    def _removal(self, dry_run: bool) -> Removal:
-        salt_master = Master(self.session.master().remote, self.site.master.name)
-        return Removal(self.session, self.name, RemovalOptions(replace=True, dry_run=dry_run), salt_master)
-
     def _wait_offline(self) -> None:
-        """Wait until the swarm and Consul report the old board as down, then print what will be revoked.
+        """Wait until the swarm and Consul report the old board as down.
 
-        :raises NotDead: they do not within OFFLINE_TIMEOUT, or the old board's minion responds
+        :raises Refused: ``alive``: they do not within OFFLINE_TIMEOUT; other kinds: see `remove.check_removal`
         """
-        removal = self._removal(dry_run=True)
 
         def probe() -> bool:
-            try:
-                removal.run()
-            except Answers:
-                raise
-            except NotDead as error:
-                raise NotYet(error.cause) from None
+            self.removal.preflight()
             return True
 
-        def failure(timeout: TimedOut) -> NodeError:
-            return NotDead(timeout.seen, "switch the old board off, then run this again")
+        def still_alive(error: BaseException) -> bool:
+            return isinstance(error, Refused) and error.kind == "alive"
 
         self.session.say(f"{self.name}: waiting up to {OFFLINE_TIMEOUT:g} s for the swarm and Consul to report it down")
-        until(probe, OFFLINE_TIMEOUT, pause=5.0, failure=failure, sleep=self.session.pool.rest)
+        rest = self.session.pool.rest
+        until(
+            probe, OFFLINE_TIMEOUT, retry_on=still_alive, pause=5.0, failure=lambda timeout: timeout.error, sleep=rest
+        )
 
     def _revoke(self) -> None:
-        self._removal(dry_run=False).run()
+        self.removal.preflight()  # again: the old board may have come back while the user was asked
+        self.removal.revoke()
 
     def _trust(self) -> None:
         remote = reach.board(self.session.pool, self.site, self.site.nodes[self.name], any_mark=True)
@@ -273,9 +267,9 @@ class Replacement:
             raise NodeError(f"{report.count(len(failures[self.name]), 'state')} failed", subject=self.name)
 
     def _end_maintenance(self) -> None:
-        managers = Managers(self.session)
-        if self.name in managers.call("swarm.maintenance"):
-            self.session.say(managers.call("swarm.undrain", self.name, node=self.name)["comment"])
+        _, manager = connect_manager(self.session, avoid=self.name)
+        if self.name in manager.call("swarm.maintenance"):
+            self.session.say(manager.call("swarm.undrain", node=self.name, detach=True)["comment"])
 
     def _finish(self) -> None:
         board.remove_marker(self.session.node(self.name).remote)

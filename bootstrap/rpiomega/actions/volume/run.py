@@ -7,7 +7,7 @@ import time
 from dataclasses import dataclass, replace
 from typing import Any
 
-from rpiomega.actions.managers import Managers
+from rpiomega.actions.managers import connect_manager
 from rpiomega.actions.volume.orders import ENDING, Orders
 from rpiomega.actions.volume.peer import Peer
 from rpiomega.actions.volume.plan import Looks, Wanted, lines, problems, source_of
@@ -60,8 +60,8 @@ def carry_out(session: Session, wanted: Wanted, looks: Looks) -> dict[str, Any]:
     if not sources:
         return result
     wanted, source = replace(wanted, volumes=tuple(sources)), next(iter(sources.values()))
-    managers = Managers(session)
-    plan = managers.call("swarm.volume_plan", volumes=[*sources], source=source, target=wanted.target)
+    manager_name, manager = connect_manager(session, avoid=source)
+    plan = manager.call("swarm.volume_plan", volumes=[*sources], source=source, target=wanted.target)
     hindered = problems(wanted, source, looks, plan)
     if hindered:
         raise NodeError("; ".join(hindered), "correct that, then run the same command again")
@@ -70,7 +70,7 @@ def carry_out(session: Session, wanted: Wanted, looks: Looks) -> dict[str, Any]:
     result.update({"from": source, "services": plan["moves"]})
     if not session.confirm():
         return result
-    return Move(session, wanted, source, looks, result, plan["arrived"]).run(managers)
+    return Move(session, wanted, source, looks, result, plan["arrived"]).run(manager_name)
 
 
 def change(session: Session, node: str, do: str, name: str) -> str:
@@ -94,13 +94,13 @@ class Move:
     def _remote(self, name: str) -> Remote:
         return self.session.node(name).remote
 
-    def run(self, managers: Managers) -> dict[str, Any]:
+    def run(self, manager: str) -> dict[str, Any]:
         """Move the volumes; return `result` with stopped (seconds), late (services that do not run yet), and for each
         volume files, bytes and kept (the name of the old volume).
 
         :raises NodeError: the services run where they were, or on the new node; the same command resumes the move
         """
-        wanted, manager = self.wanted, managers.one(self.source)
+        wanted = self.wanted
         arguments = {"source": self.source, "target": wanted.target, "pause": wanted.pause}
         orders = Orders(self._remote(manager), manager, volumes=[*wanted.volumes], **arguments)
         try:

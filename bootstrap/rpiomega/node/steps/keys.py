@@ -77,6 +77,24 @@ class Accept(Step[None]):
 
 
 @dataclass
+class DeleteKey(Step[None]):
+    """Deletes a minion's keys in all states."""
+
+    step_name = "delete_key"
+
+    name: str
+
+    def check(self) -> Diff:
+        return Diff(
+            [f"delete the {state} key of {self.name}" for state in saltkeys.seen_by_master(self.board, self.name)]
+        )
+
+    def apply(self) -> None:
+        command = ["salt-key", "--yes", "--delete", self.name]
+        self.board.shell.must(command, f"on the master: sudo salt-key -d {self.name}", timeout=180)
+
+
+@dataclass
 class Answering(Step[list[str]]):
     """Waits until minions answer their master; returns the names of those that do not.
 
