@@ -31,7 +31,7 @@ def set_address(site_file, name, log, options):
     with Pool(Settings(users.admin, identity=Path(users.identity), known_hosts=Path(users.known_hosts))) as pool:
         remote = reach.connected(pool, site, name, SSH_TIMEOUT, log)
         step = static_address.step(site, node, site_file.parent)
-        remote, summary = static_address.settle(remote, on_event, step, dry_run)
+        remote, summary = static_address.configure(remote, on_event, step, dry_run)
         print(summary)
         addresses = {other.name: other.address for other in site.nodes.values()}
         Node(remote, on_event).steps([Hostname(name, site.cluster, addresses)], dry_run)

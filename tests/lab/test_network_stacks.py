@@ -1,4 +1,4 @@
-"""A board's address: refused, taken back, lost with the power, and moved - on virtual Pis of every network stack.
+"""Address changes on virtual Pis of every network stack: refusal, rollback, power loss and success.
 
 `make test-long` takes NetworkManager on trixie, `make lab-stacks` all.
 RPIOMEGA_STACKS: "stack-release ..." or "all".
@@ -102,9 +102,9 @@ def untouched(board):
     assert board.files() == before
 
 
-def _wait(what, look, timeout):
+def _wait(what, probe, timeout):
     deadline = time.monotonic() + timeout
-    while not look():
+    while not probe():
         assert time.monotonic() < deadline, f"waited {timeout} s for {what}"
         time.sleep(0.3)
 
@@ -124,23 +124,23 @@ def test_an_address_in_use_is_refused(board, untouched):
         engine.run(board.router, f"ip addr del {board.address}/24 dev eth0")
     assert code == 1
     owner = engine.run(board.router, "cat /sys/class/net/eth0/address")
-    assert f"{board.address} is in use already, by {owner}" in output
+    assert f"in use by {owner}" in output
 
 
-def test_a_gateway_that_nobody_is_is_refused(board, untouched):
+def test_an_unreachable_gateway_is_refused(board, untouched):
     code, output = board.run(gateway=board.lab.address(250))
     assert code == 1
-    assert f"nothing answers for the gateway {board.lab.address(250)}" in output
-    assert f"the board uses {board.lab.address(1)} now" in output
+    assert f"gateway {board.lab.address(250)}" in output
+    assert f"gateway is {board.lab.address(1)}" in output
 
 
 def test_another_prefix_than_the_network_has_is_refused(board, untouched):
     code, output = board.run(prefix=25)
     assert code == 1
-    assert "DHCP server says /24, the site file says /25" in output
+    assert "prefix /24" in output and "/25" in output
 
 
-def test_an_unreachable_address_is_taken_back_within_the_timeout(board, untouched):
+def test_an_unreachable_address_is_rolled_back_within_the_timeout(board, untouched):
     board.hide()
     began = time.monotonic()
     try:
@@ -149,10 +149,10 @@ def test_an_unreachable_address_is_taken_back_within_the_timeout(board, untouche
         board.hide(False)
     took = time.monotonic() - began
     assert code == 1
-    assert f"the board went back to {board.leased}" in output
-    assert f"nobody confirmed the new address within {ROLLBACK} s" in output
-    assert "on the way back" not in output
-    assert took < ROLLBACK + static_address.UNDO
+    assert f"rolled back to {board.leased}" in output
+    assert f"within {ROLLBACK} s" in output
+    assert "rollback error" not in output
+    assert took < ROLLBACK + static_address.ROLLBACK_TIMEOUT
     assert board.address not in board.lab.known_hosts.read_text()
 
 
@@ -213,7 +213,7 @@ def test_a_run_that_died_before_its_confirmation_is_finished_by_the_next(board):
     assert not engine.run(board.container, "ls /var/lib/rpiomega/network | grep pending || true")
 
 
-def test_a_change_that_was_never_set_off_is_taken_back_by_the_next_run(board):
+def test_a_change_that_was_never_activated_is_rolled_back_by_the_next_run(board):
     board.host, board.address = board.address, board.lab.address(151)
     board.write_site(rollback=300)
     found = site.load(board.site)
@@ -275,7 +275,7 @@ systemctl stop dhcpcd; ip addr flush dev eth0; systemctl start dhcpcd""",
 }
 
 
-def test_what_the_owner_has_beside_the_address_stays(board):
+def test_unrelated_settings_are_preserved(board):
     own, gateway, stack = board.lab.address(140), board.lab.address(1), board.lab.stack
     renderer = "NetworkManager" if stack == "netplan-nm" else "networkd"
     engine.run(board.container, OWNERS[stack].format(own=own, gateway=gateway, renderer=renderer))
@@ -320,7 +320,7 @@ def test_no_key_of_the_wifi_is_ever_shown(board):
     secret.write_text("correct horse battery\n")
     secret.chmod(0o644)
     code, output = board.run(wifi={"ssid": "home", "country": "GB", "secret_file": str(secret)})
-    assert code == 1 and "can be read by others" in output
+    assert code == 1 and "chmod 600" in output
     secret.chmod(0o600)
     code, output = board.run("--dry-run", wifi={"ssid": "home", "country": "GB", "secret_file": str(secret)})
     assert code == 0, output

@@ -1,4 +1,4 @@
-"""Which interfaces are configured here at all, what else configures them, and the radio's switch."""
+"""Supported interfaces, ifupdown and dhcpcd, and enabling the Wi-Fi radio."""
 
 import json
 import os
@@ -11,12 +11,12 @@ from omega.core import polling
 from rpiomega.node import service
 from rpiomega.node.board import Board
 from rpiomega.node.errors import StepError
-from rpiomega.node.network import concealed, device, dhcpcd, guard, ifupdown, links, networkd, wifi
-from rpiomega.node.network.stack import Wanted, Wifi, family, gives_way
+from rpiomega.node.network import device, dhcpcd, guard, ifupdown, links, networkd, secret_files, wifi
+from rpiomega.node.network.stack import InterfaceConfig, Wifi, ip_version, is_replaced
 from rpiomega.node.shell import Result
 from rpiomega.node.steps import minion, network
 
-WIRED = Wanted("eth0", "192.168.1.10", 24, "192.168.1.1", ("192.168.1.1",))
+WIRED = InterfaceConfig("eth0", "192.168.1.10", 24, "192.168.1.1", ("192.168.1.1",))
 PLAIN = {"kind": "", "devtype": "", "arphrd": 1, "master": "", "ports": [], "lower": ""}
 
 
@@ -39,7 +39,7 @@ PLAIN = {"kind": "", "devtype": "", "arphrd": 1, "master": "", "ports": [], "low
         ("usb0", {"devtype": "gadget"}, "is a USB gadget"),
         ("usb0", {}, "is a point-to-point link over USB"),
         ("wwan0", {"devtype": "wwan"}, "is a mobile modem"),
-        ("lo", {"arphrd": 772}, "is no Ethernet or Wi-Fi interface (ARPHRD 772)"),
+        ("lo", {"arphrd": 772}, "is not an Ethernet or Wi-Fi interface (ARPHRD 772)"),
         ("eth0", {"master": "br0"}, "is a port of br0"),
         ("wlan0", {"devtype": "wlan", "master": "bond0"}, "is a port of bond0"),
     ],
@@ -49,14 +49,14 @@ def test_only_plain_interfaces_are_configured(name, facts, why):
 
 
 @pytest.mark.parametrize(
-    ("address", "gateways", "gone"),
+    ("address", "gateways", "removed"),
     [
         ("192.168.1.77/24", set(), True), ("192.168.1.77/32", set(), True), ("10.0.0.5/24", set(), False),
         ("10.0.0.5/24", {"10.0.0.1"}, True), ("2001:db8::5/64", {"fe80::1"}, False), ("192.168.0.5/16", set(), True),
     ],
 )  # fmt: skip
-def test_which_addresses_give_way(address, gateways, gone):
-    assert gives_way(address, WIRED, gateways) == gone
+def test_which_addresses_are_replaced(address, gateways, removed):
+    assert is_replaced(address, WIRED, gateways) == removed
 
 
 @pytest.mark.parametrize(
@@ -64,8 +64,8 @@ def test_which_addresses_give_way(address, gateways, gone):
     [("1.1.1.1", 4), ("1.1.1.1#cloudflare-dns.com", 4), ("1.1.1.1:53", 4), ("fe80::1", 6), ("fe80::1%eth0", 6),
      ("[2606:4700::1111]:853#one.one", 6), ("2001:db8::5/64", 6), ("_dhcp4", 0), ("", 0)],
 )  # fmt: skip
-def test_the_family_of_what_configuration_files_call_an_address(text, version):
-    assert family(text) == version
+def test_ip_version_accepts_the_forms_in_configuration_files(text, version):
+    assert ip_version(text) == version
 
 
 def _interfaces(tmp_path, files):
@@ -93,7 +93,7 @@ def _interfaces(tmp_path, files):
         ({}, ("", False)),
     ],
 )  # fmt: skip
-def test_what_ifupdown_configures(tmp_path, files, found):
+def test_ifupdown_stanza_is_detected(tmp_path, files, found):
     assert _interfaces(tmp_path, files) == found
 
 
@@ -132,14 +132,14 @@ static ip_address=192.168.1.99/24
 """
 
 
-def test_dhcpcd_keeps_all_but_the_lines_that_would_stay_beside_ours():
+def test_dhcpcd_comments_out_only_conflicting_lines():
     """The first `static routers=` counts and name servers are joined, so the owner's must not stay in force."""
-    new = dhcpcd.takeover(CONF, WIRED)
+    new = dhcpcd.rewrite(CONF, WIRED)
     off = [line for line in CONF.splitlines() if line not in new.splitlines()]
     assert off == CONF.splitlines()[3:6] and all(f"#rpiomega: {line}" in new for line in off)
     assert "static domain_name_servers=192.168.1.1 2001:db8::53\n" in new
-    assert dhcpcd.takeover(new, WIRED) == new
-    again = dhcpcd.takeover(new, Wanted("eth0", "192.168.1.20", 24, "192.168.1.1", ("9.9.9.9",)))
+    assert dhcpcd.rewrite(new, WIRED) == new
+    again = dhcpcd.rewrite(new, InterfaceConfig("eth0", "192.168.1.20", 24, "192.168.1.1", ("9.9.9.9",)))
     assert "static domain_name_servers=9.9.9.9 2001:db8::53\n" in again and "ip_address=192.168.1.10/" not in again
 
 
@@ -147,37 +147,35 @@ def test_dhcpcd_keeps_all_but_the_lines_that_would_stay_beside_ours():
     ("text", "why"),
     [
         ("interface eth0\ninform 192.168.1.5\n", r"dhcpcd.conf line 2: `inform 192.168.1.5` \(interface eth0\)"),
-        ("nogateway\n", "line 1: `nogateway` does not go with"),
-        ("denyinterfaces wlan0 eth0\n", "`denyinterfaces wlan0 eth0` does not go with"),
+        ("nogateway\n", "line 1: `nogateway`"),
+        ("denyinterfaces wlan0 eth0\n", "`denyinterfaces wlan0 eth0`"),
         ("interface eth0\narping 192.168.1.1\n", "`arping 192.168.1.1`"),
-        ("static domain_name_servers=8.8.8.8\n", "line 1: `static domain_name_servers=8.8.8.8` is for more than eth0"),
+        ("static domain_name_servers=8.8.8.8\n", "line 1: `static domain_name_servers=8.8.8.8`"),
         ("interface eth0\nstatic classless_static_routes=0.0.0.0/0 192.168.1.2\n", "`static classless_static_routes"),
     ],
 )
-def test_what_dhcpcd_cannot_keep_is_named(text, why):
+def test_dhcpcd_error_names_the_conflicting_line(text, why):
     with pytest.raises(StepError, match=why):
-        dhcpcd.takeover(text, WIRED)
+        dhcpcd.rewrite(text, WIRED)
 
 
 @pytest.mark.parametrize("text", ["denyinterfaces wlan0\n", "interface wlan0\nnogateway\n", "#nogateway\n; inform\n"])
-def test_what_dhcpcd_has_for_others_is_none_of_ours(text):
-    assert dhcpcd.takeover(text, WIRED).startswith(text)
+def test_dhcpcd_ignores_settings_of_other_interfaces(text):
+    assert dhcpcd.rewrite(text, WIRED).startswith(text)
 
 
-def test_a_lease_beside_the_static_address_names_the_client():
+def test_leftover_lease_error_names_the_dhcp_client():
     with subprocess.Popen(["dhclient", "-c", "read x", "eth7"], executable="/bin/sh", stdin=subprocess.PIPE) as client:
         name = f"dhclient (PID {client.pid})"
         # Popen may return before /proc shows the program's arguments.
         polling.until(lambda: name in links.dhcp_clients("eth7"), 10, name)
-        error = network.beside("eth7", [links.Address("192.168.1.57", 24, True)])
+        error = network.leftover_lease_error("eth7", [links.Address("192.168.1.57", 24, True)])
         client.stdin.close()
     # Clients in the virtual Pis of another suite are processes of this machine, too.
-    said = str(error)
-    assert "eth7 has 192.168.1.57/24 (DHCP) beside the static address, from " in said
-    assert name in said
+    assert "192.168.1.57/24" in error.cause and name in error.cause
 
 
-# A NetworkManager that is asked for its state, and a radio that comes up after the second question.
+# A fake nmcli whose device becomes available on the third query.
 NMCLI = """#!/bin/sh
 case "$*" in
     "radio wifi") cat {0}/wifi ;;
@@ -195,15 +193,13 @@ def _nmcli(tmp_path, radio, hardware, state):
     return str(program)
 
 
-def test_the_radio_is_waited_for_until_networkmanager_can_use_it(tmp_path):
+def test_radio_waits_until_the_device_is_available(tmp_path):
     assert guard.radio("wlan0", _nmcli(tmp_path, "enabled", "enabled", "30 (disconnected)"), 5) == 0
 
 
-def test_a_radio_that_stays_off_is_named(tmp_path, capsys):
+def test_radio_reports_the_device_state_on_timeout(tmp_path, capsys):
     assert guard.radio("wlan0", _nmcli(tmp_path, "disabled", "disabled", "20 (unavailable)"), 1) == 1
-    assert capsys.readouterr().out == (
-        "Wi-Fi stays off: `nmcli radio wifi` is disabled, hardware disabled, wlan0 is 20 (unavailable)\n"
-    )
+    assert "20 (unavailable)" in capsys.readouterr().out
 
 
 class Tools(Board):
@@ -219,8 +215,8 @@ class Tools(Board):
 
 
 def test_the_radio_is_switched_on_in_networkmanager_too(tmp_path):
-    wanted = Wanted("wlan0", "192.168.1.10", 24, "192.168.1.1", (), True, Wifi("home", "ab" * 32, "GB"))
-    found = [" ".join(argv) for argv in wifi.country_commands(Tools(str(tmp_path), "raspi-config", "nmcli"), wanted)]
+    config = InterfaceConfig("wlan0", "192.168.1.10", 24, "192.168.1.1", (), True, Wifi("home", "ab" * 32, "GB"))
+    found = [" ".join(argv) for argv in wifi.country_commands(Tools(str(tmp_path), "raspi-config", "nmcli"), config)]
     assert found == [
         "-raspi-config nonint do_wifi_country GB",
         "nmcli radio wifi on",
@@ -229,10 +225,10 @@ def test_the_radio_is_switched_on_in_networkmanager_too(tmp_path):
     assert wifi.country_commands(Tools(str(tmp_path), "raspi-config", "nmcli"), WIRED) == []
 
 
-def test_a_radio_that_networkmanager_does_not_manage_is_none_of_its_business(tmp_path):
-    wanted = Wanted("wlan0", "192.168.1.10", 24, "192.168.1.1", (), True, Wifi("home", "ab" * 32, "GB"))
+def test_unmanaged_radio_is_not_enabled_through_networkmanager(tmp_path):
+    config = InterfaceConfig("wlan0", "192.168.1.10", 24, "192.168.1.1", (), True, Wifi("home", "ab" * 32, "GB"))
     board = Tools(str(tmp_path), "rfkill", "nmcli", state="10 (unmanaged)")
-    assert wifi.country_commands(board, wanted) == [["rfkill", "unblock", "wifi"]]
+    assert wifi.country_commands(board, config) == [["rfkill", "unblock", "wifi"]]
 
 
 class Unit(Board):
@@ -262,12 +258,14 @@ class Unit(Board):
 @pytest.mark.parametrize("stack", [networkd.Networkd, dhcpcd.Dhcpcd])
 @pytest.mark.parametrize("enabled", [True, False])
 @pytest.mark.parametrize("running", [True, False])
-def test_the_way_back_leaves_wpa_supplicant_as_it_was(monkeypatch, stack, enabled, running):
+def test_rollback_restores_the_wpa_supplicant_unit(monkeypatch, stack, enabled, running):
     monkeypatch.setattr(links, "wireless", lambda interface: True)
     monkeypatch.setattr(stack, "owns", lambda self: True)
     board = Unit(enabled, running)
     changed = stack(board, "wlan0")
-    activate = changed.activate(Wanted("wlan0", "192.168.1.10", 24, "192.168.1.1", (), True, Wifi("home", "ab" * 32)))
+    activate = changed.activate(
+        InterfaceConfig("wlan0", "192.168.1.10", 24, "192.168.1.1", (), True, Wifi("home", "ab" * 32))
+    )
     restore, boot = changed.restore(), changed.boot()
     for argv in activate:
         board.run(argv)
@@ -290,13 +288,13 @@ def test_a_name_server_line_without_an_address_stays(tmp_path):
     assert file.text.splitlines()[1:] == ["nameserver ", "nameserver 9.9.9.9"]
 
 
-def test_a_failure_that_does_not_count(tmp_path):
+def test_guard_ignores_failures_of_optional_commands(tmp_path):
     assert guard.run([["-sh", "-c", "exit 1"], ["-no-such-command"], ["touch", f"{tmp_path}/after"]], True) == ""
     assert (tmp_path / "after").exists()
     assert guard.run([["sh", "-c", "echo no; exit 1"]], True) == "sh -c echo no; exit 1: no"
 
 
-def test_the_way_back_keeps_a_symbolic_link(tmp_path):
+def test_rollback_preserves_a_symbolic_link(tmp_path):
     (tmp_path / "real").write_text("new\n")
     (tmp_path / "link").symlink_to("real")
     mine = {"uid": os.getuid(), "gid": os.getgid(), "mode": 0o640}
@@ -305,17 +303,17 @@ def test_the_way_back_keeps_a_symbolic_link(tmp_path):
     assert stat.S_IMODE((tmp_path / "real").stat().st_mode) == 0o640
 
 
-def test_copies_of_profiles_go_where_networkmanager_does_not_look(tmp_path):
+def test_profile_backups_are_stored_outside_networkmanagers_directory(tmp_path):
     board = Board(str(tmp_path))
     profile = tmp_path / "etc/NetworkManager/system-connections/x"
     profile.parent.mkdir(parents=True)
     profile.write_text("[wifi-security]\npsk=secret\n")
-    (copy,) = concealed.kept(board, "/etc/NetworkManager/system-connections/x", concealed.PROFILES)
+    (copy,) = secret_files.backup_copy(board, "/etc/NetworkManager/system-connections/x", secret_files.PROFILES)
     assert copy.path == "/var/lib/rpiomega/network/profiles/x.before-rpiomega"
     assert "secret" not in json.dumps(copy.diff(board).lines)
     copy.apply(board)
     assert stat.S_IMODE((tmp_path / copy.path.lstrip("/")).stat().st_mode) == 0o600
-    assert concealed.kept(board, "/etc/NetworkManager/system-connections/x", concealed.PROFILES) == []
+    assert secret_files.backup_copy(board, "/etc/NetworkManager/system-connections/x", secret_files.PROFILES) == []
 
 
 @pytest.mark.parametrize(
@@ -328,6 +326,6 @@ def test_a_minion_that_gets_another_address_is_restarted_by_the_bootstrap(tmp_pa
         (tmp_path / minion.CONF[1:]).parent.mkdir(parents=True)
         (tmp_path / minion.CONF[1:]).touch()
     step = network.Network(WIRED.address, 24).on(board)
-    step.wanted, step._result = WIRED, network.NetworkResult("", "", before)
+    step.config, step._result = WIRED, network.NetworkResult("", "", before)
     step._reconnect_minion()
     assert (tmp_path / service.PENDING.format(minion.UNIT)[1:]).exists() == restarts

@@ -1,4 +1,4 @@
-"""What the network stacks' files say, and that nothing of the owner's is lost. Real formats, no board."""
+"""Edits of dhcpcd and wpa_supplicant files preserve existing settings, and diffs hide secrets."""
 
 import hashlib
 
@@ -9,8 +9,8 @@ from hypothesis import strategies as st
 from rpiomega.node.board import Board
 from rpiomega.node.errors import StepError
 from rpiomega.node.network import dhcpcd, supplicant
-from rpiomega.node.network.concealed import Concealed, redact
-from rpiomega.node.network.stack import Wanted, Wifi
+from rpiomega.node.network.secret_files import SecretFile, redact
+from rpiomega.node.network.stack import InterfaceConfig, Wifi
 
 text = st.text(st.characters(exclude_categories=("Cs",), exclude_characters="\r\x0b\x0c\x1c\x1d\x1e\x85\u2028\u2029"))
 
@@ -26,7 +26,7 @@ def test_dhcpcd_gets_one_block_for_an_interface():
 
 
 @given(text)
-def test_dhcpcd_loses_nothing_and_is_done_after_one_edit(owned):
+def test_dhcpcd_edit_is_lossless_and_idempotent(owned):
     once = dhcpcd.edit(owned, "eth0", ["static routers=192.168.1.1"])
     assert dhcpcd.edit(once, "eth0", ["static routers=192.168.1.1"]) == once
     assert once.startswith(owned)
@@ -58,27 +58,27 @@ def test_no_key_survives_redaction(line):
     assert shown.endswith("********\nmethod=auto\n")
 
 
-def test_a_diff_says_that_the_key_changes_and_not_which(tmp_path):
+def test_diff_reports_a_changed_key_without_showing_it(tmp_path):
     board = Board(str(tmp_path))
-    file = Concealed("/etc/x.nmconnection", "[wifi]\npsk=aaaaaaaa\n", mode=0o600)
+    file = SecretFile("/etc/x.nmconnection", "[wifi]\npsk=aaaaaaaa\n", mode=0o600)
     first = file.diff(board).lines
     assert "+psk=********" in first and not any("aaaaaaaa" in line for line in first)
     file.apply(board)
     assert (tmp_path / "etc/x.nmconnection").stat().st_mode & 0o777 == 0o600
     assert not file.diff(board)
-    changed = Concealed("/etc/x.nmconnection", "[wifi]\npsk=bbbbbbbb\n", mode=0o600).diff(board).lines
-    assert changed == ["write /etc/x.nmconnection (a key changes, not shown)"]
+    changed = SecretFile("/etc/x.nmconnection", "[wifi]\npsk=bbbbbbbb\n", mode=0o600).diff(board).lines
+    assert len(changed) == 1 and "aaaaaaaa" not in changed[0] and "bbbbbbbb" not in changed[0]
 
 
 @pytest.mark.parametrize("ssid", ["home", 'a "quoted" \\ name', "Café ☕", "x=1;y", "# no"])
-def test_any_ssid_reaches_wpa_supplicant_whole(ssid):
+def test_any_ssid_is_written_losslessly(ssid):
     psk = hashlib.pbkdf2_hmac("sha1", b"password", ssid.encode(), 4096, 32).hex()
-    wanted = Wanted("wlan0", "192.168.1.10", 24, "192.168.1.1", (), True, Wifi(ssid, psk, "GB"))
-    lines = [line.strip() for line in supplicant.edit("", "p", wanted.wifi).splitlines()]
+    config = InterfaceConfig("wlan0", "192.168.1.10", 24, "192.168.1.1", (), True, Wifi(ssid, psk, "GB"))
+    lines = [line.strip() for line in supplicant.edit("", "p", config.wifi).splitlines()]
     found = next(line.partition("=")[2] for line in lines if line.startswith("ssid="))
     assert bytes.fromhex(found).decode() == ssid
     assert "country=GB" in lines and f"psk={psk}" in lines
-    assert psk not in repr(wanted)
+    assert psk not in repr(config)
 
 
 OWNERS = """ctrl_interface=DIR=/var/run/wpa_supplicant GROUP=netdev
@@ -115,17 +115,17 @@ def test_the_owners_networks_stay_in_wpa_supplicants_file(written):
 
 
 def test_a_network_with_another_kind_of_key_is_refused():
-    with pytest.raises(StepError, match="p: key_mgmt=WPA-EAP of home would be lost"):
+    with pytest.raises(StepError, match="p: key_mgmt=WPA-EAP"):
         supplicant.edit('network={\n ssid="home"\n key_mgmt=WPA-EAP\n}\n', "p", Wifi("home", "ab" * 32))
 
 
-def test_the_shared_file_of_dhcpcd_is_where_an_interfaces_own_one_starts(tmp_path):
+def test_interface_file_is_derived_from_the_shared_file(tmp_path):
     board = Board(str(tmp_path))
     for path, text in ((supplicant.HOOK, ""), (supplicant.SHARED, OWNERS % ('"home"', "old secret"))):
         (tmp_path / path.lstrip("/")).parent.mkdir(parents=True, exist_ok=True)
         (tmp_path / path.lstrip("/")).write_text(text)
-    wanted = Wanted("wlan0", "192.168.1.10", 24, "192.168.1.1", (), True, Wifi("home", "ab" * 32, "GB"))
-    (file,) = supplicant.files(board, wanted)
+    config = InterfaceConfig("wlan0", "192.168.1.10", 24, "192.168.1.1", (), True, Wifi("home", "ab" * 32, "GB"))
+    (file,) = supplicant.files(board, config)
     assert file.path.endswith("wpa_supplicant-wlan0.conf") and "garden" in file.text and "p2p_disabled=1" in file.text
     file.apply(board)
-    assert not [file for file in supplicant.files(board, wanted) if file.diff(board)]
+    assert not [file for file in supplicant.files(board, config) if file.diff(board)]

@@ -1,4 +1,4 @@
-"""The way back, run as the board runs it: a program of its own beside its notes."""
+"""The rollback script, run as a standalone program as on the board."""
 
 import json
 import os
@@ -20,9 +20,9 @@ def armed(tmp_path):
     etc.mkdir()
     folder.mkdir()
     program = folder / "guard.py"
-    # The unit's place is the system's, where a test may not go; and no address will come back here.
+    # Redirect the unit to a temporary directory, and shorten the wait for an address that never appears.
     text = Path(guard.__file__).read_text().replace("/etc/systemd/system", str(etc))
-    program.write_text(text.replace("SETTLE = 20", "SETTLE = 1"))
+    program.write_text(text.replace("LINK_TIMEOUT = 20", "LINK_TIMEOUT = 1"))
     mine = {"uid": os.getuid(), "gid": os.getgid()}
     (etc / "edited").write_text("new\n")
     (etc / "added").write_text("new\n")
@@ -48,7 +48,7 @@ def armed(tmp_path):
     return arm
 
 
-def _went_back(etc):
+def _assert_restored(etc):
     assert (etc / "edited").read_bytes() == b"old \xff\n"
     assert stat.S_IMODE((etc / "edited").stat().st_mode) == 0o640
     assert (etc / "removed").read_text() == "was\n"
@@ -56,39 +56,39 @@ def _went_back(etc):
     assert not (etc / "rpiomega-network-guard.service").exists()
 
 
-def test_it_puts_every_file_back_as_it_was(armed):
+def test_rollback_at_boot_restores_every_file(armed):
     etc, folder, run = armed()
     run("boot")
-    _went_back(etc)
+    _assert_restored(etc)
     assert not (folder / "pending.json").exists()
     assert "lost power" in json.loads((folder / "outcome.json").read_text())["why"]
     assert not (etc / "restored").exists()
 
 
-def test_it_puts_back_what_was_below_run_before_the_boot(armed, tmp_path):
-    made = tmp_path / "run/NetworkManager/system-connections/netplan-NM-1.nmconnection"
+def test_rollback_at_boot_recreates_files_in_run(armed, tmp_path):
+    generated = tmp_path / "run/NetworkManager/system-connections/netplan-NM-1.nmconnection"
     mine = {"mode": 0o600, "uid": os.getuid(), "gid": os.getgid()}
-    _, folder, run = armed(files=[{"path": str(made), "text": "was\n", **mine}])
+    _, folder, run = armed(files=[{"path": str(generated), "text": "was\n", **mine}])
     run("boot")
-    assert made.read_text() == "was\n" and not (folder / "pending.json").exists()
+    assert generated.read_text() == "was\n" and not (folder / "pending.json").exists()
 
 
-def test_a_command_that_fails_takes_it_back_at_once_and_is_named(armed):
+def test_failed_activation_rolls_back_and_records_the_error(armed):
     etc, folder, run = armed(activate=[["sh", "-c", "echo no such device; exit 4"], ["touch", "never"]])
     run("activate")
-    _went_back(etc)
+    _assert_restored(etc)
     why = json.loads((folder / "outcome.json").read_text())["why"]
     assert "no such device" in why
     assert (etc / "restored").exists()
 
 
-def test_a_command_that_works_changes_nothing_of_the_files(armed):
+def test_successful_activation_keeps_the_new_files(armed):
     etc, folder, run = armed()
     run("activate")
     assert (folder / "pending.json").exists() and (etc / "edited").read_text() == "new\n"
 
 
-def test_what_was_confirmed_is_left_alone(armed):
+def test_confirmed_change_is_not_rolled_back(armed):
     etc, folder, run = armed()
     (folder / "pending.json").unlink()
     run("rollback")
@@ -96,9 +96,9 @@ def test_what_was_confirmed_is_left_alone(armed):
     assert (etc / "edited").read_text() == "new\n" and (etc / "added").exists()
 
 
-def test_a_guard_that_died_half_way_finishes_the_next_time(armed):
+def test_interrupted_rollback_completes_on_the_next_run(armed):
     etc, folder, run = armed()
     (etc / "added").unlink()
     (etc / "edited").write_bytes(b"old \xff\n")
     run("boot")
-    _went_back(etc)
+    _assert_restored(etc)

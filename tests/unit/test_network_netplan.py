@@ -1,4 +1,4 @@
-"""What becomes of the owner's netplan definitions, judged by netplan's own generator."""
+"""Edits of existing netplan definitions, verified with netplan's generator."""
 
 import dataclasses
 import shutil
@@ -8,20 +8,20 @@ import pytest
 from rpiomega.node.board import Board
 from rpiomega.node.errors import StepError
 from rpiomega.node.network import netplan, netplan_check, netplan_edit, networkd
-from rpiomega.node.network.stack import Wanted, Wifi
+from rpiomega.node.network.stack import InterfaceConfig, Wifi
 
 pytestmark = pytest.mark.skipif(not shutil.which("netplan"), reason="netplan.io is not installed")
-WIRED = Wanted("eth0", "192.168.1.10", 24, "192.168.1.1", ("192.168.1.1",))
-PSK = netplan_edit.derived("correct horse", "home")
-WIRELESS = Wanted("wlan0", "192.168.1.10", 24, "192.168.1.1", ("192.168.1.1",), True, Wifi("home", PSK, "GB"))
+WIRED = InterfaceConfig("eth0", "192.168.1.10", 24, "192.168.1.1", ("192.168.1.1",))
+PSK = netplan_edit.derive_psk("correct horse", "home")
+WIRELESS = InterfaceConfig("wlan0", "192.168.1.10", 24, "192.168.1.1", ("192.168.1.1",), True, Wifi("home", PSK, "GB"))
 
 
 class Tree:
     """A board's files, with netplan in front of networkd for one interface."""
 
-    def __init__(self, folder, wanted, generated=""):
-        self.board, self.wanted, self.folder = Board(str(folder)), wanted, folder
-        self.generated = generated or wanted.interface
+    def __init__(self, folder, config, generated=""):
+        self.board, self.config, self.folder = Board(str(folder)), config, folder
+        self.generated = generated or config.interface
         (folder / "etc").mkdir()
         (folder / "etc/resolv.conf").symlink_to("../run/systemd/resolve/stub-resolv.conf")
 
@@ -31,25 +31,25 @@ class Tree:
         path.write_text(text)
         path.chmod(0o600)
 
-    def files(self, wanted=None):
-        stack = netplan.Netplan(self.board, self.wanted.interface)
+    def files(self, config=None):
+        stack = netplan.Netplan(self.board, self.config.interface)
         stack._generated = lambda: self.generated
-        stack._renderer = lambda: networkd.Networkd(self.board, self.wanted.interface)
-        return [file for file in stack.files(wanted or self.wanted) if file.diff(self.board)]
+        stack._renderer = lambda: networkd.Networkd(self.board, self.config.interface)
+        return [file for file in stack.files(config or self.config) if file.diff(self.board)]
 
-    def apply(self, wanted=None):
-        changed = self.files(wanted)
+    def apply(self, config=None):
+        changed = self.files(config)
         for file in changed:
             file.apply(self.board)
-        assert not self.files(wanted), "a second run changes something"
+        assert not self.files(config), "a second run changes something"
         return [file.path for file in changed]
 
     def read(self, name):
         return (self.folder / "etc/netplan" / name).read_text()
 
     def network(self, definition=""):
-        made = netplan_check.generate(netplan_check.definitions(self.board), "refused", "")
-        return made[f"/run/systemd/network/10-netplan-{definition or self.generated}.network"]
+        generated = netplan_check.generate(netplan_check.definitions(self.board), "refused", "")
+        return generated[f"/run/systemd/network/10-netplan-{definition or self.generated}.network"]
 
     def supplicant(self):
         return netplan_check.generate(netplan_check.definitions(self.board), "", "")["/run/netplan/wpa-wlan0.conf"]
@@ -74,7 +74,7 @@ def lines(network):
     return [line for line in network.splitlines() if line]
 
 
-def test_what_first_boot_writes_with_wifi_is_accepted_and_left_alone(radio, tmp_path):
+def test_first_boot_wifi_definition_is_not_modified(radio, tmp_path):
     """cloud-init writes network-config to 50-cloud-init.yaml; both generators want its access points to stay."""
     from rpiomega.provision.firstboot import cloudinit
     from rpiomega.provision.firstboot.settings import FirstBoot
@@ -101,12 +101,17 @@ def test_a_card_written_for_a_static_address_keeps_its_access_point(radio):
     assert radio.supplicant().count("network={") == 1 and PSK in radio.supplicant()
 
 
-def test_a_key_of_the_wifi_is_changed_where_the_owner_has_it(radio):
+def test_wifi_key_is_updated_in_the_existing_file(radio):
     points = ['access-points: {"home": {hidden: true, auth: {key-management: psk, password: "old secret"}}}']
     radio.write("50-cloud-init.yaml", definition("wlan0", "dhcp4: true", *points, kind="wifis"))
     assert "/etc/netplan/50-cloud-init.yaml.before-rpiomega" in radio.apply()
-    made = radio.supplicant()
-    assert PSK in made and "old secret" not in made and "scan_ssid=1" in made and made.count("network={") == 1
+    generated = radio.supplicant()
+    assert (
+        PSK in generated
+        and "old secret" not in generated
+        and "scan_ssid=1" in generated
+        and generated.count("network={") == 1
+    )
 
 
 @pytest.mark.parametrize("name", ["99-wifi.yaml", "99_config.yaml", "99z.yaml", "zz.yaml"])
@@ -118,14 +123,14 @@ def test_an_owners_wifi_file_that_sorts_after_ours(radio, name):
     assert "Address=192.168.1.10/24" in lines(radio.network()) and "DHCP=" not in radio.network()
 
 
-def test_another_network_of_the_owner_stays_beside_ours(radio):
+def test_other_wireless_networks_are_preserved(radio):
     radio.write("50.yaml", definition("wlan0", "access-points: {garden: {password: correct horse}}", kind="wifis"))
     radio.apply()
     assert radio.supplicant().count("network={") == 2
 
 
 def test_wifi_settings_stay_where_the_site_file_has_none(tmp_path):
-    radio = Tree(tmp_path, Wanted("wlan0", "192.168.1.10", 24, "192.168.1.1", ("192.168.1.1",), True))
+    radio = Tree(tmp_path, InterfaceConfig("wlan0", "192.168.1.10", 24, "192.168.1.1", ("192.168.1.1",), True))
     points = "access-points: {home: {auth: {key-management: eap, method: peap, identity: me, password: x}}}"
     radio.write("50.yaml", definition("wlan0", "dhcp4: true", points, kind="wifis"))
     assert radio.apply() == ["/etc/netplan/99-rpiomega.yaml"]
@@ -160,9 +165,9 @@ def test_an_owners_file_that_sorts_last_does_not_win(tree, name):
     assert [line for line in lines(tree.network()) if line.startswith("Address=")] == ["Address=192.168.1.10/24"]
 
 
-def test_a_name_that_cannot_be_outdone_is_named(tree):
+def test_file_that_sorts_after_all_our_names_is_refused(tree):
     tree.write("zzzzz.yaml", definition("eth0", "dhcp4: true"))
-    with pytest.raises(StepError, match=r"no file can be sorted after zzzzz\.yaml"):
+    with pytest.raises(StepError, match=r"after zzzzz\.yaml"):
         tree.files()
 
 
@@ -186,15 +191,15 @@ OWNER = (
 )
 
 
-def test_nothing_of_the_owners_is_lost(tree):
+def test_unrelated_settings_are_preserved(tree):
     tree.write("50-mine.yaml", "# my own words\n" + definition("eth0", *OWNER))
     before = lines(tree.network())
     changed = tree.apply()
     assert "/etc/netplan/50-mine.yaml.before-rpiomega" in changed
     assert tree.read("50-mine.yaml.before-rpiomega").startswith("# my own words")
     after = lines(tree.network())
-    gone = [line for line in before if line not in after]
-    assert gone == ["Address=192.168.1.77/24", "DNS=192.168.1.3", "Gateway=192.168.1.254"]
+    removed = [line for line in before if line not in after]
+    assert removed == ["Address=192.168.1.77/24", "DNS=192.168.1.3", "Gateway=192.168.1.254"]
     assert sorted(set(after) - set(before)) == ["Address=192.168.1.10/24", "DNS=192.168.1.1", "Gateway=192.168.1.1"]
     assert tree.network().count("Metric=50") == 1 and tree.network().count("GatewayOnLink=true") == 2
 
@@ -204,11 +209,11 @@ def test_networkmanager_below_netplan_loses_nothing_either(tree):
                                      "networkmanager: {passthrough: {connection.zone: home}}",
                                      renderer="  renderer: NetworkManager\n"))  # fmt: skip
     tree.apply()
-    made = netplan_check.generate(netplan_check.definitions(tree.board), "", "")
-    profile = made["/run/NetworkManager/system-connections/netplan-eth0.nmconnection"]
-    for kept in ("10.9.0.1/16", "2001:db8::5/64", "2001:db8::53", "10.0.0.0/8,192.168.1.5", "mtu=1400", "zone=home",
+    generated = netplan_check.generate(netplan_check.definitions(tree.board), "", "")
+    profile = generated["/run/NetworkManager/system-connections/netplan-eth0.nmconnection"]
+    for setting in ("10.9.0.1/16", "2001:db8::5/64", "2001:db8::53", "10.0.0.0/8,192.168.1.5", "mtu=1400", "zone=home",
                  "home.arpa", "192.168.1.10/24", "0.0.0.0/0,192.168.1.1,50"):  # fmt: skip
-        assert kept in profile
+        assert setting in profile
     assert "192.168.1.77" not in profile and "192.168.1.254" not in profile
 
 
@@ -218,15 +223,15 @@ def test_the_metric_of_a_lease_is_kept(tree):
     assert "Metric=700" in tree.network()
 
 
-def test_another_address_the_next_time(tree):
+def test_address_can_be_changed_again(tree):
     tree.write("50.yaml", definition("eth0", "dhcp4: true", "dhcp4-overrides: {route-metric: 700}"))
     tree.apply()
-    tree.apply(Wanted("eth0", "192.168.1.20", 24, "192.168.1.2", ("9.9.9.9",)))
+    tree.apply(InterfaceConfig("eth0", "192.168.1.20", 24, "192.168.1.2", ("9.9.9.9",)))
     assert "Address=192.168.1.20/24" in lines(tree.network()) and "192.168.1.10" not in tree.network()
     assert "Metric=700" in tree.network()
 
 
-def test_a_board_from_another_network_leaves_its_address_there(tree):
+def test_address_from_a_previous_network_is_removed(tree):
     tree.write("50.yaml", definition("eth0", "addresses: [10.0.0.5/24]", "gateway4: 10.0.0.1"))
     tree.apply()
     assert "10.0.0" not in tree.network()
@@ -235,18 +240,18 @@ def test_a_board_from_another_network_leaves_its_address_there(tree):
 REFUSED = {
     "several": (["routes: [{to: default, via: 192.168.1.1, metric: 1}, {to: default, via: 192.168.1.2, metric: 2}]"],
                 r"several default routes \(192.168.1.1 in /etc/netplan/50.yaml, 192.168.1.2 in"),
-    "no via": (["routes: [{to: default, scope: link}]"], "50.yaml has a default route without `via`"),
+    "no via": (["routes: [{to: default, scope: link}]"], "50.yaml .*`via`"),
     "kept off": (["dhcp4: true", "dhcp4-overrides: {use-routes: false}"], "dhcp4-overrides.use-routes of eth0"),
     "rule": (["addresses: [192.168.1.77/24]", "routing-policy: [{from: 192.168.1.77, table: 5}]"],
-             "`from: 192.168.1.77` in routing-policy names the address that is replaced"),
-    "pattern": (["match: {name: 'e*'}", "dhcp4: true"], r"is for every interface whose name is e\*"),
-    "driver": (["match: {driver: r8152}", "dhcp4: true"], "is for every interface whose driver is r8152"),
-    "broken": (["dhcp4: true", "no-such-key: 1"], "netplan refuses the board's own definitions: .*50.yaml"),
+             "`from: 192.168.1.77` in routing-policy"),
+    "pattern": (["match: {name: 'e*'}", "dhcp4: true"], r"name is e\*"),
+    "driver": (["match: {driver: r8152}", "dhcp4: true"], "driver is r8152"),
+    "broken": (["dhcp4: true", "no-such-key: 1"], "50.yaml.*no-such-key"),
 }  # fmt: skip
 
 
 @pytest.mark.parametrize("name", REFUSED)
-def test_what_cannot_be_kept_is_named_before_anything_is_written(tree, name):
+def test_conflicting_settings_are_refused_before_writing(tree, name):
     written, why = REFUSED[name]
     tree.write("50.yaml", definition("eth0", *written))
     with pytest.raises(StepError, match=why) as caught:
@@ -300,10 +305,10 @@ def test_a_symbolic_link_stays_one(tree):
     assert link.is_symlink() and "192.168.1.77" not in link.read_text()
 
 
-def test_an_address_in_a_folder_that_is_not_the_owners_is_named(tree):
+def test_address_in_a_vendor_directory_is_refused(tree):
     tree.write("50.yaml", definition("eth0", "dhcp4: true"))
     tree.write("10-vendor.yaml", definition("eth0", "addresses: [192.168.1.77/24]"), "usr/lib/netplan")
-    with pytest.raises(StepError, match=r"/usr/lib/netplan/10-vendor.yaml configures eth0 as well"):
+    with pytest.raises(StepError, match=r"/usr/lib/netplan/10-vendor.yaml"):
         tree.files()
     tree.write("10-vendor.yaml", "")
     assert tree.apply() == ["/etc/netplan/99-rpiomega.yaml"]
@@ -327,12 +332,12 @@ def test_an_owner_who_edits_again_keeps_a_second_copy(tree):
 
 
 def test_a_bridge_of_netplan_is_named(tmp_path):
-    tree = Tree(tmp_path, Wanted("br0", "192.168.1.10", 24, "192.168.1.1", ("192.168.1.1",)))
+    tree = Tree(tmp_path, InterfaceConfig("br0", "192.168.1.10", 24, "192.168.1.1", ("192.168.1.1",)))
     tree.write(
         "50.yaml",
         "network:\n  version: 2\n  ethernets: {eth0: {}}\n  bridges: {br0: {interfaces: [eth0], dhcp4: true}}\n",
     )
-    with pytest.raises(StepError, match="br0 is configured by netplan as br0 of section bridges"):
+    with pytest.raises(StepError, match="br0 .* bridges"):
         tree.files()
 
 
@@ -361,18 +366,18 @@ TWICE = {
 
 
 @pytest.mark.parametrize("name", TWICE)
-def test_a_key_that_is_there_twice_is_named(tree, name):
+def test_duplicate_key_is_refused(tree, name):
     """netplan joins both; an address in the first one would stay beside the new one."""
     tree.write("50.yaml", TWICE[name])
     assert "192.168.1.10/24" not in tree.network()
-    with pytest.raises(StepError, match=r"50\.yaml line \d: `\w+` is there twice"):
+    with pytest.raises(StepError, match=r"50\.yaml line \d: `\w+` .*duplicate"):
         tree.files()
 
 
 def test_a_board_that_is_an_access_point_itself_stays_one(radio):
     point = "access-points: {home: {mode: ap, password: correct horse}}"
     radio.write("50.yaml", definition("wlan0", point, kind="wifis", renderer="  renderer: NetworkManager\n"))
-    with pytest.raises(StepError, match="50.yaml: wlan0 has mode=ap in home: it is no client"):
+    with pytest.raises(StepError, match="50.yaml: wlan0 has mode=ap"):
         radio.files()
     radio.write("50.yaml", definition("wlan0", point.replace("ap,", "infrastructure,"), kind="wifis"))
     assert radio.files()

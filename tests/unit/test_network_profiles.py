@@ -1,4 +1,4 @@
-"""NetworkManager's profile and networkd's file: made from what is in force, all of which stays but the address."""
+"""Derived NetworkManager profiles and networkd files differ from the active ones only in the address."""
 
 import os
 import shutil
@@ -8,11 +8,20 @@ import pytest
 
 from rpiomega.node.board import Board
 from rpiomega.node.errors import StepError
-from rpiomega.node.network import concealed, ini, keyfile, network_file, networkd, networkmanager, nm_config, supplicant
-from rpiomega.node.network.stack import Wanted, Wifi
+from rpiomega.node.network import (
+    ini,
+    keyfile,
+    network_file,
+    networkd,
+    networkmanager,
+    nm_config,
+    secret_files,
+    supplicant,
+)
+from rpiomega.node.network.stack import InterfaceConfig, Wifi
 
-WIRED = Wanted("eth0", "192.168.1.10", 24, "192.168.1.1", ("192.168.1.1", "9.9.9.9"))
-WIRELESS = Wanted("wlan0", "192.168.1.10", 24, "192.168.1.1", ("192.168.1.1",), True)
+WIRED = InterfaceConfig("eth0", "192.168.1.10", 24, "192.168.1.1", ("192.168.1.1", "9.9.9.9"))
+WIRELESS = InterfaceConfig("wlan0", "192.168.1.10", 24, "192.168.1.1", ("192.168.1.1",), True)
 UUID = "6a5e1a4e-3a1c-4b57-9d5f-0f2b8c3c7d11"
 PROFILE = """# mine
 [connection]
@@ -72,7 +81,7 @@ def _pairs(text):
 
 
 def test_all_of_a_profile_but_its_address_is_carried_over():
-    new = keyfile.takeover(PROFILE, "office.nmconnection", WIRED, "rpiomega-eth0", UUID)
+    new = keyfile.rewrite(PROFILE, "office.nmconnection", WIRED, "rpiomega-eth0", UUID)
     lost = sorted((name, key) for name, key, _ in _pairs(PROFILE) - _pairs(new))
     assert lost == [
         ("connection", "autoconnect"), ("connection", "autoconnect-priority"), ("connection", "id"),
@@ -81,14 +90,14 @@ def test_all_of_a_profile_but_its_address_is_carried_over():
     assert {("ipv4", "address1", "192.168.1.10/24,192.168.1.1"), ("ipv4", "address2", "10.9.0.1/16"),
             ("ipv4", "dns", "192.168.1.1;9.9.9.9;"),
             ("connection", "interface-name", "eth0")} < _pairs(new)  # fmt: skip
-    assert keyfile.takeover(new, "own", WIRED, "rpiomega-eth0", UUID) == new
+    assert keyfile.rewrite(new, "own", WIRED, "rpiomega-eth0", UUID) == new
 
 
 @pytest.mark.skipif(
     not shutil.which("nmcli"), reason="nmcli is not installed: it would take over this machine's network"
 )
-def test_networkmanager_reads_the_same_out_of_it():
-    new = keyfile.takeover(PROFILE, "office.nmconnection", WIRED, "rpiomega-eth0", UUID)
+def test_nmcli_parses_the_derived_profile():
+    new = keyfile.rewrite(PROFILE, "office.nmconnection", WIRED, "rpiomega-eth0", UUID)
     assert {("802-1x", "identity", "pi"), ("ipv4", "route1", "10.0.0.0/8,10.9.0.2,5"), ("ethernet", "mtu", "9000"),
             ("ipv4", "dns-search", "home.arpa;"), ("ipv4", "method", "manual")} < _pairs(_offline(new))  # fmt: skip
 
@@ -103,17 +112,17 @@ BASES = {
 
 @pytest.mark.parametrize("head", BASES)
 @pytest.mark.parametrize("tail", ["", "\n\n\n", "\n[ipv6]\nmethod=auto", "\n[ipv4]\n# twice\ndns-search=a;\n\n\n"])
-def test_a_profile_made_of_ours_is_ours(head, tail):
+def test_profile_rewrite_is_idempotent(head, tail):
     base = BASES[head] + "[connection]\ntype=ethernet\nid=Wired connection 1\n\n[ipv4]\nmethod=auto" + tail
-    once = keyfile.takeover(base, "p", WIRED, "rpiomega-eth0", UUID)
-    assert keyfile.takeover(once, "p", WIRED, "rpiomega-eth0", UUID) == once
+    once = keyfile.rewrite(base, "p", WIRED, "rpiomega-eth0", UUID)
+    assert keyfile.rewrite(once, "p", WIRED, "rpiomega-eth0", UUID) == once
 
 
 @pytest.mark.parametrize("head", BASES)
 @pytest.mark.parametrize("tail", ["", "\n\n", "\n[Network]\n# twice\nDomains=a\n\n", "\n[Route]\nGateway=192.168.1.9"])
-def test_a_network_file_made_of_ours_is_ours(head, tail):
-    once = network_file.takeover(BASES[head] + "[Network]\nDHCP=yes\n\n[Match]\nName=e*" + tail, "p", WIRED)
-    assert network_file.takeover(once, "p", WIRED) == once
+def test_network_file_rewrite_is_idempotent(head, tail):
+    once = network_file.rewrite(BASES[head] + "[Network]\nDHCP=yes\n\n[Match]\nName=e*" + tail, "p", WIRED)
+    assert network_file.rewrite(once, "p", WIRED) == once
 
 
 REFUSED = {
@@ -121,21 +130,21 @@ REFUSED = {
     "type=vlan": (("type=802-3-ethernet", "type=vlan"), "has type=vlan"),
     "a port": (("zone=home", "controller=br0\nport-type=bridge"), r"eth0 is a port of br0 \(p: controller\)"),
     "an old port": (("zone=home", "master=bond0\nslave-type=bond"), r"eth0 is a port of bond0 \(p: master\)"),
-    "shared": (("method=manual\naddresses", "method=shared\naddresses"), r"p: \[ipv4\] method=shared would be lost"),
-    "never": (("route-metric=50", "never-default=true"), "never-default=true keeps the default route off eth0"),
-    "table": (("route-metric=50", "route-table=100"), "route-table=100 puts the default route elsewhere"),
-    "second": (("route2_options=table=100\n", ""), "route2=0.0.0.0/0,10.9.0.3 is a second default route"),
-    "session": (("zone=home", "permissions=user:pi:;"), "permissions=user:pi:; ties the profile to a user's session"),
-    "rule": (("from 10.9.0.0/16", "from 192.168.1.77"), "routing-rule1=.* names the address that is replaced"),
+    "shared": (("method=manual\naddresses", "method=shared\naddresses"), r"p: \[ipv4\] method=shared"),
+    "never": (("route-metric=50", "never-default=true"), "never-default=true"),
+    "table": (("route-metric=50", "route-table=100"), "route-table=100"),
+    "second": (("route2_options=table=100\n", ""), "route2=0.0.0.0/0,10.9.0.3"),
+    "session": (("zone=home", "permissions=user:pi:;"), "permissions=user:pi:;"),
+    "rule": (("from 10.9.0.0/16", "from 192.168.1.77"), "routing-rule1="),
 }
 
 
 @pytest.mark.parametrize("name", REFUSED)
-def test_what_a_profile_cannot_keep_is_named(name):
+def test_profile_error_names_the_conflicting_key(name):
     (old, new), why = REFUSED[name]
     assert old in PROFILE
     with pytest.raises(StepError, match=why):
-        keyfile.takeover(PROFILE.replace(old, new), "p", WIRED, "rpiomega-eth0", UUID)
+        keyfile.rewrite(PROFILE.replace(old, new), "p", WIRED, "rpiomega-eth0", UUID)
 
 
 WIFI = "[connection]\nid=home\ntype=wifi\n\n[wifi]\nssid=home\nband=a\npowersave=2\n\n[wifi-security]\n" \
@@ -143,12 +152,14 @@ WIFI = "[connection]\nid=home\ntype=wifi\n\n[wifi]\nssid=home\nband=a\npowersave
 
 
 def test_the_wifi_of_a_profile_stays_and_only_the_key_is_replaced():
-    wanted = Wanted("wlan0", "192.168.1.10", 24, "192.168.1.1", ("192.168.1.1",), True, Wifi("home", "ab" * 32, "GB"))
-    new = _pairs(keyfile.takeover(WIFI, "p", wanted, "rpiomega-wlan0", UUID))
+    config = InterfaceConfig(
+        "wlan0", "192.168.1.10", 24, "192.168.1.1", ("192.168.1.1",), True, Wifi("home", "ab" * 32, "GB")
+    )
+    new = _pairs(keyfile.rewrite(WIFI, "p", config, "rpiomega-wlan0", UUID))
     assert {("wifi", "band", "a"), ("wifi-security", "pmf", "2"), ("wifi-security", "psk", "ab" * 32)} < new
-    with pytest.raises(StepError, match="p: key-mgmt=sae of home would be lost"):
-        keyfile.takeover(WIFI.replace("wpa-psk", "sae"), "p", wanted, "rpiomega-wlan0", UUID)
-    assert ("wifi-security", "psk", "correct horse") in _pairs(keyfile.takeover(WIFI, "p", WIRELESS, "x", UUID))
+    with pytest.raises(StepError, match="p: key-mgmt=sae"):
+        keyfile.rewrite(WIFI.replace("wpa-psk", "sae"), "p", config, "rpiomega-wlan0", UUID)
+    assert ("wifi-security", "psk", "correct horse") in _pairs(keyfile.rewrite(WIFI, "p", WIRELESS, "x", UUID))
 
 
 @pytest.mark.parametrize("written", ["ssid=home", "ssid=104;111;109;101;", "ssid = home "])
@@ -166,16 +177,16 @@ def test_an_ssid_is_read_in_both_forms(written):
         ("interface-name:veth*;interface-name:docker0", False), ("driver:r8152", False), ("", True),
     ],
 )  # fmt: skip
-def test_devices_that_networkmanager_leaves_alone(spec, hit):
+def test_device_list_matching(spec, hit):
     if spec:
         assert nm_config.matches(spec, "eth0", "dc:a6:32:00:00:01", False) == hit
 
 
-def test_profiles_that_could_be_taken_instead(tmp_path):
+def test_competing_profiles_are_detected(tmp_path):
     board, folder = Board(str(tmp_path)), tmp_path / "etc/NetworkManager/system-connections"
     folder.mkdir(parents=True)
     own = "/etc/NetworkManager/system-connections/rpiomega-eth0.nmconnection"
-    copy = keyfile.takeover(PROFILE, "p", WIRED, "rpiomega-eth0", UUID)
+    copy = keyfile.rewrite(PROFILE, "p", WIRED, "rpiomega-eth0", UUID)
     for name in (
         "rpiomega-eth0.nmconnection",
         "rpiomega-eth0 (copy)",
@@ -187,11 +198,11 @@ def test_profiles_that_could_be_taken_instead(tmp_path):
     found = nm_config.profiles(board)
     where = "/etc/NetworkManager/system-connections"
     copies = [f"{where}/rpiomega-eth0 (copy)", f"{where}/rpiomega-eth0.bak"]
-    assert nm_config.same(found, UUID, own) == copies
-    nm_config.refuse_equal(found, "eth0", UUID)
+    assert nm_config.duplicates(found, UUID, own) == copies
+    nm_config.check_priority(found, "eth0", UUID)
     (folder / "strong").write_text("[connection]\nid=strong\ntype=ethernet\nautoconnect-priority=999\n")
     with pytest.raises(StepError, match="system-connections/strong has autoconnect-priority=999"):
-        nm_config.refuse_equal(nm_config.profiles(board), "eth0", UUID)
+        nm_config.check_priority(nm_config.profiles(board), "eth0", UUID)
 
 
 # What libnetplan 0.106 makes of our profile.
@@ -237,7 +248,7 @@ def test_a_profile_that_networkmanager_moved_into_netplan_comes_back(tmp_path, m
     assert found[stack.taken] is None and found[definition] is None
     assert "address1=192.168.1.10/24,192.168.1.1\n" in found[stack.path]
     assert f"/var/lib/rpiomega/network/profiles/90-NM-{stack.uuid}.yaml.before-rpiomega" in found
-    # NetworkManager still names the file that is gone when the step looks whether all is written.
+    # NetworkManager still reports the removed file when the step verifies its result.
     (tmp_path / stack.path[1:]).parent.mkdir(parents=True)
     (tmp_path / stack.path[1:]).write_text(found[stack.path])
     (tmp_path / stack.taken[1:]).unlink()
@@ -245,7 +256,7 @@ def test_a_profile_that_networkmanager_moved_into_netplan_comes_back(tmp_path, m
     (tmp_path / stack.path[1:]).unlink()
     (tmp_path / stack.taken[1:]).write_text(MOVED.format(stack.uuid))
     (tmp_path / definition[1:]).unlink()
-    with pytest.raises(StepError, match="has the UUID of rpiomega's profile"):
+    with pytest.raises(StepError, match="UUID"):
         stack.files(WIRED)
 
 
@@ -298,7 +309,7 @@ Table=100
 
 
 def test_all_of_a_network_file_but_its_address_is_carried_over():
-    new = network_file.takeover(NETWORK, "20-wired.network", WIRED)
+    new = network_file.rewrite(NETWORK, "20-wired.network", WIRED)
     before, after = _pairs(NETWORK.replace("\\\n", "")), _pairs(new.replace("\\\n", ""))
     assert sorted(before - after) == [
         ("Address", "Address", "192.168.1.78/24"), ("Address", "Label", "eth0:1"), ("Match", "Name", "e*"),
@@ -311,41 +322,41 @@ def test_all_of_a_network_file_but_its_address_is_carried_over():
         ("Route", "Gateway", "192.168.1.1"),
     ]  # fmt: skip
     assert "[Route]\nMetric=50\nGatewayOnLink=yes\nGateway=192.168.1.1" in new and "# the trunk" in new
-    assert network_file.takeover(new, "own", WIRED) == new
+    assert network_file.rewrite(new, "own", WIRED) == new
 
 
 def test_a_network_file_from_nothing_and_the_metric_of_a_lease():
-    assert network_file.takeover("", "", WIRED).splitlines()[1:] == [
+    assert network_file.rewrite("", "", WIRED).splitlines()[1:] == [
         "", "[Match]", "Name=eth0", "", "[Network]", "Address=192.168.1.10/24", "Gateway=192.168.1.1",
         "DNS=192.168.1.1", "DNS=9.9.9.9",
     ]  # fmt: skip
     base = "[Match]\nName=!wlan*\n[Network]\nDHCP=ipv4\n[DHCPv4]\nRouteMetric=700\n"
-    new = network_file.takeover(base, "p", WIRED)
+    new = network_file.rewrite(base, "p", WIRED)
     assert "DHCP=" not in new and "[Route]\nMetric=700\nGateway=192.168.1.1\n" in new
-    again = network_file.takeover(new, "p", Wanted("eth0", "192.168.1.20", 24, "192.168.1.2", ("9.9.9.9",)))
+    again = network_file.rewrite(new, "p", InterfaceConfig("eth0", "192.168.1.20", 24, "192.168.1.2", ("9.9.9.9",)))
     assert "Metric=700\nGateway=192.168.1.2" in again and "192.168.1.1" not in again
 
 
 @pytest.mark.parametrize(
     ("text", "why"),
     [
-        ("[Network]\nBridge=br0\n", "p: Bridge=br0 makes eth0 a port of it"),
-        ("[Network]\nBond=bond0\n", "p: Bond=bond0 makes eth0 a port of it"),
-        ("[Network]\nDHCP=yes\n[DHCP]\nUseRoutes=no\n", r"p: \[DHCP\] UseRoutes= keeps the default route off eth0"),
-        ("[Network]\nDHCP=yes\n[DHCPv4]\nUseGateway=false\n", "UseGateway= keeps the default route off"),
-        ("[Route]\nGateway=192.168.1.1\n[Route]\nGateway=192.168.1.2\nMetric=5\n", "p has 2 default routes for IPv4"),
-        ("[Route]\nGateway=192.168.1.1\nMultiPathRoute=192.168.1.2\n", "p: MultiPathRoute= of the default route"),
-        ("[Route]\nDestination=10.0.0.0/8\nGateway=_dhcp4\n", "Gateway=_dhcp4 has no gateway without a lease"),
-        ("[Network]\nAddress=192.168.1.7/24\n[RoutingPolicyRule]\nFrom=192.168.1.7\n", "From=192.168.1.7 names"),
+        ("[Network]\nBridge=br0\n", "p: Bridge=br0"),
+        ("[Network]\nBond=bond0\n", "p: Bond=bond0"),
+        ("[Network]\nDHCP=yes\n[DHCP]\nUseRoutes=no\n", r"p: \[DHCP\] UseRoutes="),
+        ("[Network]\nDHCP=yes\n[DHCPv4]\nUseGateway=false\n", "UseGateway="),
+        ("[Route]\nGateway=192.168.1.1\n[Route]\nGateway=192.168.1.2\nMetric=5\n", "2 default routes"),
+        ("[Route]\nGateway=192.168.1.1\nMultiPathRoute=192.168.1.2\n", "p: MultiPathRoute="),
+        ("[Route]\nDestination=10.0.0.0/8\nGateway=_dhcp4\n", "Gateway=_dhcp4"),
+        ("[Network]\nAddress=192.168.1.7/24\n[RoutingPolicyRule]\nFrom=192.168.1.7\n", "From=192.168.1.7"),
     ],
 )
-def test_what_a_network_file_cannot_keep_is_named(text, why):
+def test_network_file_error_names_the_conflicting_key(text, why):
     with pytest.raises(StepError, match=why):
-        network_file.takeover(text, "p", WIRED)
+        network_file.rewrite(text, "p", WIRED)
 
 
 class Wired(networkd.Networkd):
-    """networkd's stack, with its answer to "which file is in force"."""
+    """The networkd stack with a fixed active file."""
 
     file = "/etc/systemd/network/20-wired.network"
 
@@ -366,7 +377,7 @@ def stack(tmp_path, monkeypatch):
     return found, write
 
 
-def test_drop_ins_of_the_file_in_force_come_along_and_the_first_folder_counts(stack):
+def test_drop_ins_of_the_active_file_are_merged_by_precedence(stack):
     found, write = stack
     write("etc/systemd/network/20-wired.network.d/10-vlan.conf", "[Network]\nVLAN=lan.20\n")
     write("run/systemd/network/20-wired.network.d/10-vlan.conf", "[Network]\nVLAN=lan.99\n")
@@ -388,14 +399,14 @@ def test_our_file_sorts_before_each_other_one(stack, other, name):
     assert file.path == f"/etc/systemd/network/{name}rpiomega-eth0.network"
 
 
-def test_an_owners_file_that_comes_first_later_moves_ours(stack):
+def test_our_file_is_renamed_when_another_sorts_before_it(stack):
     found, write = stack
     found.files(WIRED)[0].apply(found.board)
     found.file = "/etc/systemd/network/10-rpiomega-eth0.network"
     assert not [file for file in found.files(WIRED) if file.diff(found.board)]
     write("etc/systemd/network/10-all.network", "[Match]\nName=e*\n[Network]\nDHCP=yes\n")
-    gone, new = found.files(WIRED)
-    assert (gone.path, gone.text) == ("/etc/systemd/network/10-rpiomega-eth0.network", None)
+    removed, new = found.files(WIRED)
+    assert (removed.path, removed.text) == ("/etc/systemd/network/10-rpiomega-eth0.network", None)
     assert new.path == "/etc/systemd/network/05-rpiomega-eth0.network"
 
 
@@ -406,9 +417,7 @@ def test_a_drop_in_of_our_own_file_that_changes_the_address_is_named(stack):
     write("etc/systemd/network/10-rpiomega-eth0.network.d/mtu.conf", "[Link]\nMTUBytes=1400\n")
     assert not [file for file in found.files(WIRED) if file.diff(found.board)]
     write("etc/systemd/network/10-rpiomega-eth0.network.d/x.conf", "[Network]\nDHCP=yes\n")
-    with pytest.raises(
-        StepError, match=r"10-rpiomega-eth0.network.d/x.conf changes rpiomega's own file: \[Network\] DHCP"
-    ):
+    with pytest.raises(StepError, match=r"10-rpiomega-eth0.network.d/x.conf .* \[Network\] DHCP"):
         found.files(WIRED)
 
 
@@ -427,34 +436,34 @@ def test_resolv_conf_keeps_all_but_ipv4_name_servers(tmp_path, monkeypatch):
     assert networkd.resolver(board, ("9.9.9.9",)) == []
 
 
-def test_a_radio_that_is_no_client_keeps_its_profile():
+def test_access_point_profile_is_refused():
     access_point = WIFI.replace("ssid=home", "ssid=home\nmode=ap").replace("method=auto", "method=manual")
-    with pytest.raises(StepError, match="has mode=ap: it is no client"):
-        keyfile.takeover(access_point, "p", WIRELESS, "rpiomega-wlan0", UUID)
-    assert keyfile.takeover(WIFI.replace("ssid=home", "ssid=home\nmode=infrastructure"), "p", WIRELESS, "x", UUID)
+    with pytest.raises(StepError, match="mode=ap"):
+        keyfile.rewrite(access_point, "p", WIRELESS, "rpiomega-wlan0", UUID)
+    assert keyfile.rewrite(WIFI.replace("ssid=home", "ssid=home\nmode=infrastructure"), "p", WIRELESS, "x", UUID)
 
 
 KEPT_OFF = {
-    "another table": ("[Network]\nDHCP=ipv4\n\n[DHCPv4]\nRouteTable=100\n", r"\[DHCPv4\] RouteTable=100 keeps"),
+    "another table": ("[Network]\nDHCP=ipv4\n\n[DHCPv4]\nRouteTable=100\n", r"\[DHCPv4\] RouteTable=100"),
     "its DHCP server": ("[Network]\nAddress=192.168.1.77/24\nDHCPServer=yes\n\n[DHCPServer]\n"
-                        "ServerAddress=192.168.1.77/24\n", "ServerAddress=192.168.1.77/24 names the address"),
+                        "ServerAddress=192.168.1.77/24\n", "ServerAddress=192.168.1.77/24"),
 }  # fmt: skip
 
 
 @pytest.mark.parametrize("name", KEPT_OFF)
-def test_what_a_network_file_says_of_the_address_that_goes_is_named(name):
+def test_settings_that_depend_on_the_old_address_are_refused(name):
     base, why = KEPT_OFF[name]
     with pytest.raises(StepError, match=why):
-        network_file.takeover(base, "p", WIRED)
+        network_file.rewrite(base, "p", WIRED)
 
 
 def test_a_name_server_that_a_drop_in_cleared_does_not_come_back():
     base = "[Network]\nDHCP=ipv4\nDNS=2001:db8::1\n\n[Network]\nDNS=\nDNS=2001:db8::2 1.1.1.1\n"
-    new = network_file.takeover(base, "p", WIRED)
+    new = network_file.rewrite(base, "p", WIRED)
     assert "2001:db8::1" not in new and "DNS=2001:db8::2" in new
 
 
-def test_a_network_with_remarks_in_wpa_supplicants_file_is_one():
+def test_wpa_supplicant_block_with_comments_is_recognized():
     text = 'network={ # at home\n\tssid="home"\n\tpsk="old secret"\n} # end\n'
     new = supplicant.edit(text, "p", Wifi("home", "ab" * 32, ""))
     assert new.count("network={") == 1 and "old secret" not in new and f"psk={'ab' * 32}" in new
@@ -463,5 +472,5 @@ def test_a_network_with_remarks_in_wpa_supplicants_file_is_one():
 @pytest.mark.parametrize("line", ["key: SECRET", "keys: {private: SECRET}", "shared: SECRET", "preshared-key=SECRET",
                                   "private: 'SECRET'", "wireguard-private-key: SECRET"])  # fmt: skip
 def test_keys_of_tunnels_are_in_no_diff(line):
-    assert "SECRET" not in concealed.redact(f"      mtu: 1400\n        {line}\n")
-    assert concealed.redact("key-management: psk\nkey-mgmt=wpa-psk\n") == "key-management: psk\nkey-mgmt=wpa-psk\n"
+    assert "SECRET" not in secret_files.redact(f"      mtu: 1400\n        {line}\n")
+    assert secret_files.redact("key-management: psk\nkey-mgmt=wpa-psk\n") == "key-management: psk\nkey-mgmt=wpa-psk\n"

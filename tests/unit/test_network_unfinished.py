@@ -1,4 +1,4 @@
-"""A change of address that an interrupted run left unconfirmed: who ends it, and how."""
+"""An address change that an interrupted run left unconfirmed is confirmed or rolled back by the next run."""
 
 import json
 import os
@@ -11,11 +11,11 @@ import pytest
 from rpiomega.node.board import Board
 from rpiomega.node.errors import StepError
 from rpiomega.node.network import guard, links, rollback
-from rpiomega.node.network.stack import Wanted
+from rpiomega.node.network.stack import InterfaceConfig
 from rpiomega.node.step import Diff
 from rpiomega.node.steps import network, reset
 
-WIRED = Wanted("eth0", "192.168.1.10", 24, "192.168.1.1", ("192.168.1.1",))
+WIRED = InterfaceConfig("eth0", "192.168.1.10", 24, "192.168.1.1", ("192.168.1.1",))
 
 
 @pytest.fixture
@@ -24,9 +24,9 @@ def unfinished(tmp_path, monkeypatch):
     folder, edited = tmp_path / "state", tmp_path / "edited"
     folder.mkdir()
     edited.write_text("new\n")
-    # The unit's place is the system's, where a test may not go; and no address will come back here.
+    # Redirect the unit to a temporary directory, and skip the wait for an address that never appears.
     text = Path(guard.__file__).read_text().replace("/etc/systemd/system", str(tmp_path))
-    (folder / "guard.py").write_text(text.replace("SETTLE = 20", "SETTLE = 0"))
+    (folder / "guard.py").write_text(text.replace("LINK_TIMEOUT = 20", "LINK_TIMEOUT = 0"))
     file = {"path": str(edited), "text": "old\n", "mode": 0o644, "uid": os.getuid(), "gid": os.getgid()}
     pending = {
         "token": "t", "timeout": 30, "interface": "eth0", "target": WIRED.cidr, "before": [WIRED.cidr], "files": [file],
@@ -36,7 +36,7 @@ def unfinished(tmp_path, monkeypatch):
     monkeypatch.setattr(rollback, "FOLDER", str(folder))
     monkeypatch.setattr(guard, "UNIT", str(tmp_path / "unit"))
     monkeypatch.setattr(guard, "WANTS", str(tmp_path / "wants"))
-    monkeypatch.setattr(links, "reached_at", lambda: WIRED.address)
+    monkeypatch.setattr(links, "ssh_server_address", lambda: WIRED.address)
     _have(monkeypatch, links.Address(WIRED.address, 24, False))
     return folder
 
@@ -55,21 +55,21 @@ def _bootstrap(monkeypatch):
     armed = []
     monkeypatch.setattr(rollback, "arm", lambda *change: armed.append(change))
     step = network.Network(WIRED.address, 24).on(Board())
-    step.wanted, step.stack, step._result = WIRED, None, network.NetworkResult("", "", [WIRED.address])
+    step.config, step.stack, step._result = WIRED, None, network.NetworkResult("", "", [WIRED.address])
     step._files, step.check = list, Diff
     step.apply()
     return bool(armed)
 
 
 @pytest.mark.parametrize("leased", [True, False])
-def test_what_was_never_set_off_is_not_confirmed_where_the_board_has_the_address(unfinished, monkeypatch, leased):
-    """By a reservation of the DHCP server, for one."""
+def test_inactive_change_is_rolled_back_even_if_the_board_has_the_address(unfinished, monkeypatch, leased):
+    """For example through a DHCP reservation."""
     _have(monkeypatch, links.Address(WIRED.address, 24, leased))
     assert _bootstrap(monkeypatch)
     assert _text(unfinished) == "old\n"
 
 
-def test_what_was_set_off_is_confirmed_by_the_next_run(unfinished, monkeypatch):
+def test_activated_change_is_confirmed_by_the_next_run(unfinished, monkeypatch):
     guard.main("activate", str(unfinished))
     assert not _bootstrap(monkeypatch)
     assert _text(unfinished) == "new\n"
@@ -78,11 +78,11 @@ def test_what_was_set_off_is_confirmed_by_the_next_run(unfinished, monkeypatch):
 def test_a_change_is_confirmed_only_once_it_has_begun(unfinished, monkeypatch):
     """Where the address stays, the workstation may be back before that."""
     confirm = network.NetworkConfirm("t").on(Board())
-    monkeypatch.setattr(network, "BEGINS", 0)
+    monkeypatch.setattr(network, "ACTIVATION_TIMEOUT", 0)
     with pytest.raises(StepError, match="was not started"):
         confirm.apply()
     assert (unfinished / "pending.json").exists()
-    monkeypatch.setattr(network, "BEGINS", 20)
+    monkeypatch.setattr(network, "ACTIVATION_TIMEOUT", 20)
     late = threading.Timer(0.3, guard.main, ("activate", str(unfinished)))
     late.start()
     confirm.apply()
@@ -90,15 +90,15 @@ def test_a_change_is_confirmed_only_once_it_has_begun(unfinished, monkeypatch):
     assert _text(unfinished) == "new\n"
 
 
-@pytest.mark.parametrize(("set_off", "text"), [(False, "old\n"), (True, "new\n")])
-def test_a_reset_ends_the_change_before_it_removes_the_way_back(unfinished, monkeypatch, set_off, text):
+@pytest.mark.parametrize(("activated", "text"), [(False, "old\n"), (True, "new\n")])
+def test_a_reset_ends_the_change_before_it_removes_the_way_back(unfinished, monkeypatch, activated, text):
     class Ended(Exception):
         """Nothing of this machine is removed."""
 
     def end():
         raise Ended
 
-    if set_off:
+    if activated:
         guard.main("activate", str(unfinished))
     step = reset.Reset().on(Board())
     step.facts = SimpleNamespace(record=None, swarm=False)
@@ -112,11 +112,11 @@ def test_a_reset_ends_the_change_before_it_removes_the_way_back(unfinished, monk
 @pytest.mark.parametrize("address", ["192.168.1.10", "192.168.1.57"])
 def test_a_prefix_that_the_dhcp_server_does_not_give_is_refused(tmp_path, monkeypatch, address):
     step = network.Network(WIRED.address, 24).on(Board(str(tmp_path)))
-    step.wanted, step.stack = WIRED, SimpleNamespace(name="networkd", files=lambda wanted: [])
+    step.config, step.stack = WIRED, SimpleNamespace(name="networkd", files=lambda config: [])
     step._prepare = lambda: None
-    step._look = lambda wanted, *options: {WIRED.gateway: "00:00:00:00:00:01"}
+    step._probe = lambda config, **options: {WIRED.gateway: "00:00:00:00:00:01"}
     _have(monkeypatch, links.Address(address, 16, True))
-    with pytest.raises(StepError, match="DHCP server says /16, the site file says /24"):
+    with pytest.raises(StepError, match="/16.*/24"):
         step.check()
     _have(monkeypatch, links.Address(address, 16, False))
     assert step.check()

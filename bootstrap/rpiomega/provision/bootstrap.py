@@ -159,7 +159,7 @@ class Bootstrap:
     def _address(self, remote: Remote, row: Row, node: SiteNode) -> Remote:
         """Bring the node to its static address, before Salt gets an address; return the connection there."""
         job = static_address.step(self.site, node, self.site_file.parent)
-        remote, said = static_address.settle(remote, row.event, job, self.session.dry_run)
+        remote, said = static_address.configure(remote, row.event, job, self.session.dry_run)
         if said:
             row.notes.append(said)
         return remote

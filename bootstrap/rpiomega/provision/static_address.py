@@ -1,7 +1,7 @@
-"""Gives a board its static address. The board undoes the change unless the workstation confirms it in time.
+"""Changes a board's address from the workstation. The board rolls back unless the change is confirmed in time.
 
-The board writes the new configuration and starts a timer that undoes it. The workstation connects to the new address,
-checks that the host key is the same, and stops the timer. In every other case the board goes back to its old address.
+The board writes the new configuration and starts a rollback timer. The workstation connects to the new address, checks
+that the host key is unchanged, and stops the timer.
 """
 
 from __future__ import annotations
@@ -14,9 +14,9 @@ from pathlib import Path
 from typing import Any
 
 from omega.core.polling import TimedOut, until
-from rpiomega.errors import NodeError, Stopped
+from rpiomega.errors import NodeError, Stopped, last_line
 from rpiomega.node.network.stack import Wifi
-from rpiomega.node.network.wifi import derived
+from rpiomega.node.network.wifi import derive_psk
 from rpiomega.node.steps.network import Network, NetworkConfirm, NetworkResult, ReadNetworkStatus
 from rpiomega.remote import known_hosts
 from rpiomega.remote.node import Node
@@ -27,13 +27,13 @@ from rpiomega.site import Site
 SECRET = "RPIOMEGA_WIFI_SECRET"
 # Seconds of the board's timeout that are reserved for the confirmation itself.
 MARGIN = 5.0
-# Seconds that a board may take to undo the change after its timeout has passed.
-UNDO = 90.0
+# Seconds to wait for the rollback after the board's timer has expired.
+ROLLBACK_TIMEOUT = 90.0
 Event = Callable[[dict[str, Any]], None]
 
 
 def step(site: Site, node: SiteNode, base: Path) -> Network:
-    """Return the job's step for a node; `base` is the site file's folder. Raise NodeError if Wi-Fi lacks its secret."""
+    """Return a node's `Network` step; `base` is the site file's directory. Raise NodeError for a bad Wi-Fi secret."""
     network = site.network
     return Network(
         address=node.address,
@@ -47,11 +47,11 @@ def step(site: Site, node: SiteNode, base: Path) -> Network:
     )
 
 
-def settle(remote: Remote, on_event: Event, job: Network, dry_run: bool = False) -> tuple[Remote, str]:
-    """Run the step `network`. If the board has prepared a change, start it and confirm it at the new address.
+def configure(remote: Remote, on_event: Event, job: Network, dry_run: bool = False) -> tuple[Remote, str]:
+    """Run the `Network` step, then activate the change and confirm it at the new address.
 
-    Return the connection to use from now on, and a sentence for the user ("" if nothing changed). Raise NodeError that
-    says what happened: refused before anything changed, undone by the board, or no answer at all.
+    :return: the connection to use from now on, and a summary for the user ("" if nothing changed)
+    :raises NodeError: if the change was refused or rolled back, or the board is unreachable
     """
     address = job.address
     data = Node(remote, on_event).step(job, dry_run)
@@ -59,67 +59,66 @@ def settle(remote: Remote, on_event: Event, job: Network, dry_run: bool = False)
         if not dry_run:
             known_hosts.remember_address(remote, address)
         return remote, ""
-    before, goes_back = ", ".join(data.before) or "none", time.monotonic() + data.left
+    before, rollback_at = ", ".join(data.before) or "none", time.monotonic() + data.remaining
     try:
-        new = _go(remote, address, data.go, goes_back - MARGIN)
+        new = _activate(remote, address, data.activate_command, rollback_at - MARGIN)
         Node(new, on_event).step(NetworkConfirm(data.pending))
     except NodeError as error:
-        raise _undone(remote, job, data, error, goes_back + UNDO, on_event) from None
+        raise _await_rollback(remote, job, data, error, rollback_at + ROLLBACK_TIMEOUT, on_event) from None
     known_hosts.remember_address(remote, address)
     if address in data.before:
-        return new, f"address {address} is static now ({data.stack}), confirmed"
-    return new, f"address {before} -> {address} ({data.stack}), confirmed there"
+        return new, f"address {address} is now static ({data.stack}), confirmed"
+    return new, f"address {before} -> {address} ({data.stack}), confirmed"
 
 
-def _go(remote: Remote, address: str, command: str, deadline: float) -> Remote:
-    """Start the change; return a connection to the new address, where the host key has to be the same."""
+def _activate(remote: Remote, address: str, command: str, deadline: float) -> Remote:
+    """Activate the change; return a connection to the new address, which must present the same host key."""
     try:
         done = remote.run(remote.as_root(command), timeout=15)
     except SshError as error:
-        remote.log(f"no answer after starting the change ({error}): trying the new address anyway")
+        remote.log(f"no reply after activating the change ({error}): trying the new address anyway")
     else:
         if done.returncode:
-            last = done.stderr.decode(errors="replace").strip() or "no reason given"
-            raise NodeError(f"the change could not be set off: {last}", "run the bootstrap again")
+            raise NodeError(f"cannot activate the new address: {last_line(done.stderr)}", "run the bootstrap again")
     remote.end_master()
     new = remote.moved(address)
     new.connect(max(deadline - time.monotonic(), 1.0))
     return new
 
 
-def _undone(
+def _await_rollback(
     remote: Remote, job: Network, data: NetworkResult, error: NodeError, deadline: float, on_event: Event
 ) -> NodeError:
-    """Wait for the board at its old address; return the error that says whether it went back."""
+    """Wait for the board at its old address; return an error that says whether it rolled back."""
     address, log = job.address, remote.log
     remote.end_master()
     at = remote.at
     old = remote.moved(at)
-    log(f"{address} was not confirmed ({error}): waiting for the board to go back to {at}")
+    log(f"{address} was not confirmed ({error}): waiting for the board to roll back to {at}")
 
-    def went() -> dict[str, Any] | None:
+    def read_outcome() -> dict[str, Any] | None:
         asked = ReadNetworkStatus(data.pending, data.interface)
         try:
             old.connect(max(deadline - time.monotonic(), 1.0))
             return Node(old, on_event).step(asked).outcome
         except NodeError as failure:
-            log(f"looking at {at}: {failure}")
+            log(f"polling {at}: {failure}")
             raise
 
     try:
-        outcome = until(went, deadline - time.monotonic(), retry_on=NodeError, pause=1.0, sleep=old.pool.rest)
+        outcome = until(read_outcome, deadline - time.monotonic(), retry_on=NodeError, pause=1.0, sleep=old.pool.rest)
     except Stopped:
         return error
     except TimedOut as late:
-        cause = f"it answers neither at {address} ({error.cause}) nor at {at} ({late.seen})"
+        cause = f"the board is reachable neither at {address} ({error.cause}) nor at {at} ({late.seen})"
         if not late.error:
-            cause = f"{address} not confirmed ({error.cause}); the board answers at {at}, and has not gone back"
-        hint = "switch the board off and on: it starts with the configuration it had before"
+            cause = f"{address} not confirmed ({error.cause}); the board is reachable at {at} but has not rolled back"
+        hint = "power-cycle the board: it boots with its previous configuration"
         return NodeError(cause, hint, "network")
-    cause = f"{address} not confirmed ({error.cause}); the board went back to {at}: {outcome['why']}"
+    cause = f"{address} not confirmed ({error.cause}); the board rolled back to {at}: {outcome['why']}"
     if outcome["failure"]:
-        cause += f" (on the way back: {outcome['failure']})"
-    hint = f"see that this machine can reach {address} (same network, no firewall), correct the site file, run again"
+        cause += f" (rollback error: {outcome['failure']})"
+    hint = f"check that this machine can reach {address} (same network, no firewall), then run the bootstrap again"
     return NodeError(cause, hint, "network")
 
 
@@ -132,27 +131,27 @@ def wifi_settings(site: Site, base: Path) -> Wifi | None:
     if len(secret) == 64 and all(letter in "0123456789abcdefABCDEF" for letter in secret):
         psk = secret.lower()
     elif 8 <= len(secret.encode()) <= 63:
-        psk = derived(secret, wifi.ssid)
+        psk = derive_psk(secret, wifi.ssid)
     else:
         cause = f"the Wi-Fi secret has {len(secret.encode())} bytes"
-        raise NodeError(cause, "a passphrase has 8 to 63, a key 64 hexadecimal digits", "network")
+        raise NodeError(cause, "use a passphrase of 8 to 63 bytes, or a key of 64 hexadecimal digits", "network")
     return Wifi(wifi.ssid, psk, wifi.country)
 
 
 def _secret_file(base: Path, name: str) -> str:
     path = base / Path(name).expanduser()
     if not name:
-        raise NodeError(f"no Wi-Fi secret: {SECRET} is empty", "name a file in network.wifi.secret_file", "network")
+        raise NodeError(f"no Wi-Fi secret: {SECRET} is empty", "set network.wifi.secret_file", "network")
     try:
         mode, text = path.stat().st_mode, path.read_text(encoding="utf-8-sig").rstrip("\r\n")
     except (OSError, UnicodeDecodeError) as error:
-        # Without its value, which may be the secret itself instead of a file's name.
+        # Do not print the value: the user may have entered the secret instead of a file name.
         cause = f"network.wifi.secret_file cannot be read: {getattr(error, 'strerror', 'it is not UTF-8 text')}"
-        hint = "write there the name of a file that has the secret, relative to the site file"
+        hint = "set it to the path of a file that contains the secret, relative to the site file"
         raise NodeError(cause, hint, "network") from None
     if stat.S_IMODE(mode) & 0o077:
-        raise NodeError(f"{path} can be read by others", f"chmod 600 {path}", "network")
+        raise NodeError(f"{path} is readable by other users", f"chmod 600 {path}", "network")
     if not text.isprintable():
         cause = f"{path} has more than one line, or an invisible character"
-        raise NodeError(cause, "leave nothing but the Wi-Fi secret in it", "network")
+        raise NodeError(cause, "the file must contain only the Wi-Fi secret", "network")
     return text

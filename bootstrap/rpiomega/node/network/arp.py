@@ -1,6 +1,6 @@
-"""Who has an address on the wire: duplicate address detection (RFC 5227) and "does the gateway answer".
+"""ARP probes for duplicate address detection (RFC 5227) and for checking that the gateway is reachable.
 
-ARP packet: RFC 826. A probe's sender address is 0.0.0.0, so nobody's cache is touched (RFC 5227, 2.1.1).
+Packet format: RFC 826. A probe's sender address is 0.0.0.0, so it does not alter any ARP cache (RFC 5227, 2.1.1).
 """
 
 from __future__ import annotations
@@ -13,20 +13,20 @@ import time
 
 ETHERTYPE, REQUEST, REPLY = 0x0806, 1, 2
 # RFC 5227, 1.1: three probes, one to two seconds apart, then two seconds of listening.
-PROBES, APART, LISTEN = 3, (1.0, 1.4), 2.0
+PROBE_COUNT, PROBE_INTERVAL, ANNOUNCE_WAIT = 3, (1.0, 1.4), 2.0
 _ARP = struct.Struct("!HHBBH6s4s6s4s")
-NOBODY = "0.0.0.0"
+UNSPECIFIED = "0.0.0.0"
 
 
 def packet(operation: int, sender: bytes, sender_ip: str, target_ip: str, target: bytes = bytes(6)) -> bytes:
-    """Return an Ethernet frame with an ARP packet, broadcast."""
+    """Return a broadcast Ethernet frame that contains an ARP packet."""
     header = b"\xff" * 6 + sender + struct.pack("!H", ETHERTYPE)
     own, other = socket.inet_aton(sender_ip), socket.inet_aton(target_ip)
     return header + _ARP.pack(1, 0x0800, 6, 4, operation, sender, own, target, other)
 
 
 def parse(frame: bytes) -> tuple[int, bytes, str, str] | None:
-    """Return (operation, sender's hardware address, sender's address, target address), None if it is no ARP."""
+    """Return (operation, sender MAC, sender IP, target IP), or None if the frame is not an ARP packet."""
     if len(frame) < 14 + _ARP.size or frame[12:14] != struct.pack("!H", ETHERTYPE):
         return None
     hardware, protocol, _, _, operation, sender, sender_ip, _, target_ip = _ARP.unpack_from(frame, 14)
@@ -35,47 +35,57 @@ def parse(frame: bytes) -> tuple[int, bytes, str, str] | None:
     return operation, sender, socket.inet_ntoa(sender_ip), socket.inet_ntoa(target_ip)
 
 
-def holder(frame: bytes, own: bytes, address: str) -> bytes | None:
-    """Return the sender's hardware address if it has `address`, or probes for it as we do; else None."""
-    seen = parse(frame)
-    if seen is None or seen[1] == own:
+def holder(frame: bytes, own_mac: bytes, address: str) -> bytes | None:
+    """Return the sender's MAC address if the sender uses `address` or also probes for it; otherwise None."""
+    fields = parse(frame)
+    if fields is None or fields[1] == own_mac:
         return None
-    operation, sender, sender_ip, target_ip = seen
-    rival = operation == REQUEST and sender_ip == NOBODY and target_ip == address
+    operation, sender, sender_ip, target_ip = fields
+    rival = operation == REQUEST and sender_ip == UNSPECIFIED and target_ip == address
     return sender if sender_ip == address or rival else None
 
 
-def look(interface: str, own: bytes, wanted: list[str], sender_ip: str = NOBODY, early: bool = False) -> dict[str, str]:
-    """Ask by ARP who has each of the `wanted` addresses; return address -> hardware address of those that are in use.
+def probe(
+    interface: str, own_mac: bytes, addresses: list[str], sender_ip: str = UNSPECIFIED, stop_early: bool = False
+) -> dict[str, str]:
+    """Probe `addresses`; return IP address -> MAC address for those in use.
 
-    `own`: the interface's hardware address; `early`: return as soon as all have answered, as for a gateway. Needs root,
-    and takes 4 to 5 seconds if an address does not answer. Raise OSError if the interface takes no packets.
+    Requires root, and takes 4 to 5 seconds if an address does not reply.
+
+    :param own_mac: the MAC address of `interface`
+    :param stop_early: return as soon as all addresses have replied
+    :raises OSError: if the interface cannot send packets
     """
-    found: dict[str, str] = {}
-    with socket.socket(socket.AF_PACKET, socket.SOCK_RAW, socket.htons(ETHERTYPE)) as wire:
-        wire.bind((interface, 0))
-        for number in range(PROBES):
-            for address in wanted:
-                if address not in found:
-                    wire.send(packet(REQUEST, own, sender_ip, address))
-            pause = LISTEN if number == PROBES - 1 else random.uniform(*APART)
-            _listen(wire, own, wanted, found, time.monotonic() + pause, early)
-            if len(found) == len(wanted):
+    holders: dict[str, str] = {}
+    with socket.socket(socket.AF_PACKET, socket.SOCK_RAW, socket.htons(ETHERTYPE)) as sock:
+        sock.bind((interface, 0))
+        for number in range(PROBE_COUNT):
+            for address in addresses:
+                if address not in holders:
+                    sock.send(packet(REQUEST, own_mac, sender_ip, address))
+            pause = ANNOUNCE_WAIT if number == PROBE_COUNT - 1 else random.uniform(*PROBE_INTERVAL)
+            _listen(sock, own_mac, addresses, holders, time.monotonic() + pause, stop_early)
+            if len(holders) == len(addresses):
                 break
-    return found
+    return holders
 
 
 def _listen(
-    wire: socket.socket, own: bytes, wanted: list[str], found: dict[str, str], until: float, early: bool
+    sock: socket.socket,
+    own_mac: bytes,
+    addresses: list[str],
+    holders: dict[str, str],
+    deadline: float,
+    stop_early: bool,
 ) -> None:
     while True:
-        left = until - time.monotonic()
-        if left <= 0 or (early and len(found) == len(wanted)):
+        remaining = deadline - time.monotonic()
+        if remaining <= 0 or (stop_early and len(holders) == len(addresses)):
             return
-        if not select.select([wire], [], [], left)[0]:
+        if not select.select([sock], [], [], remaining)[0]:
             return
-        frame = wire.recv(2048)
-        for address in wanted:
-            who = holder(frame, own, address)
-            if who is not None:
-                found.setdefault(address, who.hex(":"))
+        frame = sock.recv(2048)
+        for address in addresses:
+            mac = holder(frame, own_mac, address)
+            if mac is not None:
+                holders.setdefault(address, mac.hex(":"))

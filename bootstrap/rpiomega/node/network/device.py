@@ -1,4 +1,4 @@
-"""What kind of device an interface is. Only a plain Ethernet or Wi-Fi interface is given an address here.
+"""Detects an interface's device type. Only plain Ethernet and Wi-Fi interfaces are supported.
 
 Sources: Documentation/ABI/testing/sysfs-class-net (type, uevent's DEVTYPE, master), ip-link(8) (info_kind).
 """
@@ -15,7 +15,7 @@ from rpiomega.node.errors import StepError
 
 SYSFS = "/sys/class/net"
 ARPHRD_ETHER = 1
-# A container's own interface is a veth, and a port of a switch chip (dsa) is an interface like any other.
+# A container's interface is a veth, and a port of a switch chip (dsa) behaves like any other interface.
 PLAIN_KINDS = ("", "veth", "dsa")
 PLAIN_TYPES = ("", "wlan", "dsa")
 _NAMES = {"bridge": "a bridge", "bond": "a bond", "team": "a team", "vlan": "a VLAN", "wireguard": "a WireGuard tunnel",
@@ -37,7 +37,7 @@ def names() -> list[str]:
 
 
 def facts(board: Board, interface: str) -> dict[str, Any]:
-    """Return what the kernel knows: ``kind`` (of a virtual device), ``devtype``, ``arphrd``, ``master``, ``ports``."""
+    """Return the kernel's ``kind`` (virtual devices), ``devtype``, ``arphrd``, ``master``, ``ports`` and ``lower``."""
     shown = board.shell.run(["ip", "-d", "-j", "link", "show", "dev", interface], timeout=15)
     link = (json.loads(shown.output) if not shown.code and shown.output.strip() else [{}])[0]
     uevent = dict(line.split("=", 1) for line in _sysfs(interface, "uevent").splitlines() if "=" in line)
@@ -53,7 +53,7 @@ def facts(board: Board, interface: str) -> dict[str, Any]:
 
 
 def unsupported(interface: str, found: dict[str, Any]) -> str:
-    """Return why an interface cannot be configured here, as the end of a sentence; empty if it can."""
+    """Return why an interface is unsupported, as a predicate ("is a bridge"); "" if it is supported."""
     kind, devtype = found["kind"], found["devtype"]
     if found["master"]:
         return f"is a port of {found['master']}"
@@ -62,16 +62,16 @@ def unsupported(interface: str, found: dict[str, Any]) -> str:
         below = ", ".join(found["ports"]) or found["lower"]
         return f"is {_NAMES.get(what, f'a device of type {what}')}" + (f" (on {below})" if below else "")
     if re.fullmatch(r"usb\d+", interface):
-        # The kernel's usbnet driver names point-to-point links so; an Ethernet adapter on USB is an eth.
+        # The usbnet driver names point-to-point links usbN; USB Ethernet adapters are named ethN.
         return "is a point-to-point link over USB"
     if found["arphrd"] != ARPHRD_ETHER:
-        return f"is no Ethernet or Wi-Fi interface (ARPHRD {found['arphrd']})"
+        return f"is not an Ethernet or Wi-Fi interface (ARPHRD {found['arphrd']})"
     return ""
 
 
-def refuse(board: Board, interface: str) -> None:
-    """Raise StepError naming the device's type, and its master, unless it is a plain Ethernet or Wi-Fi interface."""
-    why = unsupported(interface, facts(board, interface))
-    if why:
-        hint = "name another one (`interface` of the node), or write `network.manage: false` into the site file"
-        raise StepError(f"{interface} {why}, whose address rpiomega does not set", hint)
+def check_supported(board: Board, interface: str) -> None:
+    """Raise StepError unless the interface is a plain Ethernet or Wi-Fi interface."""
+    reason = unsupported(interface, facts(board, interface))
+    if reason:
+        hint = "set another `interface` for the node, or `network.manage: false`, in the site file"
+        raise StepError(f"{interface} {reason}; rpiomega cannot set its address", hint)

@@ -1,7 +1,7 @@
-"""dhcpcd: one marked block at the end of its only file; the original is kept beside it.
+"""dhcpcd: appends one marked block per interface to dhcpcd.conf.
 
-Sources: dhcpcd.conf(5), and dhcpcd 10.1.0 as it ran: all blocks of an interface count, in the order of the file. Of
-several lines `static ip_address=` the last counts, of `static routers=` the first, and all name servers are joined.
+Sources: dhcpcd.conf(5), and tests with dhcpcd 10.1.0: all blocks of an interface apply, in file order. If repeated, the
+last `static ip_address=` wins, the first `static routers=` wins, and name servers are concatenated.
 """
 
 from __future__ import annotations
@@ -11,16 +11,16 @@ import re
 from rpiomega.node.errors import StepError
 from rpiomega.node.files import File
 from rpiomega.node.network import supplicant, wifi
-from rpiomega.node.network.concealed import kept
-from rpiomega.node.network.stack import Stack, Wanted, family
+from rpiomega.node.network.secret_files import backup_copy
+from rpiomega.node.network.stack import MANUAL_HINT, InterfaceConfig, Stack, ip_version
 
 CONF = "/etc/dhcpcd.conf"
 UNIT = "dhcpcd.service"
-OFF = "#rpiomega: "
+DISABLED_PREFIX = "#rpiomega: "
 # Settings that do not work with a static address, or that prevent the default route.
-_REFUSED = ("inform", "nogateway", "noipv4", "ipv6only", "arping", "nodhcp", "denyinterfaces")
+_CONFLICTING = ("inform", "nogateway", "noipv4", "ipv6only", "arping", "nodhcp", "denyinterfaces")
 _SCOPES = ("interface", "profile", "ssid")
-_OURS = re.compile(r"static\s+(ip_address|routers|domain_name_servers)\s*=\s*(.*)")
+_ADDRESS_SETTING = re.compile(r"static\s+(ip_address|routers|domain_name_servers)\s*=\s*(.*)")
 _DEFAULT = re.compile(r"static\s+\w*routes\s*=.*(?<![\d.])0\.0\.0\.0/0(?!\d)")
 
 
@@ -31,7 +31,7 @@ def _block(interface: str) -> tuple[str, str, re.Pattern[str]]:
 
 
 def edit(text: str, interface: str, lines: list[str]) -> str:
-    """Return dhcpcd.conf with one block of ours for an interface; everything else stays as it is."""
+    """Return dhcpcd.conf with the interface's rpiomega block set to `lines`; all other content is preserved."""
     begin, end, block = _block(interface)
     rest = block.sub("", text)
     if rest and not rest.endswith("\n"):
@@ -40,7 +40,7 @@ def edit(text: str, interface: str, lines: list[str]) -> str:
 
 
 def settings(text: str) -> list[tuple[int, str, str]]:
-    """Return (line number from 0, scope, setting) of each line; scope is empty, ``interface eth0``, ``ssid home``."""
+    """Return (zero-based line number, scope, setting) for each setting; scope is "", ``interface eth0``, etc."""
     found, scope = [], ""
     for number, line in enumerate(text.splitlines()):
         words = [] if line.lstrip().startswith(("#", ";")) else line.split()
@@ -51,60 +51,60 @@ def settings(text: str) -> list[tuple[int, str, str]]:
     return found
 
 
-def takeover(text: str, wanted: Wanted) -> str:
-    """Return dhcpcd.conf with the wanted address; the owner's other settings for the interface stay in force.
+def rewrite(text: str, config: InterfaceConfig) -> str:
+    """Return dhcpcd.conf with the static address. The interface's other settings stay in effect.
 
-    Lines that would stay beside ours are commented out. Raise StepError naming a line that conflicts with ours.
+    Address settings that dhcpcd would merge with ours are commented out. Raise StepError for a conflicting line.
     """
-    own = f"interface {wanted.interface}"
+    own = f"interface {config.interface}"
     lines, servers = text.splitlines(), list[str]()
-    _, _, block = _block(wanted.interface)
+    _, _, block = _block(config.interface)
     ours = {number for found in block.finditer(text)
             for number in range(text.count("\n", 0, found.start()), text.count("\n", 0, found.end()))}  # fmt: skip
     for number, scope, setting in settings(text):
-        static = _OURS.match(setting)
-        if scope not in ("", own) and not (scope.startswith("ssid ") and wanted.wireless):
+        static = _ADDRESS_SETTING.match(setting)
+        if scope not in ("", own) and not (scope.startswith("ssid ") and config.wireless):
             continue
         if number in ours:
             servers = static[2].split() if static and static[1] == "domain_name_servers" else servers
             continue
-        if setting.split()[0] in _REFUSED or _DEFAULT.match(setting):
-            _refuse_setting(number, scope, setting, wanted)
+        if setting.split()[0] in _CONFLICTING or _DEFAULT.match(setting):
+            _reject_setting(number, scope, setting, config)
         if not static:
             continue
         if scope != own:
-            raise StepError(f"{CONF} line {number + 1}: `{setting}` is for more than {wanted.interface}",
-                            f"move it into a block `{own}`, or take it out")  # fmt: skip
+            raise StepError(f"{CONF} line {number + 1}: `{setting}` applies to more interfaces than {config.interface}",
+                            f"move it into a block `{own}`, or remove it")  # fmt: skip
         if static[1] == "domain_name_servers":
             servers = static[2].split()
-        lines[number] = OFF + lines[number]
+        lines[number] = DISABLED_PREFIX + lines[number]
     newline = "\n" if text.endswith("\n") or not text else ""
     return edit(
         "\n".join(lines) + newline,
-        wanted.interface,
+        config.interface,
         [
-            f"static ip_address={wanted.cidr}",
-            f"static routers={wanted.gateway}",
-            # The list is one value: without this, the IPv6 servers of the owner's line would be lost.
-            f"static domain_name_servers={' '.join([*wanted.dns, *_ipv6(servers, wanted)])}",
+            f"static ip_address={config.cidr}",
+            f"static routers={config.gateway}",
+            # The list is a single value, so the existing IPv6 servers must be repeated.
+            f"static domain_name_servers={' '.join([*config.dns, *_ipv6(servers, config)])}",
         ],
     )
 
 
-def _ipv6(servers: list[str], wanted: Wanted) -> list[str]:
-    return [server for server in servers if family(server) == 6 and server not in wanted.dns]
+def _ipv6(servers: list[str], config: InterfaceConfig) -> list[str]:
+    return [server for server in servers if ip_version(server) == 6 and server not in config.dns]
 
 
-def _refuse_setting(number: int, scope: str, setting: str, wanted: Wanted) -> None:
+def _reject_setting(number: int, scope: str, setting: str, config: InterfaceConfig) -> None:
     words = setting.split()
-    if words[0] == "denyinterfaces" and wanted.interface not in words[1:]:
+    if words[0] == "denyinterfaces" and config.interface not in words[1:]:
         return
-    cause = f"{CONF} line {number + 1}: `{setting}`{f' ({scope})' if scope else ''} does not go with a static address"
-    raise StepError(cause, "take it out, or write `network.manage: false` into the site file")
+    cause = f"{CONF} line {number + 1}: `{setting}`{f' ({scope})' if scope else ''} conflicts with a static address"
+    raise StepError(cause, f"remove the line, or {MANUAL_HINT}")
 
 
 class Dhcpcd(Stack):
-    """The DHCP client of Raspberry Pi OS before bookworm, which keeps static addresses too."""
+    """The default DHCP client of Raspberry Pi OS before bookworm; it also configures static addresses."""
 
     name = "dhcpcd"
 
@@ -114,23 +114,23 @@ class Dhcpcd(Stack):
         shown = self.board.shell.run(["dhcpcd", "-U", self.interface], timeout=15)
         return not shown.code and "reason=" in shown.output
 
-    def files(self, wanted: Wanted) -> list[File]:
+    def files(self, config: InterfaceConfig) -> list[File]:
         old = self.board.read(CONF) or ""
-        text = takeover(old, wanted)
+        text = rewrite(old, config)
         block = _block(self.interface)[2]
         edited = block.sub("", text) != block.sub("", old)
-        first = kept(self.board, CONF) if old and (edited or "# rpiomega: begin" not in old) else []
-        return [*first, File(CONF, text), *supplicant.files(self.board, wanted)]
+        first = backup_copy(self.board, CONF) if old and (edited or "# rpiomega: begin" not in old) else []
+        return [*first, File(CONF, text), *supplicant.files(self.board, config)]
 
-    def activate(self, wanted: Wanted) -> list[list[str]]:
-        start = supplicant.commands(self.interface) if wanted.wifi else []
-        return [*wifi.country_commands(self.board, wanted), *start, *self.restart()]
+    def activate(self, config: InterfaceConfig) -> list[list[str]]:
+        start = supplicant.commands(self.interface) if config.wifi else []
+        return [*wifi.country_commands(self.board, config), *start, *self.restart()]
 
     def restore(self) -> list[list[str]]:
         return [*supplicant.restore(self.board, self.interface), *self.restart()]
 
     def restart(self) -> list[list[str]]:
-        # With `persistent`, which Debian and Raspberry Pi OS set, dhcpcd leaves its addresses behind when it ends.
+        # With `persistent`, which Debian and Raspberry Pi OS set, dhcpcd does not remove its addresses when it exits.
         flush = ["ip", "-4", "addr", "flush", "dev", self.interface, "scope", "global"]
         return [["systemctl", "stop", UNIT], flush, ["systemctl", "start", UNIT]]
 

@@ -1,13 +1,14 @@
-"""The rollback: a program that stays on the board until the new address is confirmed.
+"""The rollback script. It is installed on the board until the new address is confirmed.
 
-It runs without the rest of this package, so it needs nothing but Python's standard library.
+It runs without the rest of this package and imports only the standard library.
 
-guard.py activate    make the new configuration effective; restore the old one at once if a command fails
-guard.py rollback    restore the old one, unless the new address was confirmed (a timer calls this)
-guard.py boot        the same before the network starts: power was lost before the confirmation
-guard.py radio IFACE wait until NetworkManager has a wireless interface switched on (a command of `activate`)
+guard.py activate     activate the new configuration; roll back immediately if a command fails
+guard.py rollback     roll back unless the new address was confirmed (started by a timer)
+guard.py boot         the same, before the network starts, after a power loss or reboot
+guard.py radio IFACE  wait until NetworkManager has enabled a wireless interface (run by `activate`)
 
-Beside it: pending.json (what was there, what to run, whether `activate` began), lock, outcome.json (how it ended).
+Files in its directory: pending.json (old files, commands, whether activation began), outcome.json (last rollback),
+lock.
 """
 
 from __future__ import annotations
@@ -24,9 +25,9 @@ FOLDER = "/var/lib/rpiomega/network"
 PYTHON = "/usr/bin/python3"
 UNIT = "/etc/systemd/system/rpiomega-network-guard.service"
 WANTS = "/etc/systemd/system/multi-user.target.wants/rpiomega-network-guard.service"
-TIMEOUT = 90
-# A DHCP server may take its time.
-SETTLE = 20
+COMMAND_TIMEOUT = 90
+# Seconds to wait for a DHCP lease or for the radio.
+LINK_TIMEOUT = 20
 
 
 def main(mode: str, folder: str) -> int:
@@ -44,15 +45,15 @@ def main(mode: str, folder: str) -> int:
             failure = run(pending["activate"], True)
             if not failure:
                 return 0
-            why = f"the new configuration could not be made effective ({failure})"
+            why = f"the new configuration could not be activated ({failure})"
         elif mode == "boot":
-            why = "the board lost power, or was started again, before the new address was confirmed"
+            why = "the board lost power or rebooted before the new address was confirmed"
         else:
-            why = f"nobody confirmed the new address within {pending['timeout']} s"
+            why = f"the new address was not confirmed within {pending['timeout']} s"
         restore(pending)
         failure = run(pending["boot" if mode == "boot" else "restore"], False)
         if mode != "boot" and not has_address(pending):
-            failure = (failure + "; " if failure else "") + "no address came back before a restart of the service"
+            failure = (failure + "; " if failure else "") + "got no address, so the network service was restarted"
             run(pending["restart"], False)
         outcome = {"token": pending["token"], "why": why, "failure": failure, "when": time.time()}
         write(os.path.join(folder, "outcome.json"), json.dumps(outcome), 0o600)
@@ -62,7 +63,7 @@ def main(mode: str, folder: str) -> int:
 
 
 def restore(pending: dict[str, Any]) -> None:
-    """Write every file back as it was; what was not there is removed."""
+    """Restore the saved files, and remove those that did not exist before."""
     for item in pending["files"]:
         path = item["path"]
         if item["text"] is None:
@@ -74,7 +75,7 @@ def restore(pending: dict[str, Any]) -> None:
 
 
 def write(path: str, text: str, mode: int, uid: int = 0, gid: int = 0) -> None:
-    """Replace a file atomically; for a symbolic link, the file that it leads to."""
+    """Replace a file atomically. Symbolic links are followed."""
     path = os.path.realpath(path)
     os.makedirs(os.path.dirname(path), exist_ok=True)  # after a boot, /run is empty
     temporary = os.path.join(os.path.dirname(path), "." + os.path.basename(path) + ".rpiomega")
@@ -89,16 +90,20 @@ def write(path: str, text: str, mode: int, uid: int = 0, gid: int = 0) -> None:
 
 
 def run(commands: list[list[str]], stop: bool) -> str:
-    """Run commands one after the other; return the first failure as one line, empty if there is none.
+    """Run commands in order; return the first failure as one line, or "".
 
-    `stop`: end at the first failure. As in systemd's units, a command with a `-` before its name may fail.
+    With `stop`, stop at the first failure. As in systemd units, a failure is ignored if the command starts with "-".
     """
     failure = ""
     for argv in commands:
         optional, argv = argv[0].startswith("-"), [argv[0].lstrip("-"), *argv[1:]]
         try:
             done = subprocess.run(
-                argv, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, timeout=TIMEOUT
+                argv,
+                stdin=subprocess.DEVNULL,
+                stdout=subprocess.PIPE,
+                stderr=subprocess.STDOUT,
+                timeout=COMMAND_TIMEOUT,
             )
             code, output = done.returncode, done.stdout.decode("utf-8", "replace").strip()
         except (OSError, subprocess.TimeoutExpired) as error:
@@ -113,8 +118,8 @@ def run(commands: list[list[str]], stop: bool) -> str:
 
 
 def has_address(pending: dict[str, Any]) -> bool:
-    """Wait until the interface has an address other than the one that was taken back; return whether it has."""
-    for _ in range(SETTLE):
+    """Wait until the interface has an old address, or any other than the rolled-back one; False on timeout."""
+    for _ in range(LINK_TIMEOUT):
         shown = subprocess.run(
             ["ip", "-4", "-o", "addr", "show", "dev", pending["interface"], "scope", "global"],
             stdout=subprocess.PIPE, stderr=subprocess.DEVNULL,
@@ -126,7 +131,7 @@ def has_address(pending: dict[str, Any]) -> bool:
     return False
 
 
-def radio(interface: str, nmcli: str = "nmcli", timeout: int = SETTLE) -> int:
+def radio(interface: str, nmcli: str = "nmcli", timeout: int = LINK_TIMEOUT) -> int:
     """Wait until NetworkManager can use a wireless interface; return 0, or print the reason and return 1."""
     device = ["-g", "GENERAL.STATE", "device", "show", interface]
     for left in range(timeout, 0, -1):
@@ -143,12 +148,12 @@ def radio(interface: str, nmcli: str = "nmcli", timeout: int = SETTLE) -> int:
             return 0
         if left > 1:
             time.sleep(1)
-    print(f"Wi-Fi stays off: `nmcli radio wifi` is {enabled}, hardware {hardware}, {interface} is {state or 'missing'}")
+    print(f"Wi-Fi is off: `nmcli radio wifi` is {enabled}, hardware {hardware}, {interface} is {state or 'missing'}")
     return 1
 
 
 def disarm() -> None:
-    """Remove the unit that runs this program at boot; if power fails before that, it finds nothing pending."""
+    """Remove the boot-time unit. If a power loss leaves it behind, it finds no pending change and does nothing."""
     for path in (WANTS, UNIT):
         if os.path.lexists(path):
             os.unlink(path)

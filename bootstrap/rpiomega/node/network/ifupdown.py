@@ -1,4 +1,4 @@
-"""Whether ifupdown configures an interface: /etc/network/interfaces and what it sources (interfaces(5))."""
+"""Detects whether ifupdown configures an interface, from /etc/network/interfaces and its includes (interfaces(5))."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ _RUN_PARTS = re.compile(r"[A-Za-z0-9_-]+")
 
 
 def lines(board: Board, path: str = PATH, seen: frozenset[str] = frozenset()) -> list[tuple[str, list[str]]]:
-    """Return (path, words) of every logical line, those of sourced files in their place."""
+    """Return (path, words) for each logical line, with sourced files expanded in place."""
     found: list[tuple[str, list[str]]] = []
     if path in seen:
         return found
@@ -45,11 +45,11 @@ def _sourced(board: Board, folder: str, words: list[str]) -> list[str]:
 
 
 def stanza(board: Board, interface: str) -> tuple[str, bool]:
-    """Return the file that gives an interface an IPv4 address (empty if none does), and whether it does so at boot."""
+    """Return the file that configures an interface's IPv4 address ("" if none), and whether it is started at boot."""
     path, boot = "", False
     for where, words in lines(board):
         named = words[0] == "iface" and len(words) > 3 and fnmatch.fnmatchcase(interface, words[1].lstrip("/"))
-        # `manual` leaves the address to others, as Raspberry Pi OS has it beside dhcpcd.
+        # `manual` leaves the address to another program; Raspberry Pi OS uses it with dhcpcd.
         if named and words[2] == "inet" and words[3] not in ("manual", "loopback"):
             path = where
         if words[0] in ("auto", "allow-auto", "allow-hotplug"):

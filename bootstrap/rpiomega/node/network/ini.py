@@ -1,4 +1,4 @@
-"""Sections of `key=value` lines, edited where need be and otherwise kept as they are: keyfiles, systemd's files."""
+"""An INI editor that preserves comments and formatting, for NetworkManager keyfiles and systemd files."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 
 @dataclass
 class Section:
-    """A section's name, and its items: (key, value, lines as written); comments and empty lines have an empty key."""
+    """An INI section. `items` are (key, value, raw lines); comments and blank lines have an empty key."""
 
     name: str
     header: str = ""
@@ -22,15 +22,15 @@ class Section:
         self.items = [item for item in self.items if item[0] not in keys]
 
     def add(self, key: str, value: str) -> None:
-        """Add a line after the last one that is not empty."""
+        """Add a line after the last non-blank line."""
         at = max((number for number, item in enumerate(self.items, 1) if item[0] or item[2][0].strip()), default=0)
         self.items.insert(at, (key, value, [f"{key}={value}"]))
 
 
 def parse(text: str, continued: bool = False) -> list[Section]:
-    """Return the sections of a text; the first one, without a name, is what comes before all others.
+    """Return the sections of a text. The first has no name and holds the lines before the first header.
 
-    `continued`: a backslash at a line's end joins the next one (systemd.syntax(7)).
+    With `continued`, a trailing backslash continues the line (systemd.syntax(7)).
     """
     found = [Section("")]
     lines = text.splitlines()
@@ -46,8 +46,8 @@ def parse(text: str, continued: bool = False) -> list[Section]:
         raw = [line]
         while continued and raw[-1].rstrip().endswith("\\") and lines:
             raw.append(lines.pop(0))
-        whole = " ".join(part.rstrip().rstrip("\\").strip() for part in raw) if len(raw) > 1 else bare
-        key, _, value = whole.partition("=")
+        joined = " ".join(part.rstrip().rstrip("\\").strip() for part in raw) if len(raw) > 1 else bare
+        key, _, value = joined.partition("=")
         found[-1].items.append((key.strip(), value.strip(), raw))
     return found
 
@@ -66,13 +66,13 @@ def render(sections: list[Section]) -> str:
 
 
 def last(sections: list[Section], name: str, key: str) -> str:
-    """Return the effective value of a key that has one value: the last one, empty if there is none."""
+    """Return the effective (last) value of a single-valued key, or ""."""
     return next((section.values(key)[-1] for section in reversed(sections)
                  if section.name == name and section.values(key)), "")  # fmt: skip
 
 
-def only(sections: list[Section], name: str) -> Section:
-    """Return the section `name`, all of that name joined into the first one; a new one if there is none."""
+def merged(sections: list[Section], name: str) -> Section:
+    """Merge all sections called `name` into the first and return it; append the section if it is missing."""
     same = [section for section in sections if section.name == name]
     if not same:
         sections.append(Section(name))
@@ -84,5 +84,5 @@ def only(sections: list[Section], name: str) -> Section:
 
 
 def true(value: str) -> bool:
-    """Return whether a value means yes, for NetworkManager and systemd alike."""
+    """Return whether NetworkManager and systemd read a value as true."""
     return value.lower() in ("1", "yes", "y", "true", "t", "on")

@@ -1,4 +1,4 @@
-"""Interfaces, addresses and routes as the kernel has them now."""
+"""Reads interfaces, addresses and routes from the kernel."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from rpiomega.node.board import Board
 from rpiomega.node.errors import StepError
 from rpiomega.node.network import device
 
-# Made by container engines, tunnels and bridges: never a board's way to its network.
+# Name prefixes of container, tunnel and bridge interfaces, which are never the board's uplink.
 _VIRTUAL = ("lo", "docker", "veth", "br-", "virbr", "vxlan", "flannel", "cni", "tun", "tap", "wg", "dummy")
 
 _CLIENTS = ("dhclient", "udhcpc", "dhcpcd", "pump")
@@ -22,7 +22,7 @@ _CLIENTS = ("dhclient", "udhcpc", "dhcpcd", "pump")
 
 @dataclass(frozen=True)
 class Address:
-    """An IPv4 address of an interface; `dynamic` means that it has a lease."""
+    """An IPv4 address of an interface; `dynamic` is true for a DHCP lease."""
 
     address: str
     prefix: int
@@ -34,7 +34,7 @@ class Address:
 
 def addresses(board: Board, interface: str) -> list[Address]:
     """Return the global IPv4 addresses of an interface."""
-    result = board.shell.must(["ip", "-j", "-4", "addr", "show", "dev", interface], "is iproute2 installed?")
+    result = board.shell.must(["ip", "-j", "-4", "addr", "show", "dev", interface], "install iproute2")
     found = json.loads(result.output or "[]")
     return [
         Address(info["local"], info["prefixlen"], bool(info.get("dynamic")))
@@ -59,19 +59,19 @@ def default_routes(board: Board) -> list[tuple[str, str]]:
 def choose(board: Board, named: str, target: str) -> str:
     """Return the interface to configure: `named`, else the one with address `target`, else that of the default route.
 
-    Raise StepError if it does not exist, or if several could be meant.
+    Raise StepError if the interface does not exist or the choice is ambiguous.
     """
     every = device.names()
     names = [name for name in every if not name.startswith(_VIRTUAL)]
     if named:
         if named not in every:
-            raise StepError(f"there is no interface {named}", f"the board has {', '.join(names)}: correct `interface`")
+            raise StepError(f"interface {named} does not exist", f"set `interface` to one of {', '.join(names)}")
         return named
     for name in names:
         if any(found.address == target for found in addresses(board, name)):
             return name
     routes = [name for _, name in default_routes(board) if name in names]
-    # A default route through a bridge or tunnel alone: `device.refuse` says what it is.
+    # If the only default route uses a bridge or tunnel, return that: `device.check_supported` explains the problem.
     routes = routes or [name for _, name in default_routes(board)]
     if routes:
         return routes[0]
@@ -79,7 +79,7 @@ def choose(board: Board, named: str, target: str) -> str:
     if len(up) == 1:
         return up[0]
     cause = f"no default route, and {len(up)} interfaces with an address ({', '.join(up) or 'none'})"
-    raise StepError(cause, "name the one to configure: `interface:` of the node in the site file")
+    raise StepError(cause, "set the node's `interface` in the site file")
 
 
 def carrier(interface: str) -> bool:
@@ -92,7 +92,7 @@ def carrier(interface: str) -> bool:
 
 
 def dhcp_clients(interface: str) -> list[str]:
-    """Return the DHCP client programs that run for an interface, as "NAME (PID)"."""
+    """Return the DHCP client processes of an interface, each as "NAME (PID n)"."""
     found = []
     for entry in filter(str.isdigit, os.listdir("/proc")):
         try:
@@ -106,10 +106,10 @@ def dhcp_clients(interface: str) -> list[str]:
     return found
 
 
-def reached_at() -> str:
-    """Return the address of this board that the workstation's SSH session goes to; empty if it is unknown.
+def ssh_server_address() -> str:
+    """Return the local address of the workstation's SSH session, or "" if it is unknown.
 
-    sshd puts it into the session's environment (SSH_CONNECTION: client, port, server, port), sudo takes it out.
+    sshd sets SSH_CONNECTION (client, port, server, port), but sudo removes it, so search the parent processes.
     """
     process = os.getpid()
     while process > 1:
@@ -126,12 +126,12 @@ def reached_at() -> str:
 
 
 def wireless(interface: str) -> bool:
-    """Return whether an interface is a wireless one."""
+    """Return whether an interface is wireless."""
     return os.path.isdir(f"/sys/class/net/{interface}/wireless")
 
 
-def named(address: str) -> str:
-    """Return this board's interface with a hardware address (``aa:bb:...``), "" if it is another machine's."""
+def with_mac(address: str) -> str:
+    """Return the local interface with a MAC address (``aa:bb:...``), or "" if there is none."""
     for path in glob.glob("/sys/class/net/*/address"):
         with contextlib.suppress(OSError), open(path, encoding="ascii") as file:
             if file.read().strip() == address:
@@ -140,6 +140,6 @@ def named(address: str) -> str:
 
 
 def mac(interface: str) -> bytes:
-    """Return the hardware address of an interface."""
+    """Return the MAC address of an interface."""
     with open(f"/sys/class/net/{interface}/address", encoding="ascii") as handle:
         return bytes.fromhex(handle.read().strip().replace(":", ""))

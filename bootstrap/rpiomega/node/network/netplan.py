@@ -1,6 +1,6 @@
-"""netplan: a file of our own, merged last. The owner's files lose only the settings that would be merged with ours.
+"""netplan: adds a file that is merged last. Existing files lose only the settings that would be merged with ours.
 
-`netplan_edit` has the edit, `netplan_check` runs netplan's own generator on a copy before anything is written.
+`netplan_edit` computes the edit; `netplan_check` validates it with netplan's generator before anything is written.
 """
 
 from __future__ import annotations
@@ -11,28 +11,29 @@ from omega.core.edited import KEPT
 from rpiomega.node.errors import StepError
 from rpiomega.node.files import File
 from rpiomega.node.network import links, netplan_check, netplan_edit, networkd, wifi
-from rpiomega.node.network.concealed import Concealed, kept
 from rpiomega.node.network.networkmanager import WAIT, NetworkManager
-from rpiomega.node.network.stack import MARK, Stack, Wanted
+from rpiomega.node.network.secret_files import SecretFile, backup_copy
+from rpiomega.node.network.stack import MANUAL_HINT, MARK, InterfaceConfig, Stack
 
 FOLDER = "/etc/netplan"
-# Our file has the first of these names that sorts after all files of the owner. It has to be the last: its
-# `dhcp4: false` must count, and without access points it is valid only after the file that has them.
+# Our file takes the first of these names that sorts after all existing files. It must be last so that its
+# `dhcp4: false` wins, and because a Wi-Fi definition is valid only after the file that lists its access points.
 OWN_NAMES = ("99-rpiomega.yaml", "99_rpiomega.yaml", "99z-rpiomega.yaml", "zz-rpiomega.yaml", "zzzz-rpiomega.yaml")
-BY_HAND = "write `network.manage: false` into the site file, and the address into netplan yourself"
 
 
 def own_name(others: list[str]) -> str:
-    """Return the name of our file: one that sorts after all `others`. Raise StepError if there is none."""
+    """Return a name for our file that sorts after all `others`; raise StepError if there is none."""
     last = max(others, default="")
     found = next((name for name in OWN_NAMES if name > last), "")
     if not found:
-        raise StepError(f"no file can be sorted after {last}", f"rename it: {FOLDER}/99-{last.lstrip('z-_~')}")
+        raise StepError(
+            f"cannot choose a file name that sorts after {last}", f"rename it to {FOLDER}/99-{last.lstrip('z-_~')}"
+        )
     return found
 
 
 class Netplan(Stack):
-    """Definitions in YAML; netplan writes them out for networkd or NetworkManager, which configure the interface."""
+    """netplan renders YAML definitions for networkd or NetworkManager, which then configure the interface."""
 
     name = "netplan"
     kind = definition = ""
@@ -41,7 +42,7 @@ class Netplan(Stack):
         return bool(self._generated())
 
     def _generated(self) -> str:
-        """Return the name of the file that netplan made for this interface, without its ending."""
+        """Return the stem of the file that netplan generated for this interface, or ""."""
         _, file = networkd.status(self.board, self.interface)
         if "/run/systemd/network/10-netplan-" in file:
             return os.path.basename(file)[len("10-netplan-") : -len(".network")]
@@ -59,53 +60,53 @@ class Netplan(Stack):
                 for name, _ in definitions.value if isinstance(definitions.value, list) else ():
                     kinds[getattr(name, "value", "")] = kind.value
         # NetworkManager's file for a wireless network is named NAME-SSID.
-        fits = [name for name in kinds if generated == name or generated.startswith(f"{name}-")]
-        name = max(fits, key=len, default="")
+        matching = [name for name in kinds if generated == name or generated.startswith(f"{name}-")]
+        name = max(matching, key=len, default="")
         if kinds.get(name) in ("ethernets", "wifis"):
             return kinds[name], name
         what = f"{name} of section {kinds[name]}" if name else generated
-        cause = f"{self.interface} is configured by netplan as {what}, which is no plain Ethernet or Wi-Fi interface"
-        raise StepError(cause, BY_HAND)
+        cause = f"{self.interface} is configured by netplan as {what}, which is not a plain Ethernet or Wi-Fi interface"
+        raise StepError(cause, MANUAL_HINT)
 
-    def files(self, wanted: Wanted) -> list[File]:
+    def files(self, config: InterfaceConfig) -> list[File]:
         everything = netplan_check.definitions(self.board)
         present = [path for path in everything if path.startswith(f"{FOLDER}/") and os.path.basename(path) in OWN_NAMES]
         owners = {path: text for path, text in everything.items() if path not in present}
         self.kind, self.definition = kind, name = self._definition(everything)
         own = f"{FOLDER}/{own_name([os.path.basename(path) for path in owners])}"
-        result = netplan_edit.takeover(owners, kind, name, wanted, everything[present[-1]] if present else "")
+        result = netplan_edit.rewrite(owners, kind, name, config, everything[present[-1]] if present else "")
         for path in result.changed:
             if not path.startswith(f"{FOLDER}/"):
-                raise StepError(f"{path} configures {self.interface} as well", f"move it to {FOLDER}, or remove it")
+                raise StepError(f"{path} also configures {self.interface}", f"move it to {FOLDER}, or remove it")
         changed = {path: f"{MARK} The original: {path}{KEPT}\n{text}" for path, text in result.changed.items()}
-        before = netplan_check.generate(everything, "netplan refuses the board's own definitions", "correct them first")
+        before = netplan_check.generate(everything, "netplan rejects the existing configuration", "correct them first")
         after = netplan_check.generate(
-            {**owners, **changed, own: result.own}, "netplan would refuse the result", BY_HAND
+            {**owners, **changed, own: result.own}, "netplan would reject the new configuration", MANUAL_HINT
         )
-        netplan_check.refuse_loss(before, after, name, wanted, result.gone)
+        netplan_check.check_output(before, after, name, config, result.removed)
         found: list[File] = []
         for path, text in changed.items():
-            found += [*kept(self.board, path), Concealed(path, text, mode=0o600)]
+            found += [*backup_copy(self.board, path), SecretFile(path, text, mode=0o600)]
         found += [File(path, None) for path in present if path != own]
-        found.append(Concealed(own, result.own, mode=0o600))
+        found.append(SecretFile(own, result.own, mode=0o600))
         below = self._renderer()
-        return found + (networkd.resolver(self.board, wanted.dns) if isinstance(below, networkd.Networkd) else [])
+        return found + (networkd.resolver(self.board, config.dns) if isinstance(below, networkd.Networkd) else [])
 
     def _renderer(self) -> Stack:
         """Return the stack that configures the interface for netplan."""
         _, file = networkd.status(self.board, self.interface)
         return (networkd.Networkd if "-netplan-" in file else NetworkManager)(self.board, self.interface)
 
-    def activate(self, wanted: Wanted) -> list[list[str]]:
-        commands = [*wifi.country_commands(self.board, wanted), *self.restore()]
-        if wanted.wifi and isinstance(self._renderer(), NetworkManager):
-            # Each access point is a profile of its own, and the one in force may be of another network.
-            profile = f"netplan-{self.definition}-{wanted.wifi.ssid}"
+    def activate(self, config: InterfaceConfig) -> list[list[str]]:
+        commands = [*wifi.country_commands(self.board, config), *self.restore()]
+        if config.wifi and isinstance(self._renderer(), NetworkManager):
+            # Each access point has its own profile, and the active profile may belong to another network.
+            profile = f"netplan-{self.definition}-{config.wifi.ssid}"
             commands[-1] = ["nmcli", "--wait", WAIT, "connection", "up", "id", profile, "ifname", self.interface]
         return commands
 
     def restore(self) -> list[list[str]]:
-        # Not `netplan apply`: it handles all interfaces, and where it fails half-way it leaves NetworkManager stopped.
+        # Avoid `netplan apply`: it affects all interfaces, and leaves NetworkManager stopped if it fails midway.
         commands = [["netplan", "generate"], ["systemctl", "daemon-reload"]]
         unit = f"netplan-wpa-{self.interface}.service"
         if links.wireless(self.interface) and isinstance(self._renderer(), networkd.Networkd):

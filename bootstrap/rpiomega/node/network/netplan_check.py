@@ -1,4 +1,4 @@
-"""What netplan makes of a set of definitions: its own generator runs on a copy in a temporary folder."""
+"""Validates netplan definitions by running netplan's generator on a copy in a temporary directory."""
 
 from __future__ import annotations
 
@@ -11,13 +11,13 @@ from collections import Counter
 
 from rpiomega.node.board import Board
 from rpiomega.node.errors import StepError
-from rpiomega.node.network.concealed import redact
-from rpiomega.node.network.stack import Wanted, family
+from rpiomega.node.network.secret_files import redact
+from rpiomega.node.network.stack import MANUAL_HINT, InterfaceConfig, ip_version
 
-# Of files with one name the first folder's counts (netplan(5)).
+# Of files with the same name, the one in the first directory wins (netplan(5)).
 FOLDERS = ("/etc/netplan", "/run/netplan", "/usr/lib/netplan", "/lib/netplan")
 LIBEXEC = ("/usr/libexec/netplan", "/usr/lib/netplan", "/lib/netplan")
-# The generated files' settings of IPv4, which may change. Those for a lease have no use with a static address.
+# IPv4 settings that may change in the generated files. DHCP settings are unused with a static address.
 _LEASE = {"DHCP", "DHCPv4", "DHCPV4"}
 _ADDRESSING = {
     "Network": {"DHCP", "Address", "Gateway", "DNS"},
@@ -36,10 +36,10 @@ def definitions(board: Board) -> dict[str, str]:
 
 
 def generate(tree: dict[str, str], cause: str, hint: str) -> dict[str, str]:
-    """Return path -> text of what netplan generates from `tree` (path -> text).
+    """Run the generator on `tree` (path -> text); return path -> text of its output.
 
-    Raise StepError that begins with `cause` and has netplan's first line if it refuses them. Not logged: the files
-    contain Wi-Fi keys.
+    If netplan rejects the input, raise StepError with `cause` and netplan's message. Nothing is logged, because the
+    files contain Wi-Fi keys.
     """
     with tempfile.TemporaryDirectory(dir="/run" if os.access("/run", os.W_OK) else None) as root:
         for path, text in tree.items():
@@ -56,9 +56,9 @@ def generate(tree: dict[str, str], cause: str, hint: str) -> dict[str, str]:
             except (OSError, subprocess.TimeoutExpired) as error:
                 raise StepError(f"{argv[0]} cannot be run: {error}", "run `netplan generate` on the board") from None
             if done.returncode:
-                said = done.stdout.replace(root, "").strip().splitlines()
+                output = done.stdout.replace(root, "").strip().splitlines()
                 # netplan 1.x puts warnings (a file's mode, Open vSwitch) before the error.
-                line = next((line for line in said if "rror" in line), said[0] if said else "no reason given")
+                line = next((line for line in output if "rror" in line), output[0] if output else "no reason given")
                 raise StepError(f"{cause}: {redact(line)}", hint)
         return _read(root)
 
@@ -66,7 +66,7 @@ def generate(tree: dict[str, str], cause: str, hint: str) -> dict[str, str]:
 def _generators(root: str) -> list[list[str]]:
     """Return the generator's command lines; from netplan 1.2 on `configure` writes the backends' files.
 
-    Not `netplan generate --root-dir`: in 1.1 it reloads udev and the system's manager all the same.
+    Avoid `netplan generate --root-dir`: in 1.1 it still reloads udev and systemd.
     """
     for folder in LIBEXEC:
         if os.path.exists(f"{folder}/generate"):
@@ -87,7 +87,7 @@ def _read(root: str) -> dict[str, str]:
 
 
 def entries(text: str) -> Counter[tuple[str, str, str]]:
-    """Return how often a generated file has each (section, key, value); of a route or rule, the lines are one value."""
+    """Count each (section, key, value) of a generated file. A route, address or rule section counts as one value."""
     found: Counter[tuple[str, str, str]] = Counter()
     for block in re.split(r"^(?=\[)", text, flags=re.M):
         lines = [line.strip() for line in block.splitlines() if line.strip() and not line.lstrip().startswith("#")]
@@ -104,63 +104,65 @@ def entries(text: str) -> Counter[tuple[str, str, str]]:
     return found
 
 
-def of(name: str, path: str) -> bool:
+def belongs_to(name: str, path: str) -> bool:
     """Return whether a generated file configures the addresses of the definition `name`."""
     base = os.path.basename(path)
     keyfile = base.startswith((f"netplan-{name}.", f"netplan-{name}-")) and base.endswith(".nmconnection")
     return base == f"10-netplan-{name}.network" or keyfile
 
 
-def refuse_loss(before: dict[str, str], after: dict[str, str], name: str, wanted: Wanted, gone: set[str]) -> None:
-    """Raise StepError if netplan's output changes more than intended, or lacks the wanted address.
+def check_output(
+    before: dict[str, str], after: dict[str, str], name: str, config: InterfaceConfig, removed: set[str]
+) -> None:
+    """Raise StepError if netplan's output changes more than intended, or lacks the static address.
 
-    `before`, `after`: path -> text; `gone`: the values that were removed on purpose.
+    :param before: path -> text of the current output; `after` is the output with our edit
+    :param removed: the values that were removed on purpose
     """
-    hint = f"write `network.manage: false` into the site file and set the address of {wanted.interface} yourself"
-    own = [path for path in after if of(name, path)]
+    own = [path for path in after if belongs_to(name, path)]
     for path, text in before.items():
         if path in own:
             lost = entries(text) - entries(after[path])
         elif not path.endswith((".network", ".netdev", ".link", ".nmconnection")):
-            continue  # what to wait for at boot, and wpa_supplicant's file, follow from these
+            continue  # the boot-time wait list and wpa_supplicant's file are derived from these
         else:
             lost = Counter() if after.get(path) == text else Counter({("file", "", path): 1})
         for section, key, value in sorted(lost):
-            if not _meant(section, key, value, gone, wanted):
+            if not _is_intended(section, key, value, removed, config):
                 what = f"[{section}] {key}{'=' if key else ''}{redact(value)}".replace("\n", " ")
-                raise StepError(f"netplan's {os.path.basename(path)} would lose {what}", hint)
+                raise StepError(f"netplan's {os.path.basename(path)} would lose {what}", MANUAL_HINT)
     for path in own:
-        _refuse_beside(os.path.basename(path), entries(after[path]), wanted, hint)
+        _check_static(os.path.basename(path), entries(after[path]), config)
     if not own:
-        raise StepError(f"netplan makes nothing for {name} of the result", hint)
+        raise StepError(f"netplan would generate no configuration for {name}", MANUAL_HINT)
 
 
-def _meant(section: str, key: str, value: str, gone: set[str], wanted: Wanted) -> bool:
+def _is_intended(section: str, key: str, value: str, removed: set[str], config: InterfaceConfig) -> bool:
     if section in _LEASE or (section == "ipv4" and _NM_LEASE.match(key)):
         return True
-    if wanted.wifi and (section, key) == ("wifi-security", "psk"):
+    if config.wifi and (section, key) == ("wifi-security", "psk"):
         return True
     if key in ("DHCP", "method"):
         return section in ("Network", "ipv4")
     words = set(re.split(r"[\s,;=]+", value)) - {""}
     if section == "Route" or (section == "ipv4" and key.startswith("route")):
-        return bool(words & gone) and not any(family(word) == 6 for word in words - {"::/0"})
+        return bool(words & removed) and not any(ip_version(word) == 6 for word in words - {"::/0"})
     if section == "Address" or key in _ADDRESSING.get(section, ()):
-        # NetworkManager's lists are one value: each word in them has to be one that may go.
-        return all(word in gone or family(word) == 4 and word == wanted.gateway for word in words)
+        # NetworkManager stores a list as one value: every element must be an intended removal.
+        return all(word in removed or ip_version(word) == 4 and word == config.gateway for word in words)
     return False
 
 
-def _refuse_beside(file: str, found: Counter[tuple[str, str, str]], wanted: Wanted, hint: str) -> None:
-    """Raise StepError if a generated file does not have the wanted address, or has a lease beside it."""
+def _check_static(file: str, found: Counter[tuple[str, str, str]], config: InterfaceConfig) -> None:
+    """Raise StepError if a generated file lacks the static address or still enables DHCP."""
     if file.endswith(".network"):
         leases = [value for section, key, value in found if (section, key) == ("Network", "DHCP")]
         lease = any(value in ("yes", "true", "ipv4") for value in leases)
-        fits = ("Network", "Address", wanted.cidr) in found
+        matching = ("Network", "Address", config.cidr) in found
     else:
         lease = ("ipv4", "method", "auto") in found
-        fits = any(section == "ipv4" and key == "address" and value.split(",")[0] == wanted.cidr
+        matching = any(section == "ipv4" and key == "address" and value.split(",")[0] == config.cidr
                    for section, key, value in found)  # fmt: skip
-    if lease or not fits:
-        what = "asks for a lease" if lease else f"lacks {wanted.cidr}"
-        raise StepError(f"of these definitions netplan makes a {file} that {what}", hint)
+    if lease or not matching:
+        what = "still enables DHCP" if lease else f"lacks {config.cidr}"
+        raise StepError(f"netplan would generate a {file} that {what}", MANUAL_HINT)

@@ -1,9 +1,9 @@
-"""Edits netplan's definitions: what is removed from the owner's files, and what ours contains, from texts alone.
+"""Computes the netplan edit from file contents: the settings to remove from existing files, and the text of our file.
 
-The owner's YAML is edited as a tree of nodes, so every key that is not named here stays as it is, quotes included.
-Sources: netplan-yaml(5): files are merged in the order of their names, mappings key by key (the last scalar counts),
-lists are joined. An access point must not be defined in two files, and each file, taken together with those before it,
-must give a wireless interface its access points (both seen with libnetplan 0.106 and 1.1.2).
+Existing YAML is edited as a node tree, which preserves all other keys and their quoting.
+Sources: netplan-yaml(5): files are merged in name order, mappings key by key (the last scalar wins), and lists are
+concatenated. An access point must not be defined in two files, and each file, merged with those before it, must give a
+wireless interface its access points (both observed with libnetplan 0.106 and 1.1.2).
 """
 
 from __future__ import annotations
@@ -15,36 +15,34 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from rpiomega.node.errors import StepError
-from rpiomega.node.network.stack import MARK, Wanted, Wifi, family, gives_way
-from rpiomega.node.network.wifi import derived
+from rpiomega.node.network.stack import CONFLICT_HINT, MARK, WIFI_HINT, InterfaceConfig, Wifi, ip_version, is_replaced
+from rpiomega.node.network.wifi import derive_psk
 
-OURS = ("addresses", "nameservers", "routes", "dhcp4")
-_HINT = "change it there, or write `network.manage: false` into the site file and set the address yourself"
-# What a default route may have besides its destination and gateway; it is carried over.
+# Options of a default route that are carried over to the new route.
 _CARRIED = {"metric", "mtu", "on-link", "congestion-window", "advertised-receive-window", "advertised-mss"}
-# In any case (handle_bool of libnetplan).
+# Case-insensitive (handle_bool in libnetplan).
 _YES, _NO = ("true", "on", "yes", "y"), ("false", "off", "no", "n")
 
 
 @dataclass
-class Result:
-    """`changed`: path -> new text of the owner's files; `own`: text of our file; `gone`: the removed values."""
+class NetplanEdit:
+    """`changed`: path -> new text of existing files; `own`: the text of our file; `removed`: the removed values."""
 
     changed: dict[str, str] = field(default_factory=dict)
     own: str = ""
-    gone: set[str] = field(default_factory=set)
+    removed: set[str] = field(default_factory=set)
 
 
 def _yaml() -> Any:
     try:
         import yaml  # netplan.io depends on python3-yaml
     except ImportError:
-        raise StepError("Python has no YAML reader", "install python3-yaml, which netplan.io needs too") from None
+        raise StepError("PyYAML is not installed", "install python3-yaml, a dependency of netplan.io") from None
     return yaml
 
 
 def load(text: str, path: str) -> Any:
-    """Return the first YAML document of a file as a node, None if it is empty; raise StepError if it is no YAML.
+    """Return the first YAML document of a file as a node, None if it is empty; raise StepError for invalid YAML.
 
     netplan reads the first document only.
     """
@@ -53,7 +51,9 @@ def load(text: str, path: str) -> Any:
         return next(iter(yaml.compose_all(text, Loader=yaml.SafeLoader)), None)
     except yaml.YAMLError as error:
         line = getattr(getattr(error, "problem_mark", None), "line", 0) + 1
-        raise StepError(f"{path} line {line} is not YAML: {getattr(error, 'problem', error)}", "correct it") from None
+        raise StepError(
+            f"{path} line {line} is invalid YAML: {getattr(error, 'problem', error)}", "correct it"
+        ) from None
 
 
 def value(node: Any, *keys: str) -> Any:
@@ -70,10 +70,10 @@ def _mapping(node: Any) -> bool:
     return getattr(node, "id", "") == "mapping"
 
 
-def _refuse_twice(node: Any, path: str, way: list[str]) -> None:
-    """Raise StepError for a key that is there twice on the way to a definition, or inside of it.
+def _check_duplicates(node: Any, path: str, way: list[str]) -> None:
+    """Raise StepError for a duplicate key on the path `way` to a definition, or inside the definition.
 
-    netplan merges the two; `value` returns the second one only.
+    netplan merges duplicates, whereas `value` returns only the last.
     """
     seen: set[str] = set()
     for key, item in node.value if _mapping(node) else ():
@@ -81,11 +81,11 @@ def _refuse_twice(node: Any, path: str, way: list[str]) -> None:
             continue
         if key.value in seen:
             line = key.start_mark.line + 1
-            raise StepError(f"{path} line {line}: `{key.value}` is there twice", "join the two, as netplan does")
+            raise StepError(f"{path} line {line}: `{key.value}` is a duplicate key", "merge the two entries")
         seen.add(key.value)
-        _refuse_twice(item, path, way[1:])
+        _check_duplicates(item, path, way[1:])
     for item in [] if way else _items(node):
-        _refuse_twice(item, path, [])
+        _check_duplicates(item, path, [])
 
 
 def _items(node: Any) -> list[Any]:
@@ -104,7 +104,7 @@ def _keep(node: Any, key: str, items: list[Any]) -> None:
 
 
 def _text(node: Any) -> str:
-    """Return a scalar's text; of an address with options, the address."""
+    """Return a scalar's text, or the address of an address entry with options."""
     return node.value[0][0].value if _mapping(node) and node.value else str(node.value)
 
 
@@ -116,35 +116,37 @@ def _is_default(entry: dict[str, str], path: str) -> bool:
     """Return whether a route is IPv4's default route in the main table."""
     if entry.get("to") not in ("default", "0.0.0.0/0") or entry.get("table", "254") != "254" or "from" in entry:
         return False
-    if entry.get("type", "unicast") != "unicast" or family(entry.get("via", "")) == 6:
+    if entry.get("type", "unicast") != "unicast" or ip_version(entry.get("via", "")) == 6:
         return False
     if not entry.get("via"):
-        raise StepError(f"{path} has a default route without `via`, which would stay beside ours", _HINT)
+        raise StepError(
+            f"{path} has a default route without `via`, which would conflict with the new route", CONFLICT_HINT
+        )
     extra = sorted(set(entry) - _CARRIED - {"to", "via", "table", "type"})
     if extra:
-        raise StepError(f"{path}: `{extra[0]}` of the default route would be lost", _HINT)
+        raise StepError(f"{path}: `{extra[0]}` of the default route would be lost", CONFLICT_HINT)
     return True
 
 
 class Definition:
-    """One interface's definition in all files. `texts`: path -> text of the owner's files, in the order of names."""
+    """One interface's definition across all files. `texts`: path -> text of the existing files, in name order."""
 
     def __init__(self, texts: dict[str, str], kind: str, name: str):
         self.kind, self.name, self.texts = kind, name, texts
         self.roots = {path: load(text, path) for path, text in texts.items()}
         self.nodes = {}
         for path, root in self.roots.items():
-            _refuse_twice(root, path, ["network", kind, name])
+            _check_duplicates(root, path, ["network", kind, name])
             parent = value(root, "network", kind)
             node = value(parent, name)
             if _mapping(node):
-                # A copy: by an anchor, other interfaces may share this node, and must not change.
+                # Copy the node: other interfaces may share it through a YAML anchor, and must not change.
                 node = copy.deepcopy(node)
                 parent.value = [(key, node if key.value == name else old) for key, old in parent.value]
                 self.nodes[path] = node
 
     def scalar(self, *keys: str) -> str:
-        """Return the value that counts: the last one, empty if no file has it."""
+        """Return the effective (last) value of a key, or "" if no file sets it."""
         found = [value(node, *keys) for node in self.nodes.values()]
         return next((str(node.value) for node in reversed(found) if node is not None), "")
 
@@ -158,43 +160,46 @@ class Definition:
         return found
 
 
-def takeover(texts: dict[str, str], kind: str, name: str, wanted: Wanted, own: str = "") -> Result:
-    """Return the edits that give the definition `name` the wanted address.
+def rewrite(texts: dict[str, str], kind: str, name: str, config: InterfaceConfig, own: str = "") -> NetplanEdit:
+    """Return the edits that give the definition `name` the static address.
 
-    `texts`: the owner's files, path -> text, in the order netplan reads them; `own`: our file as it is now.
-    Raise StepError naming file and key where something could neither be kept nor replaced.
+    :param texts: path -> text of the existing files, in the order netplan reads them
+    :param own: the current text of our file
+    :raises StepError: with the file and key of a setting that can be neither preserved nor replaced
     """
     definition = Definition(texts, kind, name)
-    _refuse_shared(definition, wanted.interface)
-    _refuse_no_client(definition)
+    _check_single_interface(definition, config.interface)
+    _check_wifi_mode(definition)
     defaults = definition.defaults()
     gateways = {entry["via"] for _, entry in defaults}
     if len(gateways) > 1:
         where = ", ".join(sorted({f"{entry['via']} in {path}" for path, entry in defaults}))
-        raise StepError(f"{name} has several default routes ({where})", _HINT)
-    kept_off = definition.scalar("dhcp4-overrides", "use-routes").lower() in _NO
-    if kept_off and definition.scalar("dhcp4").lower() in _YES and not defaults:
-        raise StepError(f"dhcp4-overrides.use-routes of {name} keeps the default route away from it", _HINT)
+        raise StepError(f"{name} has several default routes ({where})", CONFLICT_HINT)
+    routes_disabled = definition.scalar("dhcp4-overrides", "use-routes").lower() in _NO
+    if routes_disabled and definition.scalar("dhcp4").lower() in _YES and not defaults:
+        raise StepError(f"dhcp4-overrides.use-routes of {name} disables its default route", CONFLICT_HINT)
     previous = copy.deepcopy(value(load(own, "our file"), "network", kind, name)) if own else None
-    result = Result(own=_own(definition, wanted, defaults, previous))
+    result = NetplanEdit(own=_own(definition, config, defaults, previous))
     if previous is not None:
-        result.gone |= _clear(previous, "our file", wanted, set(), every=True)
+        result.removed |= _clear(previous, "our file", config, set(), every=True)
     for path, node in definition.nodes.items():
-        result.gone |= _clear(node, path, wanted, gateways)
-    if wanted.wifi:
-        _same_network(definition, wanted.wifi)
+        result.removed |= _clear(node, path, config, gateways)
+    if config.wifi:
+        _set_wifi_key(definition, config.wifi)
     for path, node in definition.nodes.items():
-        _refuse_mentions(node, path, result.gone)
+        _check_references(node, path, result.removed)
         new = _yaml().serialize(definition.roots[path], Dumper=_yaml().SafeDumper, width=1000, allow_unicode=True)
         original = load(texts[path], path)
         if new != _yaml().serialize(original, Dumper=_yaml().SafeDumper, width=1000, allow_unicode=True):
             if len(list(_yaml().compose_all(texts[path], Loader=_yaml().SafeLoader))) > 1:
-                raise StepError(f"{path} has several YAML documents, netplan reads the first only", "keep that one")
+                raise StepError(
+                    f"{path} has several YAML documents, but netplan reads only the first", "remove the others"
+                )
             result.changed[path] = new
     return result
 
 
-def _refuse_shared(definition: Definition, interface: str) -> None:
+def _check_single_interface(definition: Definition, interface: str) -> None:
     """Raise StepError if the definition may configure several interfaces: each would get the address."""
     if definition.scalar("set-name") == interface:
         return
@@ -204,60 +209,60 @@ def _refuse_shared(definition: Definition, interface: str) -> None:
             if definition.scalar("match", "macaddress"):
                 continue
             where = ", ".join(definition.nodes)
-            cause = f"the definition {definition.name} in {where} is for every interface whose {key} is {found}"
-            raise StepError(cause, f"give {interface} a definition of its own there")
+            cause = f"the definition {definition.name} in {where} matches every interface whose {key} is {found}"
+            raise StepError(cause, f"give {interface} its own definition")
 
 
-def _refuse_no_client(definition: Definition) -> None:
-    """Raise StepError if the board itself is an access point, or the like, through this interface."""
+def _check_wifi_mode(definition: Definition) -> None:
+    """Raise StepError if the interface is not a Wi-Fi client, for example an access point."""
     for path, node in definition.nodes.items():
         points = value(node, "access-points")
         for name, point in points.value if _mapping(points) else ():
             mode = value(point, "mode")
             if mode is not None and mode.value != "infrastructure":
-                cause = f"{path}: {definition.name} has mode={mode.value} in {name.value}: it is no client of a network"
-                raise StepError(cause, _HINT)
+                cause = f"{path}: {definition.name} has mode={mode.value} in {name.value}, so it is not a Wi-Fi client"
+                raise StepError(cause, CONFLICT_HINT)
 
 
-def _clear(node: Any, path: str, wanted: Wanted, gateways: set[str], every: bool = False) -> set[str]:
-    """Remove from a definition what netplan would merge with ours; return these values. `every`: all addresses."""
-    gone = set()
+def _clear(node: Any, path: str, config: InterfaceConfig, gateways: set[str], every: bool = False) -> set[str]:
+    """Remove and return the values that netplan would merge with ours. With `every`, remove all addresses."""
+    removed = set()
     addresses = value(node, "addresses")
     if addresses is not None:
-        left = [item for item in _items(addresses) if not every and not gives_way(_text(item), wanted, gateways)]
-        gone |= {_text(item) for item in _items(addresses)} - {_text(item) for item in left}
+        left = [item for item in _items(addresses) if not every and not is_replaced(_text(item), config, gateways)]
+        removed |= {_text(item) for item in _items(addresses)} - {_text(item) for item in left}
         _keep(node, "addresses", left)
     if value(node, "gateway4") is not None:
-        gone.add(_text(value(node, "gateway4")))
+        removed.add(_text(value(node, "gateway4")))
         _drop(node, "gateway4")
     if value(node, "nameservers", "addresses") is not None:
         servers = value(node, "nameservers")
         items = _items(value(servers, "addresses"))
-        gone |= {_text(item) for item in items if family(_text(item)) != 6}
-        _keep(servers, "addresses", [item for item in items if family(_text(item)) == 6])
+        removed |= {_text(item) for item in items if ip_version(_text(item)) != 6}
+        _keep(servers, "addresses", [item for item in items if ip_version(_text(item)) == 6])
         if not servers.value:
             _drop(node, "nameservers")
     if value(node, "routes") is not None:
         items = _items(value(node, "routes"))
         left = [item for item in items if not _is_default(_entry(item), path)]
-        gone |= {_entry(item)["via"] for item in items if item not in left}
+        removed |= {_entry(item)["via"] for item in items if item not in left}
         _keep(node, "routes", left)
-    return gone
+    return removed
 
 
-def _refuse_mentions(node: Any, path: str, gone: set[str]) -> None:
-    """Raise StepError if a route or rule that stays names an address that was removed, as in `from:`."""
-    hosts = {item.partition("/")[0] for item in gone if "/" in item}
+def _check_references(node: Any, path: str, removed: set[str]) -> None:
+    """Raise StepError if a remaining route or rule refers to a removed address."""
+    hosts = {item.partition("/")[0] for item in removed if "/" in item}
     for keys in ("routes", "routing-policy"):
         for rule in _items(value(node, keys)):
             for key, found in _entry(rule).items():
                 if key in ("from", "to") and str(found).partition("/")[0] in hosts:
-                    cause = f"{path}: `{key}: {found}` in {keys} names the address that is replaced"
-                    raise StepError(cause, "change it there, or take the rule out")
+                    cause = f"{path}: `{key}: {found}` in {keys} refers to the old address"
+                    raise StepError(cause, "update or remove the rule")
 
 
-def _same_network(definition: Definition, wifi: Wifi) -> None:
-    """Put the Wi-Fi key into the owner's definition of the access point: netplan refuses a second definition."""
+def _set_wifi_key(definition: Definition, wifi: Wifi) -> None:
+    """Set the Wi-Fi key in the existing access point definition, because netplan rejects a second definition."""
     for path, node in definition.nodes.items():
         point = value(node, "access-points", wifi.ssid)
         if point is None:
@@ -265,15 +270,15 @@ def _same_network(definition: Definition, wifi: Wifi) -> None:
         management = value(point, "auth", "key-management")
         if management is not None and management.value != "psk":
             cause = f"{path}: access point {wifi.ssid} has `key-management: {management.value}`"
-            raise StepError(cause, "take `wifi` out of section network of the site file: the settings there stay")
+            raise StepError(cause, WIFI_HINT)
         for keys in (("password",), ("auth", "password")):
             found = value(point, *keys)
             if found is not None:
-                if wifi.psk not in (found.value, derived(found.value, wifi.ssid)):
+                if wifi.psk not in (found.value, derive_psk(found.value, wifi.ssid)):
                     found.value, found.style, found.tag = wifi.psk, '"', "tag:yaml.org,2002:str"
                 return
         if not _mapping(point):
-            raise StepError(f"{path}: access point {wifi.ssid} is no mapping", "write `{}` for an open network")
+            raise StepError(f"{path}: access point {wifi.ssid} is not a mapping", "write `{}` for an open network")
         point.value.append((_scalar("password"), _scalar(wifi.psk)))
         return
 
@@ -282,11 +287,13 @@ def _scalar(text: str) -> Any:
     return _yaml().ScalarNode("tag:yaml.org,2002:str", text, style='"')
 
 
-def _own(definition: Definition, wanted: Wanted, defaults: list[tuple[str, dict[str, str]]], before: Any) -> str:
-    """Return our file: only what has to differ; everything else is merged from the owner's files."""
+def _own(
+    definition: Definition, config: InterfaceConfig, defaults: list[tuple[str, dict[str, str]]], before: Any
+) -> str:
+    """Return the text of our file. It holds only the overrides; netplan merges the rest from the existing files."""
     kind, name = definition.kind, definition.name
     carried = _options(definition, defaults, before)
-    route = {"to": "0.0.0.0/0", "via": wanted.gateway, **carried}  # "default" is not known to netplan before 0.103
+    route = {"to": "0.0.0.0/0", "via": config.gateway, **carried}  # "default" is not known to netplan before 0.103
     # JSON is valid YAML, so json.dumps does the quoting.
     lines = [
         MARK,
@@ -295,31 +302,31 @@ def _own(definition: Definition, wanted: Wanted, defaults: list[tuple[str, dict[
         f"  {kind}:",
         f"    {json.dumps(name)}:",
         "      dhcp4: false",
-        f"      addresses: {json.dumps([wanted.cidr])}",
+        f"      addresses: {json.dumps([config.cidr])}",
         f"      routes: {json.dumps([route])}",
-        f"      nameservers: {json.dumps({'addresses': list(wanted.dns)})}",
+        f"      nameservers: {json.dumps({'addresses': list(config.dns)})}",
     ]
-    wifi = wanted.wifi or _wifi(before)
+    wifi = config.wifi or _wifi(before)
     lines += [f"      regulatory-domain: {json.dumps(wifi.country)}"] if wifi.country else []
     if wifi.ssid and not any(value(node, "access-points", wifi.ssid) for node in definition.nodes.values()):
         lines += [
             "      access-points:",
             f"        {json.dumps(wifi.ssid, ensure_ascii=False)}:",
             f"          password: {json.dumps(wifi.psk)}",
-            "          hidden: true",  # one that announces itself is found as well
+            "          hidden: true",  # also connects to a network that broadcasts its SSID
         ]
     return "\n".join(lines) + "\n"
 
 
 def _wifi(before: Any) -> Wifi:
-    """Return the wireless network that our file has already, its values empty where it has none."""
+    """Return the wireless settings in our current file; missing values are empty."""
     country, points = value(before, "regulatory-domain"), value(before, "access-points")
     ssid, point = points.value[0] if _mapping(points) and points.value else (None, None)
     return Wifi(ssid.value if ssid else "", _entry(point).get("password", ""), country.value if country else "")
 
 
 def _options(definition: Definition, defaults: list[tuple[str, dict[str, str]]], before: Any) -> dict[str, int | bool]:
-    """Return the options of the default route: the owner's, else the lease's metric, else those ours has already."""
+    """Return the default route's options: from the existing route, else the DHCP metric, else our current file."""
     if defaults:
         found = {key: item for _, entry in defaults for key, item in entry.items() if key in _CARRIED}
     elif before is None:

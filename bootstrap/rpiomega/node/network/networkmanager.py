@@ -1,6 +1,6 @@
-"""NetworkManager: a profile of our own that outranks the owner's, which stay as they are.
+"""NetworkManager: adds a profile with a higher priority than the existing profiles, which are not modified.
 
-Sources: nm-settings-keyfile(5); `autoconnect-priority` is -999 to 999, the highest profile that fits is taken.
+Source: nm-settings-keyfile(5): `autoconnect-priority` ranges from -999 to 999; the highest matching profile is used.
 """
 
 from __future__ import annotations
@@ -11,16 +11,16 @@ import uuid
 from rpiomega.node.errors import StepError
 from rpiomega.node.files import File
 from rpiomega.node.network import keyfile, nm_config, wifi
-from rpiomega.node.network.concealed import PROFILES, Concealed, kept
-from rpiomega.node.network.stack import Stack, Wanted
+from rpiomega.node.network.secret_files import PROFILES, SecretFile, backup_copy
+from rpiomega.node.network.stack import InterfaceConfig, Stack
 
 FOLDER = nm_config.FOLDERS[0]
 WAIT = "45"
-_SPACE = uuid.UUID("6a5e1a4e-3a1c-4b57-9d5f-0f2b8c3c7d11")
+_UUID_NAMESPACE = uuid.UUID("6a5e1a4e-3a1c-4b57-9d5f-0f2b8c3c7d11")
 
 
 class NetworkManager(Stack):
-    """Profiles in keyfiles. Those of netplan belong to `Netplan`, except netplan-NM-*: NetworkManager made these."""
+    """Manages keyfile profiles. Profiles from netplan belong to `Netplan`, except netplan-NM-*, which are exports."""
 
     name = "networkmanager"
 
@@ -54,45 +54,45 @@ class NetworkManager(Stack):
 
     @property
     def uuid(self) -> str:
-        """Return our profile's UUID, the same at every run."""
-        return str(uuid.uuid5(_SPACE, self.interface))
+        """Return our profile's UUID, which depends only on the interface name."""
+        return str(uuid.uuid5(_UUID_NAMESPACE, self.interface))
 
-    def files(self, wanted: Wanted) -> list[File]:
-        nm_config.refuse_unmanaged(self.board, self.interface)
+    def files(self, config: InterfaceConfig) -> list[File]:
+        nm_config.check_managed(self.board, self.interface)
         profiles = nm_config.profiles(self.board)
-        base, path = self._base(wanted)
-        text = keyfile.takeover(base, path, wanted, f"rpiomega-{self.interface}", self.uuid)
-        nm_config.refuse_invalid(self.board, text, path)
+        base, path = self._base(config)
+        text = keyfile.rewrite(base, path, config, f"rpiomega-{self.interface}", self.uuid)
+        nm_config.check_valid(self.board, text, path)
         found: list[File] = []
-        for rival in nm_config.same(profiles, self.uuid, self.path):
-            moved = nm_config.moved(self.board, rival, self.uuid)
+        for rival in nm_config.duplicates(profiles, self.uuid, self.path):
+            moved = nm_config.migrated_to(self.board, rival, self.uuid)
             if not moved and not rival.startswith(f"{FOLDER}/"):
                 raise StepError(f"{rival} has the UUID of rpiomega's profile", "remove it")
-            found += [*kept(self.board, moved or rival, PROFILES), File(rival, None)]
+            found += [*backup_copy(self.board, moved or rival, PROFILES), File(rival, None)]
             found += [File(moved, None)] if moved else []
-        nm_config.refuse_equal(profiles, self.interface, self.uuid)
-        return [*found, Concealed(self.path, text, mode=0o600, owner="root:root"), *wifi.country(wanted.wifi)]
+        nm_config.check_priority(profiles, self.interface, self.uuid)
+        return [*found, SecretFile(self.path, text, mode=0o600, owner="root:root"), *wifi.country(config.wifi)]
 
-    def _base(self, wanted: Wanted) -> tuple[str, str]:
-        """Return text and path of the profile that ours is made from: the one in force, or else a new one."""
+    def _base(self, config: InterfaceConfig) -> tuple[str, str]:
+        """Return the text and path of the profile to derive ours from: the active profile, or a default one."""
         _, connection, path = self.active()
         if connection == self.uuid and path and not self.board.exists(path):
-            path = self.path  # NetworkManager names a file that `apply` removed, until it reads its files again
+            path = self.path  # NetworkManager reports a file that `apply` removed until it reloads its profiles
         text = (self.board.read(path) if path else None) or ""
         profile = keyfile.sections(text)
-        if wanted.wifi and keyfile.ssid(profile) != wanted.wifi.ssid.encode():
-            return keyfile.fresh(wanted), self.path
+        if config.wifi and keyfile.ssid(profile) != config.wifi.ssid.encode():
+            return keyfile.default_profile(config), self.path
         if any(section.name == "connection" for section in profile):
             return text, path
-        if connection or (wanted.wireless and not wanted.wifi):
+        if connection or (config.wireless and not config.wifi):
             cause = f"the profile of {self.interface} ({path or connection or 'none'}) cannot be read as a keyfile"
-            hint = "write network.wifi into the site file" if wanted.wireless else "`nmcli connection migrate`"
+            hint = "set network.wifi in the site file" if config.wireless else "run `nmcli connection migrate`"
             raise StepError(cause, hint)
-        return keyfile.fresh(wanted), self.path
+        return keyfile.default_profile(config), self.path
 
-    def activate(self, wanted: Wanted) -> list[list[str]]:
+    def activate(self, config: InterfaceConfig) -> list[list[str]]:
         return [
-            *wifi.country_commands(self.board, wanted),
+            *wifi.country_commands(self.board, config),
             ["nmcli", "connection", "load", self.path],
             ["nmcli", "--wait", WAIT, "connection", "up", "uuid", self.uuid, "ifname", self.interface],
         ]

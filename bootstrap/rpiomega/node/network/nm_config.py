@@ -1,4 +1,4 @@
-"""What else NetworkManager reads: its configuration, and the other profiles that could be taken instead of ours.
+"""Checks NetworkManager's configuration and the other profiles for settings that would override our profile.
 
 Sources: NetworkManager.conf(5) (device list format, keyfile.path), nm-settings-keyfile(5).
 """
@@ -14,14 +14,14 @@ import subprocess
 from rpiomega.node.board import Board
 from rpiomega.node.errors import StepError
 from rpiomega.node.network import ini, keyfile, links
-from rpiomega.node.network.concealed import redact
+from rpiomega.node.network.secret_files import redact
 
 FOLDERS = tuple(f"{root}/NetworkManager/system-connections" for root in ("/etc", "/run", "/usr/lib"))
 CONF = ("/etc/NetworkManager/NetworkManager.conf",) + tuple(
     f"{root}/NetworkManager/conf.d/*.conf" for root in ("/usr/lib", "/run", "/etc")
 )
-# NetworkManager passes over hidden files and editors' copies. Whatever else is in its folder in /etc is a profile,
-# x.bak and x.nmconnection.save as well (1.52.1 as it ran).
+# NetworkManager skips hidden files and names that end in "~". Any other file in its directory in /etc is a profile,
+# including x.bak and x.nmconnection.save (observed with 1.52.1).
 _IGNORED = re.compile(r"^\.|~$")
 
 
@@ -36,39 +36,39 @@ def profiles(board: Board) -> dict[str, list[ini.Section]]:
     return found
 
 
-def same(found: dict[str, list[ini.Section]], uuid: str, path: str) -> list[str]:
-    """Return the paths of other profiles with our UUID: copies made by hand. NetworkManager takes one of them."""
+def duplicates(found: dict[str, list[ini.Section]], uuid: str, path: str) -> list[str]:
+    """Return the paths of other profiles with our UUID, such as manual copies. NetworkManager may load any of them."""
     return [other for other, profile in found.items()
             if other != path and ini.last(profile, "connection", "uuid") == uuid]  # fmt: skip
 
 
-def moved(board: Board, path: str, uuid: str) -> str:
-    """Return netplan's file from which the profile `path` is made, "" if NetworkManager has not moved it there.
+def migrated_to(board: Board, path: str, uuid: str) -> str:
+    """Return the netplan file that generates the profile `path`, or "" if the profile was not migrated to netplan.
 
-    NetworkManager of Ubuntu (since 23.10) keeps profiles in netplan. It moves those of /etc/NetworkManager there when
-    its package is upgraded, and when one is changed with nmcli (netplan's documentation, "How to integrate Netplan with
-    desktop"). The profile below /run that netplan makes of it counts before one in /etc (NMSKeyfileStorageType).
+    Since Ubuntu 23.10, NetworkManager stores profiles in netplan. It migrates those in /etc/NetworkManager on a package
+    upgrade, and when nmcli modifies one (netplan documentation, "How to integrate Netplan with desktop"). The generated
+    profile in /run takes precedence over one in /etc (NMSKeyfileStorageType).
     """
     definition = f"/etc/netplan/90-NM-{uuid}.yaml"
-    made = os.path.basename(path).startswith(f"netplan-NM-{uuid}") and path.startswith(f"{FOLDERS[1]}/")
-    return definition if made and board.exists(definition) else ""
+    generated = os.path.basename(path).startswith(f"netplan-NM-{uuid}") and path.startswith(f"{FOLDERS[1]}/")
+    return definition if generated and board.exists(definition) else ""
 
 
-def refuse_equal(found: dict[str, list[ini.Section]], interface: str, uuid: str) -> None:
+def check_priority(found: dict[str, list[ini.Section]], interface: str, uuid: str) -> None:
     """Raise StepError if another profile for the interface has the highest priority too."""
     for path, profile in found.items():
         has = {key: value for section in profile if section.name == "connection" for key, value, _ in section.items}
-        fits = keyfile.TYPES.get(has.get("type", "")) == ("wifi" if links.wireless(interface) else "ethernet")
-        fits = fits and has.get("interface-name", "") in ("", interface) and has.get("uuid") != uuid
-        if not fits or has.get("autoconnect-priority") != "999" or not ini.true(has.get("autoconnect", "true")):
+        matching = keyfile.TYPES.get(has.get("type", "")) == ("wifi" if links.wireless(interface) else "ethernet")
+        matching = matching and has.get("interface-name", "") in ("", interface) and has.get("uuid") != uuid
+        if not matching or has.get("autoconnect-priority") != "999" or not ini.true(has.get("autoconnect", "true")):
             continue
         name = has.get("id", path)
-        cause = f"{path} has autoconnect-priority=999 as rpiomega's profile has: either may be taken"
+        cause = f"{path} has autoconnect-priority=999, like rpiomega's profile, so NetworkManager may use either"
         raise StepError(cause, f"nmcli connection modify '{name}' connection.autoconnect-priority 0")
 
 
-def refuse_unmanaged(board: Board, interface: str) -> None:
-    """Raise StepError if NetworkManager, from its next start on, ignores the interface or our folder of profiles."""
+def check_managed(board: Board, interface: str) -> None:
+    """Raise StepError if NetworkManager would ignore the interface or our profile directory after a restart."""
     shown = board.shell.run(["NetworkManager", "--print-config"], timeout=15) if board.has("NetworkManager") else None
     if shown is None or shown.code:
         return
@@ -83,8 +83,8 @@ def refuse_unmanaged(board: Board, interface: str) -> None:
             values = section.values("match-device") or ["*"]
         for value in values:
             if matches(value, interface, _mac(interface), links.wireless(interface)):
-                cause = f"{_where(board, value)} takes {interface} from NetworkManager at its next start ({value})"
-                raise StepError(cause, f"take {interface} out of it, or let another stack configure it")
+                cause = f"{_where(board, value)} makes {interface} unmanaged when NetworkManager restarts ({value})"
+                raise StepError(cause, f"remove {interface} from that setting, or let another stack configure it")
 
 
 def _mac(interface: str) -> str:
@@ -104,15 +104,15 @@ def _where(board: Board, value: str) -> str:
 
 
 def matches(spec: str, interface: str, mac: str, wireless: bool) -> bool:
-    """Return whether a device list of NetworkManager.conf names an interface; an `except:` that fits excludes it."""
-    plain, fits = False, False
+    """Return whether a device list in NetworkManager.conf matches an interface; a matching `except:` excludes it."""
+    plain, matching = False, False
     for word in filter(None, (word.strip() for word in re.split(r"[;,]", spec))):
         negated = word.startswith("except:")
         hit = _hit(word[len("except:") :] if negated else word, interface, mac, wireless)
         if negated and hit:
             return False
-        plain, fits = plain or not negated, fits or (hit and not negated)
-    return fits or not plain
+        plain, matching = plain or not negated, matching or (hit and not negated)
+    return matching or not plain
 
 
 def _hit(word: str, interface: str, mac: str, wireless: bool) -> bool:
@@ -126,10 +126,10 @@ def _hit(word: str, interface: str, mac: str, wireless: bool) -> bool:
     return word in ("*", interface) or word.lower() == mac
 
 
-def refuse_invalid(board: Board, text: str, path: str) -> None:
-    """Raise StepError if NetworkManager's own parser refuses a profile (nmcli reads one from 1.40 on).
+def check_valid(board: Board, text: str, path: str) -> None:
+    """Raise StepError if NetworkManager's parser rejects a profile (needs nmcli 1.40; skipped with older versions).
 
-    Not logged: the profile may contain a key.
+    Nothing is logged, because the profile may contain a key.
     """
     if not board.has("nmcli"):
         return
@@ -141,7 +141,7 @@ def refuse_invalid(board: Board, text: str, path: str) -> None:
         )  # fmt: skip
     except (OSError, subprocess.TimeoutExpired):
         return
-    said = redact(done.stderr.strip())
-    if done.returncode and "--offline" not in said and "unknown" not in said:
-        last = (said or f"exit code {done.returncode}").splitlines()[-1]
-        raise StepError(f"NetworkManager would refuse the profile made from {path}: {last}", "see this node's log")
+    output = redact(done.stderr.strip())
+    if done.returncode and "--offline" not in output and "unknown" not in output:
+        last = (output or f"exit code {done.returncode}").splitlines()[-1]
+        raise StepError(f"NetworkManager would reject the profile derived from {path}: {last}", "see this node's log")

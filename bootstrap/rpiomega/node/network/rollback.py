@@ -1,4 +1,4 @@
-"""Prepares the rollback before the network changes, and removes it once the new address is confirmed."""
+"""Arms the rollback before a network change, and disarms it when the new address is confirmed."""
 
 from __future__ import annotations
 
@@ -15,15 +15,15 @@ from typing import Any
 from rpiomega.node import files
 from rpiomega.node.board import Board
 from rpiomega.node.network import guard, links
-from rpiomega.node.network.stack import Stack, Wanted
+from rpiomega.node.network.stack import InterfaceConfig, Stack
 
 FOLDER, PYTHON = guard.FOLDER, guard.PYTHON
 TIMER = "rpiomega-network-rollback"
-GO = "rpiomega-network-activate"
+ACTIVATE_UNIT = "rpiomega-network-activate"
 # Runs before any network service, and does not wait for units that wait for the network.
-UNIT_TEXT = f"""# Written by rpiomega while a new address waits for its confirmation; goes with it.
+UNIT_TEXT = f"""# Written by rpiomega and removed when the new address is confirmed.
 [Unit]
-Description=Take back a network configuration that nobody confirmed
+Description=Roll back an unconfirmed network configuration
 DefaultDependencies=no
 After=local-fs.target
 Wants=network-pre.target
@@ -51,19 +51,17 @@ def outcome(board: Board) -> dict[str, Any]:
     return json.loads(board.read(f"{FOLDER}/outcome.json") or "{}")
 
 
-def arm(board: Board, stack: Stack, wanted: Wanted, changed: list[files.File], timeout: int) -> str:
-    """
-    Save the configuration, and start the timer that restores it after `timeout` seconds; return the change's token.
-    """
+def arm(board: Board, stack: Stack, config: InterfaceConfig, changed: list[files.File], timeout: int) -> str:
+    """Save the current files and start a timer that restores them in `timeout` seconds; return the change's token."""
     token = secrets.token_hex(8)
     data = {
         "token": token,
-        "target": wanted.cidr,
-        "interface": wanted.interface,
+        "target": config.cidr,
+        "interface": config.interface,
         "timeout": timeout,
-        "before": [f"{found.address}/{found.prefix}" for found in links.addresses(board, wanted.interface)],
+        "before": [f"{found.address}/{found.prefix}" for found in links.addresses(board, config.interface)],
         "files": [_snapshot(board, file.path) for file in changed],
-        "activate": stack.activate(wanted),
+        "activate": stack.activate(config),
         "restore": stack.restore(),
         "restart": stack.restart(),
         "boot": stack.boot(),
@@ -73,8 +71,8 @@ def arm(board: Board, stack: Stack, wanted: Wanted, changed: list[files.File], t
     _stop_timer(board)
     after = ["systemd-run", "--quiet", "--collect", f"--unit={TIMER}", f"--on-active={timeout}"]
     after += ["--timer-property=AccuracySec=1s", PYTHON, f"{FOLDER}/guard.py", "rollback"]
-    hint = "run `systemd-run --on-active=9 true` on the board and see what it says"
-    # The timer first: it does nothing as long as nothing is pending.
+    hint = "run `systemd-run --on-active=9 true` on the board to see the error"
+    # Start the timer first: it has no effect until pending.json exists.
     board.shell.must(after, hint)
     files.write(guard.UNIT, UNIT_TEXT, mode=0o644)
     os.makedirs(os.path.dirname(guard.WANTS), exist_ok=True)
@@ -93,13 +91,13 @@ def _snapshot(board: Board, path: str) -> dict[str, Any]:
     return item
 
 
-def go_command() -> str:
-    """Return the shell command that makes the new configuration effective a second later, in a unit of its own."""
-    options = f"--quiet --collect --unit={GO} --on-active=1 --timer-property=AccuracySec=100ms"
+def activate_command() -> str:
+    """Return the shell command that activates the new configuration one second later, in a transient unit."""
+    options = f"--quiet --collect --unit={ACTIVATE_UNIT} --on-active=1 --timer-property=AccuracySec=100ms"
     return f"systemd-run {options} {PYTHON} {FOLDER}/guard.py activate"
 
 
-def back(board: Board) -> None:
+def roll_back(board: Board) -> None:
     """Restore the old configuration now."""
     argv = [PYTHON, f"{FOLDER}/guard.py", "rollback"]
     board.shell.must(argv, "see this node's log", timeout=180, finish=True)
@@ -107,7 +105,7 @@ def back(board: Board) -> None:
 
 
 def disarm(board: Board) -> None:
-    """Remove the rollback. The caller has the lock (`held`), or nothing is pending."""
+    """Remove the rollback. The caller must hold the lock (`locked`) if a change is pending."""
     if os.path.exists(f"{FOLDER}/pending.json"):
         os.unlink(f"{FOLDER}/pending.json")
     guard.disarm()
@@ -119,8 +117,8 @@ def _stop_timer(board: Board) -> None:
 
 
 @contextmanager
-def held() -> Iterator[None]:
-    """Hold the lock of guard.py, so that it does not run meanwhile; wait until a running one has ended."""
+def locked() -> Iterator[None]:
+    """Hold guard.py's lock, waiting for a running guard.py to exit first."""
     os.makedirs(FOLDER, mode=0o700, exist_ok=True)
     with open(f"{FOLDER}/lock", "a", encoding="ascii") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)

@@ -1,4 +1,4 @@
-"""The wanted configuration of an interface, and the base class of the network stacks."""
+"""The desired configuration of an interface, and the base class of the network stacks."""
 
 from __future__ import annotations
 
@@ -10,6 +10,9 @@ from rpiomega.node.board import Board
 from rpiomega.node.files import File
 
 MARK = "# Written by rpiomega from the site file."
+MANUAL_HINT = "set `network.manage: false` in the site file and configure the address yourself"
+CONFLICT_HINT = f"change that setting, or {MANUAL_HINT}"
+WIFI_HINT = "remove network.wifi from the site file to keep the board's own Wi-Fi settings"
 
 
 @dataclass(frozen=True)
@@ -21,31 +24,31 @@ class Wifi:
     country: str = ""
 
 
-def family(text: str) -> int:
-    """Return 4 or 6 for an IP address, with or without prefix, port, scope or server name; 0 if it is none."""
+def ip_version(text: str) -> int:
+    """Return 4 or 6 for an IP address with an optional prefix, port, scope or server name; 0 for other text."""
     try:
         return ipaddress.ip_interface(re.split(r"[#%]|\]", text.strip().lstrip("["))[0]).version
     except ValueError:
         return 4 if re.fullmatch(r"[\d.]+:\d+", text.strip()) else 0
 
 
-def gives_way(cidr: str, wanted: Wanted, gateways: set[str]) -> bool:
-    """Return whether the wanted address replaces this one.
+def is_replaced(cidr: str, config: InterfaceConfig, gateways: set[str]) -> bool:
+    """Return whether the static address replaces the existing address `cidr`.
 
-    It does where both are in one network, and where the default route used so far (`gateways`) depends on it. An
-    address in another network stays, and so does every IPv6 address.
+    An IPv4 address is replaced if its network overlaps the new one or contains one of the current default `gateways`.
+    Addresses in other networks and all IPv6 addresses are preserved.
     """
-    if family(cidr) != 4:
+    if ip_version(cidr) != 4:
         return False
     network = ipaddress.ip_interface(cidr).network
-    return network.overlaps(wanted.network) or any(
-        family(via) == 4 and ipaddress.ip_address(via) in network for via in gateways
+    return network.overlaps(config.network) or any(
+        ip_version(via) == 4 and ipaddress.ip_address(via) in network for via in gateways
     )
 
 
 @dataclass(frozen=True)
-class Wanted:
-    """The configuration an interface should have. `wifi` None: wired, or the wireless settings it has now."""
+class InterfaceConfig:
+    """The desired configuration of an interface. If `wifi` is None, existing wireless settings are preserved."""
 
     interface: str
     address: str
@@ -79,22 +82,22 @@ class Stack:
         """Return whether this stack configures the interface now."""
         raise NotImplementedError
 
-    def files(self, wanted: Wanted) -> list[File]:
-        """Return the files as they should be."""
+    def files(self, config: InterfaceConfig) -> list[File]:
+        """Return the desired files."""
         raise NotImplementedError
 
-    def activate(self, wanted: Wanted) -> list[list[str]]:
-        """Return the commands that make the files effective. They may cut the connection."""
+    def activate(self, config: InterfaceConfig) -> list[list[str]]:
+        """Return the commands that activate the files. They may drop the SSH connection."""
         raise NotImplementedError
 
     def restore(self) -> list[list[str]]:
-        """Return the commands that make the old files effective again; called before the new ones are written."""
+        """Return the commands that reactivate the old files. Called before the new files are written."""
         raise NotImplementedError
 
     def restart(self) -> list[list[str]]:
-        """Return the commands that restart the stack's service: the last resort if `restore` brings no address back."""
+        """Return the commands that restart the stack's service, as a last resort if `restore` yields no address."""
         raise NotImplementedError
 
     def boot(self) -> list[list[str]]:
-        """Return the commands that must follow a change of files at boot, before the network starts."""
+        """Return the commands to run after a rollback at boot, before the network starts."""
         return []

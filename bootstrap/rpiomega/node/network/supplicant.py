@@ -1,4 +1,4 @@
-"""Adds the site's wireless network to wpa_supplicant's file of an interface; the owner's settings stay.
+"""Adds the site's wireless network to wpa_supplicant's file of an interface; other settings are preserved.
 
 Source: wpa_supplicant.conf(5). An SSID is text in quotes, printf-escaped text as ``P"..."``, or hexadecimal.
 """
@@ -12,9 +12,9 @@ from rpiomega.node.board import Board
 from rpiomega.node.errors import StepError
 from rpiomega.node.files import File
 from rpiomega.node.network import links
-from rpiomega.node.network.concealed import Concealed, kept
-from rpiomega.node.network.stack import MARK, Wanted, Wifi
-from rpiomega.node.network.wifi import derived
+from rpiomega.node.network.secret_files import SecretFile, backup_copy
+from rpiomega.node.network.stack import MARK, WIFI_HINT, InterfaceConfig, Wifi
+from rpiomega.node.network.wifi import derive_psk
 
 FOLDER = "/etc/wpa_supplicant"
 # Raspberry Pi OS before bookworm: dhcpcd starts wpa_supplicant itself, with the first of the two files that exists.
@@ -29,16 +29,16 @@ def path(interface: str) -> str:
     return f"{FOLDER}/wpa_supplicant-{interface}.conf"
 
 
-def files(board: Board, wanted: Wanted) -> list[File]:
-    """Return wpa_supplicant's file as it should be, and the copy of what the owner had; nothing without a `wifi`."""
-    if not wanted.wifi:
+def files(board: Board, config: InterfaceConfig) -> list[File]:
+    """Return the desired wpa_supplicant file and a backup of the old one; [] if the site has no Wi-Fi settings."""
+    if not config.wifi:
         return []
-    own = path(wanted.interface)
+    own = path(config.interface)
     source = own if board.exists(own) or not board.exists(HOOK) else SHARED
     old = board.read(source) or ""
-    new = edit(old, source, wanted.wifi)
-    copies = kept(board, own) if new != old and source == own else []
-    return [*copies, Concealed(own, new, mode=0o600)]
+    new = edit(old, source, config.wifi)
+    copies = backup_copy(board, own) if new != old and source == own else []
+    return [*copies, SecretFile(own, new, mode=0o600)]
 
 
 def ssid(value: str) -> bytes:
@@ -65,11 +65,11 @@ def _value(block: str, key: str) -> str:
 
 
 def edit(text: str, source: str, wifi: Wifi) -> str:
-    """Return the file `source` with the wireless network of the site; its other networks and settings stay.
+    """Return `text`, read from `source`, with the site's wireless network added or updated.
 
-    Raise StepError if the owner's entry of this network has no pre-shared key.
+    Raise StepError if an existing entry for this network does not use a pre-shared key.
     """
-    wanted = f"psk={wifi.psk}"
+    psk_line = f"psk={wifi.psk}"
     for found in _BLOCK.finditer(text):
         block = found[1]
         if ssid(_value(block, "ssid")) != wifi.ssid.encode():
@@ -77,12 +77,12 @@ def edit(text: str, source: str, wifi: Wifi) -> str:
         management = (_value(block, "key_mgmt") or "WPA-PSK").split()
         if "WPA-PSK" not in management:
             cause = f"{source}: key_mgmt={' '.join(management)} of {wifi.ssid} would be lost"
-            raise StepError(cause, "take `wifi` out of section network of the site file: the settings there stay")
+            raise StepError(cause, WIFI_HINT)
         psk = _value(block, "psk")
-        if psk != wifi.psk and derived(psk.strip('"'), wifi.ssid) != wifi.psk:
+        if psk != wifi.psk and derive_psk(psk.strip('"'), wifi.ssid) != wifi.psk:
             lines = [line for line in block.splitlines() if not re.match(r"\s*psk\s*=", line)]
-            block = "\n".join([*lines, f"\t{wanted}"]) + "\n"
-        # A network that was switched off has to be on.
+            block = "\n".join([*lines, f"\t{psk_line}"]) + "\n"
+        # Enable the network if it was disabled.
         block = re.sub(r"^[ \t]*disabled[ \t]*=.*\n", "", block, flags=re.M)
         return _country(text[: found.start(1)] + block + text[found.end(1) :], wifi)
     if not text.strip():
@@ -92,7 +92,7 @@ def edit(text: str, source: str, wifi: Wifi) -> str:
         f"\tssid={wifi.ssid.encode().hex()}",
         "\tscan_ssid=1",
         "\tkey_mgmt=WPA-PSK",
-        f"\t{wanted}",
+        f"\t{psk_line}",
         "}",
     ]
     return _country(text.rstrip("\n") + "\n" + "\n".join(lines) + "\n", wifi)
@@ -111,7 +111,7 @@ def _unit(interface: str) -> str:
 
 
 def commands(interface: str) -> list[list[str]]:
-    """Return what starts wpa_supplicant for an interface, with its file as it is now."""
+    """Return the commands that enable and restart wpa_supplicant for an interface."""
     if os.path.exists(HOOK):
         return []
     unit = _unit(interface)
@@ -119,17 +119,17 @@ def commands(interface: str) -> list[list[str]]:
 
 
 def restore(board: Board, interface: str) -> list[list[str]]:
-    """Return the commands that undo `commands`: the unit is enabled, and runs, only if that is so now."""
+    """Return the commands that undo `commands` by restoring the unit's current enabled and active state."""
     if os.path.exists(HOOK) or not links.wireless(interface):
         return []
     unit = _unit(interface)
     running = not board.shell.run(["systemctl", "is-active", unit]).code
-    # The board may have no such unit: then there is nothing to stop.
+    # The unit may not exist, so ignore a failure to stop it.
     return [*boot(board, interface), ["systemctl", "restart", unit] if running else ["-systemctl", "stop", unit]]
 
 
 def boot(board: Board, interface: str) -> list[list[str]]:
-    """Return what undoes `commands` at boot, where a unit that is enabled is about to start."""
+    """Return the commands that undo `commands` at boot, before an enabled unit starts."""
     if os.path.exists(HOOK) or not links.wireless(interface):
         return []
     unit = _unit(interface)

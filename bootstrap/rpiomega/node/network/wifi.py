@@ -1,4 +1,4 @@
-"""The Wi-Fi radio: its country, and how to switch it on."""
+"""Derives the Wi-Fi key, sets the regulatory country and enables the radio."""
 
 from __future__ import annotations
 
@@ -8,16 +8,16 @@ import re
 from rpiomega.node.board import Board
 from rpiomega.node.files import File
 from rpiomega.node.network import guard
-from rpiomega.node.network.stack import MARK, Wanted, Wifi
+from rpiomega.node.network.stack import MARK, InterfaceConfig, Wifi
 
 
-def derived(passphrase: str, ssid: str) -> str:
+def derive_psk(passphrase: str, ssid: str) -> str:
     """Return the key of a passphrase (IEEE 802.11, annex J.4.1: PBKDF2 with SHA-1, 4096 rounds)."""
     return hashlib.pbkdf2_hmac("sha1", passphrase.encode(), ssid.encode(), 4096, 32).hex()
 
 
 def country(wifi: Wifi | None) -> list[File]:
-    """Return the file that sets the radio's country in the kernel, for a stack that cannot set it."""
+    """Return the modprobe file that sets the regulatory country, for stacks that cannot set it."""
     if not wifi or not wifi.country:
         return []
     return [File("/etc/modprobe.d/rpiomega-wifi.conf", f"{MARK}\noptions cfg80211 ieee80211_regdom={wifi.country}\n")]
@@ -29,27 +29,27 @@ def _managed(board: Board, interface: str) -> bool:
         return False
     shown = board.shell.run(["nmcli", "-g", "GENERAL.STATE", "device", "show", interface], timeout=15)
     state = re.match(r"\d+", shown.output)
-    # nm-device-state: 10 is unmanaged; 20, unavailable, is also a managed one whose radio is off.
+    # nm-device-state: 10 is unmanaged; a managed device whose radio is off has 20 (unavailable).
     return not shown.code and state is not None and int(state.group()) > 10
 
 
-def country_commands(board: Board, wanted: Wanted) -> list[list[str]]:
-    """Return what sets the radio's country and switches it on now, where there are the tools.
+def country_commands(board: Board, config: InterfaceConfig) -> list[list[str]]:
+    """Return the commands that set the regulatory country and enable the radio, using the installed tools.
 
-    Raspberry Pi OS images since 2024-10-31 contain a state of NetworkManager with ``WirelessEnabled=false``: neither
-    the country nor rfkill changes that, and a profile cannot be activated before it is changed.
+    Raspberry Pi OS images since 2024-10-31 ship NetworkManager with ``WirelessEnabled=false``. Neither setting the
+    country nor rfkill changes that, and no profile can be activated until it is changed.
     """
-    wifi, commands = wanted.wifi, []
+    wifi, commands = config.wifi, []
     if not wifi:
         return []
     if wifi.country and board.has("raspi-config"):
-        # It may end 1 after it has set the country: without a wpa_supplicant to talk to, for one.
+        # raspi-config can exit with 1 after setting the country, for example if wpa_supplicant is not running.
         commands.append(["-raspi-config", "nonint", "do_wifi_country", wifi.country])
     if wifi.country and board.has("iw"):
         commands.append(["iw", "reg", "set", wifi.country])
     if board.has("rfkill"):
         commands.append(["rfkill", "unblock", "wifi"])
-    if _managed(board, wanted.interface):
-        verify = [guard.PYTHON, f"{guard.FOLDER}/guard.py", "radio", wanted.interface]
+    if _managed(board, config.interface):
+        verify = [guard.PYTHON, f"{guard.FOLDER}/guard.py", "radio", config.interface]
         commands += [["nmcli", "radio", "wifi", "on"], verify]
     return commands

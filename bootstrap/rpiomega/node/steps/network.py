@@ -1,8 +1,8 @@
-"""The board's static address, as the site file says. The board restores the old one unless the change is confirmed.
+"""Sets the board's static address. The board rolls back unless the workstation confirms the change.
 
-Three steps make one change. `network` checks the values and, by ARP, the network; it writes the files and prepares the
-rollback. The workstation starts the change, and sends `network_confirm` to the new address. `network_status` reports
-the result.
+`Network` validates the settings, probes the address and gateway with ARP, writes the files and arms the rollback. The
+workstation then activates the change and sends `NetworkConfirm` to the new address. `ReadNetworkStatus` reports the
+outcome.
 """
 
 from __future__ import annotations
@@ -25,40 +25,46 @@ from rpiomega.node.network.dhcpcd import Dhcpcd
 from rpiomega.node.network.netplan import Netplan
 from rpiomega.node.network.networkd import Networkd
 from rpiomega.node.network.networkmanager import NetworkManager
-from rpiomega.node.network.stack import MARK, Stack, Wanted, Wifi
+from rpiomega.node.network.stack import MANUAL_HINT, MARK, InterfaceConfig, Stack, Wifi
 from rpiomega.node.step import Diff, Step
 from rpiomega.node.steps import minion
 
 STACKS = (NetworkManager, Netplan, Networkd, Dhcpcd)
-# cloud-init merges these by name, the last one counts.
+# cloud-init merges these files in name order; the last one wins.
 CLOUD = "/etc/cloud/cloud.cfg.d"
 CLOUD_NAMES = ("99-rpiomega-network.cfg", "99_rpiomega-network.cfg", "zz-rpiomega-network.cfg")
-RANGE = (20, 900)
-BEGINS = 15  # seconds to wait until a change has begun: its timer is set to one, but a busy board is slower
-LEASE_GONE = 8.0  # seconds in which the stack in force has to give its old lease up
+ROLLBACK_LIMITS = (20, 900)  # seconds
+ACTIVATION_TIMEOUT = 15  # seconds; the activation timer fires after one, but later on a busy board
+LEASE_RELEASE_TIMEOUT = 8.0  # seconds
 
 
 @dataclass(frozen=True)
 class NetworkResult:
-    """`stack`: what configures the `interface`, such as networkmanager; `before`: its addresses before the change.
+    """The result of `Network`. The last four fields are set only if a change awaits confirmation.
 
-    Of a change that has to be confirmed: `pending`: its token; `go`: the shell command that starts it; `timeout`:
-    seconds after which the board restores the old configuration; `left`: how many of them are left.
+    :param stack: the network stack that configures `interface`, such as networkmanager
+    :param before: the interface's addresses before the change
+    :param pending: the token of the change
+    :param activate_command: the shell command that activates the change
+    :param timeout: seconds from arming until the rollback
+    :param remaining: seconds left until the rollback
     """
 
     stack: str
     interface: str
     before: list[str]
     pending: str = ""
-    go: str = ""
+    activate_command: str = ""
     timeout: int = 0
-    left: float = 0.0
+    remaining: float = 0.0
 
 
 @dataclass(frozen=True)
 class NetworkStatus:
-    """`pending`: token of a change that is not confirmed yet, or empty; `outcome`: how the change of the given token
-    was taken back (rpiomega.node.network.rollback.outcome), {} if it was not.
+    """The result of `ReadNetworkStatus`.
+
+    :param pending: the token of an unconfirmed change, or ""
+    :param outcome: `rollback.outcome` of the requested change; {} if it was not rolled back
     """
 
     hostname: str
@@ -67,8 +73,8 @@ class NetworkStatus:
     outcome: dict[str, Any]
 
 
-def owner(board: Board, interface: str) -> Stack:
-    """Return what configures an interface now; raise StepError if nothing known does, or two do."""
+def detect_stack(board: Board, interface: str) -> Stack:
+    """Return the stack that configures an interface; raise StepError unless exactly one supported stack does."""
     found = [stack for stack in (kind(board, interface) for kind in STACKS) if stack.owns()]
     other, boot = ifupdown.stanza(board, interface)
     names = [stack.name for stack in found] + ([f"ifupdown ({other})"] if other and boot and board.has("ifup") else [])
@@ -81,72 +87,72 @@ def owner(board: Board, interface: str) -> Stack:
     cause = f"{interface} is configured by none of {known}"
     if other:
         cause = f"{interface} is configured in {other} (ifupdown), which is not supported"
-    hint = "hand it to one of them, or write `network.manage: false` into the site file and set the address yourself"
-    raise StepError(cause, hint)
+    raise StepError(cause, f"switch to a supported network stack, or {MANUAL_HINT}")
 
 
 def cloud_file(board: Board) -> str:
-    """Return the path of our file for cloud-init: it has to sort after each other one that has a network section."""
+    """Return a path for our cloud-init file that sorts after every other file with a `network` section."""
     present = [os.path.basename(path) for path in glob.glob(f"{glob.escape(board.path(CLOUD))}/*.cfg")]
     others = [name for name in present if name not in CLOUD_NAMES]
     network = re.compile(r"^network\s*:", re.M)
     last = max((name for name in others if network.search(board.read(f"{CLOUD}/{name}") or "")), default="")
     found = next((name for name in CLOUD_NAMES if name > last), "")
     if not found:
-        raise StepError(f"{CLOUD}/{last} configures the network for cloud-init", "remove its section `network`")
+        raise StepError(f"{CLOUD}/{last} configures the network for cloud-init", "remove its `network` section")
     return f"{CLOUD}/{found}"
 
 
-def refuse_nonsense(wanted: Wanted, others: dict[str, str]) -> None:
-    """Raise StepError if the wanted values cannot be right, whatever the board is."""
-    address, gateway = ipaddress.ip_address(wanted.address), ipaddress.ip_address(wanted.gateway)
-    network = wanted.network
+def check_config(config: InterfaceConfig, others: dict[str, str]) -> None:
+    """Raise StepError if the address or gateway is invalid, or the address is assigned to another node."""
+    address, gateway = ipaddress.ip_address(config.address), ipaddress.ip_address(config.gateway)
+    network = config.network
     span = f"{network} contains {network[1]} to {network[-2]}"
     for what, value in (("address", address), ("gateway", gateway)):
         if value not in network:
             raise StepError(f"the {what} {value} is not in {network}", f"correct network.prefix or the {what}")
         if value in (network.network_address, network.broadcast_address):
-            raise StepError(f"the {what} {value} is no host address", f"{span}: correct the site file")
+            raise StepError(f"the {what} {value} is not a host address", f"{span}: correct the site file")
     if address == gateway:
-        raise StepError(f"{address} is the gateway's address", "give the node another one in the site file")
+        raise StepError(f"{address} is the gateway's address", "give the node another address in the site file")
     for name, other in others.items():
-        if other == wanted.address:
-            raise StepError(f"{address} is the address of {name} too", "give each node its own in the site file")
+        if other == config.address:
+            raise StepError(f"{address} is also assigned to {name}", "give each node its own address in the site file")
 
 
-def settle(board: Board) -> bool:
-    """End the change that an earlier run left unconfirmed, if there is one; return whether its address stays."""
-    waiting = rollback.pending(board)
-    if not waiting:
+def resolve_pending(board: Board) -> bool:
+    """Confirm or roll back a change left by an interrupted run; return True if it was confirmed."""
+    change = rollback.pending(board)
+    if not change:
         return False
-    # Without `began` the address proves nothing: the DHCP server may have given the board the same one before.
-    if waiting.get("began") and waiting["target"].partition("/")[0] == links.reached_at():
+    # Before activation the address proves nothing: the DHCP server may have leased the same address to the board.
+    if change.get("began") and change["target"].partition("/")[0] == links.ssh_server_address():
         # The workstation was interrupted before it confirmed the change; now it is connected to the new address.
-        NetworkConfirm(waiting["token"]).on(board).apply()
+        NetworkConfirm(change["token"]).on(board).apply()
         return True
-    board.log("an unconfirmed change of an earlier run is taken back first")
-    rollback.back(board)
+    board.log("rolling back the unconfirmed address change of an earlier run")
+    rollback.roll_back(board)
     return False
 
 
-def beside(interface: str, leased: list[links.Address]) -> StepError:
-    """Return the error for a lease that stays although the files in force say that there is none."""
+def leftover_lease_error(interface: str, leased: list[links.Address]) -> StepError:
+    """Return the error for a DHCP lease that persists although the configuration is static."""
     clients = links.dhcp_clients(interface)
-    cause = f"{interface} has {', '.join(map(str, leased))} beside the static address"
+    cause = f"{interface} has {', '.join(map(str, leased))} in addition to the static address"
     if not clients:
-        return StepError(f"{cause}: another DHCP client gave it", "stop that client, then run the bootstrap again")
-    return StepError(f"{cause}, from {', '.join(clients)}", f"disable {clients[0].split()[0]}, run the bootstrap again")
+        return StepError(f"{cause}, from an unknown DHCP client", "stop that client and run the bootstrap again")
+    hint = f"disable {clients[0].split()[0]} and run the bootstrap again"
+    return StepError(f"{cause}, from {', '.join(clients)}", hint)
 
 
 @dataclass
 class Network(Step[NetworkResult]):
-    """Writes the static address and prepares the rollback; nothing is effective yet.
+    """Writes the static address and arms the rollback, without activating the change.
 
-    :param gateway: empty: the gateway in use
-    :param dns: empty: the gateway
-    :param interface: empty: the interface in use
+    :param gateway: default: the current gateway
+    :param dns: default: the gateway
+    :param interface: default: the interface in use
     :param others: name -> address of all other nodes
-    :param timeout: seconds until the board restores its old configuration, unless the new one is confirmed
+    :param timeout: seconds until the board rolls back an unconfirmed change
     """
 
     step_name = "network"
@@ -168,147 +174,148 @@ class Network(Step[NetworkResult]):
         diff = Diff()
         for file in self._files():
             diff += file.diff(self.board)
-        have = links.addresses(self.board, self.wanted.interface)
-        diff += self._effective(have, bool(diff))
+        current = links.addresses(self.board, self.config.interface)
+        diff += self._runtime_diff(current, bool(diff))
         if rollback.pending(self.board) and not diff:
-            diff.add("confirm the address that is in force already")
-        self._result = replace(self._result, before=[found.address for found in have])
+            diff.add("confirm the active address")
+        self._result = replace(self._result, before=[found.address for found in current])
         if diff:
-            self._refuse_prefix(have)
-            if any(found.address == self.wanted.address for found in have):
-                self._gateway_answers({})
+            self._check_prefix(current)
+            if any(found.address == self.config.address for found in current):
+                self._check_gateway({})
             else:
-                self._ask_the_wire()
+                self._check_address_free()
         return diff
 
     def _prepare(self) -> None:
         board = self.board
         interface = links.choose(board, self.interface, self.address)
-        device.refuse(board, interface)
+        device.check_supported(board, interface)
         gateway = self.gateway or next((via for via, name in links.default_routes(board) if name == interface), "")
         if not gateway:
-            raise StepError("no gateway is known", "write `gateway:` into section network of the site file")
+            raise StepError(f"{interface} has no default gateway", "set network.gateway in the site file")
         wifi = self.wifi if links.wireless(interface) else None
-        self.wanted = Wanted(
+        self.config = InterfaceConfig(
             interface, self.address, self.prefix, gateway, tuple(self.dns or [gateway]),
             links.wireless(interface), wifi,
         )  # fmt: skip
-        refuse_nonsense(self.wanted, self.others)
-        self.stack = owner(board, interface)
+        check_config(self.config, self.others)
+        self.stack = detect_stack(board, interface)
         self._result = replace(self._result, stack=self.stack.name, interface=interface)
 
     def _files(self) -> list[File]:
-        wanted = self.stack.files(self.wanted)
+        files = self.stack.files(self.config)
         if self.board.exists("/etc/cloud"):
-            # Else cloud-init writes its own again when the card meets another board or a new instance.
-            wanted.append(File(cloud_file(self.board), f"{MARK}\nnetwork: {{config: disabled}}\n"))
-        return wanted
+            # Otherwise cloud-init regenerates the network configuration when it detects a new instance.
+            files.append(File(cloud_file(self.board), f"{MARK}\nnetwork: {{config: disabled}}\n"))
+        return files
 
-    def _effective(self, have: list[links.Address], anyway: bool) -> Diff:
-        """Return how the kernel's addresses differ; `anyway`: the files differ too."""
-        diff, wanted = Diff(), self.wanted
-        fits = any((found.address, found.prefix) == (wanted.address, wanted.prefix) for found in have)
-        leased = [found for found in have if found.dynamic]
-        routed = (wanted.gateway, wanted.interface) in links.default_routes(self.board)
-        if fits and leased and not anyway and not rollback.pending(self.board):
-            raise beside(wanted.interface, leased)
-        if not fits or leased:
-            now = ", ".join(map(str, have)) or "none"
-            diff.add(f"address of {wanted.interface} ({self.stack.name}): {now} -> {wanted.cidr}")
+    def _runtime_diff(self, current: list[links.Address], files_differ: bool) -> Diff:
+        """Return how the kernel's addresses and default route differ from the desired configuration."""
+        diff, config = Diff(), self.config
+        matching = any((found.address, found.prefix) == (config.address, config.prefix) for found in current)
+        leased = [found for found in current if found.dynamic]
+        routed = (config.gateway, config.interface) in links.default_routes(self.board)
+        if matching and leased and not files_differ and not rollback.pending(self.board):
+            raise leftover_lease_error(config.interface, leased)
+        if not matching or leased:
+            now = ", ".join(map(str, current)) or "none"
+            diff.add(f"address of {config.interface} ({self.stack.name}): {now} -> {config.cidr}")
         elif not routed:
-            diff.add(f"default route by {wanted.gateway} through {wanted.interface}")
-        elif anyway:
-            diff.add(f"{wanted.interface} stays at {wanted.cidr}")
+            diff.add(f"default route via {config.gateway} on {config.interface}")
+        elif files_differ:
+            diff.add(f"{config.interface} stays at {config.cidr}")
         return diff
 
-    def _refuse_prefix(self, have: list[links.Address]) -> None:
-        wanted = self.wanted
-        for found in have:
+    def _check_prefix(self, current: list[links.Address]) -> None:
+        config = self.config
+        for found in current:
             same = (
-                ipaddress.ip_address(wanted.address)
+                ipaddress.ip_address(config.address)
                 in ipaddress.ip_interface(f"{found.address}/{found.prefix}").network
             )
-            if found.dynamic and same and found.prefix != wanted.prefix:
-                cause = f"the network's DHCP server says /{found.prefix}, the site file says /{wanted.prefix}"
-                raise StepError(cause, f"write `prefix: {found.prefix}`, or correct the DHCP server")
+            if found.dynamic and same and found.prefix != config.prefix:
+                cause = f"the DHCP server assigns prefix /{found.prefix}, but the site file has /{config.prefix}"
+                raise StepError(cause, f"set network.prefix to {found.prefix}, or correct the DHCP server")
 
-    def _ask_the_wire(self) -> None:
-        wanted = self.wanted
-        self.board.log(f"asking the wire for {wanted.address} and {wanted.gateway} (ARP)")
-        held = self._look([wanted.address, wanted.gateway], False)
-        if wanted.address in held:
-            other = links.named(held[wanted.address])
+    def _check_address_free(self) -> None:
+        config = self.config
+        self.board.log(f"probing {config.address} and {config.gateway} with ARP")
+        holders = self._probe([config.address, config.gateway], stop_early=False)
+        if config.address in holders:
+            other = links.with_mac(holders[config.address])
             if other:
-                cause = f"{other} of this board has {wanted.address}, and is in the same network"
-                raise StepError(cause, f"write `interface: {other}`, or give the node another address for the move")
-            cause = f"{wanted.address} is in use already, by {held[wanted.address]}"
-            raise StepError(
-                cause, f"give the node another address, or find that device (`ip neigh show {wanted.address}`)"
-            )
-        self._gateway_answers(held)
+                cause = f"{other} of this board already has {config.address} on the same network"
+                raise StepError(cause, f"set `interface: {other}`, or give the node another address")
+            cause = f"{config.address} is already in use by {holders[config.address]}"
+            hint = f"give the node another address, or find that device (`ip neigh show {config.address}`)"
+            raise StepError(cause, hint)
+        self._check_gateway(holders)
 
-    def _gateway_answers(self, held: dict[str, str]) -> None:
-        gateway = self.wanted.gateway
-        if gateway not in held and gateway not in self._look([gateway], True, self._result.before[:1]):
-            cause = f"nothing answers for the gateway {gateway} on {self.wanted.interface}"
-            now = [via for via, name in links.default_routes(self.board) if name == self.wanted.interface]
-            hint = f"the board uses {now[0]} now" if now and now[0] != gateway else "is the router on?"
-            raise StepError(cause, f"correct network.gateway of the site file; {hint}")
+    def _check_gateway(self, holders: dict[str, str]) -> None:
+        gateway = self.config.gateway
+        sender = self._result.before[0] if self._result.before else arp.UNSPECIFIED
+        if gateway not in holders and gateway not in self._probe([gateway], stop_early=True, sender=sender):
+            cause = f"the gateway {gateway} does not reply on {self.config.interface}"
+            now = [via for via, name in links.default_routes(self.board) if name == self.config.interface]
+            hint = f"the current gateway is {now[0]}" if now and now[0] != gateway else "check that the router is on"
+            raise StepError(cause, f"check network.gateway in the site file; {hint}")
 
-    def _look(self, wanted: list[str], early: bool, own: list[str] | None = None) -> dict[str, str]:
-        interface = self._window()
+    def _probe(self, addresses: list[str], stop_early: bool, sender: str = arp.UNSPECIFIED) -> dict[str, str]:
+        interface = self._probe_interface()
         if not interface:
-            why = f"{self.wanted.interface} has no link yet"
-            self.notes.append(f"{why}, so it was not checked whether {wanted[0]} is in use")
-            return {self.wanted.gateway: ""}
+            self.notes.append(f"could not check whether {addresses[0]} is in use: {self.config.interface} has no link")
+            return {self.config.gateway: ""}
         try:
-            return arp.look(interface, links.mac(interface), wanted, (own or [arp.NOBODY])[0], early)
+            return arp.probe(interface, links.mac(interface), addresses, sender, stop_early)
         except OSError as error:
-            cause = f"{interface} takes no ARP packets: {error.strerror}"
-            raise StepError(cause, "is the cable in, is the Wi-Fi connected?") from None
+            cause = f"cannot send ARP packets on {interface}: {error.strerror}"
+            raise StepError(cause, "check the cable or the Wi-Fi connection") from None
 
-    def _window(self) -> str:
-        """Return the interface for ARP: another one in the wanted network if the Wi-Fi is not connected yet."""
-        if links.carrier(self.wanted.interface) or not self.wanted.wifi:
-            return self.wanted.interface
+    def _probe_interface(self) -> str:
+        """Return the interface to probe from. If Wi-Fi is not connected yet, use another on the same network."""
+        if links.carrier(self.config.interface) or not self.config.wifi:
+            return self.config.interface
         for name in sorted(os.listdir("/sys/class/net")):
-            have = links.addresses(self.board, name) if links.carrier(name) else []
-            if any(ipaddress.ip_address(found.address) in self.wanted.network for found in have):
+            current = links.addresses(self.board, name) if links.carrier(name) else []
+            if any(ipaddress.ip_address(found.address) in self.config.network for found in current):
                 return name
         return ""
 
     def apply(self) -> None:
-        if settle(self.board) and not self.check():
+        if resolve_pending(self.board) and not self.check():
             return
-        low, high = RANGE
+        low, high = ROLLBACK_LIMITS
         timeout = min(max(self.timeout, low), high)
         files = [file for file in self._files() if file.diff(self.board)]
         self._reconnect_minion()
         self._armed = time.monotonic()
-        pending = rollback.arm(self.board, self.stack, self.wanted, files, timeout)
-        self._result = replace(self._result, pending=pending, go=rollback.go_command(), timeout=timeout)
+        pending = rollback.arm(self.board, self.stack, self.config, files, timeout)
+        self._result = replace(
+            self._result, pending=pending, activate_command=rollback.activate_command(), timeout=timeout
+        )
         apply_all(self.board, files)
         os.sync()
 
     def _reconnect_minion(self) -> None:
-        """Have the step `minion` restart a minion that gets another address."""
-        # Its connections from the old one stay open, and silent, until the kernel gives them up minutes later.
-        if self.wanted.address not in self._result.before and self.board.exists(minion.CONF):
+        """Schedule a restart of the minion if the address changes."""
+        # Its connections from the old address hang until the kernel times them out minutes later.
+        if self.config.address not in self._result.before and self.board.exists(minion.CONF):
             service.restart_later(self.board, minion.UNIT)
 
     def verify(self) -> None:
-        """Check that the files are written and the rollback is prepared; the workstation starts the change later."""
+        """Check that the files are written and the rollback is armed; the workstation activates the change later."""
         if not self._result.pending:
             return
         for file in self._files():
             if file.diff(self.board):
-                rollback.back(self.board)
-                raise StepError(f"{file.path} is not what was written", "see this node's log")
+                rollback.roll_back(self.board)
+                raise StepError(f"{file.path} still differs after it was written", "see this node's log")
         timer = self.board.shell.run(["systemctl", "is-active", f"{rollback.TIMER}.timer"])
         if timer.code:
-            rollback.back(self.board)
-            raise StepError(f"the timer that would go back does not run ({timer.last})", "see this node's log")
-        self._result = replace(self._result, left=self._result.timeout - (time.monotonic() - self._armed))
+            rollback.roll_back(self.board)
+            raise StepError(f"the rollback timer is not running ({timer.last})", "see this node's log")
+        self._result = replace(self._result, remaining=self._result.timeout - (time.monotonic() - self._armed))
 
     def result(self) -> NetworkResult:
         return self._result
@@ -316,7 +323,7 @@ class Network(Step[NetworkResult]):
 
 @dataclass
 class NetworkConfirm(Step[None]):
-    """Removes the rollback. Sent over a connection to the new address, which proves that it works.
+    """Disarms the rollback. Sent over a connection to the new address, which proves that it works.
 
     :param token: `NetworkResult.pending`
     """
@@ -331,38 +338,38 @@ class NetworkConfirm(Step[None]):
         return diff
 
     def apply(self) -> None:
-        # If the address stays the same, the workstation may be back before the change has begun, which needs the lock.
-        if until_clear(self._ahead, BEGINS):
+        # If the address is unchanged, the workstation may reconnect before the activation, which needs the lock.
+        if until_clear(self._awaits_activation, ACTIVATION_TIMEOUT):
             raise StepError("the address change was not started", "run the bootstrap again")
-        with rollback.held():
-            waiting = rollback.pending(self.board)
-            if not waiting or waiting["token"] != self.token:
-                why = rollback.outcome(self.board).get("why", "another run has taken the change over")
-                raise StepError(f"too late: {why}", "run the bootstrap again")
-            address, _, prefix = waiting["target"].partition("/")
-            came = links.reached_at()
-            if came and came != address:
-                raise StepError(f"the board was reached at {came}, not at {address}", "see this node's log")
-            have = links.addresses(self.board, waiting["interface"])
-            if not any((found.address, found.prefix) == (address, int(prefix)) for found in have):
-                now = ", ".join(map(str, have)) or "none"
-                raise StepError(f"{waiting['interface']} has {now}, not {waiting['target']}", "see this node's log")
-            self._no_lease(waiting["interface"])
+        with rollback.locked():
+            change = rollback.pending(self.board)
+            if not change or change["token"] != self.token:
+                why = rollback.outcome(self.board).get("why", "another run has replaced the change")
+                raise StepError(f"the confirmation came too late: {why}", "run the bootstrap again")
+            address, _, prefix = change["target"].partition("/")
+            reached = links.ssh_server_address()
+            if reached and reached != address:
+                raise StepError(f"the board was reached at {reached}, not at {address}", "see this node's log")
+            current = links.addresses(self.board, change["interface"])
+            if not any((found.address, found.prefix) == (address, int(prefix)) for found in current):
+                now = ", ".join(map(str, current)) or "none"
+                raise StepError(f"{change['interface']} has {now}, not {change['target']}", "see this node's log")
+            self._check_no_lease(change["interface"])
             rollback.disarm(self.board)
 
-    def _ahead(self) -> bool:
-        waiting = rollback.pending(self.board)
-        return waiting is not None and waiting["token"] == self.token and not waiting.get("began")
+    def _awaits_activation(self) -> bool:
+        change = rollback.pending(self.board)
+        return change is not None and change["token"] == self.token and not change.get("began")
 
-    def _no_lease(self, interface: str) -> None:
-        """Raise StepError if a lease stays beside the new address: each later run would see a change again."""
+    def _check_no_lease(self, interface: str) -> None:
+        """Raise StepError if a DHCP lease persists: every later run would report a change."""
 
         def leased() -> list[links.Address]:
             return [found for found in links.addresses(self.board, interface) if found.dynamic]
 
-        left = until_clear(leased, LEASE_GONE)
+        left = until_clear(leased, LEASE_RELEASE_TIMEOUT)
         if left:
-            raise beside(interface, left)
+            raise leftover_lease_error(interface, left)
 
     def verify(self) -> None:
         if rollback.pending(self.board):
@@ -373,8 +380,8 @@ class NetworkConfirm(Step[None]):
 class ReadNetworkStatus(Step[NetworkStatus]):
     """Returns an interface's addresses and the state of an address change.
 
-    :param token: of the change, or empty
-    :param address: identifies the interface if `interface` is empty
+    :param token: `NetworkResult.pending`, or ""
+    :param address: selects the interface if `interface` is empty
     """
 
     step_name = "network_status"
@@ -384,11 +391,11 @@ class ReadNetworkStatus(Step[NetworkStatus]):
     address: str = ""
 
     def result(self) -> NetworkStatus:
-        waiting, outcome = rollback.pending(self.board), rollback.outcome(self.board)
+        change, outcome = rollback.pending(self.board), rollback.outcome(self.board)
         interface = links.choose(self.board, self.interface, self.address)
         return NetworkStatus(
             hostname=os.uname().nodename,
             addresses=[found.address for found in links.addresses(self.board, interface)],
-            pending=waiting["token"] if waiting else "",
+            pending=change["token"] if change else "",
             outcome=outcome if outcome.get("token") == self.token else {},
         )

@@ -15,7 +15,7 @@ from omega.core.undo.record import Record
 from omega.core.undo.system import UndoError
 from rpiomega.node import boot_files, files, mark
 from rpiomega.node.errors import Cancelled, StepError
-from rpiomega.node.network.concealed import PROFILES
+from rpiomega.node.network.secret_files import PROFILES
 from rpiomega.node.step import Diff, Step
 from rpiomega.node.steps import network
 from rpiomega.node.steps.hostname import edit_hosts, without_block
@@ -71,7 +71,7 @@ class Reset(Step[ResetResult]):
 
     def apply(self) -> None:
         before = self.facts.record
-        network.settle(self.board)  # first: the reset removes the rollback of an unconfirmed address
+        network.resolve_pending(self.board)  # first: the reset removes the rollback of an unconfirmed address
         try:
             self._quiet()
             if self.facts.swarm:

@@ -1,4 +1,4 @@
-"""Configuration files with keys and passwords: a diff does not show these, and a file that is replaced is kept."""
+"""Configuration files that contain keys or passwords: redacted diffs, and private backup copies."""
 
 from __future__ import annotations
 
@@ -10,10 +10,10 @@ from rpiomega.node.board import Board, read_file
 from rpiomega.node.files import File
 from rpiomega.node.step import Diff
 
-# NetworkManager reads every file of its folder as a profile, whatever its ending: copies of profiles go here.
+# NetworkManager loads every file in its directory, whatever the extension, so backups of profiles go here.
 PROFILES = "/var/lib/rpiomega/network/profiles"
-# Names in wpa_supplicant, netplan and NetworkManager; of a mapping in one line ({password: x}) the rest is blanked.
-# netplan has the keys of WireGuard as `key`, `private` and `shared`.
+# Secret keys in wpa_supplicant, netplan and NetworkManager; netplan calls WireGuard's `key`, `private` and `shared`.
+# In a one-line mapping ({password: x}) the rest of the line is masked.
 _NAMES = (
     r"psk|\w*(?:password|passphrase|passwd)(?:-raw)?|wep[-_]key\d?|sae_password|pin|secret|pac|"
     r"(?:private|preshared)[-_]key|key|private|shared"
@@ -22,15 +22,15 @@ _KEYS = re.compile(rf"((?:^|[\s#{{,\"'.-])\"?(?:[\w-]+-)?(?:{_NAMES})\"?\s*[=:]\
 
 
 def redact(text: str) -> str:
-    """Return configuration text with the values of all keys and passwords blanked."""
+    """Return configuration text with all keys and passwords masked."""
     return _KEYS.sub(r"\1********", text)
 
 
-class Concealed(File):
-    """A file with a key among its lines: its diff shows everything but that."""
+class SecretFile(File):
+    """A file whose diff masks keys and passwords."""
 
     def diff(self, board: Board) -> Diff:
-        """Return how the board's file differs, keys blanked."""
+        """Return the redacted difference from the file on the board."""
         old = read_file(board.path(self.path))
         if self.text is None or old == self.text:
             return super().diff(board)
@@ -43,10 +43,10 @@ class Concealed(File):
         return diff
 
 
-def kept(board: Board, path: str, folder: str = "") -> list[File]:
-    """Return the copy that keeps a file's content, in a file beside it (or in `folder`); nothing if there is one.
+def backup_copy(board: Board, path: str, folder: str = "") -> list[File]:
+    """Return the backup file to write for `path`, next to it or in `folder`; [] if an identical backup exists.
 
-    A copy is never replaced: the second one is called NAME.before-rpiomega.2, and so on.
+    Backups are never overwritten: the second is named NAME.before-rpiomega.2, and so on.
     """
     text = board.read(path)
     if text is None:
@@ -58,4 +58,4 @@ def kept(board: Board, path: str, folder: str = "") -> list[File]:
             return []
         number += 1
         name = f"{base}.{number}"
-    return [Concealed(name, text, mode=0o600)]
+    return [SecretFile(name, text, mode=0o600)]
