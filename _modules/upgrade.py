@@ -1,28 +1,25 @@
 """
-Upgrade the cluster, one node after the other: ``upgrade.run`` on the master; the other functions are its parts.
+Upgrade the cluster one node at a time.
 
-``rpiomega upgrade`` on the workstation calls the same function, shows its steps, and reboots the master.
+Call ``upgrade.run`` on the master; it calls the other functions of this module on the minions. ``rpiomega upgrade``
+on the workstation calls the same function, shows its progress, and reboots the master.
 """
 
-import contextlib
-import json
-import sys
-import threading
+import dataclasses
 
 from salt.exceptions import CommandExecutionError
 
 from omega.consul import client as consul_client
-from omega.core import execution
+from omega.core import execution, job
 from omega.core import pillar as salt_pillar
 from omega.core.errors import Failure
 from omega.site import nodes as site_nodes
 from omega.swarm import minion
-from omega.upgrade import facts as upgrade_look
+from omega.upgrade import facts as upgrade_facts
 from omega.upgrade import journal as upgrade_journal
-from omega.upgrade import log as upgrade_log
-from omega.upgrade import minions, overlay, plan, save, system
-from omega.upgrade import ports as upgrade_ports
+from omega.upgrade import minions, overlay, plan, ports, report, save, system
 from omega.upgrade import run as upgrade_run
+from omega.upgrade.errors import RETRY, UpgradeError
 
 _engine, _ = minion.of_module(globals())
 
@@ -32,7 +29,7 @@ def __virtual__():
 
 
 def _site():
-    """Return the site file's content with its defaults, as rpiomega/map.jinja has it."""
+    """Return the site file's content merged with its defaults, as rpiomega/map.jinja does."""
     defaults = __salt__["slsutil.renderer"]("salt://rpiomega/site.yaml", default_renderer="yaml")["site"]
     return __salt__["slsutil.merge"](defaults, salt_pillar.site(__pillar__), merge_lists=False)
 
@@ -42,24 +39,26 @@ def _client():
 
 
 @execution.errors
-def run(what="all", canary="", skip="", reboot=True, backup=True, test=False, site=None, by="salt-call", follow=False):
+def run(components="all", canary="", skip="", reboot=True, backup=True, test=False, site=None, by="salt-call"):
     """
-    Upgrade all nodes to what the site file says, one after the other; on the master.
+    Upgrade all nodes to the versions in the site file, one at a time. Call this on the master.
 
-    If a node's engine has to stop, its services move away first. The next node begins when this one works again. An
-    interrupted run is resumed by the same call. The master's own reboot is left to the caller.
+    A node is drained before its Docker Engine stops, and must be healthy again before the next node starts. The same
+    call resumes an interrupted upgrade. The master's own reboot is left to the caller. When the workstation has started
+    the upgrade and disconnects, the upgrade stops before its next step.
 
-    :param what: ``docker``, ``consul``, ``b2``, ``os`` (the system's packages), several with commas, or ``all``
-    :param canary: name of the node that goes first
-    :param skip: names of nodes to leave alone, with commas
-    :param reboot: whether nodes may reboot if an update needs it
-    :param backup: whether a node that makes backups must have a recent one first
-    :param test: return the steps, take none
-    :param site: with ``test``: sections of a site file that the master does not have yet
-    :param by: who runs it; a second run that is refused reports this name
-    :param follow: print each event as a line of JSON, and stop between two steps when standard input ends
-    :return: dict: ``steps``, ``problems`` (test: what hinders them), ``left`` (what is left to do, "" for nothing)
-    :raises CommandExecutionError: a node hinders it, a step failed, or another run is at work
+    :param components: ``docker``, ``consul``, ``b2`` or ``os`` (system packages), separated by commas, or ``all``
+    :param canary: the node to upgrade first
+    :param skip: the nodes to skip, separated by commas
+    :param reboot: reboot a node if an update requires it
+    :param backup: require a recent backup of each node, if the site has backups
+    :param test: return the plan and change nothing
+    :param site: with ``test``, sections of a site file that the master does not have yet
+    :param by: the user's name, shown to anyone who starts a second upgrade
+    :return: dict: ``status`` (``planned``, ``completed``, ``interrupted`` or ``reboot_required``); ``steps``, planned
+        or completed, each with ``action``, ``node``, ``reason`` and ``downtime``; ``problems``, the failed preflight
+        checks of a test run, each with ``kind``, ``message`` and ``hint``; ``hint``, the caller's next step or ""
+    :raises CommandExecutionError: a preflight check or a step failed, or another upgrade is running
 
     CLI Example:
 
@@ -68,162 +67,160 @@ def run(what="all", canary="", skip="", reboot=True, backup=True, test=False, si
         salt-call upgrade.run docker test=True
         salt-call upgrade.run docker canary=rpiomega-3
     """
-    stop = threading.Event()
-    if follow:
-        threading.Thread(target=_watch, args=(stop,), daemon=True).start()
-
-    def tell(event, **values):
-        if not test:
-            upgrade_log.write(event, **values)
-        if follow:
-            with contextlib.suppress(OSError):  # nobody reads any more: the run ends in order, or goes on
-                sys.stdout.write(json.dumps({"event": event, **values}) + "\n")
-                sys.stdout.flush()
-
-    try:
-        answer = _run(_options(what, canary, skip, reboot, backup, site if test else None), test, by, tell, stop)
-    except Failure as error:
-        tell("failed", cause=error.cause, hint=error.hint)
-        raise
-    tell("end", **answer)
-    return answer
-
-
-def _run(options, test, by, tell, stop):
-    node, site = __opts__["id"], _site()
-    if node != site_nodes.master(site):
-        raise upgrade_run.UpgradeError(f"{node} is not the master", f"call it on {site_nodes.master(site)}")
-    unknown = [name for name in (*options.skip, options.canary) if name and name not in site_nodes.nodes(site)]
-    if unknown:
-        raise upgrade_run.UpgradeError(f"{unknown[0]} is no node of the site", "`rpiomega status` shows the nodes")
-    if options.canary in options.skip:
-        raise upgrade_run.UpgradeError(f"{options.canary} cannot go first and be left alone", "name it in one of both")
-    client = _client()
-    upgrade = upgrade_run.Upgrade(site, client, minions.Minions(), options, tell, stop.is_set)
+    request = upgrade_run.UpgradeRequest(
+        components=plan.COMPONENTS if components == "all" else _split(components),
+        canary=str(canary or ""),
+        skip=_split(skip),
+        reboot=bool(reboot),
+        backup=bool(backup),
+        site=site if test and site else {},
+    )
+    current_site = _site()
+    _validate(request, current_site)
+    node, client, reporter = __opts__["id"], _client(), report.Reporter()
+    upgrade = upgrade_run.RollingUpgrade(current_site, client, minions.Minions(), request, reporter, job.disconnected)
     if test:
-        found = upgrade.look(upgrade_journal.read(client)[0])
-        return {"steps": [vars(step) for step in found.steps], "problems": [list(one) for one in found.problems]}
-    what = ",".join(options.parts)
+        planned = upgrade.create_plan(upgrade_journal.read(client)[0])
+        return _result("planned", planned.steps, planned.problems)
     try:
-        with upgrade_journal.only(client, node, by, what) as journal:
-            return {"steps": upgrade.run(journal), "left": ""}
-    except upgrade_run.Handover:
-        left = f"reboot {node}, then run the same call again: it goes on with the next node"
-        return {"steps": [], "left": left, "reboot": node}
-    except upgrade_run.Stopped:
-        return {"steps": [], "left": "run the same call again: it goes on where it was stopped", "stopped": True}
+        with upgrade_journal.upgrade_lock(client, node, by, ",".join(request.components)) as journal:
+            result = _result("completed", upgrade.run(journal))
+    except upgrade_run.MasterRebootRequired:
+        result = _result("reboot_required", hint=f"reboot {node}, then {RETRY}")
+    except upgrade_run.Interrupted:
+        result = _result("interrupted", hint=RETRY)
+    except Failure as error:
+        reporter.log(f"failed: {error}")
+        raise
+    reporter.log(result["status"])
+    return result
 
 
-def _options(what, canary, skip, reboot, backup, site):
-    parts = plan.PARTS if what == "all" else tuple(part.strip() for part in str(what).split(","))
-    wrong = [part for part in parts if part not in plan.PARTS]
-    if wrong:
-        raise CommandExecutionError(f"{wrong[0]!r} cannot be upgraded: name {', '.join(plan.PARTS)} or all")
-    skipped = tuple(name.strip() for name in str(skip or "").split(",") if name.strip())
-    return upgrade_run.Options(parts, str(canary or ""), skipped, bool(reboot), bool(backup), site or {})
+def _split(names):
+    return tuple(name.strip() for name in str(names or "").split(",") if name.strip())
 
 
-def _watch(stop):
-    while sys.stdin.readline():
-        pass
-    stop.set()
+def _validate(request, site):
+    master = site_nodes.master(site)
+    if __opts__["id"] != master:
+        raise UpgradeError("bad_request", f"{__opts__['id']} is not the master", f"call upgrade.run on {master}")
+    for component in request.components or ("",):
+        if component not in plan.COMPONENTS:
+            hint = f"name {', '.join(plan.COMPONENTS)} or all"
+            raise UpgradeError("bad_request", f"unknown component {component!r}", hint)
+    for name in (*request.skip, request.canary):
+        if name and name not in site_nodes.nodes(site):
+            raise UpgradeError("bad_request", f"{name} is not in the site file", "`rpiomega status` lists the nodes")
+    if request.canary in request.skip:
+        raise UpgradeError("bad_request", f"canary and skip both name {request.canary}", "remove one of them")
+
+
+def _result(status, steps=(), problems=(), hint=""):
+    return {
+        "status": status,
+        "steps": [dataclasses.asdict(step) for step in steps],
+        "problems": [{"kind": error.kind, "message": error.cause, "hint": error.hint} for error in problems],
+        "hint": hint,
+    }
 
 
 @execution.errors
-def look(packages=False, backups=None):
+def facts(packages=False, backups=None):
     """
-    Return the state of this node that an upgrade is planned from.
+    Return the facts about this node that an upgrade is planned from.
 
-    :param packages: whether the system's packages are looked at; the package lists are fetched then
-    :param backups: section ``backup`` of the site file, None without backups
+    :param packages: update the package lists, and include the pending system packages
+    :param backups: the section ``backup`` of the site file; None if the site has no backups
     :return: dict, see ``omega.upgrade.facts.node``
 
     CLI Example:
 
     .. code-block:: bash
 
-        salt '*' upgrade.look packages=True
+        salt '*' upgrade.facts packages=True
     """
-    return upgrade_look.node(_engine(), packages, backups)
+    return upgrade_facts.node(_engine(), packages, backups)
 
 
 @execution.errors
-def cluster():
+def swarm_status():
     """
-    Return the swarm's nodes, those in maintenance, and how many tasks of each service run; on a manager.
+    Return the swarm's nodes and the task counts of its services. Call this on a manager.
+
+    :return: dict, see ``omega.upgrade.facts.swarm_status``
 
     CLI Example:
 
     .. code-block:: bash
 
-        salt rpiomega-2 upgrade.cluster
+        salt rpiomega-2 upgrade.swarm_status
     """
-    return upgrade_look.cluster(_engine(), _client())
+    return upgrade_facts.swarm_status(_engine(), _client())
 
 
-def identity():
+def boot_id():
     """
-    Return a text that changes with each boot of this node.
+    Return a string that changes with each boot of this node.
 
     CLI Example:
 
     .. code-block:: bash
 
-        salt rpiomega-2 upgrade.identity
+        salt rpiomega-2 upgrade.boot_id
     """
-    return upgrade_look.identity()
+    return upgrade_facts.boot_id()
 
 
-def busy():
+def backup_running():
     """
-    Return what runs on this node that an upgrade would interrupt, such as a backup; "" if nothing does.
+    Return whether a backup, a drill or a restore is running on this node.
 
     CLI Example:
 
     .. code-block:: bash
 
-        salt rpiomega-2 upgrade.busy
+        salt rpiomega-2 upgrade.backup_running
     """
-    return upgrade_look.busy()
+    return upgrade_facts.backup_running()
 
 
 @execution.errors
-def unhealthy():
+def health_problem():
     """
-    Return what is wrong with this node after an upgrade: its clock, engine, swarm or Consul; "" if nothing is.
+    Check this node's clock, Docker Engine, swarm membership and Consul agent; return the first problem, or "".
 
     CLI Example:
 
     .. code-block:: bash
 
-        salt rpiomega-2 upgrade.unhealthy
+        salt rpiomega-2 upgrade.health_problem
     """
     swarm = salt_pillar.site(__pillar__).get("swarm") or {}
-    return upgrade_look.unhealthy(_engine(), _client(), __opts__["id"], swarm.get("enabled", True))
+    return upgrade_facts.health_problem(_engine(), _client(), __opts__["id"], swarm.get("enabled", True))
 
 
 @execution.errors
-def ports(name, address):
+def probe_ports(name, address):
     """
-    Return which published TCP ports of the swarm's services answer on a node; on a manager.
+    Connect to the TCP ports that swarm services publish on a node. Call this on a manager.
 
-    :param name: the node
-    :param address: its address
-    :return: dict: ``answering`` and ``silent``, each ``{port: service}``
+    :param name: the node to probe
+    :param address: that node's address
+    :return: dict: ``open`` and ``closed``, each ``{port: service}``
 
     CLI Example:
 
     .. code-block:: bash
 
-        salt rpiomega-master upgrade.ports rpiomega-2 192.168.1.11
+        salt rpiomega-master upgrade.probe_ports rpiomega-2 192.168.1.11
     """
-    return upgrade_ports.look(_engine(), name, address)
+    return ports.probe(_engine(), name, address)
 
 
 @execution.errors
-def tasks():
+def overlay_tasks():
     """
-    Return the running tasks in overlay networks; on a manager.
+    Return the running tasks in overlay networks. Call this on a manager.
 
     :return: dict: ``{network ID: {address: service}}``
 
@@ -231,15 +228,15 @@ def tasks():
 
     .. code-block:: bash
 
-        salt rpiomega-2 upgrade.tasks
+        salt rpiomega-2 upgrade.overlay_tasks
     """
-    return overlay.running(_engine())
+    return overlay.tasks(_engine())
 
 
 @execution.errors
-def known_tasks():
+def overlay_endpoints():
     """
-    Return the tasks that this node's engine can find by name, in the overlay networks where it has containers.
+    Return the task addresses that this node's Docker Engine knows in the overlay networks of its containers.
 
     :return: dict: ``{network ID: [address]}``
 
@@ -247,15 +244,15 @@ def known_tasks():
 
     .. code-block:: bash
 
-        salt rpiomega-2 upgrade.known_tasks
+        salt rpiomega-2 upgrade.overlay_endpoints
     """
-    return overlay.known(_engine())
+    return overlay.endpoints(_engine())
 
 
 @execution.errors
 def save_swarm():
     """
-    Save this manager's copy of the swarm's state; return the path of the file, which only root can read.
+    Archive this manager's swarm state; return the path of the archive, which only root can read.
 
     CLI Example:
 
@@ -269,7 +266,7 @@ def save_swarm():
 @execution.errors
 def install_packages():
     """
-    Upgrade the system's packages, except those that the states upgrade and those that the site file holds.
+    Upgrade the system packages, except those that the states manage and those that the site file holds.
 
     CLI Example:
 
@@ -283,7 +280,7 @@ def install_packages():
 
 def reboot():
     """
-    Reboot this node after a second, so that the answer still reaches the master.
+    Reboot this node after one second, so that the return still reaches the master.
 
     CLI Example:
 
@@ -292,7 +289,7 @@ def reboot():
         salt rpiomega-2 upgrade.reboot
     """
     command = ["systemd-run", "--quiet", "--collect", "--on-active=1", "systemctl", "reboot"]
-    done = __salt__["cmd.run_all"](command, python_shell=False)
-    if done["retcode"]:
-        raise CommandExecutionError(f"this node does not reboot: {done['stderr'] or done['stdout']}")
+    result = __salt__["cmd.run_all"](command, python_shell=False)
+    if result["retcode"]:
+        raise CommandExecutionError(f"cannot schedule the reboot: {result['stderr'] or result['stdout']}")
     return True

@@ -43,6 +43,7 @@ class FakeNode(Node):
         return Outcomes(outcomes)
 
     def _call(self, node, function, arguments=None, /, *, local=False, detach=False, timeout=0, cleanup="", **keywords):
+        keywords.pop("read_only", None)  # only affects Ctrl-C
         arguments = json.loads(json.dumps({**(arguments or {}), **keywords}))
         self.sent.append((function, arguments))
         self.options.append({"local": local, "detach": detach, "timeout": timeout, "cleanup": cleanup})

@@ -1,4 +1,4 @@
-"""Debian 12 to 13, one node after the other: a new card for each, and its data from the backup (docs/life.md)."""
+"""Upgrade from Debian 12 to 13: each node gets a new SD card and its data from the backup (docs/life.md)."""
 
 import bz2
 import functools
@@ -22,7 +22,7 @@ OLD, NEW = "bookworm", "trixie"
 
 @pytest.fixture(scope="module")
 def mirror(tmp_path_factory):
-    """A folder as restic's releases, served to the Pis: Debian 12 has a restic that is too old."""
+    """An HTTP mirror of restic's releases for the Pis, because Debian 12's restic is too old."""
     folder = tmp_path_factory.mktemp("releases")
     handler = functools.partial(http.server.SimpleHTTPRequestHandler, directory=str(folder))
     with http.server.ThreadingHTTPServer(("", 0), handler) as server:
@@ -31,8 +31,8 @@ def mirror(tmp_path_factory):
         server.shutdown()
 
 
-def vendor(lab, folder, port):
-    """Return the site's section `backup.restic`, whose mirror has a restic of this machine's."""
+def publish_restic(lab, folder, port):
+    """Publish this machine's restic on the mirror; return the section `backup.restic` of the site file."""
     program = restic_program.path()
     version = re.search(r"restic (\S+)", subprocess.check_output([program, "version"], text=True))[1]
     architecture = subprocess.check_output(["dpkg", "--print-architecture"], text=True).strip()
@@ -47,19 +47,19 @@ def vendor(lab, folder, port):
 def test_each_node_gets_the_new_release_and_its_data(make_lab, mirror):
     lab = make_lab("newrelease", 3, b2=True, release=OLD, vendor="")
     cluster = Cluster(lab)
-    cluster.edit_site(backup={"restic": vendor(lab, *mirror)})
+    cluster.edit_site(backup={"restic": publish_restic(lab, *mirror)})
     cluster.set_up().deploy()
     swarm, lab.release = cluster.swarm_id(), NEW
     for node in reversed(cluster.names):
         cluster.must("maintenance", node, "--stop", "--reason", f"{OLD} to {NEW}")
         cluster.must("backup", "now", node)
-        more = ()
+        options = ()
         if node == cluster.master:
             cluster.must("backup", "kit", "--out", cluster.kit)
-            more = ("--kit", cluster.kit)
+            options = ("--kit", cluster.kit)
         cluster.must("shutdown", node, "--yes")
         cluster.new_cards(node)
-        cluster.must("replace", node, "--yes", *more, timeout=2400)
+        cluster.must("replace", node, "--yes", *options, timeout=2400)
         assert f"VERSION_CODENAME={NEW}" in cluster.on(node, "cat /etc/os-release")
         household.check(lab)
         cluster.wait_for_voters()

@@ -1,5 +1,5 @@
-"""`rpiomega upgrade` on three managers and two workers: a real new engine and a reboot of each node, under constant
-requests, interrupted once and resumed. The same by hand, for comparison.
+"""`rpiomega upgrade` on three managers and two workers, under constant requests: each node gets a new Docker Engine and
+a reboot, and the upgrade is interrupted once and resumed. A manual upgrade is measured for comparison.
 """
 
 import json
@@ -19,15 +19,15 @@ from rpiomega_lab import archives, household, remote, sitefile, smoke
 
 pytestmark = pytest.mark.long
 NODES = 5
-# Each service's port on the nodes that run it, and its tasks. Both start on another node before they stop on theirs.
+# The host port and the number of replicas of each service. Both services use the update order start-first.
 SERVICES = {"web": (8098, 2), "one": (8099, 1)}
-# The ports where a manager of the swarm and a server of Consul answer the others.
+# The Raft ports of a swarm manager and of a Consul server.
 VOTERS = {"swarm": 2377, "Consul": 8300}
 
 
 @pytest.fixture(scope="module")
 def pinned(make_lab):
-    """Five nodes with the older engine, the household stack, and the services that have to answer all the time."""
+    """Five nodes with the older engine, the household stack, and the services that must stay available."""
     cluster = Cluster(make_lab("upgrade", NODES))
     cluster.edit_site(docker={"version": OLDER})
     cluster.set_up().deploy()
@@ -46,7 +46,7 @@ def engines(cluster):
 
 
 class Client(threading.Thread):
-    """Asks a service without a pause: first where it was answered last."""
+    """Sends requests to a service continuously, first to the node that responded last."""
 
     def __init__(self, addresses, port, ended):
         super().__init__(daemon=True)
@@ -56,63 +56,64 @@ class Client(threading.Thread):
     def run(self):
         last = time.monotonic()
         while not self.ended.wait(0.02):
-            address = next((one for one in self.addresses if self.answers(one)), None)
+            address = next((candidate for candidate in self.addresses if self.responds(candidate)), None)
             if address is None:
                 self.failed.append(time.strftime("%H:%M:%S"))
                 continue
-            self.addresses.sort(key=lambda one: one != address)
+            self.addresses.sort(key=lambda other: other != address)
             now = time.monotonic()
             self.answered, self.longest, last = self.answered + 1, max(self.longest, now - last), now
 
-    def answers(self, address):
+    def responds(self, address):
         opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
         try:
-            with opener.open(f"http://{address}:{self.port}/", timeout=2) as answer:
-                return bool(answer.read())
+            with opener.open(f"http://{address}:{self.port}/", timeout=2) as response:
+                return bool(response.read())
         except (urllib.error.URLError, OSError):
             return False
 
 
-class Watch:
-    """Asks the services, and the voters ten times a second; counts what does not answer."""
+class Monitor:
+    """Sends requests to the services and probes the voters ten times a second; counts the failures."""
 
     def __init__(self, lab):
         addresses = [lab.node_address(name) for name in lab.node_names()]
         self.managers = addresses[: sitefile.MANAGERS]
-        self.samples, self.most_down = 0, dict.fromkeys(VOTERS, 0)
+        self.samples, self.max_down = 0, dict.fromkeys(VOTERS, 0)
         self.ended = threading.Event()
         self.clients = {name: Client(addresses, port, self.ended) for name, (port, _) in SERVICES.items()}
         self.threads = [threading.Thread(target=self.sample, daemon=True), *self.clients.values()]
 
     def __enter__(self):
-        self.began = time.monotonic()
+        self.started = time.monotonic()
         for thread in self.threads:
             thread.start()
         return self
 
     def __exit__(self, *_):
-        self.seconds = time.monotonic() - self.began
+        self.seconds = time.monotonic() - self.started
         self.ended.set()
         for thread in self.threads:
             thread.join(10)
 
     def __str__(self):
-        asked = [
-            f"{name}: {one.answered} requests answered, {len(one.failed)} failed, longest pause {one.longest:.2f} s"
-            for name, one in self.clients.items()
+        clients = [
+            f"{name}: {client.answered} requests answered, {len(client.failed)} failed, "
+            f"longest pause {client.longest:.2f} s"
+            for name, client in self.clients.items()
         ]
-        return "\n".join([f"{self.seconds:.0f} s", *asked, f"{self.samples} samples, voters down: {self.most_down}"])
+        return "\n".join([f"{self.seconds:.0f} s", *clients, f"{self.samples} samples, voters down: {self.max_down}"])
 
     @property
     def failed(self):
-        return {name: one.failed for name, one in self.clients.items() if one.failed}
+        return {name: client.failed for name, client in self.clients.items() if client.failed}
 
     def sample(self):
         while not self.ended.wait(0.1):
             self.samples += 1
-            for what, port in VOTERS.items():
+            for cluster, port in VOTERS.items():
                 down = sum(not self.listens(address, port) for address in self.managers)
-                self.most_down[what] = max(self.most_down[what], down)
+                self.max_down[cluster] = max(self.max_down[cluster], down)
 
     def listens(self, address, port):
         try:
@@ -127,41 +128,41 @@ def planned(text):
     return re.findall(r"^(\w+) +(rpiomega-\S+)", text, re.MULTILINE)
 
 
-def taken(text):
+def executed(text):
     """Return the steps that a run prints, as (action, node)."""
-    found = re.findall(r"^(\S+): (\w+): done \(", text, re.MULTILINE)
-    return [(step, node) for node, step in found if step not in ("save", "rebalance")]
+    matches = re.findall(r"^(\S+): (\w+): done \(", text, re.MULTILINE)
+    return [(step, node) for node, step in matches if step not in ("save", "rebalance")]
 
 
-def answering(cluster, name):
-    """Return the published ports of a node that answer the master, {port: service}."""
-    call = f"upgrade.ports {name} {cluster.lab.node_address(name)}"
-    return json.loads(cluster.on_master(f"sudo salt-call --out=json --log-level=error {call}"))["local"]["answering"]
+def open_ports(cluster, name):
+    """Return the published ports of a node that are open to the master, {port: service}."""
+    call = f"upgrade.probe_ports {name} {cluster.lab.node_address(name)}"
+    return json.loads(cluster.on_master(f"sudo salt-call --out=json --log-level=error {call}"))["local"]["open"]
 
 
 def running(cluster):
     """Return whether all tasks of the services run."""
-    shown = cluster.on_master("sudo docker service ls --format '{{.Name}} {{.Replicas}}'").splitlines()
-    return {f"{name} {tasks}/{tasks}" for name, (_, tasks) in SERVICES.items()} <= set(shown)
+    output = cluster.on_master("sudo docker service ls --format '{{.Name}} {{.Replicas}}'").splitlines()
+    return {f"{name} {tasks}/{tasks}" for name, (_, tasks) in SERVICES.items()} <= set(output)
 
 
-def test_all_is_upgraded_on_every_node_without_a_failed_request(pinned, wait):
+def test_every_node_is_upgraded_without_a_failed_request(pinned, wait):
     lab = pinned.lab
     wait("all tasks", 120, lambda: running(pinned))
     pinned.edit_site(docker={"version": NEWER})
     remote.run_everywhere(lab, "sudo touch /run/reboot-required")
     before = boots(pinned)
-    ahead = pinned.rpiomega("upgrade", "--dry-run")
-    assert ahead.returncode == 0, ahead.stderr
-    steps = planned(ahead.stdout)
+    dry_run = pinned.rpiomega("upgrade", "--dry-run")
+    assert dry_run.returncode == 0, dry_run.stderr
+    steps = planned(dry_run.stdout)
     assert [node for action, node in steps if action == "install"] == list(dict.fromkeys(node for _, node in steps))
     assert len({node for _, node in steps}) == NODES
-    assert ahead.stdout.count("clock, engine, swarm, Consul, published ports") == NODES
-    ports = {port: name for node in lab.node_names() for port, name in answering(pinned, node).items()}
+    assert dry_run.stdout.count("clock, engine, swarm, Consul, published ports") == NODES
+    ports = {port: name for node in lab.node_names() for port, name in open_ports(pinned, node).items()}
     assert ports.pop(str(household.PORT)) == "household_web"
     assert ports == {str(port): name for name, (port, _) in SERVICES.items()}
     assert all(OLDER in version for version in engines(pinned))
-    with Watch(lab) as watch:
+    with Monitor(lab) as monitor:
         command = pinned.command("upgrade")
         run = subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True)
         first = ""
@@ -170,10 +171,7 @@ def test_all_is_upgraded_on_every_node_without_a_failed_request(pinned, wait):
             if ": drain: done" in line:
                 other = pinned.rpiomega("upgrade", "docker")
                 assert other.returncode == 1
-                assert re.search(
-                    r"\S+@\S+ upgrades docker,consul,b2,os since \d{4}-.*now at `\w+ rpiomega-",
-                    other.stderr + other.stdout,
-                )
+                assert "docker,consul,b2,os" in other.stderr, "the error describes the running upgrade"
             if ": install: done" in line:
                 run.send_signal(signal.SIGINT)
                 break
@@ -181,20 +179,20 @@ def test_all_is_upgraded_on_every_node_without_a_failed_request(pinned, wait):
         assert run.returncode == 130, first
         assert "Drain" not in pinned.on_master("sudo docker node ls --format '{{.Availability}}'")
         again = pinned.rpiomega("upgrade", "--dry-run")
-        rest = planned(again.stdout)
+        remaining = planned(again.stdout)
         second = pinned.rpiomega("upgrade", timeout=1800)
         assert second.returncode == 0, second.stdout + second.stderr
-    print(f"{first}{second.stdout}{watch}")
-    pinned.upgraded = watch
-    assert taken(second.stdout) == rest
-    assert {node for _, node in taken(first + second.stdout)} == set(lab.node_names())
+    print(f"{first}{second.stdout}{monitor}")
+    pinned.upgraded = monitor
+    assert executed(second.stdout) == remaining
+    assert {node for _, node in executed(first + second.stdout)} == set(lab.node_names())
     assert all(NEWER in version for version in engines(pinned))
     assert rebooted(pinned, before) == lab.node_names()
     assert pinned.on_master("sudo docker node ls --format '{{.Availability}}'").split() == ["Active"] * NODES
-    assert watch.failed == {}
-    assert max(watch.most_down.values()) <= 1
+    assert monitor.failed == {}
+    assert max(monitor.max_down.values()) <= 1
     household.check(lab)
-    assert pinned.rpiomega("upgrade", "--dry-run").stdout == "nothing to do\n"
+    assert pinned.rpiomega("upgrade", "--dry-run").stdout.splitlines()[-1] == "nothing to do"
 
 
 def boots(cluster):
@@ -206,30 +204,30 @@ def rebooted(cluster, before):
     return [name for name in cluster.lab.node_names() if now[name] != before[name]]
 
 
-def test_nodes_reboot_one_by_one_the_master_too(pinned):
+def test_nodes_reboot_one_at_a_time_including_the_master(pinned):
     lab, before = pinned.lab, boots(pinned)
     master, *_, last = lab.node_names()
     for name in (master, last):
         remote.run(lab, name, "sudo touch /run/reboot-required")
-    ahead = planned(pinned.rpiomega("upgrade", "os", "--dry-run").stdout)
-    with Watch(lab) as watch:
+    dry_run = planned(pinned.rpiomega("upgrade", "os", "--dry-run").stdout)
+    with Monitor(lab) as monitor:
         done = pinned.rpiomega("upgrade", "os", timeout=1200)
     assert done.returncode == 0, done.stdout + done.stderr
-    assert taken(done.stdout) == ahead
+    assert executed(done.stdout) == dry_run
     assert rebooted(pinned, before) == [master, last]
-    assert watch.failed == {}
-    assert max(watch.most_down.values()) <= 1
+    assert monitor.failed == {}
+    assert max(monitor.max_down.values()) <= 1
     household.check(lab)
 
 
-def test_salt_alone_does_the_same(pinned):
+def test_salt_call_upgrades_without_the_workstation(pinned):
     lab, before = pinned.lab, boots(pinned)
     node = lab.node_names()[1]
     remote.run(lab, node, "sudo touch /run/reboot-required")
-    pillar = remote.quote('pillar={"upgrade": {"what": "os"}}')
-    said = remote.run(lab, pinned.master, f"sudo salt-run state.orch orch.upgrade {pillar}", 1200, check=False)
-    assert "Failed:    0" in said, said
-    assert f"- undrain {node}" in said
+    output = remote.run(lab, pinned.master, "sudo salt-call --out=json --log-level=quiet upgrade.run os", 1200)
+    result = json.loads(output)["local"]
+    assert result["status"] == "completed", result
+    assert ("undrain", node) in [(step["action"], step["node"]) for step in result["steps"]]
     assert rebooted(pinned, before) == [node]
     assert (
         pinned.on_master("sudo docker node ls --format '{{.Status}} {{.Availability}}'").split()
@@ -237,9 +235,11 @@ def test_salt_alone_does_the_same(pinned):
     )
 
 
-def test_the_same_by_hand_takes_services_down(pinned, wait):
-    """What a cautious owner types for each node: drain, apt, reboot, active. Back to the older engine, which is as new
-    to the nodes; the numbers are for docs/benchmarks.md."""
+def test_a_manual_upgrade_causes_downtime(pinned, wait):
+    """Drain, install, reboot and activate each node by hand. The measurements are for docs/benchmarks.md.
+
+    The test installs the older engine, because the nodes already have the newer one.
+    """
     lab, names = pinned.lab, pinned.lab.node_names()
     find = f"apt-cache madison docker-ce | awk '$3 ~ /{re.escape(OLDER)}/ {{ print $3; exit }}'"
 
@@ -250,14 +250,14 @@ def test_the_same_by_hand_takes_services_down(pinned, wait):
         return on_other(node, f"node inspect -f '{{{{.Status.State}}}}' {node}").strip()
 
     def empty(node):
-        shown = on_other(node, f"node ps -f desired-state=running -q {node}")
-        return not shown.strip() and running_elsewhere(node)
+        output = on_other(node, f"node ps -f desired-state=running -q {node}")
+        return not output.strip() and running_elsewhere(node)
 
     def running_elsewhere(node):
-        shown = on_other(node, "service ls -f name=web -f name=one --format '{{.Replicas}}'").split()
-        return all(one.split("/")[0] == one.split("/")[1] for one in shown)
+        output = on_other(node, "service ls -f name=web -f name=one --format '{{.Replicas}}'").split()
+        return all(replicas.split("/")[0] == replicas.split("/")[1] for replicas in output)
 
-    with Watch(lab) as watch:
+    with Monitor(lab) as monitor:
         for node in names:
             on_other(node, f"node update --availability drain {node}")
             wait(f"{node} to be empty", 120, lambda node=node: empty(node))
@@ -266,6 +266,6 @@ def test_the_same_by_hand_takes_services_down(pinned, wait):
             reboot(lab, node)
             wait(f"{node} to be ready", 300, lambda node=node: state(node) == "ready")
             on_other(node, f"node update --availability active {node}")
-    print(f"by hand: {watch}")
+    print(f"by hand: {monitor}")
     assert all(OLDER in version for version in engines(pinned))
-    assert watch.clients["one"].longest > 2 * pinned.upgraded.clients["one"].longest
+    assert monitor.clients["one"].longest > 2 * pinned.upgraded.clients["one"].longest

@@ -1,4 +1,4 @@
-"""One upgrade at a time: the lock, the journal, and who may take over, with a real Consul."""
+"""The upgrade lock and the journal, with a real Consul."""
 
 import os
 import signal
@@ -9,16 +9,17 @@ import time
 import pytest
 
 from omega.upgrade import journal
-from omega.upgrade.journal import Busy
+from omega.upgrade.errors import UpgradeError
 
-# Another run: it takes the lock, says so, and waits to be killed.
+# Another run: it takes the lock, prints a line, and waits to be killed.
 HOLDER = """
 import sys, time
 from omega.consul import client
 from omega.upgrade import journal
-with journal.only(client.connect(sys.argv[1], sys.argv[2]), "server1", "eva@laptop", "docker", sys.argv[3]) as run:
-    run.node("pi2", drained=True)
-    run.write(at="drain pi2")
+consul = client.connect(sys.argv[1], sys.argv[2])
+with journal.upgrade_lock(consul, "server1", "eva@laptop", "docker", sys.argv[3]) as run:
+    run.update_node("pi2", drained=True)
+    run.update(step="drain pi2")
     print("held", flush=True)
     time.sleep(600)
 """
@@ -28,8 +29,8 @@ with journal.only(client.connect(sys.argv[1], sys.argv[2]), "server1", "eva@lapt
 def client(consul_server):
     client = consul_server.client()
     yield client
-    client.delete(journal.RUN)
-    client.delete(journal.LOCK)
+    client.delete(journal.JOURNAL_KEY)
+    client.delete(journal.LOCK_KEY)
 
 
 @pytest.fixture
@@ -44,43 +45,43 @@ def holder(consul_server, tmp_path):
     process.wait()
 
 
-def only(client, tmp_path, node="server1", name="lock"):
-    return journal.only(client, node, "test", "docker", str(tmp_path / name))
+def upgrade_lock(client, tmp_path, node="server1", name="lock"):
+    return journal.upgrade_lock(client, node, "test", "docker", str(tmp_path / name))
 
 
-def test_a_second_run_is_refused_with_who_since_when_and_what(client, holder, tmp_path):
+def test_a_second_run_is_refused_and_told_about_the_first(client, holder, tmp_path):
     for name in ("lock", "of-another-machine"):
-        with pytest.raises(Busy) as refused, only(client, tmp_path, node="server9", name=name):
+        with pytest.raises(UpgradeError) as refused, upgrade_lock(client, tmp_path, node="server9", name=name):
             pass
-        said = str(refused.value)
-        assert f"eva@laptop upgrades docker since {time.strftime('%Y-%m-%d %H:')}" in said
-        assert "now at `drain pi2`" in said
+        assert refused.value.kind == "locked"
+        for detail in ("eva@laptop", "docker", time.strftime("%Y-%m-%d"), "drain pi2"):
+            assert detail in refused.value.cause
 
 
-def test_a_killed_run_is_free_at_once_and_resumed(client, holder, tmp_path):
+def test_a_killed_run_is_resumed_without_waiting_for_the_ttl(client, holder, tmp_path):
     holder.send_signal(signal.SIGKILL)
     holder.wait()
-    began = time.monotonic()
-    with only(client, tmp_path) as run:
-        assert time.monotonic() - began < 5
+    started = time.monotonic()
+    with upgrade_lock(client, tmp_path) as run:
+        assert time.monotonic() - started < 5
         assert run.content["nodes"] == {"pi2": {"drained": True}}
-        run.done("pi2")
-        run.write(ended=1)
+        run.remove_node("pi2")
+        run.update(ended=1)
     assert journal.read(client)[0] == {}
-    with only(client, tmp_path) as run:
+    with upgrade_lock(client, tmp_path) as run:
         assert not run.content.get("nodes")
 
 
-def test_a_run_of_a_master_that_is_gone_is_taken_over(client, tmp_path):
+def test_the_lock_of_a_dead_master_is_taken_over(client, tmp_path):
     session = client.session_create("upgrade", ttl=900, lock_delay=0, checks=[])
-    assert client.put(journal.LOCK, {"node": "former-master"}, acquire=session)
-    began = time.monotonic()
-    with only(client, tmp_path):
-        assert time.monotonic() - began < 5
+    assert client.put(journal.LOCK_KEY, {"node": "former-master"}, acquire=session)
+    started = time.monotonic()
+    with upgrade_lock(client, tmp_path):
+        assert time.monotonic() - started < 5
 
 
-def test_what_a_skipped_node_still_needs_outlives_the_run(client, tmp_path):
-    with only(client, tmp_path) as run:
-        run.node("pi3", drained=True)
-        run.write(ended=1, saved=["x"], moved=True)
+def test_the_entry_of_a_skipped_node_outlives_the_run(client, tmp_path):
+    with upgrade_lock(client, tmp_path) as run:
+        run.update_node("pi3", drained=True)
+        run.update(ended=1, saved=["x"], rebalance=True)
     assert journal.read(client)[0] == {"nodes": {"pi3": {"drained": True}}}

@@ -1,4 +1,4 @@
-"""The copy of a swarm's state from before an upgrade brings that swarm back on another manager."""
+"""The snapshots that an upgrade takes before its first change."""
 
 import tarfile
 import threading
@@ -19,7 +19,7 @@ def nodes():
 
 @pytest.mark.cluster
 @pytest.mark.skipif(bool(missing()), reason=missing() or "runs")
-def test_a_copy_made_while_the_manager_works_is_a_whole_one(nodes, tmp_path):
+def test_an_archive_of_a_running_manager_can_be_restored(nodes, tmp_path):
     old, new = nodes["pi1"], nodes["pi2"]
     client = old.client(60)
     client.swarm.init(advertise_addr=old.address)
@@ -44,18 +44,18 @@ def test_a_copy_made_while_the_manager_works_is_a_whole_one(nodes, tmp_path):
     with tarfile.open(path) as archive:
         archive.extractall(new.root / "data", filter="tar")
     new.start()
-    # As docs/life.md says it.
-    back = docker.DockerClient(base_url=new.base_url, timeout=60)
-    back.swarm.init(advertise_addr=new.address, force_new_cluster=True)
+    # The procedure in docs/life.md.
+    restored = docker.DockerClient(base_url=new.base_url, timeout=60)
+    restored.swarm.init(advertise_addr=new.address, force_new_cluster=True)
     assert Engine(new.base_url).local().cluster_id == cluster
-    assert back.configs.list(filters={"name": "before"})[0].name == "before"
+    assert restored.configs.list(filters={"name": "before"})[0].name == "before"
 
 
-def test_only_the_newest_copies_are_kept(tmp_path):
+def test_only_the_newest_snapshots_are_kept(tmp_path):
     for day in range(1, 6):
         (tmp_path / f"swarm-2026010{day}T000000Z.tar.gz").touch()
     (tmp_path / "mine.tar.gz").touch()
-    save._forget(str(tmp_path), "swarm")
+    save._prune(str(tmp_path), "swarm")
     assert sorted(path.name[:14] for path in tmp_path.iterdir()) == [
         "mine.tar.gz",
         *(f"swarm-2026010{day}" for day in (3, 4, 5)),

@@ -169,18 +169,6 @@ def test_salts_commands(loaded):
     assert seen > 30
 
 
-def test_orchestrations_and_runners_exist():
-    problems, seen = [], 0
-    for path, words in commands("salt-run"):
-        if len(words) > 1 and words[0] in ("state.orch", "state.orchestrate"):
-            seen += 1
-            where = ROOT / "salt" / words[1].replace(".", "/")
-            if not (where.with_suffix(".sls").exists() or (where / "init.sls").exists()):
-                problems.append((path, f"salt-run state.orch {words[1]}: there is no such SLS"))
-    fails(problems)
-    assert seen
-
-
 @functools.cache
 def _docker_help(*words):
     done = subprocess.run(["docker", *words, "--help"], capture_output=True, text=True, check=False, timeout=60)

@@ -1,4 +1,4 @@
-"""Reads the return of `state.apply` for an upgrade: what changes, what fails, and whether the engine stops."""
+"""Summarize the return of `state.apply`: the changes, the failures, and whether Docker Engine stops."""
 
 from __future__ import annotations
 
@@ -6,60 +6,72 @@ import re
 from dataclasses import dataclass, field
 from typing import Any
 
-HOLD = " hold"
+HOLD_SUFFIX = " hold"  # of a change that only sets a package's apt hold
+MAX_CHANGE_LENGTH = 40  # characters; a longer text is a diff
 
 
 @dataclass
-class Outcome:
-    """changes: {what: "old -> new"}; problems: comments of the states that failed; stops: the engine stops for it."""
+class StateSummary:
+    """The summary of a state run.
+
+    :param changes: ``{name: "old -> new"}``
+    :param failures: the comments of the failed states
+    :param stops_engine: the changes stop Docker Engine
+    """
 
     changes: dict[str, str] = field(default_factory=dict)
-    problems: list[str] = field(default_factory=list)
-    stops: bool = False
+    failures: list[str] = field(default_factory=list)
+    stops_engine: bool = False
 
 
-def read(answer: Any) -> Outcome:
-    """Return the Outcome of a `state.apply`, with `test=True` or without.
+def summarize(result: Any) -> StateSummary:
+    """Return the summary of a `state.apply`, with or without ``test=True``.
 
-    :param answer: mapping of states; a list of texts, or a text, where nothing could be applied
+    :param result: the states by key; a message or a list of messages if no state could run
     """
-    if not isinstance(answer, dict):
-        said = answer if isinstance(answer, list) else [answer]
-        return Outcome(problems=[" ".join(str(text).split()) for text in said])
-    found = Outcome()
-    for name, state in sorted(answer.items(), key=lambda item: item[1].get("__run_num__", 0)):
-        changes, identity = state.get("changes") or {}, state.get("__id__", name)
+    if not isinstance(result, dict):
+        messages = result if isinstance(result, list) else [result]
+        return StateSummary(failures=[_single_line(message) for message in messages])
+    summary = StateSummary()
+    for key, state in sorted(result.items(), key=lambda item: item[1].get("__run_num__", 0)):
+        changes, state_id = state.get("changes") or {}, state.get("__id__", key)
         if state["result"] is False:
-            comment = " ".join(str(state["comment"]).split())
-            if "requisite failed" not in comment:  # the one that failed says why
-                found.problems.append(comment)
+            comment = _single_line(state["comment"])
+            if "requisite failed" not in comment:  # the failed requisite has the cause
+                summary.failures.append(comment)
             continue
-        if identity == "docker.install":
-            found.stops |= any(not what.endswith(HOLD) for what in changes)
-        if identity == "docker.config":
-            found.stops |= changes.get("engine") == "restart"
-        for what, how in changes.items():
-            if not (identity == "docker.install" and what.endswith(HOLD)):
-                found.changes[_name(identity, what)] = _how(how)
-    return found
+        if state_id == "docker.install":
+            changes = {name: change for name, change in changes.items() if not name.endswith(HOLD_SUFFIX)}
+            summary.stops_engine |= bool(changes)
+        if state_id == "docker.config":
+            summary.stops_engine |= changes.get("engine") == "restart"
+        for name, change in changes.items():
+            summary.changes[_display_name(state_id, name)] = _describe(change)
+    return summary
 
 
-def _name(identity: str, what: str) -> str:
-    """Return what changes: packages and images have names of their own, settings that of their state."""
-    named = len(what) > 4 or identity.startswith(f"{what}.")  # `b2` of the state b2.cli
-    return what if named and re.fullmatch(r"[a-z0-9][\w.+/:-]*", what) else identity
+def _single_line(text: Any) -> str:
+    return " ".join(str(text).split())
 
 
-def _how(how: Any) -> str:
-    if isinstance(how, dict) and set(how) == {"old", "new"}:
-        old, new = (_version(how[key]) or "none" for key in ("old", "new"))
+def _display_name(state_id: str, name: str) -> str:
+    """Return the name of a changed package or image; for a changed setting or file, the ID of its state."""
+    meaningful = len(name) > 4 or state_id.startswith(f"{name}.")  # not `diff` or `mode`, but `b2` of the state b2.cli
+    return name if meaningful and re.fullmatch(r"[a-z0-9][\w.+/:-]*", name) else state_id
+
+
+def _describe(change: Any) -> str:
+    if isinstance(change, dict) and set(change) == {"old", "new"}:
+        old, new = (_short_version(change[key]) or "none" for key in ("old", "new"))
         image = new.rpartition(":")[0]
         if image and image == old.rpartition(":")[0]:
             old, new = old.removeprefix(f"{image}:"), new.removeprefix(f"{image}:")
         return f"{new} reinstalled" if old == new else f"{old} -> {new}"
-    return how if isinstance(how, str) and len(how) < 40 and "\n" not in how else "changes"
+    if isinstance(change, str) and len(change) < MAX_CHANGE_LENGTH and "\n" not in change:
+        return change
+    return "changes"
 
 
-def _version(version: Any) -> str:
-    """Return a package's version without the parts that name the distribution: ``5:28.5.1-1~debian.13~trixie``."""
+def _short_version(version: Any) -> str:
+    """Remove the epoch and the distribution from a package version such as ``5:28.5.1-1~debian.13~trixie``."""
     return re.sub(r"^\d+:|~(?:debian|ubuntu)[.\d]*~\w+$", "", str(version or ""))

@@ -1,4 +1,4 @@
-"""What an upgrade asks a node: pending packages, free space, last backup, and whether it works again afterwards."""
+"""Gather facts on a node for an upgrade: pending packages, free space, last backup, health, and the swarm's status."""
 
 from __future__ import annotations
 
@@ -15,53 +15,55 @@ from omega.swarm.api import Engine, SwarmError, describe
 from omega.upgrade import system
 
 
-def identity() -> str:
-    """Return a text that changes with each boot: its ID and the start of process 1 (a container has its host's ID)."""
-    boot = (files.read("/proc/sys/kernel/random/boot_id") or "").strip()
-    process = (files.read("/proc/1/stat") or "").rpartition(")")[2].split()
-    return f"{boot} {process[19]}"
+def boot_id() -> str:
+    """Return the kernel's boot ID and the start time of PID 1, because a container has its host's boot ID."""
+    kernel = (files.read("/proc/sys/kernel/random/boot_id") or "").strip()
+    stat = (files.read("/proc/1/stat") or "").rpartition(")")[2].split()
+    return f"{kernel} {stat[19]}"  # field 22, starttime, in proc_pid_stat(5)
 
 
 def node(engine: Engine, packages: bool, backups: dict[str, Any] | None) -> dict[str, Any]:
-    """Return what is known of this node: packages, reboot, free (MB), backup, identity, node_id (in the swarm).
+    """Return the facts about this node that an upgrade is planned from.
 
-    :param engine: of this node
-    :param packages: whether the system's packages are to be upgraded; the package lists are fetched then
-    :param backups: the site's section `backup`, None where it makes none
-    :raises omega.core.apt.AptError: apt cannot say what is pending
+    :param engine: the local Docker Engine
+    :param packages: update the package lists, and include the pending system packages
+    :param backups: the section `backup` of the site file; None if the site has no backups
+    :return: ``packages`` ({name: "old -> new"}), ``reboot_reason``, ``free_mb``, ``backup`` (``success`` in seconds
+        since the epoch and ``max_age`` in hours; empty without backups), ``boot_id``, ``node_id`` ("" outside a swarm)
+    :raises omega.core.apt.AptError: apt cannot list the pending packages
     """
     pending = system.pending() if packages else {}
-    found = os.statvfs("/var")
-    saved = backup_state.read(BackupDirs().state_file) if backups else {}
+    disk = os.statvfs("/var")
+    last_backup = backup_state.read(BackupDirs().state_file) if backups else {}
     try:
-        swarm = engine.local().node_id
+        node_id = engine.local().node_id
     except SwarmError:
-        swarm = ""
+        node_id = ""
     return {
         "packages": pending,
-        "reboot": system.reboot(pending) if packages else "",
-        "free": found.f_bavail * found.f_frsize // 1_000_000,
-        "backup": {"success": saved.get("success"), "max_age": backups["max_age"]} if backups else {},
-        "identity": identity(),
-        "node_id": swarm,
+        "reboot_reason": system.reboot_reason(pending) if packages else "",
+        "free_mb": disk.f_bavail * disk.f_frsize // 1_000_000,
+        "backup": {"success": last_backup.get("success"), "max_age": backups["max_age"]} if backups else {},
+        "boot_id": boot_id(),
+        "node_id": node_id,
     }
 
 
-def busy() -> str:
-    """Return what this node is doing that a reboot or a stop of its engine would break, "" for nothing."""
-    return "a backup, a drill or a restore runs on it" if files.locked(BackupDirs().lock) else ""
+def backup_running() -> bool:
+    """Return whether a backup, a drill or a restore is running on this node."""
+    return files.locked(BackupDirs().lock)
 
 
-def unhealthy(engine: Engine, client: Client, name: str, swarm: bool) -> str:
-    """Return what is wrong with this node after an upgrade or a reboot, "" if it can work again.
+def health_problem(engine: Engine, client: Client, name: str, swarm: bool) -> str:
+    """Return why this node is unhealthy, or "" if it is healthy.
 
-    :param engine: of this node
-    :param client: of the local Consul agent
-    :param name: this node's
-    :param swarm: whether it is a member of the swarm
+    :param engine: the local Docker Engine
+    :param client: for the local Consul agent
+    :param name: this node's name
+    :param swarm: whether the node should be a member of the swarm
     """
     if clock.synchronised() is False:
-        return "its clock is not synchronised yet (`timedatectl`)"
+        return "the clock is not synchronised yet (`timedatectl`)"
     if swarm:
         try:
             local = engine.local()
@@ -71,28 +73,27 @@ def unhealthy(engine: Engine, client: Client, name: str, swarm: bool) -> str:
             return describe(local)
     try:
         if not client.leader():
-            return "its Consul agent knows no leader yet"
+            return "the Consul agent has no leader yet"
         if servers.is_server(client):
-            me = servers.find(servers.read(client), name)
-            return (
-                "" if me and me.healthy_voter else f"its Consul server is no healthy voter yet ({me or 'no Raft peer'})"
-            )
+            server = servers.find(servers.read(client), name)
+            if not server or not server.healthy_voter:
+                return f"the Consul server is not a healthy voter yet ({server or 'not a Raft peer'})"
     except ConsulError as error:
         return str(error)
     return ""
 
 
-def cluster(engine: Engine, client: Client) -> dict[str, Any]:
-    """Return the swarm as this manager sees it: {"nodes": [...], "services": {name: [running tasks, wanted tasks]}}.
+def swarm_status(engine: Engine, client: Client) -> dict[str, Any]:
+    """Return the nodes and services of the swarm.
 
-    A node's `resting` is the reason of its maintenance, "" without one. Jobs are left out. The wanted tasks of a global
-    service are None, because the engine does not count those that wait for a restart.
-
-    :param engine: of this manager
-    :param client: of the local Consul agent
-    :raises omega.swarm.api.SwarmError: it is no manager, or there is no leader
+    :param engine: a manager's Docker Engine
+    :param client: for the local Consul agent
+    :return: ``nodes``: a list, in which ``maintenance`` is the reason of a node's maintenance or "". ``services``:
+        ``{name: {"running": tasks, "desired": tasks}}``, without jobs. ``desired`` is None for a global service,
+        because Docker does not count the tasks that wait for a restart.
+    :raises omega.swarm.api.SwarmError: the node is not a manager, or the swarm has no leader
     """
-    resting = {record.node_id: record.reason or "no reason given" for record in maintenance.records(client).values()}
+    reasons = {record.node_id: record.reason or "no reason given" for record in maintenance.records(client).values()}
     nodes = [
         {
             "id": entry.id,
@@ -101,7 +102,7 @@ def cluster(engine: Engine, client: Client) -> dict[str, Any]:
             "manager": entry.role == "manager",
             "reachable": entry.reachable,
             "leader": entry.leader,
-            "resting": resting.get(entry.id, ""),
+            "maintenance": reasons.get(entry.id, ""),
             "drained": entry.availability == "drain",
         }
         for entry in engine.nodes()
@@ -110,6 +111,6 @@ def cluster(engine: Engine, client: Client) -> dict[str, Any]:
     for service in engine.listed("services", status=True):
         status, mode = service.get("ServiceStatus") or {}, service["Spec"]["Mode"]
         if not any(name.endswith("Job") for name in mode):
-            wanted = None if "Global" in mode else status.get("DesiredTasks", 0)
-            services[service["Spec"]["Name"]] = [status.get("RunningTasks", 0), wanted]
+            desired = None if "Global" in mode else status.get("DesiredTasks", 0)
+            services[service["Spec"]["Name"]] = {"running": status.get("RunningTasks", 0), "desired": desired}
     return {"nodes": nodes, "services": services}

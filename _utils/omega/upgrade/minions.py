@@ -1,8 +1,8 @@
 """
-Calls of other nodes from the Salt master, as `salt -L NODE FUNCTION` makes them.
+Call execution functions on minions from the Salt master, like `salt -L NODES FUNCTION`.
 
-An answer is taken from the master's job cache: the command line gives a job up when a busy board is slow to say that
-it still works on it (salt/client/__init__.py, get_cli_event_returns).
+Results are read from the master's job cache. Salt's command line abandons a job when a busy board is slow to confirm
+that the job is still running (salt/client/__init__.py, get_cli_event_returns).
 """
 
 from __future__ import annotations
@@ -14,115 +14,121 @@ from typing import Any
 
 from salt.exceptions import AuthenticationError, SaltClientError
 
-from omega.core.errors import Failure
 from omega.core.polling import NotYet, TimedOut, until
+from omega.upgrade.errors import RETRY, UpgradeError
 
-MASTER = "/etc/salt/master"
-ASK = 10  # seconds between two looks whether a silent minion still works on the job
-LOOK, ACT = 120, 6 * 3600  # seconds; a drain may move hundreds of services
-RESTART = 180  # seconds that the master takes to restart on a slow board, for example after an update of the formula
-SILENT = RESTART + 30  # seconds after which a silent minion is given up; nobody can ask it while the master restarts
-AWAY = (SaltClientError, AuthenticationError)  # Salt's errors meanwhile, and of a client from before the restart
-
-
-class MinionError(Failure):
-    """A minion gave no answer, or its function failed."""
+MASTER_CONFIG = "/etc/salt/master"
+# All in seconds.
+FIND_JOB_INTERVAL = 10
+QUERY_TIMEOUT = 120
+ACTION_TIMEOUT = 6 * 3600  # a drain may move hundreds of services
+MASTER_RESTART_TIMEOUT = 180  # on a slow board; an update of the formula restarts the master
+MINION_TIMEOUT = MASTER_RESTART_TIMEOUT + 30  # no minion can respond while the master restarts
+# Raised while the master restarts, and afterwards by a client that has the master's previous key.
+RESTART_ERRORS = (SaltClientError, AuthenticationError)
+# Salt returns a function's error as a string (salt/minion.py, _thread_return).
+ERROR_PREFIXES = ("ERROR", "The minion function", "Passed invalid", "Error running")
 
 
 class Minions:
-    """The minions of this machine's Salt master."""
+    """The minions of the Salt master on this machine."""
 
-    def __init__(self, config: str = MASTER):
+    def __init__(self, config: str = MASTER_CONFIG):
         self._config = config
         self._connect()
 
     def _connect(self) -> None:
-        """Make a client with the master's present key: before release 3008 each start of the master makes a new one."""
+        """Create a client with the master's current key. Before Salt 3008, the master generates one at each start."""
         import salt.client
 
         self._client = salt.client.get_local_client(self._config)
 
-    def ask(
-        self, names: Iterable[str], function: str, *arguments: Any, timeout: float = LOOK, **more: Any
+    def call(self, name: str, function: str, *arguments: Any, timeout: float = ACTION_TIMEOUT, **keywords: Any) -> Any:
+        """
+        Call a function on one node, and return its result.
+
+        :raises UpgradeError: the node did not respond within `timeout` seconds, or the function failed
+        """
+        results = self.gather([name], function, *arguments, timeout=timeout, **keywords)
+        return result_of(results, name, function)
+
+    def gather(
+        self, names: Iterable[str], function: str, *arguments: Any, timeout: float = QUERY_TIMEOUT, **keywords: Any
     ) -> dict[str, Any]:
         """
-        Call an execution function on some nodes at once; return {node: answer} of those that gave one.
+        Call a function on several nodes at once; return ``{node: result}`` of those that respond in `timeout` seconds.
 
-        :raises MinionError: the master takes no job
+        :raises UpgradeError: the master does not accept the job
         """
         names = list(names)
-        job = self._publish(names, function, arguments, more)
+        job = self._publish(names, function, arguments, keywords)
         if not job.get("jid"):
             return {}
-        found: dict[str, Any] = {}
-        heard = dict.fromkeys(names, time.monotonic())
-        asked = time.monotonic()
+        results: dict[str, Any] = {}
+        last_seen = dict.fromkeys(names, time.monotonic())
+        last_probe = time.monotonic()
 
-        def answered() -> bool:
-            nonlocal asked
-            for name, answer in (self._client.get_cache_returns(job["jid"]) or {}).items():
-                found[name] = answer["ret"] if isinstance(answer, dict) and "ret" in answer else answer
-            left = [name for name in names if name not in found]
-            if left and time.monotonic() - asked > ASK:
-                at_work = self._at_work(left, job["jid"])
-                asked = time.monotonic()
-                heard.update(dict.fromkeys(at_work, asked))
-            if any(time.monotonic() - heard[name] < SILENT for name in left):
-                raise NotYet(", ".join(left))
+        def complete() -> bool:
+            nonlocal last_probe
+            for name, entry in (self._client.get_cache_returns(job["jid"]) or {}).items():
+                results[name] = entry["ret"] if isinstance(entry, dict) and "ret" in entry else entry
+            pending = [name for name in names if name not in results]
+            if pending and time.monotonic() - last_probe > FIND_JOB_INTERVAL:
+                running = self._still_running(pending, job["jid"])
+                last_probe = time.monotonic()
+                last_seen.update(dict.fromkeys(running, last_probe))
+            if any(time.monotonic() - last_seen[name] < MINION_TIMEOUT for name in pending):
+                raise NotYet(", ".join(pending))
             return True
 
         with contextlib.suppress(TimedOut):
-            until(answered, timeout, f"{function} on {', '.join(names)}", pause=0.25)
-        return found
+            until(complete, timeout, f"{function} on {', '.join(names)}", pause=0.25)
+        return results
 
     def _publish(
-        self, names: list[str], function: str, arguments: tuple[Any, ...], more: dict[str, Any]
+        self, names: list[str], function: str, arguments: tuple[Any, ...], keywords: dict[str, Any]
     ) -> dict[str, Any]:
-        """Publish a job, again while the master restarts; return what Salt's `run_job` does."""
+        """Publish a job, and retry while the master restarts. Return the result of Salt's `run_job`."""
         import salt.utils.jid
 
-        # All attempts have one ID: a minion ignores a job that it has already (salt/minion.py, jid_queue).
+        # All attempts use the same ID, because a minion ignores a job that it already has (salt/minion.py, jid_queue).
         jid = salt.utils.jid.gen_jid({})
 
-        def published() -> list[dict[str, Any]]:
+        def publish() -> list[dict[str, Any]]:
             try:
-                return [self._client.run_job(names, function, arguments, tgt_type="list", jid=jid, kwarg=more or None)]
-            except AWAY:
+                job = self._client.run_job(names, function, arguments, tgt_type="list", jid=jid, kwarg=keywords or None)
+            except RESTART_ERRORS:
                 self._connect()
                 raise
+            return [job]  # `until` would retry an empty result
 
-        late = MinionError("the Salt master takes no job", "see `journalctl -u salt-master`, then run this again")
-        return until(published, RESTART, retry_on=AWAY, pause=2, failure=lambda _: late)[0]
+        hint = f"see `journalctl -u salt-master`, then {RETRY}"
+        unavailable = UpgradeError("master_unavailable", "the Salt master does not accept jobs", hint)
+        return until(publish, MASTER_RESTART_TIMEOUT, retry_on=RESTART_ERRORS, pause=2, failure=unavailable)[0]
 
-    def _at_work(self, names: list[str], jid: str) -> list[str]:
-        """Return the nodes that still work on a job, none while the master restarts."""
+    def _still_running(self, names: list[str], jid: str) -> list[str]:
+        """Return the nodes that are still running a job; none while the master restarts."""
         try:
-            answers = self._client.cmd(names, "saltutil.find_job", [jid], timeout=5, tgt_type="list")
-        except AWAY:
+            jobs = self._client.cmd(names, "saltutil.find_job", [jid], timeout=5, tgt_type="list")
+        except RESTART_ERRORS:
             self._connect()
             return []
-        # Of a minion that is off Salt gives a text: "Minion did not return".
-        return [name for name in names if isinstance(answers.get(name), dict) and answers[name]]
-
-    def do(self, name: str, function: str, *arguments: Any, timeout: float = ACT, **more: Any) -> Any:
-        """
-        Call a function on one node that has to succeed; return its answer.
-
-        :raises MinionError: with what it said
-        """
-        answers = self.ask([name], function, *arguments, timeout=timeout, **more)
-        if name not in answers:
-            raise MinionError(f"{name} gave no answer to {function}", f"`rpiomega doctor {name}`, then run this again")
-        return checked(name, function, answers[name])
+        # For an offline minion, Salt returns the string "Minion did not return".
+        return [name for name in names if isinstance(jobs.get(name), dict) and jobs[name]]
 
 
-def checked(name: str, function: str, answer: Any) -> Any:
-    """Return an answer; raise MinionError if it says that the function failed."""
-    if not isinstance(answer, str):
-        return answer
-    if "is not available" in answer:
-        raise MinionError(f"{name} does not know {function} yet", f"on the master: sudo salt {name} saltutil.sync_all")
-    if answer.startswith(("ERROR", "The minion function", "Passed invalid", "Error running")) or "Traceback" in answer:
-        last = (answer.strip().splitlines() or ["no reason given"])[-1]
-        raise MinionError(last.removeprefix("ERROR: ").strip(), "correct that, then run the same command again", name)
-    return answer
+def result_of(results: dict[str, Any], name: str, function: str) -> Any:
+    """Return a node's result from `Minions.gather`. Raise UpgradeError if it is missing or an error message."""
+    if name not in results:
+        hint = f"run `rpiomega doctor {name}`, then {RETRY}"
+        raise UpgradeError("no_response", f"{name} did not respond to {function}", hint)
+    result = results[name]
+    if not isinstance(result, str):
+        return result
+    if "is not available" in result:
+        hint = f"on the master: sudo salt {name} saltutil.sync_all"
+        raise UpgradeError("unknown_function", f"{function} is not available on {name}", hint)
+    if result.startswith(ERROR_PREFIXES) or "Traceback" in result:
+        cause = result.strip().splitlines()[-1].removeprefix("ERROR: ").strip()
+        raise UpgradeError("function_failed", f"{name}: {cause}", f"fix the cause, then {RETRY}")
+    return result

@@ -1,9 +1,9 @@
 """
-Whether a node's engine knows the tasks in its overlay networks.
+Check that each Docker Engine knows the tasks in its overlay networks.
 
-An engine resolves names there, and finds tasks on other nodes, with a table that the engines exchange (moby,
+The engines resolve names and locate tasks on other nodes with a table that they exchange by gossip (moby,
 libnetwork/agent.go: libnetworkEPTable). An engine that restarts without this table reports no error, but its containers
-reach no service (moby#35941).
+cannot reach any service (moby#35941).
 """
 
 from __future__ import annotations
@@ -13,52 +13,50 @@ from typing import TYPE_CHECKING
 if TYPE_CHECKING:
     from omega.swarm.api import Engine
 
-OVERLAY = "overlay"
+DRIVER = "overlay"
 
 
-def running(engine: Engine) -> dict[str, dict[str, str]]:
-    """Return {network ID: {address: service}} of the running tasks in overlay networks, as managers know them.
+def tasks(engine: Engine) -> dict[str, dict[str, str]]:
+    """Return ``{network ID: {address: service}}`` of the running tasks in overlay networks.
 
-    :param engine: of a manager
-    :raises omega.swarm.api.SwarmError: it is no manager, or there is no leader
+    :param engine: a manager's Docker Engine
+    :raises omega.swarm.api.SwarmError: the node is not a manager, or the swarm has no leader
     """
     names = {service["ID"]: service["Spec"]["Name"] for service in engine.services()}
-    found: dict[str, dict[str, str]] = {}
+    result: dict[str, dict[str, str]] = {}
     for task in engine.listed("tasks", {"desired-state": "running"}):
         if task["Status"]["State"] != "running" or task.get("ServiceID") not in names:
             continue
-        for place in task.get("NetworksAttachments") or []:
-            network = place["Network"]
-            if (network.get("DriverState") or {}).get("Name") == OVERLAY and not network["Spec"].get("Ingress"):
-                for address in place.get("Addresses") or []:
-                    found.setdefault(network["ID"], {})[address.partition("/")[0]] = names[task["ServiceID"]]
-    return found
+        for attachment in task.get("NetworksAttachments") or []:
+            network = attachment["Network"]
+            if (network.get("DriverState") or {}).get("Name") == DRIVER and not network["Spec"].get("Ingress"):
+                for address in attachment.get("Addresses") or []:
+                    result.setdefault(network["ID"], {})[address.partition("/")[0]] = names[task["ServiceID"]]
+    return result
 
 
-def known(engine: Engine) -> dict[str, list[str]]:
-    """Return {network ID: addresses of tasks} that this node's engine knows, where a container of the node is in it.
+def endpoints(engine: Engine) -> dict[str, list[str]]:
+    """Return ``{network ID: [task address]}`` from an engine's table, for the networks in which it has containers."""
+    result = {}
+    for network in engine.listed("networks", {"driver": DRIVER}):
+        details = {} if network.get("Ingress") else engine.network(network["Id"])
+        if any(not name.startswith("lb-") for name in details.get("Containers") or {}):
+            services = (details.get("Services") or {}).values()
+            addresses = [task["EndpointIP"] for service in services for task in service.get("Tasks") or []]
+            result[network["Id"]] = sorted(addresses)
+    return result
 
-    :param engine: of any node
+
+def unresolved_services(expected: dict[str, dict[str, str]], known: dict[str, list[str]]) -> list[str]:
+    """Return the sorted names of the services that have a task which is missing from an engine's table.
+
+    :param expected: from `tasks`
+    :param known: from `endpoints`
     """
-    found = {}
-    for network in engine.listed("networks", {"driver": OVERLAY}):
-        seen = engine.network(network["Id"]) if not network.get("Ingress") else {}
-        if any(not name.startswith("lb-") for name in seen.get("Containers") or {}):
-            services = (seen.get("Services") or {}).values()
-            found[network["Id"]] = sorted(task["EndpointIP"] for one in services for task in one.get("Tasks") or [])
-    return found
-
-
-def missing(tasks: dict[str, dict[str, str]], known: dict[str, list[str]]) -> list[str]:
-    """Return the services, sorted, of which an engine misses a task.
-
-    :param tasks: of `running`
-    :param known: of `known`, on the engine's node
-    """
-    found = {
+    services = {
         service
         for network, addresses in known.items()
-        for address, service in tasks.get(network, {}).items()
+        for address, service in expected.get(network, {}).items()
         if address not in addresses
     }
-    return sorted(found)
+    return sorted(services)

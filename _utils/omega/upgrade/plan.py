@@ -1,128 +1,137 @@
 """
-Which steps an upgrade takes, in which order: a pure function of what the nodes say and of the journal.
+Compute the steps of an upgrade from the state of the nodes. All functions are pure.
 
-One node after the other: first what an interrupted run has begun, then the canary, the managers that do not lead, the
-leader, the workers. A node that has nothing to do is left alone. The leader comes last among the managers, so that one
-election is all the cluster sees; the Salt master after its equals, because its reboot interrupts the run.
+Nodes are upgraded one at a time: the node of an interrupted run, the canary, the managers, then the workers. Leaders
+come last among the managers, so that the cluster holds only one election. The Salt master follows the other
+non-leaders, because its reboot interrupts the run. Nodes that are up to date are left out.
 """
 
 from __future__ import annotations
 
 from dataclasses import dataclass, field
 
-# What can be upgraded, and the state that does it; the system's packages have none.
-STATES = {"docker": "docker", "consul": "consul", "b2": "b2"}
-SYSTEM = "os"
-PARTS = (*STATES, SYSTEM)
+STATE_COMPONENTS = ("docker", "consul", "b2")  # each is upgraded by the SLS of the same name
+OS = "os"  # the system's packages, which apt upgrades
+COMPONENTS = (*STATE_COMPONENTS, OS)
 
-SAVE, DRAIN, INSTALL, REBOOT, WAIT, UNDRAIN, REBALANCE = (
-    "save",
-    "drain",
-    "install",
-    "reboot",
-    "wait",
-    "undrain",
-    "rebalance",
-)
+SAVE = "save"
+DRAIN = "drain"
+INSTALL = "install"
+REBOOT = "reboot"
+WAIT = "wait"
+UNDRAIN = "undrain"
+REBALANCE = "rebalance"
 
 
 @dataclass(frozen=True)
-class Node:
+class NodeState:
     """
-    What one node says, and what the journal says of it.
+    The facts about a node that the plan depends on.
 
-    changes: what would change, {"docker-ce": "28.5.1 -> 28.5.2"}; stops: its engine would stop for that; reboot: why
-    it has to reboot, or ""; swarm: it has services of the swarm, and there are other nodes; begun: an interrupted
-    run has begun with it; drained: that run has drained it
+    :param changes: the pending changes, such as ``{"docker-ce": "28.5.1 -> 28.5.2"}``
+    :param stops_engine: the changes stop Docker Engine
+    :param reboot_reason: why the node must reboot, or ""
+    :param drainable: the node runs swarm services, and other nodes can take them over
+    :param resumed: an interrupted run has started to upgrade the node
+    :param drained: that run has left the node drained
     """
 
     name: str
     changes: dict[str, str] = field(default_factory=dict, hash=False)
-    stops: bool = False
-    reboot: str = ""
-    swarm: bool = True
+    stops_engine: bool = False
+    reboot_reason: str = ""
+    drainable: bool = True
     manager: bool = False
-    leads_swarm: bool = False
-    leads_consul: bool = False
+    swarm_leader: bool = False
+    consul_leader: bool = False
     master: bool = False
-    begun: bool = False
+    resumed: bool = False
     drained: bool = False
 
     @property
-    def busy(self) -> bool:
-        """Return whether there is anything to do on it."""
-        return bool(self.changes or self.reboot or self.begun or self.drained)
+    def needs_upgrade(self) -> bool:
+        """Whether the node gets any steps."""
+        return bool(self.changes or self.reboot_reason or self.resumed or self.drained)
 
     @property
-    def restarts(self) -> bool:
-        """Return whether its engine restarts, or may have in the interrupted run: its published ports are tried."""
-        return self.stops or bool(self.reboot) or self.begun
+    def engine_restarts(self) -> bool:
+        """Whether Docker Engine restarts, or may have restarted in the interrupted run."""
+        return self.stops_engine or bool(self.reboot_reason) or self.resumed
 
 
 @dataclass(frozen=True)
-class Step:
+class UpgradeStep:
     """
-    One step of a run; `node` is empty for those about the whole cluster, `why` is for the reader.
+    One step of an upgrade.
 
-    pauses: {service: why it stops meanwhile}, of a drain
+    :param node: empty for a step that affects the whole cluster
+    :param reason: shown to the user
+    :param downtime: for a drain, ``{service: reason}`` of the services that it stops
     """
 
     action: str
     node: str = ""
-    why: str = ""
-    pauses: dict[str, str] = field(default_factory=dict, hash=False)
+    reason: str = ""
+    downtime: dict[str, str] = field(default_factory=dict, hash=False)
 
     @property
-    def key(self) -> str:
-        """Return what a dry run and a run are compared by."""
+    def label(self) -> str:
+        """The action and the node, such as ``drain rpiomega-2``."""
         return f"{self.action} {self.node}".strip()
 
 
-def order(nodes: list[Node], canary: str = "") -> list[Node]:
-    """Return the nodes that have something to do, in the order of their turns.
+def order(nodes: list[NodeState], canary: str = "") -> list[NodeState]:
+    """Return the nodes that need an upgrade, in the order in which they are upgraded.
 
-    :param nodes: all of the site, in its order
-    :param canary: name of the node that goes first
+    :param nodes: in the order of the site file, which breaks ties
+    :param canary: name of the node to upgrade first
     """
 
-    def place(node: Node) -> tuple[bool, ...]:
+    def rank(node: NodeState) -> tuple[bool, ...]:
         return (
-            not (node.begun or node.drained),
+            not (node.resumed or node.drained),
             node.name != canary,
             not node.manager,
-            node.leads_swarm,
-            node.leads_consul,
+            node.swarm_leader,
+            node.consul_leader,
             node.master,
         )
 
-    return sorted((node for node in nodes if node.busy), key=place)
+    return sorted((node for node in nodes if node.needs_upgrade), key=rank)
 
 
-def steps(nodes: list[Node], canary: str = "", saved: bool = False, moved: bool = False) -> list[Step]:
-    """Return all steps of a run, none if nothing is to be done.
+def steps(nodes: list[NodeState], canary: str = "", saved: bool = False, rebalance: bool = False) -> list[UpgradeStep]:
+    """Return all steps of an upgrade; an empty list if every node is up to date.
 
-    :param nodes: all of the site but those to skip
-    :param saved: the interrupted run that this one resumes has saved the state of swarm and Consul
-    :param moved: it has moved services
+    :param nodes: all nodes except the skipped ones
+    :param saved: the interrupted run has already saved the state of the swarm and Consul
+    :param rebalance: the interrupted run has moved tasks
     """
-    turns = order(nodes, canary)
-    made = [] if saved or not turns else [Step(SAVE, why="the state of swarm and Consul, before the first change")]
-    for node in turns:
-        made += turn(node)
-    if moved or any(step.action in (DRAIN, UNDRAIN) for step in made):
-        made.append(Step(REBALANCE, why="services go back to the nodes that were emptied"))
-    return made
+    ordered = order(nodes, canary)
+    result = []
+    if ordered and not saved:
+        result.append(UpgradeStep(SAVE, reason="snapshots of the swarm and Consul"))
+    for node in ordered:
+        result += _node_steps(node)
+    if rebalance or any(step.action in (DRAIN, UNDRAIN) for step in result):
+        result.append(UpgradeStep(REBALANCE, reason="move tasks back to the drained nodes"))
+    return result
 
 
-def turn(node: Node) -> list[Step]:
-    """Return the steps of one node."""
-    moves = node.swarm and (node.stops or bool(node.reboot))
-    made = [Step(DRAIN, node.name, "its engine stops")] if moves else []
+def _node_steps(node: NodeState) -> list[UpgradeStep]:
+    drain = node.drainable and (node.stops_engine or bool(node.reboot_reason))
+    result = []
+    if drain:
+        result.append(UpgradeStep(DRAIN, node.name, "Docker Engine will stop"))
     if node.changes:
-        made.append(Step(INSTALL, node.name, ", ".join(f"{what} {how}" for what, how in node.changes.items())))
-    if node.reboot:
-        made.append(Step(REBOOT, node.name, node.reboot))
-    made.append(Step(WAIT, node.name, "clock, engine, swarm, Consul" + ", published ports" * node.restarts))
-    if moves or node.drained:
-        made.append(Step(UNDRAIN, node.name))
-    return made
+        changes = ", ".join(f"{name} {change}" for name, change in node.changes.items())
+        result.append(UpgradeStep(INSTALL, node.name, changes))
+    if node.reboot_reason:
+        result.append(UpgradeStep(REBOOT, node.name, node.reboot_reason))
+    checks = ["clock", "engine", "swarm", "Consul"]
+    if node.engine_restarts:
+        checks.append("published ports")
+    result.append(UpgradeStep(WAIT, node.name, ", ".join(checks)))
+    if drain or node.drained:
+        result.append(UpgradeStep(UNDRAIN, node.name))
+    return result

@@ -1,9 +1,9 @@
 """
-Which published ports of the swarm's services answer on a node.
+Probe the ports that swarm services publish on a node.
 
-An engine may come back with a broken routing mesh or overlay network while its node is Ready (moby#35941). Only a
-connection shows that. The routing mesh of a drained node goes on (swarmkit, manager/allocator/network.go:
-getNodeNetworks), and the tasks behind it are on other nodes then, so a connection has to cross the overlay network.
+Docker Engine can restart with a broken routing mesh or overlay network while its node is Ready (moby#35941). Only a
+connection reveals that. A drained node stays in the routing mesh (swarmkit, manager/allocator/network.go:
+getNodeNetworks) while its tasks run elsewhere, so a connection to it has to cross the overlay network.
 """
 
 from __future__ import annotations
@@ -17,51 +17,49 @@ from omega.swarm import check
 if TYPE_CHECKING:
     from omega.swarm.api import Engine
 
-MOST = 16  # ports that are tried at the same time
+MAX_PARALLEL_PROBES = 16
 
 
 def expected(services: Iterable[dict[str, Any]], tasks: Iterable[dict[str, Any]], node_ids: set[str]) -> dict[str, str]:
-    """Return the ports that should answer on a node, {port: name of its service}.
+    """Return ``{port: service}`` of the TCP ports that should be open on a node.
 
-    Those of the routing mesh (mode ingress) if any task of the service has a node, those of mode host if one is on this
-    node. Left out are UDP and SCTP, which cannot be tried by connecting, and ports that the engine chooses for each
-    task.
+    A port in ingress mode is expected if any task of its service is scheduled, a port in host mode if a task is
+    scheduled on this node. Ports that Docker assigns to each task are left out.
 
-    :param services: decoded descriptions
-    :param tasks: decoded descriptions of those that are to run
+    :param services: service objects of the Docker API
+    :param tasks: task objects whose desired state is running
     :param node_ids: the NodeIDs that have the node's name
     """
-    places: dict[str, set[str]] = {}
+    nodes_by_service: dict[str, set[str]] = {}
     for task in tasks:
         if task.get("NodeID"):
-            places.setdefault(task["ServiceID"], set()).add(task["NodeID"])
-    found = {}
+            nodes_by_service.setdefault(task["ServiceID"], set()).add(task["NodeID"])
+    result = {}
     for service in services:
-        everywhere = places.get(service["ID"], set())
+        scheduled = nodes_by_service.get(service["ID"], set())
         for port in (service.get("Endpoint") or {}).get("Ports") or []:
-            behind = everywhere & node_ids if port.get("PublishMode") == "host" else everywhere
-            if behind and port.get("Protocol") == "tcp" and port.get("PublishedPort"):
-                found[str(port["PublishedPort"])] = service["Spec"]["Name"]
-    return found
+            backends = scheduled & node_ids if port.get("PublishMode") == "host" else scheduled
+            if backends and port.get("Protocol") == "tcp" and port.get("PublishedPort"):
+                result[str(port["PublishedPort"])] = service["Spec"]["Name"]
+    return result
 
 
-def look(engine: Engine, name: str, address: str) -> dict[str, dict[str, str]]:
-    """Try the published TCP ports of a node; return {"answering": {port: service}, "silent": {port: service}}.
+def probe(engine: Engine, name: str, address: str) -> dict[str, dict[str, str]]:
+    """Connect to each expected port of a node; return ``{"open": {port: service}, "closed": {port: service}}``.
 
-    If there is another manager, it does this: its connections take the same way as a client's. A port answers if it
-    accepts a connection; nothing is sent. A port whose NAT rules are lost still counts as answering, because the engine
-    itself listens there, too.
+    Run this on another node if possible, so that the connections take the same route as a client's. No data is sent. A
+    port whose NAT rules are lost still counts as open, because Docker Engine itself also listens on it.
 
-    :param engine: of a manager
-    :param name: of the node that is tried
-    :param address: of that node
-    :raises omega.swarm.api.SwarmError: it is no manager, or there is no leader
+    :param engine: a manager's Docker Engine
+    :param name: the node to probe
+    :param address: that node's address
+    :raises omega.swarm.api.SwarmError: this node is not a manager, or the swarm has no leader
     """
     node_ids = {node.id for node in engine.nodes() if node.hostname == name}
-    wanted = expected(engine.services(), engine.listed("tasks", {"desired-state": "running"}), node_ids)
-    with ThreadPoolExecutor(MOST) as pool:
-        problems = dict(zip(wanted, pool.map(lambda port: check.unreachable(address, int(port)), wanted)))
+    ports = expected(engine.services(), engine.listed("tasks", {"desired-state": "running"}), node_ids)
+    with ThreadPoolExecutor(MAX_PARALLEL_PROBES) as pool:
+        errors = dict(zip(ports, pool.map(lambda port: check.unreachable(address, int(port)), ports)))
     return {
-        "answering": {port: service for port, service in wanted.items() if not problems[port]},
-        "silent": {port: service for port, service in wanted.items() if problems[port]},
+        "open": {port: service for port, service in ports.items() if not errors[port]},
+        "closed": {port: service for port, service in ports.items() if errors[port]},
     }

@@ -1,4 +1,4 @@
-"""Whether an upgrade may go on with a node: pure functions of what is seen. Each returns problems as (cause, hint)."""
+"""The checks before a node is upgraded. Each is a pure function that yields an UpgradeError for each problem."""
 
 from __future__ import annotations
 
@@ -7,69 +7,71 @@ from dataclasses import dataclass
 from typing import Any
 
 from omega.core import quorum
+from omega.upgrade.errors import UpgradeError
 
-FREE = 500  # MB that must be free for packages; the engine's images have a limit of their own, swarm.min_free_mb
+MIN_FREE_MB = 500  # for packages; Docker's images have their own limit, swarm.min_free_mb
 HOUR = 3600
 
 
 @dataclass(frozen=True)
-class Seen:
-    """A node as the others see it; ill: what is wrong with it, such as ``is down``, "" for nothing."""
+class Member:
+    """A member of the swarm or Consul. `problem` continues its name, such as ``is down``; "" if it is healthy."""
 
     name: str
-    ill: str = ""
+    problem: str = ""
 
 
-Problem = tuple[str, str]
+def check_node(name: str, facts: dict[str, Any], now: float, require_backup: bool = True) -> Iterator[UpgradeError]:
+    """Check that a node has enough disk space and a recent backup.
 
-
-def fit(name: str, facts: dict[str, Any], now: float, backup: bool = True) -> Iterator[Problem]:
-    """Yield why a node must not be upgraded, whatever the others do.
-
-    :param facts: of `omega.upgrade.facts.node`
-    :param now: seconds since the epoch, of this machine
-    :param backup: whether a good backup is asked for, where the node makes any
+    :param facts: from `omega.upgrade.facts.node`
+    :param now: seconds since the epoch
+    :param require_backup: check the age of the last backup, if the site has backups
     """
-    if facts["free"] < FREE:
-        cause = f"{name} has {facts['free']} MB free, {FREE} are needed for packages"
-        yield cause, f"free some on {name} (`df -h`, `apt-get clean`)"
-    saved = facts["backup"]
-    if not saved or not backup:
+    if facts["free_mb"] < MIN_FREE_MB:
+        cause = f"{name} has {facts['free_mb']} MB free, but packages need {MIN_FREE_MB} MB"
+        yield UpgradeError("disk_space", cause, f"free some space on {name} (`df -h`, `apt-get clean`)")
+    backup = facts["backup"]
+    if not backup or not require_backup:
         return
-    age = (now - saved["success"]) / HOUR if saved["success"] else None
-    if age is None or age > saved["max_age"]:
-        when = "was never backed up" if age is None else f"was backed up {age:.0f} h ago"
-        cause = f"{name} {when}, backup.max_age is {saved['max_age']} h"
-        yield cause, f"`rpiomega backup now {name}`, or go on without with --no-backup"
+    hint = f"run `rpiomega backup now {name}`, or add --no-backup"
+    if not backup["success"]:
+        yield UpgradeError("backup_outdated", f"{name} has never been backed up", hint)
+    elif (age := (now - backup["success"]) / HOUR) > backup["max_age"]:
+        cause = f"the last backup of {name} is {age:.0f} h old, but backup.max_age is {backup['max_age']} h"
+        yield UpgradeError("backup_outdated", cause, hint)
 
 
-def spared(name: str, what: str, voters: list[Seen], skipped: tuple[str, ...] = ()) -> Iterator[Problem]:
-    """Yield why the swarm or Consul cannot do without a node now: another voter is ill, or the quorum would be lost.
+def check_quorum(
+    name: str, cluster: str, voters: list[Member], skipped: tuple[str, ...] = ()
+) -> Iterator[UpgradeError]:
+    """Check that the other voters are healthy, and keep the quorum while a node is down.
 
-    With one or two voters the quorum is always lost for a moment. That is allowed if no voter is ill: no data is lost.
+    A cluster of one or two voters always loses its quorum briefly. That is allowed if all voters are healthy, because
+    no data is lost.
 
-    :param name: the node whose turn it is
-    :param what: ``the swarm`` or ``Consul``
-    :param skipped: nodes that the user leaves out (--skip): they may be missing as long as a majority is left
+    :param name: the node to upgrade
+    :param cluster: ``the swarm`` or ``Consul``
+    :param skipped: nodes named by --skip, which may be unhealthy as long as a majority remains
     """
-    ill = [voter for voter in voters if voter.ill and voter.name != name]
-    unknown = next((voter for voter in ill if voter.name not in skipped), None)
-    if unknown:
-        yield f"{unknown.name} {unknown.ill}, and votes in {what}", _back(unknown.name)
-        return
-    votes = name in [voter.name for voter in voters]
-    if ill and not quorum.has_quorum(len(voters) - len(ill) - votes, len(voters)):
-        missing = ", ".join(voter.name for voter in ill)
-        cause = f"{what} would lose its quorum: {missing} is missing, and {name} would be, too"
-        yield cause, f"bring {ill[0].name} back first; --skip does not help here"
+    unhealthy = [voter for voter in voters if voter.problem and voter.name != name]
+    for voter in unhealthy:
+        if voter.name not in skipped:
+            yield _unavailable(voter.name, f"{voter.name}, a voter in {cluster}, {voter.problem}")
+            return
+    available = [voter for voter in voters if not voter.problem and voter.name != name]
+    if unhealthy and not quorum.has_quorum(len(available), len(voters)):
+        missing = ", ".join(voter.name for voter in unhealthy)
+        cause = f"{cluster} would lose its quorum without {missing} and {name}"
+        yield UpgradeError("quorum", cause, f"repair {unhealthy[0].name} first; --skip does not help here")
 
 
-def present(name: str, members: list[Seen], skipped: tuple[str, ...] = ()) -> Iterator[Problem]:
-    """Yield which other node of the swarm is down or in maintenance: no two at once. Arguments: as of `spared`."""
+def check_members(name: str, members: list[Member], skipped: tuple[str, ...] = ()) -> Iterator[UpgradeError]:
+    """Check that no other swarm node is down or in maintenance. The arguments are those of `check_quorum`."""
     for member in members:
-        if member.ill and member.name != name and member.name not in skipped:
-            yield f"{member.name} {member.ill}", _back(member.name)
+        if member.problem and member.name != name and member.name not in skipped:
+            yield _unavailable(member.name, f"{member.name} {member.problem}")
 
 
-def _back(name: str) -> str:
-    return f"bring it back (`rpiomega status`), or go on without it: --skip {name}"
+def _unavailable(name: str, cause: str) -> UpgradeError:
+    return UpgradeError("node_unavailable", cause, f"repair {name} (`rpiomega status`), or add --skip {name}")

@@ -1,9 +1,9 @@
-"""The upgrade of a cluster: look at all nodes, decide the steps, take them one by one. It runs on the Salt master."""
+"""The rolling upgrade, which runs on the Salt master: gather facts from all nodes, plan the steps, and run them."""
 
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Iterable
+from collections.abc import Callable
 from dataclasses import dataclass, field, replace
 from typing import Any
 
@@ -13,67 +13,77 @@ from omega.core.errors import Failure
 from omega.core.polling import TimedOut, until, until_clear
 from omega.site import nodes as site_nodes
 from omega.upgrade import changes, overlay, plan, preflight, save
+from omega.upgrade.errors import RETRY, UpgradeError
 from omega.upgrade.journal import Journal
-from omega.upgrade.minions import LOOK, MinionError, Minions, checked
+from omega.upgrade.minions import QUERY_TIMEOUT, Minions, result_of
+from omega.upgrade.plan import NodeState, UpgradeStep
+from omega.upgrade.report import Reporter
 
-CONNECT_TIMEOUT = 90  # seconds: minions connect again some time after the master's reboot
-GATE_TIMEOUT = 120  # seconds: an election, or a node that has just come back
-SOUND_TIMEOUT = 600
+# All in seconds.
+CONNECT_TIMEOUT = 90  # minions reconnect some time after the master's reboot
+PREFLIGHT_TIMEOUT = 120  # covers a leader election, or a node that has just rejoined
+HEALTH_TIMEOUT = 600
 BOOT_TIMEOUT = 900
 SERVICES_TIMEOUT = 300
-RELEASE_TIMEOUT = 60  # after Ctrl-C
-PORTS_TIMEOUT = 300  # a program may listen long after its task runs
-AGAIN = "run the same command again"
-SILENT = "its minion does not answer"
-REASON = "rpiomega upgrade"  # of the maintenance of a node
+RELEASE_TIMEOUT = 60  # for a drained node to become healthy after an interruption or a failure
+NETWORK_TIMEOUT = 300  # a program may start to listen long after its task has started
+
+MAINTENANCE_REASON = "rpiomega upgrade"
+REMAINING_NODES = "the remaining nodes were not upgraded"
 
 
-class UpgradeError(Failure):
-    """The run has stopped; the other nodes are as they were."""
+class MasterRebootRequired(Exception):
+    """The Salt master must reboot, which would kill this process. The caller reboots it and resumes the upgrade."""
 
 
-class Handover(Exception):
-    """The Salt master has to reboot, which ends this process: the workstation reboots it and runs the upgrade again."""
-
-
-class Stopped(Exception):
-    """The user has ended the run; it stops between two steps."""
+class Interrupted(Exception):
+    """The user has interrupted the upgrade, which has stopped between two steps."""
 
 
 @dataclass(frozen=True)
-class Options:
+class UpgradeRequest:
     """
-    What the user asked for.
+    The arguments of ``upgrade.run``, which describes them.
 
-    parts: of `plan.PARTS`; canary: the node that goes first; skip: nodes to leave alone; reboot: nodes may reboot;
-    backup: a good backup is asked for; site: sections of a site file that the master does not have yet, for a dry run
+    :param site: for a dry run, sections of a site file that the master does not have yet
     """
 
-    parts: tuple[str, ...] = plan.PARTS
+    components: tuple[str, ...] = plan.COMPONENTS
     canary: str = ""
     skip: tuple[str, ...] = ()
     reboot: bool = True
     backup: bool = True
     site: dict[str, Any] = field(default_factory=dict, hash=False)
 
+    @property
+    def states(self) -> str:
+        """The SLS files that upgrade the components, separated by commas."""
+        return ",".join(name for name in plan.STATE_COMPONENTS if name in self.components)
+
 
 @dataclass
-class Found:
-    """What a look at all nodes has found: the steps, and what hinders them, as (cause, hint)."""
-
-    steps: list[plan.Step]
-    problems: list[preflight.Problem]
-    boots: dict[str, str]  # node -> identity of its boot
-    restarts: set[str]  # nodes whose engine restarts, see plan.Node
-
-
-class Upgrade:
+class UpgradePlan:
     """
-    :param site: the site file's content, with its defaults
-    :param client: of the master's agent, with the management token
-    :param minions: how to call the nodes
-    :param tell: called with each event: ``tell(event, **values)``
-    :param stopped: returns whether the user has ended the run
+    The steps of an upgrade, and the facts that running them requires.
+
+    :param problems: the failed preflight checks; any of them prevents the upgrade
+    :param boot_ids: the current boot ID of each node that must reboot
+    :param restarting: the nodes whose Docker Engine restarts
+    """
+
+    steps: list[UpgradeStep]
+    problems: list[UpgradeError]
+    boot_ids: dict[str, str]
+    restarting: set[str]
+
+
+class RollingUpgrade:
+    """
+    Upgrades the nodes of a site, one at a time.
+
+    :param site: the site file's content, merged with its defaults
+    :param client: for the master's Consul agent, with the management token
+    :param interrupted: called before each step; returns whether to stop
     """
 
     def __init__(
@@ -81,402 +91,420 @@ class Upgrade:
         site: dict[str, Any],
         client: Client,
         minions: Minions,
-        options: Options,
-        tell: Callable[..., None] = lambda event, **values: None,
-        stopped: Callable[[], bool] = lambda: False,
+        request: UpgradeRequest,
+        reporter: Reporter,
+        interrupted: Callable[[], bool],
     ):
-        self.site, self.client, self.minions, self.options = site, client, minions, options
-        self.tell, self.stopped = tell, stopped
+        self.site, self.client, self.minions, self.request = site, client, minions, request
+        self.reporter, self.interrupted = reporter, interrupted
         self.master = site_nodes.master(site)
         self.has_swarm = (site.get("swarm") or {}).get("enabled", True)
-        self.names = [name for name in site_nodes.nodes(site) if name not in options.skip]
+        self.names = [name for name in site_nodes.nodes(site) if name not in request.skip]
+        self._baseline: dict[str, int] = {}  # the running tasks of each service before the current node's upgrade
 
-    # -- looking -------------------------------------------------------------------------------------------
+    # -- planning ------------------------------------------------------------------------------------------
 
-    def look(self, journal: dict[str, Any]) -> Found:
-        """Return the steps that are to be taken now. Changes nothing but package lists.
+    def create_plan(self, journal: dict[str, Any]) -> UpgradePlan:
+        """Gather facts from all nodes and return the plan. Changes nothing except apt's package lists.
 
-        :param journal: content of the interrupted run's, or an empty one
-        :raises UpgradeError: a node does not answer
+        :param journal: the journal's content; empty unless an upgrade was interrupted
+        :raises UpgradeError: a node does not respond
         """
-        self._connected()
-        states = [state for part, state in plan.STATES.items() if part in self.options.parts]
-        outcomes = {name: changes.Outcome() for name in self.names}
-        if states:
-            more = {"pillar": {"rpiomega": self.options.site}} if self.options.site else {}
-            answers = self._all("state.apply", ",".join(states), test=True, queue=True, timeout=600, **more)
-            outcomes = {name: changes.read(answer) for name, answer in answers.items()}
-        backups = self.site.get("backup") if (self.site.get("backup") or {}).get("bucket") else None
-        facts = self._all("upgrade.look", packages=plan.SYSTEM in self.options.parts, backups=backups, timeout=900)
-        for name, found in facts.items():
-            checked(name, "upgrade.look", found)
-        swarm, voters = self._swarm(), self._consul()
-        by_id = {node["id"]: node for node in swarm["nodes"]}
-        begun = journal.get("nodes") or {}
-        nodes, problems = [], []
+        self._wait_for_minions()
+        summaries, facts = self._test_states(), self._gather_facts()
+        members = {member["id"]: member for member in self._swarm_status()["nodes"]}
+        servers = {server.name: server for server in self._consul_servers()}
+        unfinished = journal.get("nodes") or {}
+        nodes: list[NodeState] = []
+        problems: list[UpgradeError] = []
         for name in self.names:
-            found, outcome, before = facts[name], outcomes[name], begun.get(name, {})
-            member = by_id.get(found["node_id"], {})
-            asked = found["reboot"] or ("the interrupted run has not rebooted it" if self._due(found, before) else "")
-            node = plan.Node(
+            summary, entry = summaries[name], unfinished.get(name, {})
+            member = members.get(facts[name]["node_id"], {})
+            node = NodeState(
                 name,
-                changes={**outcome.changes, **_packages(found["packages"])},
-                stops=outcome.stops,
-                reboot=asked if self.options.reboot else "",
-                swarm=self._serves(member, before) and len(swarm["nodes"]) > 1,
-                manager=member.get("manager", False) or any(voter.name == name for voter in voters),
-                leads_swarm=member.get("leader", False),
-                leads_consul=any(voter.name == name and voter.leader for voter in voters),
+                changes={**summary.changes, **_summarize_packages(facts[name]["packages"])},
+                stops_engine=summary.stops_engine,
+                reboot_reason=_reboot_reason(facts[name], entry) if self.request.reboot else "",
+                drainable=_may_drain(member, entry) and len(members) > 1,
+                manager=member.get("manager", False) or name in servers,
+                swarm_leader=member.get("leader", False),
+                consul_leader=name in servers and servers[name].leader,
                 master=name == self.master,
-                begun=name in begun,
-                drained=bool(before.get("drained")),
+                resumed=name in unfinished,
+                drained=bool(entry.get("drained")),
             )
             nodes.append(node)
-            problems += [(f"{name}: {text}", "correct that, then " + AGAIN) for text in outcome.problems]
-            if node.changes or node.reboot:
-                problems += preflight.fit(name, found, time.time(), self.options.backup)
-        steps = plan.steps(nodes, self.options.canary, bool(journal.get("saved")), bool(journal.get("moved")))
-        # As long as one node is drained, the preview of another's drain fails. It is in use again before their turns.
-        drained = any(node.drained for node in nodes)
-        steps = [self._previewed(step, [] if drained else problems) for step in steps]
-        boots = {name: found["identity"] for name, found in facts.items()}
-        return Found(steps, problems, boots, {node.name for node in nodes if node.restarts})
+            problems += [_state_failed(name, failure) for failure in summary.failures]
+            if node.changes or node.reboot_reason:
+                problems += preflight.check_node(name, facts[name], time.time(), self.request.backup)
+        steps = plan.steps(nodes, self.request.canary, bool(journal.get("saved")), bool(journal.get("rebalance")))
+        for index, step in enumerate(steps):
+            if step.action == plan.DRAIN:
+                try:
+                    steps[index] = replace(step, downtime=self._preview_drain(step.node))
+                except UpgradeError as error:
+                    # Previews fail while another node is drained, but that node is undrained first.
+                    if not any(node.drained for node in nodes):
+                        problems.append(error)
+        boot_ids = {node.name: facts[node.name]["boot_id"] for node in nodes if node.reboot_reason}
+        return UpgradePlan(steps, problems, boot_ids, {node.name for node in nodes if node.engine_restarts})
 
-    @staticmethod
-    def _serves(member: dict[str, Any], before: dict[str, Any]) -> bool:
-        """Return whether the run has to drain a node: not if its owner has drained it, who also ends that."""
-        theirs = member.get("drained") or member.get("resting")
-        return bool(member) and bool(not theirs or before.get("drained") or member.get("resting") == REASON)
+    def _wait_for_minions(self) -> None:
+        """Wait until all minions respond: a minion never receives a job that is published while it is disconnected."""
 
-    def _previewed(self, step: plan.Step, problems: list[preflight.Problem]) -> plan.Step:
-        """Return a drain with the services that it stops; add to the problems why it would be refused."""
-        if step.action != plan.DRAIN:
-            return step
-        manager = self._managers(step.node)[0]
-        try:
-            found = self.minions.do(manager, "swarm.drain", step.node, stop=True, test=True, timeout=LOOK)
-        except MinionError as error:
-            problems.append((error.cause, error.hint))
-            return step
-        return replace(step, pauses={**found["waits"], **found["pauses"]})
+        def offline() -> list[str]:
+            results = self.minions.gather(self.names, "test.ping", timeout=10)
+            return [name for name in self.names if name not in results]
 
-    @staticmethod
-    def _due(found: dict[str, Any], before: dict[str, Any]) -> bool:
-        """Return whether a node is still in the boot that an interrupted run wanted to end."""
-        return bool(before.get("boot")) and before["boot"] == found["identity"]
+        if names := until_clear(offline, CONNECT_TIMEOUT):
+            raise _no_response(names, "test.ping")
 
-    def _all(self, function: str, *arguments: Any, **more: Any) -> dict[str, Any]:
-        """Call a function on all nodes; raise UpgradeError naming those that do not answer."""
-        answers = self.minions.ask(self.names, function, *arguments, **more)
-        if silent := [name for name in self.names if name not in answers]:
-            raise _silent(silent, f"no answer to {function}")
-        return answers
+    def _test_states(self) -> dict[str, changes.StateSummary]:
+        if not self.request.states:
+            return {name: changes.StateSummary() for name in self.names}
+        pillar = {"pillar": {"rpiomega": self.request.site}} if self.request.site else {}
+        results = self._call_all("state.apply", self.request.states, test=True, queue=True, timeout=600, **pillar)
+        return {name: changes.summarize(result) for name, result in results.items()}
 
-    def _connected(self) -> None:
-        """Wait until all minions answer: a job that is published while one is not connected never reaches it."""
+    def _gather_facts(self) -> dict[str, Any]:
+        backups = self.site.get("backup") if (self.site.get("backup") or {}).get("bucket") else None
+        packages = plan.OS in self.request.components
+        results = self._call_all("upgrade.facts", packages=packages, backups=backups, timeout=900)
+        return {name: result_of(results, name, "upgrade.facts") for name in self.names}
 
-        def silent() -> list[str]:
-            answers = self.minions.ask(self.names, "test.ping", timeout=10)
-            return [name for name in self.names if name not in answers]
+    def _preview_drain(self, name: str) -> dict[str, str]:
+        """Return ``{service: reason}`` of the services that a drain stops. Raise UpgradeError if it would fail."""
+        manager = self._managers(name)[0]
+        preview = self.minions.call(manager, "swarm.drain", name, stop=True, test=True, timeout=QUERY_TIMEOUT)
+        return {**preview["waits"], **preview["pauses"]}
 
-        if left := until_clear(silent, CONNECT_TIMEOUT):
-            raise _silent(left, "the Salt minion does not answer")
+    # -- running -------------------------------------------------------------------------------------------
 
-    def _swarm(self) -> dict[str, Any]:
-        """Return the swarm as the first manager that answers sees it."""
-        if not self.has_swarm:
-            return {"nodes": [], "services": {}}
-        said = []
-        for name in self._managers():
-            answer = self.minions.ask([name], "upgrade.cluster", timeout=60).get(name, f"{name} does not answer")
-            if isinstance(answer, dict):
-                # Modules of before 0.2 tell how many tasks run, and not how many are wanted.
-                counts = {k: n if isinstance(n, list) else [n, None] for k, n in answer["services"].items()}
-                services = {k: [run, float("inf") if want is None else want] for k, (run, want) in counts.items()}
-                return {**answer, "services": services}
-            said.append(str(answer).removeprefix("ERROR: "))
-        raise UpgradeError("; ".join(said) or "the site has no manager", "rpiomega status says what is wrong")
-
-    def _managers(self, but: str = "") -> list[str]:
+    def run(self, journal: Journal) -> list[UpgradeStep]:
         """
-        Return the managers to ask: `but` after the others, and skipped ones last, because they may be off.
+        Plan the upgrade and run all steps; return the steps.
+
+        :raises UpgradeError: a preflight check or a step failed
+        :raises MasterRebootRequired, Interrupted: calling this again resumes the upgrade
         """
-        found = [name for name in site_nodes.nodes(self.site) if "manager" in site_nodes.roles(self.site, name)]
-        return sorted(found, key=lambda name: (name in self.options.skip, name == but))
-
-    def _consul(self) -> list[consul_servers.Server]:
-        return consul_servers.read(self.client)
-
-    # -- acting --------------------------------------------------------------------------------------------
-
-    def run(self, journal: Journal) -> list[str]:
-        """
-        Take all steps; return them, as `plan.Step.key`.
-
-        :raises UpgradeError: a step failed; Handover: the master has to reboot; Stopped: the user has ended the run
-        """
-        for name in set(journal.content.get("nodes") or {}) - set(site_nodes.nodes(self.site)):
-            journal.done(name)  # it was removed meanwhile
-        found = self.look(journal.content)
-        self.tell("plan", steps=[vars(step) for step in found.steps])
-        if found.problems:
-            for name in journal.content.get("nodes") or {}:
+        for name in set(journal.nodes) - set(site_nodes.nodes(self.site)):
+            journal.remove_node(name)  # it has been removed from the site since the interruption
+        upgrade = self.create_plan(journal.content)
+        if upgrade.problems:
+            for name in journal.nodes:
                 self._release(journal, name)
-            cause, hint = found.problems[0]
-            more = f" (and {len(found.problems) - 1} more: --dry-run shows them)" if len(found.problems) > 1 else ""
-            raise UpgradeError(f"{cause}{more}; nothing was changed", hint)
-        reboots = {step.node for step in found.steps if step.action == plan.REBOOT}
-        last = {step.node: step for step in found.steps}
-        taken: list[str] = []
-        node = ""
-        try:
-            for step in found.steps:
-                if self.stopped():
-                    raise Stopped
-                began = time.monotonic()
-                journal.write(at=step.key)
-                self.tell("start", step=step.action, node=step.node, why=step.why)
-                if step.node and step.node != node:
-                    boot = found.boots[step.node] if step.node in reboots else ""
-                    self._open(journal, step.node, boot, step.node in found.restarts)
-                    node = step.node
-                taken.append(step.key)
-                ACTIONS[step.action](self, journal, step.node)
-                self.tell("done", step=step.action, node=step.node, seconds=round(time.monotonic() - began, 1))
-                if step.node and step is last[step.node]:
-                    journal.done(step.node)
-        except (Failure, Stopped):
-            self._release(journal, node)
-            raise
-        journal.write(ended=int(time.time()), at="")
-        return taken
+            first, *others = upgrade.problems
+            more = f" (and {len(others)} more, which --dry-run lists)" if others else ""
+            raise UpgradeError(first.kind, f"{first.cause}{more}; nothing was changed", first.hint)
+        self.reporter.planned(upgrade.steps)
+        for step in upgrade.steps:
+            try:
+                self._run_step(journal, upgrade, step)
+            except (Failure, Interrupted):
+                self._release(journal, step.node)
+                raise
+        journal.update(ended=int(time.time()), step="")
+        return upgrade.steps
 
-    def _release(self, journal: Journal, name: str) -> None:
-        """End the drain of a node whose turn was interrupted, if the node works."""
-        if not (journal.content.get("nodes") or {}).get(name, {}).get("drained"):
-            return
+    def _run_step(self, journal: Journal, upgrade: UpgradePlan, step: UpgradeStep) -> None:
+        if self.interrupted():
+            raise Interrupted
+        actions = {
+            plan.SAVE: self._save,
+            plan.DRAIN: self._drain,
+            plan.INSTALL: self._install,
+            plan.REBOOT: self._reboot,
+            plan.WAIT: self._wait,
+            plan.UNDRAIN: self._undrain,
+            plan.REBALANCE: self._rebalance,
+        }
+        node_steps = [other for other in upgrade.steps if other.node == step.node]
+        started = time.monotonic()
+        journal.update(step=step.label)
+        self.reporter.started(step)
+        if step.node and step is node_steps[0]:
+            self._begin_node(journal, upgrade, step.node)
+        actions[step.action](journal, step.node)
+        self.reporter.finished(step, round(time.monotonic() - started, 1))
+        if step.node and step is node_steps[-1]:
+            journal.remove_node(step.node)
 
-        try:
-            problem = until_clear(
-                lambda: self._unhealthy(name, 30), RELEASE_TIMEOUT, pause=1
-            )  # it may just have rebooted
-            if not problem:
-                self.minions.do(self._managers(name)[0], "swarm.undrain", name)
-                journal.node(name, drained=False)
-        except Failure as error:
-            problem = str(error)
-        text = f"takes no services until the upgrade goes on: {problem}" if problem else "is in use again"
-        self.tell("note", node=name, text=f"{name} {text}")
-
-    def _unhealthy(self, name: str, timeout: float) -> str:
-        """Return why a node cannot work again yet, "" if it can."""
-        return str(self.minions.ask([name], "upgrade.unhealthy", timeout=timeout).get(name, SILENT) or "")
-
-    def _open(self, journal: Journal, name: str, boot: str, restarts: bool) -> None:
-        """Wait until the cluster can do without a node, and note that its turn has begun, and what answers there."""
-        problems = until_clear(lambda: self._hindrances(name), GATE_TIMEOUT, retry_on=_passing, pause=2)
+    def _begin_node(self, journal: Journal, upgrade: UpgradePlan, name: str) -> None:
+        """Wait until the preflight checks pass for a node, then record its boot ID and open ports in the journal."""
+        problems = until_clear(lambda: self._preflight(name), PREFLIGHT_TIMEOUT, retry_on=_is_transient, pause=2)
         if problems:
-            cause, hint = problems[0] if isinstance(problems, list) else (problems, AGAIN)
-            raise UpgradeError(f"{name} was not upgraded: {cause}", hint)
-        begun = (journal.content.get("nodes") or {}).get(name, {})
-        ports = begun.get("ports")  # an interrupted run knows what answered before it changed the node
-        if ports is None and restarts:
-            late = UpgradeError(f"{name} was not upgraded: its published ports cannot be tried", AGAIN)
-            ports = until(lambda: self._ports(name), GATE_TIMEOUT, retry_on=_passing, pause=2, failure=late)[
-                "answering"
-            ]
-        journal.node(name, boot=boot, ports=ports)
+            first = UpgradeError("probe_failed", problems, RETRY) if isinstance(problems, str) else problems[0]
+            raise UpgradeError(first.kind, f"{name} was not upgraded: {first.cause}", first.hint)
+        ports = journal.nodes.get(name, {}).get("ports")  # an interrupted run has probed them before its changes
+        if ports is None and name in upgrade.restarting:
+            failure = UpgradeError("probe_failed", f"{name} was not upgraded: cannot probe its published ports", RETRY)
+            probed = until(
+                lambda: self._probe_ports(name), PREFLIGHT_TIMEOUT, retry_on=_is_transient, pause=2, failure=failure
+            )
+            ports = probed["open"]
+        journal.update_node(name, boot_id=upgrade.boot_ids.get(name, ""), ports=ports)
 
-    def _ports(self, name: str) -> dict[str, dict[str, str]]:
-        """Return which published ports of a node answer another manager, see `omega.upgrade.ports.look`."""
-        if not self.has_swarm:
-            return {"answering": {}, "silent": {}}
-        address = site_nodes.address(self.site, name)
-        return self.minions.do(self._managers(name)[0], "upgrade.ports", name, address, timeout=60)
-
-    def _answers(self, journal: Journal, name: str) -> None:
-        """Wait until the published ports answer on a node that did before its turn, where they have tasks now."""
-        before = journal.content["nodes"][name].get("ports")
-        if not before:
-            return
-
-        def silent() -> list[str]:
-            found = self._ports(name)["silent"]
-            return [f"port {port} of service {one}" for port, one in found.items() if before.get(port) == one]
-
-        problem = until_clear(silent, PORTS_TIMEOUT, retry_on=_passing, pause=2)
-        if isinstance(problem, str):
-            raise UpgradeError(f"the published ports of {name} cannot be tried: {problem}", AGAIN)
-        if problem:
-            more = f" (and {len(problem) - 1} more)" if len(problem) > 1 else ""
-            raise _broken(name, f"{problem[0]}{more} answered before the upgrade, and not {PORTS_TIMEOUT} s after it")
-
-    def _find_each_other(self) -> None:
-        """Wait until the containers of all nodes find all tasks in their overlay networks."""
-        if not self.has_swarm:
-            return
-
-        def lost() -> list[tuple[str, list[str]]]:
-            tasks = self.minions.do(self._managers()[0], "upgrade.tasks", timeout=60)
-            answers = self.minions.ask(self.names, "upgrade.known_tasks", timeout=60)
-            known = {name: checked(name, "known_tasks", answers.get(name, f"ERROR: {SILENT}")) for name in self.names}
-            missing = {name: overlay.missing(tasks, one) for name, one in known.items()}
-            return [(name, services) for name, services in missing.items() if services]
-
-        problem = until_clear(lost, PORTS_TIMEOUT, retry_on=_passing, pause=2)
-        if isinstance(problem, str):
-            raise UpgradeError(f"the overlay networks cannot be looked at: {problem}", AGAIN)
-        if problem:
-            name, services = problem[0]
-            which = f"service{'s' * (len(services) > 1)} {', '.join(services)}"
-            raise _broken(name, f"for {PORTS_TIMEOUT} s now its containers have not found all tasks of {which}")
-
-    def _hindrances(self, name: str) -> list[preflight.Problem]:
-        swarm, skip = self._swarm(), self.options.skip
+    def _preflight(self, name: str) -> list[UpgradeError]:
+        """Return the reasons why a node cannot be taken down now, and record the baseline of running tasks."""
+        swarm, skip = self._swarm_status(), self.request.skip
+        self._baseline = {service: tasks["running"] for service, tasks in swarm["services"].items()}
+        members = [preflight.Member(node["name"], _member_problem(node)) for node in swarm["nodes"]]
         managers = [
-            preflight.Seen(node["name"], "" if node["reachable"] else "is not reached by the others")
+            preflight.Member(node["name"], "" if node["reachable"] else "is unreachable")
             for node in swarm["nodes"]
             if node["manager"]
         ]
-        voters = [
-            preflight.Seen(server.name, "" if server.healthy_voter else "is no healthy voter")
-            for server in self._consul()
+        servers = [
+            preflight.Member(server.name, "" if server.healthy_voter else "is unhealthy")
+            for server in self._consul_servers()
         ]
-        members = [preflight.Seen(node["name"], _ill(node)) for node in swarm["nodes"]]
-        self._services = swarm["services"]
-        busy = self.minions.do(name, "upgrade.busy", timeout=LOOK)
-        return [
-            *([(busy, f"wait for its end (`rpiomega backup status {name}`), then {AGAIN}")] if busy else []),
-            *preflight.present(name, members, skip),
-            *preflight.spared(name, "the swarm", managers, skip),
-            *preflight.spared(name, "Consul", voters, skip),
-        ]
+        problems = []
+        if self.minions.call(name, "upgrade.backup_running", timeout=QUERY_TIMEOUT):
+            hint = f"wait until it has ended (`rpiomega backup status {name}`), then {RETRY}"
+            problems.append(UpgradeError("backup_running", "a backup, a drill or a restore is running", hint))
+        problems += preflight.check_members(name, members, skip)
+        problems += preflight.check_quorum(name, "the swarm", managers, skip)
+        problems += preflight.check_quorum(name, "Consul", servers, skip)
+        return problems
+
+    def _release(self, journal: Journal, name: str) -> None:
+        """Undrain a node whose upgrade has stopped halfway, if the node is healthy."""
+        if not journal.nodes.get(name, {}).get("drained"):
+            return
+        try:
+            # The node may have just rebooted.
+            problem = until_clear(lambda: self._health_problem(name, 30), RELEASE_TIMEOUT, pause=1)
+            if not problem:
+                self.minions.call(self._managers(name)[0], "swarm.undrain", name)
+                journal.update_node(name, drained=False)
+        except Failure as error:
+            problem = str(error)
+        if problem:
+            self.reporter.note(f"{name} stays drained until the upgrade is resumed: {problem}")
+        else:
+            self.reporter.note(f"{name} is back in service")
+
+    # -- the steps -----------------------------------------------------------------------------------------
 
     def _save(self, journal: Journal, _name: str) -> None:
         paths = [f"{self.master}:{save.consul(self.client)}"]
         if self.has_swarm:
             manager = self._managers()[0]
-            paths.append(f"{manager}:{self.minions.do(manager, 'upgrade.save_swarm')}")
-        journal.write(saved=paths)
-        self.tell("note", text=f"saved: {', '.join(paths)}")
+            paths.append(f"{manager}:{self.minions.call(manager, 'upgrade.save_swarm')}")
+        journal.update(saved=paths)
+        self.reporter.note(f"snapshots from before the upgrade: {', '.join(paths)}")
 
     def _drain(self, journal: Journal, name: str) -> None:
-        journal.write(moved=True)
-        journal.node(name, drained=True)
-        by = journal.content.get("by", "")
-        done = self.minions.do(self._managers(name)[0], "swarm.drain", name, reason=REASON, by=by, stop=True)
-        for service, why in done["late"].items():
-            self.tell("note", node=name, text=f"service {service}: {why}")
+        journal.update(rebalance=True)
+        journal.update_node(name, drained=True)
+        manager, by = self._managers(name)[0], journal.content.get("by", "")
+        result = self.minions.call(manager, "swarm.drain", name, reason=MAINTENANCE_REASON, by=by, stop=True)
+        for service, reason in result["late"].items():
+            self.reporter.note(f"service {service}, after the drain of {name}: {reason}")
 
     def _install(self, _journal: Journal, name: str) -> None:
-        states = [state for part, state in plan.STATES.items() if part in self.options.parts]
-        if states:
-            outcome = changes.read(self.minions.do(name, "state.apply", ",".join(states), queue=True))
-            if outcome.problems:
-                hint = f"correct that, then {AGAIN}: it puts {name} back into use"
-                raise UpgradeError(f"{name}: {outcome.problems[0]}", hint)
-        if plan.SYSTEM in self.options.parts:
-            self.minions.do(name, "upgrade.install_packages")
+        if self.request.states:
+            summary = changes.summarize(self.minions.call(name, "state.apply", self.request.states, queue=True))
+            if summary.failures:
+                raise _state_failed(name, summary.failures[0])
+        if plan.OS in self.request.components:
+            self.minions.call(name, "upgrade.install_packages")
 
     def _reboot(self, journal: Journal, name: str) -> None:
-        before = journal.content["nodes"][name]["boot"]
         if name == self.master:
-            raise Handover
-        self.minions.do(name, "upgrade.reboot")
+            raise MasterRebootRequired
+        previous = journal.nodes[name]["boot_id"]
+        self.minions.call(name, "upgrade.reboot")
 
-        def back() -> bool:
-            answer = self.minions.ask([name], "upgrade.identity", timeout=15).get(name)
-            return isinstance(answer, str) and answer not in ("", before) and " " in answer
+        def rebooted() -> bool:
+            results = self.minions.gather([name], "upgrade.boot_id", timeout=15)
+            return result_of(results, name, "upgrade.boot_id") != previous
 
         try:
-            until(back, BOOT_TIMEOUT, f"{name} to boot", pause=2)
+            until(rebooted, BOOT_TIMEOUT, f"{name} to boot", retry_on=UpgradeError, pause=2)
         except TimedOut:
-            cause = f"{name} has not come back {BOOT_TIMEOUT} s after its reboot; the remaining nodes were not upgraded"
-            hint = f"look at its screen, or switch it off and on, then {AGAIN}; to go on without it: --skip {name}"
-            raise UpgradeError(cause, hint) from None
+            cause = f"{name} did not come back within {BOOT_TIMEOUT} s of its reboot; {REMAINING_NODES}"
+            hint = f"check its console or power-cycle it, then {RETRY}; to continue without it, add --skip {name}"
+            raise UpgradeError("boot_timeout", cause, hint) from None
 
     def _wait(self, journal: Journal, name: str) -> None:
         def unhealthy() -> str:
-            if answer := self._unhealthy(name, 60):
-                return answer
-            seen = [node for node in self._swarm()["nodes"] if node["name"] == name]
-            well = all(node["ready"] and (node["reachable"] or not node["manager"]) for node in seen)
-            return "" if well else "the other managers do not reach it"
+            if problem := self._health_problem(name, 60):
+                return problem
+            members = [node for node in self._swarm_status()["nodes"] if node["name"] == name]
+            healthy = all(node["ready"] and (node["reachable"] or not node["manager"]) for node in members)
+            return "" if healthy else "the swarm's managers cannot reach it"
 
-        problem = until_clear(unhealthy, SOUND_TIMEOUT, retry_on=_passing, pause=1)
-        if problem:
-            cause = f"{name} is not sound {SOUND_TIMEOUT} s after its upgrade: {problem}"
-            cause += "; the remaining nodes were not upgraded"
-            raise UpgradeError(cause, f"`rpiomega doctor {name}`, then {AGAIN}")
-        self._answers(journal, name)
+        if problem := until_clear(unhealthy, HEALTH_TIMEOUT, retry_on=_is_transient, pause=1):
+            cause = f"{name} is still unhealthy {HEALTH_TIMEOUT} s after its upgrade: {problem}; {REMAINING_NODES}"
+            raise UpgradeError("unhealthy", cause, f"run `rpiomega doctor {name}`, then {RETRY}")
+        self._wait_for_ports(journal, name)
 
     def _undrain(self, journal: Journal, name: str) -> None:
-        self.minions.do(self._managers(name)[0], "swarm.undrain", name)
-        journal.node(name, drained=False)
-
-        def missing() -> str:
-            now = self._swarm()["services"]
-            fewer = []
-            for service, (before, _) in self._services.items():
-                running, wanted = now.get(service, (0, 0))  # its owner may have removed it, or want fewer by now
-                if running < min(before, wanted):
-                    fewer.append(f"{service} runs {running} of {min(before, wanted)} tasks")
-            return "; ".join(fewer)
-
-        problem = until_clear(missing, SERVICES_TIMEOUT, retry_on=_passing, pause=1)
-        if problem:
-            hint = f"`docker service ps` on a manager says why; then {AGAIN}"
-            raise UpgradeError(f"after the upgrade of {name} {problem}; the remaining nodes were not upgraded", hint)
-        self._answers(journal, name)  # also those of the tasks that have come back
-        self._find_each_other()
+        self.minions.call(self._managers(name)[0], "swarm.undrain", name)
+        journal.update_node(name, drained=False)
+        self._wait_for_tasks(name)
+        self._wait_for_ports(journal, name)  # now also those of the tasks that have returned to the node
+        self._wait_for_overlay()
 
     def _rebalance(self, _journal: Journal, _name: str) -> None:
-        self.minions.do(self._managers()[0], "swarm.rebalance")
-        self._find_each_other()
+        self.minions.call(self._managers()[0], "swarm.rebalance")
+        self._wait_for_overlay()
+
+    # -- checks after a step -------------------------------------------------------------------------------
+
+    def _wait_for_tasks(self, name: str) -> None:
+        """Wait until each service runs as many tasks as before the node's upgrade."""
+
+        def degraded() -> str:
+            problems = []
+            for service, tasks in self._swarm_status()["services"].items():
+                expected = self._baseline.get(service, 0)
+                if tasks["desired"] is not None:  # the owner may have scaled the service down meanwhile
+                    expected = min(expected, tasks["desired"])
+                if tasks["running"] < expected:
+                    problems.append(f"{service} runs {tasks['running']} of {expected} tasks")
+            return "; ".join(problems)
+
+        if problem := until_clear(degraded, SERVICES_TIMEOUT, retry_on=_is_transient, pause=1):
+            hint = f"find the cause with `docker service ps` on a manager, then {RETRY}"
+            raise UpgradeError("tasks_missing", f"after the upgrade of {name}, {problem}; {REMAINING_NODES}", hint)
+
+    def _wait_for_ports(self, journal: Journal, name: str) -> None:
+        """Wait until the ports that were open before the node's upgrade are open again, if they still have tasks."""
+        baseline = journal.nodes[name].get("ports")
+        if not baseline:
+            return
+
+        def closed() -> list[str]:
+            ports = self._probe_ports(name)["closed"].items()
+            return [f"port {port} of service {service}" for port, service in ports if baseline.get(port) == service]
+
+        problems = until_clear(closed, NETWORK_TIMEOUT, retry_on=_is_transient, pause=2)
+        if isinstance(problems, str):
+            raise UpgradeError("probe_failed", f"cannot probe the published ports of {name}: {problems}", RETRY)
+        if problems:
+            more = f" (and {len(problems) - 1} more)" if len(problems) > 1 else ""
+            symptom = f"{problems[0]}{more} is still closed {NETWORK_TIMEOUT} s after the upgrade"
+            raise _network_broken("port_closed", name, symptom)
+
+    def _wait_for_overlay(self) -> None:
+        """Wait until every Docker Engine knows all tasks in its overlay networks."""
+        if not self.has_swarm:
+            return
+
+        def unresolved() -> dict[str, list[str]]:
+            tasks = self.minions.call(self._managers()[0], "upgrade.overlay_tasks", timeout=60)
+            results = self.minions.gather(self.names, "upgrade.overlay_endpoints", timeout=60)
+            by_node = {
+                name: overlay.unresolved_services(tasks, result_of(results, name, "upgrade.overlay_endpoints"))
+                for name in self.names
+            }
+            return {name: services for name, services in by_node.items() if services}
+
+        problems = until_clear(unresolved, NETWORK_TIMEOUT, retry_on=_is_transient, pause=2)
+        if isinstance(problems, str):
+            raise UpgradeError("probe_failed", f"cannot inspect the overlay networks: {problems}", RETRY)
+        if problems:
+            name, services = next(iter(problems.items()))
+            symptom = f"after {NETWORK_TIMEOUT} s, containers still cannot resolve all tasks of {', '.join(services)}"
+            raise _network_broken("overlay_broken", name, symptom)
+
+    # -- queries -------------------------------------------------------------------------------------------
+
+    def _call_all(self, function: str, *arguments: Any, **keywords: Any) -> dict[str, Any]:
+        """Call a function on all nodes. Raise UpgradeError if any of them does not respond."""
+        results = self.minions.gather(self.names, function, *arguments, **keywords)
+        if offline := [name for name in self.names if name not in results]:
+            raise _no_response(offline, function)
+        return results
+
+    def _managers(self, avoid: str = "") -> list[str]:
+        """
+        Return the managers in order of preference: `avoid` after the others, and skipped nodes, which may be off, last.
+        """
+        names = [name for name in site_nodes.nodes(self.site) if "manager" in site_nodes.roles(self.site, name)]
+        return sorted(names, key=lambda name: (name in self.request.skip, name == avoid))
+
+    def _swarm_status(self) -> dict[str, Any]:
+        """Return `omega.upgrade.facts.swarm_status` of the first manager that responds."""
+        if not self.has_swarm:
+            return {"nodes": [], "services": {}}
+        causes = []
+        for name in self._managers():
+            results = self.minions.gather([name], "upgrade.swarm_status", timeout=60)
+            try:
+                return result_of(results, name, "upgrade.swarm_status")
+            except UpgradeError as error:
+                causes.append(error.cause)
+        raise UpgradeError("no_manager", "; ".join(causes) or "the site has no manager", "see `rpiomega status`")
+
+    def _consul_servers(self) -> list[consul_servers.Server]:
+        return consul_servers.read(self.client)
+
+    def _health_problem(self, name: str, timeout: float) -> str:
+        """Return why a node is unhealthy, or "" if it is healthy."""
+        results = self.minions.gather([name], "upgrade.health_problem", timeout=timeout)
+        return str(results.get(name, "the Salt minion does not respond") or "")
+
+    def _probe_ports(self, name: str) -> dict[str, dict[str, str]]:
+        """Probe a node's published ports from another manager; see `omega.upgrade.ports.probe`."""
+        if not self.has_swarm:
+            return {"open": {}, "closed": {}}
+        address = site_nodes.address(self.site, name)
+        return self.minions.call(self._managers(name)[0], "upgrade.probe_ports", name, address, timeout=60)
 
 
-def _silent(names: list[str], what: str) -> UpgradeError:
-    hint = f"bring it back (`rpiomega status`), or leave it out: --skip {names[0]}"
-    return UpgradeError(f"{', '.join(names)}: {what}; nothing was changed", hint)
+def _reboot_reason(facts: dict[str, Any], journal_entry: dict[str, Any]) -> str:
+    if facts["reboot_reason"]:
+        return facts["reboot_reason"]
+    return "planned by the interrupted upgrade" if journal_entry.get("boot_id") == facts["boot_id"] else ""
 
 
-def _broken(name: str, cause: str) -> UpgradeError:
-    """Return the error of a node whose engine has lost its network (moby#35941)."""
-    cause = f"{name}: {cause}: the engine's network there is probably broken; the remaining nodes were not upgraded"
-    hint = f"on {name}: `sudo systemctl restart docker`, then {AGAIN}; to go on without it: --skip {name}"
-    return UpgradeError(cause, hint)
+def _may_drain(member: dict[str, Any], journal_entry: dict[str, Any]) -> bool:
+    """
+    Return whether the upgrade may drain and undrain a swarm node. A node that the owner has drained stays drained.
+    """
+    if not member:
+        return False
+    if journal_entry.get("drained") or member["maintenance"] == MAINTENANCE_REASON:
+        return True
+    return not (member["drained"] or member["maintenance"])
 
 
-def _passing(error: BaseException) -> bool:
-    """Return whether an error passes while a node restarts: a manager or Consul without a leader, a silent minion."""
-    return (
-        transient_or_denied(error) if isinstance(error, ConsulError) else isinstance(error, (UpgradeError, MinionError))
-    )
-
-
-def _ill(node: dict[str, Any]) -> str:
-    """Return what is wrong with a node of the swarm. One that an interrupted upgrade has drained is well."""
-    if not node["ready"]:
+def _member_problem(member: dict[str, Any]) -> str:
+    """Return why a swarm node is unavailable, or "". A node that an interrupted upgrade has drained is available."""
+    if not member["ready"]:
         return "is down"
-    return f"is in maintenance ({node['resting']})" if node["resting"] not in ("", REASON) else ""
+    if member["maintenance"] not in ("", MAINTENANCE_REASON):
+        return f"is in maintenance ({member['maintenance']})"
+    return ""
 
 
-def _packages(names: dict[str, str]) -> dict[str, str]:
-    """Return the system's packages as one change: there may be hundreds."""
-    if not names:
+def _summarize_packages(packages: dict[str, str]) -> dict[str, str]:
+    """Return the pending system packages as a single change, because there may be hundreds."""
+    if not packages:
         return {}
-    shown: Iterable[str] = sorted(names)[:3]
-    more = f" and {len(names) - 3} more" if len(names) > 3 else ""
-    return {"packages of the system": f"({', '.join(shown)}{more})"}
+    more = f" and {len(packages) - 3} more" if len(packages) > 3 else ""
+    return {"system packages": f"({', '.join(sorted(packages)[:3])}{more})"}
 
 
-# What carries out each action of a step.
-ACTIONS: dict[str, Callable[[Upgrade, Journal, str], None]] = {
-    plan.SAVE: Upgrade._save,
-    plan.DRAIN: Upgrade._drain,
-    plan.INSTALL: Upgrade._install,
-    plan.REBOOT: Upgrade._reboot,
-    plan.WAIT: Upgrade._wait,
-    plan.UNDRAIN: Upgrade._undrain,
-    plan.REBALANCE: Upgrade._rebalance,
-}
+def _is_transient(error: BaseException) -> bool:
+    """Return whether an error is expected while a node restarts: a missing leader, or an unresponsive minion."""
+    return transient_or_denied(error) if isinstance(error, ConsulError) else isinstance(error, UpgradeError)
+
+
+def _state_failed(name: str, comment: str) -> UpgradeError:
+    return UpgradeError("state_failed", f"{name}: {comment}", f"fix the cause, then {RETRY}")
+
+
+def _no_response(names: list[str], function: str) -> UpgradeError:
+    hint = f"repair {names[0]} (`rpiomega status`), or add --skip {names[0]}"
+    return UpgradeError("no_response", f"{', '.join(names)} did not respond to {function}; nothing was changed", hint)
+
+
+def _network_broken(kind: str, name: str, symptom: str) -> UpgradeError:
+    """Return the error for a Docker Engine that has restarted with a broken network (moby#35941)."""
+    cause = f"{name}: {symptom}; Docker's network on this node is probably broken; {REMAINING_NODES}"
+    hint = f"on {name}: `sudo systemctl restart docker`, then {RETRY}; to continue without it, add --skip {name}"
+    return UpgradeError(kind, cause, hint)

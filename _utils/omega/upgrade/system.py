@@ -1,92 +1,89 @@
 """
-Upgrades the system's packages, without those that the states upgrade: Docker, containerd, runc, Salt, and the site's
-holds.
+Upgrade the system packages, except those that the states manage (Docker, containerd, runc, Salt) or the site holds.
 
-The state `upgrades` has listed the latter in the node's apt settings. They are pinned for one run of apt only
-(apt_preferences(5): a version with a negative priority is never installed), so an interrupted run leaves no hold.
+The state `upgrades` lists the exceptions in the node's apt configuration. They are pinned for a single run of apt, so
+an interrupted upgrade leaves no hold behind. A version with a negative priority is never installed
+(apt_preferences(5)).
 """
 
 from __future__ import annotations
 
 import os
 import re
+from collections.abc import Iterable
 
-from omega.core import apt, files
+from omega.core import apt, apt_rules, files
 
-PINS = "/run/rpiomega/upgrade/pins"
-OWNERS = "/etc/apt/preferences"
+PINS_FILE = "/run/rpiomega/upgrade/pins"
+PREFERENCES_FILE = "/etc/apt/preferences"
+REBOOT_REQUIRED_FILE = "/run/reboot-required"
 BLACKLIST = "Unattended-Upgrade::Package-Blacklist::"
-ASKED = "/run/reboot-required"
-# What runs on in its old version until the next start. Debian's and Ubuntu's packages of these ask for a reboot
-# (/usr/share/update-notifier/notify-reboot-required), Raspberry Pi's do not.
+# The old version of these packages keeps running until a reboot. Those of Debian and Ubuntu create
+# REBOOT_REQUIRED_FILE (/usr/share/update-notifier/notify-reboot-required), but those of Raspberry Pi OS do not.
 NEEDS_REBOOT = re.compile(r"linux-image-|linux-modules-|raspberrypi-(kernel|bootloader)|raspi-firmware|libc6$|dbus$")
 
 
-def pending(refresh: bool = True) -> dict[str, str]:
-    """Return which packages apt would upgrade or add, {name: "old -> new"}.
+def pending() -> dict[str, str]:
+    """Update the package lists; return ``{name: "old -> new"}`` of the packages that apt would upgrade or install.
 
-    :param refresh: fetch the package lists first
-    :raises omega.core.apt.AptError: a source does not answer, or apt cannot work it out
+    :raises omega.core.apt.AptError: a repository is unreachable, or apt cannot resolve the dependencies
     """
-    if refresh:
-        output = apt.update()
-        if output:
-            raise apt.AptError(f"the package lists cannot be fetched: {_why(output)}", "see `apt-get update`")
-    return planned(_upgrade("--simulate").stdout)
+    if output := apt.update():
+        cause = "; ".join(apt_rules.explain(output) or apt_rules.errors(output)[:1] or ["no reason given"])
+        raise apt.AptError(f"cannot update the package lists: {cause}", "see `apt-get update`")
+    return parse_simulation(_upgrade(simulate=True))
 
 
-def planned(output: str) -> dict[str, str]:
-    """Return the packages that a simulation of apt-get names, {name: "old -> new"}."""
+def parse_simulation(output: str) -> dict[str, str]:
+    """Return ``{name: "old -> new"}`` from the output of `apt-get --simulate`."""
     rows = re.findall(r"^Inst (\S+) (?:\[(\S+)\] )?\((\S+)", output, re.MULTILINE)
     return {name: f"{old or 'none'} -> {new}" for name, old, new in rows}
 
 
 def install() -> None:
-    """Upgrade the system's packages.
+    """Upgrade the system packages.
 
-    :raises omega.core.apt.AptError: with the cause and the next step
+    :raises omega.core.apt.AptError: apt failed
     """
-    _upgrade()
+    _upgrade(simulate=False)
 
 
-def reboot(names: dict[str, str] | list[str] = ()) -> str:  # type: ignore[assignment]
-    """Return why this node has to reboot after an upgrade of these packages, "" if it need not."""
-    asking = sorted(name for name in names if NEEDS_REBOOT.match(name))
-    if asking:
-        return f"{', '.join(asking[:3])} will be new"
-    return "an update has asked for it" if os.path.exists(ASKED) else ""
+def reboot_reason(packages: Iterable[str]) -> str:
+    """Return why this node must reboot after these packages are upgraded, or "" if it need not."""
+    if names := sorted(name for name in packages if NEEDS_REBOOT.match(name)):
+        return f"required by {', '.join(names[:3])}"
+    return "required by an earlier update" if os.path.exists(REBOOT_REQUIRED_FILE) else ""
 
 
-def pins(patterns: list[str], owners: str = "") -> str:
-    """Return the text of apt preferences that keep packages as they are.
+def pins(patterns: list[str], preferences: str = "") -> str:
+    """Return apt preferences that keep packages at their installed versions.
 
-    :param patterns: regular expressions for the beginning of a name, as unattended-upgrades reads them
-    :param owners: the preferences that are there
+    :param patterns: regular expressions for the beginning of a package name, as unattended-upgrades reads them
+    :param preferences: the node's own preferences, which are kept
     """
-    made = [f"Package: /^{pattern}/\nPin: release *\nPin-Priority: -1\n" for pattern in patterns]
-    return "\n".join(([owners.rstrip("\n") + "\n"] if owners.strip() else []) + made)
+    stanzas = [preferences.rstrip("\n") + "\n"] if preferences.strip() else []
+    stanzas += [f"Package: /^{pattern}/\nPin: release *\nPin-Priority: -1\n" for pattern in patterns]
+    return "\n".join(stanzas)
 
 
-def _upgrade(*options: str) -> apt.Result:
-    held = [
+def _upgrade(simulate: bool) -> str:
+    """Run `apt-get upgrade` without the excluded packages; return its output."""
+    excluded = [
         line.partition(" ")[2].strip('";')
         for line in apt.run("apt-config", "dump").stdout.splitlines()
         if line.startswith(BLACKLIST)
     ]
-    if not held:
-        cause = "the apt settings of this node do not list the packages that Salt's states upgrade"
-        raise apt.AptError(cause, "apply the state `upgrades` on it")
-    os.makedirs(os.path.dirname(PINS), mode=0o700, exist_ok=True)
-    files.write(PINS, pins(held, files.read(OWNERS) or ""))
-    if not options:
+    if not excluded:
+        cause = "apt's configuration does not list the packages that the states manage"
+        raise apt.AptError(cause, "apply the state `upgrades` to this node")
+    os.makedirs(os.path.dirname(PINS_FILE), mode=0o700, exist_ok=True)
+    files.write(PINS_FILE, pins(excluded, files.read(PREFERENCES_FILE) or ""))
+    options = ["-o", f"Dir::Etc::Preferences={PINS_FILE}"]
+    if simulate:
+        options.append("--simulate")
+    else:
         apt.repair()
-    done = apt.get("-o", f"Dir::Etc::Preferences={PINS}", *options, "upgrade", "--with-new-pkgs")
-    if done.returncode:
-        raise apt.AptError(f"the system's packages cannot be upgraded: {apt.problem(done)}")
-    return done
-
-
-def _why(output: str) -> str:
-    from omega.core import apt_rules
-
-    return "; ".join(apt_rules.explain(output) or apt_rules.errors(output)[:1] or ["no reason given"])
+    result = apt.get(*options, "upgrade", "--with-new-pkgs")
+    if result.returncode:
+        raise apt.AptError(f"cannot upgrade the system packages: {apt.problem(result)}")
+    return result.stdout

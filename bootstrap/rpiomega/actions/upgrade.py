@@ -1,228 +1,292 @@
-"""`rpiomega upgrade`: run the upgrade on the Salt master, show its steps, and reboot the master when its turn comes.
+"""`rpiomega upgrade`: call `upgrade.run` on the Salt master, show its progress, and reboot the master if required.
 
-The run itself is `upgrade.run` of the formula, which needs no workstation. If this command is interrupted, the run ends
-before its next step; the same command resumes it.
+The upgrade itself is `omega.upgrade`, which needs no workstation. The call is not detached, so after Ctrl-C or a lost
+connection the upgrade stops before its next step. The same command resumes it.
 """
 
 from __future__ import annotations
 
-import json
-import queue
+import functools
 import re
-import threading
 import time
-from collections.abc import Iterable, Iterator
-from dataclasses import dataclass
+from collections.abc import Iterable
+from concurrent.futures import Future
+from dataclasses import asdict, dataclass
 from typing import Any
 
-from rpiomega.errors import NodeError, Stopped
+from rpiomega.errors import BadInput, CallError, ChecksFailed, NodeError, Stopped, about_node
+from rpiomega.node import schema
 from rpiomega.node.steps.formula import SiteFile
 from rpiomega.provision import preflight
+from rpiomega.provision.bootstrap import Bootstrap
 from rpiomega.provision.reboot import reboot
-from rpiomega.remote.bulk import Bulk, Row
-from rpiomega.remote.node import Node
+from rpiomega.remote import report
+from rpiomega.remote.bulk import Row
+from rpiomega.remote.node import Event, Node
+from rpiomega.remote.phases import Phase, run_phases
 from rpiomega.remote.session import Session
-from rpiomega.remote.ssh import Remote, classify, shell
-from rpiomega.site import Site
+from rpiomega.site.load import unknown_node
 
-LOG = "/var/log/rpiomega/upgrade.log"  # on the master
-# Sections that a dry run takes from this site file if the master has an older one.
-SECTIONS = {"docker", "consul", "b2"}
+LOG_FILE = "/var/log/rpiomega/upgrade.log"  # on the master, see omega.upgrade.report
+# A dry run does not send the site file. If the master's differs, these sections override it.
+VERSION_SECTIONS = {"docker", "consul", "b2"}
 
 
 @dataclass(frozen=True)
-class Options:
-    """What the user asked for; `what`: docker, consul, b2, os, or all."""
+class UpgradeOptions:
+    """The arguments of `upgrade.run`, which describes them. `components` may also be ``salt``."""
 
-    what: str = "all"
+    components: str = "all"
     canary: str = ""
     skip: tuple[str, ...] = ()
     reboot: bool = True
     backup: bool = True
-    by: str = ""
 
 
-class Upgrade:
-    """One run. `remote` is the connected master."""
+@dataclass(frozen=True)
+class PlannedStep:
+    """A step in the master's plan; see `omega.upgrade.plan.UpgradeStep`."""
 
-    def __init__(self, session: Session, options: Options):
-        self.site, self.site_file, self.options = session.site, session.site_file, options
-        self.remote: Remote = session.master().remote
-        self.error: BaseException | None = None
-        self._events: dict[str, queue.Queue[dict[str, Any] | BaseException | None]] = {}
-        self._last: dict[str, str] = {}
-
-    # -- before --------------------------------------------------------------------------------------------
-
-    def bring_site(self, dry_run: bool) -> bool:
-        """Copy the site file to the master; return whether the master's differed. Raise NodeError if it is refused."""
-        name = self.site.master.name
-        for error, _ in preflight.refusals(self.site, {name: preflight.membership(self.remote)}).values():
-            raise error
-        step = SiteFile(self.site_file.read_text(encoding="utf-8"))
-        return bool(Node(self.remote).steps([step], dry_run)[SiteFile].diff)
-
-    def plan(self) -> dict[str, Any]:
-        """Return what a run would do: `steps`, and `problems` that hinder it."""
-        site = self.site.model_dump(mode="json", include=SECTIONS) if self.bring_site(dry_run=True) else None
-        found: dict[str, Any] = {}
-        for event in self._stream(test=True, **({"site": site} if site else {})):
-            if event["event"] == "failed":
-                raise NodeError(event["cause"], event["hint"], "upgrade")
-            found = event if event["event"] == "end" else found
-        return found
-
-    # -- the run -------------------------------------------------------------------------------------------
-
-    def run(self, bulk: Bulk) -> bool:
-        """Upgrade all nodes, of which `bulk` has a row each; return False if interrupted."""
-        self._events = {name: queue.Queue() for name in bulk.rows}
-        driver = threading.Thread(target=self._drive, daemon=True)
-        driver.start()
-        finished = bulk.run(self._row, self.remote.pool.cancel)
-        driver.join()
-        return finished
-
-    def _row(self, row: Row) -> None:
-        """Show the events of one node until its turn has ended."""
-        while True:
-            event = self._events[row.name].get()
-            if not row.step:
-                row.began = time.monotonic()  # until now it has waited for its turn
-            if event is None:
-                return
-            if isinstance(event, BaseException):
-                raise event
-            row.event(event)
-
-    def _drive(self) -> None:
-        """Run the upgrade, again after each reboot of the master, and give each event to its node's row."""
-        at = master = self.site.master.name
-        error: BaseException | None = None
-        try:
-            again = True
-            while again:
-                again = False
-                for event in self._stream():
-                    at = event.get("node") or master
-                    at = at if at in self._events else master
-                    again |= self._one(event, at)
-                if again:
-                    self._reboot(master)
-        except BaseException as raised:  # noqa: BLE001 - `_row` raises it for the node where it happened
-            error = self.error = raised
-        for name, events in self._events.items():
-            rest = Stopped() if error and name in self._last else None
-            events.put(error if name == at else rest)
-
-    def _one(self, event: dict[str, Any], name: str) -> bool:
-        """Pass one event to a node's row; return whether the master has to be rebooted before the run can continue."""
-        kind = event["event"]
-        if kind == "plan":
-            self._last = {step["node"] or self.site.master.name: step["action"] for step in event["steps"]}
-            for idle in set(self._events) - set(self._last):
-                self._events[idle].put(None)
-        elif kind == "start":
-            self._events[name].put(event)
-        elif kind == "done":
-            self._events[name].put({**event, "status": "done", "diff": [], "notes": []})
-            if name != self.site.master.name and event["step"] == self._last.get(name):
-                self._events[name].put(None)
-        elif kind == "note":
-            self._events[name].put({"event": "log", "text": event["text"]})
-        elif kind == "failed":
-            raise NodeError(event["cause"], event["hint"])
-        elif kind == "end":
-            if event.get("stopped"):
-                raise Stopped
-            return bool(event.get("reboot"))
-        return False
-
-    def _reboot(self, name: str) -> None:
-        """Reboot the master. The run has ended for that, and is started again afterwards."""
-        events, began = self._events[name], time.monotonic()
-        self.remote = reboot(self.remote, self.site.nodes[name], self.site.network.manage)
-        seconds = round(time.monotonic() - began, 1)
-        events.put({"event": "done", "step": "reboot", "status": "done", "seconds": seconds, "diff": [], "notes": []})
-
-    def _stream(self, **more: Any) -> Iterator[dict[str, Any]]:
-        """Start `upgrade.run` on the master; yield its events. Raise SshError, Stopped; NodeError if it breaks off."""
-        options = self.options
-        arguments = {
-            "canary": options.canary,
-            "skip": ",".join(options.skip),
-            "reboot": options.reboot,
-            "backup": options.backup,
-            "by": options.by,
-            "follow": True,
-            **more,
-        }
-        words = [f"{key}={json.dumps(value)}" for key, value in arguments.items() if value != ""]
-        command = shell("salt-call", "--out=json", "--log-level=error", "upgrade.run", options.what, *words)
-        process = self.remote.start(self.remote.as_root(command), looks=bool(more.get("test")))
-        errors: list[bytes] = []
-        reader = threading.Thread(target=lambda: errors.append(process.stderr.read()), daemon=True)  # type: ignore[union-attr]
-        reader.start()
-        ended = False
-        try:
-            for line in process.stdout or ():
-                try:
-                    event = json.loads(line)
-                    ended |= event["event"] in ("end", "failed")
-                except (ValueError, KeyError, TypeError):
-                    continue  # output of a login script
-                yield event
-        except KeyboardInterrupt:
-            self.remote.pool.cancel()
-            raise
-        finally:
-            process.wait()
-            self.remote.ended(process)
-        reader.join(timeout=5)
-        said = b"".join(errors).decode(errors="replace").strip()
-        if ended:
-            return
-        if self.remote.pool.stop.is_set():
-            raise Stopped
-        if process.returncode == 255:
-            raise classify(said, self.remote.at, self.remote.pool.settings)
-        last = (said.splitlines() or ["it said nothing"])[-1]
-        if "is not available" in said:
-            raise NodeError("the master does not know upgrade.run yet", "rpiomega bootstrap, then apply the states")
-        raise NodeError(f"the run on the master ended with exit code {process.returncode}: {last}", f"see {LOG} there")
+    action: str
+    node: str
+    reason: str
+    downtime: dict[str, str]
 
 
-def salt_turns(site: Site, canary: str, skip: Iterable[str]) -> list[tuple[str, ...]]:
-    """Return the groups of nodes that get a new Salt one after the other: master and canary, then the others.
+@dataclass(frozen=True)
+class PreflightProblem:
+    """A failed preflight check in the result of a dry run."""
 
-    The master is first because no minion may be newer than the master.
+    kind: str
+    message: str
+    hint: str
+
+
+@dataclass(frozen=True)
+class UpgradeResult:
+    """The return value of `upgrade.run`."""
+
+    status: str
+    steps: list[PlannedStep]
+    problems: list[PreflightProblem]
+    hint: str
+
+
+def upgrade(session: Session, options: UpgradeOptions) -> None:
+    """Upgrade the nodes, or print the plan in a dry run.
+
+    :raises BadInput: the options name an unknown node or contradict each other
+    :raises NodeError, NodesFailed: a preflight check or a step failed; ChecksFailed in a dry run
     """
-    first = dict.fromkeys(filter(None, [site.master.name, canary]))
-    rest = [name for name in site.nodes if name not in first and name not in skip]
-    return [tuple(names) for names in (first, rest) if names]
+    if problem := unknown_node(session.site, filter(None, (options.canary, *options.skip))):
+        raise BadInput(problem)
+    if options.canary in options.skip:
+        raise BadInput(f"--canary and --skip both name {options.canary}")
+    if options.components == "salt":
+        run_phases(session, _salt_phases(session, options))
+    else:
+        run_phases(session, ClusterUpgrade(session, options).phases())
 
 
-def salt_line(row: Row) -> str:
-    """Return in one line what a dry run of the bootstrap has found of a node's Salt."""
-    found = row.diffs.get("salt", [])
-    if found:
-        return next((line for line in found if re.fullmatch(r"salt \S+ -> \S+", line)), found[0])
-    others = ", ".join(row.diffs)
-    return f"Salt stays, other steps of the bootstrap have changes: {others}" if others else "nothing to do"
+class ClusterUpgrade:
+    """The phases of an upgrade of Docker, Consul, b2 or the system packages."""
+
+    def __init__(self, session: Session, options: UpgradeOptions):
+        self._session, self._options = session, options
+        self._master = session.site.master.name
+
+    def phases(self) -> list[Phase]:
+        """Return the phases. A dry run has its own, because the master plans again when the upgrade starts."""
+        check = Phase("Check the master", self._check_master, read_only=True)
+        if self._session.dry_run:
+            return [check, Phase("Plan the upgrade", self._print_plan, read_only=True)]
+        return [check, Phase("Send the site file", self._send_site_file), Phase("Upgrade the nodes", self._upgrade)]
+
+    def _check_master(self) -> None:
+        """Connect to the master, and refuse a site file that belongs to another cluster."""
+        with about_node(self._master):
+            self._node = self._session.master()
+            membership = preflight.membership(self._node.remote)
+            for error, _ in preflight.refusals(self._session.site, {self._master: membership}).values():
+                raise error
+
+    def _send_site_file(self) -> bool:
+        """Write the site file on the master, except in a dry run; return whether the master's file differed."""
+        step = SiteFile(self._session.site_file.read_text(encoding="utf-8"))
+        with about_node(self._master):
+            return bool(self._node.steps([step], self._session.dry_run)[SiteFile].diff)
+
+    def _print_plan(self) -> None:
+        session = self._session
+        site = session.site.model_dump(mode="json", include=VERSION_SECTIONS) if self._send_site_file() else None
+        with about_node(self._master):
+            result = self._call(self._node, test=True, site=site, read_only=True)
+        session.say(*format_plan(result.steps, [name for name in session.site.nodes if name not in self._options.skip]))
+        for problem in result.problems:
+            session.warn(f"cannot start: {problem.message}", f"  next: {problem.hint}")
+        if result.problems:
+            raise ChecksFailed
+
+    def _upgrade(self) -> None:
+        """Run the upgrade in the worker of the master's row. The other workers only wait for their node's outcome."""
+        session = self._session
+        bulk = session.bulk(session.select(), all_at_once=True)
+        progress = _Progress(bulk.rows, self._master)
+
+        def work(row: Row) -> None:
+            if row.name == self._master:
+                try:
+                    self._run_to_completion(row, progress)
+                except Exception as error:  # noqa: BLE001 - `wait` raises it in the row of the node that failed
+                    progress.fail(error)
+                else:
+                    progress.complete()
+            progress.wait(row.name)
+
+        bulk.run(work, session.pool.cancel)
+        session.say(*(f"note: {note}" for note in bulk.rows[self._master].notes))
+        bulk.check()
+        session.say(f"log: {LOG_FILE} on {self._master}")
+
+    def _run_to_completion(self, row: Row, progress: _Progress) -> None:
+        """Call `upgrade.run`, and call it again after the reboot of the master that it asks for."""
+        site = self._session.site
+        remote = self._session.node(self._master, row).remote
+        while True:
+            row.start("plan")
+            result = self._call(Node(remote, progress.handle))
+            if result.status == "completed":
+                return
+            if result.status != "reboot_required":
+                raise Stopped
+            started = time.monotonic()
+            remote = reboot(remote, site.master, site.network.manage)
+            progress.step_finished(self._master, "reboot", round(time.monotonic() - started, 1))
+
+    def _call(self, node: Node, **keywords: Any) -> UpgradeResult:
+        arguments = {**asdict(self._options), "skip": ",".join(self._options.skip), "by": self._session.user}
+        value = node.call("upgrade.run", arguments, **keywords)
+        try:
+            return schema.decode(UpgradeResult, value, "upgrade.run")
+        except ValueError as error:
+            hint = "run `rpiomega bootstrap`, then on the master: sudo salt '*' saltutil.sync_all"
+            raise NodeError(f"the master sent an invalid result: {error}", hint) from None
 
 
-def lines(steps: list[dict[str, Any]], names: Iterable[str] = ()) -> list[str]:
-    """Return the steps for people: what, on which node, why, and below it each service that stops meanwhile.
+class _Progress:
+    """Shows each event of `omega.upgrade.report` in the row of its node. Cluster-wide steps go to the master's row."""
 
-    :param names: nodes that were looked at: those without a step have nothing to do
+    def __init__(self, rows: dict[str, Row], master: str):
+        self._rows, self._master = rows, master
+        self._outcomes: dict[str, Future[None]] = {name: Future() for name in rows}
+        self._last_action: dict[str, str] = {}  # by node
+        self._current = master  # the node of the running step
+
+    def handle(self, event: Event) -> None:
+        """Handle an event of the call."""
+        if event["event"] in ("note", "log"):
+            self._rows[self._master].event(event)
+        elif event["event"] != "progress":
+            return
+        elif event["what"] == "planned":
+            self._last_action = {step["node"]: step["action"] for step in event["steps"]}
+            for name in self._rows.keys() - self._last_action.keys() - {self._master}:
+                self._end(name)
+        elif event["what"] == "started":
+            self._current = event["node"] or self._master
+            row = self._rows[self._current]
+            if not row.step:
+                row.began = time.monotonic()  # do not count the time that the node has waited for the others
+            row.start(event["action"])
+        elif event["what"] == "finished":
+            self.step_finished(self._current, event["action"], event["seconds"])
+
+    def step_finished(self, name: str, action: str, seconds: float) -> None:
+        """Show that a step has succeeded. A node's last step ends its row, but the master's row lasts until the end."""
+        done = {"event": "done", "step": action, "status": "done", "seconds": seconds, "diff": [], "notes": []}
+        self._rows[name].event(done)
+        self._current = self._master
+        if name != self._master and action == self._last_action.get(name):
+            self._end(name)
+
+    def complete(self) -> None:
+        """End all rows successfully."""
+        for name in self._rows:
+            self._end(name)
+
+    def fail(self, error: Exception) -> None:
+        """End the row of the running step with the error, and stop the unfinished rows."""
+        if isinstance(error, CallError) and not self._outcomes[self._current].done():
+            self._end(self._current, error)
+        else:
+            self._end(self._master, error)
+        for name in self._rows:
+            self._end(name, Stopped())
+
+    def wait(self, name: str) -> None:
+        """Block until a node's row has ended; raise its error."""
+        self._outcomes[name].result()
+
+    def _end(self, name: str, error: Exception | None = None) -> None:
+        outcome = self._outcomes[name]
+        if outcome.done():
+            return
+        if error:
+            outcome.set_exception(error)
+        else:
+            outcome.set_result(None)
+
+
+def format_plan(steps: list[PlannedStep], names: Iterable[str] = ()) -> list[str]:
+    """Return a line for each step, followed by a line for each service that the step stops.
+
+    :param names: the nodes that were planned for; those without a step are listed as up to date
     """
     if not steps:
         return ["nothing to do"]
-    busy = {step["node"] for step in steps}
-    idle = [name for name in names if name not in busy]
-    width = max(map(len, [*busy, *idle]))
-    found = []
+    outdated = {step.node for step in steps}
+    up_to_date = [name for name in names if name not in outdated]
+    width = max(len(name) for name in [*outdated, *up_to_date])
+    rows = []
     for step in steps:
-        found.append(f"{step['action']:<9} {step['node']:<{width}}  {step['why']}".rstrip())
-        found += [f"{'':<11}{'':<{width}}service {name} pauses: {why}" for name, why in step["pauses"].items()]
-    return found + [f"{'':<9} {name:<{width}}  nothing to do" for name in idle]
+        rows.append((step.action, step.node, step.reason))
+        rows += [("", "", f"service {service} stops: {reason}") for service, reason in step.downtime.items()]
+    rows += [("", name, "nothing to do") for name in up_to_date]
+    return [f"{action:<9} {node:<{width}}  {text}".rstrip() for action, node, text in rows]
+
+
+def _salt_phases(session: Session, options: UpgradeOptions) -> list[Phase]:
+    """Return the phases of a Salt upgrade, which the bootstrap performs: master and canary, then the other nodes."""
+    master = session.site.master.name
+    if master in options.skip:
+        raise BadInput(f"{master} cannot be skipped: no minion may run a newer Salt than the master")
+    first = session.select(filter(None, [master, options.canary]))
+    others = [name for name in session.site.nodes if name not in first and name not in options.skip]
+    return [
+        Phase(
+            f"Upgrade Salt ({', '.join(names)})",
+            functools.partial(_bootstrap, session, names),
+            read_only=session.dry_run,  # the bootstrap has its own dry run
+        )
+        for names in (first, others)
+        if names
+    ]
+
+
+def _bootstrap(session: Session, names: list[str]) -> None:
+    bulk = session.bulk(names, quiet=session.dry_run)
+    Bootstrap(session).run(bulk)
+    if session.dry_run:
+        session.say(*(f"{row.name}: {_salt_change(row)}" for row in bulk.rows.values() if row.state == "done"))
+    else:
+        session.say(*report.notes(bulk))
+    bulk.check()
+
+
+def _salt_change(row: Row) -> str:
+    """Summarize how a dry run of the bootstrap would change a node's Salt."""
+    if diff := row.diffs.get("salt"):
+        return next((line for line in diff if re.fullmatch(r"salt \S+ -> \S+", line)), diff[0])
+    if row.diffs:
+        return f"Salt is up to date, but the bootstrap would change: {', '.join(row.diffs)}"
+    return "nothing to do"

@@ -96,16 +96,21 @@ def _send(process: subprocess.Popen[bytes], data: bytes) -> None:
 
 
 def run(
-    remote: Remote, steps: Sequence[Step[Any]], on_event: Callable[[dict[str, Any]], None], dry_run: bool = False
+    remote: Remote,
+    steps: Sequence[Step[Any]],
+    on_event: Callable[[dict[str, Any]], None],
+    dry_run: bool = False,
+    read_only: bool = False,
 ) -> list[dict[str, Any]]:
     """Run `steps` on a board, call `on_event` with each event, and return the ``done`` events in order.
 
     A job that may change the board installs Python first if it is missing.
 
+    :param read_only: the steps change nothing, so Ctrl-C need not wait for them; implied by `dry_run`
     :raises NodeError: a step failed; SshError if the connection did; Stopped if the user cancelled
     """
     install = not dry_run and any(step.locks for step in steps)
-    process = remote.start(launcher(len(zipapp()), install), looks=dry_run)
+    process = remote.start(launcher(len(zipapp()), install), looks=dry_run or read_only)
     errors: list[bytes] = []
     reader = threading.Thread(
         target=lambda: errors.append(process.stderr.read() if process.stderr else b""), daemon=True

@@ -92,6 +92,7 @@ class Node:
         detach: bool = False,
         timeout: float = 0,
         cleanup: str = "",
+        read_only: bool = False,
         **keywords: Any,
     ) -> Any:
         """Call a Salt execution function on this node, in one SSH job.
@@ -107,6 +108,7 @@ class Node:
             `omega.core.job.disconnected` tells the function, and after Ctrl-C the call waits until it returns.
         :param timeout: seconds until the function is killed; 0: no limit
         :param cleanup: with `detach`, a function to run with ``--local`` after the job, also if the job was killed
+        :param read_only: the function changes nothing, so after Ctrl-C the call does not wait for it
         :param keywords: the function's arguments, as JSON values
         :return: the function's return value as JSON, whatever ``retcode`` it has set. It is untrusted input: validate
             it, for example with `rpiomega.node.schema.decode`.
@@ -115,7 +117,7 @@ class Node:
         if cleanup and not detach:
             raise ValueError("cleanup needs detach=True")
         request = Request(function, {**(arguments or {}), **keywords}, local, detach, timeout, cleanup)
-        job = _Job(self.remote, request)
+        job = _Job(self.remote, request, read_only)
         self.on_event({"event": "start", "step": function})
         result = self._reconnecting(job.run) if detach else job.run(self.on_event)
         if result.failure:
@@ -147,15 +149,18 @@ class Node:
 class _Job:
     """The workstation's state of one call, which outlives a connection."""
 
-    def __init__(self, remote: Remote, request: Request):
+    def __init__(self, remote: Remote, request: Request, read_only: bool):
         self._remote = remote
+        self._read_only = read_only
         self._step = Call(request, uuid.uuid4().hex)
         self._result: CallResult | None = None
 
     def run(self, on_event: Callable[[Event], None]) -> CallResult:
         """Start the job or resume following it; return its result."""
         try:
-            agent.run(self._remote, [self._step], lambda event: self._handle(event, on_event))
+            agent.run(
+                self._remote, [self._step], lambda event: self._handle(event, on_event), read_only=self._read_only
+            )
         except SshError:
             if self._result is None:
                 raise

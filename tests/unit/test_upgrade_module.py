@@ -1,0 +1,83 @@
+"""`upgrade.run` as a job of `Node.call`: its events and results are those that the workstation reads."""
+
+import contextlib
+import fcntl
+import json
+import runpy
+from pathlib import Path
+from types import SimpleNamespace
+
+import pytest
+from salt.exceptions import CommandExecutionError
+from test_upgrade_run import NEW, OLD, Cluster
+
+from omega.core import job
+from omega.upgrade import journal, minions, report
+from rpiomega.actions.upgrade import UpgradeResult
+from rpiomega.node import schema
+
+MODULE = Path(__file__).parents[2] / "_modules/upgrade.py"
+
+
+@pytest.fixture
+def cluster(monkeypatch):
+    return Cluster(monkeypatch)
+
+
+@pytest.fixture
+def run(cluster, monkeypatch, tmp_path):
+    """`upgrade.run` on the master, with `tmp_path` as the job's folder."""
+    function = runpy.run_path(str(MODULE), {"__opts__": {"id": "pi1"}})["run"]
+    function.__wrapped__.__globals__.update(_site=lambda: cluster.site, _client=lambda: None)
+    stored = journal.Journal(SimpleNamespace(write=lambda key, value, index: index + 1), {}, 0)
+    reporter = report.Reporter(str(tmp_path / "upgrade.log"))
+    monkeypatch.setattr(journal, "upgrade_lock", lambda *_: contextlib.nullcontext(stored))
+    monkeypatch.setattr(journal, "read", lambda client: ({}, 0))
+    monkeypatch.setattr(minions, "Minions", lambda: cluster.minions)
+    monkeypatch.setattr(report, "Reporter", lambda: reporter)
+    monkeypatch.setenv(job.FOLDER_VARIABLE, str(tmp_path))
+    return lambda *arguments, **keywords: schema.decode(UpgradeResult, function(*arguments, **keywords), "result")
+
+
+def test_a_test_run_returns_the_plan_and_writes_nothing(run, tmp_path):
+    result = run("docker", skip="pi4", test=True)
+    assert (result.status, {step.node for step in result.steps}) == ("planned", {"", "pi1", "pi2", "pi3"})
+    assert list(tmp_path.iterdir()) == []
+
+
+def test_a_run_reports_each_step_to_the_job_and_the_log(run, tmp_path):
+    result = run("docker")
+    events = [json.loads(line) for line in (tmp_path / "events").read_text().splitlines()]
+    finished = [(event["action"], event["node"]) for event in events if event.get("what") == "finished"]
+    assert (result.status, finished) == ("completed", [(step.action, step.node) for step in result.steps])
+    assert "install pi4" in (tmp_path / "upgrade.log").read_text()
+
+
+def test_a_disconnect_stops_the_run_before_its_next_step(run, cluster, monkeypatch, tmp_path):
+    drain = cluster.minions.swarm_drain
+    with (tmp_path / "caller").open("w") as caller:
+        fcntl.flock(caller, fcntl.LOCK_EX)
+
+        def disconnect_during_drain(*arguments, test=False, **keywords):
+            if not test:
+                caller.close()
+            return drain(*arguments, test=test, **keywords)
+
+        monkeypatch.setattr(cluster.minions, "swarm_drain", disconnect_during_drain)
+        assert run("docker").status == "interrupted"
+    assert (set(cluster.minions.version.values()), cluster.minions.drained) == ({OLD}, set())
+    (tmp_path / "caller").unlink()
+    assert run("docker").status == "completed"
+    assert set(cluster.minions.version.values()) == {NEW}
+
+
+def test_the_reboot_of_the_master_is_left_to_the_caller(run, cluster):
+    cluster.minions.reboot_required = {"pi1"}
+    assert run("os").status == "reboot_required"
+
+
+@pytest.mark.parametrize("arguments", [{"components": "kernel"}, {"skip": "pi9"}, {"skip": "pi2", "canary": "pi2"}])
+def test_a_bad_request_is_refused(run, arguments):
+    with pytest.raises(CommandExecutionError) as raised:
+        run(**arguments)
+    assert raised.value.__cause__.kind == "bad_request"
