@@ -96,7 +96,7 @@ def test_password_logins_go_off_and_the_key_still_opens(lab, connected):
     root(lab, "rpiomega-2", "mv /home/pi/.ssh/authorized_keys /home/pi/.ssh/away")
     try:
         assert not prepare.prove_key(node.remote)
-        with pytest.raises(NodeError, match="no key login has been proven"):
+        with pytest.raises(NodeError, match="could not be verified"):
             prepare.harden(node, "pi")
         assert "passwordauthentication yes" in root(lab, "rpiomega-2", "sshd -T")
     finally:

@@ -44,7 +44,7 @@ class Board:
         self.pool = types.SimpleNamespace(stop=types.SimpleNamespace(is_set=lambda: False))
         (root / "etc/rpiomega/secrets").mkdir(mode=0o700, parents=True)
 
-    def start(self, script, looks=False):
+    def start(self, script, read_only=False):
         self.jobs += 1
         size = next(line for line in script.splitlines() if line.startswith("SIZE=")).partition("=")[2]
         command = [sys.executable, "-c", SHIM, str(self.root), size]

@@ -46,7 +46,7 @@ class Board:
     def ended(self, process):
         pass
 
-    def start(self, script, looks=False):
+    def start(self, script, read_only=False):
         daemon = self.moving.life.site.dockerds[self.name]
         # Salt's own process is outside: Consul is there.
         inside = [] if "salt-call" in script else daemon.keeper.enter("net", "mount", "uts", "pid")

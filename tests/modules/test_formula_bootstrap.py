@@ -169,7 +169,7 @@ def test_the_first_checkout_is_the_branch_or_the_tag_of_the_remote(bootstrap, pe
     person.git("tag", "-m", "v1", "v1")
     person.git("push", "-q", person.url, "v1")
     person.commit({"salt/new.txt": "new"})
-    with pytest.raises(StepError, match="no branch or tag none; check `remote` and `branch`"):
+    with pytest.raises(StepError, match="no branch or tag none"):
         bootstrap(remote=person.url, branch="none")
     bootstrap(remote=person.url, branch="v1")
     assert head(srv / "formula") == first

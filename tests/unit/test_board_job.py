@@ -24,7 +24,7 @@ from rpiomega.node.steps.backup import ReadBackupState
 from rpiomega.node.steps.clock import Clock
 from rpiomega.node.steps.cluster import ClusterStatus, ReadClusterStatus
 from rpiomega.node.steps.doctor import Connect, Target
-from rpiomega.node.steps.inventory import Inventory, ReadInventory, SaltWanted, ServedFile
+from rpiomega.node.steps.inventory import Inventory, ReadInventory, SaltSpec, ServedFile
 from rpiomega.node.steps.keys import Finger
 from rpiomega.node.steps.machineid import Identity, ReadIdentity
 from rpiomega.node.steps.master import Master
@@ -272,7 +272,7 @@ def test_what_the_workstation_sends_is_what_the_board_reads():
     steps = [
         Clock(),
         Network("10.0.0.1", 24, dns=["10.0.0.2"], wifi=wifi, others={"pi2": "10.0.0.2"}),
-        ReadInventory(SaltWanted("3008", "auto", repository), [ServedFile("a", "b", 1)]),
+        ReadInventory(SaltSpec("3008", "auto", repository), [ServedFile("a", "b", 1)]),
         Connect([Target("pi2", "10.0.0.2", "tcp", 22, True)]),
     ]
     assert [Step.from_json(json.loads(json.dumps(step.to_json()))) for step in steps] == steps
@@ -306,7 +306,7 @@ def test_the_board_imports_only_the_steps_of_its_job():
 
 
 def test_what_the_board_answers_is_what_the_workstation_reads(board, run):
-    wanted = SaltWanted("3008", "onedir", Repository("http://salt", "http://salt/key", "AB"))
+    wanted = SaltSpec("3008", "onedir", Repository("http://salt", "http://salt/key", "AB"))
     steps = [
         (ReadMembership(), Membership),
         (ReadIdentity(), Identity),

@@ -69,7 +69,7 @@ def test_a_build_of_salt_is_marked_finished_once_it_is_on_the_card(board, tmp_pa
     python.write_text("#!/bin/sh\necho salt 3008.1\n")
     python.chmod(0o755)
     monkeypatch.setattr(os, "sync", lambda: synced.append(mark.exists()))
-    salt_pip.Pip(board, "3008", key="build")._prove()
+    salt_pip.Pip(board, "3008", key="build")._verify_build()
     assert (synced, mark.exists()) == ([False], True)
 
 

@@ -164,7 +164,7 @@ def test_where_nothing_makes_compressed_swap_only_that_on_the_card_goes(tmp_path
 def test_password_logins_go_off_only_after_a_proven_key_login_and_come_back(tree):
     step = Sshd(passwords="off", user="pi", proven=False).on(tree)
     assert step.check()
-    with pytest.raises(StepError, match="no key login has been proven"):
+    with pytest.raises(StepError, match="could not be verified"):
         step.apply()
     assert not tree.exists("/etc/ssh/sshd_config.d/10-rpiomega.conf")
     settle(Sshd, tree, passwords="off", user="pi", proven=True)
@@ -194,7 +194,7 @@ def test_an_sshd_that_a_cut_short_run_did_not_reload_is_reloaded_by_the_next(tmp
             once.setattr(sshd.os, "unlink", lambda path: 1 / 0 if "reload" in path else os.remove(path))
             with pytest.raises(ZeroDivisionError):
                 step.apply()
-        assert step.check().lines == ["reload sshd: a run before was cut short"]
+        assert step.check().lines == ["reload sshd: an earlier run was interrupted"]
         step.apply()
         assert step.check().lines == []
 
@@ -211,7 +211,7 @@ def test_an_identity_of_its_own_stays(tree):
 
 def test_a_copied_machine_id_is_renewed_and_a_missing_one_made(tree):
     step = MachineId(machine_id="rpiomega-3", host_keys="").on(tree)
-    assert step.check().lines == ["make a new machine-id: rpiomega-3 has the same"]
+    assert step.check().lines == ["generate a new machine-id: rpiomega-3 has the same"]
     step.apply()
     step.verify()
     new = tree.read("/etc/machine-id")
@@ -264,7 +264,7 @@ def test_a_member_of_the_swarm_keeps_its_name_until_it_is_removed(tmp_path):
     with pytest.raises(StepError) as refused:
         Hostname(name="attic").on(board).check()
     assert "this board is rpiomega-3, a member of the swarm, and cannot become attic" in refused.value.cause
-    assert "`rpiomega remove rpiomega-3` first" in refused.value.hint
+    assert "rpiomega remove rpiomega-3" in refused.value.hint
     assert Hostname(name="rpiomega-3").on(board).check()
     assert Hostname(name="attic", renew=True).on(board).check()
 

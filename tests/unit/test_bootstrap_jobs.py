@@ -91,7 +91,7 @@ def test_the_steps_of_a_master_and_of_another_node(sent, kind, monkeypatch, tmp_
     site, remote = load(SITE), Remote()
     sent.salt.update(kind=kind, key="build" if kind == "pip" else "")
     run = Bootstrap(session(site, SimpleNamespace(stop=threading.Event())), cache=CACHE)
-    monkeypatch.setattr(run.gate, "passed", lambda name: remote)
+    monkeypatch.setattr(run.preflight, "passed", lambda name: remote)
     monkeypatch.setattr(run, "_files", lambda: [(tmp_path / "consul.tar", ServedFile("consul.tar", "sum", 1))])
     run._steps(Row(site.master.name), site.master)
     names = [step.step_name for step in sent.steps]

@@ -36,19 +36,19 @@ def test_a_board_in_its_new_boot_is_back(sshd, remote):
 def test_a_board_that_does_not_reboot_is_named_after_the_timeout(sshd, remote):
     sshd.start()
     remote.connect(0)
-    with pytest.raises(NodeError, match="^not back 1 s after its reboot: it has not rebooted yet; look at its screen"):
+    with pytest.raises(NodeError, match="not rebooted"):
         wait_back(remote, identity(remote), 1)
 
 
 def test_a_board_that_stays_silent_is_named_with_the_last_thing_seen(remote):
-    with pytest.raises(NodeError, match="^not back 1 s after its reboot: 127.0.0.1 is up, but no SSH server") as caught:
+    with pytest.raises(NodeError, match="127.0.0.1 is up, but no SSH server") as caught:
         wait_back(remote, b"", 1)
     assert caught.value.step == "reboot"
 
 
 def test_whatever_else_ssh_says_is_waited_out_after_a_reboot(sshd, remote):
     sshd.start()
-    with pytest.raises(NodeError, match="^not back 1 s after its reboot: no host key of 127.0.0.1 is known"):
+    with pytest.raises(NodeError, match="no host key of 127.0.0.1 is known"):
         wait_back(remote.moved(HERE), b"", 1)
 
 

@@ -63,8 +63,8 @@ def healthy(name="n1", address="192.168.1.1"):
         "clock": {"synchronised": True, "can": True, "on": True, "server": "", "refused": {}, "offset": 0.1},
         "sources": {"proxy": "", "nameservers": ["192.168.1.1"], "dns": {"mirror.example.org": "1.2.3.4"}, "apt": {}},
         "kernel": {
-            "vxlan": {"works": True, "said": ""},
-            "iptables": {"version": "iptables v1.8.11 (nf_tables)", "backend": "nf_tables", "nat": True, "said": ""},
+            "vxlan": {"works": True, "message": ""},
+            "iptables": {"version": "iptables v1.8.11 (nf_tables)", "backend": "nf_tables", "nat": True, "message": ""},
             "legacy_rules": 0,
             "ipvs": True,
             "firewall": [],

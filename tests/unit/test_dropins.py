@@ -76,7 +76,7 @@ def test_a_minions_leftover_is_moved_away_and_kept(board, name, text):
     path = f"/etc/salt/minion.d/{name}"
     put(board, path, text)
     put(board, "/etc/salt/minion.d/zz-mine.conf", "grains: {rack: attic}\n")
-    assert f"move {path} away: it is left from another use of this board" in Minion(**MINION).on(board).check().lines
+    assert f"move {path} away: it is left over from an earlier setup" in Minion(**MINION).on(board).check().lines
     notes = configured(board)
     assert salt_says(board, "id", "master", "file_client", "master_finger", "master_type", "hash_type") == [
         "pi1",
@@ -171,7 +171,7 @@ def test_a_unit_and_links_of_salt_from_pip_go_when_the_packages_come(board):
     assert f"remove {unit}" in Minion(**MINION).on(board).check().lines
     repository = {"uri": "http://salt", "key_url": "http://salt/key", "fingerprint": "AB"}
     lines = salt_onedir.Onedir(board, "3008", False, Repository(**repository)).check().lines
-    assert "remove the link /usr/local/bin/salt-call: it leads to another installation of Salt" in lines
+    assert "remove the link /usr/local/bin/salt-call: it points to another installation of Salt" in lines
     put(board, unit, "[Service]\nExecStart=/usr/bin/salt-minion\n")
     assert f"remove {unit}" not in Minion(**MINION).on(board).check().lines, "the owner's"
 
@@ -272,7 +272,8 @@ def overruled(ssh, user="root"):
     main, ours, _ = ssh
     Path("/run/sshd").mkdir(exist_ok=True)
     return [
-        (item.key, item.value, item.file) for item in dropin_sshd.lost(str(main), str(ours), Board().ask, user, WANTED)
+        (item.key, item.value, item.file)
+        for item in dropin_sshd.overrides(str(main), str(ours), Board().ask, user, WANTED)
     ]
 
 

@@ -78,10 +78,10 @@ def test_another_machine_at_the_future_address_is_not_worked_on(machines, login,
     error = refused(board)
     assert error.kind == "identity"
     assert error.cause == f"{ADDRESS} is in use by another machine (host key {finger(pihole)})"
-    assert "give pi-1 an address that nobody has" in error.hint
+    assert "unused address" in error.hint
     assert board.at == ""
     if config:
-        assert any("keeps no host keys of" in line for line in board.said)
+        assert any("stores no host keys for" in line for line in board.said)
 
 
 def test_the_machine_at_its_future_address_is_the_node_by_its_host_key(machines, login, tmp_path):
@@ -120,7 +120,7 @@ def test_the_next_fresh_board_under_the_old_name_is_not_the_node(machines, login
     machines("fresh", HOST)
     board = login(machines("pi", ADDRESS, mark=("home", "pi-1")))
     assert board.connect(0) == ADDRESS
-    assert board.said == [f"{HOST} is another machine now than pi-1: delete its `host`"]
+    assert board.said == [f"{HOST} is no longer pi-1: delete its `host` from the site file"]
 
 
 def test_shifted_addresses_reach_two_boards(machines, login, tmp_path):

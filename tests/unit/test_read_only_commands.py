@@ -22,9 +22,9 @@ SSH = """#!/bin/sh
 case " $* " in
   *" -G "*) exec /usr/bin/ssh "$@" ;;
   *" -O "*) exit 0 ;;
-  *rpiomega-look*)
+  *rpiomega-boot*)
     [ -z "$DOWN" ] || { touch "$CONTACTED"; echo "Connection refused" >&2; exit 255; }
-    echo "rpiomega-look $$ 1"; exit 0 ;;
+    echo "rpiomega-boot $$ 1"; exit 0 ;;
 esac
 [ -z "$CODE" ] || exit "$CODE"
 touch "$CONTACTED"

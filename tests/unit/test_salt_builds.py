@@ -13,7 +13,7 @@ def keep(found, name):
 
 
 def test_the_builds_used_last_are_kept_and_what_a_killed_run_left_goes(tmp_path, monkeypatch):
-    monkeypatch.setattr(salt_builds, "KEPT", 2, raising=False)
+    monkeypatch.setattr(salt_builds, "MAX_BUILDS", 2)
     found, long_ago = Cache(tmp_path), time.time() - 10 * 86400
     for number, name in enumerate(("used", "old", "older")):
         keep(found, name)

@@ -54,7 +54,7 @@ def test_libraries_count_only_if_salts_own_python_finds_them(board, flags, missi
     place(board, "/opt/saltstack/salt/extras-3.10/docker-7.1.0.dist-info/METADATA", b"Name: docker\n")
     place(board, PYTHON, f'#!/bin/sh\nexec {sys.executable} {flags} "$@"\n'.encode(), 0o755)
     assert [line for line in lines(board) if "salt-pip" in line] == [
-        f"install {name} beside Salt (salt-pip)" for name in missing
+        f"install {name} for Salt (salt-pip)" for name in missing
     ]
 
 
@@ -100,14 +100,14 @@ def test_a_leftover_source_with_another_key_is_retired_and_apt_works(site, tmp_p
     (site.parts / "saltstack.list").write_text(former)
     onedir = site.onedir()
     assert [line for line in onedir.check().lines if "is removed from /etc/apt/sources.list.d/salt.list" in line]
-    onedir._trust()
+    onedir._configure_repository()
     assert site.update() == ""
     assert len(onedir.notes) == 2
     assert (site.parts / "salt.list.before-rpiomega.save").read_text() == old
     assert not (site.parts / "salt.list").exists()
     assert not (site.parts / "saltstack.list").exists()
     before = site.files()
-    onedir._trust()
+    onedir._configure_repository()
     assert site.files() == before
 
 
@@ -135,7 +135,7 @@ def test_what_apt_refuses_is_taken_back_and_named(site, tmp_path, trouble):
         expected = "package source http://127.0.0.1:9/.* does not answer"
     before = site.files()
     with pytest.raises(StepError, match=expected):
-        site.onedir(**more)._trust()
+        site.onedir(**more)._configure_repository()
     assert site.files() == before
     assert site.update() == ""
 
@@ -146,7 +146,7 @@ def test_a_key_beside_the_pinned_one_is_not_written(site, tmp_path, smuggled):
     (tmp_path / "key.asc").write_bytes(site.gpg.export(site.key) + more)
     before = site.files()
     with pytest.raises(StepError, match="is not Salt's signing key: it contains (a key of version 6|the keys)"):
-        site.onedir()._trust()
+        site.onedir()._configure_repository()
     assert site.files() == before
     Path(salt_onedir.KEYRING).write_bytes(site.gpg.export(site.key) + more)
     assert not site.onedir()._has_key()

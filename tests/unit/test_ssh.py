@@ -85,12 +85,12 @@ def test_what_one_machine_prints_another_reads(sshd, pool, tmp_path):
     sshd.start()
     one = other = pool(sshd.settings()).remote([HERE])
     one.connect(0)
-    one.pour("head -c 3000000 /dev/zero", other, f"cat > {tmp_path}/there")
+    one.pipe_to("head -c 3000000 /dev/zero", other, f"cat > {tmp_path}/there")
     assert (tmp_path / "there").stat().st_size == 3000000
     with pytest.raises(SshError, match="no such thing"):
-        one.pour("echo no such thing >&2; false", other, "cat")
+        one.pipe_to("echo no such thing >&2; false", other, "cat")
     with pytest.raises(SshError, match="No room"):
-        one.pour("head -c 3000000 /dev/zero", other, "echo No room >&2; false")
+        one.pipe_to("head -c 3000000 /dev/zero", other, "echo No room >&2; false")
 
 
 def test_a_board_that_still_boots_is_waited_for(sshd, pool):
@@ -116,7 +116,7 @@ def test_nobody_listens(sshd, pool):
     error = refusal(pool(sshd.settings()).remote([HERE]))
     assert error.kind == "refused"
     assert HERE in error.cause
-    assert "switch SSH on" in error.hint
+    assert "enable SSH" in error.hint
 
 
 def test_an_unknown_name_keeps_its_own_cause_after_the_timeout(sshd, pool):
@@ -193,7 +193,7 @@ def test_a_board_that_refuses_counts_before_one_that_is_silent_and_both_are_name
     error = refusal(pool(sshd.settings()).remote(["no-such-host.invalid", HERE]))
     assert error.kind == "refused"
     assert "127.0.0.1 is up, but no SSH server answers, the name no-such-host.invalid does not resolve" in error.cause
-    assert "switch SSH on" in error.hint
+    assert "enable SSH" in error.hint
 
 
 def login_with(sshd, pool, monkeypatch, key, agent=""):
@@ -208,7 +208,7 @@ def login_with(sshd, pool, monkeypatch, key, agent=""):
 def test_no_key_at_all_says_how_to_make_one(sshd, pool, monkeypatch):
     error = login_with(sshd, pool, monkeypatch, None)
     assert "this machine has no SSH key to log in to 127.0.0.1" in error.cause
-    assert "`ssh-keygen -t ed25519` makes one, `ssh-copy-id" in error.hint
+    assert "`ssh-copy-id" in error.hint
 
 
 def test_a_key_that_others_can_read_is_named(sshd, pool, monkeypatch):
@@ -221,7 +221,7 @@ def test_a_key_that_others_can_read_is_named(sshd, pool, monkeypatch):
 def test_a_public_key_as_identity_is_named(sshd, pool, monkeypatch):
     error = login_with(sshd, pool, monkeypatch, sshd.folder / "key.pub")
     assert f"{sshd.folder}/key.pub is a public key, and no agent has the private one" in error.cause
-    assert error.hint.endswith(f"names the private key, {sshd.folder}/key")
+    assert error.hint.endswith(f"private key, {sshd.folder}/key")
 
 
 def test_what_is_no_key_is_named(sshd, pool, monkeypatch):

@@ -241,7 +241,7 @@ class Removal:
         nodes = {**self.site.nodes, name: SiteNode(name=name, address=address)}
         remote = reach.connected(session.pool, self.site.model_copy(update={"nodes": nodes}), name, session.wait)
         # Consul has the address that the node itself advertises, which could be that of another machine.
-        if not remote.seen or remote.seen.mark.node != name:
+        if not remote.machine or remote.machine.mark.node != name:
             hint = f"switch {name} off, then add --force-dead"
             raise Refused("identity", f"the machine at {address} is not {name}", hint)
         return Node(remote, wait=session.wait)

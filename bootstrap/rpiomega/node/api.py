@@ -1,4 +1,4 @@
-"""GET requests to the two services of a node: the Docker Engine over its socket, Consul over loopback."""
+"""GET requests to a node's Docker Engine (over its socket) and Consul agent (over loopback)."""
 
 from __future__ import annotations
 
@@ -11,32 +11,32 @@ from rpiomega.node.board import Board
 
 DOCKER = dockerd.SOCKET
 CONSUL_PORT = 8500
-SECONDS = dockerd.SECONDS
-ELECTION = 25.0  # seconds: managers elect 10 to 20 s after the last heartbeat (ElectionTick of `docker info`)
+TIMEOUT = dockerd.SECONDS
+ELECTION_TIMEOUT = 25.0  # seconds: managers elect 10 to 20 s after the last heartbeat (ElectionTick of `docker info`)
 
 
-def docker(board: Board, path: str, seconds: float = SECONDS) -> tuple[Any, str]:
-    """Ask the engine; return (decoded answer, "") or (None, the reason why there is none)."""
+def docker(board: Board, path: str, timeout: float = TIMEOUT) -> tuple[Any, str]:
+    """Query the Docker Engine; return (decoded response, "") or (None, error message)."""
     if not board.exists(DOCKER):
         return None, "the Docker Engine is not running"
-    return _get(dockerd.Connection(board.path(DOCKER), seconds), path, {})
+    return _get(dockerd.Connection(board.path(DOCKER), timeout), path, {})
 
 
 def docker_info(board: Board) -> tuple[Any, str]:
-    """Return `docker` of ``/info``; wait up to ELECTION seconds for an engine that answers other requests.
+    """Query ``/info`` like `docker`, but wait up to ELECTION_TIMEOUT seconds if the engine is otherwise responsive.
 
-    A manager asks the swarm's leader for a part of it. After the leader's power cut it is silent until the election.
+    A manager gets part of the response from the swarm leader, so after the leader fails it blocks until the election.
     """
     version, error = docker(board, "/version")
-    return docker(board, "/info", ELECTION) if version else (None, error)
+    return docker(board, "/info", ELECTION_TIMEOUT) if version else (None, error)
 
 
 def consul(board: Board, path: str) -> tuple[Any, str]:
-    """Ask the node's Consul agent with the node's own token; return the same as `docker`."""
+    """Query the local Consul agent with the node's token; the result is as for `docker`."""
     token = consul_agent.own_token(board.path(consul_agent.CONFIG))
     if not token:
         return None, "Consul is not configured"
-    return _get(http.client.HTTPConnection("127.0.0.1", CONSUL_PORT, timeout=SECONDS), path, {"X-Consul-Token": token})
+    return _get(http.client.HTTPConnection("127.0.0.1", CONSUL_PORT, timeout=TIMEOUT), path, {"X-Consul-Token": token})
 
 
 def _get(connection: http.client.HTTPConnection, path: str, headers: dict[str, str]) -> tuple[Any, str]:
@@ -53,7 +53,7 @@ def _get(connection: http.client.HTTPConnection, path: str, headers: dict[str, s
     try:
         return json.loads(text), ""
     except ValueError:
-        return None, f"no JSON in the answer: {text[:80]}"
+        return None, f"the response is not JSON: {text[:80]}"
 
 
 def _message(text: str) -> str:

@@ -1,4 +1,4 @@
-"""apt: installs packages that are missing, and names what prevents it."""
+"""Installs packages with apt, and explains its failures."""
 
 from __future__ import annotations
 
@@ -26,17 +26,17 @@ def missing(board: Board, packages: list[str]) -> list[str]:
 
 
 def install(board: Board, packages: list[str]) -> None:
-    """Install what is missing of `packages` (name or ``name=version``).
+    """Install the missing `packages` (name or ``name=version``).
 
-    Raise StepError naming the package source, the lock's holder, the missing space...
+    Raise StepError with the cause, such as an unreachable source, a held lock or a full disk.
     """
-    wanted = missing(board, packages)
-    if not wanted:
+    desired = missing(board, packages)
+    if not desired:
         return
     _ready(board)
     if _stale():
         update(board)
-    _install(board, wanted)
+    _install(board, desired)
 
 
 def change(board: Board, packages: list[str]) -> None:
@@ -45,13 +45,13 @@ def change(board: Board, packages: list[str]) -> None:
     _install(board, ["--allow-downgrades", "--allow-change-held-packages", *packages])
 
 
-def _install(board: Board, wanted: list[str]) -> None:
-    result = _apt(board, ["install", "--no-install-recommends", *wanted])
+def _install(board: Board, desired: list[str]) -> None:
+    result = _apt(board, ["install", "--no-install-recommends", *desired])
     if result.code and re.search("Unable to locate|404 +Not Found", result.output):
-        update(board)  # the mirror has moved on since the lists were fetched
-        result = _apt(board, ["install", "--no-install-recommends", *wanted])
+        update(board)  # the package lists are out of date
+        result = _apt(board, ["install", "--no-install-recommends", *desired])
     if result.code:
-        raise _error(f"installing {' '.join(word for word in wanted if word[0] != '-')}", result)
+        raise _error(f"installing {' '.join(word for word in desired if word[0] != '-')}", result)
 
 
 def update(board: Board) -> None:
@@ -73,7 +73,7 @@ def _stale() -> bool:
 
 
 def _ready(board: Board) -> None:
-    """Wait for other package managers, then finish what an interrupted one left."""
+    """Wait for other package managers to exit, then repair an interrupted dpkg run."""
 
     def free() -> tuple[bool, str]:
         for path in LOCKS:
@@ -82,12 +82,17 @@ def _ready(board: Board) -> None:
                 return False, f"{path} is held by {holder}"
         return True, ""
 
-    board.wait("the package manager's lock", free, LOCK_TIMEOUT, "wait for that process (first boot's updates?) to end")
+    board.wait(
+        "the package manager's lock",
+        free,
+        LOCK_TIMEOUT,
+        "wait for that process to exit; it may be the first-boot update",
+    )
     if apt_rules.interrupted():
         command = [*apt_rules.DPKG, "--configure", "-a"]
         result = board.shell.run(command, timeout=900, env=apt_rules.ENVIRONMENT, finish=True)
         if result.code:
-            raise _error("finishing an installation that was interrupted before", result)
+            raise _error("repairing an interrupted installation", result)
 
 
 def _holder(path: str) -> str:

@@ -29,7 +29,7 @@ def read_file(path: str) -> str | None:
 
 
 class Board:
-    """A board, or a folder that looks like one (`root`): then nothing but files below it is touched."""
+    """The running system, or a fixture tree at `root`; in that case only files below `root` are accessed."""
 
     def __init__(
         self,
@@ -38,14 +38,14 @@ class Board:
         cancelled: threading.Event | None = None,
         tell: Callable[..., object] | None = None,
     ):
-        """`log` takes lines for the node's log, `tell` an event (its name, then values) for the workstation."""
+        """`log` receives lines for the node's log; `tell` sends an event (name, then values) to the workstation."""
         self.root = root
         self.log = log or (lambda line: None)
         self.tell = tell or (lambda event, **values: None)
         self.cancelled = cancelled or threading.Event()
         self.acknowledged = threading.Event()  # set when the workstation has received the event `result`
         self.shell = Shell(self.log, self.cancelled)
-        self.shared: dict[str, Any] = {}  # what one step of a job leaves for the next
+        self.shared: dict[str, Any] = {}  # state shared by the steps of a job
 
     @property
     def live(self) -> bool:
@@ -53,7 +53,7 @@ class Board:
         return self.root == "/"
 
     def path(self, absolute: str) -> str:
-        """Return where an absolute path of the board is."""
+        """Return the real path of an absolute path on the board."""
         return absolute if self.live else os.path.join(self.root, absolute.lstrip("/"))
 
     def read(self, absolute: str) -> str | None:
@@ -61,7 +61,7 @@ class Board:
         return read_file(self.path(absolute))
 
     def exists(self, absolute: str) -> bool:
-        """Return whether there is something at the path."""
+        """Return whether the path exists; a dangling symbolic link counts."""
         return os.path.lexists(self.path(absolute))
 
     def glob(self, pattern: str) -> list[str]:
@@ -70,32 +70,32 @@ class Board:
         return found if self.live else ["/" + os.path.relpath(path, self.root) for path in found]
 
     def has(self, command: str) -> bool:
-        """Return whether a command is on the board."""
+        """Return whether a command is installed."""
         return self.live and shutil.which(command, path="/usr/sbin:/usr/bin:/sbin:/bin:/usr/local/bin") is not None
 
     def ask(self, argv: list[str], env: dict[str, str]) -> tuple[int, str]:
-        """Run a command that changes nothing; return its exit code and output (what `omega.core.dropin` needs)."""
+        """Run a read-only command; return its exit code and output, as `omega.core.dropin` expects."""
         result = self.shell.run(argv, env=env)
         return result.code, result.output
 
-    def in_force(self, path: str, hint: str = "") -> None:
-        """Raise StepError if a setting of our file `path` is not in force: which one, which file sets it instead.
+    def check_drop_in(self, path: str, hint: str = "") -> None:
+        """Raise StepError if another file overrides a setting of our drop-in `path`.
 
-        `hint`: what else the user can do, after "or".
+        `hint` is an alternative remedy that is appended to the error's hint.
         """
         try:
-            lost = dropin.overrides(path, self.ask, self.root)
+            overrides = dropin.overrides(path, self.ask, self.root)
         except ValueError as error:
             raise StepError(f"the settings of {path} cannot be read back: {error}", "see this node's log") from None
-        if lost:
-            raise StepError(lost[0].cause(path), f"{lost[0].hint(path)}{f', or {hint}' if hint else ''}")
+        if overrides:
+            raise StepError(overrides[0].cause(path), f"{overrides[0].hint(path)}{f', or {hint}' if hint else ''}")
 
     def wait(
         self, what: str, probe: Callable[[], tuple[Any, object]], timeout: float, hint: str, pause: float = 0.3
     ) -> Any:
-        """Return the first true value of `probe`, which returns (value, what it saw).
+        """Poll `probe`, which returns (value, status), and return its first true value.
 
-        Raise StepError naming `what`, the timeout and the last thing seen; Cancelled if cancelled.
+        Raise StepError with `what` and the last status after `timeout` seconds, or Cancelled.
         """
 
         def rest(seconds: float) -> None:
@@ -126,7 +126,7 @@ class Board:
 
     def container(self) -> bool:
         """Return whether the board is a container: it shares the host's kernel, clock and boot."""
-        # systemd writes its kind here at boot (systemd-detect-virt reads the same file).
+        # systemd writes the container type here at boot (systemd-detect-virt reads the same file).
         return bool((self.read("/run/systemd/container") or "").strip()) or self.exists("/.dockerenv")
 
     def free_mb(self, absolute: str) -> int:
@@ -145,7 +145,7 @@ class Board:
             raise StepError(f"{free} MB free at {absolute}, {what} needs {megabytes} MB", hint)
 
     def facts(self) -> dict[str, Any]:
-        """Return what the workstation needs to know before it decides anything."""
+        """Return the board's model, operating system, architecture, Python version and free space."""
         release = self.release()
         return {
             "hostname": platform.node(),

@@ -1,4 +1,4 @@
-"""The files a board's kernel command line comes from: where each kind of boot loader has it, and what generates it.
+"""Finds and edits the files that define the kernel command line, for each supported boot loader.
 
 Sources: /etc/kernel/postinst.d/z50-raspi-firmware of Debian's raspi-firmware (raspi-extra-cmdline), u-boot-update(8),
 flash-kernel(8), grub-mkconfig(8), docs.armbian.com (armbianEnv.txt), himport_r() of U-Boot (lib/hashtable.c), U-Boot's
@@ -24,15 +24,16 @@ FLASH = "/etc/default/flash-kernel"
 DEBIAN_EXTRA = "/etc/default/raspi-extra-cmdline"
 _DEBIAN_HOOK = "/etc/kernel/postinst.d/z50-raspi-firmware"
 _CHOSEN = "/proc/device-tree/chosen"
-MOVED = "DO NOT EDIT"  # what bookworm leaves in the place of a file that has moved to /boot/firmware
+MOVED = "DO NOT EDIT"  # bookworm leaves this text in place of a file that has moved to /boot/firmware
 
 
 @dataclass
 class BootFile:
-    """A file with kernel arguments. `edit(text)` returns its text with the flags; raises StepError if it cannot.
+    """A file that contains kernel arguments.
 
-    `generate` is the command that makes `derived`, the file the boot loader reads; both empty where that is `path`.
-    `line`: the file is one command line (cmdline.txt), not a list of settings.
+    :param edit: returns the text with the cgroup flags added, or raises StepError
+    :param generate: the command that generates `derived`, the file that the boot loader reads; empty if it reads `path`
+    :param line: whether the file is a single command line (cmdline.txt) rather than a list of settings
     """
 
     path: str
@@ -43,7 +44,7 @@ class BootFile:
 
 
 def find(board: Board) -> list[BootFile]:
-    """Return the boot files of a board; an empty list where none is known. Raise StepError if one is damaged."""
+    """Return the boot files of a board, or [] for an unknown boot loader. Raise StepError if a file is damaged."""
     folder = boot_folder(board)
     names = _names(board, folder) if folder else []
     if names:
@@ -62,24 +63,24 @@ def find(board: Board) -> list[BootFile]:
     if board.read(FLASH) is not None:
         return [_shell(board, FLASH, "", "LINUX_KERNEL_CMDLINE", "flash-kernel", "", "quiet")]
     if folder and board.read(f"{folder}/{firmware.CONFIG}"):
-        cause = f"{folder}/{firmware.CONFIG} names a file for the kernel's command line that is not there"
+        cause = f"{folder}/{firmware.CONFIG} refers to a kernel command line file that does not exist"
         raise StepError(cause, "correct `cmdline=` and `os_prefix=` in it, or the board will not start")
     return []
 
 
 def boot_folder(board: Board) -> str:
-    """Return where the boot partition of a Raspberry Pi is mounted; empty where there is none.
+    """Return the mount point of a Raspberry Pi's boot partition, or "" if there is none.
 
-    Raise StepError if it should be mounted and is not: the files in its folder are then not those that the board uses.
+    Raise StepError if it is not mounted: the board does not boot from the files under the empty mount point.
     """
     entries = filter(None, map(fstab.parse, (board.read("/etc/fstab") or "").splitlines()))
-    wanted = {posixpath.normpath(entry.folder) for entry in entries}
+    mount_points = {posixpath.normpath(entry.folder) for entry in entries}
     mounts = board.read("/proc/self/mountinfo")
     for folder in ("/boot/firmware", "/boot"):
         texts = [board.read(f"{folder}/{name}") for name in ("config.txt", "cmdline.txt")]
         moved = folder == "/boot" and any(MOVED in (text or "") for text in texts)
         mounted = mounts is None or re.search(rf"^\S+ \S+ \S+ \S+ {folder} ", mounts, re.MULTILINE)
-        if (folder == "/boot/firmware" and folder in wanted and not mounted) or moved:
+        if (folder == "/boot/firmware" and folder in mount_points and not mounted) or moved:
             cause = "the boot partition is not mounted at /boot/firmware, so its boot files cannot be changed"
             raise StepError(cause, "run `sudo mount /boot/firmware` on the board; see `findmnt --verify` if that fails")
         if any(text is not None for text in texts):
@@ -98,8 +99,8 @@ def edit_cmdline(text: str) -> str:
     """Return a cmdline.txt with the flags in the line the firmware passes on; raise StepError if there is none."""
     if not kernel_line.split(text)[1]:
         what = "contains NUL bytes where the command line should be" if "\0" in text else "is empty"
-        raise StepError(what, "write the line back (`cat /proc/cmdline` has it, or a copy beside the file), or the "
-                        "board will not start again")  # fmt: skip
+        hint = "restore the line from /proc/cmdline or a backup next to the file, or the board will not boot"
+        raise StepError(what, hint)
     return kernel_line.edit(text, kernel_line.add)
 
 
@@ -109,9 +110,9 @@ def edit_extra(text: str) -> str:
 
 
 def edit_armbian(text: str) -> str:
-    """Return armbianEnv.txt with the flags in the ``extraargs=`` that is effective (made if missing).
+    """Return armbianEnv.txt with the flags in the effective ``extraargs=``, which is added if missing.
 
-    U-Boot takes the last one; a space before ``=`` makes it another variable, ``#`` a comment: those stay.
+    U-Boot uses the last assignment. Comments are preserved, as is ``extraargs =``, which is a different variable.
     """
     lines = text.split("\n")
     given = [index for index, line in enumerate(lines) if re.match(r"[ \t]*extraargs=", line)]
@@ -133,18 +134,18 @@ def edit_extlinux(text: str) -> str:
 
     Raise StepError if that entry has none: U-Boot then takes the arguments from its own environment.
     """
-    lines, label, wanted = text.split("\n"), "", ""
+    lines, label, default = text.split("\n"), "", ""
     found: dict[str, int | None] = {}
     for index, line in enumerate(lines):
         word, rest = (line.split(None, 1) + ["", ""])[:2]
         if word.lower() == "default":
-            wanted = rest.strip()
+            default = rest.strip()
         elif word.lower() == "label":
             label = rest.strip()
             found.setdefault(label, None)
         elif word.lower() == "append" and label:
             found[label] = index
-    label = wanted if wanted in found else next(iter(found), "")
+    label = default if default in found else next(iter(found), "")
     at = found.get(label)
     if at is None:
         hint = f"add the kernel's arguments and {' '.join(kernel_line.FLAGS)} to that entry as a line `append ...`"
@@ -155,7 +156,7 @@ def edit_extlinux(text: str) -> str:
 
 
 def _uboot(board: Board) -> BootFile:
-    """Return the file from which u-boot-update makes extlinux.conf; without that program, extlinux.conf itself."""
+    """Return the source file of u-boot-update, or extlinux.conf itself if that program is not installed."""
     if not board.exists("/usr/sbin/u-boot-update"):
         return BootFile(EXTLINUX, edit_extlinux)
     kernel = "/etc/kernel/cmdline"
@@ -183,9 +184,9 @@ def _assigned(text: str, name: str) -> list[re.Match[str]]:
 
 
 def edit_variable(text: str, name: str, default: str = "") -> str:
-    """Return a file of shell variables with the flags in `name`, which is made with `default` if it is missing.
+    """Return a shell variable file with the flags in `name`, which is added with `default` if missing.
 
-    Raise StepError if the value is not one plain text: it is then shell code, which cannot be edited safely.
+    Raise StepError if the value is not a plain string, because shell code cannot be edited safely.
     """
     given = _assigned(text, name)
     if not given:

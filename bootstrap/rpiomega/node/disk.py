@@ -1,4 +1,4 @@
-"""A mounted file system, the partition below it and the disk below that, read from the kernel."""
+"""Reads the layout of a mounted file system, its partition and its disk from sysfs."""
 
 from __future__ import annotations
 
@@ -20,10 +20,15 @@ _LAYERS = {"LVM": "LVM", "CRYPT": "LUKS", "mpath": "multipath"}
 class Disk:
     """A mounted file system, its partition and its disk; all sizes are in bytes.
 
-    `device` contains the file system, and has the size `size`. `layer` is what is between it and the partition (LVM,
-    LUKS, RAID; empty for nothing). `below` is the partition: its `number` (0: the file system is on a whole disk), its
-    size `partition`, the free `room` behind it, the partitions `behind` it (`last`: there are none), and whether it is
-    `logical` (inside an extended partition).
+    :param kind: the file system type
+    :param device: the block device that contains the file system; `size` is its size
+    :param number: the partition number, or 0 if the disk is not partitioned
+    :param partition: the size of the partition, whose device is `below`
+    :param file_system: the size of the file system
+    :param room: the unallocated space after the partition
+    :param last: whether it is the last partition; otherwise `behind` lists the following partitions
+    :param layer: LVM, LUKS or RAID between the file system and the partition, or ""
+    :param logical: whether the partition is inside an extended partition
     """
 
     kind: str
@@ -43,7 +48,7 @@ class Disk:
 
 
 def find(mount: str) -> Disk | None:
-    """Return what is mounted at a path; None where no block device is below it (overlay, container, network)."""
+    """Return the layout of a mount point, or None if it has no block device (overlay, container, network)."""
     entry = _mounted(mount)
     if entry is None:
         return None
@@ -87,7 +92,7 @@ def _mounted(mount: str) -> tuple[str, str, str] | None:
 
 
 def _folder(number: str, _kind: str, source: str) -> str:
-    """Return the kernel's folder of a block device; empty if there is none. For btrfs, `source` names the device."""
+    """Return the sysfs directory of a block device, or "". For btrfs, `source` identifies the device."""
     if number.startswith("0:"):
         try:
             device = os.stat(source).st_rdev if source.startswith("/dev/") else 0
@@ -99,7 +104,7 @@ def _folder(number: str, _kind: str, source: str) -> str:
 
 
 def _base(folder: str) -> tuple[str, str]:
-    """Return (folder of the partition or disk at the bottom, what is on top of it)."""
+    """Return (sysfs directory of the underlying partition or disk, description of the layers above it)."""
     layer = ""
     while os.path.isdir(f"{folder}/slaves") and os.listdir(f"{folder}/slaves"):
         kinds = _LAYERS.get(_text(f"{folder}/dm/uuid").partition("-")[0], "device mapper")
@@ -131,9 +136,9 @@ def _is_dos(device: str) -> bool:
 
 
 def is_swap(device: str) -> bool:
-    """Return whether a device is used as swap, or has been prepared for it: its first page ends with a mark.
+    """Return whether a device is formatted as swap, which puts a signature at the end of its first page.
 
-    The board that prepared it may have had pages of another size (mkswap(8), --pagesize).
+    It may have been formatted with a different page size (mkswap(8), --pagesize).
     """
     with contextlib.suppress(OSError), open(device, "rb") as handle:
         start = handle.read(65536)

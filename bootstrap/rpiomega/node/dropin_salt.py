@@ -1,4 +1,4 @@
-"""Salt's settings as Salt itself reads them, and the files that overrule ours."""
+"""Reads Salt's effective configuration with Salt's own loader, and finds the files that override ours."""
 
 from __future__ import annotations
 
@@ -13,9 +13,8 @@ from rpiomega.node import salt_onedir, salt_pip
 from rpiomega.node.board import Board
 from rpiomega.node.errors import StepError
 
-TIMEOUT = 120.0  # seconds; an old board needs some twenty to import Salt
-# Keys that say which master a minion has and how it uses it. A file without any other keys is left from an earlier use
-# of the board.
+TIMEOUT = 120.0  # seconds; an old board needs about twenty to import Salt
+# Keys that select a minion's master and how it is used. A file with only these keys is left over from an earlier setup.
 LEFTOVER = {
     "append_domain",
     "file_client",
@@ -41,7 +40,7 @@ LEFTOVER = {
 # Runs in Salt's Python and reads the configuration as Salt does, but with `text` as the content of our file, which may
 # not exist yet. Salt reads the main file, default_include in the order of names, then `include`
 # (salt/config/__init__.py, minion_config).
-_ASK = """
+_QUERY = """
 import fnmatch, glob, json, logging, os, sys
 import salt.config as config
 logging.disable(logging.CRITICAL)
@@ -80,13 +79,15 @@ def python(board: Board, kind: str) -> str:
 
 
 def read(board: Board, program: str, role: str, ours: str, text: str | None, keys: list[str]) -> dict[str, Any]:
-    """Return what Salt reads: ``files`` ([path, its keys, {key: value}], in the order of reading) and ``values``.
+    """Return Salt's effective ``values``, and its ``files`` in read order, each as [path, all keys, {key: value}].
 
-    `role`: minion or master; `ours`: path of our file, with `text` in place of what is on the card (None: as it is);
-    `keys`: the settings asked for. Raise StepError if Salt cannot read a file, or does not read ours.
+    :param role: minion or master
+    :param ours: the path of our file; Salt reads `text` in its place unless `text` is None
+    :param keys: the settings to return
+    :raises StepError: if Salt cannot read a file, or does not include ours
     """
     asked = [role, board.path(f"/etc/salt/{role}"), board.path(ours), text, [*keys, "default_include"]]
-    result = board.shell.run([program, "-W", "ignore", "-c", _ASK, json.dumps(asked)], timeout=TIMEOUT)
+    result = board.shell.run([program, "-W", "ignore", "-c", _QUERY, json.dumps(asked)], timeout=TIMEOUT)
     lines = [line for line in result.output.splitlines() if line.startswith('{"files"')]
     if result.code or not lines:
         raise StepError(f"Salt cannot read /etc/salt/{role}: {result.last}", f"see `salt-{role} -l debug` on the board")
@@ -101,31 +102,31 @@ def read(board: Board, program: str, role: str, ours: str, text: str | None, key
     if text is not None and ours not in [path for path, _, _ in found["files"]]:
         pattern = found["values"]["default_include"]
         cause = f"Salt does not read {ours}: default_include in /etc/salt/{role} is {pattern}"
-        raise StepError(cause, f"take default_include out of /etc/salt/{role}, then run the bootstrap again")
+        raise StepError(cause, f"remove default_include from /etc/salt/{role}, then run the bootstrap again")
     return found
 
 
-def lost(found: dict[str, Any], keys: list[str], ours: str) -> list[Override]:
-    """Return those of `keys` that our file sets and that are not in force, each with the last file that sets it."""
-    wanted: dict[str, Any] = next((values for path, _, values in found["files"] if path == ours), {})
-    lacking = []
+def overrides(found: dict[str, Any], keys: list[str], ours: str) -> list[Override]:
+    """Return the `keys` of our file that are overridden, each with the last other file that sets it."""
+    desired: dict[str, Any] = next((values for path, _, values in found["files"] if path == ours), {})
+    overridden = []
     for key in keys:
         now = found["values"].get(key)
-        if key in wanted and not _has(now, wanted[key]):
-            # Lists of several files are put together, so it may be a file before ours.
+        if key in desired and not _has(now, desired[key]):
+            # Lists are concatenated across files, so the other file may be read before ours.
             by = [path for path, _, values in found["files"] if key in values and path != ours]
-            lacking.append(Override(key, _shown(wanted[key]), _shown(now), by[-1] if by else ""))
-    return lacking
+            overridden.append(Override(key, _shown(desired[key]), _shown(now), by[-1] if by else ""))
+    return overridden
 
 
-def leftovers(found: dict[str, Any], lacking: list[Override], ours: str) -> list[str]:
-    """Return the files read after ours that set a key of `lacking` and have no other keys than those of LEFTOVER.
+def leftovers(found: dict[str, Any], overridden: list[Override], ours: str) -> list[str]:
+    """Return the drop-ins that are read after ours, set a key of `overridden`, and contain only LEFTOVER keys.
 
-    The minion's main file is never one of them.
+    The minion's main configuration file is never included.
     """
     paths = [path for path, _, _ in found["files"]]
     after = found["files"][paths.index(ours) + 1 :] if ours in paths else []
-    keys, folder = {item.key for item in lacking}, os.path.dirname(ours)
+    keys, folder = {item.key for item in overridden}, os.path.dirname(ours)
     return [
         path
         for path, names, _ in after
@@ -133,25 +134,25 @@ def leftovers(found: dict[str, Any], lacking: list[Override], ours: str) -> list
     ]
 
 
-def refusal(item: Override, ours: str) -> StepError:
-    """Return the error for a setting that is not in force."""
+def override_error(item: Override, ours: str) -> StepError:
+    """Return the error for an overridden setting."""
     return StepError(item.cause(ours), f"{item.hint(ours)}, then run the bootstrap again")
 
 
 def retire(board: Board, path: str) -> str:
-    """Move a file out of the way, to a name that Salt does not read; return the new path."""
+    """Rename a file so that Salt ignores it; return the new path."""
     kept = files.free_name(path + KEPT, exists=board.exists)
     os.rename(board.path(path), board.path(kept))
     return kept
 
 
-def _has(now: Any, wanted: Any) -> bool:
-    """Return whether a setting is as wanted. A list may have more items at its end, a mapping more keys."""
-    if isinstance(wanted, dict):
-        return isinstance(now, dict) and all(_has(now.get(key), value) for key, value in wanted.items())
-    if isinstance(wanted, list):
-        return isinstance(now, list) and now[: len(wanted)] == wanted
-    return now == wanted
+def _has(now: Any, desired: Any) -> bool:
+    """Return whether a setting has the desired value. A list may have extra trailing items, a mapping extra keys."""
+    if isinstance(desired, dict):
+        return isinstance(now, dict) and all(_has(now.get(key), value) for key, value in desired.items())
+    if isinstance(desired, list):
+        return isinstance(now, list) and now[: len(desired)] == desired
+    return now == desired
 
 
 def _shown(value: Any) -> str:

@@ -1,7 +1,7 @@
-"""sshd's effective settings, as sshd itself reports them: in general and for each Match block.
+"""Reads sshd's effective settings, globally and for each Match block.
 
-`sshd -T` shows the values without a connection; those of a Match block need one in `-C` (sshd(8)). For a keyword the
-first value counts, and a Match block that fits goes before the general part (sshd_config(5)).
+`sshd -T` prints the global values, and those of a Match block for a connection given with `-C` (sshd(8)). The first
+value of a keyword wins, and a matching block takes precedence over the global section (sshd_config(5)).
 """
 
 from __future__ import annotations
@@ -25,12 +25,12 @@ _ALIASES = {
     "skeyauthentication": "kbdinteractiveauthentication",
 }
 _SAME = {"without-password": "prohibit-password"}
-_DEPTH = 16  # as sshd, which ends there
+_DEPTH = 16  # sshd's own limit on nested includes
 
 
 @dataclass(frozen=True)
 class Line:
-    """One setting: where it is, its keyword in small letters, its value, and the Match line above it (or empty)."""
+    """One setting: its location, lowercase keyword, value, and the enclosing Match condition ("" if global)."""
 
     file: str
     number: int
@@ -40,13 +40,13 @@ class Line:
 
     @property
     def place(self) -> str:
-        """Return where it is, for a person."""
+        """Return the setting's location for an error message."""
         inside = f" (Match {self.match})" if self.match else ""
         return f"{self.file} line {self.number}{inside}"
 
 
 def lines(path: str, match: str = "", depth: int = 0) -> Iterator[Line]:
-    """Yield the settings of a file in sshd's order, included files where they are included."""
+    """Yield the settings of a file in sshd's order, with included files expanded in place."""
     try:
         with open(path, encoding="utf-8", errors="replace") as handle:
             text = handle.read()
@@ -81,23 +81,27 @@ def includes(path: str, folder: str) -> bool:
     return any(os.path.dirname(os.path.join(FOLDER, word)) == folder for value in values for word in _words(value))
 
 
-def lost(
-    main: str, ours: str, run: Callable[[list[str], dict[str, str]], tuple[int, str]], user: str, wanted: dict[str, str]
+def overrides(
+    main: str,
+    ours: str,
+    run: Callable[[list[str], dict[str, str]], tuple[int, str]],
+    user: str,
+    desired: dict[str, str],
 ) -> list[Override]:
-    """Return the settings of our file that are not in force for every connection.
+    """Return the settings of our file that are overridden for at least one connection.
 
     :param main: sshd's configuration file; `ours`: our file
     :param run: function of (argv, env) that returns (exit code, output)
     :param user: a user who logs in; root is tried as well
-    :param wanted: keyword as written in our file -> value
-    :raises ValueError: sshd refuses its configuration; with its last line
+    :param desired: keyword as written in our file -> value
+    :raises ValueError: with sshd's message, if it rejects its configuration
     """
-    every, keys = list(lines(main)), {key.lower(): key for key in wanted}
+    every, keys = list(lines(main)), {key.lower(): key for key in desired}
     blocks = {line.match for line in every if line.match and line.keyword in keys}
     tries = [(block, found) for block in sorted(blocks) for found in [_of(block, user)] if found]
-    # These are last: if a Match block fits them, too, the loop below has reported it already.
+    # These come last, so an override by a Match block has already been attributed to that block.
     tries += [("", _connection(user=user)), ("", _connection(user="root"))]
-    lacking: dict[tuple[str, str], Override] = {}
+    overridden: dict[tuple[str, str], Override] = {}
     for block, connection in tries:
         code, output = run(["sshd", "-T", "-f", main, "-C", connection], {})
         if code:
@@ -105,12 +109,12 @@ def lost(
         shown = dict(line.lower().partition(" ")[::2] for line in output.splitlines())
         for keyword, key in keys.items():
             now = _SAME.get(shown.get(keyword, ""), shown.get(keyword, ""))
-            if now != wanted[key]:
+            if now != desired[key]:
                 by = _winner(every, keyword, block, ours)
-                if not by and any(named == key for named, _ in lacking):
+                if not by and any(named == key for named, _ in overridden):
                     continue
-                lacking.setdefault((key, by), Override(key, wanted[key], now or "", by))
-    return list(lacking.values())
+                overridden.setdefault((key, by), Override(key, desired[key], now or "", by))
+    return list(overridden.values())
 
 
 def _winner(every: list[Line], keyword: str, block: str, ours: str) -> str:
@@ -127,7 +131,7 @@ def _connection(
 
 
 def _of(block: str, user: str) -> str:
-    """Return a connection (for `sshd -T -C`) that fits a Match line, "" if its groups have no member on this board."""
+    """Return a connection spec for `sshd -T -C` that satisfies a Match line; "" if its groups have no members."""
     words, given = _words(block), {"user": user}
     names = {"user": "user", "host": "host", "address": "addr", "localaddress": "laddr", "localport": "lport"}
     if [word.lower() for word in words] == ["all"]:

@@ -1,4 +1,4 @@
-"""Files as they should be: compared, and written so that a power cut leaves the old or the new one, never half."""
+"""Desired file contents: diffs, and atomic writes that survive a power loss."""
 
 from __future__ import annotations
 
@@ -19,9 +19,9 @@ from rpiomega.node.step import Diff
 
 
 def write(path: str, text: str | bytes, mode: int | None = None, owner: tuple[int, int] | None = None) -> None:
-    """Replace a file whole: temporary file beside it, fsync, rename, fsync of the folder.
+    """Replace a file atomically: write a temporary file, fsync, rename, and fsync the directory.
 
-    Without `mode` and `owner` an existing file keeps its own; a new one gets 0644, root.
+    Without `mode` and `owner`, an existing file keeps its mode and owner; a new file gets 0644 and the current user.
     """
     data = text.encode("utf-8", "surrogateescape") if isinstance(text, str) else text
     path = os.path.realpath(path)
@@ -31,7 +31,7 @@ def write(path: str, text: str | bytes, mode: int | None = None, owner: tuple[in
         mode, owner = _kept(path, mode, owner)
         with replacing(path, functools.partial(_rename, data=data)) as stream:
             stream.write(data)
-            _give(stream.fileno(), mode, owner)
+            _set_attributes(stream.fileno(), mode, owner)
         with contextlib.suppress(OSError):  # FAT and overlay folders may refuse
             sync_folder(folder)
         edited.note(path, data)
@@ -56,7 +56,7 @@ def _kept(path: str, mode: int | None, owner: tuple[int, int] | None) -> tuple[i
     return kept, owner or (found.st_uid, found.st_gid)
 
 
-def _give(handle: int, mode: int, owner: tuple[int, int]) -> None:
+def _set_attributes(handle: int, mode: int, owner: tuple[int, int]) -> None:
     try:
         os.fchmod(handle, mode)
         os.fchown(handle, *owner)
@@ -82,7 +82,7 @@ def _rename(temporary: str, path: str, data: bytes) -> None:
 
 @dataclass
 class File:
-    """A file as it should be; `text` None means: absent. `owner` is ``user:group``."""
+    """A desired file; if `text` is None, the file must be absent. `owner` is ``user:group``."""
 
     path: str
     text: str | None
@@ -109,7 +109,7 @@ class File:
         return diff
 
     def apply(self, board: Board) -> bool:
-        """Write what differs; return whether anything did."""
+        """Write or remove the file if it differs; return whether it changed."""
         if not self.diff(board):
             return False
         if self.text is None:
@@ -125,9 +125,9 @@ class File:
         try:
             return pwd.getpwnam(user).pw_uid, grp.getgrnam(group).gr_gid
         except KeyError:
-            return None  # made by a package that is not there yet
+            return None  # the package that creates the user is not installed yet
 
 
-def apply_all(board: Board, wanted: list[File]) -> list[str]:
-    """Write all of `wanted` that differ; return the paths of those that did."""
-    return [file.path for file in wanted if file.apply(board)]
+def apply_all(board: Board, desired: list[File]) -> list[str]:
+    """Apply all files; return the paths of those that changed."""
+    return [file.path for file in desired if file.apply(board)]

@@ -17,11 +17,13 @@ _DEPTH = 8
 
 
 def command_lines(read: Callable[[str], str | None], model: str = "", booted_prefix: str | None = None) -> list[str]:
-    """Return the names of the files the firmware may take the command line from, relative to the boot partition.
+    """Return the files from which the firmware may read the command line, relative to the boot partition.
 
-    Usually one. Several where a condition in config.txt cannot be decided from here (a pin, a display, a serial
-    number; any model if `model` is empty), or where Ubuntu has new boot files that it will try at the next boot.
-    `read(name)` returns a file's text or None. `booted_prefix` is the ``os_prefix`` this system was started with.
+    There are several if a filter in config.txt cannot be evaluated (a pin, a display, a serial number, or any model if
+    `model` is empty), or if Ubuntu will try new boot files at the next boot.
+
+    :param read: returns a file's text, or None
+    :param booted_prefix: the ``os_prefix`` that the running system booted with
     """
     values = {"os_prefix": {""}, "cmdline": {DEFAULT}}
     given: set[str] = set()
@@ -31,7 +33,7 @@ def command_lines(read: Callable[[str], str | None], model: str = "", booted_pre
         prefixes = {booted_prefix}
     found = [_inside(prefix + name) for prefix in sorted(prefixes) for name in sorted(values["cmdline"])]
     found = [name for name in found if name and read(name) is not None]
-    # The firmware ignores a prefix that leads nowhere.
+    # The firmware ignores a prefix that does not exist.
     found = found or [name for name in sorted(values["cmdline"]) if read(name) is not None]
     # Ubuntu copies current/ to new/ when it installs a kernel; after its trial new/ becomes current/.
     waiting = [re.sub("^current/", "new/", name) for name in found if name.startswith("current/")]

@@ -1,4 +1,4 @@
-"""Where the formula is on the master."""
+"""The location of the formula on the master."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""fstab(5) by its fields, as getmntent(3) and systemd-fstab-generator(8) read it; edits keep all else to the byte."""
+"""Parses fstab(5) as getmntent(3) and systemd-fstab-generator(8) do; edits preserve all other bytes."""
 
 from __future__ import annotations
 

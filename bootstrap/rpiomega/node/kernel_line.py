@@ -1,4 +1,4 @@
-"""The kernel's command line as text of a boot file: which line counts, its words, and edits that touch nothing else.
+"""Parses the kernel command line in a boot file, and edits it while preserving all other content.
 
 Sources: next_arg() and parse_args() of the kernel (lib/cmdline.c, kernel/params.c) for words, quotes and ``--``;
 cgroup_disable() of kernel/cgroup/cgroup.c; raspberrypi/linux#6980 for the flags; k3s#3283 for the one line.
@@ -43,7 +43,7 @@ def holds(found: list[str], flag: str) -> bool:
 def add(line: str, flags: tuple[str, ...] = FLAGS) -> str:
     """Return a command line that has `flags`; every other word and the space between them stay.
 
-    ``memory`` goes from ``cgroup_disable=``. What follows ``--`` is for init and stays there.
+    ``memory`` is removed from ``cgroup_disable=``. What follows ``--`` is for init and stays there.
     """
     pairs, tail = _pairs(line)
     end = _end([word for _, word in pairs])
@@ -63,7 +63,7 @@ def add(line: str, flags: tuple[str, ...] = FLAGS) -> str:
 def replace(line: str, unwanted: Callable[[str], bool], new: str = "") -> str:
     """Return a command line without the words for which ``unwanted(word)`` is true, and with `new` among the rest.
 
-    `new` takes the place of the first word that goes, else it is the kernel's last word.
+    `new` replaces the first removed word, or else becomes the last kernel argument.
     """
     pairs, tail = _pairs(line)
     end = _end([word for _, word in pairs])
@@ -81,7 +81,7 @@ def replace(line: str, unwanted: Callable[[str], bool], new: str = "") -> str:
 
 
 def edit(text: str, change: Callable[[str], str]) -> str:
-    """Return a boot file's text with ``change(line)`` in the place of the line that counts; other lines stay."""
+    """Return a boot file's text with `change` applied to the effective line."""
     before, line, after = split(text)
     new = change(line)
     return text if new == line else before + new + (after or "\n")
@@ -115,7 +115,7 @@ def _end(found: list[str]) -> int:
 
 
 def _key(word: str) -> str:
-    # The kernel takes a dash for an underscore, and quotes around the whole word or its value.
+    # The kernel treats dashes as underscores, and accepts quotes around the word or its value.
     return word.strip('"').partition("=")[0].replace("-", "_")
 
 

@@ -1,4 +1,4 @@
-"""The mark of a board: its cluster and its node's name. A step writes it, the workstation reads it over SSH."""
+"""The marker file with a board's cluster and node name. A step writes it; the workstation reads it over SSH."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ if TYPE_CHECKING:
 PATH = "/etc/rpiomega/node.json"
 # The minion's configuration: it names the master, and identifies a minion that has no mark.
 MINION = "/etc/salt/minion.d/rpiomega.conf"
-# A shell's commands that print both, for `parse`.
+# A shell command that prints both files for `parse`.
 SHOW = f"cat {PATH} 2>/dev/null; echo; grep -s -e '^id:' -e '^master:' {MINION}; true"
 _ID = re.compile(r"^id:\s*'?([^'\n]+?)'?\s*$", re.MULTILINE)
 _MASTER = re.compile(r"^master:\s*'?([^'\s]+)'?\s*$", re.MULTILINE)
@@ -28,7 +28,7 @@ class Mark:
     master: str = ""
 
     def of(self, site: Any, name: str) -> bool:
-        """Return whether this is the mark of a site for its node `name`."""
+        """Return whether the mark identifies the node `name` of `site`."""
         if self.node != name:
             return False
         return self.cluster == site.cluster if self.cluster else self.master == site.master.address

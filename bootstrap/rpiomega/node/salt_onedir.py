@@ -21,9 +21,9 @@ from rpiomega.node.step import Diff
 
 SOURCES = f"{apt_sources.PARTS}/salt.sources"
 PREFERENCES = "/etc/apt/preferences.d/rpiomega-salt"
-# Former and present addresses of Salt's packages. Our entry replaces all others for them: those trust other keys, which
-# makes apt refuse every source (omega.core.apt_sources).
-PLACES = (
+# Past and present locations of Salt's packages. Our source replaces all entries for them, because entries with
+# different keys make apt reject every source (omega.core.apt_sources).
+KNOWN_LOCATIONS = (
     "repo.saltproject.io",
     "repo.saltstack.com",
     "archive.repo.saltproject.io",
@@ -32,7 +32,7 @@ PLACES = (
 KEYRING = "/etc/apt/keyrings/salt-archive-keyring.gpg"
 ARCHITECTURES = ("amd64", "arm64")
 PYTHON = "/opt/saltstack/salt/bin/python3"
-_ASK = """
+_QUERY = """
 import importlib.metadata, sys
 for name in sys.argv[1:]:
     try:
@@ -42,7 +42,7 @@ for name in sys.argv[1:]:
         pass
 """
 PROBE_TIMEOUT = 6.0
-_NETWORK = "check the board's network, or write `source: pip` in section salt of the site file"
+_NETWORK = "check the board's network, or set salt.source to pip in the site file"
 
 
 @dataclass(frozen=True)
@@ -55,7 +55,7 @@ class Repository:
 
 
 def reachable(uri: str) -> str:
-    """Return an empty string if the repository at `uri` answers, else why not."""
+    """Return "" if the repository at `uri` is reachable, otherwise the error message."""
     try:
         with urllib.request.urlopen(f"{uri.rstrip('/')}/dists/stable/InRelease", timeout=PROBE_TIMEOUT) as answer:
             return "" if answer.status == 200 else f"HTTP {answer.status}"
@@ -73,14 +73,14 @@ def installed(board: Board) -> str:
 
 
 def libraries(board: Board) -> set[str]:
-    """Return which of LIBRARIES Salt's Python finds. It is asked, because their folder differs between its releases."""
+    """Return the installed LIBRARIES. Salt's Python is queried because their directory differs between releases."""
     if not board.exists(PYTHON):
         return set()
-    return set(board.shell.run([board.path(PYTHON), "-c", _ASK, *LIBRARIES]).output.split()) & set(LIBRARIES)
+    return set(board.shell.run([board.path(PYTHON), "-c", _QUERY, *LIBRARIES]).output.split()) & set(LIBRARIES)
 
 
 class Onedir:
-    """The packages as they should be: release `version` ("3008" or "3008.3"), with the master or without."""
+    """Installs Salt's onedir packages in release `version` ("3008" or "3008.3"), optionally with the master."""
 
     def __init__(self, board: Board, version: str, master: bool, repository: Repository):
         self.board = board
@@ -103,54 +103,54 @@ class Onedir:
             diff.add(f"fetch the key {self.fingerprint} to {KEYRING}")
         for package in apt.missing(self.board, self.packages):
             diff.add(f"install {package} {self.version}")
-        have = installed(self.board)
-        if have and not self._fits(have):
-            diff.add(f"salt {have} -> {self.version}")
+        current = installed(self.board)
+        if current and not self._matches(current):
+            diff.add(f"salt {current} -> {self.version}")
         for library in sorted(set(LIBRARIES) - libraries(self.board)):
-            diff.add(f"install {library} beside Salt (salt-pip)")
+            diff.add(f"install {library} for Salt (salt-pip)")
         for path in salt_pip.links(self.board):
-            diff.add(f"remove the link {path}: it leads to another installation of Salt")
+            diff.add(f"remove the link {path}: it points to another installation of Salt")
         return diff
 
     def apply(self) -> None:
         """Install what is missing."""
         self.board.need_space("/", 700, "Salt")
         apt.install(self.board, ["ca-certificates"])
-        self._trust()
-        have = installed(self.board)
-        if have and not self._fits(have):
+        self._configure_repository()
+        current = installed(self.board)
+        if current and not self._matches(current):
             apt.change(self.board, self.packages)
         apt.install(self.board, self.packages)
-        # A new point release may bring a new Python and lose what was put beside it (salt#70513).
-        wanted = sorted(set(LIBRARIES) - libraries(self.board))
-        if wanted:
+        # A point release may bring a new Python, and lose the libraries installed for the old one (salt#70513).
+        desired = sorted(set(LIBRARIES) - libraries(self.board))
+        if desired:
             hint = "check that the board reaches the Python package index"
-            self.board.shell.must(["salt-pip", "install", *wanted], hint, timeout=600)
+            self.board.shell.must(["salt-pip", "install", *desired], hint, timeout=600)
         for path in salt_pip.links(self.board):
             os.unlink(self.board.path(path))
 
-    def _fits(self, version: str) -> bool:
+    def _matches(self, version: str) -> bool:
         return version == self.version or version.startswith(
             (f"{self.version}.", f"{self.version}-", f"{self.version}+")
         )
 
-    def _trust(self) -> None:
-        """Write key, source and pin; if apt refuses them, restore every file, so that apt goes on working."""
-        have, key = self._present()
-        wanted = {KEYRING: self._fetched() if key is None else key, PREFERENCES: self._pin().text}
+    def _configure_repository(self) -> None:
+        """Write the key, source and pin. If apt rejects them, restore every file so that apt keeps working."""
+        current, key = self._present()
+        desired = {KEYRING: self._fetch_key() if key is None else key, PREFERENCES: self._pin().text}
         change = self._sources()
-        wanted.update(change.files)
-        modes = change.modes(wanted, self.board.root)
-        before: dict[str, str | bytes | None] = {path: read_file(self.board.path(path)) for path in wanted}
-        before[KEYRING] = have
-        wanted = {path: text for path, text in wanted.items() if text != before[path]}
-        if not wanted:
+        desired.update(change.files)
+        modes = change.modes(desired, self.board.root)
+        before: dict[str, str | bytes | None] = {path: read_file(self.board.path(path)) for path in desired}
+        before[KEYRING] = current
+        desired = {path: text for path, text in desired.items() if text != before[path]}
+        if not desired:
             return
         try:
-            self._write(wanted, modes)
+            self._write(desired, modes)
             apt.update(self.board)
         except BaseException:
-            self._write({path: before[path] for path in wanted}, modes)
+            self._write({path: before[path] for path in desired}, modes)
             raise
         self.notes += change.remarks
 
@@ -161,7 +161,7 @@ class Onedir:
             else:
                 files.write(self.board.path(path), text, modes[path])
 
-    def _fetched(self) -> bytes:
+    def _fetch_key(self) -> bytes:
         try:
             with urllib.request.urlopen(self.key_url, timeout=30) as answer:
                 data = answer.read(1_000_000)
@@ -170,24 +170,24 @@ class Onedir:
         try:
             return openpgp.pinned(data, self.fingerprint)
         except openpgp.KeyFileError as error:
-            hint = "do not go on: a proxy, portal or attacker may have answered; compare with Salt's install guide"
+            hint = "a proxy, captive portal or attacker may have replied: compare the key with Salt's install guide"
             raise StepError(f"{self.key_url} is not Salt's signing key: {error}", hint) from None
 
     def _has_key(self) -> bool:
-        have, key = self._present()
-        return key is not None and have == key
+        current, key = self._present()
+        return key is not None and current == key
 
     def _present(self) -> tuple[bytes | None, bytes | None]:
-        """Return the keyring as it is, and as it should be if the pinned key is in it."""
+        """Return the current keyring, and the keyring reduced to the pinned key (None if it lacks that key)."""
         try:
             with open(self.board.path(KEYRING), "rb") as handle:
-                have = handle.read()
+                current = handle.read()
         except OSError:
             return None, None
         try:
-            return have, openpgp.pinned(have, self.fingerprint)
+            return current, openpgp.pinned(current, self.fingerprint)
         except openpgp.KeyFileError:
-            return have, None
+            return current, None
 
     def _sources(self) -> apt_sources.Change:
         """Return what has to change in apt's sources: ours is the only entry for Salt's packages."""
@@ -205,7 +205,7 @@ class Onedir:
             raise StepError(
                 f"{error.filename} cannot be read: {error.strerror}", "check the file and the card"
             ) from None
-        return apt_sources.replace(found, SOURCES, stanza, [self.uri], KEYRING, PLACES, self.board.exists)
+        return apt_sources.replace(found, SOURCES, stanza, [self.uri], KEYRING, KNOWN_LOCATIONS, self.board.exists)
 
     def _pin(self) -> File:
         text = (

@@ -1,6 +1,6 @@
-"""Salt in a virtual environment, for boards the project has no packages for.
+"""Installs Salt in a virtual environment, on boards for which Salt publishes no packages.
 
-One board of a kind builds it; all others unpack what that one built, at the very same path.
+One board of each platform builds the environment; the others unpack that build at the same path.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ LIBRARIES = ("docker", "py-consul")
 # Change this when a build of the same name would contain something else.
 REVISION = "1"
 BUILD_MB, UNPACK_MB = 1300, 500
-BUILD_TIMEOUT = 3600.0  # an old board compiles for long
+BUILD_TIMEOUT = 3600.0  # compiling is slow on old boards
 
 
 @dataclass(frozen=True)
@@ -60,7 +60,7 @@ def installed(board: Board) -> dict[str, Any]:
 
 
 class Pip:
-    """The environment as it should be. An `archive` (with its `sha256`) is unpacked instead of a build."""
+    """Installs the virtual environment: unpacks `archive` (verified by `sha256`) if given, otherwise builds it."""
 
     def __init__(self, board: Board, version: str, key: str, archive: str = "", sha256: str = "", pack: bool = False):
         self.board = board
@@ -75,9 +75,9 @@ class Pip:
     def check(self) -> Diff:
         """Return what is missing."""
         diff, found = Diff(), installed(self.board)
-        have = found.get("salt", "")
-        if have and not f"{have}.".startswith(f"{self.version}."):
-            diff.add(f"salt {have} -> {self.version}")
+        current = found.get("salt", "")
+        if current and not f"{current}.".startswith(f"{self.version}."):
+            diff.add(f"salt {current} -> {self.version}")
         if found.get("key") != self.name:
             how = "unpack a build of it" if self.archive else "build it"
             diff.add(f"install Salt {self.version} with {' and '.join(LIBRARIES)} to {self.home} ({how})")
@@ -91,13 +91,13 @@ class Pip:
     def apply(self) -> None:
         """Build or unpack, then switch the links over."""
         if not os.path.exists(f"{self.home}/{MARK}"):
-            shutil.rmtree(self.home, ignore_errors=True)  # what an interrupted run left
+            shutil.rmtree(self.home, ignore_errors=True)  # remove the remains of an interrupted run
             os.makedirs(HOME, exist_ok=True)
             if self.archive:
                 self._unpack()
             else:
                 self._build()
-            self._prove()
+            self._verify_build()
         former = self._linked(LINK)
         self._link(LINK, self.home)
         for command in COMMANDS:
@@ -112,7 +112,7 @@ class Pip:
         for path in glob.glob(f"{HOME}/*"):
             if path not in (self.home, former):
                 shutil.rmtree(path, ignore_errors=True)
-        for path in glob.glob(PACKED.format("*")):  # a workstation that was interrupted has not removed it
+        for path in glob.glob(PACKED.format("*")):  # left by an interrupted run
             os.unlink(path)
 
     def _build(self) -> None:
@@ -127,7 +127,7 @@ class Pip:
         try:
             hint = "see this node's log"
             self.board.shell.must([sys.executable, "-m", "venv", self.home], hint, timeout=300)
-            # A range: a mirror may not yet have what the very newest release pins.
+            # Use a range: a mirror may not yet have the pinned dependencies of the newest release.
             salt = f"salt=={self.version}" if "." in self.version else f"salt~={self.version}.0"
             command = [
                 f"{self.home}/bin/pip",
@@ -157,15 +157,15 @@ class Pip:
         os.rename(part, self.home)
         os.unlink(self.archive)
 
-    def _prove(self) -> None:
-        """Import what was installed, then mark it finished."""
+    def _verify_build(self) -> None:
+        """Check that the installed packages can be imported, then write the completion marker."""
         program = (
             "import consul, docker, salt.minion, salt.version; assert hasattr(consul, 'Consul');"
             "print('salt', salt.version.__version__)"
         )
         hint = "see this node's log; a damaged archive in the workstation's cache can be removed"
         result = self.board.shell.must([f"{self.home}/bin/python", "-W", "ignore", "-c", program], hint, timeout=180)
-        os.sync()  # before the mark: after a power cut, marked files must have their content
+        os.sync()  # before the marker, so that a power loss cannot leave a marked but incomplete build
         mark = {"key": self.name, "salt": result.last.split()[-1], "libraries": LIBRARIES}
         files.write(f"{self.home}/{MARK}", json.dumps(mark) + "\n")
 
@@ -187,7 +187,7 @@ class Pip:
         if self._linked(path) == target:
             return
         if os.path.isdir(path) and not os.path.islink(path):
-            raise StepError(f"{path} is a folder, not this bootstrap's link", f"move {path} away")
+            raise StepError(f"{path} is a directory, but must be a symbolic link", f"move {path} away")
         core_files.link(path, target)
 
 
@@ -211,7 +211,7 @@ def _error(result: Result) -> StepError:
         cause = "building Salt: the Python package index does not answer"
         return StepError(cause, "check the board's network, and sources.pip_index of the site file")
     if "CERTIFICATE_VERIFY_FAILED" in output:
-        cause = "building Salt: the Python package index has a certificate the board does not know"
+        cause = "building Salt: the Python package index has an untrusted certificate"
         return StepError(cause, "check the clock, and sources.ca_bundle of the site file")
     errors = [line.strip() for line in output.splitlines() if line.strip().lower().startswith("error:")]
     return StepError(f"building Salt: {errors[-1] if errors else result.last}", "see this node's log")

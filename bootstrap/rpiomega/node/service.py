@@ -1,4 +1,4 @@
-"""systemd: a unit as it should be, enabled, running, and restarted when what it runs has changed."""
+"""Keeps a systemd unit enabled and running, and restarts it when its program or configuration has changed."""
 
 from __future__ import annotations
 
@@ -12,9 +12,9 @@ from rpiomega.node.files import File
 from rpiomega.node.step import Diff
 
 MARK = "# Written by rpiomega.\n"
-# What a unit starts, by the kind of Salt's installation.
+# The program of a unit, by installation method.
 PROGRAMS = {"pip": "/opt/rpiomega/salt/bin/{}", "onedir": "/usr/bin/{}"}
-# A marker per unit: kept on the card, so that a restart still pending after a kill or power cut is not forgotten.
+# One marker file per unit, on disk so that a pending restart survives an interruption or power loss.
 PENDING = "/var/lib/rpiomega/restart-{}"
 
 
@@ -35,7 +35,7 @@ def check(board: Board, unit: str) -> Diff:
 
 
 def restart_later(board: Board, unit: str) -> None:
-    """Remember, before anything a unit runs or reads is changed, that it must be restarted afterwards."""
+    """Record that a unit must be restarted. Call this before changing its program or configuration."""
     files.write(board.path(PENDING.format(unit)), "")
 
 
@@ -52,11 +52,11 @@ def ensure(board: Board, unit: str) -> None:
         os.unlink(pending)
 
 
-def foreign(board: Board, unit: str, program: str) -> None:
-    """Raise StepError if systemd starts another program than `program` for a unit, naming the file that says so.
+def check_program(board: Board, unit: str, program: str) -> None:
+    """Raise StepError if a unit starts a program other than `program`; the error names the responsible file.
 
-    A unit of another installation in /etc/systemd/system goes before the package's, and a drop-in may exchange the
-    command (systemd.unit(5)).
+    A unit in /etc/systemd/system takes precedence over the packaged one, and a drop-in can replace ExecStart
+    (systemd.unit(5)).
     """
     if not board.has("systemctl"):
         return
@@ -67,13 +67,13 @@ def foreign(board: Board, unit: str, program: str) -> None:
     drop_ins = values.get("DropInPaths", "").split()
     by = [path for path in drop_ins if "ExecStart" in (board.read(path) or "")] or [values.get("FragmentPath", unit)]
     raise StepError(
-        f"{unit} starts {found[1]} instead of {program} ({by[-1]} says so)",
+        f"{unit} starts {found[1]} instead of {program} (set in {by[-1]})",
         f"remove that installation of Salt or move {by[-1]} away, then run the bootstrap again",
     )
 
 
 def unit_files(board: Board, kind: str, unit: str, description: str, command: str) -> list[File]:
-    """Return the unit as it should be: ours for Salt from pip; Salt's packages bring one, so ours is removed."""
+    """Return the desired unit file: ours for a pip installation, and none for packages, which ship their own."""
     path = f"/etc/systemd/system/{unit}"
     if kind == "pip":
         return [File(path, unit_text(description, command))]

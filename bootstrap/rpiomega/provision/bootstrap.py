@@ -19,7 +19,7 @@ from rpiomega.node.steps.clock import Clock
 from rpiomega.node.steps.cmdline import Cmdline
 from rpiomega.node.steps.formula import CA_BUNDLE, WIFI_SECRET, Formula
 from rpiomega.node.steps.hostname import Hostname
-from rpiomega.node.steps.inventory import Inventory, ReadInventory, SaltKind, SaltWanted, ServedFile
+from rpiomega.node.steps.inventory import Inventory, ReadInventory, SaltKind, SaltSpec, ServedFile
 from rpiomega.node.steps.machineid import Identity, ReadIdentity
 from rpiomega.node.steps.master import Master
 from rpiomega.node.steps.minion import Minion
@@ -27,7 +27,7 @@ from rpiomega.node.steps.salt import Salt
 from rpiomega.node.steps.sources import Sources
 from rpiomega.provision import formula, prepare, static_address
 from rpiomega.provision.keys import SILENT, UNSYNCED, Key, blame, compare, silent, unsynced
-from rpiomega.provision.preflight import Gate
+from rpiomega.provision.preflight import Preflight
 from rpiomega.provision.reboot import reboot
 from rpiomega.provision.salt_builds import Cache, default_folder
 from rpiomega.remote.bulk import Bulk, Row
@@ -70,7 +70,9 @@ class Bootstrap:
         self.keys: list[Key] = []
         self.reboots: dict[str, str] = {}
         self.identities = prepare.Identities()
-        self.gate = Gate(self.site, self.pool, session.wait, self.options.new_master, self.options.renew_identity)
+        self.preflight = Preflight(
+            self.site, self.pool, session.wait, self.options.new_master, self.options.renew_identity
+        )
         self._failed_builds: dict[str, list[str]] = {}
 
     def run(self, bulk: Bulk) -> bool:
@@ -81,7 +83,7 @@ class Bootstrap:
         self.identities.ask(
             self.pool, self.site, [node for name, node in self.site.nodes.items() if name not in bulk.rows]
         )
-        self.gate.open({name: row.log for name, row in bulk.rows.items()})
+        self.preflight.open({name: row.log for name, row in bulk.rows.items()})
         finished = bulk.run(self._node, self._stop)
         if finished and not self.session.dry_run and self.fingers and not self.master_finger.exception():
             self._compare(bulk)
@@ -103,7 +105,7 @@ class Bootstrap:
 
     def _steps(self, row: Row, node: SiteNode) -> None:
         row.start("ssh")
-        remote = self.gate.passed(row.name)
+        remote = self.preflight.passed(row.name)
         is_master = node is self.site.master
         done = self._job(remote, row, self._first_steps(node))
         if done[Hostname].status == "changed":
@@ -177,7 +179,7 @@ class Bootstrap:
             Clock(),
             Sources(site.sources.apt_proxy, site.sources.pip_index, ca),
             *prepare.steps(site),
-            ReadInventory(_salt_wanted(site), files, site.formula.branch),
+            ReadInventory(_salt_spec(site), files, site.formula.branch),
         ]
 
     def _ca_bundle(self) -> str:
@@ -196,7 +198,7 @@ class Bootstrap:
 
     def _salt(self, remote: Remote, row: Row, found: SaltKind, is_master: bool) -> list[Step[Any]]:
         """Return the steps that install Salt; first upload the build of another board of this kind, if there is one."""
-        wanted, name = _salt_wanted(self.site), found.key
+        wanted, name = _salt_spec(self.site), found.key
         step = Salt(found.kind, wanted.version, is_master, wanted.repository, name)
         if step.kind == "onedir" or found.installed or self.session.dry_run:
             return [step]
@@ -281,7 +283,7 @@ class Bootstrap:
     def _ask_master(self) -> None:
         """Learn the master's fingerprint when the master itself is not among the nodes of this run."""
         try:
-            inventory = self.session.master().step(ReadInventory(_salt_wanted(self.site)), dry_run=True)
+            inventory = self.session.master().step(ReadInventory(_salt_spec(self.site)), dry_run=True)
             self.master_finger.set_result(inventory.master_finger)
         except BaseException as error:  # noqa: BLE001 - raised in the workers that wait for the result
             if not self.master_finger.done():  # Ctrl-C has ended the wait for it
@@ -304,6 +306,6 @@ class Bootstrap:
                 bulk.rows.get(name, master).notes.append(UNSYNCED.format(name))
 
 
-def _salt_wanted(site: Site) -> SaltWanted:
+def _salt_spec(site: Site) -> SaltSpec:
     salt = site.salt
-    return SaltWanted(salt.version, salt.source, Repository(**salt.repository.model_dump()))
+    return SaltSpec(salt.version, salt.source, Repository(**salt.repository.model_dump()))

@@ -1,4 +1,4 @@
-"""The formula that this workstation has, as one file a board can fetch from."""
+"""Packs the workstation's checkout of the formula into a git bundle for the master."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from rpiomega.errors import NodeError
 
 @dataclass(frozen=True)
 class Formula:
-    """A git repository's HEAD: `commit` as the master gets it; `dirty`: there are uncommitted changes besides."""
+    """A checkout's HEAD. `commit`: the ID that the master receives; `dirty`: there are uncommitted changes."""
 
     root: Path
     commit: str
@@ -21,8 +21,8 @@ class Formula:
 
     def bundle(self, folder: Path, branch: str) -> Path:
         """Write HEAD as `branch` into a git bundle in `folder`; return its path. The repository is only read."""
-        bare, target = _aside(self.root, folder), folder / "formula.bundle"
-        commit = _without_past(self.root, bare) if self.shallow else self.commit
+        bare, target = _scratch_repository(self.root, folder), folder / "formula.bundle"
+        commit = _orphan_commit(self.root, bare) if self.shallow else self.commit
         _git(bare, "update-ref", f"refs/heads/{branch}", commit)
         _git(bare, "bundle", "create", "--quiet", str(target), f"refs/heads/{branch}")
         return target
@@ -36,11 +36,11 @@ def find(start: Path) -> Formula:
         commit = head(root)
         dirty = bool(_git(root, "status", "--porcelain", "--untracked-files=no"))
         shallow = _git(root, "rev-parse", "--is-shallow-repository") == "true"
-        # `git clone --filter` leaves out what older commits had.
+        # A partial clone (`git clone --filter`) lacks the objects of older commits.
         shallow = shallow or ".promisor=true" in _git(root, "config", "--list")
         if shallow:
             with tempfile.TemporaryDirectory(prefix="rpiomega-") as folder:
-                commit = _without_past(root, _aside(root, Path(folder)))
+                commit = _orphan_commit(root, _scratch_repository(root, Path(folder)))
     except NodeError as error:
         own = error.hint if "safe.directory" in error.hint else hint
         raise NodeError(f"no checkout of the formula at {start}: {error.cause}", own, "formula") from None
@@ -50,12 +50,12 @@ def find(start: Path) -> Formula:
 
 
 def head(root: Path) -> str:
-    """Return the commit that is checked out at `root`; of a shallow clone `Formula.commit` is another one."""
+    """Return the commit checked out at `root`. For a shallow clone it differs from `Formula.commit`."""
     return _git(root, "rev-parse", "HEAD")
 
 
-def _aside(root: Path, folder: Path) -> Path:
-    """Make a bare repository in `folder` that borrows the objects of `root`, for work that must not touch `root`."""
+def _scratch_repository(root: Path, folder: Path) -> Path:
+    """Create a bare repository in `folder` that borrows the objects of `root`, so that `root` is not modified."""
     bare = folder / "formula.git"
     _git(folder, "init", "--quiet", "--bare", str(bare))
     objects = (root / _git(root, "rev-parse", "--git-path", "objects")).resolve()
@@ -63,7 +63,7 @@ def _aside(root: Path, folder: Path) -> Path:
     return bare
 
 
-def _without_past(root: Path, bare: Path) -> str:
+def _orphan_commit(root: Path, bare: Path) -> str:
     """Create a commit of HEAD's files without parents; return its ID.
 
     A clone that lacks a part of the history cannot be fetched from. The same HEAD gives the same commit, so that a
@@ -81,4 +81,8 @@ def _git(folder: Path, *arguments: str, environment: dict[str, str] | None = Non
     try:
         return run(str(folder), *arguments, timeout=120, environment=environment)
     except GitFailed as error:
-        raise NodeError(f"`git {arguments[0]}`: {error}", error.hint or "see what git says there", "formula") from None
+        raise NodeError(
+            f"`git {arguments[0]}`: {error}",
+            error.hint or "run that command in the checkout to see the error",
+            "formula",
+        ) from None

@@ -1,8 +1,7 @@
-"""Decides whether a site file may be applied, by what the boards are now, before anything is changed on any of them.
+"""Checks the site file against the current state of the boards, before any board is changed.
 
-Some refusals are about one board (its key, its disk, its network): the others go on. Those in `refusals` are about the
-site file: with it the next `state.apply` would drain, rename or split what runs. Then no board is changed, and the
-master keeps the site file it has.
+A `Conflict` that is site-wide stops the whole run, because the next `state.apply` would drain, rename or split running
+nodes; the master then keeps its current site file. Any other conflict stops only the affected node.
 """
 
 from __future__ import annotations
@@ -10,6 +9,7 @@ from __future__ import annotations
 import threading
 import time
 from collections.abc import Callable, Iterable, Iterator
+from typing import NamedTuple
 
 from rpiomega.errors import NodeError, Stopped
 from rpiomega.node.mark import Mark
@@ -21,14 +21,20 @@ from rpiomega.remote.ssh_errors import SshError
 from rpiomega.site import Site
 from rpiomega.site.document import TOP, Document
 
-# Seconds that the others wait for a board which does not answer; they always wait for the master's own.
-LOOK_TIMEOUT = 20.0
+# Seconds that the other nodes wait for an unreachable board. They always wait for the master.
+PROBE_TIMEOUT = 20.0
 STEP = "site"
-AGAIN = "name it {0} in the site file again; to rename it, `rpiomega remove {0}` first"
 
 
-class Gate:
-    """Looks at all boards of a run at once, and decides once for all of them."""
+class Conflict(NamedTuple):
+    """The reason why a node is refused. If `site_wide`, the site file is refused for all nodes."""
+
+    error: NodeError
+    site_wide: bool
+
+
+class Preflight:
+    """Probes all boards of a run in parallel, and checks the site file against the results."""
 
     def __init__(self, site: Site, pool: Pool, wait: float, new_master: bool = False, renew: bool = False):
         self.site, self.pool, self.wait = site, pool, wait
@@ -41,12 +47,12 @@ class Gate:
         self._began = 0.0
 
     def open(self, logs: dict[str, Callable[[str], None]]) -> None:
-        """Begin to look at these nodes; `logs`: node -> where its log lines go."""
+        """Start probing the nodes in `logs`, which maps each node to its log function."""
         self._expected, self._began = set(logs), time.monotonic()
         for name, log in logs.items():
-            threading.Thread(target=self._look, args=(name, log), daemon=True).start()
+            threading.Thread(target=self._probe, args=(name, log), daemon=True).start()
 
-    def _look(self, name: str, log: Callable[[str], None]) -> None:
+    def _probe(self, name: str, log: Callable[[str], None]) -> None:
         try:
             remote = reach.board(self.pool, self.site, self.site.nodes[name], log, any_mark=True)
             remote.connect(self.wait)
@@ -61,9 +67,9 @@ class Gate:
             self._changed.notify_all()
 
     def passed(self, name: str) -> Remote:
-        """Wait until the boards were looked at; return the connection to this one.
+        """Wait for the probes, and return the connection to the node `name`.
 
-        Raise NodeError if the site file is refused, or this node; SshError if it cannot be reached.
+        Raise NodeError if the node or the site file is refused, SshError if the node is unreachable.
         """
         master = self.site.master.name
         with self._changed:
@@ -71,15 +77,15 @@ class Gate:
             if name in self._errors:
                 raise self._errors[name]
             self._until(lambda: master not in self._expected or master in self._known(), None)
-            left = max(self._began + LOOK_TIMEOUT - time.monotonic(), 0.0)
+            left = max(self._began + PROBE_TIMEOUT - time.monotonic(), 0.0)
             self._until(lambda: self._expected <= self._known(), left)
             found = refusals(self.site, self._found, self.new_master, self.renew)
-        whole = next((node for node, (_, all_of_it) in found.items() if all_of_it), "")
         if name in found:
-            raise found[name][0]
-        if whole:
-            cause = f"the site file is refused because of {whole}: {found[whole][0].cause}"
-            raise NodeError(cause, f"nothing was changed on any node; see {whole}", STEP)
+            raise found[name].error
+        for node, conflict in found.items():
+            if conflict.site_wide:
+                cause = f"the site file is refused because of {node}: {conflict.error.cause}"
+                raise NodeError(cause, f"no node was changed; see the error of {node}", STEP)
         return self._remotes[name]
 
     def _known(self) -> set[str]:
@@ -94,7 +100,7 @@ class Gate:
 
 
 def membership(remote: Remote) -> Membership:
-    """Return what a connected board belongs to."""
+    """Return the cluster membership of a connected board."""
     try:
         return Node(remote).step(ReadMembership(), dry_run=True)
     except SshError as error:
@@ -105,18 +111,18 @@ def membership(remote: Remote) -> Membership:
 
 def refusals(
     site: Site, found: dict[str, Membership], new_master: bool = False, renew: bool = False, leaving: Iterable[str] = ()
-) -> dict[str, tuple[NodeError, bool]]:
-    """Return node -> (why it is refused, whether that is about the site file as a whole).
+) -> dict[str, Conflict]:
+    """Return node -> its first conflict with the site file.
 
-    :param found: of the boards that answer
-    :param new_master: boards of another master or cluster may change to this one
-    :param renew: a board may carry the mark of another node: its card is a copy
-    :param leaving: nodes that are being removed, so they may be missing in the site file
+    :param found: node -> membership, for the reachable boards
+    :param new_master: allow boards of another master or cluster to join this master
+    :param renew: allow a board with another node's mark, because its SD card is a copy
+    :param leaving: nodes that are being removed, and may therefore be missing from the site file
     """
-    made: dict[str, tuple[NodeError, bool]] = {}
+    conflicts: dict[str, Conflict] = {}
 
-    def refuse(name: str, cause: str, hint: str, whole: bool = True) -> None:
-        made.setdefault(name, (NodeError(cause, hint, STEP), whole))
+    def refuse(name: str, cause: str, hint: str, site_wide: bool = True) -> None:
+        conflicts.setdefault(name, Conflict(NodeError(cause, hint, STEP), site_wide))
 
     for name, data in found.items():
         for cause, hint in _served(site, name, data, new_master, set(leaving)):
@@ -124,24 +130,24 @@ def refusals(
         for other, theirs in found.items():
             if other != name and theirs.start == data.start:
                 hint = f"correct the `host` or `address` of {name} or {other}"
-                refuse(name, f"it is the same board as {other}", hint)
+                refuse(name, f"{name} is the same board as {other}", hint)
         if not renew:
             for cause, hint in _renamed(site, name, data, found):
                 refuse(name, cause, hint)
-        finger = found[site.master.name].master_finger if site.master.name in found else None
-        if not new_master and finger is not None and data.cached_master not in ("", finger):
-            ours = finger or "not made yet"
+        fingerprint = found[site.master.name].master_finger if site.master.name in found else None
+        if not new_master and fingerprint is not None and data.cached_master not in ("", fingerprint):
+            ours = fingerprint or "not generated yet"
             cause = f"this minion belongs to another master (key {data.cached_master}, ours is {ours})"
-            hint = "if it is meant to change, run the bootstrap for it with --new-master"
-            if not finger and _moved(site, data):
+            hint = "to move it to this master, run the bootstrap with --new-master"
+            if not fingerprint and _moved(site, data):
                 new = site.master.name
                 hint = f"`rpiomega move-master {new}` makes {new} the master; else give that role to the old one again"
-            refuse(name, cause, hint, whole=name == site.master.name)
-    return made
+            refuse(name, cause, hint, site_wide=name == site.master.name)
+    return conflicts
 
 
 def _moved(site: Site, data: Membership) -> bool:
-    """Return whether a board of this cluster has another of its nodes as Salt master than the site file says."""
+    """Return whether a board of this cluster uses a different node as Salt master than the site file specifies."""
     others = [node.address for node in site.nodes.values() if node.name != site.master.name]
     return data.cluster == site.cluster and data.master in others
 
@@ -155,18 +161,18 @@ def _served(site: Site, name: str, data: Membership, new_master: bool, leaving: 
     cluster, nodes = str(body.get("cluster", "")), body.get("nodes")
     if cluster != site.cluster:
         if not new_master:
-            hint = f"write `cluster: {cluster}` again; to make its boards a new cluster, give --new-master"
-            yield f"it is the master of the cluster {cluster}, the site file is that of {site.cluster}", hint
+            hint = f"set `cluster: {cluster}` again, or create a new cluster from its boards with --new-master"
+            yield f"{name} is the master of the cluster {cluster}, but the site file is for {site.cluster}", hint
         return
     if name != site.master.name:
         if not new_master:
-            hint = f"`rpiomega move-master {site.master.name}` moves it; else give the role master to {name} again"
-            yield f"it is the master of this cluster, the site file gives that role to {site.master.name}", hint
+            hint = f"run `rpiomega move-master {site.master.name}`, or give the master role back to {name}"
+            yield f"{name} is the master of this cluster, but the site file gives that role to {site.master.name}", hint
         return
-    for gone in nodes if isinstance(nodes, dict) else ():
-        if gone not in site.nodes and gone in data.accepted and gone not in leaving:
-            hint = f"`rpiomega remove {gone}` takes it out in good order; otherwise write it into the site file again"
-            yield f"{gone} is not in the site file any more, but the master still has its key", hint
+    for removed in nodes if isinstance(nodes, dict) else ():
+        if removed not in site.nodes and removed in data.accepted and removed not in leaving:
+            hint = f"run `rpiomega remove {removed}`, or add the node to the site file again"
+            yield f"{removed} is not in the site file any more, but the master still has its key", hint
 
 
 def _renamed(site: Site, name: str, data: Membership, found: dict[str, Membership]) -> Iterator[tuple[str, str]]:
@@ -176,13 +182,14 @@ def _renamed(site: Site, name: str, data: Membership, found: dict[str, Membershi
     if known in ("", name):
         return
     if data.swarm:
-        cause = f"this board is {known}, a member of the swarm, and cannot become {name} while it is one"
-        yield cause, f"{AGAIN.format(known)}; if its card is a copy of {known}'s, --renew-identity"
+        hint = f"name it {known} in the site file again, or run `rpiomega remove {known}` before renaming it"
+        cause = f"this board is {known}, a member of the swarm, and cannot become {name}"
+        yield cause, f"{hint}; if its card is a copy of {known}'s, add --renew-identity"
         return
     if known not in site.nodes or not mark.of(site, known):
         return
     theirs = found.get(known)
     if theirs and theirs.node == known and theirs.start != data.start:
-        return  # the card of this board is a copy of that one's
-    hint = f"give {name} and {known} a `host` each, where they are now; if its card is a copy, --renew-identity"
+        return  # this board's SD card is a copy of the other's
+    hint = f"set `host` of {name} and {known} to their current addresses; if its card is a copy, add --renew-identity"
     yield f"this board is {known}, not {name}", hint

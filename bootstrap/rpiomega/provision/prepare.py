@@ -1,4 +1,4 @@
-"""A board before Salt: disk, identity, swap, time zone, locale, SSH. The steps are on the board, the order is here."""
+"""Prepares a board for Salt: runs the steps for disk, identity, swap, time zone, locale and SSH."""
 
 from __future__ import annotations
 
@@ -35,19 +35,19 @@ def steps(site: Site) -> list[Step[Any]]:
 
 
 class Identities:
-    """Who has which machine-id and SSH host keys. The first to claim one keeps it; the next is the copy."""
+    """Detects duplicate machine-ids and SSH host keys. The first node to claim an identity keeps it."""
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
-        self._held: dict[str, Identity] = {}
-        self._asked: list[threading.Thread] = []
+        self._identities: dict[str, Identity] = {}
+        self._threads: list[threading.Thread] = []
 
     def ask(self, pool: Pool, site: Site, nodes: list[SiteNode]) -> None:
-        """Ask nodes that are not part of this run, in the background; one that does not answer is left out."""
+        """Read the identities of nodes outside this run in the background; unreachable nodes are skipped."""
         for node in nodes:
             thread = threading.Thread(target=self._ask, args=(pool, site, node), daemon=True)
             thread.start()
-            self._asked.append(thread)
+            self._threads.append(thread)
 
     def _ask(self, pool: Pool, site: Site, node: SiteNode) -> None:
         try:
@@ -57,34 +57,34 @@ class Identities:
         except (NodeError, Stopped):
             return
         with self._lock:
-            self._held[node.name] = data
+            self._identities[node.name] = data
 
     def claim(self, name: str, own: Identity) -> dict[str, str]:
-        """Return what `name` must renew: ``machine_id`` and ``host_keys`` -> the node that has the same.
+        """Return the duplicates that `name` must regenerate: ``machine_id`` or ``host_keys`` -> the other node.
 
-        Raise NodeError where the copy is a member of a swarm and the other one is not: then that one must renew.
+        Raise NodeError if this node is a swarm member and the other is not, because the other must then regenerate.
         """
-        for thread in self._asked:
+        for thread in self._threads:
             thread.join(timeout=OTHERS_TIMEOUT)
         with self._lock:
             found = {}
-            for other, held in self._held.items():
-                if own.machine_id and held.machine_id == own.machine_id:
+            for other, identity in self._identities.items():
+                if own.machine_id and identity.machine_id == own.machine_id:
                     found["machine_id"] = other
-                if set(held.host_keys.values()) & set(own.host_keys.values()):
+                if set(identity.host_keys.values()) & set(own.host_keys.values()):
                     found["host_keys"] = other
             for other in found.values():
-                if own.swarm and not self._held[other].swarm:
-                    cause = f"its card and that of {other} are copies, and this one is a member of a swarm"
-                    hint = f"`rpiomega bootstrap {other}` first, which gives {other} an identity of its own"
+                if own.swarm and not self._identities[other].swarm:
+                    cause = f"{name} has the same identity as {other}, and is a member of a swarm"
+                    hint = f"run `rpiomega bootstrap {other}` first, to give {other} a new identity"
                     raise NodeError(cause, hint, "machineid")
             if not found:
-                self._held[name] = own
+                self._identities[name] = own
             return found
 
 
 def renew(node: Node, same: dict[str, str], force: bool, dry_run: bool = False) -> Outcome[list[str]]:
-    """Give a copied board an identity of its own, and remember its new host keys here."""
+    """Regenerate a cloned board's identity, and update known_hosts with its new host keys."""
     outcome = node.steps([MachineId(**same, force=force)], dry_run)[MachineId]
     if outcome.result:
         known_hosts.replace(node.remote, outcome.result)
@@ -129,7 +129,7 @@ def renamed(remote: Remote, name: str) -> Remote:
 
 
 def prove_key(remote: Remote) -> bool:
-    """Return whether a login over a new connection works with a public key alone."""
+    """Return whether public key authentication works on a new connection."""
     line = remote.argv("true")
     # ssh takes the first value of an option.
     line[1:1] = [
@@ -145,5 +145,7 @@ def prove_key(remote: Remote) -> bool:
             line, stdin=subprocess.DEVNULL, capture_output=True, timeout=CONNECT_TIMEOUT * 3, check=False
         )
     except subprocess.TimeoutExpired:
-        raise SshError("timeout", f"{remote.at} did not answer within {CONNECT_TIMEOUT * 3} s", "again later") from None
+        raise SshError(
+            "timeout", f"{remote.at} did not answer within {CONNECT_TIMEOUT * 3} s", "try again later"
+        ) from None
     return done.returncode == 0

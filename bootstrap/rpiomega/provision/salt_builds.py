@@ -1,4 +1,4 @@
-"""Builds of Salt this workstation keeps, so that no board builds what another one has built."""
+"""The workstation's cache of Salt builds, so that each platform is built only once."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from pathlib import Path
 from rpiomega import paths
 from rpiomega.errors import NodeError
 
-KEPT = 8  # builds: one for each release of Salt, architecture and release of the system
+MAX_BUILDS = 8  # one build per combination of Salt release, architecture and OS release
 ABANDONED = 86400  # seconds after which a partial file belongs to an interrupted run
 
 
@@ -30,7 +30,7 @@ class Build:
 
 
 class Cache:
-    """Folder of builds by name; `lock(name)` lets one node build while the others wait for it."""
+    """A directory of builds by name. `lock(name)` lets one node build while the others wait."""
 
     def __init__(self, folder: Path):
         self.folder = folder
@@ -41,20 +41,20 @@ class Cache:
         return self._locks[name]
 
     def get(self, name: str) -> Build | None:
-        """Return a kept build, None if there is none or it is damaged."""
+        """Return a cached build, or None if it is missing or damaged."""
         archive, about = self._paths(name)
         try:
             build = Build(archive, json.loads(about.read_text(encoding="utf-8"))["sha256"])
             if _sha256(archive) != build.sha256:
                 return None
             with contextlib.suppress(PermissionError):  # another user's folder
-                os.utime(archive)  # used now: `_forget` goes by it
+                os.utime(archive)  # `_evict` evicts by modification time
             return build
         except (OSError, ValueError, KeyError):
             return None
 
     def put(self, name: str, sha256: str, fetch: Callable[[Path], None]) -> Build:
-        """Store the build that `fetch(path)` writes to a path; delete old ones (see KEPT).
+        """Store the build that `fetch(path)` writes to a path; delete old ones (see MAX_BUILDS).
 
         Raise NodeError if it arrives damaged.
         """
@@ -70,14 +70,14 @@ class Cache:
         finally:
             Path(part).unlink(missing_ok=True)
         about.write_text(json.dumps({"sha256": sha256}) + "\n", encoding="utf-8")
-        self._forget()
+        self._evict()
         return Build(archive, sha256)
 
-    def _forget(self) -> None:
-        """Delete the least recently used builds beyond KEPT, and partial files of interrupted runs."""
-        with contextlib.suppress(FileNotFoundError):  # another run forgets them, too
+    def _evict(self) -> None:
+        """Delete the least recently used builds beyond MAX_BUILDS, and partial files of interrupted runs."""
+        with contextlib.suppress(FileNotFoundError):  # a concurrent run may delete them first
             used = sorted(self.folder.glob("*.tar.gz"), key=lambda path: path.stat().st_mtime)
-            for archive in used[:-KEPT]:
+            for archive in used[:-MAX_BUILDS]:
                 for path in self._paths(archive.name.removesuffix(".tar.gz")):
                     path.unlink(missing_ok=True)
             for part in self.folder.glob("*.part"):

@@ -1,4 +1,4 @@
-"""Runs the board's part (`rpiomega.node`) over SSH: one zipapp, one job in, events out. `Node` is its interface."""
+"""Runs `rpiomega.node` on a board over SSH: sends the zipapp and a job, and reads events. Used by `Node`."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ from rpiomega.remote.ssh import Remote, SshError, classify
 
 # Exit codes of the launcher, for errors before Python runs on the board.
 NO_SUDO, NO_PYTHON, NO_SPACE = 91, 92, 93
-# `launcher` puts assignments of the variables in capitals before it. sudo passes no environment on, so `env` does.
+# `launcher` prepends the uppercase variables. sudo clears the environment, so `env` sets it again.
 # /dev/shm is in memory: a card that is full or read-only can still be examined.
 LAUNCHER = r"""
 umask 077
@@ -62,7 +62,7 @@ def launcher(size: int, install: bool) -> str:
 
 @functools.cache
 def zipapp() -> bytes:
-    """Return the board's part as a zip archive Python can run. The same sources give the same bytes."""
+    """Return `rpiomega.node` as a reproducible zipapp."""
     package, formula = Path(rpiomega.__file__).parent, Path(omega.__file__).parent
     sources = {"__main__.py": package / "node" / "__main__.py"}
     for root, folder in ((package, "node"), (formula, "core")):
@@ -90,7 +90,7 @@ def _line(job: dict[str, Any]) -> bytes:
 def _send(process: subprocess.Popen[bytes], data: bytes) -> None:
     """Write to the standard input of a launcher: first the zipapp, then the job."""
     assert process.stdin
-    with contextlib.suppress(OSError, ValueError):  # ssh ended, and says why; or `hang_up` has closed it
+    with contextlib.suppress(OSError, ValueError):  # ssh has exited and reports why, or `hang_up` closed the pipe
         process.stdin.write(data)
         process.stdin.flush()
 
@@ -110,7 +110,7 @@ def run(
     :raises NodeError: a step failed; SshError if the connection did; Stopped if the user cancelled
     """
     install = not dry_run and any(step.locks for step in steps)
-    process = remote.start(launcher(len(zipapp()), install), looks=dry_run or read_only)
+    process = remote.start(launcher(len(zipapp()), install), read_only=dry_run or read_only)
     errors: list[bytes] = []
     reader = threading.Thread(
         target=lambda: errors.append(process.stderr.read() if process.stderr else b""), daemon=True
@@ -142,7 +142,7 @@ def run(
 def _listen(
     process: subprocess.Popen[bytes], begin: Callable[[], None], on_event: Callable[[dict[str, Any]], None]
 ) -> tuple[list[dict[str, Any]], NodeError | None]:
-    """Call `begin` once the board's part waits for its job; return (the ``done`` events, the error)."""
+    """Call `begin` when the agent is ready for its job; return (the ``done`` events, the error)."""
     done, failed = [], None
     for line in process.stdout or ():
         try:
@@ -180,4 +180,4 @@ def _launch_error(code: int, stderr: str, remote: Remote) -> SshError:
         return SshError("space", f"nothing can be written to /dev/shm or /tmp ({last})", hint)
     if code == 255:
         return classify(stderr, remote.at, remote.pool.settings)
-    return SshError("other", f"the board's part ended with exit code {code} ({last})", "see this node's log")
+    return SshError("other", f"the agent on the board exited with code {code} ({last})", "see this node's log")

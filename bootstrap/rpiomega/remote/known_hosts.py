@@ -1,4 +1,4 @@
-"""Reads and writes known_hosts files: the host keys of a name, and the keys of a board under all its names."""
+"""Reads and updates known_hosts files."""
 
 from __future__ import annotations
 
@@ -37,12 +37,12 @@ def forget(name: str, path: str) -> None:
 
 
 def remember_address(remote: Remote, address: str) -> None:
-    """Store the host key of a connected board for `address`, too, in place of an older key of another machine.
+    """Store a connected board's host key for `address` as well, replacing any previous key.
 
-    The caller has to know that this board has the address.
+    The caller must have verified that the board has this address.
     """
-    shown = remote.effective()
-    alias, paths = ssh_config.known_as(shown), remote.files(shown)
+    config = remote.effective()
+    alias, paths = ssh_config.known_as(config), remote.files(config)
     name = ssh_config.known_as(remote.effective(address))
     if alias == name or not paths:
         return
@@ -57,11 +57,11 @@ def remember_address(remote: Remote, address: str) -> None:
 
 def replace(remote: Remote, public: list[str]) -> None:
     """Replace a board's keys by `public` (lines "type key"), under every name it is reached at."""
-    shown = remote.effective()
+    config = remote.effective()
     # A board is known by its alias in ssh_config, by the name it was reached at, and by its address.
     names = {ssh_config.known_as(remote.effective(at)) for at in {remote.at, *remote.destinations}}
-    names.add(ssh_config.known_as(shown))
-    path = remote.files(shown)[0]
+    names.add(ssh_config.known_as(config))
+    path = remote.files(config)[0]
     with remote.pool.known_hosts_lock:
         for name in sorted(names):
             forget(name, path)

@@ -1,8 +1,8 @@
-"""Finds the machine that is a node. Its address alone is no proof, because another machine may have it today.
+"""Connects to a node and verifies its identity, because another machine may have taken its address.
 
-A node is reached at its `host`, and at its `address` once it has moved there. The address counts only where the machine
-there shows the host key of `host`, or where it has this site's mark for this node (`rpiomega.node.mark`). Each command
-connects through this module, so none of them works on a machine that only happens to have the address.
+A node is reached at its `host`, or at its `address` once it has moved there. The machine at the address is accepted
+only if it presents the host key of `host`, or has this site's mark for the node (`rpiomega.node.mark`). All commands
+connect through this module.
 """
 
 from __future__ import annotations
@@ -19,17 +19,17 @@ from rpiomega.remote.ssh import Pool, Remote
 from rpiomega.remote.ssh_errors import SshError
 from rpiomega.site import Node, Site
 
-# Prints the identity of the boot, in a line that cannot be the output of a login script, then the mark. Every machine
-# with an SSH server has these commands.
-LOOK = (
-    f"printf 'rpiomega-look %s %s\\n' \"$(cat /proc/sys/kernel/random/boot_id)\" "
+# Prints the boot identity, with a prefix that sets it apart from login script output, and then the mark. Uses only
+# commands that every machine has.
+IDENTIFY = (
+    f"printf 'rpiomega-boot %s %s\\n' \"$(cat /proc/sys/kernel/random/boot_id)\" "
     f"\"$(cut -d' ' -f22 /proc/1/stat)\"; {marks.SHOW}"
 )
 
 
 @dataclass(frozen=True)
-class Seen:
-    """A machine that accepted the login. `start`: the identity of its boot, which no other machine has."""
+class Machine:
+    """A machine that accepted the login. `start` is its boot identity, which is unique."""
 
     start: str
     mark: marks.Mark
@@ -37,21 +37,22 @@ class Seen:
 
 @dataclass(frozen=True)
 class Probe:
-    """The machine at an address. `finger`: fingerprint of its host key, "" if nothing answers.
+    """The result of probing an address.
 
-    `seen`: None if it did not accept the login; `error`: why not.
+    :param fingerprint: the host key's fingerprint, or "" if nothing answered
+    :param machine: the machine, or None if the login failed with `error`
     """
 
-    finger: str = ""
-    seen: Seen | None = None
+    fingerprint: str = ""
+    machine: Machine | None = None
     error: SshError | None = None
 
 
-def seen(text: str) -> Seen:
-    """Return what the output of `LOOK` says of a machine."""
+def parse_machine(text: str) -> Machine:
+    """Parse the output of `IDENTIFY`."""
     lines = text.splitlines()
-    start = next((line for line in lines if line.startswith("rpiomega-look ")), "")
-    return Seen(start, marks.parse(text))
+    start = next((line for line in lines if line.startswith("rpiomega-boot ")), "")
+    return Machine(start, marks.parse(text))
 
 
 def board(
@@ -59,12 +60,12 @@ def board(
 ) -> Board:
     """Return the connection to a node of a site, not connected yet.
 
-    :param any_mark: also accept a machine with the mark of another node: a copied card has it, and the bootstrap and
-        the doctor judge that themselves
+    :param any_mark: also accept a machine with another node's mark, as on a copied SD card; bootstrap and doctor
+        evaluate the mark themselves
     """
     found = Board(pool, node.destinations, log, site=site, node=node, any_mark=any_mark)
     pool.add(found)
-    found.carry()
+    found.inherit_host_settings()
     return found
 
 
@@ -77,17 +78,17 @@ def connected(pool: Pool, site: Site, name: str, wait: float, log: Callable[[str
 
 @dataclass
 class Board(Remote):
-    """A node over SSH. `seen`: what is known of the machine, once connected."""
+    """An SSH connection to a node. `machine` identifies the machine once it is connected."""
 
     site: Site = None  # type: ignore[assignment]
     node: Node = None  # type: ignore[assignment]
     any_mark: bool = False
-    seen: Seen | None = None
+    machine: Machine | None = None
 
-    def carry(self) -> None:
-        """Use the settings that ssh_config has for the node's `host` (port, jump host, key) for its address, too.
+    def inherit_host_settings(self) -> None:
+        """Apply the ssh_config settings of the node's `host` (port, jump host, key) to its address as well.
 
-        Not where ssh_config has settings for the address itself, nor where a ProxyCommand leads to one machine only.
+        Skipped if ssh_config has settings for the address itself, or a ProxyCommand with a fixed target.
         """
         host, address = self.node.host, self.node.address
         if not host or host == address or ssh_config.fixed_proxy(self._owner(host)):
@@ -97,7 +98,7 @@ class Board(Remote):
             self.via = {address: host}
 
     def answering(self, timeout: float, errors: list[SshError]) -> str:
-        """Return the destination at which the node is (see the module), "" if it does not answer.
+        """Return the destination at which the node was identified, or "" if it is unreachable.
 
         :raises SshError: another machine has its address
         """
@@ -109,23 +110,25 @@ class Board(Remote):
         with ThreadPoolExecutor(1) as other:
             probing = other.submit(self._probe, address, timeout)
             try:
-                mine = self._look(host, timeout, errors)
-                there = probing.result()
+                at_host = self._identify(host, timeout, errors)
+                at_address = probing.result()
             except KeyboardInterrupt:
                 self.pool.cancel()  # otherwise the end of this block waits for the probe
                 raise
-        at, cause = choose(self.node.name, self.site, mine, there, self._proven(host, address, there, mine, timeout))
+        at, cause = choose(
+            self.node.name, self.site, at_host, at_address, self._proven(host, address, at_address, at_host, timeout)
+        )
         if cause:
-            raise SshError("identity", cause, self._hint(mine))
+            raise SshError("identity", cause, self._hint(at_host))
         if at == "address":
-            if mine and there.seen and mine.start != there.seen.start:
-                self.pool.warn(f"{host} is another machine now than {self.node.name}: delete its `host`")
+            if at_host and at_address.machine and at_host.start != at_address.machine.start:
+                self.pool.warn(f"{host} is no longer {self.node.name}: delete its `host` from the site file")
             return self._first([address], timeout, errors)
-        if mine:
-            self._refuse_other(host, mine)
+        if at_host:
+            self._check_mark(host, at_host)
             return host
-        if there.error:
-            errors.append(there.error)
+        if at_address.error:
+            errors.append(at_address.error)
         return self._renamed(host, timeout)
 
     def _renamed(self, host: str, timeout: float) -> str:
@@ -137,44 +140,46 @@ class Board(Remote):
         if not host.endswith(".local") or host == renamed:
             return ""
         self.via = {**self.via, renamed: host}
-        there = self._probe(renamed, timeout)
-        at, _ = choose(self.node.name, self.site, None, there, self._proven(host, renamed, there, None, timeout))
-        if there.finger and at == "address":
-            self.seen = there.seen
+        at_address = self._probe(renamed, timeout)
+        at, _ = choose(
+            self.node.name, self.site, None, at_address, self._proven(host, renamed, at_address, None, timeout)
+        )
+        if at_address.fingerprint and at == "address":
+            self.machine = at_address.machine
             return renamed
         return ""
 
     def _first(self, destinations: list[str], timeout: float, errors: list[SshError]) -> str:
         for at in destinations:
-            found = self._look(at, timeout, errors)
+            found = self._identify(at, timeout, errors)
             if not found:
                 continue
-            self._refuse_other(at, found)
-            self.seen = found
+            self._check_mark(at, found)
+            self.machine = found
             return at
         return ""
 
-    def _look(self, at: str, timeout: float, errors: list[SshError]) -> Seen | None:
+    def _identify(self, at: str, timeout: float, errors: list[SshError]) -> Machine | None:
         try:
-            self.seen = seen(self.ask(LOOK, at, timeout))
+            self.machine = parse_machine(self.ask(IDENTIFY, at, timeout))
         except SshError as error:
             errors.append(error)
             return None
-        return self.seen
+        return self.machine
 
-    def _refuse_other(self, at: str, found: Seen) -> None:
+    def _check_mark(self, at: str, found: Machine) -> None:
         name = found.mark.node
         if self.any_mark or name in ("", self.node.name) or not found.mark.of(self.site, name):
             return
         if name in self.site.nodes:
-            hint = f"give {self.node.name} and {name} a `host` each: where they are reached now"
+            hint = f"set `host` of {self.node.name} and {name} to their current addresses"
             raise SshError("identity", f"{at} is {name}, not {self.node.name}", hint)
 
     def _same_key(self, host: str, address: str) -> bool:
         """Return whether known_hosts proves that both are one machine: a key in common, and no two of the same type."""
         keys = [
-            known_hosts.keys(ssh_config.known_as(shown), self.files(shown) + ssh_config.files(shown, "global"))
-            for shown in (self.effective(host), self.effective(address))
+            known_hosts.keys(ssh_config.known_as(config), self.files(config) + ssh_config.files(config, "global"))
+            for config in (self.effective(host), self.effective(address))
         ]
         kinds = [kind for kind, _ in keys[0] | keys[1]]
         return bool(keys[0] & keys[1]) and len(kinds) == len(set(kinds))
@@ -197,53 +202,51 @@ class Board(Remote):
             **ssh_config.no_key_command(),
         }
         try:
-            found, error = seen(self.ask(LOOK, address, timeout, options)), None
+            found, error = parse_machine(self.ask(IDENTIFY, address, timeout, options)), None
         except SshError as failure:
             found, error = None, failure
         return Probe(known_hosts.fingerprint(file) if file.exists() else "", found, error)
 
-    def _proven(self, host: str, address: str, there: Probe, mine: Seen | None, timeout: float) -> bool:
+    def _proven(self, host: str, address: str, at_address: Probe, at_host: Machine | None, timeout: float) -> bool:
         """Return whether the machine at the address has the host key of `host`; False if `host` is another machine."""
-        if not there.finger or (mine and there.seen and mine.start != there.seen.start):
+        if not at_address.fingerprint or (at_host and at_address.machine and at_host.start != at_address.machine.start):
             return False
-        shown = self.effective(host)
-        asked = Remote(self.pool, [address], self.log, alias=ssh_config.known_as(shown), via=self.via)
+        config = self.effective(host)
+        asked = Remote(self.pool, [address], self.log, alias=ssh_config.known_as(config), via=self.via)
         try:
             asked.ask("true", address, timeout, {"ControlMaster": "no", "ControlPath": "none"})
         except SshError as error:
             return error.kind == "auth"  # the host key comes before the login
         return True
 
-    def _hint(self, mine: Seen | None) -> str:
+    def _hint(self, at_host: Machine | None) -> str:
         name, host, address = self.node.name, self.node.host, self.node.address
-        if mine:
-            return f"give {name} an address that nobody has, or take {address} from that machine"
+        if at_host:
+            return f"give {name} an unused address, or free {address} on that machine"
         return (
             f"if the machine at {address} is {name}, delete `host: {host}` from the site file; else give {name} an "
-            f"address that nobody has"
+            f"unused address"
         )
 
 
-def choose(name: str, site: Site, mine: Seen | None, there: Probe, proven: bool) -> tuple[str, str]:
-    """Return at which of its two places the node is: ("host" or "address", ""), or ("", why at neither).
+def choose(name: str, site: Site, at_host: Machine | None, at_address: Probe, proven: bool) -> tuple[str, str]:
+    """Decide where the node is: return ("host", ""), ("address", ""), or ("", the reason why it is at neither).
 
-    :param mine: the machine at the node's `host`; None if it did not accept the login
-    :param there: the machine at the node's address
-    :param proven: whether that one has the host key of `host`
+    :param at_host: the machine at the node's `host`; None if the login failed
+    :param at_address: the machine at the node's address
+    :param proven: whether the machine at the address has the host key of `host`
     """
-    if not there.finger:
+    if not at_address.fingerprint:
         return "host", ""
-    own = there.seen and there.seen.mark.node == name and there.seen.mark.of(site, name)
+    own = at_address.machine and at_address.machine.mark.node == name and at_address.machine.mark.of(site, name)
     if proven or own:
         return "address", ""
     node = site.nodes[name]
     who = f"{node.address} is in use by another machine"
-    mark = there.seen.mark if there.seen else None
+    mark = at_address.machine.mark if at_address.machine else None
     other = mark.node if mark else ""
     if mark and other in site.nodes and other != name and mark.of(site, other):
         who = f"{node.address} is in use by {other}"
-    elif not mine:
-        who = (
-            f"{node.host} does not let us in, and {node.address} is in use by a machine that is not known to be {name}"
-        )
-    return "", f"{who} (host key {there.finger})"
+    elif not at_host:
+        who = f"{node.host} is unavailable, and {node.address} is in use by a machine that is not known to be {name}"
+    return "", f"{who} (host key {at_address.fingerprint})"

@@ -1,4 +1,4 @@
-"""The system's OpenSSH: the owner's configuration, agent, known hosts and jump hosts work as they are."""
+"""SSH connections through the system's OpenSSH, so the user's configuration, agent and jump hosts apply."""
 
 from __future__ import annotations
 
@@ -18,27 +18,27 @@ from omega.core.polling import TimedOut, until
 from rpiomega.errors import NodeError, Stopped
 from rpiomega.remote import ssh_config, ssh_key
 from rpiomega.remote.ssh_config import Settings
-from rpiomega.remote.ssh_errors import SshError, behind, classify, weightiest
+from rpiomega.remote.ssh_errors import SshError, classify, classify_jump, most_relevant
 
 __all__ = ["Pool", "Remote", "Settings", "SshError", "classify", "shell"]
 
 CONNECT_TIMEOUT = 8
-# Seconds between two keepalives, and how many may be unanswered. A busy board answers within this minute.
+# Seconds between keepalives, and how many may go unanswered. A busy board replies within this minute.
 ALIVE_INTERVAL, ALIVE_COUNT = 10, 6
 PAUSE = 1.0
-FORGETS = (
-    "ssh_config keeps no host keys of {at} (UserKnownHostsFile): another machine that answers there later would not be "
-    "noticed; name a file in users.known_hosts of the site file"
+NO_HOST_KEYS_WARNING = (
+    "ssh_config stores no host keys for {at} (UserKnownHostsFile), so a different machine at that address would go "
+    "unnoticed; set users.known_hosts in the site file"
 )
 
 
 def shell(*words: str) -> str:
-    """Return a command for a remote POSIX shell: each word arrives as it is, whatever characters it has."""
+    """Quote and join words into a command for a remote POSIX shell."""
     return shlex.join(words)
 
 
-# Options for a connection that does not use the shared one.
-ALONE: dict[str, object] = {"ControlMaster": "no", "ControlPath": "none", "ControlPersist": "no"}
+# Options for a connection that bypasses multiplexing.
+NO_MULTIPLEXING: dict[str, object] = {"ControlMaster": "no", "ControlPath": "none", "ControlPersist": "no"}
 
 
 class Pool:
@@ -63,10 +63,10 @@ class Pool:
         alias: str = "",
         via: dict[str, str] | None = None,
     ) -> Remote:
-        """Return a Remote for a machine that is at one of `destinations`, asked in this order.
+        """Return a Remote for a machine at one of `destinations`, which are tried in order.
 
-        :param alias: the name in known_hosts whose host key it must show
-        :param via: destination -> the host whose settings in ssh_config (port, jump host, key) are used for it
+        :param alias: the known_hosts name whose host key the machine must present
+        :param via: destination -> the host whose ssh_config settings (port, jump host, key) apply to it
         """
         return self.add(Remote(self, destinations, log, alias=alias, via=via or {}))
 
@@ -81,7 +81,7 @@ class Pool:
         return Path(self.folder, "known_hosts")
 
     def owner(self, line: tuple[str, ...]) -> dict[str, list[str]]:
-        """Return `ssh_config.effective` of an ssh command line; ssh is called once for each line."""
+        """Return `ssh_config.effective` for an ssh command line, cached."""
         if line not in self._owners:
             self._owners[line] = ssh_config.effective(list(line))
         return self._owners[line]
@@ -95,10 +95,10 @@ class Pool:
         self._warn(text)
 
     def cancel(self) -> None:
-        """Ask all running commands to end. A board first finishes what must not be interrupted."""
+        """Cancel all running commands. A board first completes any operation that must not be interrupted."""
         self.stop.set()
         for remote in self._remotes:
-            remote.hang_up(looks=True)
+            remote.hang_up(read_only=True)
 
     def rest(self, seconds: float) -> None:
         """Sleep; raise Stopped if the user stops meanwhile."""
@@ -133,7 +133,7 @@ class Remote:
     alias: str = ""
     via: dict[str, str] = field(default_factory=dict)
     _running: list[subprocess.Popen[bytes]] = field(default_factory=list)
-    _looking: list[subprocess.Popen[bytes]] = field(default_factory=list)  # of those, what changes nothing on the board
+    _read_only: list[subprocess.Popen[bytes]] = field(default_factory=list)  # the read-only subset
 
     def argv(
         self, *command: str, at: str = "", timeout: float = CONNECT_TIMEOUT, options: dict[str, object] | None = None
@@ -141,11 +141,11 @@ class Remote:
         """Return the ssh command line for a remote shell command.
 
         :param timeout: seconds to wait for a connection
-        :param options: settings of ssh_config instead of those used otherwise
+        :param options: ssh options that override the defaults
         """
         at = at or self.at or self.destinations[0]
-        shown = self._owner(at)
-        strict = ssh_config.value(shown, "stricthostkeychecking") in ("true", "yes") or self.alias
+        config = self._owner(at)
+        strict = ssh_config.value(config, "stricthostkeychecking") in ("true", "yes") or self.alias
         values: dict[str, object] = {
             "BatchMode": "yes",
             "ConnectTimeout": max(2, round(timeout)),
@@ -158,8 +158,8 @@ class Remote:
             "LogLevel": "ERROR",
             **ssh_config.plain(),
         }
-        if self._keeps_nothing(shown):
-            self.pool.warn(FORGETS.format(at=at))
+        if self._discards_host_keys(config):
+            self.pool.warn(NO_HOST_KEYS_WARNING.format(at=at))
             values["UserKnownHostsFile"] = ssh_config.path_value(self.pool.private_hosts)
         elif self.pool.settings.known_hosts:
             values["UserKnownHostsFile"] = ssh_config.path_value(self.pool.settings.known_hosts)
@@ -193,49 +193,48 @@ class Remote:
         return self.pool.owner((*line, "--", destination))
 
     def effective(self, at: str = "") -> dict[str, list[str]]:
-        """Return the owner's settings for a destination, with the name whose host key it must show."""
-        shown = self._owner(at or self.at or self.destinations[0])
-        return shown | {"hostkeyalias": [self.alias]} if self.alias and at in ("", self.at) else shown
+        """Return the user's ssh_config settings for a destination, including our HostKeyAlias."""
+        config = self._owner(at or self.at or self.destinations[0])
+        return config | {"hostkeyalias": [self.alias]} if self.alias and at in ("", self.at) else config
 
-    def files(self, shown: dict[str, list[str]]) -> list[str]:
+    def files(self, config: dict[str, list[str]]) -> list[str]:
         """Return the files of known hosts for a destination with these settings; the first one is written to."""
-        if self._keeps_nothing(shown):
+        if self._discards_host_keys(config):
             return [str(self.pool.private_hosts)]
-        return [str(self.pool.settings.known_hosts)] if self.pool.settings.known_hosts else ssh_config.files(shown)
+        return [str(self.pool.settings.known_hosts)] if self.pool.settings.known_hosts else ssh_config.files(config)
 
-    def _keeps_nothing(self, shown: dict[str, list[str]]) -> bool:
+    def _discards_host_keys(self, config: dict[str, list[str]]) -> bool:
         own = self.pool.settings.known_hosts
-        return str(own) == "/dev/null" if own else ssh_config.forgets(shown)
+        return str(own) == "/dev/null" if own else ssh_config.discards_host_keys(config)
 
     def moved(self, *addresses: str) -> Remote:
         """Return a Remote for the same machine at one of these addresses: the same settings, the same host key."""
-        shown, destination = self.effective(), self.via.get(self.at, self.at)
-        via = {} if ssh_config.fixed_proxy(shown) else dict.fromkeys(addresses, destination)
-        return self.pool.remote(list(addresses), self.log, alias=ssh_config.known_as(shown), via=via)
+        config, destination = self.effective(), self.via.get(self.at, self.at)
+        via = {} if ssh_config.fixed_proxy(config) else dict.fromkeys(addresses, destination)
+        return self.pool.remote(list(addresses), self.log, alias=ssh_config.known_as(config), via=via)
 
     def connect(self, timeout: float) -> str:
-        """Wait until SSH answers at one of the destinations; return that one.
+        """Wait until the login succeeds at one of the destinations; return that destination.
 
-        A board that is down or still booting is asked again until `timeout` seconds have passed; anything else
-        (key, login, host key, another machine) is an error at once. Raise SshError.
+        Retry for `timeout` seconds, then raise the most relevant SshError. An identity mismatch is raised immediately.
         """
         deadline = time.monotonic() + timeout
         errors: list[SshError] = []
 
         def answered() -> str:
-            patience = min(CONNECT_TIMEOUT, deadline - time.monotonic()) if errors else CONNECT_TIMEOUT
+            attempt_timeout = min(CONNECT_TIMEOUT, deadline - time.monotonic()) if errors else CONNECT_TIMEOUT
             errors.clear()
-            at = self.answering(patience, errors)
+            at = self.answering(attempt_timeout, errors)
             if not at:
-                raise weightiest(errors)
+                raise most_relevant(errors)
             return at
 
         def rest(seconds: float) -> None:
-            self.log(f"waiting for SSH at {' or '.join(self.destinations)}: {weightiest(errors).cause}")
+            self.log(f"waiting for SSH at {' or '.join(self.destinations)}: {most_relevant(errors).cause}")
             self.pool.rest(seconds)
 
         def failure(_late: TimedOut) -> SshError:
-            error, waited = weightiest(errors), f" (waited {timeout:.0f} s)" if timeout else ""
+            error, waited = most_relevant(errors), f" (waited {timeout:.0f} s)" if timeout else ""
             return SshError(error.kind, error.cause + waited, error.hint)
 
         self.at = until(answered, timeout, pause=PAUSE, failure=failure, sleep=rest)
@@ -253,26 +252,26 @@ class Remote:
         return ""
 
     def ask(self, command: str, at: str, timeout: float, options: dict[str, object] | None = None) -> str:
-        """Return what a command prints at a destination. Raise SshError if the connection fails, or the command."""
+        """Return the output of a command at a destination. Raise SshError if the connection or the command fails."""
         line = self.argv(command, at=at, timeout=timeout, options=options)
-        # The connection may be open and the login still take long, on a board that has just booted.
+        # On a board that has just booted, the login can be slow even though the connection is open.
         result = self._run(line, None, timeout + CONNECT_TIMEOUT * 2)
         if not result.returncode:
             return result.stdout.decode(errors="replace")
-        stderr, settings, shown = result.stderr.decode(errors="replace"), self.pool.settings, self._owner(at)
-        error = classify(stderr, at, settings, self.alias or ssh_config.known_as(shown))
-        jump = ssh_config.jump(shown)
+        stderr, settings, config = result.stderr.decode(errors="replace"), self.pool.settings, self._owner(at)
+        error = classify(stderr, at, settings, self.alias or ssh_config.known_as(config))
+        jump = ssh_config.jump(config)
         if jump and error.kind == "lost":
             # Over a shared connection ssh does not print the error of the jump host.
-            line = self.argv(command, at=at, timeout=timeout, options={**(options or {}), **ALONE})
+            line = self.argv(command, at=at, timeout=timeout, options={**(options or {}), **NO_MULTIPLEXING})
             again = self._run(line, None, timeout + CONNECT_TIMEOUT * 2)
             if not again.returncode:
                 return again.stdout.decode(errors="replace")
-            # A ProxyCommand may end without a word, as a rule because it does not reach the board.
+            # A ProxyCommand may exit without a message, usually because it cannot reach the board.
             silent = SshError("silent", error.cause, error.hint)
-            error = behind(jump, again.stderr.decode(errors="replace"), at, settings) or silent
-        said = error.kind == "auth" and ssh_key.explain(stderr, self.argv(at=at), at, settings.user)
-        raise SshError("auth", *said) if said else error
+            error = classify_jump(jump, again.stderr.decode(errors="replace"), at, settings) or silent
+        explanation = error.kind == "auth" and ssh_key.explain(stderr, self.argv(at=at), at, settings.user)
+        raise SshError("auth", *explanation) if explanation else error
 
     def run(self, script: str, stdin: bytes | None = None, timeout: float = 60) -> subprocess.CompletedProcess[bytes]:
         """Run a POSIX shell script on the board; return its exit code and output (bytes). Raise SshError, Stopped."""
@@ -299,7 +298,7 @@ class Remote:
             process = self._start(self.argv(shell("sh", "-c", script)), stdout=stream)
         self._copied(process, source, timeout)
 
-    def pour(self, script: str, other: Remote, into: str, timeout: float = 1800) -> None:
+    def pipe_to(self, script: str, other: Remote, into: str, timeout: float = 1800) -> None:
         """Run `script` on this board and pipe its output into the script `into` on `other`.
 
         The data goes through the workstation, and is not stored there.
@@ -309,8 +308,8 @@ class Remote:
         assert source.stdout
         source.stdout.close()  # only `sink` reads it now: if that ends, so does `source`
         source.stdout = None
-        other._copied(sink, f"what {self.at} sends", timeout)
-        self._copied(source, f"what {other.at} gets", timeout)
+        other._copied(sink, f"the data from {self.at}", timeout)
+        self._copied(source, f"the data for {other.at}", timeout)
 
     def _copied(self, process: subprocess.Popen[bytes], name: str, timeout: float) -> None:
         stderr = self._finish(process, None, timeout)[1].decode(errors="replace")
@@ -327,21 +326,21 @@ class Remote:
         quoted = shell(f"umask 077; {script}")
         return f'if [ "$(id -u)" = 0 ]; then exec sh -c {quoted}; else exec sudo -n sh -c {quoted}; fi'
 
-    def start(self, script: str, looks: bool = False) -> subprocess.Popen[bytes]:
+    def start(self, script: str, read_only: bool = False) -> subprocess.Popen[bytes]:
         """Start a script; return its process, whose standard input and output the caller handles.
 
-        :param looks: whether it changes nothing on the board, so that Ctrl-C may end it at once
+        :param read_only: whether the script changes nothing, so that Ctrl-C may terminate it immediately
         """
-        return self._start(self.argv(shell("sh", "-c", script)), stdin=subprocess.PIPE, looks=looks)
+        return self._start(self.argv(shell("sh", "-c", script)), stdin=subprocess.PIPE, read_only=read_only)
 
     def ended(self, process: subprocess.Popen[bytes]) -> None:
         """Forget a process the caller has waited for."""
-        for known in (self._running, self._looking):
+        for known in (self._running, self._read_only):
             if process in known:
                 known.remove(process)
 
     def _start(
-        self, argv: list[str], stdin: Any = subprocess.DEVNULL, stdout: Any = subprocess.PIPE, looks: bool = False
+        self, argv: list[str], stdin: Any = subprocess.DEVNULL, stdout: Any = subprocess.PIPE, read_only: bool = False
     ) -> subprocess.Popen[bytes]:
         if self.pool.stop.is_set():
             raise Stopped
@@ -355,8 +354,9 @@ class Remote:
             start_new_session=True,
         )
         self._running.append(process)
-        self._looking += [process] * looks
-        if self.pool.stop.is_set():  # while it started: `cancel` may not have seen it
+        if read_only:
+            self._read_only.append(process)
+        if self.pool.stop.is_set():  # `cancel` may have missed a process that was still starting
             process.terminate()
             with process:
                 self.ended(process)
@@ -379,7 +379,9 @@ class Remote:
                 if stream:
                     stream.close()
             raise SshError(
-                "timeout", f"{self.at or self.destinations[0]} did not answer within {timeout:.0f} s", "try it by hand"
+                "timeout",
+                f"{self.at or self.destinations[0]} did not answer within {timeout:.0f} s",
+                "try ssh manually",
             ) from None
         finally:
             self.ended(process)
@@ -387,14 +389,14 @@ class Remote:
             raise Stopped
         return out or b"", err or b""
 
-    def hang_up(self, looks: bool = False) -> None:
+    def hang_up(self, read_only: bool = False) -> None:
         """Close the standard input of all running commands, which ends them on the board.
 
-        :param looks: terminate those that change nothing on the board at once
+        :param read_only: terminate read-only commands immediately
         """
         for process in list(self._running):
             try:
-                if process.stdin and not (looks and process in self._looking):
+                if process.stdin and not (read_only and process in self._read_only):
                     process.stdin.close()
                 else:
                     process.terminate()

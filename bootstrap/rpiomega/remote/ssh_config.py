@@ -1,4 +1,4 @@
-"""Reads the owner's ssh_config, and has the options that override what would disturb this program's connections."""
+"""Reads the user's ssh_config, and overrides the options that would break non-interactive commands."""
 
 from __future__ import annotations
 
@@ -8,8 +8,8 @@ import subprocess
 from dataclasses import dataclass
 from pathlib import Path
 
-# Settings of an interactive login (ssh_config(5)): with them the program's own commands would not run, would run
-# twice, or would fail because a port of this machine is taken.
+# Overrides for interactive settings (ssh_config(5)) that would replace our commands, run extra commands, or fail
+# because a forwarded local port is in use.
 _PLAIN = {
     "RemoteCommand": "none",
     "RequestTTY": "no",
@@ -20,7 +20,7 @@ _PLAIN = {
     "NoHostAuthenticationForLocalhost": "no",
     "EscapeChar": "none",
 }
-# Since OpenSSH 8.7; an older ssh ends at an option that it does not know.
+# Available since OpenSSH 8.7; older versions exit on an unknown option.
 _NEWER = {"SessionType": "default", "StdinNull": "no", "ForkAfterAuthentication": "no"}
 # Values of UserKnownHostsFile with which ssh stores no host keys.
 _NOWHERE = {"/dev/null", "none"}
@@ -28,7 +28,7 @@ _NOWHERE = {"/dev/null", "none"}
 
 @dataclass(frozen=True)
 class Settings:
-    """How to log in; what is empty is left to the owner's ssh_config."""
+    """SSH login settings. Unset values are left to the user's ssh_config."""
 
     user: str
     port: int = 22
@@ -44,7 +44,7 @@ def environment(**more: str) -> dict[str, str]:
 
 @functools.cache
 def plain() -> dict[str, str]:
-    """Return the options that keep an owner's settings for interactive logins away from the program's commands."""
+    """Return the options that disable the user's settings for interactive logins."""
     return _PLAIN | (_NEWER if _supported(_NEWER) else {})
 
 
@@ -61,9 +61,9 @@ def _supported(options: dict[str, str]) -> bool:
 
 
 def effective(argv: list[str]) -> dict[str, list[str]]:
-    """Return ssh's settings for a command line: name in small letters -> values (`ssh -G`); empty if it fails.
+    """Return ssh's settings for a command line: lowercase name -> values (`ssh -G`); empty if it fails.
 
-    :param argv: a whole ssh command line, or one up to the destination
+    :param argv: a complete ssh command line, or one up to the destination
     """
     found: dict[str, list[str]] = {}
     for line in run(argv[0], "-G", *argv[1:]).stdout.splitlines():
@@ -94,13 +94,13 @@ def files(settings: dict[str, list[str]], kind: str = "user") -> list[str]:
     return [str(Path(name).expanduser()) for name in names if name not in _NOWHERE]
 
 
-def forgets(settings: dict[str, list[str]]) -> bool:
-    """Return whether ssh keeps no host key of this destination: any machine that answers would pass."""
+def discards_host_keys(settings: dict[str, list[str]]) -> bool:
+    """Return whether ssh stores no host key for this destination, and would therefore accept any machine."""
     return bool(settings) and not files(settings) and value(settings, "knownhostscommand") in ("", "none")
 
 
 def jump(settings: dict[str, list[str]]) -> str:
-    """Return the jump host, or the command, through which a destination is reached; "" if it is asked directly."""
+    """Return the jump host or proxy command of a destination, or "" for a direct connection."""
     found = [value(settings, name) for name in ("proxyjump", "proxycommand")]
     return next((one for one in found if one not in ("", "none")), "")
 
@@ -121,7 +121,7 @@ def path_value(path: Path) -> str:
 
 
 def run(*argv: str, **more: str) -> subprocess.CompletedProcess[str]:
-    """Return how ssh or one of its tools ended, with exit code 1 if it cannot be run; `more`: for its environment."""
+    """Run ssh or one of its tools, with `more` in its environment; exit code 1 if it cannot be run."""
     env = environment(**more)
     try:
         return subprocess.run(

@@ -1,4 +1,4 @@
-"""The error output of ssh -> kind of error, cause and next step."""
+"""Classifies ssh's error output into a kind, a cause and a hint."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from omega.core.errors import KindOfFailure
 from rpiomega.errors import NodeError
 from rpiomega.remote.ssh_config import Settings
 
-# What ssh says -> kind, cause, next step. The first match counts. {at} is the destination, {user} the login.
+# (pattern, kind, cause, hint); the first match wins. {at} is the destination, {user} the login name.
 _CAUSES = [
     (
         r"host key is known for .* you have requested strict checking",
@@ -20,21 +20,21 @@ _CAUSES = [
     (
         r"REMOTE HOST IDENTIFICATION HAS CHANGED|Host key verification failed",
         "host key",
-        "the host key of {at} is not the one known for it",
+        "the host key of {at} has changed",
         "if you rewrote its card: `ssh-keygen -R {name}{known}`, then run the same command again; else find out who "
         "answers there",
     ),
     (
         r"Too many authentication failures",
         "auth",
-        "{at} gave up: the agent offers too many keys",
+        "{at} closed the connection: the agent offers too many keys",
         "name the right key in users.identity of the site file",
     ),
     (
         r"Permission denied",
         "auth",
         "{at} refuses the key login of user {user}",
-        "check users.admin and users.identity of the site file; `ssh-copy-id {user}@{at}` brings your key there",
+        "check users.admin and users.identity of the site file; `ssh-copy-id {user}@{at}` installs your key",
     ),
     (
         r"Could not resolve hostname",
@@ -46,19 +46,19 @@ _CAUSES = [
         r"Connection refused",
         "refused",
         "{at} is up, but no SSH server answers",
-        "switch SSH on (an empty file `ssh` on the boot partition, or raspi-config), check users.port",
+        "enable SSH (an empty file `ssh` on the boot partition, or raspi-config), check users.port",
     ),
     (
         r"timed out|No route to host|Network is unreachable|Host is down",
         "unreachable",
         "{at} does not answer",
-        "check power, cable or Wi-Fi, and that its `host` in the site file is where it answers today",
+        "check power, cable or Wi-Fi, and that its `host` in the site file is its current address",
     ),
     (
         r"kex_exchange_identification: .*(?:closed|reset)",
         "lost",
         "{at} closes the connection before the login",
-        "after failed logins its SSH server does so for a minute: wait, then run the same command again; see "
+        "sshd blocks clients for a minute after failed logins: wait, then run the same command again; see "
         "`journalctl -u ssh` there",
     ),
     (
@@ -73,14 +73,14 @@ _CAUSES = [
 class SshError(KindOfFailure, NodeError):
     """A connection, a login or a command over SSH failed.
 
-    `kind`: unreachable, silent (a ProxyCommand ended without a word), refused, host key, auth, sudo, python, space,
+    `kind`: unreachable, silent (a ProxyCommand exited without a message), refused, host key, auth, sudo, python, space,
     lost, timeout or other. A board that is down or still booting is one of TRANSIENT.
     """
 
     TRANSIENT = frozenset({"unreachable", "silent", "refused", "lost"})
 
 
-def behind(jump: str, stderr: str, at: str, settings: Settings) -> SshError | None:
+def classify_jump(jump: str, stderr: str, at: str, settings: Settings) -> SshError | None:
     """Return why a machine behind a jump host cannot be reached, None if ssh's output does not show it."""
     refused = re.search(r"open failed: connect failed: (.+)", stderr)
     if refused:
@@ -91,15 +91,15 @@ def behind(jump: str, stderr: str, at: str, settings: Settings) -> SshError | No
     if error.kind == "lost":
         return None
     if error.kind == "auth":  # the user there is that of ssh_config, not the board's
-        return SshError("auth", f"the jump host {jump} refuses the key login", f"`ssh {jump}` by hand says more")
+        return SshError("auth", f"the jump host {jump} refuses the key login", f"run `ssh {jump}` for details")
     hints = {"host key": "log in there once by hand: ssh asks you to compare its key"}
-    return SshError(error.kind, error.cause, hints.get(error.kind, f"`ssh {at}` by hand says more"))
+    return SshError(error.kind, error.cause, hints.get(error.kind, f"run `ssh {at}` for details"))
 
 
 def classify(stderr: str, at: str, settings: Settings, name: str = "") -> SshError:
-    """Given what ssh wrote to standard error, return the error with its kind, cause and next step.
+    """Return the SshError for ssh's standard error output.
 
-    `at`: the destination; `name`: the one under which ssh knows its host key, where that differs.
+    `at` is the destination; `name` is its known_hosts name, if that differs.
     """
     held = re.search(r"^Offending .* key in (.+):\d+", stderr, re.MULTILINE)
     file = str(settings.known_hosts or "") or (held[1] if held else "")
@@ -117,13 +117,13 @@ def classify(stderr: str, at: str, settings: Settings, name: str = "") -> SshErr
     return classify("Connection closed", at, settings)
 
 
-def weightiest(errors: list[SshError]) -> SshError:
+def most_relevant(errors: list[SshError]) -> SshError:
     """Return the error to report when no destination accepts the login.
 
-    That is the last one that is neither `unreachable` nor `refused`; if there is none, all of them in one.
+    That is the last error from a running SSH server; if there is none, all errors are combined.
     """
-    telling = [error for error in errors if error.kind not in ("unreachable", "silent", "refused")]
-    if telling:
-        return telling[-1]
+    specific = [error for error in errors if error.kind not in ("unreachable", "silent", "refused")]
+    if specific:
+        return specific[-1]
     first, *others = sorted(errors, key=lambda error: error.kind != "refused")  # a board that refuses is up
     return SshError(first.kind, ", ".join(error.cause for error in (first, *others)), first.hint)

@@ -1,4 +1,4 @@
-"""Why a key login was refused, as far as this machine shows: no key, one with a passphrase, one that ssh ignores."""
+"""Diagnoses a refused key login on the workstation: a missing, encrypted or unreadable key."""
 
 from __future__ import annotations
 
@@ -13,9 +13,9 @@ _UNREADABLE = re.compile(r'Load key "(.+)": (.+)')
 
 
 def explain(stderr: str, argv: list[str], at: str, user: str) -> tuple[str, str] | None:
-    """Return cause and hint of a refused login, or None if the keys here are all right.
+    """Return (cause, hint) for a refused login, or None if the local keys are usable.
 
-    `stderr`: what ssh said; `argv`: the ssh command line up to the destination's options, for its configuration.
+    `stderr` is ssh's error output; `argv` is the ssh command line, from which the configuration is read.
     """
     settings = ssh_config.effective(argv)
     files = [Path(name).expanduser() for name in settings.get("identityfile", [])]
@@ -23,22 +23,22 @@ def explain(stderr: str, argv: list[str], at: str, user: str) -> tuple[str, str]
     agent = _agent(settings.get("identityagent", [""])[0])
     public = [path for path in keys if path.suffix == ".pub" and not _known(path, agent)]
     if public:
-        hint = f"users.identity of the site file names the private key, {public[0].with_suffix('')}"
+        hint = f"set users.identity in the site file to the private key, {public[0].with_suffix('')}"
         return f"{public[0]} is a public key, and no agent has the private one", hint
     found = _OPEN.search(stderr)
     if found:
         return f"ssh ignores the key {found[2]}: others can read it (mode {found[1]})", f"chmod 600 {found[2]}"
     found = _UNREADABLE.search(stderr)
     if found:
-        hint = "users.identity of the site file names a private key that you can read"
+        hint = "set users.identity in the site file to a readable private key"
         return f"ssh cannot use the key {found[1]} ({found[2].strip()})", hint
-    closed = [path for path in keys if _closed(path) and not _known(path, agent)]
-    if closed and len(closed) == len(keys) and not (agent and settings.get("identitiesonly") != ["yes"]):
-        add = f"`ssh-add {closed[0]}` asks for it (before, if no agent runs: `eval $(ssh-agent)`)"
+    encrypted = [path for path in keys if _encrypted(path) and not _known(path, agent)]
+    if encrypted and len(encrypted) == len(keys) and not (agent and settings.get("identitiesonly") != ["yes"]):
+        add = f"run `ssh-add {encrypted[0]}` (after `eval $(ssh-agent)` if no agent is running)"
         hint = f"{add}, then run the same command again"
-        return f"the key {closed[0]} has a passphrase, and no agent knows it", hint
+        return f"the key {encrypted[0]} has a passphrase, and no agent knows it", hint
     if not keys and not agent:
-        hint = f"`ssh-keygen -t ed25519` makes one, `ssh-copy-id {user}@{at}` brings it there"
+        hint = f"create one with `ssh-keygen -t ed25519`, and install it with `ssh-copy-id {user}@{at}`"
         return f"this machine has no SSH key to log in to {at} as user {user}", hint
     return None
 
@@ -57,6 +57,6 @@ def _known(path: Path, agent: set[str]) -> bool:
     return bool(_fingerprints("ssh-keygen", "-l", "-f", str(path)) & agent)
 
 
-def _closed(path: Path) -> bool:
+def _encrypted(path: Path) -> bool:
     """Return whether a private key has a passphrase."""
     return "passphrase" in ssh_config.run("ssh-keygen", "-y", "-P", "", "-f", str(path)).stderr

@@ -257,7 +257,7 @@ class Run:
         read = f'tar {shell("-cf", "-", *options)} "$@" || [ $? = 1 ]'  # 1: a file changed meanwhile, as a log does
         read = f"{names}; [ $# != 0 ] || set -- --files-from=/dev/null; {read}"
         old, new = self._remote(self.old), self._remote(self.new)
-        old.pour(old.as_root(read), new, new.as_root("exec tar -C / --keep-directory-symlink --warning=none -xpf -"))
+        old.pipe_to(old.as_root(read), new, new.as_root("exec tar -C / --keep-directory-symlink --warning=none -xpf -"))
 
     def _digest(self, name: str) -> str:
         return Node(self._remote(name)).step(MasterSaved(), dry_run=True)

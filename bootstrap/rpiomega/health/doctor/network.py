@@ -96,7 +96,7 @@ def kernel(node: str, facts: dict[str, Any], swarm: bool) -> Iterator[Finding]:
             node,
             "vxlan",
             "error",
-            f"VXLAN devices cannot be made: {found['vxlan']['said']}",
+            f"VXLAN devices cannot be made: {found['vxlan']['message']}",
             "overlay networks need them",
             "sudo modprobe vxlan   - if that fails: sudo apt-get install linux-modules-extra-raspi (Ubuntu), "
             "or a kernel with CONFIG_VXLAN",
@@ -131,7 +131,7 @@ def _iptables(node: str, found: dict[str, Any]) -> Iterator[Finding]:
             node,
             "iptables",
             "error",
-            f"{tables['version']}: the nat table does not work: {tables['said']}",
+            f"{tables['version']}: the nat table does not work: {tables['message']}",
             "Docker cannot start its networks",
             "sudo update-alternatives --set iptables /usr/sbin/iptables-nft (or -legacy); "
             "after a kernel update, reboot first",

@@ -23,7 +23,7 @@ from rpiomega.site import Site
 LISTEN_TIMEOUT = 30.0
 # Seconds to wait for the other nodes before and after the port tests; slower ones are left out of them.
 STRAGGLER = 8.0
-EXAMINE_TIMEOUT = api.ELECTION + 5  # seconds; the engine is the slowest to answer
+EXAMINE_TIMEOUT = api.ELECTION_TIMEOUT + 5  # seconds; the engine is the slowest to answer
 
 
 @dataclass

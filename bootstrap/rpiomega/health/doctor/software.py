@@ -26,8 +26,8 @@ def docker(node: str, facts: dict[str, Any], swarm: bool) -> Iterator[Finding]:
             "Docker does not start with it",
             "sudo dockerd --validate --config-file /etc/docker/daemon.json",
         )
-    elif found.get("said") or (found["installed"] and not info):
-        said = found.get("said", "no socket at /run/docker.sock")
+    elif found.get("message") or (found["installed"] and not info):
+        said = found.get("message", "no socket at /run/docker.sock")
         yield Finding(
             node,
             "docker",

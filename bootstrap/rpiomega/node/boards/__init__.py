@@ -1,7 +1,7 @@
-"""What rpiomega knows about kinds of boards, as data: one JSON file each, the first whose `match` fits counts.
+"""Board profiles: one JSON file each. The first profile whose `match` applies is used.
 
 `match` has regular expressions for ``model`` (device tree), ``armbian`` (BOARD=), ``os`` (os-release ID) and
-``machine``; all that are given must fit. `rootfs` names the tools that may grow the root file system, in order.
+``machine``; all must match. `rootfs` lists the tools that can grow the root file system, in order of preference.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from typing import Any
 
 from rpiomega.node.board import Board
 
-# Special profiles before general ones.
+# Specific profiles come first.
 ORDER = ("raspberrypi", "armbian", "ubuntu", "debian")
 
 
@@ -24,7 +24,7 @@ def profiles() -> list[dict[str, Any]]:
 
 
 def find(board: Board) -> dict[str, Any]:
-    """Return the profile of a board; the last one fits everything."""
+    """Return the profile of a board; the last profile matches every board."""
     armbian = re.search(r"^BOARD=\"?([^\"\n]+)", board.read("/etc/armbian-release") or "", re.MULTILINE)
     facts = {
         "model": board.model(),
@@ -35,4 +35,4 @@ def find(board: Board) -> dict[str, Any]:
     for profile in profiles():
         if all(re.search(pattern, facts[key]) for key, pattern in profile["match"].items()):
             return profile
-    raise LookupError("the last profile must fit everything")
+    raise LookupError("the last profile must match every board")

@@ -1,1 +1,1 @@
-"""What `rpiomega doctor` reads on a board. Only facts: what is wrong with them is judged on the workstation."""
+"""Gathers the facts for `rpiomega doctor` on a board. The workstation evaluates them."""

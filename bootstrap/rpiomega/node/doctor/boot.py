@@ -1,4 +1,4 @@
-"""Boot arguments, memory cgroup, word size, power supply and heat."""
+"""Facts about boot arguments, the memory cgroup, architecture, power supply and temperature."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""All facts of a board, read in parallel, so that one slow answer (DNS, a mirror) does not delay the others."""
+"""Gathers all facts in parallel, so that a slow probe (DNS, a mirror) does not delay the others."""
 
 from __future__ import annotations
 
@@ -29,11 +29,11 @@ READERS = {
 
 
 def facts(board: Board, args: dict[str, Any]) -> dict[str, Any]:
-    """Return name -> what each reader found; a reader that fails gives ``{"error": "..."}``."""
+    """Return name -> facts for each reader; a reader that fails yields ``{"error": "..."}``."""
     with ThreadPoolExecutor(max_workers=len(READERS)) as pool:
         found = {name: pool.submit(_one, reader, board, args) for name, reader in READERS.items()}
         result: dict[str, dict[str, Any] | float] = {name: future.result() for name, future in found.items()}
-    # Last, right before it is sent: the workstation compares it with its own clock as it arrives.
+    # Read the time last: the workstation compares it with its own clock on arrival.
     result["now"] = time.time()
     return result
 

@@ -1,4 +1,4 @@
-"""The Docker Engine, asked over its socket: the board needs no docker command for that."""
+"""Facts about the Docker Engine, read over its socket so that the docker command is not needed."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from rpiomega.node import api
 from rpiomega.node.board import Board
 
 DAEMON = "/etc/docker/daemon.json"
-KEPT = (
+INFO_KEYS = (
     *engine_fit.INFO,
     "Driver",
     "CgroupVersion",
@@ -23,15 +23,15 @@ KEPT = (
 
 
 def read(board: Board, args: dict[str, Any]) -> dict[str, Any]:
-    """Return whether Docker is there, what /info says of it and of the swarm, and what daemon.json says."""
+    """Return ``installed``, ``daemon`` (daemon.json), ``info`` and ``swarm``; ``message`` if the engine fails."""
     found: dict[str, Any] = {"installed": board.has("dockerd"), "daemon": _daemon(board), "info": {}, "swarm": {}}
     if not board.exists(api.DOCKER):
         return found
     info, problem = api.docker_info(board)
     if info is None:
-        found["said"] = problem
+        found["message"] = problem
         return found
-    found["info"] = {key: info.get(key) for key in KEPT}
+    found["info"] = {key: info.get(key) for key in INFO_KEYS}
     swarm = info.get("Swarm") or {}
     found["swarm"] = {
         "state": dockerd.swarm_state(swarm),

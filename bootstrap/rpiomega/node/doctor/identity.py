@@ -1,4 +1,4 @@
-"""The board's identity: names, machine-id, host keys, addresses, and its settings of Salt."""
+"""Facts about the board's identity: host name, machine-id, host keys, addresses and minion settings."""
 
 from __future__ import annotations
 
@@ -63,7 +63,7 @@ def addresses(board: Board) -> list[dict[str, Any]]:
 
 
 def _salt(board: Board) -> dict[str, str | bool]:
-    """Return what the minion's configuration says: ``id``, ``master``, ``file_client``, each with its ``KEY_file``.
+    """Return the minion's ``id``, ``master``, ``file_client``, each with its ``KEY_file``.
 
     The files are parsed here, because starting Salt takes too long on an old board: ``key: value`` and lists only.
     """
@@ -74,12 +74,12 @@ def _salt(board: Board) -> dict[str, str | bool]:
             found[key], found[f"{key}_file"] = value, path
     if "id" not in found and board.exists("/etc/salt/minion_id"):
         found["id"] = (board.read("/etc/salt/minion_id") or "").strip()
-    found["minion"] = any(board.has(name) for name in ("salt-minion",))
+    found["minion"] = board.has("salt-minion")
     return found
 
 
 def settings(text: str) -> dict[str, str]:
-    """Return ``id``, ``master`` and ``file_client`` of a minion's file in YAML; a list's items with commas between."""
+    """Return ``id``, ``master`` and ``file_client`` from a minion's YAML file; lists are joined with commas."""
     plain = [line.split(" #")[0].rstrip() for line in text.splitlines() if not line.lstrip().startswith("#")]
     lines = [line for line in plain if line.strip() not in ("", "---")]
     # A document's keys have the same indentation, which may be more than none.

@@ -1,4 +1,4 @@
-"""What overlay networks need of the kernel, tried in a network namespace that vanishes with the command."""
+"""Tests the kernel features that overlay networks need, in a temporary network namespace."""
 
 from __future__ import annotations
 
@@ -34,19 +34,19 @@ def _in_namespace(board: Board, *argv: str) -> Result:
 
 def _vxlan(board: Board) -> dict[str, Any]:
     if not board.has("unshare") or not board.has("ip"):
-        return {"works": None, "said": "no unshare or ip command"}
+        return {"works": None, "message": "no unshare or ip command"}
     tried = _in_namespace(board, "ip", "link", "add", "rpodoctor", "type", "vxlan", "id", "4242", "dstport", "4789")
-    return {"works": tried.code == 0, "said": tried.last if tried.code else ""}
+    return {"works": tried.code == 0, "message": tried.last if tried.code else ""}
 
 
 def _iptables(board: Board) -> dict[str, Any]:
     if not board.has("iptables"):
-        return {"version": "", "backend": "", "nat": None, "said": "no iptables command"}
+        return {"version": "", "backend": "", "nat": None, "message": "no iptables command"}
     version = board.shell.run(["iptables", "--version"], timeout=5).output.strip()
     # iptables older than 1.8 knows no other backend and prints none.
     backend = "nf_tables" if "nf_tables" in version else "legacy"
     tried = _in_namespace(board, "iptables", "-t", "nat", "-S")
-    return {"version": version, "backend": backend, "nat": tried.code == 0, "said": tried.last if tried.code else ""}
+    return {"version": version, "backend": backend, "nat": tried.code == 0, "message": tried.last if tried.code else ""}
 
 
 def _legacy_rules(board: Board) -> int:

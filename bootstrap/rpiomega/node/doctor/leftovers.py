@@ -7,7 +7,7 @@ from typing import Any
 
 from rpiomega.node.board import Board
 
-# Path -> what it is. Each is a sign of software that owns ports, iptables rules or containers.
+# Path -> software that would compete for ports, iptables rules or containers.
 PATHS = {
     "/usr/local/bin/k3s": "k3s",
     "/etc/kubernetes/kubelet.conf": "Kubernetes (kubelet)",

@@ -1,9 +1,9 @@
-"""Ports between nodes, tested by packets that really travel.
+"""Tests the ports between nodes by sending real packets.
 
-On a free port a temporary listener answers; on a port in use, TCP connects to the real service. A UDP service does not
-answer unknown senders, so there the target looks for the packet itself: on the network card (with a packet socket) and
-behind its own firewall. For the latter it reads connection tracking: an entry is confirmed only once the packet has
-passed the INPUT chain (nf_conntrack_confirm, linux/net/netfilter/nf_conntrack_proto.c).
+A temporary listener answers on a free port; on a busy TCP port, the probe connects to the real service. UDP services
+ignore unknown senders, so the target watches for the packet itself: on the interface with a packet socket, and behind
+its firewall with connection tracking, whose entries are confirmed only after a packet has passed the INPUT chain
+(nf_conntrack_confirm, linux/net/netfilter/nf_conntrack_proto.c).
 """
 
 from __future__ import annotations
@@ -153,19 +153,19 @@ def holder(protocol: str, port: int) -> str:
                 listening = protocol == "udp" or words[3] == "0A"
                 if listening and int(words[1].rpartition(":")[2], 16) == port:
                     inodes.add(words[9])
-    wanted = {f"socket:[{inode}]" for inode in inodes}
+    sockets = {f"socket:[{inode}]" for inode in inodes}
     for path in glob.iglob("/proc/[0-9]*/fd/*"):
         with contextlib.suppress(OSError):
-            if os.readlink(path) in wanted:
+            if os.readlink(path) in sockets:
                 with open(f"/proc/{path.split('/')[2]}/comm", encoding="utf-8") as handle:
                     return handle.read().strip()
     return "the kernel"
 
 
 def connect(targets: list[dict[str, Any]]) -> list[dict[str, Any]]:
-    """Try every target ({"to", "address", "port", "protocol"}) side by side; return them with ``result`` and ``sport``.
+    """Probe all targets ({"to", "address", "port", "protocol"}) in parallel; return them with ``result`` and ``sport``.
 
-    `result`: ``open``, ``refused``, ``silent`` (no answer within the timeout), or what the system said.
+    `result`: ``open``, ``refused``, ``silent`` (no answer within the timeout), or the error message.
     """
     if not targets:
         return []

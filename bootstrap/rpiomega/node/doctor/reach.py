@@ -1,4 +1,4 @@
-"""Whether a board reaches a time server, its name server and its package sources: each gets a request."""
+"""Probes whether a board can reach a time server, its name server and its package sources."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ NTP_EPOCH = 2208988800
 
 
 def clock(board: Board, args: dict[str, Any]) -> dict[str, Any]:
-    """Return how the clock is kept, and if it is not synchronised, which time server answers.
+    """Return the state of time synchronisation; if the clock is not synchronised, probe the time servers.
 
     ``synchronised``; ``can``, ``on``: whether systemd has a time service, and whether it is on; ``timezone``;
     ``server``: the first one that answers, with ``server_offset`` in seconds; ``refused``: server -> why it did not.
@@ -82,7 +82,7 @@ def ask_time(server: str) -> tuple[float | None, str]:
     except OSError as error:
         return None, error.strerror or str(error) or "no answer within 2 s"
     if len(answer) < 48:
-        return None, "it sent something else than NTP"
+        return None, "invalid NTP response"
     seconds, fraction = struct.unpack("!II", answer[40:48])
     return (sent + received) / 2 - (seconds - NTP_EPOCH + fraction / 2**32), ""
 

@@ -1,4 +1,4 @@
-"""Free space, a read-only root, and how long the card takes until a small write is safe."""
+"""Facts about free space, read-only file systems and fsync latency."""
 
 from __future__ import annotations
 
@@ -20,8 +20,8 @@ TIMEOUT = 3.0
 def read(board: Board, args: dict[str, Any]) -> dict[str, Any]:
     """Return per file system free and total MB and free inodes in percent, and whether it is read-only.
 
-    `args`: `folders`, more paths to look at, as the engine's data root. A folder that is mounted read-only on its own
-    is listed beside the file system it is a part of.
+    ``args["folders"]`` lists additional paths, such as Docker's data root. A directory with its own read-only mount is
+    listed separately from its file system.
     """
     found, seen = {}, set()
     for folder in (*FOLDERS, *args.get("folders", ())):
@@ -45,7 +45,7 @@ def read(board: Board, args: dict[str, Any]) -> dict[str, Any]:
 
 
 def _options(path: str) -> set[str]:
-    """Return the options of the mount that has a path; none where the kernel does not tell."""
+    """Return the options of the mount that contains a path; empty if they cannot be read."""
     path, found = os.path.realpath(path), ("", set[str]())
     try:
         with open("/proc/self/mounts", encoding="utf-8", errors="surrogateescape") as stream:

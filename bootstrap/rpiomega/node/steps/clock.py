@@ -1,4 +1,4 @@
-"""The clock: a board without a battery may be years behind, and then no certificate is valid."""
+"""Sets the clock. A board without a real-time clock may be years behind, which invalidates all certificates."""
 
 from __future__ import annotations
 
@@ -26,13 +26,13 @@ class Clock(Step[float]):
         self.notes[:] = []
         if abs(offset) > TOLERANCE:
             if synchronised:
-                note = f"synchronised, yet {offset:+.0f} s from the workstation: is the workstation's clock right?"
+                note = f"synchronised, but {offset:+.0f} s from the workstation: check the workstation's clock"
                 self.notes.append(note)
             else:
                 diff.add(f"set the clock by {-offset:+.0f} s, from the workstation")
         # Containers share the host's clock; systemd keeps its time service off there.
         if state.get("CanNTP") == "yes" and state.get("NTP") == "no" and not self.board.container():
-            diff.add("switch time synchronisation on")
+            diff.add("enable time synchronisation")
         return diff
 
     def apply(self) -> None:
@@ -40,7 +40,7 @@ class Clock(Step[float]):
         if abs(self._offset()) > TOLERANCE and state.get("NTPSynchronized") != "yes":
             self._set()
         if state.get("CanNTP") == "yes" and state.get("NTP") == "no" and not self.board.container():
-            hint = "run `timedatectl set-ntp true` on the board and see what it says"
+            hint = "run `timedatectl set-ntp true` on the board to see the error"
             self.board.shell.must(["timedatectl", "set-ntp", "true"], hint, timeout=30)
 
     def result(self) -> float:

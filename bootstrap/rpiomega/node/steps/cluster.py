@@ -1,4 +1,4 @@
-"""What a node knows of the cluster. Changes nothing, needs neither quorum nor Salt."""
+"""Reads a node's view of the cluster. Needs neither quorum nor Salt."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ B2 = "/usr/local/bin/b2"
 
 @dataclass(frozen=True)
 class Swarm:
-    """What the engine reports. `error`: why it does not answer, or its own error; `running`: number of containers."""
+    """The engine's swarm state. `error`: a connection or swarm error; `running`: the number of containers."""
 
     error: str = ""
     state: str = ""
@@ -59,7 +59,7 @@ class SwarmNode:
 
 @dataclass(frozen=True)
 class Member:
-    """An agent of Consul; `state` by serf: alive, leaving, left, failed."""
+    """A Consul agent; `state` is its Serf status: alive, leaving, left or failed."""
 
     state: str = "absent"
     server: bool = False
@@ -68,7 +68,7 @@ class Member:
 
 @dataclass(frozen=True)
 class Published:
-    """What a node publishes in Consul: its NodeID in the swarm, and those it had before."""
+    """A node's current and previous NodeIDs, as published in Consul."""
 
     node_id: str = ""
     previous: list[str] = field(default_factory=list)
@@ -89,10 +89,18 @@ class Consul:
 
 @dataclass(frozen=True)
 class ClusterStatus:
-    """`nodes`, `deployed` (the services by name): as a manager sees them; `services`: of systemd; `b2`: its version;
-    `saved`: see rpiomega.node.saved; `file_systems`: see rpiomega.node.doctor.storage; `blank`: it was never
-    bootstrapped; `site`: text of the site file that it serves as a master; `volumes`: names of its volumes that are not
-    empty; `anonymous`: {service: paths in its container} of such volumes that the image declares.
+    """The result of `ReadClusterStatus`.
+
+    :param nodes: the swarm's nodes (managers only)
+    :param deployed: the swarm's services by name (managers only)
+    :param services: systemd unit -> whether it is active
+    :param b2: the version of the b2 command
+    :param saved: see `rpiomega.node.saved`
+    :param file_systems: see `rpiomega.node.doctor.storage`
+    :param blank: whether the board was never bootstrapped
+    :param site: the site file that the node serves as Salt master
+    :param volumes: the names of its non-empty volumes
+    :param anonymous: service -> container paths of its non-empty anonymous volumes
     """
 
     swarm: Swarm = field(default_factory=Swarm)
@@ -197,7 +205,7 @@ def _volumes(board: Board) -> dict[str, Any]:
 
 
 def _b2(command: str) -> str:
-    """Return the version of the B2 command, read from its environment: to run it takes a small board seconds."""
+    """Return the b2 command's version from its package metadata; running it takes seconds on a small board."""
     folder = os.path.dirname(os.path.dirname(os.path.realpath(command)))
     for path in glob.glob(f"{glob.escape(folder)}/lib/python3*/site-packages/b2-*.dist-info"):
         return os.path.basename(path)[len("b2-") : -len(".dist-info")]
@@ -230,11 +238,11 @@ def _published(entries: Any) -> dict[str, Published]:
     """Return node -> what it publishes; empty values for a damaged entry."""
     found = {}
     for entry in entries or []:
-        said = _record([entry])
-        said = said if isinstance(said, dict) else {}
-        previous: list[Any] = said["previous"] if isinstance(said.get("previous"), list) else []
+        record = _record([entry])
+        record = record if isinstance(record, dict) else {}
+        previous: list[Any] = record["previous"] if isinstance(record.get("previous"), list) else []
         found[entry["Key"].rpartition("/")[2]] = Published(
-            node_id=said["node_id"] if isinstance(said.get("node_id"), str) else "",
+            node_id=record["node_id"] if isinstance(record.get("node_id"), str) else "",
             previous=[node_id for node_id in previous if isinstance(node_id, str)],
         )
     return found
@@ -244,7 +252,7 @@ def maintenance(entries: Any) -> dict[str, dict[str, str]]:
     """Return {name: what Consul records} of the nodes in maintenance, from the answer to `MAINTENANCE`."""
     found = {}
     for entry in entries or []:
-        said = _record([entry])
-        if isinstance(said, dict):
-            found[entry["Key"].rpartition("/")[2]] = {key: str(value or "") for key, value in said.items()}
+        record = _record([entry])
+        if isinstance(record, dict):
+            found[entry["Key"].rpartition("/")[2]] = {key: str(value or "") for key, value in record.items()}
     return found

@@ -1,4 +1,4 @@
-"""Memory cgroup: Raspberry Pi's firmware turns it off, Docker needs it.
+"""Enables the memory cgroup, which Docker needs and the Raspberry Pi firmware disables.
 
 Sources: raspberrypi/linux#6980 (flags); arch/arm64 and arch/arm include/uapi/asm/setup.h (COMMAND_LINE_SIZE).
 """
@@ -18,10 +18,10 @@ from rpiomega.node.files import File
 from rpiomega.node.kernel_line import FLAGS
 from rpiomega.node.step import Diff, Step
 
-# Bytes of a command line, by architecture; the kernel cuts off what is longer.
-LONGEST = {"aarch64": 2047, "x86_64": 2047}
-LONGEST_ELSE = 1023
-# This marker exists from before a boot file is written until its command has made the boot loader's file from it.
+# Maximum length of the command line in bytes, by architecture; the kernel truncates longer lines.
+MAX_LENGTH = {"aarch64": 2047, "x86_64": 2047}
+DEFAULT_MAX_LENGTH = 1023
+# This marker exists from just before a boot file is edited until the boot loader's file has been regenerated.
 PENDING = "/var/lib/rpiomega/{}.pending"
 
 
@@ -50,7 +50,7 @@ class Cmdline(Step[None]):
             return Diff()
         if len([boot for boot, _ in found if boot.line]) > 1:
             names = ", ".join(boot.path for boot, _ in found if boot.line)
-            self.notes.append(f"config.txt does not say which of {names} the board starts with: all get the flags")
+            self.notes.append(f"cannot tell from config.txt which of {names} is used, so all get the flags")
         if not effective:
             self._explain([boot for boot, _ in found], bool(diff))
         return diff
@@ -63,7 +63,9 @@ class Cmdline(Step[None]):
             model = self.board.model() or "an unknown board"
             self.notes.append(f"memory cgroup is off and {model} has no known boot file: add {' '.join(FLAGS)} by hand")
         elif not changes and self._booted_with():
-            self.notes.append("memory cgroup is off although the kernel was asked for it: memory limits will not work")
+            self.notes.append(
+                "memory cgroup is off although the kernel command line enables it: memory limits will not work"
+            )
         elif not changes and self._ignored(found):
             names = ", ".join(boot.path for boot in found)
             self.notes.append(f"memory cgroup is off: this system was not started with the command line of {names}; "
@@ -104,26 +106,26 @@ class Cmdline(Step[None]):
             return
         command = boot.generate[0]
         if not self.board.has(command):
-            cause = f"{boot.path} has the flags, but there is no {command} to make the boot loader's file from it"
-            hint = f"install the package with {command}, or make that file yourself"
+            cause = f"{boot.path} has the flags, but {command} is missing, so the boot loader's file is outdated"
+            hint = f"install the package with {command}, or generate that file yourself"
             raise StepError(cause, f"{hint}, then run the same command again")
         self.board.shell.must(list(boot.generate), f"run `sudo {command}` on the board", timeout=300, finish=True)
         if boot.derived and FLAGS[0] not in (self.board.read(boot.derived) or ""):
-            cause = f"`{command}` ended, yet {boot.derived} has no {FLAGS[0]}"
+            cause = f"`{command}` succeeded, but {boot.derived} has no {FLAGS[0]}"
             raise StepError(cause, f"see what overrides {boot.path}, then run the same command again")
         os.unlink(PENDING.format(command))
 
     def _pending(self, boot: BootFile) -> bool:
-        """Return whether the boot loader's file still has to be made: the step failed there, or was cut short."""
+        """Return whether an earlier run failed or was interrupted before it regenerated the boot loader's file."""
         if not boot.generate or not self.board.exists(PENDING.format(boot.generate[0])):
             return False
         if boot.derived:
             return FLAGS[0] not in (self.board.read(boot.derived) or "")
-        return self.board.has(boot.generate[0])  # without the command, the owner makes that file by hand
+        return self.board.has(boot.generate[0])  # without the command, the user must generate the file
 
     def _files(self) -> list[tuple[BootFile, File]]:
-        """Return the boot files as they should be; StepError names the file that is damaged or full."""
-        wanted = []
+        """Return the desired boot files. Raise StepError if a file is damaged or its line would be too long."""
+        desired = []
         for boot in boot_files.find(self.board):
             if not boot.line and not boot.path.startswith(boot_files.DEBIAN_EXTRA) and self.effective():
                 continue
@@ -133,18 +135,18 @@ class Cmdline(Step[None]):
             except StepError as error:
                 raise StepError(f"{boot.path} {error.cause}", error.hint) from None
             if boot.line and new != old:
-                self._refuse_too_long(boot.path, kernel_line.split(old)[1], kernel_line.split(new)[1])
-            wanted.append((boot, File(boot.path, new)))
-        return wanted
+                self._check_length(boot.path, kernel_line.split(old)[1], kernel_line.split(new)[1])
+            desired.append((boot, File(boot.path, new)))
+        return desired
 
-    def _refuse_too_long(self, path: str, old: str, new: str) -> None:
+    def _check_length(self, path: str, old: str, new: str) -> None:
         booted = (self.board.read("/proc/cmdline") or "").strip()
-        # The firmware puts words of its own in front.
+        # The firmware prepends its own arguments.
         length = len(new) + (len(booted) - len(old) if old and old in booted else 0)
-        longest = LONGEST.get(platform.machine(), LONGEST_ELSE)
+        longest = MAX_LENGTH.get(platform.machine(), DEFAULT_MAX_LENGTH)
         if length > longest:
-            cause = f"{path} leaves no room: with {' '.join(FLAGS)} the kernel gets {length} of at most {longest} bytes"
-            raise StepError(cause, f"remove from {path} what the board does not need, then run the same command again")
+            cause = f"{path} is too long: with {' '.join(FLAGS)} the kernel gets {length} of at most {longest} bytes"
+            raise StepError(cause, f"remove unneeded arguments from {path}, then run the same command again")
 
     def effective(self) -> bool:
         """Return whether the running kernel has the memory controller."""
@@ -166,14 +168,14 @@ class Cmdline(Step[None]):
         return all(kernel_line.holds(booted, flag) for flag in FLAGS)
 
     def _ignored(self, found: list[BootFile]) -> bool:
-        """Return whether the kernel was started with a command line that is in no boot file and no copy."""
+        """Return whether the running kernel's command line matches no boot file and no backup."""
         booted = set(self._booted())
         lines = [boot.path for boot in found if boot.line]
         if not booted or not lines:
             return False
         for path in [name for line in lines for name in (line, line + KEPT)]:
             words = kernel_line.words(kernel_line.split(self.board.read(path) or "")[1])
-            # The firmware writes a console's real name; the first boot takes its own `init=` out of the file.
+            # The firmware rewrites console names, and the first boot removes its own `init=` from the file.
             mine = {word for word in words if not word.startswith(("console=", "init=")) and word not in FLAGS}
             if mine and mine <= booted:
                 return False

@@ -1,4 +1,4 @@
-"""The doctor's part on the board: read facts, listen, connect. None of these steps changes anything."""
+"""The read-only steps of `rpiomega doctor`: gather facts, listen on ports, and probe other nodes."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ HOLD_TIMEOUT = 40.0
 
 @dataclass(frozen=True)
 class Target:
-    """A port of another node to try; `busy`: its own program listens there."""
+    """A port of another node to probe; `busy`: a service already listens on it."""
 
     to: str
     address: str
@@ -28,8 +28,11 @@ class Target:
 
 @dataclass(frozen=True)
 class ListenResult:
-    """`busy`: [protocol, port, who has it]; `problems`: [protocol, port, why it could not be opened]; `addresses`: see
-    rpiomega.node.doctor.identity.
+    """The result of `Listen`.
+
+    :param busy: [protocol, port, program] for each port in use
+    :param problems: [protocol, port, error] for each port that could not be opened
+    :param addresses: see `rpiomega.node.doctor.identity.addresses`
     """
 
     busy: list[list[Any]]
@@ -39,8 +42,10 @@ class ListenResult:
 
 @dataclass(frozen=True)
 class HoldResult:
-    """UDP packets as [source address, source port, port]. `seen`: they reached the board; `passed`: also its firewall
-    (None without connection tracking).
+    """The UDP probes received, each as [source address, source port, port].
+
+    :param seen: the probes that reached the interface
+    :param passed: the probes that also passed the firewall; None without connection tracking
     """
 
     seen: list[list[Any]]
@@ -59,7 +64,7 @@ class Examine(Step[dict[str, Any]]):
     apt_proxy: str = ""
 
     def result(self) -> dict[str, Any]:
-        # If the name server is off, each look-up would take 10 s by default (resolv.conf(5)).
+        # If the name server is down, each lookup takes 10 s by default (resolv.conf(5)).
         os.environ["RES_OPTIONS"] = "timeout:2 attempts:1"
         return collect.facts(self.board, dataclasses.asdict(self))
 

@@ -1,4 +1,4 @@
-"""The formula on the master: states, modules, the site's own file and the archives nodes load."""
+"""Installs the formula, the site file and the served archives on the master."""
 
 from __future__ import annotations
 
@@ -30,8 +30,8 @@ class Formula(Step[None]):
     """Installs the formula's checkout, the site file and the files for all nodes.
 
     :param site: the site file's text
-    :param signers: whose signature the first commit of a `remote` needs, see `omega.core.git`
-    :param commit: to check out if there is no `remote`
+    :param signers: the keys allowed to sign the first commit of a `remote`; see `omega.core.git`
+    :param commit: the commit to check out if there is no `remote`
     :param bundle: path of a git bundle with that commit; empty if the board has the commit
     """
 
@@ -57,18 +57,18 @@ class Formula(Step[None]):
         head = self._head()
         if not head:
             diff.add(f"check {self._origin()} out to {TREE}")
-        elif head != self._wanted(head):
-            diff.add(f"{TREE}: {head[:12]} -> {self._wanted(head)[:12]}")
+        elif head != self._desired_commit(head):
+            diff.add(f"{TREE}: {head[:12]} -> {self._desired_commit(head)[:12]}")
         return diff
 
     def apply(self) -> None:
-        apt.install(self.board, ["git", *["gnupg"] * any(PGP in key for key in self.signers)])
+        apt.install(self.board, ["git", "gnupg"] if any(PGP in key for key in self.signers) else ["git"])
         os.makedirs(os.path.dirname(BARE), exist_ok=True)
         if not self.remote:
-            self._feed()
+            self._fetch_bundle()
         head = self._head()
-        if not head or head != self._wanted(head):
-            self._refuse_loss(head)
+        if not head or head != self._desired_commit(head):
+            self._check_no_local_work(head)
             self._switch()
             served.clear_cache(MASTER_CACHE)
         os.makedirs(os.path.dirname(SITE), exist_ok=True)
@@ -91,19 +91,19 @@ class Formula(Step[None]):
     def _origin(self) -> str:
         return self.remote or BARE
 
-    def _wanted(self, head: str) -> str:
-        """Return the commit that the tree should have. With a remote it is `head`: a state follows the remote."""
+    def _desired_commit(self, head: str) -> str:
+        """Return the desired commit. With a remote that is `head`, because a Salt state follows the remote."""
         return head if self.remote else self.commit
 
     def _head(self) -> str:
-        """Return the commit of the tree; empty if it is missing or no checkout."""
+        """Return the checked-out commit, or "" if the tree is missing or not a checkout."""
         return self._commit(TREE, "HEAD") if self.board.has("git") else ""
 
     def _commit(self, folder: str, name: str) -> str:
         result = self.board.shell.run(["git", "-C", folder, "rev-parse", "--verify", "--quiet", f"{name}^{{commit}}"])
         return "" if result.code else result.output.strip()
 
-    def _feed(self) -> None:
+    def _fetch_bundle(self) -> None:
         if commit(self.board, self.branch) == self.commit:
             return
         if not self.bundle:
@@ -116,49 +116,49 @@ class Formula(Step[None]):
         self.board.shell.must(["git", "--git-dir", BARE, "symbolic-ref", "HEAD", branch], LOG)
         os.unlink(self.bundle)
 
-    def _refuse_loss(self, head: str) -> None:
-        """Raise StepError if a switch would lose changes or commits; of a tree that is no checkout, any file."""
+    def _check_no_local_work(self, head: str) -> None:
+        """Raise StepError if a checkout would discard local changes, unpushed commits or an unversioned directory."""
         if not head:
             if os.path.isdir(TREE) and not os.path.islink(TREE) and os.listdir(TREE):
-                raise StepError(f"{TREE} is there and is no git checkout", f"move {TREE} away")
+                raise StepError(f"{TREE} exists but is not a git checkout", f"move {TREE} away")
             return
         git = ["git", "-C", TREE]
         if self.board.shell.run([*git, "status", "--porcelain", "--untracked-files=no"]).output.strip():
-            raise StepError(f"{TREE} has uncommitted changes", f"look at `git -C {TREE} status`, commit or discard")
+            raise StepError(f"{TREE} has uncommitted changes", f"commit or discard them (`git -C {TREE} status`)")
         only_here = self.board.shell.run([*git, "rev-list", "--count", "HEAD", "--not", "--remotes"]).output.strip()
         # The revision that was checked out here last came from a branch, even if that branch no longer contains it.
         if only_here != "0" and head != self._commit(releases.store(releases.folder(TREE)), releases.REF):
-            raise StepError(f"{TREE} has {only_here} commits found nowhere else", "push them somewhere, then reset it")
-        # A running master goes on with what it has imported from _pillar and _utils.
+            raise StepError(f"{TREE} has {only_here} unpushed commits", "push them, then reset the checkout")
+        # A running master keeps using the modules that it has imported from _pillar and _utils.
         service.restart_later(self.board, "salt-master.service")
 
     def _switch(self) -> None:
-        """Put a link to a new worktree in the place of the tree, as state `formula.followed` does from then on."""
+        """Replace the tree by a link to a new worktree, as the state `formula.followed` does later."""
         home, branch = releases.folder(TREE), self.branch
         store = releases.store(home)
         if not self._head():
-            shutil.rmtree(store, ignore_errors=True)  # half-made or damaged, and no revision in use depends on it
+            shutil.rmtree(store, ignore_errors=True)  # incomplete or damaged, and no revision in use depends on it
         os.makedirs(home, exist_ok=True)
         releases.repair(store)
         self.board.shell.must(["git", "init", "--quiet", "--bare", store], LOG)
         self._git("config", "remote.origin.url", self._origin())
         self._git("config", "remote.origin.fetch", releases.REFSPEC)
-        hint = "check `remote` and `branch` in section formula of the site file"
+        hint = "check formula.remote and formula.branch in the site file"
         self._git(*releases.PACKED, "fetch", "--quiet", "--tags", "--force", "origin", hint=hint)
         names = (f"refs/remotes/origin/{branch}", f"refs/tags/{branch}")
-        wanted = self.commit or next(filter(None, (self._commit(store, name) for name in names)), "")
-        if not wanted:
+        desired = self.commit or next(filter(None, (self._commit(store, name) for name in names)), "")
+        if not desired:
             raise StepError(f"{self._origin()} has no branch or tag {branch}", hint)
         if self.signers:
             try:
-                check_signature(store, wanted, self.signers)
+                check_signature(store, desired, self.signers)
             except FormulaError as error:
                 raise StepError(error.cause, error.hint) from None
-        path = releases.worktree_path(TREE, home, wanted)
+        path = releases.worktree_path(TREE, home, desired)
         shutil.rmtree(path, ignore_errors=True)
         self._git("worktree", "prune")
-        self._git("worktree", "add", "--quiet", "--detach", path, wanted)
-        self._git("update-ref", releases.REF, wanted)
+        self._git("worktree", "add", "--quiet", "--detach", path, desired)
+        self._git("update-ref", releases.REF, desired)
         self._git("config", releases.CONFIG, branch)
         kept = releases.switch(TREE, path)
         if kept:

@@ -1,4 +1,4 @@
-"""The host name, in every place that would otherwise bring the old one back."""
+"""Sets the host name, including in the cloud-init settings that would restore the old name."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from rpiomega.node.steps.minion import CONF as MINION_CONF
 
 BEGIN = "# rpiomega: begin (nodes of the cluster, written by the bootstrap)"
 END = "# rpiomega: end"
-# Only lines of the bootstrap may be between the marks: if one mark is lost, the owner's lines are not removed.
+# Match only generated lines between the markers, so that a lost marker cannot cause the user's lines to be removed.
 _BLOCK = re.compile(r"^# rpiomega: begin.*\n(?:[\d.]+\t\S+\n)*# rpiomega: end.*\n?", re.MULTILINE)
 _MINION_ID = re.compile(r"^id: '?([^'\n]+)", re.MULTILINE)
 _STRAY = re.compile(r"^# rpiomega: (?:begin|end).*\n?", re.MULTILINE)
@@ -30,11 +30,10 @@ manage_etc_hosts: false
 
 
 def edit_hosts(text: str, name: str, old: str, others: dict[str, str]) -> str:
-    """Return hosts(5) text with `name` at 127.0.1.1 in the place of `old`, and the cluster's `others` in one block.
+    """Return hosts(5) text with `name` replacing `old` at 127.0.1.1, and `others` (name -> address) in one block.
 
-    `others` is name -> address. The first name of a line is the canonical one (`hostname -f`): order, domains, aliases
-    and remarks stay as they are, and so do all other lines. The block goes before the first line that gives one of
-    `others` another address: of several lines with a name the first counts.
+    Order, domains, aliases, comments and all other lines are preserved; a line's first name is the canonical one
+    (`hostname -f`). The first line with a name wins, so the block goes before any line that contradicts it.
     """
     old, _, domain = old.partition(".")
     old = "" if old.lower() in ("localhost", name) else old.lower()
@@ -45,7 +44,7 @@ def edit_hosts(text: str, name: str, old: str, others: dict[str, str]) -> str:
         lines.insert(after, f"127.0.1.1\t{' '.join([*_full_names(lines, name, domain), name])}")
         own = after
     elif name not in _lower(lines[own]):
-        lines[own] = _line([*_words(lines[own]), name], lines[own])  # the full name alone
+        lines[own] = _line([*_words(lines[own]), name], lines[own])  # the line had only the fully qualified name
     rest = [_without(line, name) for line in lines[own + 1 :]]
     lines = [*lines[: own + 1], *(line for line in rest if line is not None)]
     if others:
@@ -80,7 +79,10 @@ def _contradicts(line: str, others: dict[str, str]) -> bool:
 def _full_names(lines: list[str], name: str, domain: str) -> list[str]:
     """Return [name with its domain], taken from the lines of this machine or the old host name; [] without a domain."""
     found = [word for line in lines if _loopback(line) for word in _words(line)[1:]]
-    return next(([word] for word in found if word.lower().startswith(f"{name}.")), [f"{name}.{domain}"] * bool(domain))
+    for word in found:
+        if word.lower().startswith(f"{name}."):
+            return [word]
+    return [f"{name}.{domain}"] if domain else []
 
 
 def _loopback(line: str) -> bool:
@@ -89,7 +91,7 @@ def _loopback(line: str) -> bool:
 
 
 def _renamed(line: str, old: str, name: str) -> str:
-    """Return a line of this machine with its new name in the place of the old one, with the same domain."""
+    """Return a loopback line with the old name replaced by the new name, keeping the domain."""
     words = _words(line)
     if not old or not _loopback(line) or not any(word.partition(".")[0].lower() == old for word in words[1:]):
         return line
@@ -107,7 +109,7 @@ def _without(line: str, name: str) -> str | None:
 
 
 def _line(words: list[str], line: str) -> str:
-    """Return a line of these words, with the gap after the address and the remark of `line`."""
+    """Join `words` into a line, keeping the separator and comment of `line`."""
     body, mark, comment = line.partition("#")
     gap = re.match(r"\s*\S+(\s+)", body)
     return f"{words[0]}{gap[1] if gap else chr(9)}{' '.join(words[1:])}" + (f" #{comment}" if mark else "")
@@ -130,7 +132,7 @@ class Hostname(Step[None]):
     renew: bool = False
 
     def check(self) -> Diff:
-        self._refuse_renamed()
+        self._check_rename()
         diff = Diff()
         for file in self._files():
             diff += file.diff(self.board)
@@ -146,22 +148,22 @@ class Hostname(Step[None]):
         try:
             socket.sethostname(self.name)
         except OSError as error:
-            hint = f"run `hostnamectl set-hostname {self.name}` on the board and see what it says"
+            hint = f"run `hostnamectl set-hostname {self.name}` on the board to see the error"
             raise StepError(f"the kernel refuses the name: {error.strerror}", hint) from None
         if self.board.has("avahi-daemon"):
-            # avahi asks for the name only at its start; NAME.local would go on answering to the old one.
+            # avahi reads the host name only at startup, and would keep announcing the old name.
             self.board.shell.run(["systemctl", "try-restart", "avahi-daemon"], timeout=30)
 
-    def _refuse_renamed(self) -> None:
-        """Raise StepError if a member of a swarm would get another name: Consul, swarm and Salt know the old one."""
+    def _check_rename(self) -> None:
+        """Raise StepError if a swarm member would be renamed: Consul, Swarm and Salt know it by its old name."""
         found = _MINION_ID.search(self.board.read(MINION_CONF) or "")
         known, name = found[1] if found else "", self.name
         if known in ("", name) or self.renew or not in_swarm(self.board):
             return
-        cause = f"this board is {known}, a member of the swarm, and cannot become {name} while it is one"
+        cause = f"this board is {known}, a member of the swarm, and cannot become {name}"
         hint = (
-            f"name it {known} in the site file again; to rename it, `rpiomega remove {known}` first; if its card is a "
-            f"copy of {known}'s, --renew-identity"
+            f"name it {known} in the site file again, or run `rpiomega remove {known}` before renaming it; if its card "
+            f"is a copy of {known}'s, add --renew-identity"
         )
         raise StepError(cause, hint)
 
@@ -174,13 +176,13 @@ class Hostname(Step[None]):
         old = next((line for line in lines if line and not line.startswith("#")), "")  # hostname(5)
         others = {other: address for other, address in nodes.items() if other != name}
         hosts = edit_hosts(self.board.read("/etc/hosts") or "127.0.0.1\tlocalhost\n", name, old, others)
-        wanted = [File("/etc/hosts", hosts), File("/etc/hostname", f"{name}\n")]
+        desired = [File("/etc/hosts", hosts), File("/etc/hostname", f"{name}\n")]
         if self.cluster:
-            wanted.append(File(mark.PATH, mark.text(self.cluster, name), 0o644))
+            desired.append(File(mark.PATH, mark.text(self.cluster, name), 0o644))
         if self.board.exists("/etc/cloud"):
-            wanted.append(File("/etc/cloud/cloud.cfg.d/99-rpiomega-hostname.cfg", CLOUD))
+            desired.append(File("/etc/cloud/cloud.cfg.d/99-rpiomega-hostname.cfg", CLOUD))
             if any(_MANAGES_HOSTS.search(self.board.read(path) or "") for path in _USER_DATA):
-                # User data outranks cloud.cfg.d, so let cloud-init write the very text we want.
+                # User data overrides cloud.cfg.d, so give cloud-init a template with the desired content.
                 template = "## template:jinja\n" + hosts
-                wanted.append(File("/etc/cloud/templates/hosts.debian.tmpl", template))
-        return wanted
+                desired.append(File("/etc/cloud/templates/hosts.debian.tmpl", template))
+        return desired

@@ -1,4 +1,4 @@
-"""What is on the board already, so that the workstation sends only what is missing. Changes nothing."""
+"""Reports what is installed on the board, so that the workstation sends only what is missing."""
 
 from __future__ import annotations
 
@@ -14,12 +14,12 @@ from rpiomega.node.salt_onedir import Repository
 from rpiomega.node.step import Step
 
 SERVED = "/srv/rpiomega/served"  # files that the master serves to all nodes
-# Sums of the files above: reading a big archive through at each run would cost a board seconds.
+# Cached checksums of the served files: hashing a large archive on each run would take seconds.
 SUMS = "/var/lib/rpiomega/files.json"
 
 
 @dataclass(frozen=True)
-class SaltWanted:
+class SaltSpec:
     """The site's choice of Salt; `source`: auto, onedir or pip."""
 
     version: str
@@ -48,8 +48,11 @@ class SaltKind:
 
 @dataclass(frozen=True)
 class Inventory:
-    """`files`: names of the served files that the master lacks; `formula`: commit of the formula there, or empty;
-    `master_finger`: fingerprint of the master's key, or empty.
+    """The result of `ReadInventory`.
+
+    :param files: the names of the served files that the master lacks
+    :param formula: the formula's commit on the master, or ""
+    :param master_finger: the fingerprint of the master's key, or ""
     """
 
     salt: SaltKind
@@ -58,10 +61,10 @@ class Inventory:
     master_finger: str
 
 
-def missing_files(board: Board, wanted: list[ServedFile]) -> list[str]:
-    """Return the names of `wanted` that the board does not have in that version."""
+def missing_files(board: Board, spec: list[ServedFile]) -> list[str]:
+    """Return the names of `spec` that the board does not have in that version."""
     known, missing = known_sums(board), []
-    for item in wanted:
+    for item in spec:
         path = board.path(f"{SERVED}/{item.name}")
         if not os.path.isfile(path) or known.get(item.name) != sum_entry(path, item.sha256):
             missing.append(item.name)
@@ -77,7 +80,7 @@ def known_sums(board: Board) -> dict[str, list[Any]]:
 
 
 def sum_entry(path: str, sha256: str) -> list[Any]:
-    """Return what is remembered about a file whose sum was seen to be `sha256`."""
+    """Return the cache entry of a file with the verified checksum `sha256`."""
     found = os.stat(path)
     return [sha256, found.st_size, found.st_mtime_ns]
 
@@ -86,13 +89,13 @@ def sum_entry(path: str, sha256: str) -> list[Any]:
 class ReadInventory(Step[Inventory]):
     """Returns what is installed already.
 
-    :param files: those that the master serves
-    :param branch: of the formula on the master
+    :param files: the files that the master should serve
+    :param branch: the formula's branch on the master
     """
 
     step_name = "inventory"
 
-    salt: SaltWanted
+    salt: SaltSpec
     files: list[ServedFile] = field(default_factory=list)
     branch: str = "main"
 
@@ -104,25 +107,25 @@ class ReadInventory(Step[Inventory]):
             master_finger=saltkeys.fingerprint(self.board.read(saltkeys.MASTER_PUB)),
         )
 
-    def _salt(self, wanted: SaltWanted) -> SaltKind:
+    def _salt(self, spec: SaltSpec) -> SaltKind:
         package, pip = salt_onedir.installed(self.board), salt_pip.installed(self.board)
-        kind = self._kind(wanted.source, package, pip, wanted.repository)
-        key = salt_pip.key(self.board, wanted.version) if kind == "pip" else ""
+        kind = self._kind(spec.source, package, pip, spec.repository)
+        key = salt_pip.key(self.board, spec.version) if kind == "pip" else ""
         return SaltKind(kind, key, bool(key) and pip.get("key") == key)
 
     def _kind(self, source: str, package: str, pip: dict[str, Any], repository: Repository) -> str:
         if source == "pip" and package:
-            hint = "remove them (`apt-get purge 'salt-*'`) or write `source: onedir` in section salt of the site file"
-            raise StepError(f"Salt {package} is here as packages, the site file says pip", hint)
+            hint = "remove them (`apt-get purge 'salt-*'`) or set salt.source to onedir in the site file"
+            raise StepError(f"Salt {package} is installed from packages, but salt.source is pip", hint)
         if source != "auto":
             return source
         if package or pip:
             return "onedir" if package else "pip"
         architecture = self.board.shell.run(["dpkg", "--print-architecture"]).output.strip()
         if architecture not in salt_onedir.ARCHITECTURES:
-            self.notes.append(f"Salt by pip: the project has no packages for {architecture}")
+            self.notes.append(f"installing Salt with pip: there are no packages for {architecture}")
             return "pip"
-        refusal = salt_onedir.reachable(repository.uri)
-        if refusal:
-            self.notes.append(f"Salt by pip: the project's package repository does not answer ({refusal})")
-        return "pip" if refusal else "onedir"
+        problem = salt_onedir.reachable(repository.uri)
+        if problem:
+            self.notes.append(f"installing Salt with pip: its package repository is unreachable ({problem})")
+        return "pip" if problem else "onedir"

@@ -1,4 +1,4 @@
-"""Locale: generated and made the default."""
+"""Generates a locale and sets it as the default."""
 
 from __future__ import annotations
 
@@ -14,11 +14,11 @@ GEN = "/etc/locale.gen"
 DEFAULT = "/etc/default/locale"
 
 
-def edit_gen(text: str, wanted: str) -> str:
-    """Return locale.gen(5) with the line of `wanted` in force; all other lines stay."""
-    line = gen_line(wanted)
+def edit_gen(text: str, name: str) -> str:
+    """Return locale.gen(5) with the line of `name` enabled; other lines are preserved."""
+    line = gen_line(name)
     # The package's own line knows the charset: de_DE@euro has ISO-8859-15.
-    known = re.search(rf"^#?[ \t]*({re.escape(wanted)}[ \t]+\S+)[ \t]*$", text, re.MULTILINE)
+    known = re.search(rf"^#?[ \t]*({re.escape(name)}[ \t]+\S+)[ \t]*$", text, re.MULTILINE)
     line = known[1] if known else line
     lines = text.splitlines()
     if any(old.split() == line.split() for old in lines):
@@ -30,15 +30,15 @@ def edit_gen(text: str, wanted: str) -> str:
     return "\n".join([*lines, line]) + "\n"
 
 
-def gen_line(wanted: str) -> str:
+def gen_line(name: str) -> str:
     """Return the line of locale.gen(5) for a locale; a modifier (``de_DE.UTF-8@euro``) is no part of the charset."""
-    return f"{wanted} {wanted.partition('.')[2].partition('@')[0] or 'ISO-8859-1'}"
+    return f"{name} {name.partition('.')[2].partition('@')[0] or 'ISO-8859-1'}"
 
 
-def edit_default(text: str, wanted: str) -> str:
-    """Return the default locale's file with LANG set; other variables stay, LC_ALL goes (it would override)."""
+def edit_default(text: str, name: str) -> str:
+    """Return the default locale file with LANG set. LC_ALL is removed because it would override LANG."""
     kept = [line for line in text.splitlines() if not re.match(r"\s*(export\s+)?(LANG|LC_ALL)=", line)]
-    return "\n".join([*kept, f"LANG={wanted}"]) + "\n"
+    return "\n".join([*kept, f"LANG={name}"]) + "\n"
 
 
 @dataclass
@@ -53,41 +53,41 @@ class Locale(Step[None]):
     locale: str = ""
 
     def check(self) -> Diff:
-        diff, wanted = Diff(), self.locale
-        if not wanted:
+        diff, name = Diff(), self.locale
+        if not name:
             return diff
-        for file in self._files(wanted):
+        for file in self._files(name):
             diff += file.diff(self.board)
-        if self.board.live and not self._there(wanted):
-            diff.add(f"generate the locale {wanted}")
+        if self.board.live and not self._is_generated(name):
+            diff.add(f"generate the locale {name}")
         return diff
 
     def apply(self) -> None:
-        wanted = self.locale
-        for file in self._files(wanted):
+        name = self.locale
+        for file in self._files(name):
             if file.path == GEN:
                 file.apply(self.board)
-        if self.board.live and not self._there(wanted):
+        if self.board.live and not self._is_generated(name):
             if not self.board.has("locale-gen"):
                 apt.install(self.board, ["locales"])
                 # The package's file has all names as comments; ours was there first.
-                File(GEN, edit_gen(self.board.read(GEN) or "", wanted)).apply(self.board)
+                File(GEN, edit_gen(self.board.read(GEN) or "", name)).apply(self.board)
             self.board.shell.must(["locale-gen"], "see this node's log", timeout=600)
-            if not self._there(wanted):
-                raise StepError(f"there is no locale {wanted}", "see /usr/share/i18n/SUPPORTED on the board")
-        # Last: a default that does not exist makes every program complain.
-        for file in self._files(wanted):
+            if not self._is_generated(name):
+                raise StepError(f"there is no locale {name}", "see /usr/share/i18n/SUPPORTED on the board")
+        # Set the default last: programs print warnings if the default locale does not exist.
+        for file in self._files(name):
             file.apply(self.board)
 
-    def _files(self, wanted: str) -> list[File]:
-        files = [File(DEFAULT, edit_default(self.board.read(DEFAULT) or "", wanted))]
-        if not built_in(wanted):
-            files.insert(0, File(GEN, edit_gen(self.board.read(GEN) or "", wanted)))
+    def _files(self, name: str) -> list[File]:
+        files = [File(DEFAULT, edit_default(self.board.read(DEFAULT) or "", name))]
+        if not built_in(name):
+            files.insert(0, File(GEN, edit_gen(self.board.read(GEN) or "", name)))
         return files
 
-    def _there(self, wanted: str) -> bool:
+    def _is_generated(self, name: str) -> bool:
         listed = self.board.shell.run(["locale", "-a"], timeout=10).output.split()
-        return plain(wanted) in {plain(name) for name in listed}
+        return plain(name) in map(plain, listed)
 
 
 def built_in(name: str) -> bool:

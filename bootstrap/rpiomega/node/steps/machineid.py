@@ -1,4 +1,4 @@
-"""Machine-id and SSH host keys: every board its own, also where one card was copied from another.
+"""Gives each board a unique machine-id and SSH host keys, even if its SD card is a copy.
 
 Source: machine-id(5).
 """
@@ -44,7 +44,7 @@ class ReadIdentity(Step[Identity]):
 
 
 def in_swarm(board: Board) -> bool:
-    """Return whether the board is in a swarm: by Docker's answer, or by its files while it does not answer."""
+    """Return whether the board is a swarm member. Falls back to Docker's state file if the engine is down."""
     found = engine.read(board, {})
     if found["info"]:
         return found["swarm"]["state"] != "inactive"
@@ -70,15 +70,15 @@ class MachineId(Step[list[str]]):
         diff, done = Diff(), self.board.shared.get("renewed", set())
         text = (self.board.read(MACHINE_ID) or "").strip()
         if not re.fullmatch(r"[0-9a-f]{32}", text):
-            diff.add("make a machine-id: there is none")
+            diff.add("generate a machine-id: there is none")
         elif self.machine_id and "machine_id" not in done:
-            diff.add(f"make a new machine-id: {self.machine_id} has the same")
+            diff.add(f"generate a new machine-id: {self.machine_id} has the same")
         if not identity.host_keys(self.board):
-            diff.add("make SSH host keys: there are none")
+            diff.add("generate SSH host keys: there are none")
         elif self.host_keys and "host_keys" not in done:
-            diff.add(f"make new SSH host keys: {self.host_keys} has the same")
+            diff.add(f"generate new SSH host keys: {self.host_keys} has the same")
         if (self.machine_id or self.host_keys) and diff:
-            self._refuse_member()
+            self._check_not_in_swarm()
         return diff
 
     def apply(self) -> None:
@@ -96,12 +96,12 @@ class MachineId(Step[list[str]]):
             return []
         return [" ".join((self.board.read(path) or "").split()[:2]) for path in self.board.glob(identity.KEYS)]
 
-    def _refuse_member(self) -> None:
+    def _check_not_in_swarm(self) -> None:
         if in_swarm(self.board) and not self.force:
             other = self.machine_id or self.host_keys
             cause = f"this board is a copy of {other}'s card, and a member of a swarm"
-            hint = "drain it, let it leave the swarm, then run the same command again"
-            raise StepError(cause, f"{hint}; or --renew-identity if you know what depends on it")
+            hint = "drain the node and leave the swarm, then run the same command again"
+            raise StepError(cause, f"{hint}; or add --renew-identity to change its identity anyway")
 
     def _new_machine_id(self) -> None:
         new = f"{uuid.uuid4().hex}\n"
@@ -109,17 +109,17 @@ class MachineId(Step[list[str]]):
         dbus = self.board.path(DBUS)
         if os.path.exists(dbus) and not os.path.islink(dbus):
             files.write(dbus, new, 0o444)
-        self.reboot = "programs that run have still the old machine-id"
+        self.reboot = "running programs still use the old machine-id"
         self.notes.append("new machine-id: a board with an address from DHCP may get another one at its next boot")
 
     def _new_host_keys(self) -> None:
         folder = self.board.path("/etc/ssh")
         old = set(glob.glob(f"{folder}/ssh_host_*_key*"))
-        # Made beside the old ones: without any, sshd would not start after a power cut.
-        with tempfile.TemporaryDirectory(prefix=".rpiomega-", dir=folder) as made:
-            os.makedirs(f"{made}/etc/ssh")
-            result = self.board.shell.run(["ssh-keygen", "-A", "-f", made], timeout=120, finish=True)
-            new = sorted(glob.glob(f"{made}/etc/ssh/ssh_host_*_key*"))
+        # Generate the new keys before removing the old: without keys, sshd would not start after a power loss.
+        with tempfile.TemporaryDirectory(prefix=".rpiomega-", dir=folder) as staging:
+            os.makedirs(f"{staging}/etc/ssh")
+            result = self.board.shell.run(["ssh-keygen", "-A", "-f", staging], timeout=120, finish=True)
+            new = sorted(glob.glob(f"{staging}/etc/ssh/ssh_host_*_key*"))
             if result.code or not new:
                 raise StepError(f"ssh-keygen failed: {result.last}", "see `ssh-keygen -A` on the board")
             os.sync()
@@ -128,5 +128,5 @@ class MachineId(Step[list[str]]):
         for path in old - {f"{folder}/{os.path.basename(path)}" for path in new}:
             os.unlink(path)
         if self.board.live:
-            # Reload: this very connection stays open.
+            # A reload keeps this connection open.
             self.board.shell.run(["systemctl", "try-reload-or-restart", "ssh"], timeout=30)

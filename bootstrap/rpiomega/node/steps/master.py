@@ -1,4 +1,4 @@
-"""The Salt master: configuration, service, key."""
+"""Configures and starts the Salt master."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from rpiomega.node.step import Diff, Step
 
 UNIT = "salt-master.service"
 CONF = "/etc/salt/master.d/rpiomega.conf"
-# Settings without which the formula does not work; others of our file are the owner's to change.
+# Settings that the formula requires; the user may override the others in our file.
 ESSENTIAL = [
     "file_roots",
     "pillar_roots",
@@ -36,7 +36,7 @@ file_roots:
     - /srv/rpiomega/formula/salt
     - /srv/rpiomega/served
     - /srv/rpiomega/files
-# The site's own pillar comes first: what it contains is not the formula's to change.
+# The site's pillar comes first, so that the formula cannot override it.
 pillar_roots:
   base:
     - /srv/rpiomega/pillar
@@ -52,12 +52,12 @@ ext_pillar:
 reactor:
   - rpiomega/swarm/joined:
     - /srv/rpiomega/formula/salt/reactor/swarm_joined.sls
-# A master used before may say otherwise in /etc/salt/master.
+# /etc/salt/master may have other ports from an earlier setup.
 publish_port: 4505
 ret_port: 4506
-# Keys end by `rpiomega remove` or salt-key; a minion may not take even its own away.
+# Keys are deleted by `rpiomega remove` or salt-key; a minion may not revoke its own.
 allow_minion_key_revoke: False
-# Small boards answer late when all of them work.
+# Small boards reply late under load.
 timeout: 30
 gather_job_timeout: 30
 # A handful of minions: each worker costs about 50 MB.
@@ -90,11 +90,11 @@ class Master(Step[str]):
             diff += file.diff(self.board)
         path = self.board.path(SECRETS)
         if not os.path.isdir(path):
-            diff.add(f"make {SECRETS}, readable by the master alone")
-        self._in_force()
+            diff.add(f"create {SECRETS}, readable only by the master")
+        self._check_overrides()
         diff += service.check(self.board, UNIT)
         if not diff:
-            service.foreign(self.board, UNIT, service.PROGRAMS[self.kind].format("salt-master"))
+            service.check_program(self.board, UNIT, service.PROGRAMS[self.kind].format("salt-master"))
         self.board.shared["master_finger"] = self.result()
         return diff
 
@@ -108,41 +108,41 @@ class Master(Step[str]):
         def key() -> tuple[str, str]:
             return self.result(), "no key yet"
 
-        self.board.wait("the master to make its key", key, KEY_TIMEOUT, f"see `journalctl -u {UNIT}` on the master")
-        os.sync()  # Salt does not: after a power cut the master would not start with an empty key
+        self.board.wait("the master to generate its key", key, KEY_TIMEOUT, f"see `journalctl -u {UNIT}` on the master")
+        os.sync()  # Salt does not sync, and the master cannot start with a key that a power loss left empty
 
     def _files(self) -> list[File]:
-        text = CONFIG.format(secrets=SECRETS) + (WORKER_POOLS if self._knows("worker_pools") else WORKER_THREADS)
-        if self._knows("minimum_auth_version"):
+        text = CONFIG.format(secrets=SECRETS) + (WORKER_POOLS if self._supports("worker_pools") else WORKER_THREADS)
+        if self._supports("minimum_auth_version"):
             # Without it the master still takes the old, replayable handshake.
             text += "minimum_auth_version: 3\n"
         if self.managers:
             # Salt matches these patterns with re.match, which is not anchored at the end.
             text += "# Managers ask the nodes where the data of a stack is.\npeer:\n"
             text += "".join(f"  '{re.escape(name)}$': {PEER_FUNCTIONS}\n" for name in self.managers)
-        wanted = [File(CONF, text)]
-        return wanted + service.unit_files(self.board, self.kind, UNIT, "Salt master", "salt-master")
+        desired = [File(CONF, text)]
+        return desired + service.unit_files(self.board, self.kind, UNIT, "Salt master", "salt-master")
 
-    def _in_force(self) -> str:
+    def _check_overrides(self) -> str:
         """Return the user that the master runs as (root until Salt is installed).
 
-        Raise StepError if another file overrules a setting that the formula needs. No file is moved away.
+        Raise StepError if another file overrides a setting that the formula requires.
         """
         program = dropin_salt.python(self.board, self.kind)
         if not program:
             return "root"
         keys = [*ESSENTIAL, "fileserver_backend", "user"]
         found = dropin_salt.read(self.board, program, "master", CONF, self._files()[0].text, keys)
-        for item in dropin_salt.lost(found, ESSENTIAL, CONF):
-            raise dropin_salt.refusal(item, CONF)
+        for item in dropin_salt.overrides(found, ESSENTIAL, CONF):
+            raise dropin_salt.override_error(item, CONF)
         if "roots" not in found["values"]["fileserver_backend"]:
             by = [path for path, names, _ in found["files"] if "fileserver_backend" in names]
-            cause = f"the master serves no folders: fileserver_backend of {by[-1]} lacks roots"
+            cause = f"the master cannot serve the formula: fileserver_backend of {by[-1]} lacks roots"
             raise StepError(cause, f"add roots to it in {by[-1]}, then run the bootstrap again")
         return found["values"]["user"]
 
-    def _knows(self, option: str) -> bool:
-        """Return whether this Salt has a master option; it warns about one it does not know."""
+    def _supports(self, option: str) -> bool:
+        """Return whether the installed Salt supports a master option; it warns about unknown options."""
         folders = salt_pip.site_packages(self.board) or ["/opt/saltstack/salt/lib/python3.10/site-packages"]
         text = self.board.read(f"{folders[0]}/salt/config/__init__.py") or ""
         return f'"{option}"' in text
@@ -150,10 +150,10 @@ class Master(Step[str]):
     def _secrets(self) -> None:
         os.makedirs(SECRETS, mode=0o700, exist_ok=True)
         os.chmod(SECRETS, 0o700)
-        user = self._in_force()
+        user = self._check_overrides()
         if user != "root":
             # Salt's packages run the master as an unprivileged user, who has to write the secrets.
-            hint = f"check that the user {user} exists, whom Salt's option `user` names"
+            hint = f"check that the user {user} (Salt's `user` option) exists"
             # With -R: files from a backup were written before Salt's package created that user.
             self.board.shell.must(["chown", "-R", f"{user}:", SECRETS], hint)
 

@@ -1,4 +1,4 @@
-"""What a board is before the first change: the cluster it belongs to, and the site that it serves as a master."""
+"""Reads which cluster a board belongs to, and the site file that it serves as Salt master."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The Salt minion: which master, proven by its key; service; own key."""
+"""Configures and starts the Salt minion, with the master's key fingerprint pinned."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from rpiomega.node.step import Diff, Step
 CONF = mark.MINION
 UNIT = "salt-minion.service"
 KEY_TIMEOUT = 90.0
-# Settings that decide whether the minion obeys this master; others of our file are the owner's to change.
+# Settings that bind the minion to this master; the user may override the others in our file.
 ESSENTIAL = [
     "id",
     "append_domain",
@@ -52,15 +52,15 @@ class Minion(Step[str]):
         for file in self._files():
             diff += file.diff(self.board)
         if self._other_master():
-            self._refuse_another_master()
+            self._check_master_change()
             diff.add(f"forget the key of another master ({self._other_master()[:23]}...)")
         for path in saltkeys.damaged(self.board):
-            diff.add(f"remove {path}: Salt makes its keys again, because a power cut has left one empty")
+            diff.add(f"remove {path}: a key file is empty, so Salt must regenerate its keys")
         for path in self._leftovers():
-            diff.add(f"move {path} away: it is left from another use of this board")
+            diff.add(f"move {path} away: it is left over from an earlier setup")
         diff += service.check(self.board, UNIT)
         if not diff:
-            service.foreign(self.board, UNIT, service.PROGRAMS[self.kind].format("salt-minion"))
+            service.check_program(self.board, UNIT, service.PROGRAMS[self.kind].format("salt-minion"))
         return diff
 
     def apply(self) -> None:
@@ -70,11 +70,11 @@ class Minion(Step[str]):
             apply_all(self.board, self._files())
         for path in leftovers:
             kept = dropin_salt.retire(self.board, path)
-            self.notes.append(f"{path} named another master or none: kept as {kept}, which Salt does not read")
+            self.notes.append(f"{path} overrode the master settings, and was renamed to {kept}")
         for path in damaged:
             os.unlink(self.board.path(path))
         if saltkeys.MINION_KEY in damaged:
-            self.notes.append("its Salt key was empty, as after a power cut: it gets a new one")
+            self.notes.append("the minion's key was empty, probably after a power cut: generating a new key")
         if self._other_master():
             os.unlink(saltkeys.CACHED_MASTER)
         service.ensure(self.board, UNIT)
@@ -82,38 +82,40 @@ class Minion(Step[str]):
         def key() -> tuple[str, str]:
             return self.result(), "no key yet"
 
-        self.board.wait("the minion to make its key", key, KEY_TIMEOUT, f"see `journalctl -u {UNIT}` on the board")
-        os.sync()  # Salt does not
+        self.board.wait("the minion to generate its key", key, KEY_TIMEOUT, f"see `journalctl -u {UNIT}` on the board")
+        os.sync()  # Salt does not sync its key files
 
-    def _finger(self) -> str:
+    def _master_fingerprint(self) -> str:
         return self.master_finger or self.board.shared.get("master_finger") or ""
 
     def _other_master(self) -> str:
         """Return the fingerprint of a cached master key that is not the one expected."""
         cached = saltkeys.fingerprint(self.board.read(saltkeys.CACHED_MASTER))
-        return cached if self._finger() and cached != self._finger() else ""
+        return cached if self._master_fingerprint() and cached != self._master_fingerprint() else ""
 
-    def _refuse_another_master(self) -> None:
+    def _check_master_change(self) -> None:
         if self.new_master:
             return
-        cause = f"this minion belongs to another master (key {self._other_master()}, ours is {self._finger()})"
-        raise StepError(cause, "if it is meant to change, run the bootstrap for it with --new-master")
+        cause = (
+            f"this minion belongs to another master (key {self._other_master()}, ours is {self._master_fingerprint()})"
+        )
+        raise StepError(cause, "to move it to this master, run the bootstrap with --new-master")
 
     def _leftovers(self) -> list[str]:
-        """Return the files that overrule ours and are left from another use of the board.
+        """Return the files left over from an earlier setup that override ours.
 
-        Raise StepError if a setting would not be in force once they are gone, with the file that sets it.
+        Raise StepError if any other file overrides an essential setting.
         """
         program = dropin_salt.python(self.board, self.kind)
         if not program:
             return []
         text = self._files()[0].text
         found = dropin_salt.read(self.board, program, "minion", CONF, text, ESSENTIAL)
-        lacking = dropin_salt.lost(found, ESSENTIAL, CONF)
-        gone = dropin_salt.leftovers(found, lacking, CONF)
-        for item in lacking:
+        overridden = dropin_salt.overrides(found, ESSENTIAL, CONF)
+        gone = dropin_salt.leftovers(found, overridden, CONF)
+        for item in overridden:
             if item.file not in gone:
-                raise dropin_salt.refusal(item, CONF)
+                raise dropin_salt.override_error(item, CONF)
         return gone
 
     def _files(self) -> list[File]:
@@ -122,22 +124,22 @@ class Minion(Step[str]):
             f"id: '{self.id}'\n"  # YAML takes a name such as 010 or no for something else
             f"master: {self.master}\n"
             # Refuse a master at that address that has another key.
-            f"master_finger: '{self._finger() or UNKNOWN}'\n"
-            # A card used before may say otherwise in /etc/salt/minion.
+            f"master_finger: '{self._master_fingerprint() or UNKNOWN}'\n"
+            # /etc/salt/minion may have other values from an earlier setup.
             "master_type: str\nmaster_port: 4506\npublish_port: 4505\nfile_client: remote\n"
             # Salt appends this to the id above as well.
             "append_domain: ''\nverify_master_pubkey_sign: False\n"
-            # The fingerprint above is of this kind.
+            # The algorithm of the fingerprint above.
             "hash_type: sha256\n"
-            "# Ask often while the key waits for its acceptance.\n"
+            "# Retry often until the key is accepted.\n"
             "acceptance_wait_time: 3\n"
-            "# Also while the master has the key of this board's old card: Salt's default is to end.\n"
+            "# Keep retrying while the master still has this node's old key; by default Salt exits.\n"
             "rejected_retry: True\n"
             "# The state rpiomega.modules syncs them, and only when they differ.\n"
             "autoload_dynamic_modules: False\n"
         )
-        wanted = [File(CONF, text)]
-        return wanted + service.unit_files(self.board, self.kind, UNIT, "Salt minion", "salt-minion")
+        desired = [File(CONF, text)]
+        return desired + service.unit_files(self.board, self.kind, UNIT, "Salt minion", "salt-minion")
 
     def verify(self) -> None:
         super().verify()

@@ -34,7 +34,7 @@ class Modules(Step[None]):
         self._file().apply(self.board)
 
     def _missing(self) -> list[str]:
-        """Return those of MODULES that the running kernel lacks; a built-in one has a folder there, too."""
+        """Return the MODULES that are not loaded; built-in modules also appear in /sys/module."""
         return [name for name in MODULES if not os.path.isdir(self.board.path(f"/sys/module/{name}"))]
 
     def _file(self) -> File:

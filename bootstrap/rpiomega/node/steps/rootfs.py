@@ -1,4 +1,4 @@
-"""The root file system fills its card. Images that grew at their first boot pass with nothing to do.
+"""Grows the root file system to fill its disk, unless the image already did so at first boot.
 
 Sources: raspi-config's do_expand_rootfs (RPi-Distro/raspi-config), Armbian's armbian-resize-filesystem unit,
 growpart(1), partx(8), resize2fs(8), xfs_growfs(8), btrfs-filesystem(8).
@@ -13,14 +13,14 @@ from rpiomega.node.disk import Disk
 from rpiomega.node.errors import StepError
 from rpiomega.node.step import Diff, Step
 
-# Images leave a little behind the last partition: alignment, and GPT's second table.
+# Images leave some space after the last partition, for alignment and GPT's backup table.
 SLACK = 16 << 20
 ARMBIAN = "armbian-resize-filesystem"
 ARMBIAN_KEPT = ("/root/.no_rootfs_resize", "/root/.rootfs_resize")
 RASPI_ONCE = "/etc/init.d/resize2fs_once"
 EXT = ("ext2", "ext3", "ext4")
-# The layer that a file system is on, and what grows it by hand.
-BY_HAND = {
+# Manual instructions for the layers and file systems that this step cannot grow.
+MANUAL_STEPS = {
     "LVM": "`sudo growpart {disk} {number}; sudo pvresize {below}; sudo lvextend -r -l +100%FREE {device}`",
     "LUKS": "`sudo growpart {disk} {number}; sudo cryptsetup resize {device}; sudo resize2fs {device}`",
     "RAID": "`sudo mdadm --grow {device} --size=max` after its partitions have grown",
@@ -29,13 +29,13 @@ BY_HAND = {
 
 
 def advice(found: Disk) -> str:
-    """Return one sentence on space that this step leaves unused, and what uses it; empty where there is none."""
+    """Return a note on space that this step cannot use and how to use it manually, or ""."""
     short = found.size - found.file_system if found.file_system else 0
     at = f"the {found.kind} of {found.device}"
     if found.layer:
         if max(found.room, short) <= SLACK:
             return ""
-        hand = BY_HAND.get(found.layer, "the tools of its layer").format(**vars(found))
+        hand = MANUAL_STEPS.get(found.layer, "the tools of its layer").format(**vars(found))
         unused = _mb(max(found.room, short))
         return f"{at} is on {found.layer}, which rpiomega does not grow ({unused} MB unused): {hand}"
     if found.read_only:
@@ -48,7 +48,7 @@ def advice(found: Disk) -> str:
     if found.kind not in (*EXT, "xfs", "btrfs"):
         if found.file_system and short <= SLACK and found.room <= SLACK:
             return ""
-        hand = BY_HAND.get(found.kind, "see the manual of its tools").format(**vars(found))
+        hand = MANUAL_STEPS.get(found.kind, "see the manual of its tools").format(**vars(found))
         left = f" ({_mb(short + found.room)} MB unused)" if found.file_system else ""
         return f"{at} is not grown by rpiomega{left}: {hand}"
     return ""
@@ -70,12 +70,12 @@ class Rootfs(Step[None]):
         self.notes[:] = []
         self.reboot = ""
         if found is None:
-            self._refuse_memory()
+            self._check_persistent()
             return diff
         kept = self._kept()
-        said = kept or advice(found)
-        if said:
-            self.notes.append(said)
+        message = kept or advice(found)
+        if message:
+            self.notes.append(message)
         if kept or found.layer or found.read_only or found.logical:
             return diff
         if found.number and found.room > SLACK:
@@ -96,7 +96,7 @@ class Rootfs(Step[None]):
             self.board.shell.run(["raspi-config", "nonint", "do_expand_rootfs"], timeout=120, finish=True)
             if self.board.exists(RASPI_ONCE):
                 return
-            # It ends with 0 and does nothing where the root is not where it expects it.
+            # raspi-config exits with 0 and does nothing if the root device is not where it expects.
             self.board.log("raspi-config did nothing: growing with growpart")
         elif tool == "armbian":
             hint = f"`journalctl -u {ARMBIAN}` on the board"
@@ -108,7 +108,7 @@ class Rootfs(Step[None]):
             self._grow(found)
 
     def verify(self) -> None:
-        # raspi-config and Armbian do it, or the last part of it, with the next boot.
+        # raspi-config and Armbian finish the resize at the next boot.
         left = self.check()
         if left:
             raise StepError(f"the root file system did not grow: {left.lines[0]}", "see `lsblk` and this node's log")
@@ -121,8 +121,8 @@ class Rootfs(Step[None]):
     def _mount(self) -> str:
         return self.mount or "/"
 
-    def _refuse_memory(self) -> None:
-        """Raise StepError where the root is an overlay in memory: nothing that is installed would last."""
+    def _check_persistent(self) -> None:
+        """Raise StepError if the root is an in-memory overlay, on which no installation would persist."""
         if not self.board.live or self.board.container() or disk.kind(self._mount()) != "overlay":
             return
         words = (self.board.read("/proc/cmdline") or "").split()
@@ -133,14 +133,14 @@ class Rootfs(Step[None]):
         self.notes.append("the root file system is an overlay: rpiomega does not grow it")
 
     def _kept(self) -> str:
-        """Return why the owner of an Armbian board does not want its root to grow, empty if nothing says so."""
+        """Return a note if an Armbian marker file disables the resize, otherwise ""."""
         if self.mount or not self._unit(ARMBIAN):
             return ""
         kept = [path for path in ARMBIAN_KEPT if self.board.exists(path)]
         return f"the root file system does not grow, because {kept[0]} exists" if kept else ""
 
     def _tool(self) -> str:
-        """Return the first tool of the board's profile that is there."""
+        """Return the first installed tool of the board's profile."""
         if self.mount:
             return "growpart"
         for tool in boards.find(self.board)["rootfs"]:
@@ -156,7 +156,7 @@ class Rootfs(Step[None]):
         )
 
     def _scheduled(self) -> bool:
-        """Return whether the next boot will do it."""
+        """Return whether a resize is scheduled for the next boot."""
         if self.mount:
             return False
         if self.board.exists(RASPI_ONCE):
@@ -177,13 +177,13 @@ class Rootfs(Step[None]):
             return  # check() has a note on it
         result = self.board.shell.run(command, timeout=900, finish=True)
         if result.code:
-            said = [line for line in result.output.splitlines() if line.startswith(f"{command[0]}:")]
-            hint = f"run `sudo {' '.join(command)}` on the board and see what it says"
-            raise StepError(f"{now.device} does not grow: {(said or [result.last])[0]}", hint)
+            message = [line for line in result.output.splitlines() if line.startswith(f"{command[0]}:")]
+            hint = f"run `sudo {' '.join(command)}` on the board to see the error"
+            raise StepError(f"{now.device} does not grow: {(message or [result.last])[0]}", hint)
 
     def _grow_partition(self, found: Disk) -> None:
         if not self.board.has("growpart"):
-            # growpart calls sfdisk, which Debian has packed apart since bookworm.
+            # growpart calls sfdisk, which is a separate package since bookworm.
             apt.install(self.board, ["cloud-guest-utils", "fdisk"])
         command = ["growpart", found.disk, str(found.number)]
         result = self.board.shell.run(command, timeout=120, finish=True)
@@ -191,7 +191,7 @@ class Rootfs(Step[None]):
         if result.code > 1 or (result.code == 1 and "NOCHANGE" not in result.output):
             raise StepError(f"`{' '.join(command)}` failed: {result.last}", f"see `sudo sfdisk -l {found.disk}`")
         if (self._disk() or found).room > SLACK:
-            # The table on the card has grown, the kernel has still the old one.
+            # The partition table has changed on disk, but the kernel still uses the old table.
             hint = "reboot the board, then run the same command again"
             self.board.shell.must(["partx", "--update", "--nr", str(found.number), found.disk], hint)
 

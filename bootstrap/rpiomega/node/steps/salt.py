@@ -1,4 +1,4 @@
-"""Salt itself, from the project's packages or as a virtual environment."""
+"""Installs Salt, from its onedir packages or in a virtual environment."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Whether the swarm's services run, as a manager sees them."""
+"""Reads the state of the swarm's services from a manager."""
 
 from __future__ import annotations
 
@@ -24,10 +24,16 @@ AWAITS = "node.labels.rpiomega.maintenance=="
 class Service:
     """A service of the swarm.
 
-    `running`: its tasks that run on a node that answers; `desired`: how many should; `nodes`: NodeIDs of the running
-    ones; `error`: of its last task that had one; `awaits`: NodeID of the node in maintenance that it waits for;
-    `data`: its node-local data; `pins`: the labels of data that it is constrained to; `mobile`: Swarm may start it on
-    more than one node; `everywhere`: it is global; `of_stack`: the name of its stack.
+    :param running: the number of tasks running on reachable nodes
+    :param desired: the number of tasks that should run
+    :param nodes: the NodeIDs of the running tasks
+    :param error: the most recent task error
+    :param awaits: the NodeID of the node in maintenance that the service waits for
+    :param data: the service's node-local data
+    :param pins: the data labels in its placement constraints
+    :param mobile: whether Swarm may schedule it on more than one node
+    :param everywhere: whether it is a global service
+    :param of_stack: the name of its stack
     """
 
     running: int
@@ -64,7 +70,7 @@ class Services(Step[ServicesResult]):
     def result(self) -> ServicesResult:
         last: ServicesResult | None = None
 
-        def look() -> tuple[bool, str]:
+        def probe() -> tuple[bool, str]:
             nonlocal last
             nodes, problem = api.docker(self.board, "/nodes")
             found = read(self.board, nodes) if nodes else None
@@ -72,12 +78,12 @@ class Services(Step[ServicesResult]):
                 return False, problem or "the engine does not list its services"
             hostnames = {node["ID"]: (node.get("Description") or {}).get("Hostname", "") for node in nodes}
             last = ServicesResult(found, hostnames)
-            late = {name: one for name, one in found.items() if one.running < one.desired}
+            late = {name: entry for name, entry in found.items() if entry.running < entry.desired}
             # Waiting does not help if no registry has the image.
-            return all(NO_IMAGE in one.error for one in late.values()), ", ".join(late)
+            return all(NO_IMAGE in entry.error for entry in late.values()), ", ".join(late)
 
         try:
-            self.board.wait("the services to run", look, self.timeout, "", 2.0)
+            self.board.wait("the services to run", probe, self.timeout, "", 2.0)
         except StepError as error:
             if last is None:
                 raise StepError(error.cause, "on this node: docker service ls") from None
@@ -90,16 +96,16 @@ def read(board: Board, nodes: list[dict[str, Any]]) -> dict[str, Service] | None
     found, tasks = api.docker(board, "/services?status=true")[0], api.docker(board, "/tasks")[0]
     if found is None or tasks is None:
         return None
-    return {one["Spec"]["Name"]: service(one, tasks, nodes) for one in found}
+    return {entry["Spec"]["Name"]: service(entry, tasks, nodes) for entry in found}
 
 
-def service(one: dict[str, Any], tasks: list[dict[str, Any]], nodes: list[dict[str, Any]]) -> Service:
-    """Return what is known of a service from its entry, the tasks of all services and the nodes, all decoded.
+def service(entry: dict[str, Any], tasks: list[dict[str, Any]], nodes: list[dict[str, Any]]) -> Service:
+    """Build a `Service` from its Docker API entry, the tasks of all services, and the nodes.
 
     The engine's own count of running tasks is not used: it includes the task of a dead node.
     """
-    spec, down = one["Spec"], {node["ID"] for node in nodes if node["Status"]["State"] == "down"}
-    own = sorted((task for task in tasks if task["ServiceID"] == one["ID"]), key=lambda task: task["CreatedAt"])
+    spec, down = entry["Spec"], {node["ID"] for node in nodes if node["Status"]["State"] == "down"}
+    own = sorted((task for task in tasks if task["ServiceID"] == entry["ID"]), key=lambda task: task["CreatedAt"])
     running = [task["NodeID"] for task in own if task["Status"]["State"] == task["DesiredState"] == "running"]
     errors = [task["Status"]["Err"] for task in own if task["Status"].get("Err")]
     if own and own[-1]["Status"]["State"] == "complete" and own[-1]["DesiredState"] != "running":
@@ -108,7 +114,7 @@ def service(one: dict[str, Any], tasks: list[dict[str, Any]], nodes: list[dict[s
     pins, everywhere = service_data.pinned_labels(spec), service_data.is_global(spec)
     return Service(
         running=len([node for node in running if node not in down]),
-        desired=_desired(one, own),
+        desired=_desired(entry, own),
         nodes=sorted({*running} - down),
         error=errors[-1] if errors else "",
         awaits=next(awaits, ""),
@@ -120,11 +126,11 @@ def service(one: dict[str, Any], tasks: list[dict[str, Any]], nodes: list[dict[s
     )
 
 
-def _desired(one: dict[str, Any], tasks: list[dict[str, Any]]) -> int:
-    """Return how many tasks of a service should run: none of a job, and none that was meant to end and has."""
-    spec = one["Spec"]
+def _desired(entry: dict[str, Any], tasks: list[dict[str, Any]]) -> int:
+    """Return how many tasks should run, not counting jobs and one-shot tasks that have completed."""
+    spec = entry["Spec"]
     condition = (spec["TaskTemplate"].get("RestartPolicy") or {}).get("Condition")
-    if any("Job" in mode for mode in spec["Mode"]) or condition == "on-failure" and dockerd.ends_at_once(one, tasks):
+    if any("Job" in mode for mode in spec["Mode"]) or condition == "on-failure" and dockerd.ends_at_once(entry, tasks):
         return 0
     last = {task.get("Slot") or task.get("NodeID"): task for task in tasks}.values()
     complete = [task for task in last if task["Status"]["State"] == "complete"]
@@ -134,4 +140,4 @@ def _desired(one: dict[str, Any], tasks: list[dict[str, Any]]) -> int:
     )
     # The engine counts no task of a global service while all of them wait to be started again.
     failing = service_data.is_global(spec) and any(task["Status"]["State"] in FAILED for task in tasks[-1:])
-    return max(int((one.get("ServiceStatus") or {}).get("DesiredTasks", 0)) - ended, int(failing))
+    return max(int((entry.get("ServiceStatus") or {}).get("DesiredTasks", 0)) - ended, int(failing))

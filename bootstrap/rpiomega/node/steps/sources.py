@@ -1,4 +1,4 @@
-"""Package caches, mirrors and certificate authorities of the site, before anything is downloaded."""
+"""Configures the site's package caches, mirrors and certificate authorities before anything is downloaded."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ class Sources(Step[None]):
         if self._unbundled():
             diff.add("build the bundle of certificate authorities")
         if not diff and self.apt_proxy and shutil.which("apt-config"):
-            self.board.in_force(APT, "set sources.apt_proxy in the site file to that proxy")
+            self.board.check_drop_in(APT, "set sources.apt_proxy in the site file to that proxy")
         return diff
 
     def apply(self) -> None:
@@ -66,17 +66,17 @@ class Sources(Step[None]):
 
     def _files(self) -> list[File]:
         proxy = self.apt_proxy
-        wanted = [File(APT, f'{MARK.replace("#", "//")}Acquire::http::Proxy "{proxy}";\n' if proxy else None)]
-        wanted.append(File(PIP, self._pip()))
+        desired = [File(APT, f'{MARK.replace("#", "//")}Acquire::http::Proxy "{proxy}";\n' if proxy else None)]
+        desired.append(File(PIP, self._pip()))
         names = {pem: f"{CAS}/{hashlib.sha256(pem.encode()).hexdigest()[:16]}.crt" for pem in self._certificates()}
         paths = {path: f"{pem}\n" for pem, path in names.items()}
         if self.ca and not paths:
             raise StepError("sources.ca_bundle contains no certificate", "give a PEM file")
-        wanted += [File(path, pem) for path, pem in paths.items()]
+        desired += [File(path, pem) for path, pem in paths.items()]
         folder = self.board.path(CAS)
         present = os.listdir(folder) if os.path.isdir(folder) else []
-        wanted += [File(f"{CAS}/{name}", None) for name in sorted(present) if f"{CAS}/{name}" not in paths]
-        return wanted
+        desired += [File(f"{CAS}/{name}", None) for name in sorted(present) if f"{CAS}/{name}" not in paths]
+        return desired
 
     def _pip(self) -> str | None:
         index, lines = self.pip_index, []
@@ -89,5 +89,5 @@ class Sources(Step[None]):
         if lines:
             return MARK + "[global]\n" + "\n".join(lines) + "\n"
         old = self.board.read(PIP)
-        # Not ours: leave it.
+        # Preserve a file that rpiomega did not write.
         return old if old is not None and not old.startswith(MARK) else None

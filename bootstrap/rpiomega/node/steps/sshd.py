@@ -1,4 +1,4 @@
-"""SSH hardening, as an option: no password logins, once key login is proven."""
+"""Optionally disables SSH password logins, after key login has been verified."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ TEXT = f"""# Written by rpiomega (system.ssh_passwords of the site file).
 PasswordAuthentication no
 KbdInteractiveAuthentication no
 {ROOT}"""
-# Values of PermitRootLogin that allow less than ours; the owner's then stays in force.
+# Values of PermitRootLogin that are stricter than ours, and are therefore not overridden.
 STRICT = ("no", "forced-commands-only")
 
 
@@ -42,25 +42,25 @@ class Sshd(Step[None]):
 
     def check(self) -> Diff:
         diff, off = Diff(), self.passwords == "off"
-        # Only what we have written ourselves is taken back.
+        # With `keep`, only our own drop-in is removed.
         if not off and not self.board.exists(PATH):
             if self.board.exists(PENDING):
-                diff.add("reload sshd: a run before was cut short")
+                diff.add("reload sshd: an earlier run was interrupted")
             return diff
         if off and not dropin_sshd.includes(self.board.path(MAIN), os.path.dirname(PATH)):
             hint = f"put `Include /etc/ssh/sshd_config.d/*.conf` at the top of {MAIN}"
             raise StepError(f"{MAIN} does not include {os.path.dirname(PATH)}", hint)
         diff += self._file(off).diff(self.board)
         if not diff and self.board.exists(PENDING):
-            diff.add("reload sshd: a run before was cut short")
+            diff.add("reload sshd: an earlier run was interrupted")
         if off and not diff:
-            self._in_force()
+            self._check_overrides()
         return diff
 
     def apply(self) -> None:
         off = self.passwords == "off"
         if off:
-            self._proven()
+            self._check_key_login()
         before = self.board.read(PATH)
         files.write(self.board.path(PENDING), "")
         self._file(off).apply(self.board)
@@ -70,14 +70,14 @@ class Sshd(Step[None]):
                 File(PATH, before, 0o644).apply(self.board)
                 os.unlink(PENDING)
                 raise StepError(f"sshd refuses its configuration: {checked.last}", "see `sshd -t` on the board")
-            # Reload: sessions that are open stay open.
+            # A reload keeps existing sessions open.
             self.board.shell.must(["systemctl", "reload-or-restart", "ssh"], "see `journalctl -u ssh`", timeout=30)
         os.unlink(self.board.path(PENDING))
 
-    def _proven(self) -> None:
+    def _check_key_login(self) -> None:
         user = self.user
         if not self.proven:
-            cause = "password logins stay on: no key login has been proven"
+            cause = "password logins stay on: key login could not be verified"
             raise StepError(cause, f"log in as {user} with a key first (`ssh-copy-id {user}@BOARD`)")
         if self.board.live and not self._keys(user):
             cause = f"password logins stay on: {user} has no key in ~/.ssh/authorized_keys"
@@ -88,18 +88,18 @@ class Sshd(Step[None]):
         text = self.board.read(os.path.join(home, ".ssh", "authorized_keys")) or ""
         return sum(line.strip()[:1] not in ("", "#") for line in text.splitlines())
 
-    def _in_force(self) -> None:
-        """Raise StepError if another file, or a Match block for some connections, overrules our settings."""
+    def _check_overrides(self) -> None:
+        """Raise StepError if another file or a Match block overrides our settings."""
         if not self.board.live:
             return
-        wanted = dict(line.split(" ", 1) for line in self._text().splitlines() if not line.startswith("#"))
+        desired = dict(line.split(" ", 1) for line in self._text().splitlines() if not line.startswith("#"))
         try:
-            lost = dropin_sshd.lost(MAIN, PATH, self.board.ask, self.user, wanted)
+            overrides = dropin_sshd.overrides(MAIN, PATH, self.board.ask, self.user, desired)
         except ValueError as error:
             raise StepError(f"sshd refuses its configuration: {error}", "see `sshd -t` on the board") from None
-        if lost:
-            hint = f"{lost[0].hint(PATH)}, or set system.ssh_passwords to keep"
-            raise StepError(lost[0].cause(PATH), hint)
+        if overrides:
+            hint = f"{overrides[0].hint(PATH)}, or set system.ssh_passwords to keep"
+            raise StepError(overrides[0].cause(PATH), hint)
 
     def _file(self, off: bool) -> File:
         return File(PATH, self._text() if off else None, 0o644)

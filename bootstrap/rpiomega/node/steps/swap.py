@@ -1,6 +1,6 @@
-"""Swap: left alone, off, or compressed memory only - through whatever manages it on this board.
+"""Disables swap or limits it to zram, using the tool that manages swap on this board.
 
-What starts swap at boot are units of systemd: of files, of fstab, and of other generators (systemd.swap(5),
+At boot, swap is started by systemd units from unit files, fstab and other generators (systemd.swap(5),
 systemd-gpt-auto-generator(8), zram-generator).
 Sources: swap.conf(5) of rpi-swap (Raspberry Pi OS trixie), dphys-swapfile(8) (before), armbian-zram-config (Armbian).
 """
@@ -21,7 +21,7 @@ RPI = "/etc/rpi/swap.conf"
 RPI_OURS = "/etc/rpi/swap.conf.d/90-rpiomega.conf"
 DPHYS = "/etc/dphys-swapfile"
 ARMBIAN = "/etc/default/armbian-zram-config"
-# Services of packages that make swap by a script: dphys-swapfile, zram-tools, zram-config.
+# Services that set up swap with a script; from the packages dphys-swapfile, zram-tools and zram-config.
 SERVICES = {"off": ("dphys-swapfile", "zramswap", "zram-config"), "zram": ("dphys-swapfile",)}
 MECHANISM = {"off": "none", "zram": "zram"}
 
@@ -38,48 +38,48 @@ class Swap(Step[None]):
     swap: str = "keep"
 
     def check(self) -> Diff:
-        diff, wanted = Diff(), self.swap
+        diff, mode = Diff(), self.swap
         self.notes[:] = []
-        if wanted == "keep":
+        if mode == "keep":
             return diff
-        if wanted == "zram" and not (self.board.exists(RPI) or self.board.exists(ARMBIAN)):
+        if mode == "zram" and not (self.board.exists(RPI) or self.board.exists(ARMBIAN)):
             self.notes.append("the board has no compressed swap yet: Salt's states set it up")
         if self.board.container():
             self.notes.append("swap belongs to the host of a container")
             return diff
-        for file in self._files(wanted):
+        for file in self._files(mode):
             diff += file.diff(self.board)
         # Units that are generated from a file disappear when `apply` changes it.
-        for verb, unit in self._units(wanted, generated=not diff):
+        for verb, unit in self._units(mode, generated=not diff):
             diff.add(f"{verb} {unit}")
-        for device in self._in_the_way(wanted):
+        for device in self._unwanted_devices(mode):
             diff.add(f"swapoff {device}")
         if not diff:
-            self.board.in_force(RPI_OURS, "set system.swap to keep")
+            self.board.check_drop_in(RPI_OURS, "set system.swap to keep")
         return diff
 
     def apply(self) -> None:
-        wanted = self.swap
-        for file in self._files(wanted):
+        mode = self.swap
+        for file in self._files(mode):
             file.apply(self.board)
         if self.board.live:
             self.board.shell.must(["systemctl", "daemon-reload"], "see this node's log", timeout=120)
-        for verb, unit in self._units(wanted):
-            hint = f"run `systemctl {verb} {unit}` on the board and see what it says"
+        for verb, unit in self._units(mode):
+            hint = f"run `systemctl {verb} {unit}` on the board to see the error"
             # A service ends its swap when it stops; for the swap of other units, see `_off`.
             now = ["--now"] if self.board.live and unit.endswith(".service") else []
             self.board.shell.must(self._systemctl(verb, *now, unit), hint, timeout=120)
-        for device in self._in_the_way(wanted):
+        for device in self._unwanted_devices(mode):
             self._off(device)
 
     def verify(self) -> None:
-        wanted = self.swap
-        left = [line for file in self._files(wanted) for line in file.diff(self.board).lines]
-        left += [f"{verb} {unit}" for verb, unit in self._units(wanted)]
+        mode = self.swap
+        left = [line for file in self._files(mode) for line in file.diff(self.board).lines]
+        left += [f"{verb} {unit}" for verb, unit in self._units(mode)]
         if left:
             raise StepError(f"still differs after the change: {left[0]}", "see this node's log")
-        self.board.in_force(RPI_OURS, "set system.swap to keep")
-        if self._in_the_way(wanted):
+        self.board.check_drop_in(RPI_OURS, "set system.swap to keep")
+        if self._unwanted_devices(mode):
             self.reboot = "swap that is still in use ends at the next boot"
             self.notes.append("reboot needed: swap that is still in use ends at the next boot")
 
@@ -95,22 +95,22 @@ class Swap(Step[None]):
         lines = (self.board.read("/proc/swaps") or "").splitlines()[1:] if self.board.live else []
         return [(plain(line.split()[0]), int(line.split()[3])) for line in lines if len(line.split()) > 3]
 
-    def _in_the_way(self, wanted: str) -> list[str]:
-        return [name for name, _ in self._active() if wanted == "off" or "zram" not in name]
+    def _unwanted_devices(self, mode: str) -> list[str]:
+        return [name for name, _ in self._active() if mode == "off" or "zram" not in name]
 
     def _systemctl(self, *words: str) -> list[str]:
         return ["systemctl", *([] if self.board.live else [f"--root={self.board.root}"]), "--quiet", *words]
 
-    def _units(self, wanted: str, generated: bool = True) -> list[tuple[str, str]]:
-        """Return (verb for systemctl, unit) for each that starts unwanted swap at boot, or is masked yet wanted."""
+    def _units(self, mode: str, generated: bool = True) -> list[tuple[str, str]]:
+        """Return (systemctl verb, unit) for each unit that starts unwanted swap, or is needed but masked."""
         if not shutil.which("systemctl"):
             return []
         listed = self.board.shell.run(self._systemctl("list-unit-files", "--no-legend", "--no-pager")).output
         states = dict(line.split()[:2] for line in listed.splitlines() if len(line.split()) > 1)
-        found = [("disable", f"{name}.service") for name in SERVICES[wanted]]
+        found = [("disable", f"{name}.service") for name in SERVICES[mode]]
         found = [(verb, unit) for verb, unit in found if states.get(unit) in ("enabled", "enabled-runtime")]
         for unit, state in sorted(states.items()):
-            ours = wanted == "zram" and unit.startswith("dev-zram")
+            ours = mode == "zram" and unit.startswith("dev-zram")
             if not unit.endswith(".swap"):
                 continue
             if ours and state == "masked":
@@ -118,31 +118,31 @@ class Swap(Step[None]):
             elif not ours and state in ("enabled", "enabled-runtime"):
                 found.append(("disable", unit))
             elif not ours and state == "generated" and generated:
-                # No file of /etc says so: a partition of the type swap, or another package's generator.
+                # Generated without a file in /etc: from a swap partition, or by another package's generator.
                 found.append(("mask", unit))
         return found
 
-    def _files(self, wanted: str) -> list[File]:
+    def _files(self, mode: str) -> list[File]:
         files = []
         if self.board.exists(RPI):
-            files.append(File(RPI_OURS, f"# Written by rpiomega.\n[Main]\nMechanism={MECHANISM[wanted]}\n"))
+            files.append(File(RPI_OURS, f"# Written by rpiomega.\n[Main]\nMechanism={MECHANISM[mode]}\n"))
         text = self.board.read(DPHYS)
-        if text is not None and wanted == "off":
+        if text is not None and mode == "off":
             files.append(File(DPHYS, _set(text, "CONF_SWAPSIZE", "0")))
         text = self.board.read(ARMBIAN)
         if text is not None:
-            files.append(File(ARMBIAN, _set(text, "SWAP", "false" if wanted == "off" else "true")))
+            files.append(File(ARMBIAN, _set(text, "SWAP", "false" if mode == "off" else "true")))
         text = self.board.read("/etc/fstab")
         if text is not None:
-            files.append(File("/etc/fstab", edit_fstab(text, wanted)))
+            files.append(File("/etc/fstab", edit_fstab(text, mode)))
         return files
 
 
-def edit_fstab(text: str, wanted: str = "off") -> str:
-    """Return fstab(5) with its swap lines as comments; `wanted` zram leaves those of compressed memory."""
+def edit_fstab(text: str, mode: str = "off") -> str:
+    """Return fstab(5) with its swap lines commented out; if `mode` is zram, zram devices are preserved."""
 
     def unwanted(entry: fstab.Entry) -> bool:
-        return entry.kind == "swap" and not (wanted == "zram" and entry.device.startswith("/dev/zram"))
+        return entry.kind == "swap" and not (mode == "zram" and entry.device.startswith("/dev/zram"))
 
     return fstab.without(text, unwanted)
 

@@ -1,4 +1,4 @@
-"""Time zone."""
+"""Sets the time zone."""
 
 from __future__ import annotations
 
@@ -26,25 +26,25 @@ class Timezone(Step[None]):
     timezone: str = ""
 
     def check(self) -> Diff:
-        diff, wanted = Diff(), self.timezone
-        if not wanted:
+        diff, zone = Diff(), self.timezone
+        if not zone:
             return diff
-        if not self.board.exists(f"{ZONES}/{wanted}"):
-            cause = f"the board has no time zone {wanted}"
+        if not self.board.exists(f"{ZONES}/{zone}"):
+            cause = f"the board has no time zone {zone}"
             raise StepError(cause, "see `timedatectl list-timezones`; a minimal image may lack the package tzdata")
         now = self._now()
-        if now != wanted:
-            diff.add(f"time zone {now or 'unset'} -> {wanted}")
+        if now != zone:
+            diff.add(f"time zone {now or 'unset'} -> {zone}")
         if self.board.exists("/etc/timezone"):
-            diff += File("/etc/timezone", f"{wanted}\n").diff(self.board)
+            diff += File("/etc/timezone", f"{zone}\n").diff(self.board)
         return diff
 
     def apply(self) -> None:
-        wanted, link = self.timezone, self.board.path(LOCALTIME)
-        if self._now() != wanted:
-            files.link(link, f"{ZONES}/{wanted}")
+        zone, link = self.timezone, self.board.path(LOCALTIME)
+        if self._now() != zone:
+            files.link(link, f"{ZONES}/{zone}")
         if self.board.exists("/etc/timezone"):
-            File("/etc/timezone", f"{wanted}\n").apply(self.board)
+            File("/etc/timezone", f"{zone}\n").apply(self.board)
 
     def _now(self) -> str:
         link = self.board.path(LOCALTIME)

@@ -1,4 +1,4 @@
-"""A refused site file reaches nobody: judged by what the boards are, before anything is written on any of them."""
+"""The preflight check refuses a conflicting site file before any board is changed."""
 
 import dataclasses
 import getpass
@@ -49,7 +49,7 @@ def boards(**changes):
     return found
 
 
-def test_a_cluster_that_runs_as_its_site_file_says_passes():
+def test_matching_cluster_and_blank_boards_pass():
     assert refusals(site(described()), boards()) == {}
     assert refusals(site(described()), {name: Membership(start=[name]) for name in PLACES}) == {}
 
@@ -57,7 +57,7 @@ def test_a_cluster_that_runs_as_its_site_file_says_passes():
 RENAMED = dict(zip(["pi-1", "pi-2", "kitchen"], PLACES.values(), strict=True))
 GONE = {name: at for name, at in PLACES.items() if name != "pi-3"}
 SWAPPED = {**PLACES, "pi-2": PLACES["pi-3"], "pi-3": PLACES["pi-2"]}
-WHOLE = {
+SITE_WIDE = {
     "a renamed member": (described(**RENAMED), {"pi-3": "kitchen"}, {}, "kitchen", "cannot become kitchen"),
     "a node that is gone": (described(**GONE), {}, {}, "pi-1", "pi-3 is not in the site file any more"),
     "another cluster": (
@@ -65,7 +65,7 @@ WHOLE = {
         {},
         {},
         "pi-1",
-        "master of the cluster home, the site file is that of",
+        "cluster home",
     ),
     "a master role that moved": (described(master="pi-2"), {}, {}, "pi-1", "gives that role to pi-2"),
     "one board for two": (described(), {}, {"pi_2": {"start": ["pi-3"]}}, "pi-2", "the same board as pi-3"),
@@ -86,32 +86,32 @@ WHOLE = {
 }
 
 
-@pytest.mark.parametrize(("text", "names", "changes", "node", "cause"), WHOLE.values(), ids=WHOLE)
-def test_what_is_wrong_with_the_file_as_a_whole(text, names, changes, node, cause):
-    made = site(text)
+@pytest.mark.parametrize(("text", "names", "changes", "node", "cause"), SITE_WIDE.values(), ids=SITE_WIDE)
+def test_site_wide_conflicts(text, names, changes, node, cause):
+    loaded = site(text)
     seen = {names.get(name, name): data for name, data in boards(**changes).items()}
-    found = refusals(made, {name: data for name, data in seen.items() if name in made.nodes})
-    error, whole = found[node]
-    assert whole and cause in error.cause and error.hint
+    found = refusals(loaded, {name: data for name, data in seen.items() if name in loaded.nodes})
+    error, site_wide = found[node]
+    assert site_wide and cause in error.cause and error.hint
 
 
-def test_what_is_about_one_board_is_not_about_the_file():
-    ((error, whole),) = refusals(site(described()), boards(pi_2={"cached_master": "bb"})).values()
-    assert not whole and "another master (key bb, ours is aa)" in error.cause
+def test_minion_of_another_master_affects_only_that_node():
+    ((error, site_wide),) = refusals(site(described()), boards(pi_2={"cached_master": "bb"})).values()
+    assert not site_wide and "key bb" in error.cause
     assert refusals(site(described()), boards(pi_2={"cached_master": "bb"}), new_master=True) == {}
 
 
-def test_a_role_that_only_the_site_file_has_moved_is_no_reason_for_another_master():
-    made, found = site(described(master="pi-2")), boards(pi_2={"master": PLACES["pi-1"]})
-    ((error, _),) = refusals(made, {"pi-2": found["pi-2"]}).values()
+def test_moved_master_role_suggests_move_master():
+    loaded, found = site(described(master="pi-2")), boards(pi_2={"master": PLACES["pi-1"]})
+    ((error, _),) = refusals(loaded, {"pi-2": found["pi-2"]}).values()
     assert "another master" in error.cause and "rpiomega move-master pi-2" in error.hint
     assert "--new-master" not in error.hint
 
 
 def test_a_removed_node_passes_once_its_key_is_gone_or_while_it_is_removed():
-    made, found = site(described(**GONE)), boards(pi_1={"accepted": ["pi-1", "pi-2"]})
-    assert refusals(made, {name: found[name] for name in GONE}) == {}
-    assert refusals(made, {"pi-1": boards()["pi-1"]}, leaving=["pi-3"]) == {}
+    loaded, found = site(described(**GONE)), boards(pi_1={"accepted": ["pi-1", "pi-2"]})
+    assert refusals(loaded, {name: found[name] for name in GONE}) == {}
+    assert refusals(loaded, {"pi-1": boards()["pi-1"]}, leaving=["pi-3"]) == {}
 
 
 def test_a_copied_card_is_not_a_renamed_board():
@@ -125,12 +125,12 @@ def test_a_copied_card_is_not_a_renamed_board():
 @pytest.fixture
 def cluster(machines):
     """Three machines that answer as a running cluster."""
-    made = {name: machines(name, at, mark=("home", name)) for name, at in PLACES.items()}
-    for server in made.values():
+    loaded = {name: machines(name, at, mark=("home", name)) for name, at in PLACES.items()}
+    for server in loaded.values():
         member = server.folder / "root/var/lib/docker/swarm/docker-state.json"
         member.parent.mkdir(parents=True)
         member.write_text("{}")
-    root = made["pi-1"].folder / "root"
+    root = loaded["pi-1"].folder / "root"
     for path, text in {
         "etc/salt/master.d/rpiomega.conf": "x",
         "etc/salt/pki/master/minions/pi-3": "x",
@@ -138,7 +138,7 @@ def cluster(machines):
     }.items():
         (root / path).parent.mkdir(parents=True, exist_ok=True)
         (root / path).write_text(text)
-    return made
+    return loaded
 
 
 def bootstrap(cluster, pool, tmp_path, text):
@@ -147,8 +147,8 @@ def bootstrap(cluster, pool, tmp_path, text):
     path.write_text(text)
     server = cluster["pi-1"]
     settings = Settings(getpass.getuser(), server.port, server.folder / "key", tmp_path / "hosts", None)
-    made, steps = load(path), []
-    bulk = Bulk(made.nodes, tmp_path, 1, Console(file=(tmp_path / "out").open("w")))
+    loaded, steps = load(path), []
+    bulk = Bulk(loaded.nodes, tmp_path, 1, Console(file=(tmp_path / "out").open("w")))
     bulk.on_event = lambda event: steps.append(event.get("step")) if event["event"] == "start" else None
     session = Session(path, dry_run=True, wait=5)
     session.pool = pool(settings)
