@@ -85,7 +85,7 @@ def test_the_copy_that_is_a_swarm_member_is_not_the_one_to_change():
         identities.claim("b", Identity("1", {}, swarm=True))
 
 
-def test_password_logins_go_off_and_the_key_still_opens(lab, connected):
+def test_password_logins_are_disabled_and_key_login_works(lab, connected):
     node = connected("rpiomega-2")
     prepare.harden(node, "pi")
     assert "passwordauthentication no" in root(lab, "rpiomega-2", "sshd -T")
@@ -103,7 +103,7 @@ def test_password_logins_go_off_and_the_key_still_opens(lab, connected):
         root(lab, "rpiomega-2", "mv /home/pi/.ssh/away /home/pi/.ssh/authorized_keys")
 
 
-def test_a_hardening_that_locks_keys_out_is_taken_back(lab, connected):
+def test_hardening_that_breaks_key_login_is_rolled_back(lab, connected):
     node = connected("rpiomega-2")
     # Another file that takes effect with the same reload: what an owner's own settings may do.
     later = "echo 'PubkeyAuthentication no' > /etc/ssh/sshd_config.d/20-own.conf"
@@ -131,7 +131,7 @@ def test_time_zone_and_locale_are_effective(lab, connected):
     assert [outcome.status for outcome in node.steps(steps)] == ["ok", "ok", "ok"]
 
 
-def test_a_dry_run_tells_all_of_it_and_changes_nothing(lab):
+def test_dry_run_reports_all_changes_and_applies_none(lab):
     site = yaml.safe_load(lab.site_file.read_text())
     site["rpiomega"]["system"] = {"timezone": "Asia/Tokyo", "ssh_passwords": "off"}
     path = lab.folder / "dry.sls"

@@ -18,7 +18,7 @@ def board(tmp_path):
 
 
 @pytest.mark.parametrize("name", ["no", "null", "010", "rpiomega-2"])
-def test_the_minion_is_called_what_the_node_is_called(board, name):
+def test_minion_id_is_the_node_name(board, name):
     (file,) = Minion(id=name, master="192.0.2.1", kind="onedir").on(board)._files()
     assert yaml.safe_load(file.text)["id"] == name
 
@@ -54,7 +54,7 @@ def test_a_node_that_has_not_reported_to_its_swarm_is_shown_by_its_id():
     assert _node({**silent, "Description": {"Hostname": "pi4"}}).name == "pi4"
 
 
-def test_why_a_manager_lists_no_nodes_is_what_its_engine_reports(board, monkeypatch):
+def test_node_list_error_comes_from_the_engine(board, monkeypatch):
     said = {"/info": ({"Swarm": {"LocalNodeState": "active", "ControlAvailable": True}}, "")}
     said["/version"] = ({"Version": "29.0"}, "")
     monkeypatch.setattr(api, "docker", lambda board, path, *_: said.get(path, (None, "500: no leader")))
@@ -62,7 +62,7 @@ def test_why_a_manager_lists_no_nodes_is_what_its_engine_reports(board, monkeypa
     assert (status.nodes, status.swarm.error) == ([], "500: no leader")
 
 
-def test_a_build_of_salt_is_marked_finished_once_it_is_on_the_card(board, tmp_path, monkeypatch):
+def test_salt_build_is_synced_before_it_is_marked_complete(board, tmp_path, monkeypatch):
     monkeypatch.setattr(salt_pip, "HOME", str(tmp_path))
     python, mark, synced = tmp_path / "build/bin/python", tmp_path / "build" / salt_pip.MARK, []
     python.parent.mkdir(parents=True)
@@ -73,7 +73,7 @@ def test_a_build_of_salt_is_marked_finished_once_it_is_on_the_card(board, tmp_pa
     assert (synced, mark.exists()) == ([False], True)
 
 
-def test_the_new_and_the_former_environment_stay_on_the_card_and_no_older_one(board, tmp_path, monkeypatch):
+def test_only_the_current_and_previous_environments_are_kept(board, tmp_path, monkeypatch):
     home, link = tmp_path / "salt.d", tmp_path / "salt"
     for name, value in {"HOME": home, "LINK": link, "PACKED": tmp_path / "{}.tar.gz"}.items():
         monkeypatch.setattr(salt_pip, name, str(value))
@@ -89,7 +89,7 @@ def test_the_new_and_the_former_environment_stay_on_the_card_and_no_older_one(bo
     assert (link.resolve(), (tmp_path / "former.tar.gz").exists()) == (home / "new", False)
 
 
-def test_another_salt_is_predicted_with_the_one_that_is_there(board, tmp_path):
+def test_diff_shows_the_installed_and_desired_salt_versions(board, tmp_path):
     mark = tmp_path / salt_pip.LINK[1:] / salt_pip.MARK
     mark.parent.mkdir(parents=True)
     mark.write_text('{"key": "salt3007-py3.13", "salt": "3007.1"}')
@@ -98,7 +98,7 @@ def test_another_salt_is_predicted_with_the_one_that_is_there(board, tmp_path):
     assert newer_python[0].startswith("install Salt 3007 with")
 
 
-def test_archives_whose_sums_the_card_lost_are_brought_again(board, tmp_path):
+def test_archives_without_a_cached_checksum_are_sent_again(board, tmp_path):
     path = tmp_path / SUMS[1:]
     path.parent.mkdir(parents=True)
     path.write_bytes(b'{"consul.tar": [\xff')

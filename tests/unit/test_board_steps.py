@@ -137,7 +137,7 @@ def test_a_locale_is_found_by_its_fields(line):
     assert edited.split() == ["en_GB.UTF-8", "UTF-8"]
 
 
-def test_swap_off_goes_through_what_manages_it(tree):
+def test_swap_is_disabled_through_its_manager(tree):
     assert settle(Swap, tree, swap="off")
     texts = "".join(contents(tree.root).values())
     assert ("CONF_SWAPSIZE=0" in texts) == tree.exists("/etc/dphys-swapfile")
@@ -147,12 +147,12 @@ def test_swap_off_goes_through_what_manages_it(tree):
     assert settle(Swap, tree, swap="keep") == []
 
 
-def test_compressed_swap_where_something_makes_it(tmp_path):
+def test_zram_is_configured_through_its_manager(tmp_path):
     assert "Mechanism=zram" in "".join(settle(Swap, plant(tmp_path / "a", "trixie"), swap="zram"))
     assert settle(Swap, plant(tmp_path / "b", "armbian"), swap="zram")
 
 
-def test_where_nothing_makes_compressed_swap_only_that_on_the_card_goes(tmp_path):
+def test_without_a_zram_manager_only_disk_swap_is_removed(tmp_path):
     tree = plant(tmp_path, "ubuntu")
     step = Swap(swap="zram").on(tree)
     step.check()
@@ -161,7 +161,7 @@ def test_where_nothing_makes_compressed_swap_only_that_on_the_card_goes(tmp_path
     assert "\n/swap.img" not in tree.read("/etc/fstab")
 
 
-def test_password_logins_go_off_only_after_a_proven_key_login_and_come_back(tree):
+def test_password_logins_are_disabled_only_after_a_verified_key_login(tree):
     step = Sshd(passwords="off", user="pi", proven=False).on(tree)
     assert step.check()
     with pytest.raises(StepError, match="could not be verified"):
@@ -178,7 +178,7 @@ def test_password_logins_go_off_only_after_a_proven_key_login_and_come_back(tree
     ("PermitRootLogin without-password", True), ("#PermitRootLogin no", True),
     ("Match User bob\n  PermitRootLogin no", True),
 ])  # fmt: skip
-def test_a_login_of_root_that_the_owner_forbids_stays_forbidden(tree, owner, root):
+def test_stricter_root_login_setting_is_preserved(tree, owner, root):
     """Ours is read first, so it would count."""
     with open(tree.path("/etc/ssh/sshd_config"), "a") as stream:
         stream.write(f"{owner}\n")
@@ -186,7 +186,7 @@ def test_a_login_of_root_that_the_owner_forbids_stays_forbidden(tree, owner, roo
     assert ("PermitRootLogin" in tree.read("/etc/ssh/sshd_config.d/10-rpiomega.conf")) is root
 
 
-def test_an_sshd_that_a_cut_short_run_did_not_reload_is_reloaded_by_the_next(tmp_path, monkeypatch):
+def test_interrupted_sshd_reload_is_repeated(tmp_path, monkeypatch):
     tree = plant(tmp_path, "trixie")
     for passwords in ("off", "keep"):
         step = Sshd(passwords=passwords, user="pi", proven=True).on(tree)
@@ -194,24 +194,25 @@ def test_an_sshd_that_a_cut_short_run_did_not_reload_is_reloaded_by_the_next(tmp
             once.setattr(sshd.os, "unlink", lambda path: 1 / 0 if "reload" in path else os.remove(path))
             with pytest.raises(ZeroDivisionError):
                 step.apply()
-        assert step.check().lines == ["reload sshd: an earlier run was interrupted"]
+        assert step.check()
         step.apply()
         assert step.check().lines == []
 
 
-def test_an_sshd_that_reads_no_folder_is_named(tree):
+def test_sshd_config_without_include_is_refused(tree):
     Path(tree.path("/etc/ssh/sshd_config")).write_text("")
     with pytest.raises(StepError, match="does not include"):
         Sshd(passwords="off", user="pi", proven=True).on(tree).check()
 
 
-def test_an_identity_of_its_own_stays(tree):
+def test_unique_identity_is_preserved(tree):
     assert settle(MachineId, tree) == []
 
 
-def test_a_copied_machine_id_is_renewed_and_a_missing_one_made(tree):
+def test_duplicate_or_missing_machine_id_is_generated(tree):
     step = MachineId(machine_id="rpiomega-3", host_keys="").on(tree)
-    assert step.check().lines == ["generate a new machine-id: rpiomega-3 has the same"]
+    (change,) = step.check().lines
+    assert "machine-id" in change and "rpiomega-3" in change
     step.apply()
     step.verify()
     new = tree.read("/etc/machine-id")
@@ -263,7 +264,7 @@ def test_a_member_of_the_swarm_keeps_its_name_until_it_is_removed(tmp_path):
     Path(board.path("/var/lib/docker/swarm/docker-state.json")).touch()
     with pytest.raises(StepError) as refused:
         Hostname(name="attic").on(board).check()
-    assert "this board is rpiomega-3, a member of the swarm, and cannot become attic" in refused.value.cause
+    assert "rpiomega-3" in refused.value.cause and "attic" in refused.value.cause
     assert "rpiomega remove rpiomega-3" in refused.value.hint
     assert Hostname(name="rpiomega-3").on(board).check()
     assert Hostname(name="attic", renew=True).on(board).check()

@@ -167,7 +167,7 @@ def test_a_boot_partition_that_is_not_mounted_is_named_and_nothing_below_it_chan
     assert "mount /boot/firmware" in found.value.hint
 
 
-def test_after_a_reboot_without_effect_the_file_is_called_the_wrong_one(board):
+def test_boot_file_ignored_by_the_boot_loader_is_reported(board):
     step = Cmdline().on(board({"boot/firmware/cmdline.txt": WITH, "proc/cmdline": "root=/dev/sda1 quiet\n"}))
     assert not step.check()
     assert "was not started with the command line of /boot/firmware/cmdline.txt" in step.notes[0]
@@ -240,7 +240,7 @@ def test_where_u_boot_update_makes_extlinux_conf_its_settings_change(board):
     assert set(changed(again)) == {"/etc/kernel/cmdline"}
 
 
-def test_a_boot_loaders_file_that_could_not_be_made_is_made_up_for(board, monkeypatch):
+def test_failed_boot_file_generation_is_retried(board, monkeypatch):
     """Its source has the flags by then, so nothing else would tell."""
     found = board({"boot/extlinux/extlinux.conf": "label l0\nappend root=x\n", "usr/sbin/u-boot-update": ""})
     changed(found)
@@ -276,7 +276,7 @@ def test_fstab_may_write_the_boot_partitions_folder_with_a_slash(board):
         Cmdline().on(board(files)).check()
 
 
-def test_a_file_that_config_txt_names_and_that_is_not_there_is_the_error(board):
+def test_missing_file_named_in_config_txt_is_an_error(board):
     files = {"boot/firmware/config.txt": "cmdline=mine.txt\n", "boot/firmware/cmdline.txt": LINE}
     with pytest.raises(StepError, match="/boot/firmware/config.txt refers to"):
         Cmdline().on(board(files)).check()

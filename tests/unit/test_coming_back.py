@@ -46,7 +46,7 @@ def test_a_board_that_stays_silent_is_named_with_the_last_thing_seen(remote):
     assert caught.value.step == "reboot"
 
 
-def test_whatever_else_ssh_says_is_waited_out_after_a_reboot(sshd, remote):
+def test_all_ssh_errors_are_retried_after_a_reboot(sshd, remote):
     sshd.start()
     with pytest.raises(NodeError, match="no host key of 127.0.0.1 is known"):
         wait_back(remote.moved(HERE), b"", 1)
@@ -63,7 +63,7 @@ def test_a_board_at_neither_address_is_reported_with_both_reasons(remote):
     assert "192.0.2.7 (no route)" in error.cause and "127.0.0.1 is up" in error.cause
 
 
-def test_a_board_that_has_not_gone_back_is_not_called_silent(sshd, remote):
+def test_missing_rollback_is_distinguished_from_an_unreachable_board(sshd, remote):
     sshd.start()
     remote.connect(0)
     error = undone(remote)

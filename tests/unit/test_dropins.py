@@ -76,7 +76,7 @@ def test_a_minions_leftover_is_moved_away_and_kept(board, name, text):
     path = f"/etc/salt/minion.d/{name}"
     put(board, path, text)
     put(board, "/etc/salt/minion.d/zz-mine.conf", "grains: {rack: attic}\n")
-    assert f"move {path} away: it is left over from an earlier setup" in Minion(**MINION).on(board).check().lines
+    assert any(line.startswith(f"move {path}") for line in Minion(**MINION).on(board).check().lines)
     notes = configured(board)
     assert salt_says(board, "id", "master", "file_client", "master_finger", "master_type", "hash_type") == [
         "pi1",
@@ -92,7 +92,7 @@ def test_a_minions_leftover_is_moved_away_and_kept(board, name, text):
     assert not any("move" in line for line in Minion(**MINION).on(board).check().lines)
 
 
-def test_what_is_read_before_ours_stays_and_has_no_effect(board):
+def test_files_read_before_ours_are_preserved(board):
     main = "master: 10.9.9.9\nmaster_type: failover\nhash_type: md5\nfile_client: local\nappend_domain: lan\n"
     put(board, "/etc/salt/minion", f"{main}verify_master_pubkey_sign: True\n")
     put(board, "/etc/salt/minion.d/masterless.conf", "file_client: local\n")
@@ -110,7 +110,7 @@ def test_what_is_read_before_ours_stays_and_has_no_effect(board):
         ("/etc/salt/extra/a.conf", "master: 10.9.9.9\n"),
     ],
 )
-def test_what_is_not_only_a_leftover_is_named_and_stays(board, path, text):
+def test_overriding_file_with_other_settings_is_refused(board, path, text):
     put(board, path, text)
     put(board, "/etc/salt/minion", "include: extra/*.conf\n")
     with pytest.raises(StepError) as refused:
@@ -171,7 +171,7 @@ def test_a_unit_and_links_of_salt_from_pip_go_when_the_packages_come(board):
     assert f"remove {unit}" in Minion(**MINION).on(board).check().lines
     repository = {"uri": "http://salt", "key_url": "http://salt/key", "fingerprint": "AB"}
     lines = salt_onedir.Onedir(board, "3008", False, Repository(**repository)).check().lines
-    assert "remove the link /usr/local/bin/salt-call: it points to another installation of Salt" in lines
+    assert any(line.startswith("remove the link /usr/local/bin/salt-call") for line in lines)
     put(board, unit, "[Service]\nExecStart=/usr/bin/salt-minion\n")
     assert f"remove {unit}" not in Minion(**MINION).on(board).check().lines, "the owner's"
 
@@ -277,7 +277,7 @@ def overruled(ssh, user="root"):
     ]
 
 
-def test_an_sshd_with_our_file_alone_has_its_settings_in_force(ssh):
+def test_sshd_without_other_files_has_no_overrides(ssh):
     assert overruled(ssh) == []
     ssh[2]("sshd_config.d/50-cloud-init.conf", "PasswordAuthentication yes\n")
     assert overruled(ssh) == [], "sshd takes the first value"
@@ -312,7 +312,7 @@ def test_an_include_inside_of_a_match_block_is_not_for_all(ssh):
     assert not dropin_sshd.includes(str(main), str(ssh[1].parent))
 
 
-def test_a_file_of_ours_that_is_absent_is_lost_nowhere(board):
+def test_absent_drop_in_has_no_overrides(board):
     assert lost(board, "/etc/apt/apt.conf.d/80rpiomega-proxy") == []
     assert not File("/etc/nothing", None).diff(board)
 

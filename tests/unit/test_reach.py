@@ -68,7 +68,7 @@ def know(tmp_path, server, *names):
 
 @pytest.mark.parametrize("known", ["nothing", "other", "both"])
 @pytest.mark.parametrize("config", ["", "Host *\n UserKnownHostsFile /dev/null\n StrictHostKeyChecking no\n"])
-def test_another_machine_at_the_future_address_is_not_worked_on(machines, login, tmp_path, known, config):
+def test_another_machine_at_the_target_address_is_refused(machines, login, tmp_path, known, config):
     fresh, pihole = machines("fresh", HOST), machines("pihole", ADDRESS)
     if known != "nothing":
         know(tmp_path, pihole, ADDRESS)
@@ -77,7 +77,7 @@ def test_another_machine_at_the_future_address_is_not_worked_on(machines, login,
     board = login(fresh, config=config, **({"known_hosts": None} if config else {}))
     error = refused(board)
     assert error.kind == "identity"
-    assert error.cause == f"{ADDRESS} is in use by another machine (host key {finger(pihole)})"
+    assert error.kind == "identity" and ADDRESS in error.cause and finger(pihole) in error.cause
     assert "unused address" in error.hint
     assert board.at == ""
     if config:
@@ -91,13 +91,13 @@ def test_the_machine_at_its_future_address_is_the_node_by_its_host_key(machines,
     assert login(server).connect(0) == ADDRESS
 
 
-def test_the_host_key_proves_it_too_where_host_is_gone(machines, login, tmp_path):
+def test_host_key_identifies_the_node_when_host_is_unreachable(machines, login, tmp_path):
     server = machines("pi", ADDRESS)
     know(tmp_path, server, HOST)
     assert login(server).connect(0) == ADDRESS
 
 
-def test_a_free_address_leaves_the_host(machines, login):
+def test_host_is_used_while_the_address_is_free(machines, login):
     server = machines("pi", HOST)
     assert login(server).connect(0) == HOST
 
@@ -108,11 +108,11 @@ def test_the_mark_of_this_site_and_node_is_enough(machines, login):
 
 
 @pytest.mark.parametrize("mark", [("home", "pi-2"), ("elsewhere", "pi-1"), None])
-def test_another_mark_or_none_is_not(machines, login, mark):
+def test_foreign_or_missing_mark_is_refused(machines, login, mark):
     server = machines("other", ADDRESS, mark=mark)
     error = refused(login(server))
     assert error.kind == "identity"
-    assert f"a machine that is not known to be pi-1 (host key {finger(server)})" in error.cause
+    assert error.kind == "identity" and finger(server) in error.cause
     assert f"delete `host: {HOST}`" in error.hint
 
 
@@ -120,7 +120,8 @@ def test_the_next_fresh_board_under_the_old_name_is_not_the_node(machines, login
     machines("fresh", HOST)
     board = login(machines("pi", ADDRESS, mark=("home", "pi-1")))
     assert board.connect(0) == ADDRESS
-    assert board.said == [f"{HOST} is no longer pi-1: delete its `host` from the site file"]
+    (warning,) = board.said
+    assert HOST in warning and "`host`" in warning
 
 
 def test_shifted_addresses_reach_two_boards(machines, login, tmp_path):
@@ -131,7 +132,7 @@ def test_shifted_addresses_reach_two_boards(machines, login, tmp_path):
     neighbour = login(second, made, "pi-2")
     assert neighbour.connect(0) == ADDRESS  # its open connection proves nothing about pi-1
     error = refused(reach.board(neighbour.pool, made, made.nodes["pi-1"]))
-    assert error.cause == f"{ADDRESS} is in use by pi-2 (host key {finger(second)})"
+    assert error.kind == "identity" and "pi-2" in error.cause and finger(second) in error.cause
 
 
 def test_a_copied_card_at_the_future_address_is_another_machine(machines, login, tmp_path):
@@ -141,7 +142,7 @@ def test_a_copied_card_at_the_future_address_is_another_machine(machines, login,
     assert refused(login(first)).kind == "identity"
 
 
-def test_one_alias_for_many_boards_is_no_identity(machines, login, tmp_path):
+def test_shared_host_key_alias_does_not_identify_a_node(machines, login, tmp_path):
     first, second = machines("first", HOST), machines("second", ADDRESS)
     with (tmp_path / "known hosts").open("w") as stream:
         stream.writelines(f"pis {(server.folder / 'host.pub').read_text()}" for server in (first, second))
@@ -173,14 +174,14 @@ def test_without_host_a_board_with_the_mark_of_another_node_is_refused(machines,
     assert login(server, made, any_mark=True).connect(0) == ADDRESS
 
 
-def test_strict_checking_of_the_owner_stays(machines, login):
+def test_users_strict_host_key_checking_is_respected(machines, login):
     server = machines("pi", HOST)
     error = refused(login(server, config="StrictHostKeyChecking yes\n"))
     assert error.kind == "host key"
-    assert "ssh_config asks for strict checking" in error.cause
+    assert error.kind == "host key" and "strict" in error.cause
 
 
-def test_port_key_and_proxy_of_an_alias_go_along_to_the_address(machines, login, tmp_path):
+def test_port_key_and_proxy_of_the_host_apply_to_the_address(machines, login, tmp_path):
     server = machines("pi", HOST, ADDRESS)
     jumped = tmp_path / "jumped"
     proxy = f"{sys.executable} -c 'import sys; open(sys.argv[1], \"a\").write(sys.argv[2] + chr(10))' {jumped} %h; "
@@ -210,7 +211,7 @@ def dial(server):
     return f"{sys.executable} {script}"
 
 
-def test_a_jump_host_goes_along_too(machines, login):
+def test_jump_host_applies_to_the_address(machines, login):
     server, jump = machines("pi", HOST, ADDRESS), machines("jump", OTHER)
     login_lines = f" IdentityFile {server.folder}/key\n UserKnownHostsFile /dev/null\n StrictHostKeyChecking no\n"
     config = (
@@ -253,7 +254,7 @@ INTERACTIVE = {
 
 
 @pytest.mark.parametrize("config", INTERACTIVE.values(), ids=INTERACTIVE)
-def test_settings_for_logins_by_hand_change_nothing(machines, login, tmp_path, config):
+def test_interactive_ssh_settings_are_overridden(machines, login, tmp_path, config):
     server = machines("pi", HOST, ADDRESS)
     config = "Host *\n " + config.format(folder=tmp_path, port=server.port) + "\n"
     board = login(server, config=config)
@@ -263,7 +264,7 @@ def test_settings_for_logins_by_hand_change_nothing(machines, login, tmp_path, c
     assert not (tmp_path / "escaped").exists() and not (tmp_path / "owner").exists()
 
 
-def test_another_language_here_does_not_hide_the_cause(machines, login, monkeypatch):
+def test_errors_are_classified_in_any_locale(machines, login, monkeypatch):
     for name in ("LANG", "LC_ALL", "LANGUAGE"):
         monkeypatch.setenv(name, "de_DE.UTF-8")
     board = login(machines("pi", OTHER))

@@ -191,7 +191,7 @@ class ByRaspiConfig(Rootfs):
         return "raspi-config"
 
 
-def test_a_tool_that_ends_with_0_and_does_nothing_is_replaced_by_another(card, own_mounts):
+def test_growpart_is_the_fallback_when_a_tool_does_nothing(card, own_mounts):
     mount = card(ROOT_3, root=3)
     run("mount", "-t", "tmpfs", "tmpfs", "/usr/local/bin")
     with open("/usr/local/bin/raspi-config", "w", opener=lambda path, flags: os.open(path, flags, 0o755)) as stream:

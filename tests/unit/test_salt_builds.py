@@ -12,7 +12,7 @@ def keep(found, name):
     found.put(name, hashlib.sha256(name.encode()).hexdigest(), lambda path: path.write_text(name))
 
 
-def test_the_builds_used_last_are_kept_and_what_a_killed_run_left_goes(tmp_path, monkeypatch):
+def test_cache_evicts_old_builds_and_partial_files(tmp_path, monkeypatch):
     monkeypatch.setattr(salt_builds, "MAX_BUILDS", 2)
     found, long_ago = Cache(tmp_path), time.time() - 10 * 86400
     for number, name in enumerate(("used", "old", "older")):

@@ -112,7 +112,7 @@ def test_a_leftover_source_with_another_key_is_retired_and_apt_works(site, tmp_p
 
 
 @pytest.mark.parametrize("trouble", ["expired", "suite", "host"])
-def test_what_apt_refuses_is_taken_back_and_named(site, tmp_path, trouble):
+def test_source_rejected_by_apt_is_rolled_back(site, tmp_path, trouble):
     beside = site.gpg.make("beside")
     apt_box.publish(tmp_path / "debian", site.gpg, beside)
     (tmp_path / "beside.gpg").write_bytes(site.gpg.export(beside))

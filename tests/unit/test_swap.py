@@ -55,7 +55,7 @@ def test_all_other_lines_stay_to_the_byte(tmp_path):
     assert edit_fstab(text) == text
 
 
-def test_compressed_swap_that_is_wanted_stays_in_fstab():
+def test_zram_entries_stay_in_fstab_in_zram_mode():
     assert edit_fstab("/dev/zram0 none swap sw 0 0\n/swap none swap sw 0 0\n", "zram").splitlines() == [
         "/dev/zram0 none swap sw 0 0",
         "# off (rpiomega): /swap none swap sw 0 0",

@@ -1,6 +1,6 @@
-"""What a node knows of its backups: its files, its units, and whether a run is under way. Changes nothing.
+"""Reads a node's backup state: its files, its units, and whether a run is in progress.
 
-The files are written by the formula (`omega.backup`); docs/backup.md names them. No secret leaves the node.
+The formula (`omega.backup`) writes the files; docs/backup.md lists them. No secret leaves the node.
 """
 
 from __future__ import annotations
@@ -25,15 +25,18 @@ UPKEEP = "/var/lib/rpiomega/backup/forget.json"  # on the master
 LOCK = "/run/rpiomega/backup/lock"
 UNITS = {"backup": "rpiomega-backup", "drill": "rpiomega-backup-drill", "forget": "rpiomega-backup-forget"}
 KINDS = ("timer", "service")
-# Lines that systemd writes for each unit, whether it fails or not.
-_COURSE = re.compile(r"^(Starting|Started|Stopping|Stopped|Finished) |: (Consumed |Deactivated |Scheduled restart )")
+# Routine lines that systemd logs for every unit, whether or not it fails.
+_ROUTINE = re.compile(r"^(Starting|Started|Stopping|Stopped|Finished) |: (Consumed |Deactivated |Scheduled restart )")
 PROPERTIES = ("LoadState", "ActiveState", "SubState", "Result", "Job", "NextElapseUSecRealtime")
 
 
 @dataclass(frozen=True)
 class Kit:
-    """The recovery kit on the master. `checked`: when it was last checked, seconds since 1970 (0: never); `stale`:
-    whether its content has changed since; `problem`: why the secrets in it cannot be read, else empty.
+    """The state of the recovery kit on the master.
+
+    :param checked: the Unix time of the last check; 0 if never
+    :param stale: whether its secrets have changed since
+    :param problem: why the secrets cannot be read, or ""
     """
 
     checked: int
@@ -43,9 +46,15 @@ class Kit:
 
 @dataclass(frozen=True)
 class BackupState:
-    """`now`: the node's clock; `state`, `progress`: content of these files or {}; `problem`: why one cannot be read;
-    `units`: name -> see rpiomega.node.backup.unit; `running`: see `running` there; `upkeep`: the master's record of it;
-    `kit`: None on a node that is not the master.
+    """A node's backup state.
+
+    :param now: the node's Unix time
+    :param problem: why state.json or progress.json cannot be read, or ""
+    :param state: the content of state.json, or {}; `progress` is that of progress.json
+    :param units: unit name -> see `unit`
+    :param running: see `running`
+    :param upkeep: the master's record of repository maintenance
+    :param kit: None except on the master
     """
 
     now: float = 0.0
@@ -82,7 +91,7 @@ def read(board: Board) -> BackupState:
 
 
 def document(board: Board, path: str) -> tuple[dict[str, Any], str]:
-    """Return (the JSON object of a file, ""), ({}, why it is none) if it is damaged, ({}, "") if there is no file."""
+    """Read a JSON object; return (object, ""), ({}, error) if the file is damaged, or ({}, "") if it is missing."""
     text = board.read(path)
     if text is None:
         return {}, ""
@@ -94,12 +103,12 @@ def document(board: Board, path: str) -> tuple[dict[str, Any], str]:
 
 
 def show(board: Board, name: str) -> dict[str, Any]:
-    """Return what systemd says of a unit (see `unit`), {} where there is no systemd."""
+    """Return a unit's state (see `unit`), or {} without systemd."""
     if not board.has("systemctl"):
         return {}
-    # Times are printed in the zone of the caller: --timestamp=unix is there since systemd 251 only.
-    asked = ["systemctl", "show", "-p", ",".join(PROPERTIES), name]
-    return unit(board.shell.run(asked, env={"TZ": "UTC"}).values)
+    # Times are printed in the caller's time zone, and --timestamp=unix needs systemd 251.
+    argv = ["systemctl", "show", "-p", ",".join(PROPERTIES), name]
+    return unit(board.shell.run(argv, env={"TZ": "UTC"}).values)
 
 
 def unit(values: dict[str, str]) -> dict[str, Any]:
@@ -129,9 +138,9 @@ def _epoch(text: str) -> int:
 
 
 def running(board: Board, units: dict[str, dict[str, Any]], progress: dict[str, Any]) -> str:
-    """Return what is under way: ``backup``, ``drill``, ``restore`` or empty. Runs started by hand count, too.
+    """Return the operation in progress, even if started manually: ``backup``, ``drill``, ``restore`` or "".
 
-    A backup, a drill and a restore have the same lock; the progress says which of them has it.
+    All three take the same lock; progress.json identifies the holder.
     """
     for what in ("backup", "drill"):
         if units.get(f"{UNITS[what]}.service", {}).get("busy"):
@@ -143,31 +152,31 @@ def running(board: Board, units: dict[str, dict[str, Any]], progress: dict[str, 
 
 
 def locked(board: Board) -> bool:
-    """Return whether a process has the lock of a run."""
+    """Return whether a process holds the run lock."""
     return files.locked(board.path(LOCK))
 
 
 def unconfigured(board: Board) -> StepError:
-    """Return the error of a node on which the state `backup` was not applied, or of a board that is no node."""
+    """Return the error for a node without the `backup` state, or a board that is not a node."""
     if not mark.of_board(board).node:
-        hint = "`rpiomega bootstrap` makes it one; then `state.apply` on the master"
-        return StepError("this board is no node of a cluster: it was reset, or is new", hint)
+        hint = "run `rpiomega bootstrap`, then `state.apply` on the master"
+        return StepError("this board is not a node of a cluster: it was reset, or is new", hint)
     name = (board.read("/etc/hostname") or "").strip() or "NODE"
     hint = f"on the master: sudo salt '{name}' state.apply; then run this again"
     return StepError("the node has no backups yet: the state `backup` is not applied", hint)
 
 
 def journal(board: Board, unit: str) -> str:
-    """Return the last line of a unit's journal that may say why it ended, "" if there is none."""
+    """Return the last non-routine line of a unit's journal, or ""."""
     if not board.has("journalctl"):
         return ""
-    said = board.shell.run(["journalctl", "-u", unit, "-n", "15", "--no-pager", "-o", "cat"])
-    lines = [line.strip() for line in said.output.splitlines() if line.strip() and not _COURSE.search(line)]
+    logged = board.shell.run(["journalctl", "-u", unit, "-n", "15", "--no-pager", "-o", "cat"])
+    lines = [line.strip() for line in logged.output.splitlines() if line.strip() and not _ROUTINE.search(line)]
     return lines[-1] if lines else ""
 
 
 def kit(board: Board) -> Kit | None:
-    """Return what is known of the recovery kit, None on a node without the secrets of backups."""
+    """Return the state of the recovery kit, or None on a node without backup secrets."""
     if not board.exists(backup_kit.FOLDER):
         return None
     try:

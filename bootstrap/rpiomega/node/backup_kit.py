@@ -1,4 +1,4 @@
-"""The recovery kit of the secrets on a master: `omega.core.recovery_kit` for a board, with StepError as its error."""
+"""Wraps `omega.core.recovery_kit` for a board, raising StepError."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Fingerprints of Salt's keys, as `salt-key -F` and the minion's `master_finger` write them."""
+"""Computes Salt key fingerprints, in the format of `salt-key -F` and the minion's `master_finger`."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ MINION_KEY = "/etc/salt/pki/minion/minion.pem"
 MINION_PUB = "/etc/salt/pki/minion/minion.pub"
 CACHED_MASTER = "/etc/salt/pki/minion/minion_master.pub"
 OF_MINION = (MINION_KEY, MINION_PUB, CACHED_MASTER)
-# Folder below /etc/salt/pki/master -> what it means.
+# Directory in /etc/salt/pki/master -> key state.
 STATES = {"minions": "accepted", "minions_pre": "waiting", "minions_rejected": "rejected", "minions_denied": "denied"}
 
 
@@ -28,10 +28,10 @@ def fingerprint(pem: str | None) -> str:
 
 
 def damaged(board: Board) -> list[str]:
-    """Return the minion's files that have no key, as after a power cut: Salt does not sync them to the card.
+    """Return the minion's empty key files. Salt does not sync them, so a power loss can truncate them.
 
-    With an empty one the minion never connects: it takes the master's key for a changed one, or cannot use its own
-    (salt/crypt.py). Salt makes the two files of its own key only together, so both are returned if one is empty.
+    With an empty file the minion never connects (salt/crypt.py). Salt generates its private and public key only
+    together, so both are returned if either is empty.
     """
     empty = {path for path in OF_MINION if board.exists(path) and not fingerprint(board.read(path))}
     if empty & {MINION_KEY, MINION_PUB}:
@@ -43,7 +43,7 @@ def seen_by_master(board: Board, name: str) -> dict[str, str]:
     """Return state -> fingerprint of the keys the master has under a minion's name."""
     found = {}
     for folder, state in STATES.items():
-        finger = fingerprint(board.read(f"/etc/salt/pki/master/{folder}/{name}"))
-        if finger:
-            found[state] = finger
+        key = fingerprint(board.read(f"/etc/salt/pki/master/{folder}/{name}"))
+        if key:
+            found[state] = key
     return found

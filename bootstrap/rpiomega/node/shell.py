@@ -1,4 +1,4 @@
-"""Commands on the board: no shell, a timeout on each, output into the node's log."""
+"""Runs commands on the board without a shell, each with a timeout, and logs their output."""
 
 from __future__ import annotations
 
@@ -22,14 +22,14 @@ ENVIRONMENT = {
 
 @dataclass
 class Result:
-    """Exit code and output (both streams, as they came) of a command."""
+    """The exit code and combined output of a command."""
 
     code: int
     output: str
 
     @property
     def last(self) -> str:
-        """Return the last line that says something."""
+        """Return the last non-blank line."""
         lines = [line.strip() for line in self.output.splitlines() if line.strip()]
         return lines[-1] if lines else f"exit code {self.code}, no output"
 
@@ -51,7 +51,7 @@ class Shell:
     ) -> Result:
         """Run a command and return its Result, whatever its exit code.
 
-        `finish`: let it end even if the user cancels (a package manager killed half-way leaves a mess).
+        With `finish`, the command completes even if the user cancels, as a package manager must.
         Raise StepError if it cannot start or takes longer than `timeout` seconds, Cancelled if cancelled.
         """
         self.log("$ " + " ".join(argv))
@@ -74,7 +74,7 @@ class Shell:
         reader = threading.Thread(target=self._read, args=(process, lines), daemon=True)
         reader.start()
         self._wait(process, argv, timeout, finish)
-        # A daemon the command left behind may hold the pipe open for ever.
+        # A daemon started by the command may keep the pipe open indefinitely.
         reader.join(timeout=2)
         return Result(process.returncode, "".join(lines))
 

@@ -1,4 +1,4 @@
-"""Backups on a node: what is known of them, a run started by its unit, a run followed to its end.
+"""Reads a node's backup state, starts a backup or drill, and follows it to completion.
 
 A run is not a `Node.call`: it uses the same systemd unit as the timer, so it has that unit's limits and retries, and a
 run that the timer has started can be followed.
@@ -21,7 +21,7 @@ FOLLOW_TIMEOUT = 3 * 86400.0  # the first backup of a large node over a slow lin
 
 @dataclass(frozen=True)
 class BackupStartResult:
-    """`attached`: whether it ran already; `before`: the marker of the last result, for step `backup_follow`."""
+    """`attached`: the run was already in progress; `before`: the previous result's marker, for `BackupFollow`."""
 
     attached: bool
     before: str
@@ -29,8 +29,11 @@ class BackupStartResult:
 
 @dataclass(frozen=True)
 class BackupFollowResult:
-    """A run that has ended. `result`: what it wrote, None if nothing; then `journal` is the last line of
-    its journal; `unit`: state of a run's unit, see rpiomega.node.backup.unit.
+    """A finished run.
+
+    :param result: the result that the run recorded, or None
+    :param journal: the last line of the unit's journal, if there is no result
+    :param unit: the unit's state; see `rpiomega.node.backup.unit`
     """
 
     result: Optional[dict[str, Any]]
@@ -39,19 +42,19 @@ class BackupFollowResult:
 
 
 def last_result(what: str, state: dict[str, Any]) -> dict[str, Any]:
-    """Return what state.json says of the last run (`what`: ``backup``) or of the last drill."""
+    """Return the record of the last backup or drill in state.json; `what` is ``backup`` or ``drill``."""
     return state.get("last" if what == "backup" else "drill") or {}
 
 
 def marker(what: str, state: dict[str, Any]) -> str:
-    """Return what tells one run, or one drill, from the one before; empty if there was none."""
+    """Return the ID or start time of the last backup or drill, or "" if there was none."""
     found = last_result(what, state)
     return str(found.get("id") or found.get("started") or "")
 
 
 @dataclass
 class ReadBackupState(Step[BackupState]):
-    """Returns what a node knows of its backups."""
+    """Returns the node's backup state."""
 
     step_name = "backup_state"
 
@@ -85,16 +88,16 @@ class BackupStart(Step[BackupStartResult]):
         return diff
 
     def apply(self) -> None:
-        """Start it without waiting for it: the run belongs to systemd, and goes on if this connection is lost."""
+        """Start the unit without waiting; systemd keeps it running if this connection is lost."""
         unit = f"{backup.UNITS[self.what]}.service"
-        # A start of a unit that systemd is about to restart waits for that moment (systemd, service_start: EAGAIN).
+        # Starting a unit in auto-restart waits for the scheduled restart (systemd, service_start: EAGAIN).
         again = backup.show(self.board, unit).get("sub", "").startswith("auto-restart")
         self.board.shell.run(["systemctl", "reset-failed", unit])  # also resets the count of StartLimitBurst=
         command = ["systemctl", "restart" if again else "start", "--no-block", unit]
         self.board.shell.must(command, f"on the node: systemctl status {unit}")
 
     def verify(self) -> None:
-        """Nothing: a run may have ended already; `BackupFollow` reads its result."""
+        """Skip verification: the run may already have finished, and `BackupFollow` reads its result."""
 
     def result(self) -> BackupStartResult:
         return self._result

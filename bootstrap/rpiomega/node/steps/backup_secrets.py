@@ -41,7 +41,9 @@ class BackupSecrets(Step[BackupSecretsResult]):
     replace: dict[str, str] = field(default_factory=dict)
 
     def check(self) -> Diff:
-        if not os.path.isdir(self.board.path(os.path.dirname(FOLDER))):  # else `init` makes keys in vain
+        if not os.path.isdir(
+            self.board.path(os.path.dirname(FOLDER))
+        ):  # otherwise `init` would create keys that cannot be stored
             cause = f"the master has no {os.path.dirname(FOLDER)} yet: the bootstrap makes it"
             raise StepError(cause, "`rpiomega bootstrap`, then the same command again")
         bucket = self.board.read(f"{FOLDER}/bucket.json")
@@ -50,7 +52,7 @@ class BackupSecrets(Step[BackupSecretsResult]):
         diff = Diff()
         for name, text in self.files.items():
             if not ALLOWED.fullmatch(name):
-                raise StepError(f"{name} is no file of {FOLDER}", "this is a defect of rpiomega")
+                raise StepError(f"{name} is not an allowed file in {FOLDER}", "this is a defect of rpiomega")
             old = self._read(name)
             if old is None:
                 diff.add(f"write {FOLDER}/{name}")
