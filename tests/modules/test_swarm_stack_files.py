@@ -160,8 +160,8 @@ TEXTS = {
     "no services": ("version: '3.8'\n", ""),
     "extends": (HEAD + "    extends: {file: b.yml, service: q}\n", "override file"),
     "include": (HEAD + "include: [b.yml]\n", "`include`"),
-    "develop": (HEAD + "    develop: {watch: []}\n", "take `develop` out"),
-    "profiles": (HEAD + "    profiles: [a]\n", "take `profiles` out"),
+    "develop": (HEAD + "    develop: {watch: []}\n", "correct `develop`"),
+    "profiles": (HEAD + "    profiles: [a]\n", "correct `profiles`"),
     "memory": (HEAD + "    mem_limit: 50m\n", "Set resource limits using deploy.resources; replace `mem_limit`"),
     "version 2": ("version: '2'\nservices: {app: {image: x}}\n", 'write `version: "3.8"` as the first line'),
     "number": ("version: 3.8\nservices: {app: {image: x}}\n", 'write `version: "3.8"`, with the quotes'),
@@ -172,8 +172,8 @@ TEXTS = {
     "tab": ("version: '3.8'\nservices:\n\tapp: {}\n", "cannot start any token; correct the YAML there"),
     "latin": ((HEAD + "    labels: {x: caf\xe9}\n").encode("latin-1"), "save the file as UTF-8 text"),
     "empty": ("", "op-level object must be a mapping; correct it"),
-    "interpolation": (HEAD + f"    environment: {{PASSWORD: '{PASSWORD}${{'}}\n", "write $$ for a $"),
-    "in a list": (HEAD + f"    environment: ['PASSWORD={PASSWORD}$%\"; x']\n", "write $$ for a $"),
+    "interpolation": (HEAD + f"    environment: {{PASSWORD: '{PASSWORD}${{'}}\n", "write $$"),
+    "in a list": (HEAD + f"    environment: ['PASSWORD={PASSWORD}$%\"; x']\n", "write $$"),
     "anchor": (HEAD + f"    environment:\n      PASSWORD: *{PASSWORD}\n", "correct the YAML there"),
 }
 
