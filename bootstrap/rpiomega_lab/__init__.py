@@ -1,1 +1,1 @@
-"""Virtual Pis: one container per board, with systemd, sshd and NetworkManager of its own."""
+"""Virtual Pis: one container per board, each with its own systemd, sshd and NetworkManager."""

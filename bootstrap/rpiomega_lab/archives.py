@@ -1,4 +1,4 @@
-"""Image archives for nodes that reach no registry: Consul, and a tiny web server for the smoke test.
+"""Image archives for nodes without access to a registry: Consul, and a tiny web server for the smoke test.
 
 An archive is a gzipped `docker save` tarball in the cache folder.
 """
@@ -21,13 +21,13 @@ from rpiomega.site.schema import Consul
 from rpiomega_lab import engine, image
 from rpiomega_lab.consul import binary
 from rpiomega_lab.engine import LabError
-from rpiomega_lab.folders import cache_folder, whole_file
+from rpiomega_lab.folders import atomic_file, cache_folder
 
 if TYPE_CHECKING:
     from docker.models.containers import Container
 
 SMOKE = "rpiomega/smoke:1"
-# A program and the shared libraries it names, gathered below /out.
+# A program and the shared libraries that it links to, copied below /out.
 _GATHER = """
 set -e
 mkdir -p /out/tmp /out/etc /out/usr/bin
@@ -57,59 +57,54 @@ class Archive:
 
 
 def consul(client: docker.DockerClient, release: str, report: image.Report) -> Archive:
-    """Return the archive of the Consul image, and make it on first use.
+    """Return the archive of the Consul image, building it on first use.
 
-    The image has the program that RPIOMEGA_CONSUL names. Without that variable it is the registry's image, or, if no
-    registry answers, one with the program of `binary`.
+    The image contains the binary that RPIOMEGA_CONSUL names. Without that variable it is the registry's image, or, if
+    no registry is reachable, an image built from `binary.ensure()`.
     """
-    wanted, given = Consul().image, bool(os.environ.get("RPIOMEGA_CONSUL"))
-    path = path_of(wanted)
-    if path.exists() and not given:
-        return Archive(wanted, path)
-    own = bool(client.images.list(name=wanted))
-    if not given and _pulled(client, wanted):
-        report(f"{wanted} from the registry")
-        return _save(client, wanted, keep=own)
-    found = binary.ensure()
-    name = f"rpiomega/consul:{found.version}"
-    if given:  # another build of the same release may have been given before
-        name = f"rpiomega/consul:{found.version}-{hashlib.sha256(found.path.read_bytes()).hexdigest()[:12]}"
+    default, overridden = Consul().image, bool(os.environ.get("RPIOMEGA_CONSUL"))
+    path = path_of(default)
+    if path.exists() and not overridden:
+        return Archive(default, path)
+    preexisting = bool(client.images.list(name=default))
+    if not overridden and image.pull(default, default):
+        report(f"{default} from the registry")
+        return _save(client, default, keep=preexisting)
+    source = binary.ensure()
+    name = f"rpiomega/consul:{source.version}"
+    if overridden:  # another build of the same release may be in the cache
+        name = f"rpiomega/consul:{source.version}-{hashlib.sha256(source.path.read_bytes()).hexdigest()[:12]}"
     if not path_of(name).exists():
-        report(f"making {name}" if given else f"no image registry answers: making {name}")
+        report(f"building {name}" if overridden else f"no image registry is reachable: building {name}")
         program = "/usr/bin/consul"
-        _assemble(client, release, name, _GATHER.format(program=program), {program: found.path}, ["consul"])
+        _assemble(client, release, name, _GATHER.format(program=program), {program: source.path}, ["consul"])
     return _save(client, name)
 
 
 def smoke(client: docker.DockerClient, release: str, report: image.Report) -> Archive:
     """Return the archive of the smoke test's image: busybox, serving /www on port 8080 by default."""
     if not path_of(SMOKE).exists():
-        report(f"making {SMOKE}")
+        report(f"building {SMOKE}")
         serve = ["/bin/busybox", "httpd", "-f", "-p", "8080", "-h", "/www"]
         _assemble(client, release, SMOKE, _BUSYBOX, {}, serve)
     return _save(client, SMOKE)
 
 
 def path_of(name: str) -> Path:
-    """Return where the cache folder has an image's archive."""
+    """Return the path of an image's archive in the cache folder."""
     return cache_folder() / f"{name.replace('/', '-').replace(':', '-')}-{binary.architecture()}.tar.gz"
-
-
-def _pulled(client: docker.DockerClient, name: str) -> bool:
-    repository, _, tag = name.rpartition(":")
-    return image.pull(name, f"{repository}:{tag}")
 
 
 def _assemble(
     client: docker.DockerClient, release: str, name: str, script: str, files: dict[str, Path], command: list[str]
 ) -> None:
-    """Run `script` in the Debian base, and make an image of the file /image.tar that it writes."""
+    """Run `script` in the Debian base image, and import the /image.tar that it writes as image `name`."""
     base = image.ensure_base(client, release, lambda line: None)
-    with engine.explained(f"cannot make {name}"):
+    with engine.translate_errors(f"cannot build {name}"):
         container = client.containers.create(
             base,
             ["sh", "-c", script],
-            environment=engine.settings_to_pass_on(*engine.PROXY_VARIABLES),
+            environment=engine.inherited_environment(*engine.PROXY_VARIABLES),
             labels={engine.LABEL: "image"},
         )
         try:
@@ -118,7 +113,7 @@ def _assemble(
             container.start()
             if container.wait(timeout=600)["StatusCode"]:
                 log = container.logs(tail=10).decode(errors="replace").strip()
-                raise LabError(f"cannot make {name}: {log}")
+                raise LabError(f"cannot build {name}: {log}")
             _import(client, container, name, command)
         finally:
             container.remove(force=True, v=True)
@@ -133,8 +128,8 @@ def _import(client: docker.DockerClient, container: Container, name: str, comman
         with tarfile.open(fileobj=outer) as tar:
             data = tar.extractfile("image.tar").read()  # type: ignore[union-attr]  # it is a regular file
     repository, _, tag = name.rpartition(":")
-    listed = ", ".join(f'"{part}"' for part in command)
-    client.api.import_image_from_data(data, repository=repository, tag=tag, changes=[f"CMD [{listed}]"])
+    arguments = ", ".join(f'"{part}"' for part in command)
+    client.api.import_image_from_data(data, repository=repository, tag=tag, changes=[f"CMD [{arguments}]"])
 
 
 def _save(client: docker.DockerClient, name: str, keep: bool = False) -> Archive:
@@ -142,8 +137,8 @@ def _save(client: docker.DockerClient, name: str, keep: bool = False) -> Archive
     path = path_of(name)
     if not path.exists():
         with (
-            engine.explained(f"cannot save {name}"),
-            whole_file(path) as temporary,
+            engine.translate_errors(f"cannot save {name}"),
+            atomic_file(path) as temporary,
             gzip.open(temporary, "wb", compresslevel=1) as packed,
         ):
             for chunk in client.images.get(name).save(named=name):

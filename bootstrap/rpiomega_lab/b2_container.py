@@ -14,38 +14,40 @@ from rpiomega_lab.state import Lab
 
 HOST = 5
 TIMEOUT = 60.0
-_KEY = "/root/b2-admin"
-_TOP = "srv/b2/rpiomega_lab"
+_KEY_FILE = "/root/b2-admin"
+_PACKAGE = "srv/b2/rpiomega_lab"
 
 
 def container_name(lab: Lab) -> str:
-    """Return the name of the container with a lab's stand-in for B2."""
+    """Return the container name of a lab's B2 stand-in."""
     return f"{lab.network}-b2"
 
 
 def endpoint(lab: Lab) -> str:
-    """Return the address of the stand-in: `b2.endpoint` of the site file, and the S3 endpoint of its buckets."""
+    """Return the URL of the stand-in: `b2.endpoint` of the site file, and the S3 endpoint of its buckets."""
     return f"http://{lab.address(HOST)}"
 
 
 def ensure(client: docker.DockerClient, lab: Lab, image: str) -> Path:
-    """Start the lab's stand-in for B2 unless it runs; return the file of its account's key, mode 0600.
+    """Start the lab's B2 stand-in unless it is running. Return the path of its account key file (mode 0600).
 
-    All buckets and keys are in its memory: they are gone when the container restarts.
+    Buckets and keys are kept in memory, and are lost when the container restarts.
     """
     command = ["/opt/b2/bin/python", "-m", "rpiomega_lab.b2", "--address", "0.0.0.0", "--port", "80"]
-    command += ["--url", endpoint(lab), "--admin-key-file", _KEY]
+    command += ["--url", endpoint(lab), "--admin-key-file", _KEY_FILE]
     files = sources()
     name = container_name(lab)
     network.start_service(client, lab, name, image, command, lab.address(HOST), files=files, working_dir="/srv/b2")
     container = client.containers.get(name)
 
-    def text() -> str:
-        found = engine.run(container, ["cat", _KEY], check=False)
-        return found if found.startswith("key_id:") and "\nkey:" in found else ""
+    def read_key() -> str:
+        text = engine.run(container, ["cat", _KEY_FILE], check=False)
+        return text if text.startswith("key_id:") and "\nkey:" in text else ""
 
-    late = LabError(f"{name} does not serve: see `docker logs {name}`, then `rpiomega lab down --name {lab.name}`")
-    key = until(text, TIMEOUT, f"the account of {name}", pause=0.2, failure=late)
+    timeout_error = LabError(
+        f"{name} did not start: see `docker logs {name}`, then `rpiomega lab down --name {lab.name}`"
+    )
+    key = until(read_key, TIMEOUT, f"the account key of {name}", pause=0.2, failure=timeout_error)
     path = lab.folder / "b2-admin"
     path.unlink(missing_ok=True)
     with open(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "w", encoding="utf-8") as file:
@@ -54,6 +56,6 @@ def ensure(client: docker.DockerClient, lab: Lab, image: str) -> Path:
 
 
 def sources() -> dict[str, bytes]:
-    """Return the stand-in's program, path -> content: of this package, only what it imports."""
+    """Return the stand-in's source files, path -> content. The rest of this package is left out."""
     modules = sorted(Path(__file__).with_name("b2").glob("*.py"))
-    return {f"{_TOP}/__init__.py": b""} | {f"{_TOP}/b2/{path.name}": path.read_bytes() for path in modules}
+    return {f"{_PACKAGE}/__init__.py": b""} | {f"{_PACKAGE}/b2/{path.name}": path.read_bytes() for path in modules}

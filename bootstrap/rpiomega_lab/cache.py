@@ -1,6 +1,6 @@
 """The download cache that all labs of this machine share, so that N nodes fetch a file once.
 
-One container with apt-cacher-ng and proxpi; it joins the network of every lab, its data stays when they go.
+One container with apt-cacher-ng and proxpi; it joins the network of every lab, and its data outlives the labs.
 """
 
 from __future__ import annotations
@@ -21,22 +21,18 @@ NAME = "rpiomega-cache"
 APT_PORT, PIP_PORT = 3142, 5000
 
 
-def ensure(client: docker.DockerClient, lab: Lab, image: str) -> dict[str, str]:
-    """Start the cache and join it to the lab's network.
-
-    Returns the `sources` of the lab's site file: the addresses at which its nodes find the cache.
-    """
-    with engine.explained(f"cannot start {NAME}"):
+def ensure(client: docker.DockerClient, lab: Lab, image: str) -> None:
+    """Start the cache and connect it to the lab's network."""
+    with engine.translate_errors(f"cannot start {NAME}"):
         container = _container(client, image)
         network = client.networks.get(lab.network)
         if lab.network not in container.attrs["NetworkSettings"]["Networks"]:
             network.connect(container, ipv4_address=lab.address(3))
         container.start()
-    return sources(lab)
 
 
 def sources(lab: Lab) -> dict[str, str]:
-    """Return where the lab's nodes find the cache."""
+    """Return the `sources` section of the lab's site file: the URLs of the cache."""
     return {
         "apt_proxy": f"http://{lab.address(3)}:{APT_PORT}",
         "pip_index": f"http://{lab.address(3)}:{PIP_PORT}/index/",
@@ -44,12 +40,12 @@ def sources(lab: Lab) -> dict[str, str]:
 
 
 def leave(client: docker.DockerClient, lab_network: str) -> None:
-    """Take the cache off a lab's network, and stop it if that was its last lab."""
+    """Disconnect the cache from a lab's network, and remove its container if no other lab uses it."""
     try:
         container = client.containers.get(NAME)
     except docker.errors.NotFound:
         return
-    with engine.explained(f"cannot take {NAME} off {lab_network}"):
+    with engine.translate_errors(f"cannot disconnect {NAME} from {lab_network}"):
         if lab_network in container.attrs["NetworkSettings"]["Networks"]:
             client.networks.get(lab_network).disconnect(container, force=True)
             container.reload()
@@ -58,8 +54,8 @@ def leave(client: docker.DockerClient, lab_network: str) -> None:
 
 
 def purge(client: docker.DockerClient) -> list[str]:
-    """Remove the cache and its data, unless labs use it: their nodes install packages through it. Return these labs."""
-    with engine.explained(f"cannot remove {NAME}"):
+    """Remove the cache and its data, unless labs still use it. Return the names of those labs."""
+    with engine.translate_errors(f"cannot remove {NAME}"):
         with contextlib.suppress(docker.errors.NotFound):
             container = client.containers.get(NAME)
             if labs := _labs(container):
@@ -73,7 +69,7 @@ def purge(client: docker.DockerClient) -> list[str]:
 def _container(client: docker.DockerClient, image: str) -> Container:
     try:
         container = client.containers.get(NAME)
-        # Another release's image serves as well; a change of it must not cut off labs that are using the cache.
+        # Any release's image works. Replacing the container would interrupt the labs that use it.
         if image in container.image.tags or _labs(container):
             return container
         container.remove(force=True)
@@ -83,7 +79,7 @@ def _container(client: docker.DockerClient, image: str) -> Container:
         image,
         ["/usr/local/sbin/cache-init"],
         name=NAME,
-        environment=engine.settings_to_pass_on(*engine.PROXY_VARIABLES, *engine.PIP_VARIABLES),
+        environment=engine.inherited_environment(*engine.PROXY_VARIABLES, *engine.PIP_VARIABLES),
         volumes={NAME: {"bind": "/data", "mode": "rw"}},
         labels={engine.LABEL: "cache"},
         restart_policy={"Name": "unless-stopped"},

@@ -166,7 +166,7 @@ def start(name: str, node: str) -> None:
     """Give NODE power again, and wait until it has booted."""
     found = state.existing(name)
     container = pi.find(engine.connect(), found, node)
-    with engine.explained(f"cannot start {node}"):
+    with engine.translate_errors(f"cannot start {node}"):
         container.start()
     pi.wait_booted(found, node, container)
     pi.wait_login(found, node)

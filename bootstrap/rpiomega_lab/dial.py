@@ -1,10 +1,10 @@
-"""OpenSSH's ProxyCommand for lab nodes: connect to the first of some addresses that answers, hand the socket over.
+"""OpenSSH's ProxyCommand for lab nodes: connect to the first of some addresses that accepts, and pass the socket on.
 
     ProxyUseFdpass yes
     ProxyCommand python3 dial.py 192.168.140.111 192.168.140.11
 
-A node has its own address once it has been bootstrapped, a leased one before. Trying the port first and connecting
-again would look like a scan: sshd of OpenSSH 9.8 and newer locks out who connects often without logging in.
+A node has a DHCP address before the bootstrap and a static address after it. Probing the port and then connecting
+again would look like a scan: OpenSSH 9.8 and later block clients that often connect without logging in.
 """
 
 from __future__ import annotations

@@ -30,20 +30,17 @@ CAPABILITIES = re.findall(
 )
 # Stream and length: Engine API, "Attach to a container", stream format.
 _FRAME = struct.Struct(">BxxxL")
-SILENCE = 600.0  # seconds
+IDLE_TIMEOUT = 600.0  # seconds
 PROXY_VARIABLES = ("http_proxy", "https_proxy", "no_proxy", "HTTP_PROXY", "HTTPS_PROXY", "NO_PROXY")
 PIP_VARIABLES = ("PIP_INDEX_URL", "PIP_EXTRA_INDEX_URL", "PIP_TRUSTED_HOST")
 
 
 class LabError(Failure):
-    """What went wrong and what to do about it, in one line."""
+    """A lab operation failed."""
 
 
 def connect() -> docker.DockerClient:
-    """Return a client of the Docker daemon.
-
-    Raises LabError if none answers.
-    """
+    """Return a Docker client. Raise LabError if the daemon is unreachable."""
     try:
         client = docker.from_env(version="auto", timeout=180)
         client.ping()
@@ -51,36 +48,36 @@ def connect() -> docker.DockerClient:
     except docker.errors.DockerException as err:
         cause = str(err)
     if "Permission denied" in cause or "PermissionError" in cause:
-        raise LabError("Docker refuses this user: run as root, or `sudo usermod -aG docker $USER` and log in again")
+        raise LabError("no permission to use Docker: run as root, or `sudo usermod -aG docker $USER` and log in again")
     raise LabError(
-        f"no Docker daemon answers ({_last_cause(cause)}): run `sh bootstrap/workstation.sh lab` as root, "
+        f"no Docker daemon is reachable ({_last_cause(cause)}): run `sh bootstrap/workstation.sh lab` as root, "
         "which installs and starts one, or set DOCKER_HOST"
     )
 
 
-def refuse_distant(client: docker.DockerClient) -> None:
-    """Raise LabError if this machine does not reach the addresses of the daemon's containers."""
-    with explained("cannot ask the Docker daemon what it is"):
+def check_routable(client: docker.DockerClient) -> None:
+    """Raise LabError if this machine has no route to the daemon's containers."""
+    with translate_errors("cannot query the Docker daemon"):
         info = client.info()
     kind = "rootless Docker" if "name=rootless" in (info.get("SecurityOptions") or []) else info.get("OperatingSystem")
     if kind in ("rootless Docker", "Docker Desktop"):
         hint = "install Docker Engine (docs.docker.com/engine/install), then `docker context use default`"
-        raise LabError(f"this machine cannot reach the containers of {kind}, and the lab has to", hint)
+        raise LabError(f"the lab does not work with {kind}: its containers are not reachable from this machine", hint)
 
 
 @contextlib.contextmanager
-def explained(doing: str) -> Iterator[None]:
-    """Turn the engine's exceptions into a LabError that says what was being done."""
+def translate_errors(prefix: str) -> Iterator[None]:
+    """Convert Docker SDK exceptions to a LabError whose message starts with `prefix`."""
     try:
         yield
     except docker.errors.APIError as err:
-        raise LabError(f"{doing}: {err.explanation or err}") from err
+        raise LabError(f"{prefix}: {err.explanation or err}") from err
     except (docker.errors.DockerException, requests.exceptions.RequestException) as err:
-        raise LabError(f"{doing}: {_last_cause(str(err))}") from err
+        raise LabError(f"{prefix}: {_last_cause(str(err))}") from err
 
 
 def missing_capabilities() -> list[str]:
-    """Return the capabilities that no container of this machine can have: the daemon's bounding set lacks them."""
+    """Return the capabilities that are missing from the daemon's bounding set, so that no container can have them."""
     bounding = _bounding_set(Path("/proc/self/status"))
     with contextlib.suppress(OSError, ValueError):
         pid = int(Path("/run/docker.pid").read_text())
@@ -88,70 +85,74 @@ def missing_capabilities() -> list[str]:
     return [name for bit, name in enumerate(CAPABILITIES) if not bounding >> bit & 1]
 
 
-def settings_to_pass_on(*names: str) -> dict[str, str]:
-    """Return those of the named environment variables that are set, name -> value."""
+def inherited_environment(*names: str) -> dict[str, str]:
+    """Return name -> value of the given environment variables that are set."""
     return {name: os.environ[name] for name in names if os.environ.get(name)}
 
 
-def ask(container: Container, method: str, what: str, timeout: float) -> dict[str, Any]:
-    """Ask the engine about one container, such as GET ``json`` or POST ``kill``; return its answer, {} if it is empty.
+def request(container: Container, method: str, endpoint: str, timeout: float) -> dict[str, Any]:
+    """Send a container request to the Engine API, such as GET ``json`` or POST ``kill``. Return the JSON body, or {}.
 
-    Killing a container that is off is no error.
+    Killing a stopped container is not an error.
 
-    Raises LabError if the engine refuses, TimeoutError if it has not answered after `timeout` seconds.
+    :param timeout: seconds
+    :raises LabError: if the request fails
+    :raises TimeoutError: if there is no response within `timeout`
     """
     api = container.client.api
-    url = f"{api.base_url}/v{api.api_version}/containers/{container.id}/{what}"
-    with explained(f"{container.name}: {method} {what}"):
+    url = f"{api.base_url}/v{api.api_version}/containers/{container.id}/{endpoint}"
+    with translate_errors(f"{container.name}: {method} {endpoint}"):
         try:
-            answer = api.request(method, url, timeout=timeout)
+            response = api.request(method, url, timeout=timeout)
         except requests.exceptions.Timeout:
-            raise TimeoutError(f"the engine has not answered {method} {what} in {timeout:g} s") from None
-    if not answer.ok and answer.status_code != requests.codes.conflict:
-        raise LabError(f"{container.name}: the engine refuses {method} {what}: {answer.text.strip()[:200]}")
-    return answer.json() if answer.content else {}
+            raise TimeoutError(f"Docker did not respond to {method} {endpoint} within {timeout:g} s") from None
+    if not response.ok and response.status_code != requests.codes.conflict:
+        raise LabError(f"{container.name}: {method} {endpoint} failed: {response.text.strip()[:200]}")
+    return response.json() if response.content else {}
 
 
-def run(container: Container, command: list[str] | str, check: bool = True, silence: float = SILENCE) -> str:
-    """Run a command in a container as root, return what it printed.
+def run(container: Container, command: list[str] | str, check: bool = True, idle_timeout: float = IDLE_TIMEOUT) -> str:
+    """Run a command in a container as root, and return its standard output and error.
 
-    Raises LabError if it fails and `check` is true, or if nothing comes from it for `silence` seconds.
+    :raises LabError: if the command fails and `check` is true, or prints nothing for `idle_timeout` seconds
     """
     argv = ["sh", "-c", command] if isinstance(command, str) else command
-    pieces: list[bytes] = []
-    code = execute(container, argv, lambda stream, data: pieces.append(data), silence)
-    text = b"".join(pieces).decode(errors="replace").strip()
+    chunks: list[bytes] = []
+    code = execute(container, argv, lambda stream, data: chunks.append(data), idle_timeout)
+    text = b"".join(chunks).decode(errors="replace").strip()
     if check and code:
         raise LabError(f"{container.name}: `{' '.join(argv)[:80]}` failed with {code}: {text[-300:]}")
     return text
 
 
 def execute(
-    container: Container, argv: list[str], write: Callable[[int, bytes], object], silence: float | None = None
+    container: Container, argv: list[str], write: Callable[[int, bytes], object], idle_timeout: float | None = None
 ) -> int:
-    """Run a command in a container as root and return its code; `write` gets its output: stream (1 or 2) and bytes.
+    """Run a command in a container as root and return its exit code. `write` receives the stream (1 or 2) and data.
 
-    docker-py's exec_run can lose the first bytes of the output: it reads the socket, and ignores the buffer with what
-    came together with the HTTP headers (docker-py issue 3332). Without an upgrade of the connection the output is the
-    plain body of the answer, in the same frames (Engine API, "Start an exec instance").
+    docker-py's exec_run can lose the first bytes of the output: it reads the socket, and ignores data that was
+    buffered with the HTTP headers (docker-py issue 3332). Without a connection upgrade the output is the plain
+    response body, in the same frames (Engine API, "Start an exec instance").
 
-    It returns when all processes have closed the output, also those that the command has left in the background.
+    The call returns when all processes have closed the output, including background processes.
 
-    Raises LabError if the engine refuses, or if nothing comes for `silence` seconds (None: for ever).
+    :raises LabError: if the request fails, or there is no output for `idle_timeout` seconds (None: no limit)
     """
     api = container.client.api
-    with explained(f"{container.name}: cannot run {argv[0]}"):
+    with translate_errors(f"{container.name}: cannot run {argv[0]}"):
         session = api.exec_create(container.id, argv)["Id"]
         url = f"{api.base_url}/v{api.api_version}/exec/{session}/start"
-        with api.post(url, json={"Detach": False, "Tty": False}, stream=True, timeout=(api.timeout, silence)) as answer:
-            if not answer.ok:
-                raise LabError(f"{container.name}: cannot run {argv[0]}: {answer.text.strip()[:200]}")
+        with api.post(
+            url, json={"Detach": False, "Tty": False}, stream=True, timeout=(api.timeout, idle_timeout)
+        ) as response:
+            if not response.ok:
+                raise LabError(f"{container.name}: cannot run {argv[0]}: {response.text.strip()[:200]}")
             try:
-                while len(head := answer.raw.read(_FRAME.size)) == _FRAME.size:
-                    stream, length = _FRAME.unpack(head)
-                    write(stream, answer.raw.read(length))
+                while len(header := response.raw.read(_FRAME.size)) == _FRAME.size:
+                    stream, length = _FRAME.unpack(header)
+                    write(stream, response.raw.read(length))
             except urllib3.exceptions.ReadTimeoutError:
-                raise LabError(f"{container.name}: {argv[0]} printed nothing for {silence:g} s") from None
+                raise LabError(f"{container.name}: {argv[0]} printed nothing for {idle_timeout:g} s") from None
         return api.exec_inspect(session)["ExitCode"]
 
 
@@ -163,6 +164,6 @@ def _bounding_set(status: Path) -> int:
 
 
 def _last_cause(text: str) -> str:
-    """The innermost message of nested exceptions, which print as First('...', Second(2, 'No such file'))."""
+    """Return the innermost message of nested exceptions, which print as First('...', Second(2, 'No such file'))."""
     quoted = re.findall(r"'([^']+)'", text)
     return (quoted[-1] if quoted else text)[:160]

@@ -1,4 +1,4 @@
-"""The folder of the labs' downloads, the lock of its users, and files that are written completely or not at all."""
+"""The cache folder of the labs: its path, its lock, and atomic writes to it."""
 
 from __future__ import annotations
 
@@ -15,16 +15,16 @@ from rpiomega_lab.engine import LabError
 
 
 def cache_folder() -> Path:
-    """Return the folder of the lab's downloads; RPIOMEGA_CACHE moves it."""
-    top = os.environ.get("RPIOMEGA_CACHE")
-    path = (Path(top) if top else Path.home() / ".cache" / "rpiomega") / "lab"
+    """Return the folder of the lab's downloads; RPIOMEGA_CACHE overrides its location."""
+    base = os.environ.get("RPIOMEGA_CACHE")
+    path = (Path(base) if base else Path.home() / ".cache" / "rpiomega") / "lab"
     path.mkdir(parents=True, exist_ok=True)
     return path
 
 
 @contextlib.contextmanager
-def whole_file(path: Path) -> Iterator[Path]:
-    """Yield a temporary path that becomes `path` if the body succeeds, and is removed if not."""
+def atomic_file(path: Path) -> Iterator[Path]:
+    """Yield a temporary path that becomes `path` if the block succeeds, and is removed otherwise."""
     path.parent.mkdir(parents=True, exist_ok=True)
     handle, name = tempfile.mkstemp(prefix=f".{path.name}.", dir=path.parent)
     os.close(handle)
@@ -38,19 +38,20 @@ def whole_file(path: Path) -> Iterator[Path]:
 
 
 @contextlib.contextmanager
-def alone(
-    report: Callable[[str], None], timeout: float = 1800, name: str = "lock", who: str = "`lab up` or `lab down`"
+def cache_lock(
+    report: Callable[[str], None], timeout: float = 1800, name: str = "lock", holder: str = "`lab up` or `lab down`"
 ) -> Iterator[None]:
-    """Hold the lock file `name` of the cache folder while the body runs: only one process makes images at a time.
+    """Hold the lock file `name` of the cache folder during the block, so that one process builds images at a time.
 
-    `who` is what may hold the lock, for messages. Raises LabError if another process holds it for `timeout` seconds.
+    :param holder: describes the other process in messages
+    :raises LabError: if another process holds the lock for `timeout` seconds
     """
     with (cache_folder() / name).open("w") as file:
         try:
             files.lock(file, 0)
         except TimedOut:
-            report(f"waiting for another {who} on this machine")
-            files.lock(file, timeout, LabError(f"another {who} has held {file.name} for {timeout:.0f} s"))
+            report(f"waiting for another {holder} on this machine")
+            files.lock(file, timeout, LabError(f"another {holder} has held {file.name} for {timeout:.0f} s"))
         yield
 
 

@@ -1,7 +1,7 @@
 """Images of the lab: Debian as the base, the virtual Pi and the download cache on top.
 
-Each is made once. The tags of all but the base have a hash of their scripts and settings: after a change of these a new
-one is made.
+Each image is built once. Except for the base, its tag contains a hash of its scripts and settings, so a change to
+these triggers a new build.
 """
 
 from __future__ import annotations
@@ -20,38 +20,34 @@ from pathlib import Path
 import docker
 import docker.errors
 
+from rpiomega.backup.restic_program import DEBIAN_MIRROR, debian_mirror
 from rpiomega_lab import engine
 from rpiomega_lab.engine import LabError
 
 RELEASES = ("trixie", "bookworm")
-# What owns the network of a virtual Pi: the image's own NetworkManager, or what provision-stack.sh puts in its place.
+# The network stack of a virtual Pi: NetworkManager by default; provision-stack.sh installs the others.
 STACKS = ("networkmanager", "netplan", "netplan-nm", "networkd", "dhcpcd")
 FILES = Path(__file__).parent / "files"
 REPOSITORY = "rpiomega/lab"
 Report = Callable[[str], None]
 
 
-def mirror() -> str:
-    """Return the Debian mirror; RPIOMEGA_DEBIAN_MIRROR overrides the public one."""
-    return os.environ.get("RPIOMEGA_DEBIAN_MIRROR", "http://deb.debian.org/debian").rstrip("/")
-
-
 def ensure_pi(client: docker.DockerClient, release: str, report: Report, stack: str = STACKS[0]) -> str:
-    """Return the tag of the virtual Pi's image with a network stack, making it first if need be."""
+    """Return the tag of the virtual Pi's image with a network stack, building it if necessary."""
     tag = _ensure(client, "pi", release, ["pi-init", *_package_lists(release)], report)
     if stack == STACKS[0]:
         return tag
-    recipe = hashlib.sha256(tag.encode())
+    digest = hashlib.sha256(tag.encode())
     for name in ("provision-stack.sh", "common.sh"):
-        recipe.update((FILES / name).read_bytes())
-    own = f"{REPOSITORY}:{stack}-{release}-{recipe.hexdigest()[:10]}"
-    if not _exists(client, own):
-        report(f"making image {own}")
-        settings = engine.settings_to_pass_on(*engine.PROXY_VARIABLES) | {"STACK": stack}
+        digest.update((FILES / name).read_bytes())
+    stack_tag = f"{REPOSITORY}:{stack}-{release}-{digest.hexdigest()[:10]}"
+    if not _exists(client, stack_tag):
+        report(f"building image {stack_tag}")
+        settings = engine.inherited_environment(*engine.PROXY_VARIABLES) | {"STACK": stack}
         payload = {name: (FILES / name).read_bytes() for name in ("provision-stack.sh", "common.sh")}
-        _provision(client, tag, "provision-stack.sh", payload, settings, own)
-        _remove_older(client, f"{REPOSITORY}:{stack}-{release}-", own)
-    return own
+        _provision(client, tag, "provision-stack.sh", payload, settings, stack_tag)
+        _remove_older(client, f"{REPOSITORY}:{stack}-{release}-", stack_tag)
+    return stack_tag
 
 
 def ensure_cache(client: docker.DockerClient, release: str, report: Report) -> str:
@@ -60,14 +56,14 @@ def ensure_cache(client: docker.DockerClient, release: str, report: Report) -> s
 
 
 def ensure_vendor(client: docker.DockerClient, release: str, report: Report, salt: bool = False) -> str:
-    """Return the tag of the image with the vendors' repositories: Docker's, and Salt's if asked for."""
+    """Return the tag of the image with the vendors' repositories: Docker's, and Salt's if `salt` is set."""
     kind, parts = ("vendor-salt", "docker salt") if salt else ("vendor", "docker")
     names = ["vendor_apt.py", *(f"vendor_{part}.py" for part in parts.split())]
     return _ensure(client, kind, release, names, report, {"PARTS": parts, "RELEASE": release}, "provision-vendor.sh")
 
 
 def ensure_b2(client: docker.DockerClient, release: str, report: Report) -> str:
-    """Return the tag of the image for the stand-in for Backblaze B2."""
+    """Return the tag of the image for the B2 stand-in."""
     return _ensure(client, "b2", release, [], report)
 
 
@@ -77,16 +73,16 @@ def ensure_registry(client: docker.DockerClient, release: str, report: Report) -
 
 
 def ensure_base(client: docker.DockerClient, release: str, report: Report) -> str:
-    """Return the tag of a Debian base image: the registry's where one answers, else made with mmdebstrap."""
+    """Return the tag of a Debian base image: pulled if a registry is reachable, else built with mmdebstrap."""
     tag = f"{REPOSITORY}:base-{release}"
     if _exists(client, tag):
         return tag
     if release not in RELEASES:
-        raise LabError(f"release {release} is not known: choose one of {', '.join(RELEASES)}")
+        raise LabError(f"unknown release {release}: choose one of {', '.join(RELEASES)}")
     if pull(f"debian:{release}-slim", tag):
         report(f"base image debian:{release}-slim from the registry")
     else:
-        report(f"no image registry answers: making the {release} base with mmdebstrap")
+        report(f"no image registry is reachable: building the {release} base image with mmdebstrap")
         _mmdebstrap(client, release, tag)
     return tag
 
@@ -95,25 +91,25 @@ def remove_all(client: docker.DockerClient) -> list[str]:
     """Remove every image of the lab; return their tags."""
     tags = [tag for image in client.images.list(name=REPOSITORY) for tag in image.tags]
     for tag in tags:
-        with engine.explained(f"cannot remove image {tag}"):
+        with engine.translate_errors(f"cannot remove image {tag}"):
             client.images.remove(tag, force=True)
     return tags
 
 
 @contextlib.contextmanager
-def makers_end(client: docker.DockerClient) -> Iterator[None]:
-    """If the body fails, remove the containers that make images: other threads would wait for them for 20 minutes."""
+def builders_removed_on_error(client: docker.DockerClient) -> Iterator[None]:
+    """Remove the build containers if the block fails. Otherwise other threads would wait up to 20 minutes for them."""
     try:
         yield
     except BaseException:
-        remove_makers(client)
+        remove_builders(client)
         raise
 
 
-def remove_makers(client: docker.DockerClient) -> None:
-    """Remove the containers that make images, also those that a killed `lab up` has left."""
+def remove_builders(client: docker.DockerClient) -> None:
+    """Remove all build containers, including those of a killed `lab up`."""
     for container in client.containers.list(all=True, ignore_removed=True, filters={"label": f"{engine.LABEL}=image"}):
-        with contextlib.suppress(docker.errors.APIError):  # its own thread was faster
+        with contextlib.suppress(docker.errors.APIError):  # already removed by its own thread
             container.remove(force=True, v=True)
 
 
@@ -133,15 +129,15 @@ def _ensure(
     script = script or f"provision-{kind}.sh"
     names = [script, "common.sh", *parts]
     ca = _host_certificates()
-    settings = engine.settings_to_pass_on(*engine.PROXY_VARIABLES, *engine.PIP_VARIABLES) | (environment or {})
-    recipe = hashlib.sha256(ca + repr(sorted(settings.items())).encode())
+    settings = engine.inherited_environment(*engine.PROXY_VARIABLES, *engine.PIP_VARIABLES) | (environment or {})
+    digest = hashlib.sha256(ca + repr(sorted(settings.items())).encode())
     for name in names:
-        recipe.update((FILES / name).read_bytes())
-    tag = f"{REPOSITORY}:{kind}-{release}-{recipe.hexdigest()[:10]}"
+        digest.update((FILES / name).read_bytes())
+    tag = f"{REPOSITORY}:{kind}-{release}-{digest.hexdigest()[:10]}"
     if _exists(client, tag):
         return tag
     base = ensure_base(client, release, report)
-    report(f"making image {tag}")
+    report(f"building image {tag}")
     payload = {name: (FILES / name).read_bytes() for name in names} | {"host-ca.pem": ca}
     _provision(client, base, script, payload, settings, tag)
     _remove_older(client, f"{REPOSITORY}:{kind}-{release}-", tag)
@@ -156,7 +152,7 @@ def _provision(
     environment: dict[str, str],
     tag: str,
 ) -> None:
-    with engine.explained(f"cannot make image {tag}"):
+    with engine.translate_errors(f"cannot build image {tag}"):
         container = client.containers.create(
             base, ["sh", f"/lab/{script}"], environment=environment, labels={engine.LABEL: "image"}
         )
@@ -166,7 +162,7 @@ def _provision(
             code = container.wait(timeout=1200)["StatusCode"]
             if code:
                 log = container.logs(tail=15).decode(errors="replace").strip()
-                raise LabError(f"cannot make image {tag}: {script} failed with {code}:\n{log}")
+                raise LabError(f"cannot build image {tag}: {script} failed with {code}:\n{log}")
             repository, _, name = tag.partition(":")
             container.commit(repository, name, changes=['CMD ["/bin/sh"]'])
         finally:
@@ -179,28 +175,28 @@ def _mmdebstrap(client: docker.DockerClient, release: str, tag: str) -> None:
     packages = [name for part in _package_lists(release) for name in (FILES / part).read_text().split()]
     skip = [f"--dpkgopt=path-exclude=/usr/share/{part}/*" for part in ("doc", "man", "locale")]
     command = ["mmdebstrap", "--quiet", "--variant=minbase", *skip, f"--include={','.join(packages)}", release]
-    if mirror() != "http://deb.debian.org/debian":
-        command += ["-", mirror()]
+    if debian_mirror() != DEBIAN_MIRROR:
+        command += ["-", debian_mirror()]
     with tempfile.TemporaryDirectory(prefix="rpiomega-") as folder:
         tarball = Path(folder, "base.tar")
         with tarball.open("wb") as out:
-            made = subprocess.run(command, stdout=out, stderr=subprocess.PIPE, timeout=1200, check=False)
-        if made.returncode:
-            lines = made.stderr.decode(errors="replace").strip().splitlines()
+            process = subprocess.run(command, stdout=out, stderr=subprocess.PIPE, timeout=1200, check=False)
+        if process.returncode:
+            lines = process.stderr.decode(errors="replace").strip().splitlines()
             cause = next((line for line in lines if line.startswith("E:")), lines[-1] if lines else "no message")
-            raise LabError(f"mmdebstrap {release} failed: {cause}; check that {mirror()} can be reached")
+            raise LabError(f"mmdebstrap {release} failed: {cause}; check that {debian_mirror()} can be reached")
         repository, _, name = tag.partition(":")
-        with engine.explained(f"cannot import {tag}"):
+        with engine.translate_errors(f"cannot import {tag}"):
             client.api.import_image_from_file(str(tarball), repository=repository, tag=name)
 
 
 def pull(reference: str, tag: str) -> bool:
-    """Pull an image and tag it; return whether a registry gave it. 20 s of silence count as no registry."""
+    """Pull an image and tag it; return False if that fails or the registry does not respond within 20 s."""
     try:
         client = docker.from_env(version="auto", timeout=20)
         image = client.images.pull(reference)
         return image.tag(*tag.split(":"))
-    except Exception:  # noqa: BLE001 - whatever went wrong, the answer is to make the image here
+    except Exception:  # noqa: BLE001 - after any failure the caller builds the image
         return False
 
 
@@ -231,7 +227,7 @@ def _host_certificates() -> bytes:
 
 
 def archive(files: Mapping[str, bytes | None], mode: int = 0o755, owner: int = 0) -> bytes:
-    """Return a tar of files, path -> content; None is a folder, which its owner can also enter."""
+    """Return a tar archive of `files`, path -> content. None stands for a directory."""
     buffer = io.BytesIO()
     with tarfile.open(fileobj=buffer, mode="w") as tar:
         for name, data in files.items():

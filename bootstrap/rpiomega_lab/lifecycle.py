@@ -1,4 +1,4 @@
-"""Starting a lab, showing its state, removing it."""
+"""Starts, inspects and removes a lab."""
 
 from __future__ import annotations
 
@@ -34,9 +34,9 @@ Report = image.Report
 
 
 def up(client: docker.DockerClient, lab: Lab, report: Report) -> Lab:
-    """Make everything of the lab that is missing, and return it with all nodes booted."""
-    with folders.alone(report):
-        node_image, archived = _prepare(client, lab, report)
+    """Create the missing parts of a lab, and return the lab with all nodes booted."""
+    with folders.cache_lock(report):
+        node_image, image_archives = _prepare(client, lab, report)
     with ThreadPoolExecutor() as pool:
         names = lab.node_names()
         report(f"starting {len(names)} virtual Pis ({lab.release}, {lab.stack}) on {lab.subnet}")
@@ -44,12 +44,12 @@ def up(client: docker.DockerClient, lab: Lab, report: Report) -> Lab:
         states = dict(zip(names, pool.map(lambda n: pi.wait_booted(lab, n, nodes[n]), names), strict=True))
         state.write_ssh(lab, {name: pi.host_keys(nodes[name])[0] for name in names})
         list(pool.map(lambda n: pi.wait_login(lab, n), names))
-    for name, seen in states.items():
-        if seen != "running":
-            report(f"{name} has booted, but these units failed: {seen.removeprefix('degraded: ')}")
+    for name, systemd_state in states.items():
+        if systemd_state != "running":
+            report(f"{name} has booted, but these units failed: {systemd_state.removeprefix('degraded: ')}")
     lab.limits = limits.detect(nodes[names[0]])
     lab.save()
-    _place(lab, archived[0], archived[1], vendor.repositories(client, lab) if lab.vendor else {})
+    _write_site(lab, image_archives[0], image_archives[1], vendor.repositories(client, lab) if lab.vendor else {})
     return lab
 
 
@@ -63,71 +63,76 @@ def bring_up(
     salt: str | None = None,
     b2: bool | None = None,
 ) -> Lab:
-    """Start the lab `name`, and return it; options that are None stay as the lab has them."""
-    known = state.load(name) or Lab(name)
-    if release and known.subnet and release != known.release:
-        raise LabError(f"lab {name} is {known.release}: `rpiomega lab down --name {name}` first")
-    if stack and known.subnet and stack != known.stack:
-        raise LabError(f"lab {name} has {known.stack}: `rpiomega lab down --name {name}` first")
-    known.release = release or known.release
-    known.stack = stack or known.stack
-    if nodes and known.subnet and nodes < known.nodes:
-        raise LabError(f"lab {name} has {known.nodes} nodes and does not shrink: `lab down --name {name}` first")
-    known.nodes = nodes or known.nodes
-    served = set(known.vendor.split())
-    for part, chosen, ours in (("docker", docker, "vendor"), ("salt", salt, "onedir")):
-        served = served | {part} if chosen == ours else served - {part} if chosen else served
-    known.vendor = " ".join(sorted(served))
-    known.b2 = known.b2 if b2 is None else b2
+    """Start the lab `name`, and return it; an option that is None keeps its previous value."""
+    lab = state.load(name) or Lab(name)
+    if release and lab.subnet and release != lab.release:
+        raise LabError(f"lab {name} runs {lab.release}: run `rpiomega lab down --name {name}` first")
+    if stack and lab.subnet and stack != lab.stack:
+        raise LabError(f"lab {name} uses {lab.stack}: run `rpiomega lab down --name {name}` first")
+    lab.release = release or lab.release
+    lab.stack = stack or lab.stack
+    if nodes and lab.subnet and nodes < lab.nodes:
+        raise LabError(f"lab {name} cannot shrink to {nodes} nodes: run `rpiomega lab down --name {name}` first")
+    lab.nodes = nodes or lab.nodes
+    served = set(lab.vendor.split())
+    for part, source, vendor_source in (("docker", docker, "vendor"), ("salt", salt, "onedir")):
+        if source == vendor_source:
+            served.add(part)
+        elif source:
+            served.discard(part)
+    lab.vendor = " ".join(sorted(served))
+    lab.b2 = lab.b2 if b2 is None else b2
     client = engine.connect()
-    engine.refuse_distant(client)
-    return up(client, known, report)
+    engine.check_routable(client)
+    return up(client, lab, report)
 
 
 def _prepare(client: docker.DockerClient, lab: Lab, report: Report) -> tuple[str, list[archives.Archive]]:
-    """Make images, archives, network and helpers; return the nodes' image and the archives they need."""
-    _refuse_others(client, lab)
-    with ThreadPoolExecutor() as pool, image.makers_end(client):
+    """Create images, archives, network and service containers. Return the node image and the image archives."""
+    _check_ownership(client, lab)
+    with ThreadPoolExecutor() as pool, image.builders_removed_on_error(client):
         image.ensure_base(client, lab.release, report)
-        makers = (image.ensure_cache, archives.consul, archives.smoke)
-        jobs: list[Future[Any]] = [pool.submit(make, client, lab.release, report) for make in makers]
+        builders = (image.ensure_cache, archives.consul, archives.smoke)
+        jobs: list[Future[Any]] = [pool.submit(build, client, lab.release, report) for build in builders]
         vendors = lab.vendor and pool.submit(image.ensure_vendor, client, lab.release, report, "salt" in lab.vendor)
         b2_image = lab.b2 and pool.submit(image.ensure_b2, client, lab.release, report)
-        lab.registry = lab.registry or not registry.hub_answers()
+        lab.registry = lab.registry or not registry.hub_reachable()
         registry_image = lab.registry and pool.submit(image.ensure_registry, client, lab.release, report)
         node_image = image.ensure_pi(client, lab.release, report, lab.stack)
-        helper_image, *archived = [job.result() for job in jobs]
+        helper_image, *image_archives = [job.result() for job in jobs]
     network.ensure(client, lab)
-    state.make_key(lab)
+    state.ensure_key(lab)
     lab.save()
     network.ensure_router(client, lab, helper_image)
     cache.ensure(client, lab, helper_image)
     if vendors:
         vendor.ensure(client, lab, vendors.result())
     if registry_image:
-        report(f"no image registry answers: stand-in for Docker Hub at {registry.url(lab)}")
+        report(f"no image registry is reachable: stand-in for Docker Hub at {registry.url(lab)}")
         registry.ensure(client, lab, registry_image.result())
     if b2_image:
         report(f"stand-in for B2 at {b2_container.endpoint(lab)}")
         b2_container.ensure(client, lab, b2_image.result())
-    return node_image, archived
+    return node_image, image_archives
 
 
-def _refuse_others(client: docker.DockerClient, lab: Lab) -> None:
-    """Raise LabError if there are nodes of this name whose key is not here."""
+def _check_ownership(client: docker.DockerClient, lab: Lab) -> None:
+    """Raise LabError if containers of a lab with this name exist, but this checkout does not have its SSH key."""
     if not lab.key.exists() and client.containers.list(all=True, filters={"label": f"{engine.LABEL}={lab.name}"}):
-        cause = f"a lab {lab.name} exists already: it belongs to another checkout, or its files were deleted"
-        raise LabError(cause, f"take another --name, or remove it: `rpiomega lab down --name {lab.name}`")
+        cause = f"lab {lab.name} already exists: it belongs to another checkout, or its files were deleted"
+        raise LabError(cause, f"use another --name, or remove it: `rpiomega lab down --name {lab.name}`")
 
 
-def _place(lab: Lab, consul: archives.Archive, smoke: archives.Archive, vendors: dict[str, dict[str, Any]]) -> None:
+def _write_site(
+    lab: Lab, consul: archives.Archive, smoke: archives.Archive, vendors: dict[str, dict[str, Any]]
+) -> None:
     """Copy the image archives to the folder of the site file, and write the site file."""
     for archive in (consul, smoke):
         target = lab.folder / archive.path.name
         if not target.exists():
-            with folders.whole_file(target) as new:
+            with folders.atomic_file(target) as new:
                 shutil.copyfile(archive.path, new)
-    repositories = {part: found["repository"] for part, found in vendors.items()}
+    repositories = {part: served["repository"] for part, served in vendors.items()}
     sitefile.write(lab, {"image": consul.image, "archive": consul.path.name}, repositories)
 
 
@@ -150,19 +155,19 @@ def status(client: docker.DockerClient, lab: Lab) -> list[dict[str, Any]]:
 
 
 def down(client: docker.DockerClient, name: str) -> list[str]:
-    """Remove everything a lab made but images and download cache; return what was removed.
+    """Remove a lab, except for the images and the download cache. Return the names of the removed objects.
 
-    Works by Docker's labels, so it also clears what an interrupted `up` left or another checkout made.
+    Containers are found by label, so this also cleans up after an interrupted `up` or another checkout.
     """
     state.check_name(name)
-    found = client.containers.list(all=True, ignore_removed=True, filters={"label": f"{engine.LABEL}={name}"})
+    containers = client.containers.list(all=True, ignore_removed=True, filters={"label": f"{engine.LABEL}={name}"})
     with ThreadPoolExecutor() as pool:
-        list(pool.map(lambda container: pi.remove(client, container), found))
-    removed = [container.name for container in found]
+        list(pool.map(lambda container: pi.remove(client, container), containers))
+    removed = [container.name for container in containers]
     for volume in _volumes(client, name):  # of containers that were removed by hand
         volume.remove(force=True)
         removed.append(f"volume {volume.name}")
-    with folders.alone(lambda line: None):
+    with folders.cache_lock(lambda line: None):
         cache.leave(client, f"rpiomega-{name}")
     if network.remove(client, f"rpiomega-{name}"):
         removed.append(f"network rpiomega-{name}")
@@ -175,9 +180,9 @@ def down(client: docker.DockerClient, name: str) -> list[str]:
 
 
 def purge(client: docker.DockerClient, report: Report) -> list[str]:
-    """Remove the images, and the download cache unless a lab uses it; return what was removed."""
-    with folders.alone(lambda line: None):
-        image.remove_makers(client)
+    """Remove the images, and the download cache unless a lab uses it. Return the names of the removed objects."""
+    with folders.cache_lock(lambda line: None):
+        image.remove_builders(client)
     removed = image.remove_all(client)
     if labs := cache.purge(client):
         report(f"kept: download cache, because other labs use it: {', '.join(labs)}")
@@ -187,33 +192,33 @@ def purge(client: docker.DockerClient, report: Report) -> list[str]:
 
 
 def leftovers(client: docker.DockerClient, name: str) -> list[str]:
-    """Return what is still there of a lab: containers, volumes, networks, cgroup folders, files."""
+    """Return the remains of a lab: containers, volumes, networks, cgroup folders, files."""
     prefix = f"rpiomega-{name}"
-    found = [
+    remains = [
         f"container {c.name}"
         for c in client.containers.list(all=True, ignore_removed=True)
         if c.name.startswith(f"{prefix}-")
     ]
-    found += [f"volume {volume.name}" for volume in _volumes(client, name)]
-    found += [f"network {n.name}" for n in client.networks.list() if n.name == prefix]
-    found += [f"cgroup {path}" for path in _cgroups(name)]
-    return found + ([str(Lab(name).folder)] if Lab(name).folder.exists() else [])
+    remains += [f"volume {volume.name}" for volume in _volumes(client, name)]
+    remains += [f"network {n.name}" for n in client.networks.list() if n.name == prefix]
+    remains += [f"cgroup {path}" for path in _cgroups(name)]
+    return remains + ([str(Lab(name).folder)] if Lab(name).folder.exists() else [])
 
 
 def _volumes(client: docker.DockerClient, name: str) -> list[Volume]:
-    """Return the volumes of a lab's nodes. The prefix fits no other lab, because names of labs have no hyphen."""
+    """Return the volumes of a lab's nodes. The prefix is unique, because lab names contain no hyphen."""
     return [volume for volume in client.volumes.list() if volume.name.startswith(f"rpiomega-{name}-")]
 
 
 def describe(lab: Lab, rows: list[dict[str, Any]]) -> str:
     """Return a lab as JSON text."""
-    keep = {"name": lab.name, "release": lab.release, "subnet": lab.subnet, "limits": lab.limits}
+    settings = {"name": lab.name, "release": lab.release, "subnet": lab.subnet, "limits": lab.limits}
     files = {"site": str(lab.site_file), "ssh_config": str(lab.ssh_config)}
-    return json.dumps(keep | {"files": files, "nodes": rows}, indent=2)
+    return json.dumps(settings | {"files": files, "nodes": rows}, indent=2)
 
 
 def _cgroups(name: str) -> list[Path]:
-    """Return the cgroup folders of a lab, which its nodes make on hosts with cgroup v1 (files/pi-init)."""
+    """Return the cgroup folders of a lab, which its nodes create on hosts with cgroup v1 (files/pi-init)."""
     mounts = [line.split() for line in Path("/proc/mounts").read_text().splitlines()]
     roots = [Path(fields[1]) for fields in mounts if fields[2] == "cgroup2"]
     return [root / "rpiomega-lab" / name for root in roots if (root / "rpiomega-lab" / name).is_dir()]
@@ -227,6 +232,8 @@ def _remove_cgroups(name: str) -> list[str]:
             for folder in [*folders, top]:
                 folder.rmdir()
         except OSError as err:
-            raise LabError(f"cannot remove cgroup {top}: {err.strerror}; as root: rmdir it bottom-up") from err
+            raise LabError(
+                f"cannot remove cgroup {top}: {err.strerror}; remove it as root, innermost folder first"
+            ) from err
         removed.append(f"cgroup {top}")
     return removed

@@ -1,4 +1,4 @@
-"""What this host's kernel and container runtime cannot give a virtual Pi, and what follows from it."""
+"""Detects the features that this host's kernel and container runtime cannot give a virtual Pi."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from docker.models.containers import Container
 
 from rpiomega_lab import engine
 
-MEANING = {
+EFFECTS = {
     "ipvs": "no IPVS in the kernel: a service's virtual IP and the ingress mesh do not work (dnsrr and host-mode do)",
     "vxlan": "no VXLAN in the kernel: overlay networks do not work",
     "iptables": "iptables does not work in the nodes: their Docker cannot publish ports",
@@ -20,10 +20,10 @@ MEANING = {
 
 
 def detect(container: Container) -> dict[str, str]:
-    """Probe from inside a booted node; return a dict of what is missing -> what that means."""
+    """Probe from inside a booted node; return missing feature -> its effect."""
     probe = (Path(__file__).parent / "files" / "probe.py").read_text()
     missing = json.loads(engine.run(container, ["python3", "-c", probe]))
-    found = {name: MEANING[name] for name in missing}
+    limits = {name: EFFECTS[name] for name in missing}
     for name in engine.missing_capabilities():
-        found[f"cap_{name.lower()}"] = f"containers cannot have CAP_{name}: services run without what needs it"
-    return found
+        limits[f"cap_{name.lower()}"] = f"containers cannot have CAP_{name}: features that need it do not work"
+    return limits

@@ -21,25 +21,25 @@ from rpiomega_lab.state import FIRST_HOST, Lab
 
 SLOTS = 40
 CANDIDATES = [f"{net}.{third}.0/24" for net in ("192.168", "10.213") for third in range(140, 240)]
-# Bits of a prefix. Shorter ones are ignored: a VPN for all traffic has 0.0.0.0/1, but routes of local networks win.
-WIDEST = 8
+# Shorter prefixes are ignored: a full-tunnel VPN routes 0.0.0.0/1, but the routes of local networks take precedence.
+MIN_PREFIX = 8
 
 
 def mac(address: str) -> str:
-    """Return the MAC address of the network card that owns `address`."""
+    """Return the MAC address that belongs to an IPv4 address."""
     return "02:42:" + ":".join(f"{int(part):02x}" for part in address.split("."))
 
 
 def ensure(client: docker.DockerClient, lab: Lab) -> None:
-    """Create the lab's network if it is not there, and note its subnet in `lab`."""
+    """Create the lab's network unless it exists, and record its subnet in `lab`."""
     try:
         network = client.networks.get(lab.network)
         lab.subnet = network.attrs["IPAM"]["Config"][0]["Subnet"]
         return
     except docker.errors.NotFound:
         pass
-    used = _used(client)
-    refusal = "this machine has routes to all of them; see `ip route`, and end the VPN that brings them"
+    used = _used_subnets(client)
+    cause = "this machine has routes to all of them; see `ip route`, and disconnect the VPN that adds them"
     for subnet in CANDIDATES:
         if any(ipaddress.ip_network(subnet).overlaps(other) for other in used):
             continue
@@ -49,13 +49,13 @@ def ensure(client: docker.DockerClient, lab: Lab) -> None:
                 lab.network, driver="bridge", ipam=pool, labels={engine.LABEL: lab.name}, check_duplicate=True
             )
         except docker.errors.APIError as err:
-            refusal = err.explanation or str(err)
-            if "overlap" in refusal.lower():
+            cause = err.explanation or str(err)
+            if "overlap" in cause.lower():
                 continue
             break
         lab.subnet = subnet
         return
-    raise LabError(f"no subnet for the lab's network between {CANDIDATES[0]} and {CANDIDATES[-1]}: {refusal}")
+    raise LabError(f"no subnet for the lab's network between {CANDIDATES[0]} and {CANDIDATES[-1]}: {cause}")
 
 
 def ensure_router(client: docker.DockerClient, lab: Lab, image: str) -> None:
@@ -82,10 +82,11 @@ def start_service(
     files: dict[str, bytes] | None = None,
     **options: Any,
 ) -> None:
-    """Create or start a helper container of the lab, on its network at `address`; `files`: path -> content, put into
-    a new one.
+    """Create or start a service container on the lab's network, at `address`.
+
+    :param files: path -> content, copied into a new container
     """
-    with engine.explained(f"cannot start {name}"):
+    with engine.translate_errors(f"cannot start {name}"):
         try:
             container = client.containers.get(name)
             if container.status == "running":
@@ -104,9 +105,9 @@ def start_service(
 
 
 def remove(client: docker.DockerClient, lab_network: str) -> bool:
-    """Remove the lab's network; return whether there was one."""
+    """Remove the lab's network; return whether it existed."""
     try:
-        with engine.explained(f"cannot remove network {lab_network}"):
+        with engine.translate_errors(f"cannot remove network {lab_network}"):
             client.networks.get(lab_network).remove()
         return True
     except LabError as err:
@@ -115,21 +116,21 @@ def remove(client: docker.DockerClient, lab_network: str) -> bool:
         raise
 
 
-def _used(client: docker.DockerClient) -> list[ipaddress.IPv4Network]:
+def _used_subnets(client: docker.DockerClient) -> list[ipaddress.IPv4Network]:
     """Return the IPv4 subnets of Docker's networks and of this machine's routing table."""
-    found = []
+    subnets = []
     for network in client.networks.list():
         for config in network.attrs.get("IPAM", {}).get("Config") or []:
-            found.append(config.get("Subnet", ""))
+            subnets.append(config.get("Subnet", ""))
     try:
         routes = subprocess.run(["ip", "-json", "-4", "route"], capture_output=True, check=True, timeout=10).stdout
-        found += [route["dst"] for route in json.loads(routes or "[]") if route.get("dst") != "default"]
+        subnets += [route["dst"] for route in json.loads(routes or "[]") if route.get("dst") != "default"]
     except (OSError, subprocess.SubprocessError, ValueError):
         pass  # no iproute2: Docker refuses an overlap itself
     networks = []
-    for text in found:
+    for text in subnets:
         try:
             networks.append(ipaddress.ip_network(text, strict=False))
         except ValueError:
             continue
-    return [network for network in networks if network.version == 4 and network.prefixlen >= WIDEST]
+    return [network for network in networks if network.version == 4 and network.prefixlen >= MIN_PREFIX]

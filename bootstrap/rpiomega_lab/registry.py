@@ -1,7 +1,7 @@
-"""A stand-in for Docker Hub, for machines that reach no registry: the nodes use it as their mirror.
+"""A stand-in for Docker Hub, for machines without access to a registry: the nodes use it as their mirror.
 
-It has stand-ins for the images of the household stack (files/registry_images.py). So a blank board pulls its images by
-itself, as a real one does.
+It serves stand-ins for the images of the household stack (files/registry_images.py), so that a virtual Pi pulls its
+images as a real board does.
 """
 
 from __future__ import annotations
@@ -16,8 +16,8 @@ from rpiomega_lab.state import Lab
 HOST = 6
 
 
-def hub_answers() -> bool:
-    """Return whether this machine's engine reaches Docker Hub. 20 s of silence count as no."""
+def hub_reachable() -> bool:
+    """Return whether this machine's Docker reaches Docker Hub within 20 s."""
     try:
         docker.from_env(version="auto", timeout=20).images.get_registry_data("python:3-slim")
     except (docker.errors.DockerException, requests.exceptions.RequestException):
@@ -26,11 +26,11 @@ def hub_answers() -> bool:
 
 
 def url(lab: Lab) -> str:
-    """Return the address of a lab's registry, for `docker.mirrors` of the site file."""
+    """Return the URL of a lab's registry, for `docker.mirrors` of the site file."""
     return f"http://{lab.address(HOST)}"
 
 
 def ensure(client: docker.DockerClient, lab: Lab, image: str) -> None:
-    """Start the lab's registry, unless it runs."""
+    """Start the lab's registry unless it is running."""
     command = ["docker-registry", "serve", "/etc/docker/registry/config.yml"]
     network.start_service(client, lab, f"{lab.network}-registry", image, command, lab.address(HOST))

@@ -1,4 +1,4 @@
-"""Commands on the lab's nodes over SSH, as a person at the workstation would give them."""
+"""Runs commands on the lab's nodes over SSH."""
 
 from __future__ import annotations
 
@@ -19,10 +19,10 @@ def argv(lab: Lab, node: str, command: str) -> list[str]:
 def run(lab: Lab, node: str, command: str, timeout: float = 120, check: bool = True) -> str:
     """Run a shell command on a node as pi, return its standard output.
 
-    Raises LabError if it fails (and `check` is true) or takes longer than `timeout` seconds.
+    :raises LabError: if the command fails and `check` is true, or takes longer than `timeout` seconds
     """
     try:
-        done = subprocess.run(
+        process = subprocess.run(
             argv(lab, node, command),
             capture_output=True,
             text=True,
@@ -32,14 +32,14 @@ def run(lab: Lab, node: str, command: str, timeout: float = 120, check: bool = T
         )
     except subprocess.TimeoutExpired:
         raise LabError(f"{node}: `{_short(command)}` took more than {timeout:.0f} s") from None
-    if check and done.returncode:
-        cause = (done.stderr or done.stdout).strip()[-300:]
-        raise LabError(f"{node}: `{_short(command)}` failed with {done.returncode}: {cause}")
-    return done.stdout.strip()
+    if check and process.returncode:
+        cause = (process.stderr or process.stdout).strip()[-300:]
+        raise LabError(f"{node}: `{_short(command)}` failed with {process.returncode}: {cause}")
+    return process.stdout.strip()
 
 
 def run_everywhere(lab: Lab, command: str, timeout: float = 120) -> dict[str, str]:
-    """Run a shell command on all nodes side by side; return node -> output."""
+    """Run a shell command on all nodes in parallel; return node -> output."""
     names = lab.node_names()
     with ThreadPoolExecutor(len(names)) as pool:
         outputs = list(pool.map(lambda name: run(lab, name, command, timeout), names))
@@ -48,12 +48,12 @@ def run_everywhere(lab: Lab, command: str, timeout: float = 120) -> dict[str, st
 
 def send(lab: Lab, node: str, source: Path, target: str) -> None:
     """Copy a file to a node."""
-    done = subprocess.run(
+    process = subprocess.run(
         ["scp", "-q", "-F", str(lab.ssh_config), str(source), f"{node}:{target}"],
         capture_output=True, text=True, timeout=300, check=False,
     )  # fmt: skip
-    if done.returncode:
-        raise LabError(f"{node}: cannot copy {source.name}: {done.stderr.strip()[-200:]}")
+    if process.returncode:
+        raise LabError(f"{node}: cannot copy {source.name}: {process.stderr.strip()[-200:]}")
 
 
 def quote(*words: str) -> str:

@@ -1,4 +1,4 @@
-"""The lab's own site file: the same file a site edits, filled in with the lab's nodes."""
+"""Generates the site file of a lab."""
 
 from __future__ import annotations
 
@@ -25,9 +25,10 @@ def roles(position: int, total: int) -> list[str]:
 def write(
     lab: Lab, consul: dict[str, str] | None = None, repositories: dict[str, dict[str, str]] | None = None
 ) -> None:
-    """Write the lab's site.sls, and keep what the owner has added, changed or deleted in it.
+    """Write the lab's site.sls, keeping the owner's additions, changes and deletions.
 
-    `consul`: its section of the site file (image, archive). `repositories`: section (docker, salt) -> `repository`.
+    :param consul: the `consul` section (image, archive)
+    :param repositories: section (docker, salt) -> its `repository`
     """
     repositories = repositories or {}
     names = lab.node_names()
@@ -60,30 +61,30 @@ def write(
     if lab.registry:
         content["docker"]["mirrors"] = [registry.url(lab)]
     record = lab.folder / "site-generated.json"
-    before = json.loads(record.read_text()) if record.exists() and lab.site_file.exists() else {}
-    if content != before:
-        update(lab, content, before)
+    previous = json.loads(record.read_text()) if record.exists() and lab.site_file.exists() else {}
+    if content != previous:
+        update(lab, content, previous)
     record.write_text(json.dumps(content, indent=1) + "\n")
 
 
-def update(lab: Lab, settings: dict[str, Any], before: dict[str, Any] | None = None) -> None:
-    """Merge settings into the lab's site file, where the owner has no other values.
+def update(lab: Lab, settings: dict[str, Any], previous: dict[str, Any] | None = None) -> None:
+    """Merge settings into the lab's site file. Values that the owner has changed take precedence.
 
     The file is only written if a value changes; it then loses its comments.
 
-    :param settings: what belongs below `rpiomega:`
-    :param before: the settings of the last call; values that still equal these are not the owner's
-    :raises LabError: if the file is no site file any more
+    :param settings: the mapping below `rpiomega:`
+    :param previous: the settings of the last call, the base of the three-way merge
+    :raises LabError: if the file is not a valid site file
     """
     try:
-        present = dict(yaml.safe_load(lab.site_file.read_text())["rpiomega"]) if lab.site_file.exists() else {}
+        current = dict(yaml.safe_load(lab.site_file.read_text())["rpiomega"]) if lab.site_file.exists() else {}
     except (yaml.YAMLError, KeyError, TypeError, ValueError):
         hint = f"see `rpiomega check --site {lab.site_file}`, or delete the file to get a new one"
         raise LabError(f"{lab.site_file} cannot be read", hint) from None
-    merged = _merge(before or {}, settings, present)
-    if merged != present:
-        head = f"# Site file of lab `{lab.name}`. `rpiomega lab up` keeps your changes.\n"
-        lab.site_file.write_text(head + yaml.safe_dump({"rpiomega": merged}, sort_keys=False))
+    merged = _merge(previous or {}, settings, current)
+    if merged != current:
+        header = f"# Site file of lab `{lab.name}`. `rpiomega lab up` keeps your changes.\n"
+        lab.site_file.write_text(header + yaml.safe_dump({"rpiomega": merged}, sort_keys=False))
 
 
 def _merge(base: Any, ours: Any, theirs: Any) -> Any:

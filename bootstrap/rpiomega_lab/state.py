@@ -1,4 +1,4 @@
-"""What a lab keeps on disk: `.lab/<name>/` with its SSH key, known hosts, site file and facts about itself."""
+"""The state of a lab on disk: `.lab/<name>/` with its SSH key, known hosts, site file and settings."""
 
 from __future__ import annotations
 
@@ -21,10 +21,10 @@ FIRST_HOST, FIRST_STATIC = 10, 110
 
 @dataclass
 class Lab:
-    """One lab. `subnet` is empty until the network exists; `limits` is what this host cannot give its Pis.
+    """One lab. `subnet` is empty until the network exists; `limits` lists the features that this host lacks.
 
-    `vendor`: whose repositories are served: "docker", "docker salt", or "" for none (the distribution's Docker then).
-    `b2`: whether a stand-in for Backblaze B2 runs. `registry`: whether one for Docker Hub does.
+    `vendor`: the apt repositories that are served: "docker", "docker salt", or "" (use the distribution's Docker).
+    `b2`, `registry`: whether the stand-ins for Backblaze B2 and Docker Hub run.
     """
 
     name: str
@@ -44,7 +44,7 @@ class Lab:
 
     @property
     def results(self) -> Path:
-        """Where suites keep what they measured on the lab; it outlives the lab. No lab can have that name."""
+        """The folder for test results, which outlives the lab. Its name is not a valid lab name."""
         return ROOT / f"{self.name}-results"
 
     @property
@@ -77,13 +77,14 @@ class Lab:
         return ["rpiomega-master", *(f"rpiomega-{number}" for number in range(2, self.nodes + 1))]
 
     def address(self, number: int) -> str:
-        """Return an address of the lab's network: 1 is this machine, 2 DHCP and DNS, 3 the cache, 4 the vendors,
-        5 the stand-in for B2, 6 that for Docker Hub.
+        """Return an address in the lab's subnet.
+
+        1: this machine; 2: DHCP and DNS; 3: download cache; 4: apt repositories; 5: B2 stand-in; 6: registry.
         """
         return self.subnet.split("/")[0].rpartition(".")[0] + f".{number}"
 
     def leased_address(self, name: str) -> str:
-        """Return the address that DHCP gives the named node, until the bootstrap gives it its own."""
+        """Return the address that DHCP gives the named node, until the bootstrap sets its static address."""
         return self.address(FIRST_HOST + 1 + self.node_names().index(name))
 
     def node_address(self, name: str) -> str:
@@ -91,7 +92,7 @@ class Lab:
         return self.address(FIRST_STATIC + 1 + self.node_names().index(name))
 
     def save(self) -> None:
-        """Write lab.json, making the folder first if need be."""
+        """Write lab.json, creating the folder if necessary."""
         self.folder.mkdir(parents=True, exist_ok=True)
         temporary = self.folder / "lab.json.new"
         temporary.write_text(json.dumps(asdict(self), indent=1) + "\n")
@@ -103,10 +104,10 @@ class Lab:
 
 
 def check_name(name: str) -> str:
-    """Return a lab's name; raise LabError if it is not one."""
+    """Return `name`; raise LabError if it is not a valid lab name."""
     if not _NAME.fullmatch(name):
         rule = "use up to 16 lower-case letters and digits, beginning with a letter"
-        raise LabError(f"`{name}` is no name for a lab: {rule}")
+        raise LabError(f"`{name}` is not a valid lab name: {rule}")
     return name
 
 
@@ -114,8 +115,7 @@ def load(name: str) -> Lab | None:
     """Return the lab of that name, or None if this checkout has none."""
     path = ROOT / check_name(name) / "lab.json"
     try:
-        # A lab of an older version has no `vendor`, and keeps the distribution's Docker.
-        return Lab(**{"vendor": "", **json.loads(path.read_text())})
+        return Lab(**json.loads(path.read_text()))
     except FileNotFoundError:
         return None
     except (ValueError, TypeError) as err:
@@ -126,12 +126,12 @@ def existing(name: str) -> Lab:
     """Return the lab of that name; raise LabError if there is none."""
     lab = load(name)
     if lab is None:
-        raise LabError(f"there is no lab `{name}` here: `rpiomega lab up --name {name}` makes one")
+        raise LabError(f"lab `{name}` does not exist: run `rpiomega lab up --name {name}`")
     return lab
 
 
-def make_key(lab: Lab) -> None:
-    """Make the lab's SSH key unless it is there."""
+def ensure_key(lab: Lab) -> None:
+    """Generate the lab's SSH key unless it exists."""
     if lab.key.exists():
         return
     if not shutil.which("ssh-keygen"):
@@ -146,15 +146,15 @@ def write_ssh(lab: Lab, host_keys: dict[str, list[str]]) -> None:
     lines, known = [], []
     for name in lab.node_names():
         static, leased = lab.node_address(name), lab.leased_address(name)
-        # A node is at its own address once it has been bootstrapped; what answers there must show the node's key.
+        # After the bootstrap a node has its static address. HostKeyAlias checks the same key at both addresses.
         lines += [f"Host {name}", f"    HostName {leased}", f"    HostKeyAlias {name}", "    ProxyUseFdpass yes"]
         lines += [f'    ProxyCommand "{sys.executable}" -I "{_DIAL}" {static} {leased}']
         # Name and address have a line each, so that `ssh-keygen -R ADDRESS` keeps the key of the name.
         known += [f"{host} {key}" for host in (name, leased) for key in host_keys.get(name, [])]
     if lab.known_hosts.exists():
         # Keep the lines that the bootstrap has written for the nodes' static addresses.
-        own = {lab.node_address(name) for name in lab.node_names()}
-        known += [line for line in lab.known_hosts.read_text().splitlines() if line.split(" ")[0] in own]
+        static_addresses = {lab.node_address(name) for name in lab.node_names()}
+        known += [line for line in lab.known_hosts.read_text().splitlines() if line.split(" ")[0] in static_addresses]
     lines += [
         "Host *",
         "    User pi",

@@ -49,7 +49,7 @@ def lab(tmp_path, monkeypatch):
     """A lab's site file, as `lab up` writes it."""
     monkeypatch.setattr(state, "ROOT", tmp_path)
     made = state.Lab("faults", nodes=4, subnet="192.168.140.0/24")
-    state.make_key(made)
+    state.ensure_key(made)
     made.known_hosts.touch()
     sitefile.write(made)
     return Lab(made.folder)

@@ -155,7 +155,7 @@ def test_restore_the_cluster_after_all_cards_and_the_workstation_burnt(cluster, 
     environment = {
         "HOME": str(home),
         "PATH": os.defpath,
-        **engine.settings_to_pass_on(*engine.PROXY_VARIABLES, "RPIOMEGA_DEBIAN_MIRROR"),
+        **engine.inherited_environment(*engine.PROXY_VARIABLES, "RPIOMEGA_DEBIAN_MIRROR"),
         "PYTHONPATH": f"{checkout}/bootstrap:{checkout}/_utils",
     }
     command = [sys.executable, "-m", "rpiomega", "restore", "cluster", "--kit", cluster.kit]

@@ -4,6 +4,7 @@ import os
 import pathlib
 import subprocess
 
+from rpiomega.backup.restic_program import debian_mirror
 from rpiomega_lab import image
 
 TAG = "rpiomega/databases:trixie"
@@ -29,7 +30,7 @@ def _archive():
     part = kept.with_name(f"{kept.name}.{os.getpid()}")
     skip = [f"--dpkgopt=path-exclude=/usr/share/{name}/*" for name in ("doc", "man", "locale")]
     options = ["--quiet", "--variant=essential", "--aptopt=APT::Install-Recommends false", "--format=tar", *skip]
-    command = ["mmdebstrap", *options, f"--include={','.join(PACKAGES)}", "trixie", str(part), image.mirror()]
+    command = ["mmdebstrap", *options, f"--include={','.join(PACKAGES)}", "trixie", str(part), debian_mirror()]
     try:
         subprocess.run(command, check=True, timeout=TIMEOUT, capture_output=True)
         part.replace(kept)

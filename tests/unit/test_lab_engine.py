@@ -44,7 +44,7 @@ def container():
         server.shutdown()
 
 
-def test_output_that_comes_with_the_head_of_the_answer_is_kept(container):
+def test_output_that_arrives_with_the_response_headers_is_kept(container):
     seen = []
     assert engine.execute(container, ["true"], lambda stream, data: seen.append((stream, data))) == 3
     assert seen == [(1, OUTPUT), (2, OUTPUT)]
@@ -55,10 +55,10 @@ def test_a_failed_command_is_reported_with_what_it_printed(container):
         engine.run(container, "true")
 
 
-def test_a_command_that_says_nothing_for_long_is_given_up(container, monkeypatch):
+def test_a_command_without_output_times_out(container, monkeypatch):
     """A program in the background that keeps its output open would hold the caller for ever."""
     over = threading.Event()
     monkeypatch.setattr(_AtOnce, "silent", over, raising=False)
-    with pytest.raises(engine.LabError, match=r"board: sleep printed nothing for 0.3 s"):
-        engine.run(container, ["sleep", "600"], silence=0.3)
+    with pytest.raises(engine.LabError, match=r"board: sleep .*0.3 s"):
+        engine.run(container, ["sleep", "600"], idle_timeout=0.3)
     over.set()

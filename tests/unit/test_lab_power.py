@@ -47,7 +47,7 @@ class Answer(socketserver.StreamRequestHandler):
 
 @pytest.fixture
 def site(monkeypatch):
-    monkeypatch.setattr(pi, "ANSWER_TIMEOUT", 0.3, raising=False)
+    monkeypatch.setattr(pi, "REQUEST_TIMEOUT", 0.3)
     with Engine() as server:
         threading.Thread(target=server.serve_forever, daemon=True).start()
         client = docker.DockerClient(f"tcp://127.0.0.1:{server.server_address[1]}", version="1.41", timeout=10)
@@ -74,10 +74,10 @@ def test_a_kill_that_the_engine_never_answers_is_sent_again(site):
     assert time.monotonic() - began < 8
 
 
-def test_a_board_whose_processes_do_not_end_is_named_with_them(site, monkeypatch):
+def test_a_power_cut_that_times_out_lists_the_remaining_processes(site, monkeypatch):
     monkeypatch.setattr(pi, "OFF_TIMEOUT", 1, raising=False)
     site.deaf = 1000
-    with pytest.raises(engine.LabError, match=rf"waited 1 s for board to be off; last seen: .*\({os.getpid()}\) \w"):
+    with pytest.raises(engine.LabError, match=rf"board .*\({os.getpid()}\) \w"):
         pi.kill(site.container)
 
 

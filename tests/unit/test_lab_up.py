@@ -1,4 +1,4 @@
-"""A lab on machines of all kinds: VPNs, other checkouts, disks that fill up, engines that hide their containers."""
+"""`lab up` with VPNs, other checkouts, existing images, an edited site file, and unsupported Docker setups."""
 
 import json
 import subprocess
@@ -28,44 +28,44 @@ def client(*containers, **info):
 
 
 @pytest.mark.parametrize(("route", "counts"), [("0.0.0.0/1", False), ("128.0.0.0/1", False), ("192.168.0.0/16", True)])
-def test_a_vpn_that_takes_all_traffic_leaves_networks_for_the_lab(monkeypatch, route, counts):
+def test_a_full_tunnel_vpn_does_not_block_the_labs_subnets(monkeypatch, route, counts):
     routes = SimpleNamespace(stdout=json.dumps([{"dst": "default"}, {"dst": route}]))
     monkeypatch.setattr(subprocess, "run", lambda *_, **__: routes)
-    assert bool(network._used(client())) is counts
+    assert bool(network._used_subnets(client())) is counts
 
 
 @pytest.mark.parametrize("info", [{"SecurityOptions": ["name=rootless"]}, {"OperatingSystem": "Docker Desktop"}])
 def test_an_engine_whose_containers_cannot_be_reached_is_refused(info):
-    with pytest.raises(LabError, match="install Docker Engine"):
-        engine.refuse_distant(client(**info))
-    engine.refuse_distant(client(OperatingSystem="Debian GNU/Linux 13 (trixie)", SecurityOptions=None))
+    with pytest.raises(LabError, match="docker context use default"):
+        engine.check_routable(client(**info))
+    engine.check_routable(client(OperatingSystem="Debian GNU/Linux 13 (trixie)", SecurityOptions=None))
 
 
 def test_another_checkouts_lab_is_not_taken_over(tmp_path, monkeypatch):
     monkeypatch.setattr("rpiomega_lab.state.ROOT", tmp_path)
-    with pytest.raises(LabError, match="belongs to another checkout"):
-        lifecycle._refuse_others(client(Container()), Lab("demo"))
-    lifecycle._refuse_others(client(), Lab("demo"))
+    with pytest.raises(LabError, match="rpiomega lab down --name demo"):
+        lifecycle._check_ownership(client(Container()), Lab("demo"))
+    lifecycle._check_ownership(client(), Lab("demo"))
 
 
-def test_ctrl_c_ends_the_containers_that_others_wait_for():
-    maker = Container()
-    with pytest.raises(KeyboardInterrupt), image.makers_end(client(maker)):
+def test_ctrl_c_removes_the_build_containers():
+    builder = Container()
+    with pytest.raises(KeyboardInterrupt), image.builders_removed_on_error(client(builder)):
         raise KeyboardInterrupt
-    assert maker.removed
+    assert builder.removed
 
 
 @pytest.mark.parametrize(("networks", "kept"), [(["bridge"], False), (["bridge", "rpiomega-other"], True)])
 def test_purge_keeps_the_download_cache_that_another_lab_uses(tmp_path, monkeypatch, networks, kept):
     monkeypatch.setenv("RPIOMEGA_CACHE", str(tmp_path))
-    cache, data, said = Container(*networks), Container(), []
+    cache, data, messages = Container(*networks), Container(), []
     docker = client()
     docker.containers.get = lambda name: cache
     docker.volumes = SimpleNamespace(get=lambda name: data)
     docker.images = SimpleNamespace(list=lambda **_: [])
-    removed = lifecycle.purge(docker, said.append)
+    removed = lifecycle.purge(docker, messages.append)
     assert (cache.removed, data.removed, "download cache" in removed) == (not kept,) * 3
-    assert [line.endswith(": other") for line in said] == [True] * kept
+    assert [line.endswith(": other") for line in messages] == ([True] if kept else [])
 
 
 @pytest.mark.parametrize("before", [[], [Consul().image]])
@@ -79,8 +79,8 @@ def test_an_image_that_was_there_before_the_lab_stays(tmp_path, monkeypatch, bef
         get=lambda name: SimpleNamespace(save=lambda named: [b"layers"]),
         remove=lambda name, force: images.remove(name),
     )
-    found = archives.consul(SimpleNamespace(images=engine_images), "trixie", print)
-    assert found.path.exists()
+    archive = archives.consul(SimpleNamespace(images=engine_images), "trixie", print)
+    assert archive.path.exists()
     assert images == set(before)
 
 

@@ -18,9 +18,15 @@ from rpiomega import paths
 from rpiomega.errors import NodeError, last_line
 
 DEBIAN_RELEASE = "trixie"  # the first one with a restic that is new enough
+DEBIAN_MIRROR = "http://deb.debian.org/debian"
 APT_TIMEOUT = 600  # seconds
 _ARCHITECTURES = {"x86_64": "amd64", "aarch64": "arm64", "armv7l": "arm", "armv6l": "arm"}  # uname's: the vendor's
 _NEEDED = f"restic {OLDEST[0]}.{OLDEST[1]} or newer"
+
+
+def debian_mirror() -> str:
+    """Return the URL of the Debian mirror; RPIOMEGA_DEBIAN_MIRROR overrides the default."""
+    return os.environ.get("RPIOMEGA_DEBIAN_MIRROR", DEBIAN_MIRROR).rstrip("/")
 
 
 def path(say: Callable[[str], object] = lambda line: None) -> str:
@@ -75,12 +81,11 @@ def _from_vendor(folder: Path) -> str:
 
 def _from_debian(box: Path) -> str:
     """Unpack Debian's package without root, by an apt that has folders of its own; apt checks Debian's signature."""
-    mirror = os.environ.get("RPIOMEGA_DEBIAN_MIRROR", "http://deb.debian.org/debian").rstrip("/")
     for folder in ("lists/partial", "cache/archives/partial", "etc"):
         (box / folder).mkdir(parents=True)
     (box / "status").touch()
     keyring = "/usr/share/keyrings/debian-archive-keyring.gpg"
-    (box / "sources.list").write_text(f"deb [signed-by={keyring}] {mirror} {DEBIAN_RELEASE} main\n")
+    (box / "sources.list").write_text(f"deb [signed-by={keyring}] {debian_mirror()} {DEBIAN_RELEASE} main\n")
     options = {
         "Dir::Etc::SourceList": box / "sources.list",
         "Dir::Etc::SourceParts": "/dev/null",

@@ -12,16 +12,16 @@ from rpiomega_lab.b2.server import Server, new_key
 
 
 def main() -> int:
-    """Serve until a signal. The account's key is read from the file, or made and written to it (mode 0600)."""
+    """Serve until a signal. The account's key is read from the file, or generated and written to it (mode 0600)."""
     parser = argparse.ArgumentParser(prog="python -m rpiomega_lab.b2", description=__doc__)
     parser.add_argument("--address", default="127.0.0.1", help="Address to listen on (default: %(default)s).")
-    parser.add_argument("--port", type=int, default=0, help="Port; 0: a free one (default).")
-    parser.add_argument("--url", default="", help="The address that clients use, if it is another one.")
+    parser.add_argument("--port", type=int, default=0, help="Port to listen on (default: a free port).")
+    parser.add_argument("--url", default="", help="The URL that clients use, if it differs.")
     parser.add_argument("--admin-key-file", required=True, type=Path, help="File of the account's key.")
-    given = parser.parse_args()
-    key_id, key = _key(given.admin_key_file)
-    server = Server(given.address, given.port, given.url, key_id, key)
-    print(f"stand-in for B2 at {server.url}, all in memory; key in {given.admin_key_file}", flush=True)
+    arguments = parser.parse_args()
+    key_id, key = _key(arguments.admin_key_file)
+    server = Server(arguments.address, arguments.port, arguments.url, key_id, key)
+    print(f"stand-in for B2 at {server.url}, all in memory; key in {arguments.admin_key_file}", flush=True)
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     try:
         server.serve_forever()

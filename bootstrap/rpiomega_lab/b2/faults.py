@@ -1,4 +1,4 @@
-"""Faults of the stand-in, switched on by a test or over its control address."""
+"""Fault injection for the B2 stand-in, controlled by a test or through `/control`."""
 
 from __future__ import annotations
 
@@ -6,8 +6,8 @@ import threading
 from dataclasses import dataclass
 from typing import Any
 
-# kind -> status, S3 code, message. `slow` delays, `cut` closes the connection in the middle of the answer.
-ANSWERS = {
+# kind -> status, S3 code, message. `slow` delays, `cut` closes the connection in the middle of the response.
+RESPONSES = {
     "unavailable": (503, "ServiceUnavailable", "no tomes available"),
     "slow_down": (503, "SlowDown", "Please reduce your request rate"),
     "too_many": (429, "TooManyRequests", "Too many requests"),
@@ -20,13 +20,15 @@ ANSWERS = {
     "revoked": (403, "InvalidAccessKeyId", "The key is not valid"),
     "expired": (401, "ExpiredToken", "The provided token has expired"),
 }
-KINDS = (*ANSWERS, "slow", "cut")
+KINDS = (*RESPONSES, "slow", "cut")
 
 
 @dataclass
 class Fault:
-    """`times`: how many requests it hits, -1 for all; `on`: text in "METHOD /path" of those; `seconds`: of `slow`;
-    `retry_after`: seconds of that header, None for none.
+    """An injected fault.
+
+    `times`: number of requests to affect, -1 for all; `on`: substring of their "METHOD /path"; `seconds`: delay of
+    `slow`; `retry_after`: value of the Retry-After header in seconds, None to omit it.
     """
 
     kind: str
@@ -37,31 +39,32 @@ class Fault:
 
 
 class Faults:
-    """The faults that are switched on."""
+    """The active faults."""
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
-        self._on: list[Fault] = []
+        self._active: list[Fault] = []
         self.hits = 0
 
     def add(self, kind: str, **options: Any) -> None:
-        """Switch a fault on; options are those of `Fault`. Raise ValueError for an unknown kind."""
+        """Activate a fault; options are those of `Fault`. Raise ValueError for an unknown kind."""
         if kind not in KINDS:
-            raise ValueError(f"there is no fault {kind}: one of {', '.join(KINDS)}")
+            raise ValueError(f"unknown fault {kind}: use one of {', '.join(KINDS)}")
         with self._lock:
-            self._on.append(Fault(kind, **options))
+            self._active.append(Fault(kind, **options))
 
     def clear(self) -> None:
-        """Switch all off."""
+        """Deactivate all faults."""
         with self._lock:
-            self._on.clear()
+            self._active.clear()
 
     def take(self, method: str, path: str) -> Fault | None:
-        """Return the fault that hits a request, or None."""
+        """Return the fault to inject into a request, or None."""
         with self._lock:
-            for fault in self._on:
+            for fault in self._active:
                 if fault.times != 0 and fault.on in f"{method} {path}":
-                    fault.times -= fault.times > 0
+                    if fault.times > 0:
+                        fault.times -= 1
                     self.hits += 1
                     return fault
         return None

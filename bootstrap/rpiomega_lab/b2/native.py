@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 
     from rpiomega_lab.b2.service import Account, Bucket
 
-# Values that the simulator wants as objects, by their name in B2's API.
+# Values that the simulator expects as objects, by their name in B2's API.
 OBJECTS = {
     "defaultServerSideEncryption": lambda value: EncryptionSettingFactory.from_file_version_dict(
         {"serverSideEncryption": value}
@@ -34,7 +34,7 @@ OBJECTS = {
     "fileRetention": FileRetentionSetting.from_file_retention_value_dict,
 }
 NAMES = {"fileLockEnabled": "is_file_lock_enabled", "validDurationInSeconds": "valid_duration_seconds"}
-STATUS = (  # exception, status, code: the first that fits
+STATUS = (  # exception, status, code: the first match applies
     (exception.InvalidAuthToken, 401, "bad_auth_token"),
     (exception.Unauthorized, 401, "unauthorized"),
     (exception.DuplicateBucketName, 400, "duplicate_bucket_name"),
@@ -45,15 +45,15 @@ STATUS = (  # exception, status, code: the first that fits
     (exception.StorageCapExceeded, 403, "storage_cap_exceeded"),
     (exception.AccessDenied, 403, "access_denied"),
 )
-CODES = {  # of a fault
+CODES = {  # fault kind -> error code
     "unavailable": "service_unavailable",
     "too_many": "too_many_requests",
     "capped": "storage_cap_exceeded",
     "revoked": "bad_auth_token",
     "expired": "expired_auth_token",
 }
-# call -> capability, for those where the simulator does not check bucket and file name of the key.
-WHERE = {
+# call -> capability, for the calls in which the simulator ignores the key's bucket and name prefix.
+RESTRICTED_CALLS = {
     "get_upload_url": "writeFiles",
     "start_large_file": "writeFiles",
     "hide_file": "writeFiles",
@@ -69,7 +69,7 @@ CLASSES = {"list_buckets": "C", "list_file_names": "C", "list_file_versions": "C
 
 
 class Service(Protocol):
-    """What the native API uses of `server.Server`."""
+    """The attributes of `server.Server` that the native API uses."""
 
     url: str
     simulator: Account
@@ -77,14 +77,16 @@ class Service(Protocol):
     calls: Counter[str]
 
 
-def answer(server: Service, method: str, path: str, headers: Message, body: bytes) -> tuple[int, dict[str, str], bytes]:
-    """Return status, headers and content of the answer to a request."""
+def respond(
+    server: Service, method: str, path: str, headers: Message, body: bytes
+) -> tuple[int, dict[str, str], bytes]:
+    """Return status, headers and body of the response to a request."""
     try:
-        content = _Call(server, headers).make(method, path, body)
+        content = _Call(server, headers).handle(method, path, body)
         if isinstance(content, tuple):
             return 200, *content
         return 200, {}, json.dumps(content, default=list).encode()
-    except Exception as error:  # noqa: BLE001 - the client has to get an answer to whatever it sent
+    except Exception as error:  # noqa: BLE001 - every request must get a response
         status, code = _status(error)
         return status, {}, json.dumps({"status": status, "code": code, "message": str(error)}).encode()
 
@@ -96,7 +98,7 @@ class _Call:
         self.server, self.simulator, self.headers = server, server.simulator, headers
         self.token = headers.get("Authorization", "")
 
-    def make(self, method: str, path: str, body: bytes) -> dict[str, Any] | tuple[dict[str, str], bytes]:
+    def handle(self, method: str, path: str, body: bytes) -> dict[str, Any] | tuple[dict[str, str], bytes]:
         if method == "POST":
             plain = path.partition("?")[0]
             return self._upload(plain, body) if plain.startswith("/upload/") else self._call(plain, body)
@@ -105,44 +107,46 @@ class _Call:
     def _call(self, path: str, body: bytes = b"") -> dict[str, Any]:
         name = path.rpartition("/")[2].partition("?")[0]
         self.server.requests.append(name)
-        short = name[len("b2_") :]
-        self.server.calls[CLASSES.get(short, "A")] += 1
+        call = name[len("b2_") :]
+        self.server.calls[CLASSES.get(call, "A")] += 1
         if name == "b2_authorize_account":
             key_id, _, key = b64decode(self.token.partition(" ")[2]).decode().partition(":")
-            found = self._own_urls(self.simulator.authorize_account(self.server.url, key_id, key))
-            found["apiInfo"]["storageApi"]["s3ApiUrl"] = self.server.url
-            return found
+            response = self._rewrite_urls(self.simulator.authorize_account(self.server.url, key_id, key))
+            response["apiInfo"]["storageApi"]["s3ApiUrl"] = self.server.url
+            return response
         key = self._key()
-        method = getattr(self.simulator, short)
-        known = inspect.signature(getattr(RawSimulator, short)).parameters
+        method = getattr(self.simulator, call)
+        parameters = inspect.signature(getattr(RawSimulator, call)).parameters
         values = json.loads(body or b"{}")
-        self._check(short, key, values)
-        given = {}
-        for each, value in values.items():
-            ours = NAMES.get(each) or re.sub("([A-Z])", lambda found: "_" + found[1].lower(), each)
-            if ours in known and (value is not None or known[ours].default is inspect.Parameter.empty):
-                given[ours] = OBJECTS[each](value) if each in OBJECTS else value
-        return self._own_urls(method(RawSimulator.API_URL, self.token, **given))
+        self._check(call, key, values)
+        arguments = {}
+        for field, value in values.items():
+            parameter = NAMES.get(field) or re.sub("([A-Z])", lambda match: "_" + match[1].lower(), field)
+            if parameter in parameters and (
+                value is not None or parameters[parameter].default is inspect.Parameter.empty
+            ):
+                arguments[parameter] = OBJECTS[field](value) if field in OBJECTS else value
+        return self._rewrite_urls(method(RawSimulator.API_URL, self.token, **arguments))
 
     def _key(self) -> KeySimulator:
         key = self.simulator.auth_token_to_key.get(self.token)
-        if key is None or self.simulator.usable(key.application_key_id) is not key:
+        if key is None or self.simulator.valid_key(key.application_key_id) is not key:
             raise exception.InvalidAuthToken("unknown token", "bad_auth_token")
         return key
 
-    def _check(self, short: str, key: KeySimulator, values: dict[str, Any]) -> None:
-        if short not in WHERE:
+    def _check(self, call: str, key: KeySimulator, values: dict[str, Any]) -> None:
+        if call not in RESTRICTED_CALLS:
             return
         bucket_id = values.get("bucketId") or self.simulator.file_id_to_bucket_id.get(values.get("fileId"))
         bucket = self.simulator.bucket_id_to_bucket.get(bucket_id)
         name = values.get("fileName")
-        if short.startswith("list_"):
+        if call.startswith("list_"):
             name = values.get("prefix") or ""
-        self.simulator.need(key, WHERE[short], bucket, name)
+        self.simulator.require(key, RESTRICTED_CALLS[call], bucket, name)
 
-    def _own_urls(self, answer: dict[str, Any]) -> dict[str, Any]:
-        """Replace the simulator's addresses by this server's."""
-        text = json.dumps(answer, default=list)
+    def _rewrite_urls(self, response: dict[str, Any]) -> dict[str, Any]:
+        """Replace the simulator's addresses with this server's."""
+        text = json.dumps(response, default=list)
         text = text.replace("https://upload.example.com", f"{self.server.url}/upload")
         text = text.replace(RawSimulator.API_URL, self.server.url).replace(RawSimulator.DOWNLOAD_URL, self.server.url)
         return json.loads(text)
@@ -158,21 +162,21 @@ class _Call:
             return simulator.upload_part(url, token, int(headers["X-Bz-Part-Number"]), size, sha1, stream)
         name = urllib.parse.unquote(headers["X-Bz-File-Name"])
         self.token = url.rpartition("/")[2]
-        simulator.need(self._key(), "writeFiles", None, name)
+        simulator.require(self._key(), "writeFiles", None, name)
         kind = headers.get("Content-Type", "b2/x-auto")
         return simulator.upload_file(url, token, name, size, kind, sha1, {}, stream)
 
     def _download(self, path: str) -> tuple[dict[str, str], bytes]:
         simulator, key = self.simulator, self._key()
         self.server.calls["B"] += 1
-        bucket, file = self._wanted(path)
-        simulator.need(key, "readFiles", bucket, file)
-        asked = re.fullmatch(r"bytes=(\d+)-(\d+)", self.headers.get("Range") or "")
-        span = (int(asked[1]), int(asked[2])) if asked else None
-        with simulator.download_file_from_url(self.token, RawSimulator.DOWNLOAD_URL + path, range_=span) as found:
-            return dict(found.headers), found.raw.data_bytes
+        bucket, file = self._download_target(path)
+        simulator.require(key, "readFiles", bucket, file)
+        match = re.fullmatch(r"bytes=(\d+)-(\d+)", self.headers.get("Range") or "")
+        span = (int(match[1]), int(match[2])) if match else None
+        with simulator.download_file_from_url(self.token, RawSimulator.DOWNLOAD_URL + path, range_=span) as response:
+            return dict(response.headers), response.raw.data_bytes
 
-    def _wanted(self, path: str) -> tuple[Bucket | None, str]:
+    def _download_target(self, path: str) -> tuple[Bucket | None, str]:
         """Return the bucket and the name of the file that a download asks for."""
         if "/file/" in path:
             bucket, _, name = path.partition("/file/")[2].partition("/")

@@ -1,4 +1,4 @@
-"""The S3 front of the stand-in: what restic, rclone and boto3 ask of B2's S3-compatible API, path style.
+"""The stand-in's S3 API: the subset of B2's S3-compatible API that restic, rclone and boto3 use, in path style.
 
 Like B2: every bucket has versions, DELETE without a version hides, DELETE of a version needs `deleteFiles`, an access
 key is an application key, the master key is refused (backblaze.com/docs/cloud-storage-s3-compatible-api).
@@ -30,22 +30,22 @@ Upload = tuple["Bucket", str, str, dict[int, bytes]]  # bucket, file name, conte
 
 
 class Reply:
-    """`status`, `headers` and `body` of an answer."""
+    """`status`, `headers` and `body` of a response."""
 
     def __init__(self, status: int = 200, headers: dict[str, str] | None = None, body: bytes = b"") -> None:
         self.status, self.headers, self.body = status, headers or {}, body
 
 
 class Front:
-    """Answers S3 requests of one account. `uploads`: unfinished multipart uploads."""
+    """Handles the S3 requests of one account. `uploads`: unfinished multipart uploads."""
 
     def __init__(self, account: Account) -> None:
         self.account = account
         self.uploads: dict[str, Upload] = {}
 
     def find_key(self, key_id: str) -> KeySimulator | None:
-        """Return an application key that S3 takes, or None; the master key does not work with S3."""
-        key = self.account.usable(key_id)
+        """Return an application key that S3 accepts, or None; the master key does not work with S3."""
+        key = self.account.valid_key(key_id)
         return key if key is not None and key.name != "master" else None
 
     def answer(self, key: KeySimulator, method: str, path: str, headers: Message, body: bytes) -> Reply:
@@ -61,11 +61,11 @@ class Front:
             raise Refused(403, "AccessDenied", message) from None
 
     def _answer(self, key: KeySimulator, method: str, path: str, headers: Message, body: bytes) -> Reply:
-        wire, _, asked = path.partition("?")
-        query = dict(urllib.parse.parse_qsl(asked, keep_blank_values=True))
-        name, _, file = urllib.parse.unquote(wire).lstrip("/").partition("/")
+        raw_path, _, query_string = path.partition("?")
+        query = dict(urllib.parse.parse_qsl(query_string, keep_blank_values=True))
+        name, _, file = urllib.parse.unquote(raw_path).lstrip("/").partition("/")
         if not name:
-            self.account.need(key, "listAllBucketNames")
+            self.account.require(key, "listAllBucketNames")
             names = "".join(f"<Bucket><Name>{each}</Name></Bucket>" for each in self.account.bucket_name_to_bucket)
             return _xml("ListAllMyBucketsResult", f"<Buckets>{names}</Buckets>")
         bucket = self.account.bucket_name_to_bucket.get(name)
@@ -81,22 +81,22 @@ class Front:
         if method == "POST" and "delete" in query:
             return self._delete_many(key, bucket, body)
         if method not in ("GET", "HEAD"):
-            raise Refused(501, "NotImplemented", "make buckets by the native API")
+            raise Refused(501, "NotImplemented", "create buckets with the native API")
         if method == "HEAD" or "location" in query:
-            self.account.need(key, "listBuckets", bucket)
+            self.account.require(key, "listBuckets", bucket)
             return _xml("LocationConstraint", escape(self.account.region))
         if "versioning" in query:
-            self.account.need(key, "listBuckets", bucket)
+            self.account.require(key, "listBuckets", bucket)
             return _xml("VersioningConfiguration", "<Status>Enabled</Status>")
         if "object-lock" in query:
-            self.account.need(key, "readBucketRetentions", bucket)
+            self.account.require(key, "readBucketRetentions", bucket)
             on = "Enabled" if bucket.is_file_lock_enabled else "Disabled"
             return _xml("ObjectLockConfiguration", f"<ObjectLockEnabled>{on}</ObjectLockEnabled>")
         known = {"list-type", "prefix", "delimiter", "max-keys", "continuation-token", "start-after", "marker"}
         known |= {"encoding-type", "fetch-owner", "versions", "key-marker", "version-id-marker", "uploads"}
         if set(query) - known:
             raise Refused(501, "NotImplemented", f"not in this stand-in: {', '.join(sorted(set(query) - known))}")
-        self.account.need(key, "listFiles", bucket, query.get("prefix", ""))
+        self.account.require(key, "listFiles", bucket, query.get("prefix", ""))
         if "uploads" in query:
             return self._unfinished(bucket)
         return self._list(bucket, query)
@@ -108,7 +108,7 @@ class Front:
         versions = "versions" in query
         after = query.get("key-marker", "") if versions else after
         quote = (lambda text: urllib.parse.quote(text, safe="/")) if query.get("encoding-type") == "url" else escape
-        found: list[str] = []
+        entries: list[str] = []
         groups: list[str] = []
         last, truncated = "", False
         for name in sorted({name for name, _ in bucket.file_name_and_id_to_file if name.startswith(prefix)}):
@@ -120,40 +120,43 @@ class Front:
             shown = files if versions else [file for file in files[:1] if file.is_visible()]
             if not shown:
                 continue
-            if len(found) + len(groups) >= limit:
+            if len(entries) + len(groups) >= limit:
                 truncated = True
                 break
             last = group or name
             if group:
                 groups.append(group)
             else:
-                found += [_entry(file, quote, versions, file is files[0]) for file in shown]
-        inner = [*found, *(f"<CommonPrefixes><Prefix>{quote(each)}</Prefix></CommonPrefixes>" for each in groups)]
+                entries += [_entry(file, quote, versions, file is files[0]) for file in shown]
+        inner = [*entries, *(f"<CommonPrefixes><Prefix>{quote(each)}</Prefix></CommonPrefixes>" for each in groups)]
         inner += [f"<Name>{bucket.bucket_name}</Name><Prefix>{quote(prefix)}</Prefix><MaxKeys>{limit}</MaxKeys>"]
         inner += [f"<IsTruncated>{str(truncated).lower()}</IsTruncated>"]
         if query.get("encoding-type"):
             inner.append("<EncodingType>url</EncodingType>")
         if versions:
-            inner += [f"<NextKeyMarker>{quote(last)}</NextKeyMarker>"] * truncated
+            if truncated:
+                inner.append(f"<NextKeyMarker>{quote(last)}</NextKeyMarker>")
             return _xml("ListVersionsResult", "".join(inner))
         token = "NextContinuationToken" if "list-type" in query else "NextMarker"
-        inner += [f"<{token}>{quote(last)}</{token}>"] * truncated
-        inner += [f"<KeyCount>{len(found) + len(groups)}</KeyCount>"] * ("list-type" in query)
+        if truncated:
+            inner.append(f"<{token}>{quote(last)}</{token}>")
+        if "list-type" in query:
+            inner.append(f"<KeyCount>{len(entries) + len(groups)}</KeyCount>")
         return _xml("ListBucketResult", "".join(inner))
 
     def _delete_many(self, key: KeySimulator, bucket: Bucket, body: bytes) -> Reply:
-        done = []
+        results = []
         for item in ET.fromstring(body).iter(f"{{{NAMESPACE}}}Object"):
             name = item.findtext(f"{{{NAMESPACE}}}Key") or ""
             version = item.findtext(f"{{{NAMESPACE}}}VersionId")
             try:
                 self._delete(key, bucket, name, version, {})
-                done.append(f"<Deleted><Key>{escape(name)}</Key></Deleted>")
+                results.append(f"<Deleted><Key>{escape(name)}</Key></Deleted>")
             except (Refused, exception.B2Error) as error:
-                code = getattr(error, "code", "AccessDenied") if isinstance(error, Refused) else "AccessDenied"
+                code = error.code if isinstance(error, Refused) else "AccessDenied"
                 text = f"<Code>{code}</Code><Message>{escape(str(error))}</Message>"
-                done.append(f"<Error><Key>{escape(name)}</Key>{text}</Error>")
-        return _xml("DeleteResult", "".join(done))
+                results.append(f"<Error><Key>{escape(name)}</Key>{text}</Error>")
+        return _xml("DeleteResult", "".join(results))
 
     def _unfinished(self, bucket: Bucket) -> Reply:
         items = [
@@ -177,16 +180,16 @@ class Front:
     ) -> Reply:
         if method in ("GET", "HEAD"):
             if "uploadId" in query:
-                self.account.need(key, "writeFiles", bucket, name)
+                self.account.require(key, "writeFiles", bucket, name)
                 return self._parts(query["uploadId"])
-            self.account.need(key, "readFiles", bucket, name)
+            self.account.require(key, "readFiles", bucket, name)
             file = self._find(bucket, name, query.get("versionId"))
             if "retention" in query:
-                self.account.need(key, "readFileRetentions", bucket, name)
+                self.account.require(key, "readFileRetentions", bucket, name)
                 return _retention_reply(file)
             return _content(file, headers.get("Range"))
         if method == "DELETE" and "uploadId" in query:
-            self.account.need(key, "writeFiles", bucket, name)
+            self.account.require(key, "writeFiles", bucket, name)
             self.uploads.pop(query["uploadId"], None)
             return Reply(204)
         if method == "DELETE":
@@ -195,13 +198,13 @@ class Front:
             return self._retain(key, bucket, name, query, headers, body)
         if headers.get("x-amz-copy-source"):
             raise Refused(501, "NotImplemented", "no copies in this stand-in")
-        self.account.need(key, "writeFiles", bucket, name)
+        self.account.require(key, "writeFiles", bucket, name)
         if method == "PUT" and "uploadId" in query:
             self._upload(query["uploadId"])[3][int(query["partNumber"])] = body
             return Reply(headers={"ETag": f'"{hashlib.md5(body).hexdigest()}"'})
         if method == "PUT":
-            kept = self._asked(key, bucket, name, headers)
-            return _stored(bucket.put(name, body, headers.get("Content-Type", "application/octet-stream"), kept))
+            retention = self._requested_retention(key, bucket, name, headers)
+            return _stored(bucket.put(name, body, headers.get("Content-Type", "application/octet-stream"), retention))
         if method == "POST" and "uploads" in query:
             upload = uuid.uuid4().hex
             self.uploads[upload] = (bucket, name, headers.get("Content-Type", "application/octet-stream"), {})
@@ -243,35 +246,37 @@ class Front:
     def _delete(
         self, key: KeySimulator, bucket: Bucket, name: str, version: str | None, headers: Message | dict[str, str]
     ) -> Reply:
-        self.account.need(key, "deleteFiles" if version else "writeFiles", bucket, name)
+        self.account.require(key, "deleteFiles" if version else "writeFiles", bucket, name)
         files = bucket.versions(name)
         if version:
             file = next((file for file in files if file.file_id == version), None)
-            wanted = headers.get("x-amz-bypass-governance-retention") == "true"
-            if file and bucket.locked(file, wanted and "bypassGovernance" in key.capabilities):
+            bypass = headers.get("x-amz-bypass-governance-retention") == "true"
+            if file and bucket.locked(file, bypass and "bypassGovernance" in key.capabilities):
                 raise exception.AccessDenied()
             if file:
-                bucket.forget(file)
+                bucket.remove_version(file)
             return Reply(204, {"x-amz-version-id": version})
         if files and files[0].is_visible():
-            made = bucket.hide_file(_token(self.account, key), name)
-            self.account.file_id_to_bucket_id[made["fileId"]] = bucket.bucket_id
-            return Reply(204, {"x-amz-delete-marker": "true", "x-amz-version-id": made["fileId"]})
+            marker = bucket.hide_file(_token(self.account, key), name)
+            self.account.file_id_to_bucket_id[marker["fileId"]] = bucket.bucket_id
+            return Reply(204, {"x-amz-delete-marker": "true", "x-amz-version-id": marker["fileId"]})
         return Reply(204)
 
-    def _asked(self, key: KeySimulator, bucket: Bucket, name: str, headers: Message) -> FileRetentionSetting | None:
+    def _requested_retention(
+        self, key: KeySimulator, bucket: Bucket, name: str, headers: Message
+    ) -> FileRetentionSetting | None:
         mode = headers.get("x-amz-object-lock-mode")
         if not mode:
             return None
-        self.account.need(key, "writeFileRetentions", bucket, name)
+        self.account.require(key, "writeFileRetentions", bucket, name)
         return FileRetentionSetting(MODES[mode], _millis(headers["x-amz-object-lock-retain-until-date"]))
 
     def _retain(
         self, key: KeySimulator, bucket: Bucket, name: str, query: dict[str, str], headers: Message, body: bytes
     ) -> Reply:
-        self.account.need(key, "writeFileRetentions", bucket, name)
-        file, asked = self._find(bucket, name, query.get("versionId")), ET.fromstring(body)
-        fields = {item.tag.rpartition("}")[2]: item.text or "" for item in asked}
+        self.account.require(key, "writeFileRetentions", bucket, name)
+        file, document = self._find(bucket, name, query.get("versionId")), ET.fromstring(body)
+        fields = {item.tag.rpartition("}")[2]: item.text or "" for item in document}
         setting = FileRetentionSetting(MODES[fields["Mode"]], _millis(fields["RetainUntilDate"]))
         bypass = headers.get("x-amz-bypass-governance-retention") == "true" and "bypassGovernance" in key.capabilities
         bucket.update_file_retention(_token(self.account, key), file.file_id, name, setting, bypass)
@@ -280,20 +285,20 @@ class Front:
 
 def call_class(method: str, path: str) -> str:
     """Return the class by which B2 bills a request (backblaze.com/cloud-storage/transaction-pricing): A, B or C."""
-    wire, _, query = path.partition("?")
+    raw_path, _, query = path.partition("?")
     if method in ("PUT", "POST", "DELETE"):
         return "A"
-    return "B" if "/" in wire.strip("/") and "uploads" not in query else "C"
+    return "B" if "/" in raw_path.strip("/") and "uploads" not in query else "C"
 
 
 def error_reply(error: Refused, path: str) -> Reply:
-    """Return the Reply of a Refused."""
+    """Return the error response for a refused request."""
     inner = f"<Code>{error.code}</Code><Message>{escape(str(error))}</Message><Resource>{escape(path)}</Resource>"
     return Reply(error.status, {"Content-Type": "application/xml"}, f"<Error>{inner}</Error>".encode())
 
 
 def _token(account: Account, key: KeySimulator) -> str:
-    """Return a token of the native API for a key, as its methods want one."""
+    """Return a token of the native API for a key, which the simulator's methods require."""
     for token, known in account.auth_token_to_key.items():
         if known is key:
             return token
@@ -355,8 +360,8 @@ def _content(file: FileSimulator, span: str | None) -> Reply:
 
 
 def _retention_reply(file: FileSimulator) -> Reply:
-    kept = file.file_retention
-    if kept is None or not kept.retain_until:
+    retention = file.file_retention
+    if retention is None or not retention.retain_until:
         raise Refused(404, "NoSuchObjectLockConfiguration", "the file has no retention")
-    until = _time(kept.retain_until).strftime("%Y-%m-%dT%H:%M:%SZ")
-    return _xml("Retention", f"<Mode>{kept.mode.value.upper()}</Mode><RetainUntilDate>{until}</RetainUntilDate>")
+    until = _time(retention.retain_until).strftime("%Y-%m-%dT%H:%M:%SZ")
+    return _xml("Retention", f"<Mode>{retention.mode.value.upper()}</Mode><RetainUntilDate>{until}</RetainUntilDate>")

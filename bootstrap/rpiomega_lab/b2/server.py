@@ -17,7 +17,7 @@ from collections import Counter
 from typing import TYPE_CHECKING, Any
 
 from rpiomega_lab.b2 import native, s3, signature
-from rpiomega_lab.b2.faults import ANSWERS, Fault, Faults
+from rpiomega_lab.b2.faults import RESPONSES, Fault, Faults
 from rpiomega_lab.b2.service import Account
 
 if TYPE_CHECKING:
@@ -54,10 +54,10 @@ class Server(http.server.ThreadingHTTPServer):
         self.lock = threading.Lock()
 
     def handle_error(self, request: object, client_address: object) -> None:
-        """Stay silent when a client hangs up: the b2 command does that with connections it no longer needs."""
+        """Ignore disconnects: the b2 command drops connections that it no longer needs."""
 
     def control(self, call: str, **arguments: Any) -> list[str] | dict[str, Any] | None:
-        """Do what a test asks: fault, clear, clock, lifecycle, capped, expire, revoke, counters. Return JSON data."""
+        """Run a control call (fault, clear, clock, lifecycle, capped, expire, revoke, counters); return JSON data."""
         account = self.simulator
         if call == "fault":
             self.faults.add(**arguments)
@@ -77,22 +77,22 @@ class Server(http.server.ThreadingHTTPServer):
         elif call == "counters":
             return {"calls": dict(self.calls), "stored": account.stored(), "faults": self.faults.hits}
         else:
-            raise ValueError(f"there is no call {call}")
+            raise ValueError(f"unknown call {call}")
         return None
 
 
 class Handler(http.server.BaseHTTPRequestHandler):
-    """One request: a fault, or an answer of S3 or of the native API."""
+    """Dispatches a request to an injected fault, the S3 API or the native API."""
 
     protocol_version = "HTTP/1.1"
     server: Server
 
-    def _any(self) -> None:
+    def _handle(self) -> None:
         body = self.rfile.read(int(self.headers.get("Content-Length") or 0))
         if self.path == "/control":
             self._control(body)
             return
-        s3_asked = self.headers.get("Authorization", "").startswith("AWS4-HMAC-SHA256")
+        is_s3 = self.headers.get("Authorization", "").startswith("AWS4-HMAC-SHA256")
         fault = self.server.faults.take(self.command, self.path)
         cut = False
         if fault and fault.kind == "slow":
@@ -100,12 +100,12 @@ class Handler(http.server.BaseHTTPRequestHandler):
         elif fault and fault.kind == "cut":
             cut = True
         elif fault:
-            self._fault(fault, s3_asked)
+            self._fault(fault, is_s3)
             return
-        reply = self._s3(body) if s3_asked else self._native(body)
+        reply = self._s3(body) if is_s3 else self._native(body)
         self._send(reply, cut)
 
-    do_GET = do_HEAD = do_POST = do_PUT = do_DELETE = _any
+    do_GET = do_HEAD = do_POST = do_PUT = do_DELETE = _handle
 
     def log_message(self, *_: object) -> None:
         """Write no log."""
@@ -118,7 +118,7 @@ class Handler(http.server.BaseHTTPRequestHandler):
                 reply = server.front.answer(key, self.command, self.path, self.headers, body)
         except signature.Refused as error:
             reply = s3.error_reply(error, self.path)
-        except Exception as error:  # noqa: BLE001 - the client has to get an answer to whatever it sent
+        except Exception as error:  # noqa: BLE001 - every request must get a response
             reply = s3.error_reply(signature.Refused(500, "InternalError", repr(error)), self.path)
         with server.lock:
             server.calls[s3.call_class(self.command, self.path)] += 1
@@ -127,25 +127,25 @@ class Handler(http.server.BaseHTTPRequestHandler):
 
     def _native(self, body: bytes) -> s3.Reply:
         with self.server.lock:
-            status, headers, content = native.answer(self.server, self.command, self.path, self.headers, body)
+            status, headers, content = native.respond(self.server, self.command, self.path, self.headers, body)
         return s3.Reply(status, headers, content)
 
     def _control(self, body: bytes) -> None:
-        wanted = base64.b64encode(f"{self.server.key_id}:{self.server.key}".encode()).decode()
-        if not hmac.compare_digest(self.headers.get("Authorization", ""), f"Basic {wanted}"):
+        expected = base64.b64encode(f"{self.server.key_id}:{self.server.key}".encode()).decode()
+        if not hmac.compare_digest(self.headers.get("Authorization", ""), f"Basic {expected}"):
             self._send(s3.Reply(401, {}, b'{"error": "not the account\'s key"}'))
             return
         try:
             with self.server.lock:
-                status, answer = 200, self.server.control(**json.loads(body))
+                status, result = 200, self.server.control(**json.loads(body))
         except (ValueError, KeyError, TypeError) as error:
-            status, answer = 400, {"error": str(error)}
-        self._send(s3.Reply(status, {"Content-Type": "application/json"}, json.dumps(answer).encode()))
+            status, result = 400, {"error": str(error)}
+        self._send(s3.Reply(status, {"Content-Type": "application/json"}, json.dumps(result).encode()))
 
-    def _fault(self, fault: Fault, s3_asked: bool) -> None:
-        status, code, message = ANSWERS[fault.kind]
+    def _fault(self, fault: Fault, is_s3: bool) -> None:
+        status, code, message = RESPONSES[fault.kind]
         headers = {} if fault.retry_after is None else {"Retry-After": str(fault.retry_after)}
-        if s3_asked:
+        if is_s3:
             reply = s3.error_reply(signature.Refused(status, code, message), self.path)
             self.server.s3_requests.append((self.command, self.path, status))
         else:
@@ -175,7 +175,7 @@ class Handler(http.server.BaseHTTPRequestHandler):
 
 @contextlib.contextmanager
 def running(**options: Any) -> Iterator[Server]:
-    """Serve until the end of the block; yields the `Server`; options are those of it."""
+    """Serve until the end of the block; yield the `Server`, which takes the options."""
     server = Server(**options)
     thread = threading.Thread(target=server.serve_forever, kwargs={"poll_interval": 0.05})
     thread.start()

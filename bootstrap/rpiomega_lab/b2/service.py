@@ -1,4 +1,4 @@
-"""The stand-in's account: b2sdk's simulator with what the service checks and the simulator leaves out.
+"""The stand-in's account: b2sdk's simulator plus the checks of the real service that it omits.
 
 Added: bucket and name prefix of a key for each call, expired keys, default retention, a clock that tests move,
 lifecycle rules, caps. Sources: backblaze.com/docs, "Application Keys", "Lifecycle Rules", "Object Lock".
@@ -62,8 +62,8 @@ class Bucket(B2Bucket):  # type: ignore[misc]  # b2sdk has no types
 
     def versions(self, name: str) -> list[FileSimulator]:
         """Return the versions of a file, newest first, hide markers included and unfinished large files not."""
-        found = (file for (each, _), file in self.file_name_and_id_to_file.items() if each == name)
-        return sorted((file for file in found if file.action != "start"), key=lambda file: file.file_id)
+        matching = (file for (each, _), file in self.file_name_and_id_to_file.items() if each == name)
+        return sorted((file for file in matching if file.action != "start"), key=lambda file: file.file_id)
 
     def put(
         self, name: str, data: bytes, content_type: str, retention: FileRetentionSetting | None = None
@@ -76,17 +76,17 @@ class Bucket(B2Bucket):  # type: ignore[misc]  # b2sdk has no types
             self.account_id, self, self._next_file_id(), "upload", name, content_type, digest, {}, data,
             next(self.upload_timestamp_counter), server_side_encryption=plain, file_retention=retention,
         )  # fmt: skip
-        self._keep(file)
+        self._add_version(file)
         return file
 
-    def _keep(self, file: FileSimulator) -> None:
+    def _add_version(self, file: FileSimulator) -> None:
         self.file_id_to_file[file.file_id] = file
         self.file_name_and_id_to_file[file.sort_key()] = file
         self.api.file_id_to_bucket_id[file.file_id] = self.bucket_id
         self.retain(file)
 
     def retain(self, file: FileSimulator) -> None:
-        """Give a new file the bucket's default retention unless it has one of its own."""
+        """Give a new file the bucket's default retention unless it has its own."""
         if self.is_file_lock_enabled and file.file_retention is None and self.default_retention.mode in LOCKED:
             period = self.default_retention.period
             days = period.duration * (365 if period.unit == "years" else 1)
@@ -94,22 +94,22 @@ class Bucket(B2Bucket):  # type: ignore[misc]  # b2sdk has no types
             file.file_retention = FileRetentionSetting(self.default_retention.mode, until)
 
     def upload_file(self, *args: Any, **kwargs: Any) -> dict[str, Any]:
-        """Store a file that came by the native API."""
+        """Store a file uploaded through the native API."""
         if self.api.capped:
             raise exception.StorageCapExceeded()
-        answer = super().upload_file(*args, **kwargs)
-        self.retain(self.file_id_to_file[answer["fileId"]])
-        return answer
+        response = super().upload_file(*args, **kwargs)
+        self.retain(self.file_id_to_file[response["fileId"]])
+        return response
 
     def locked(self, file: FileSimulator, bypass: bool = False) -> bool:
         """Return whether a version may not be deleted now; `bypass`: the caller may overrule mode governance."""
-        kept = file.file_retention
-        if kept is None or not kept.retain_until or kept.retain_until <= self.api.clock.now() * 1000:
+        retention = file.file_retention
+        if retention is None or not retention.retain_until or retention.retain_until <= self.api.clock.now() * 1000:
             return False
-        return kept.mode is RetentionMode.COMPLIANCE or (kept.mode is RetentionMode.GOVERNANCE and not bypass)
+        return retention.mode is RetentionMode.COMPLIANCE or (retention.mode is RetentionMode.GOVERNANCE and not bypass)
 
-    def forget(self, file: FileSimulator) -> None:
-        """Delete a version, whatever locks it."""
+    def remove_version(self, file: FileSimulator) -> None:
+        """Delete a version, regardless of its retention."""
         del self.file_name_and_id_to_file[file.sort_key()], self.file_id_to_file[file.file_id]
 
     def delete_file_version(
@@ -117,10 +117,10 @@ class Bucket(B2Bucket):  # type: ignore[misc]  # b2sdk has no types
     ) -> dict[str, Any]:
         """Delete a version unless its retention forbids it."""
         file = self.get_file(file_id, file_name)
-        may = bypass_governance and self._check_capability(account_auth_token, "bypassGovernance")
-        if self.locked(file, may):
+        bypass = bypass_governance and self._check_capability(account_auth_token, "bypassGovernance")
+        if self.locked(file, bypass):
             raise exception.AccessDenied()
-        self.forget(file)
+        self.remove_version(file)
         return {"fileId": file_id, "fileName": file_name, "uploadTimestamp": file.upload_timestamp}
 
     def update_file_retention(
@@ -131,7 +131,7 @@ class Bucket(B2Bucket):  # type: ignore[misc]  # b2sdk has no types
         file_retention: FileRetentionSetting,
         bypass_governance: bool = False,
     ) -> dict[str, Any]:
-        """Set a version's retention; mode compliance is never taken back or shortened."""
+        """Set a version's retention; a compliance retention cannot be removed or shortened."""
         file = self.get_file(file_id, file_name)
         old, later = file.file_retention, file_retention.retain_until or 0
         if self.locked(file) and old.mode is RetentionMode.COMPLIANCE:
@@ -143,16 +143,16 @@ class Bucket(B2Bucket):  # type: ignore[misc]  # b2sdk has no types
 
     def lifecycle(self, now: float) -> list[str]:
         """Apply the bucket's lifecycle rules, as at time `now` (seconds); return the names of deleted versions."""
-        gone = []
+        deleted = []
         for name in sorted({name for name, _ in self.file_name_and_id_to_file}):
             rule = next((r for r in self.lifecycle_rules if name.startswith(r["fileNamePrefix"])), None)
             if rule:
-                gone += [name] * self._live_out(name, rule, now * 1000)
-        return gone
+                deleted += [name] * self._apply_rule(name, rule, now * 1000)
+        return deleted
 
-    def _live_out(self, name: str, rule: dict[str, Any], now: float) -> int:
+    def _apply_rule(self, name: str, rule: dict[str, Any], now: float) -> int:
         hide, delete = rule.get("daysFromUploadingToHiding"), rule.get("daysFromHidingToDeleting")
-        versions, gone = self.versions(name), 0
+        versions, deleted = self.versions(name), 0
         if hide and versions and versions[0].is_visible() and versions[0].upload_timestamp + hide * DAY * 1000 <= now:
             self.hide_file(self.api.current_token, name)
             versions = self.versions(name)
@@ -160,13 +160,13 @@ class Bucket(B2Bucket):  # type: ignore[misc]  # b2sdk has no types
             return 0
         for newer, file in reversed(list(itertools.pairwise(versions))):  # oldest first
             if newer.upload_timestamp + delete * DAY * 1000 <= now and not self.locked(file):
-                self.forget(file)
-                gone += 1
+                self.remove_version(file)
+                deleted += 1
         left = self.versions(name)
         # A hide marker is deleted once there is no older version of the file.
         if len(left) == 1 and left[0].action == "hide" and left[0].upload_timestamp + delete * DAY * 1000 <= now:
-            self.forget(left[0])
-        return gone
+            self.remove_version(left[0])
+        return deleted
 
 
 class Account(B2Simulator):  # type: ignore[misc]  # b2sdk has no types
@@ -184,18 +184,18 @@ class Account(B2Simulator):  # type: ignore[misc]  # b2sdk has no types
     # -- keys --------------------------------------------------------------------------------------------------
 
     def create_key(self, *args: Any, **kwargs: Any) -> dict[str, Any]:
-        """Make an application key whose secret looks like B2's: with characters that files have to quote."""
-        answer = super().create_key(*args, **kwargs)
-        made = self.key_id_to_key[answer["applicationKeyId"]]
-        made.key = answer["applicationKey"] = "K004" + base64.b64encode(os.urandom(20)).decode().rstrip("=")
-        return answer
+        """Create an application key whose secret, like B2's, contains characters that need quoting."""
+        response = super().create_key(*args, **kwargs)
+        key = self.key_id_to_key[response["applicationKeyId"]]
+        key.key = response["applicationKey"] = "K004" + base64.b64encode(os.urandom(20)).decode().rstrip("=")
+        return response
 
     def delete_key(self, api_url: str, account_auth_token: str, application_key_id: str) -> dict[str, Any]:
-        """Delete an application key, if the caller may."""
-        self.need(self.auth_token_to_key[account_auth_token], "deleteKeys")
+        """Delete an application key, if the caller has the capability."""
+        self.require(self.auth_token_to_key[account_auth_token], "deleteKeys")
         return super().delete_key(api_url, account_auth_token, application_key_id)
 
-    def usable(self, key_id: str) -> KeySimulator | None:
+    def valid_key(self, key_id: str) -> KeySimulator | None:
         """Return a key by its ID, or None if there is none or it is expired."""
         key = self.key_id_to_key.get(key_id)
         expires = key and key.expiration_timestamp_or_none
@@ -203,11 +203,13 @@ class Account(B2Simulator):  # type: ignore[misc]  # b2sdk has no types
 
     def authorize_account(self, realm_url: str, application_key_id: str, application_key: str) -> dict[str, Any]:
         """Return a token for a key."""
-        if self.usable(application_key_id) is None:
+        if self.valid_key(application_key_id) is None:
             raise exception.InvalidAuthToken("application key ID not valid", "unauthorized")
         return super().authorize_account(realm_url, application_key_id, application_key)
 
-    def need(self, key: KeySimulator, capability: str, bucket: Bucket | None = None, name: str | None = None) -> None:
+    def require(
+        self, key: KeySimulator, capability: str, bucket: Bucket | None = None, name: str | None = None
+    ) -> None:
         """Raise Unauthorized unless a key has a capability, in a bucket, for a file name or a prefix of names."""
         inside = not key.buckets_or_none or bucket is None or bucket.bucket_id in key._get_bucket_ids()
         prefix = key.name_prefix_or_none or ""
@@ -223,7 +225,7 @@ class Account(B2Simulator):  # type: ignore[misc]  # b2sdk has no types
         bucket_id: str | None = None,
         file_name: str | None = None,
     ) -> None:
-        # The simulator knows the bucket of few calls; for the others `native.WHERE` checks bucket and name.
+        # The simulator knows the bucket of few calls; for the others `native.RESTRICTED_CALLS` checks bucket and name.
         key = self.auth_token_to_key[token]
         if token in self.expired_auth_tokens:
             raise exception.InvalidAuthToken("auth token expired", "auth_token_expired")
@@ -232,14 +234,14 @@ class Account(B2Simulator):  # type: ignore[misc]  # b2sdk has no types
         bucket = self.bucket_id_to_bucket.get(bucket_id)
         if capability == "listBuckets" and key.buckets_or_none and bucket is None:
             raise exception.Unauthorized("the key is restricted to a bucket", "unauthorized")
-        self.need(key, capability, bucket, file_name)
+        self.require(key, capability, bucket, file_name)
 
     # -- buckets -----------------------------------------------------------------------------------------------
 
     def create_bucket(
         self, api_url: str, account_auth_token: str, account_id: str, bucket_name: str, *args: Any, **kwargs: Any
     ) -> dict[str, Any]:
-        """Make a bucket; names are unique over all accounts."""
+        """Create a bucket; names are unique across all accounts."""
         if not re.fullmatch(r"[-a-zA-Z0-9]{6,63}", bucket_name):
             raise exception.BadRequest("Invalid characters in bucketName", "bad_request")
         if bucket_name in self.taken:
@@ -261,20 +263,20 @@ class Account(B2Simulator):  # type: ignore[misc]  # b2sdk has no types
         default_retention: BucketRetentionSetting | None = None,
         **kwargs: Any,
     ) -> dict[str, Any]:
-        """Change a bucket; its retention needs a capability of its own."""
+        """Change a bucket; changing its retention needs a separate capability."""
         if default_retention is not None:
-            self.need(self.auth_token_to_key[account_auth_token], "writeBucketRetentions")
+            self.require(self.auth_token_to_key[account_auth_token], "writeBucketRetentions")
         return super().update_bucket(
             api_url, account_auth_token, account_id, bucket_id, default_retention=default_retention, **kwargs
         )
 
     def lifecycle(self, now: float | None = None) -> list[str]:
-        """Do what the service does once a day, at `now` (seconds; default: its clock); return deleted names."""
+        """Run the daily lifecycle job as at `now` (epoch seconds; default: the clock); return the deleted names."""
         now = self.clock.now() if now is None else now
         return [name for bucket in self.bucket_name_to_bucket.values() for name in bucket.lifecycle(now)]
 
     def stored(self) -> dict[str, dict[str, int]]:
-        """Return bucket -> {"bytes", "hidden_bytes", "files", "versions"}; hidden: what is not a newest version."""
+        """Return bucket -> {"bytes", "hidden_bytes", "files", "versions"}; hidden: all but the newest versions."""
         return {name: _sums(bucket) for name, bucket in self.bucket_name_to_bucket.items()}
 
 
@@ -284,6 +286,6 @@ def _sums(bucket: Bucket) -> dict[str, int]:
     for file in sorted(bucket.file_id_to_file.values(), key=lambda file: file.sort_key(), reverse=True):
         newest[file.name] = file  # the smallest ID last: the newest
     total = sum(len(file.data_bytes) for file in files)
-    seen = [file for file in newest.values() if file.is_visible()]
-    visible = sum(len(file.data_bytes) for file in seen)
-    return {"bytes": total, "hidden_bytes": total - visible, "files": len(seen), "versions": len(files)}
+    current = [file for file in newest.values() if file.is_visible()]
+    visible = sum(len(file.data_bytes) for file in current)
+    return {"bytes": total, "hidden_bytes": total - visible, "files": len(current), "versions": len(files)}

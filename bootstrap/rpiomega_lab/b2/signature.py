@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from b2sdk.v3 import KeySimulator
 
 EMPTY = hashlib.sha256(b"").hexdigest()
-SKEW = 15 * 60
+MAX_SKEW = 15 * 60
 _HEADER = re.compile(
     r"AWS4-HMAC-SHA256 Credential=(?P<id>[^/]+)/(?P<scope>(?P<day>\d{8})/(?P<region>[^/]*)/s3/aws4_request), ?"
     r"SignedHeaders=(?P<signed>[^,]+), ?Signature=(?P<signature>[0-9a-f]{64})"
@@ -29,7 +29,7 @@ _HEADER = re.compile(
 
 
 class Refused(Exception):
-    """A request that is answered with an error: HTTP status, code and message of S3."""
+    """An S3 error response: HTTP status, error code and message."""
 
     def __init__(self, status: int, code: str, message: str) -> None:
         super().__init__(message)
@@ -43,30 +43,30 @@ def verify(
 
     :param path: with the query, as it was sent
     :param find_key: key ID -> an object with `key`, or None
-    :raises Refused: with what S3 answers
+    :raises Refused: with the error that S3 returns
     """
-    found = _HEADER.fullmatch(headers.get("Authorization", ""))
-    if not found:
+    auth = _HEADER.fullmatch(headers.get("Authorization", ""))
+    if not auth:
         raise Refused(400, "AuthorizationHeaderMalformed", "the authorization header cannot be read")
-    key = find_key(found["id"])
+    key = find_key(auth["id"])
     if key is None:
-        raise Refused(403, "InvalidAccessKeyId", f"The key '{found['id']}' is not valid")
+        raise Refused(403, "InvalidAccessKeyId", f"The key '{auth['id']}' is not valid")
     date = headers.get("x-amz-date", "")
-    _timely(date)
+    _check_date(date)
     payload = headers.get("x-amz-content-sha256", EMPTY)
-    wire, _, query = path.partition("?")
-    signed = found["signed"].split(";")
+    raw_path, _, query = path.partition("?")
+    signed = auth["signed"].split(";")
     canonical = "\n".join(
-        [method, _quoted(wire), _query(query), *(f"{name}:{_plain(headers, name)}" for name in signed), "",
-         found["signed"], payload]
+        [method, _quoted(raw_path), _query(query), *(f"{name}:{_header_value(headers, name)}" for name in signed), "",
+         auth["signed"], payload]
     )  # fmt: skip
-    secret = _signing_key(key.key, found["day"], found["region"])
-    text = "\n".join(["AWS4-HMAC-SHA256", date, found["scope"], _hash(canonical.encode())])
-    if not hmac.compare_digest(_sign(secret, text), found["signature"]):
+    secret = _signing_key(key.key, auth["day"], auth["region"])
+    text = "\n".join(["AWS4-HMAC-SHA256", date, auth["scope"], _hash(canonical.encode())])
+    if not hmac.compare_digest(_sign(secret, text), auth["signature"]):
         raise Refused(403, "SignatureDoesNotMatch", "Signature validation failed")
     if payload.startswith("STREAMING-"):
-        chain = (secret, date, found["scope"]) if "-AWS4-" in payload else None
-        body = _chunks(body, chain, found["signature"])
+        chain = (secret, date, auth["scope"]) if "-AWS4-" in payload else None
+        body = _chunks(body, chain, auth["signature"])
     elif payload != "UNSIGNED-PAYLOAD" and payload != _hash(body):
         raise Refused(400, "XAmzContentSHA256Mismatch", "the body is not what was signed")
     md5 = headers.get("Content-MD5")
@@ -75,17 +75,17 @@ def verify(
     return key, body
 
 
-def _timely(date: str) -> None:
+def _check_date(date: str) -> None:
     try:
         at = datetime.datetime.strptime(date, "%Y%m%dT%H%M%SZ").replace(tzinfo=datetime.timezone.utc).timestamp()
     except ValueError:
         raise Refused(403, "AccessDenied", "X-Amz-Date is missing") from None
-    if abs(at - time.time()) > SKEW:
+    if abs(at - time.time()) > MAX_SKEW:
         message = "The difference between the request time and the current time is too large"
         raise Refused(403, "RequestTimeTooSkewed", message)
 
 
-def _plain(headers: Message, name: str) -> str:
+def _header_value(headers: Message, name: str) -> str:
     return ",".join(" ".join(value.split()) for value in headers.get_all(name) or [""])
 
 
@@ -116,7 +116,7 @@ def _signing_key(secret: str, day: str, region: str) -> bytes:
 
 
 def _chunks(body: bytes, chain: tuple[bytes, str, str] | None, previous: str) -> bytes:
-    """Return the content of a body in chunks; `chain`: signing key, date, scope, or None if they are not signed."""
+    """Decode a chunked body; `chain`: signing key, date, scope, or None if they are not signed."""
     content: list[bytes] = []
     at = 0
     while True:
@@ -125,7 +125,7 @@ def _chunks(body: bytes, chain: tuple[bytes, str, str] | None, previous: str) ->
         try:
             length = int(size, 16)
         except ValueError:
-            raise Refused(400, "IncompleteBody", "a chunk's head cannot be read") from None
+            raise Refused(400, "IncompleteBody", "a chunk header cannot be read") from None
         data, at = body[end + 2 : end + 2 + length], end + length + 4
         if chain:
             key, date, scope = chain

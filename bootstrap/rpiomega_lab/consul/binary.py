@@ -1,7 +1,7 @@
 """A Consul binary, kept in the cache folder.
 
 By default Debian's last packaged release: every Debian mirror has it, and it needs no build. RPIOMEGA_CONSUL names
-another program, which stays where it is. RPIOMEGA_CONSUL_FROM_SOURCE=1 builds a newer release, with today's
+another binary, which is used in place. RPIOMEGA_CONSUL_FROM_SOURCE=1 builds a newer release, with the current
 configuration syntax, from the Go module proxy; it needs a Go toolchain.
 """
 
@@ -20,9 +20,9 @@ import urllib.request
 from dataclasses import dataclass
 from pathlib import Path
 
-from rpiomega_lab import image
+from rpiomega.backup.restic_program import debian_mirror
 from rpiomega_lab.engine import LabError
-from rpiomega_lab.folders import alone, cache_folder, whole_file
+from rpiomega_lab.folders import atomic_file, cache_folder, cache_lock
 
 PACKAGED = "1.8.7"
 _DEB = "pool/main/c/consul/consul_1.8.7+dfsg1-2+b3_{}.deb"
@@ -32,8 +32,8 @@ _SHA256 = {
     "arm64": "7318cfa77a7ba6f71dd096e44353279de246ffc6561216ace42353685dcf8255",
 }
 _MACHINES = {"x86_64": "amd64", "aarch64": "arm64"}
-# The newest line that builds as a module of others: Consul's go.mod replaces its own sub-modules by folders, which
-# only counts inside its repository, and from 1.14 on their published versions do not fit each other.
+# The newest release that builds as a dependency. Consul's go.mod replaces its sub-modules with local folders, which
+# only applies inside its repository, and from 1.14 on their published versions are incompatible with each other.
 SOURCE = "1.13.9"
 _CONSUL = "github.com/hashicorp/consul"
 _SUBMODULES = ("api@v1.15.3", "sdk@v0.11.0")
@@ -43,33 +43,33 @@ _BUILD_TIMEOUT = 3600
 
 @dataclass(frozen=True)
 class Binary:
-    """A Consul program: where it is, and its version without a leading v."""
+    """A Consul binary: its path, and its version without a leading v."""
 
     path: Path
     version: str
 
 
 def ensure() -> Binary:
-    """Return a Consul binary for this machine: the given one, or one that is fetched or built the first time.
+    """Return a Consul binary for this machine: RPIOMEGA_CONSUL, or one that is downloaded or built on first use.
 
-    Raises LabError if that is not possible.
+    :raises LabError: if the binary cannot be run, downloaded or built
     """
-    if given := os.environ.get("RPIOMEGA_CONSUL"):
-        return _given(Path(given))
+    if override := os.environ.get("RPIOMEGA_CONSUL"):
+        return _from_path(Path(override))
     if os.environ.get("RPIOMEGA_CONSUL_FROM_SOURCE", "") not in ("", "0"):
         return _built(SOURCE)
     return _packaged(architecture())
 
 
-def _given(path: Path) -> Binary:
+def _from_path(path: Path) -> Binary:
     try:
-        said = subprocess.run([path, "version"], capture_output=True, text=True, timeout=60, check=False).stdout
+        output = subprocess.run([path, "version"], capture_output=True, text=True, timeout=60, check=False).stdout
     except (OSError, subprocess.TimeoutExpired) as err:
         raise LabError(f"RPIOMEGA_CONSUL={path} does not run: {err}") from err
-    found = re.match(r"Consul v([\w.+-]+)", said)
-    if not found:
-        raise LabError(f"RPIOMEGA_CONSUL={path} is not Consul: `{path} version` says {said.strip()[:80]!r}")
-    return Binary(path.resolve(), found[1].partition("+")[0])
+    match = re.match(r"Consul v([\w.+-]+)", output)
+    if not match:
+        raise LabError(f"RPIOMEGA_CONSUL={path} is not Consul: `{path} version` prints {output.strip()[:80]!r}")
+    return Binary(path.resolve(), match[1].partition("+")[0])
 
 
 def architecture() -> str:
@@ -84,7 +84,7 @@ def _packaged(arch: str) -> Binary:
     path = cache_folder() / f"consul-{PACKAGED}-{arch}" / "consul"
     if not path.exists():
         package = _download(_DEB.format(arch), _SHA256[arch])
-        with whole_file(path) as temporary:
+        with atomic_file(path) as temporary:
             temporary.write_bytes(_member(package, "./usr/bin/consul"))
             temporary.chmod(0o755)
     return Binary(path, PACKAGED)
@@ -92,16 +92,16 @@ def _packaged(arch: str) -> Binary:
 
 def _download(name: str, sha256: str) -> bytes:
     problem = ""
-    for base in (image.mirror(), _ARCHIVE):
+    for base in (debian_mirror(), _ARCHIVE):
         try:
-            with urllib.request.urlopen(f"{base}/{name.replace('+', '%2B')}", timeout=60) as answer:
-                data = answer.read()
+            with urllib.request.urlopen(f"{base}/{name.replace('+', '%2B')}", timeout=60) as response:
+                data = response.read()
         except (urllib.error.URLError, OSError) as err:
             problem = problem or f"{base}/{name}: {err}"
             continue
         if hashlib.sha256(data).hexdigest() == sha256:
             return data
-        problem = f"{base}/{name}: its SHA-256 is not the pinned one"
+        problem = f"{base}/{name}: SHA-256 mismatch"
     raise LabError(f"{problem}; set RPIOMEGA_DEBIAN_MIRROR to a mirror that has it")
 
 
@@ -124,8 +124,8 @@ def _built(version: str) -> Binary:
         return Binary(path, version)
     if not shutil.which("go"):
         raise LabError("RPIOMEGA_CONSUL_FROM_SOURCE is set but there is no `go`: install Go, or unset it")
-    with alone(lambda line: None, 2 * _BUILD_TIMEOUT, "consul-source.lock", "build of Consul"):
-        if not path.exists():  # nobody else has built it meanwhile
+    with cache_lock(lambda line: None, 2 * _BUILD_TIMEOUT, "consul-source.lock", "build of Consul"):
+        if not path.exists():  # another process may have built it while this one waited
             _build(version, path)
     return Binary(path, version)
 
@@ -135,12 +135,12 @@ def _build(version: str, path: Path) -> None:
     shutil.rmtree(work, ignore_errors=True)
     shutil.copytree(_MODULE, work)
     flags = f"-s -w -X {_CONSUL}/version.GitDescribe=v{version}"
-    with whole_file(path) as temporary:
+    with atomic_file(path) as temporary:
         for command in (
             ["go", "get", f"{_CONSUL}@v{version}", *(f"{_CONSUL}/{module}" for module in _SUBMODULES)],
             ["go", "build", "-trimpath", "-ldflags", flags, "-o", str(temporary), _CONSUL],
         ):
-            done = subprocess.run(
+            process = subprocess.run(
                 command,
                 cwd=work,
                 env=os.environ | {"CGO_ENABLED": "0", "GOFLAGS": "-mod=mod"},
@@ -149,10 +149,10 @@ def _build(version: str, path: Path) -> None:
                 timeout=_BUILD_TIMEOUT,
                 check=False,
             )
-            if done.returncode:
-                cause = _first_error(done.stderr)
-                failed = f"`{' '.join(command[:2])}` of Consul {version} failed: {cause}"
-                raise LabError(failed, "unset RPIOMEGA_CONSUL_FROM_SOURCE")
+            if process.returncode:
+                cause = _first_error(process.stderr)
+                message = f"`{' '.join(command[:2])}` of Consul {version} failed: {cause}"
+                raise LabError(message, "unset RPIOMEGA_CONSUL_FROM_SOURCE")
 
 
 def _first_error(text: str) -> str:
