@@ -17,21 +17,21 @@ from rpiomega_lab.state import Lab
 DOCKER = click.option(
     "--docker",
     type=click.Choice(["vendor", "distribution"]),
-    help="Whose packages; default: as before, or vendor: the lab's own repository in the place of Docker's.",
+    help="Source of Docker's packages; vendor is the lab's stand-in for Docker's repository. Default: vendor.",
 )
 SALT = click.option(
     "--salt",
     type=click.Choice(["onedir", "pip"]),
-    help="Where Salt comes from; default: as before, or pip; onedir: the lab's own repository in the place of Salt's.",
+    help="Source of Salt; onedir is the lab's stand-in for Salt's repository. Default: pip.",
 )
 B2 = click.option(
     "--b2/--no-b2",
     default=None,
-    help="A stand-in for Backblaze B2 that the nodes reach; default: as before, or none. Its key: .lab/NAME/b2-admin.",
+    help="Run a stand-in for Backblaze B2, with its key in .lab/NAME/b2-admin. Default: off.",
 )
-# Options end at NODE: what follows is a command with options of its own.
-OWN_FIRST = {"allow_interspersed_args": False}
-NAME = click.option("--name", default="demo", show_default=True, help="Which lab.")
+# Options end at NODE: the rest is a command with its own options.
+OPTIONS_FIRST = {"allow_interspersed_args": False}
+NAME = click.option("--name", default="demo", show_default=True, help="Name of the lab.")
 
 
 def _report(line: str) -> None:
@@ -41,7 +41,7 @@ def _report(line: str) -> None:
 def _command(words: tuple[str, ...], node: str) -> list[str]:
     """Return the command that was typed after NODE, without the `--` that may be before it.
 
-    Raises click.UsageError for an option of ours in its place.
+    :raises click.UsageError: if one of this command's own options follows NODE
     """
     if words[:1] == ("--",):
         return list(words[1:])
@@ -60,27 +60,30 @@ def lab() -> None:
 
 @lab.command()
 @NAME
-@click.option("--nodes", type=click.IntRange(1, network.SLOTS), help="How many; default: as before, or 3.")
-@click.option("--release", type=click.Choice(image.RELEASES), help="Debian's; default: as before, or trixie.")
-@click.option("--stack", type=click.Choice(image.STACKS), help="What owns eth0; default: as before, or NetworkManager.")
+@click.option("--nodes", type=click.IntRange(1, network.SLOTS), help="Number of nodes. Default: 3.")
+@click.option("--release", type=click.Choice(image.RELEASES), help="Debian release. Default: trixie.")
+@click.option("--stack", type=click.Choice(image.STACKS), help="Network stack. Default: networkmanager.")
 @DOCKER
 @SALT
 @B2
 def up(
     name: str, nodes: int | None, release: str | None, stack: str | None, b2: bool | None, **sources: str | None
 ) -> None:
-    """Bring a lab up: make what is missing, start what is off."""
-    made = lifecycle.bring_up(_report, name, nodes, release, stack, b2=b2, **sources)
-    for what, meaning in sorted(made.limits.items()):
-        click.echo(f"limit {what}: {meaning}")
-    click.echo(f"lab {name}: {made.nodes} nodes; rpiomega lab ssh --name {name} {made.node_names()[0]}")
-    click.echo(f"site file: {made.site_file}")
+    """Create a lab, or start an existing lab.
+
+    An existing lab keeps its settings for the options that are not given.
+    """
+    started = lifecycle.bring_up(_report, name, nodes, release, stack, b2=b2, **sources)
+    for feature, effect in sorted(started.limits.items()):
+        click.echo(f"limit {feature}: {effect}")
+    click.echo(f"lab {name}: {started.nodes} nodes; rpiomega lab ssh --name {name} {started.node_names()[0]}")
+    click.echo(f"site file: {started.site_file}")
 
 
 @lab.command()
 @NAME
-@click.option("--nodes", type=click.IntRange(1, network.SLOTS), help="How many; default: as before, or 3.")
-@click.option("--release", type=click.Choice(image.RELEASES), help="Debian's; default: as before, or trixie.")
+@click.option("--nodes", type=click.IntRange(1, network.SLOTS), help="Number of nodes. Default: 3.")
+@click.option("--release", type=click.Choice(image.RELEASES), help="Debian release. Default: trixie.")
 @DOCKER
 @SALT
 @B2
@@ -101,32 +104,32 @@ def demo(name: str, nodes: int | None, release: str | None, b2: bool | None, **s
 @click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 def status(name: str, as_json: bool) -> None:
     """Show a lab's nodes."""
-    found = state.existing(name)
-    rows = lifecycle.status(engine.connect(), found)
+    current = state.existing(name)
+    rows = lifecycle.status(engine.connect(), current)
     if as_json:
-        click.echo(lifecycle.describe(found, rows))
+        click.echo(lifecycle.describe(current, rows))
         return
     for row in rows:
         text = f"{row['node']:<18}{row['address']:<17}{','.join(row['roles']):<16}{row['power']:<8}{row['systemd']}"
         click.echo(text.rstrip())
 
 
-@lab.command(context_settings=OWN_FIRST)
+@lab.command(context_settings=OPTIONS_FIRST)
 @NAME
 @click.argument("node")
 @click.argument("command", nargs=-1, type=click.UNPROCESSED)
 def ssh(name: str, node: str, command: tuple[str, ...]) -> None:
     """Log in on NODE as pi, or run COMMAND there; `--` before it keeps ssh from reading its options."""
-    found = state.existing(name)
-    if node not in found.node_names():
-        raise LabError(f"{node} is no node of lab {name}: it has {', '.join(found.node_names())}")
+    current = state.existing(name)
+    if node not in current.node_names():
+        raise LabError(f"{node} is not a node of lab {name}; its nodes are {', '.join(current.node_names())}")
     words = _command(command, node)
     # ssh reads options after the host too, unless they were ended before it.
     host = ["--", node] if command[:1] == ("--",) else [node]
-    os.execvp("ssh", ["ssh", "-F", str(found.ssh_config), *host, *words])
+    os.execvp("ssh", ["ssh", "-F", str(current.ssh_config), *host, *words])
 
 
-@lab.command(name="exec", context_settings=OWN_FIRST)
+@lab.command(name="exec", context_settings=OPTIONS_FIRST)
 @NAME
 @click.argument("node")
 @click.argument("command", nargs=-1, required=True, type=click.UNPROCESSED)
@@ -147,7 +150,7 @@ def execute(name: str, node: str, command: tuple[str, ...]) -> None:
 
 @lab.command()
 @NAME
-@click.option("--disks", is_flag=True, help="Remove its disks, too: the next `lab up` puts a blank board there.")
+@click.option("--disks", is_flag=True, help="Also remove its disks: the next `lab up` creates a blank board.")
 @click.argument("node")
 def kill(name: str, disks: bool, node: str) -> None:
     """Cut NODE's power."""
@@ -163,13 +166,13 @@ def kill(name: str, disks: bool, node: str) -> None:
 @NAME
 @click.argument("node")
 def start(name: str, node: str) -> None:
-    """Give NODE power again, and wait until it has booted."""
-    found = state.existing(name)
-    container = pi.find(engine.connect(), found, node)
+    """Power NODE on, and wait until it has booted."""
+    current = state.existing(name)
+    container = pi.find(engine.connect(), current, node)
     with engine.translate_errors(f"cannot start {node}"):
         container.start()
-    pi.wait_booted(found, node, container)
-    pi.wait_login(found, node)
+    pi.wait_booted(current, node, container)
+    pi.wait_login(current, node)
 
 
 @lab.command()
@@ -179,7 +182,7 @@ def down(name: str, purge: bool) -> None:
     """Remove a lab: containers, disks, network, files."""
     client = engine.connect()
     removed = lifecycle.down(client, name)
-    click.echo(f"removed: {', '.join(removed)}" if removed else f"nothing there of lab {name}")
+    click.echo(f"removed: {', '.join(removed)}" if removed else f"lab {name} does not exist")
     if (results := Lab(name).results).exists():
         click.echo(f"kept: {results}")
     if purge:

@@ -5,7 +5,6 @@ import pathlib
 import subprocess
 
 from rpiomega.backup.restic_program import debian_mirror
-from rpiomega_lab import image
 
 TAG = "rpiomega/databases:trixie"
 PACKAGES = ("postgresql", "mariadb-server", "sqlite3")
