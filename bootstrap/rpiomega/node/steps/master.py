@@ -29,6 +29,7 @@ ESSENTIAL = [
 ]
 SECRETS = "/etc/rpiomega/secrets"
 PEER_FUNCTIONS = "[swarm.find_data$, swarm.create_data$]"  # omega.services.pinning
+PREFIXES = {"onedir": "/opt/saltstack/salt", "pip": salt_pip.LINK}
 KEY_TIMEOUT = 90.0
 CONFIG = """# Written by rpiomega's bootstrap.
 file_roots:
@@ -143,9 +144,8 @@ class Master(Step[str]):
 
     def _supports(self, option: str) -> bool:
         """Return whether the installed Salt supports a master option; it warns about unknown options."""
-        folders = salt_pip.site_packages(self.board) or ["/opt/saltstack/salt/lib/python3.10/site-packages"]
-        text = self.board.read(f"{folders[0]}/salt/config/__init__.py") or ""
-        return f'"{option}"' in text
+        paths = self.board.glob(f"{PREFIXES[self.kind]}/lib/python3.*/site-packages/salt/config/__init__.py")
+        return any(f'"{option}"' in (self.board.read(path) or "") for path in paths)
 
     def _secrets(self) -> None:
         os.makedirs(SECRETS, mode=0o700, exist_ok=True)
