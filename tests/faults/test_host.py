@@ -196,7 +196,7 @@ def test_g12_a_card_becomes_read_only(fault, cluster):
         return [one for one in found if (one["node"], one["check"]) == (node, "read-only")]
 
     finding = fault.recovers("status to name it", named)[0]
-    assert finding["severity"] == "error" and "/etc is read-only" in finding["what"] and "dmesg" in finding["hint"]
+    assert finding["severity"] == "error" and "/etc" in finding["message"] and "dmesg" in finding["hint"]
     failed = cluster.apply(node, sls="consul")[node]
     config = next(one for key, one in failed.items() if key.startswith("consul_agent_|-consul.config_|-"))
     assert config["result"] is False

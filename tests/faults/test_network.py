@@ -77,6 +77,6 @@ def test_f20_a_blocked_port_is_named_with_its_peer(fault, cluster):
     fault.block(node, "udp", 4789)
     said = cluster.rpiomega("doctor", "--json", check=False).stdout
     found = json.loads(said)["findings"]
-    named = {one["node"] for one in found if f"cannot reach {node} at 4789/udp" in one["what"]}
+    named = {one["node"] for one in found if one["check"] == "port" and f"{node} at 4789/udp" in one["message"]}
     assert named == {name for name in cluster.names if name != node}, found
     fault.measured["4789 named by doctor, with source and peer"] = f"{len(named)} times"

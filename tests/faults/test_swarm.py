@@ -231,7 +231,7 @@ def test_g03_a_worker_removed_by_hand_leaves_and_joins_again(fault, cluster):
     fault.begins(f"docker node rm --force of {node}, which is ready")
     cluster.run(cluster.leading(), f"docker node rm --force {lost}")
     (found,) = findings(cluster, "unlisted")
-    assert (found["node"], found["severity"], lost in found["what"]) == (node, "error", True), found
+    assert (found["node"], found["severity"], lost in found["message"]) == (node, "error", True), found
     said = reconciled(cluster)
     assert (said["result"], lost in said["comment"]) == (True, True), said
     cluster.must_apply(node)

@@ -64,11 +64,11 @@ rm -rf /etc/apt/sources.list.d/broken.list /usr/local/bin/* /usr/local/sbin/ip /
 rm -rf /etc/docker /etc/salt /etc/systemd/system/consul.service; systemctl daemon-reload
 """
 RULES = {
-    ("tcp", 7946): ("-j DROP", "a firewall drops it"),
-    ("tcp", 8301): ("-j REJECT --reject-with tcp-reset", "a firewall rejects it"),
-    ("udp", 8301): ("-j REJECT", "a firewall rejects it"),
-    ("udp", 4789): ("-j DROP", "a firewall drops it"),
-    ("udp", 7946): ("-j DROP", "it arrives, and the firewall of rpiomega-2 drops it"),
+    ("tcp", 7946): ("-j DROP", "dropped"),
+    ("tcp", 8301): ("-j REJECT --reject-with tcp-reset", "rejected"),
+    ("udp", 8301): ("-j REJECT", "rejected"),
+    ("udp", 4789): ("-j DROP", "dropped"),
+    ("udp", 7946): ("-j DROP", "target_firewall"),
 }
 # Holds the port as the real service would, and answers nobody.
 BUSY = (
@@ -103,9 +103,19 @@ def examine(lab, *arguments, site=None):
     return done.returncode, commands.parsed(done)
 
 
-def said(report, node="rpiomega-2"):
+def severities(report, node="rpiomega-2"):
     """Return check -> severity of what was found on a node."""
     return {found["check"]: found["severity"] for found in report["findings"] if found["node"] == node}
+
+
+def blocked(report):
+    """Return (source node, protocol, port) -> how it is blocked."""
+    return {
+        (node, probe["protocol"], probe["port"]): probe["blocked"]
+        for node, probes in report["ports"].items()
+        for probe in probes
+        if probe["blocked"]
+    }
 
 
 def ports(lab):
@@ -136,15 +146,15 @@ def test_everything_that_is_broken_is_named(pair):
             root(pair, "rpiomega-2", script)
     root(pair, "rpiomega-2", "chmod 755 /usr/local/bin/* /usr/local/sbin/ip /usr/local/sbin/iptables")
     code, report = examine(pair)
-    found = said(report)
+    found = severities(report)
     assert {check: found.get(check) for check in BREAKS} == {check: severity for check, (_, severity) in BREAKS.items()}
-    assert {"machine-id", "host-key"} <= set(said(report, "rpiomega-master"))
+    assert {"machine-id", "host-key"} <= set(severities(report, "rpiomega-master"))
     assert code == 1
     for finding in report["findings"]:
-        assert finding["what"] and finding["why"] and finding["hint"]
+        assert finding["message"] and finding["hint"]
     root(pair, "rpiomega-2", REPAIR)
     code, report = examine(pair)
-    assert not set(said(report)) & set(BREAKS)
+    assert not set(severities(report)) & set(BREAKS)
 
 
 def test_fix_leaves_lines_that_do_not_boot_as_they_are(pair):
@@ -152,24 +162,20 @@ def test_fix_leaves_lines_that_do_not_boot_as_they_are(pair):
     root(pair, "rpiomega-2", f"cat > /boot/firmware/cmdline.txt <<'END'\n{old}\nEND\n")
     _, report = examine(pair, "--fix")
     assert report["fixed"] == {}  # in a container its host decides about the memory cgroup
-    assert "cmdline" not in said(report)
+    assert "cmdline" not in severities(report)
     assert remote.run(pair, "rpiomega-2", "cat /boot/firmware/cmdline.txt") == old
 
 
 def test_every_kind_of_firewall_is_seen_from_the_other_node(pair, wait):
     def every_rule_named():
         code, report = examine(pair)
-        found = [found["what"] for found in report["findings"] if found["check"] == "port"]
-        named = [
-            any(f"at {port}/{protocol}:" in what and reason in what for what in found)
-            for (protocol, port), (_, reason) in RULES.items()
-        ]
-        return (code, len(found), all(named)) == (1, len(RULES), True) or print(code, found)
+        expected = {("rpiomega-master", *port): kind for port, (_, kind) in RULES.items()}
+        findings = [finding for finding in report["findings"] if finding["check"] == "port"]
+        return (code, len(findings), blocked(report)) == (1, len(RULES), expected) or print(code, findings)
 
     def only_the_own_firewall_named():
-        found = ports(pair)
-        own = [(one["node"], "own firewall" in one["what"]) for one in found]
-        return own == [("rpiomega-master", True)] or print(found)
+        found = blocked(examine(pair)[1])
+        return found == {("rpiomega-master", "udp", 7946): "source_firewall"} or print(found)
 
     root(pair, "rpiomega-2", BUSY)
     # As real rule sets do, and so that connections are tracked.
@@ -199,14 +205,14 @@ def test_names_resolution_and_address_are_those_of_the_site(pair, tmp_path):
     finally:
         root(pair, "rpiomega-2", "cat /root/resolv.conf > /etc/resolv.conf")
     assert code == 1
-    assert {"dns": "error", "address": "warning"}.items() <= said(report).items()
-    assert "127.0.0.99" in next(found["what"] for found in report["findings"] if found["check"] == "dns")
+    assert {"dns": "error", "address": "warning"}.items() <= severities(report).items()
+    assert "127.0.0.99" in next(found["message"] for found in report["findings"] if found["check"] == "dns")
 
 
 def test_clock_and_memory_cgroup_of_a_board_that_is_no_container(pair):
     root(pair, "rpiomega-2", "mv /run/systemd/container /run/systemd/container.off; mv /.dockerenv /dockerenv.off")
     try:
-        found = said(examine(pair)[1])
+        found = severities(examine(pair)[1])
     finally:
         root(pair, "rpiomega-2", "mv /run/systemd/container.off /run/systemd/container; mv /dockerenv.off /.dockerenv")
     assert found["clock-sync"] == "warning"
@@ -221,7 +227,7 @@ def test_a_node_that_is_down_is_a_finding_and_holds_up_nobody(pair, docker):
     try:
         code, report = examine(pair)
         assert code == 1
-        assert said(report) == {"reach": "error"}
+        assert severities(report) == {"unreachable": "error"}
         assert "rpiomega-master" in report["facts"]
         assert report["seconds"] < 50, "it waited for the board: others do, for 60 s"
     finally:
@@ -235,4 +241,4 @@ def test_a_duplicate_name_is_reported_for_both(pair):
     code, report = examine(pair)
     root(pair, "rpiomega-2", "echo rpiomega-2 > /etc/hostname; hostname rpiomega-2")
     assert code == 1
-    assert said(report)["unique-name"] == said(report, "rpiomega-master")["unique-name"] == "error"
+    assert severities(report)["unique-name"] == severities(report, "rpiomega-master")["unique-name"] == "error"

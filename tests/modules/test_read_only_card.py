@@ -63,9 +63,9 @@ def test_states_that_write_fail_in_one_line(call, card, monkeypatch):
 
 
 def named(board, **arguments):
-    """{(check, severity): what} of a board's file systems, as `status` and doctor judge them."""
+    """Return {(check, severity): message} for a board's file systems."""
     found = storage.read(board, arguments)["file_systems"]
-    return {(one.check, one.severity): one.what for one in system.file_systems("pi1", found)}
+    return {(one.check, one.severity): one.message for one in system.file_systems("pi1", found)}
 
 
 @pytest.fixture

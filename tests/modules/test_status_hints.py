@@ -1,4 +1,4 @@
-"""What `rpiomega status` advises about the swarm, done as it says on real daemons in the situation that prints it."""
+"""Follows the hints of `rpiomega status` on real Docker daemons, in the situations that produce them."""
 
 import dataclasses
 import re
@@ -57,8 +57,8 @@ def drained(dockerds):
     return [node["Description"]["Hostname"] for node in nodes if node["Spec"]["Availability"] == "drain"]
 
 
-def looked(dockerds, names=NAMES, **changed):
-    """Give check -> finding of `status` with these nodes in the site; `changed` are swarm facts of one node."""
+def findings(dockerds, names=NAMES, **changed):
+    """Return check -> finding of `status` with these nodes in the site; `changed` are swarm facts of one node."""
     facts = {}
     for name in names:
         info = {"Swarm": {"LocalNodeState": "inactive"}}
@@ -73,7 +73,7 @@ def looked(dockerds, names=NAMES, **changed):
     nodes = {name: {"name": name, "address": dockerds[name].address, "roles": roles[name]} for name in names}
     site = Site.model_validate({"cluster": "omega", "nodes": nodes})
     # No agent of Consul runs here.
-    return {found.check: found for found in evaluate.judge(view.compose(site, facts, {})) if found.check != "consul"}
+    return {found.check: found for found in evaluate.evaluate(view.compose(site, facts, {})) if found.check != "consul"}
 
 
 def do(daemon, hint, pattern):
@@ -91,11 +91,11 @@ def test_a_manager_of_another_swarm_leaves_it(dockerds):
     dockerds.forget_swarm()
     for name in ("pi1", "pi2"):
         init(dockerds[name])
-    found = looked(dockerds, ("pi1", "pi2"))["one-swarm"]
+    found = findings(dockerds, ("pi1", "pi2"))["split-swarm"]
     assert found.node == "pi2"
     do(dockerds["pi2"], found.hint, r"sudo docker swarm leave [a-z-]+")
     assert dockerds["pi2"].info()["LocalNodeState"] == "inactive"
-    assert "one-swarm" not in looked(dockerds, ("pi1", "pi2"))
+    assert "split-swarm" not in findings(dockerds, ("pi1", "pi2"))
 
 
 def test_a_manager_whose_leader_just_died_is_not_taken_for_a_dead_engine(formed, monkeypatch):
@@ -114,12 +114,12 @@ def test_a_manager_whose_leader_just_died_is_not_taken_for_a_dead_engine(formed,
 def test_an_old_entry_of_a_manager_is_removed(formed):
     formed["pi3"].wipe()
     until(lambda: any(node.state == "down" for node in listed(formed)), 60, "the old entry to be down")
-    do(formed["pi1"], looked(formed)["old-entry"].hint, REMOVE)
+    do(formed["pi1"], findings(formed)["stale-node"].hint, REMOVE)
     assert {node.name for node in listed(formed)} == {"pi1", "pi2"}
 
 
 def test_a_second_node_of_a_name_is_drained_and_removed_once_it_is_off(formed):
-    found = looked(formed, pi3={"node_id": "another"})["twin"]
+    found = findings(formed, pi3={"node_id": "another"})["duplicate-node"]
     do(formed["pi1"], found.hint, DRAIN)
     assert drained(formed) == ["pi3"]
     formed["pi3"].stop()
@@ -129,7 +129,7 @@ def test_a_second_node_of_a_name_is_drained_and_removed_once_it_is_off(formed):
 
 
 def test_a_node_that_the_site_does_not_know_is_drained(formed):
-    do(formed["pi1"], looked(formed, ("pi1", "pi2"))["unknown-node"].hint, DRAIN)
+    do(formed["pi1"], findings(formed, ("pi1", "pi2"))["unknown-node"].hint, DRAIN)
     assert drained(formed) == ["pi3"]
 
 
@@ -138,22 +138,22 @@ def test_entries_that_broken_joins_left_are_removed(formed):
     for role in ("Worker", "Manager"):
         ghost.leave_one(formed["pi1"].address, token[role])
     until(lambda: len(listed(formed)) == 5, 20, "two entries more")
-    found = looked(formed)
+    found = findings(formed)
     assert set(found) == {"unfinished-join"}
     do(formed["pi1"], found["unfinished-join"].hint, r"docker node rm( [a-z0-9]+){2}")
-    assert looked(formed) == {}
+    assert findings(formed) == {}
 
 
 def test_a_node_under_another_hostname_gets_its_own_back(formed):
     formed["pi3"].run("hostname", "kitchen")
     try:
-        until(lambda: "hostname" in looked(formed), 60, "the swarm to see it")
-        found = looked(formed)
+        until(lambda: "hostname" in findings(formed), 60, "the swarm to see it")
+        found = findings(formed)
         assert set(found) == {"hostname"}
         name = re.search(r"hostnamectl set-hostname (\S+)", found["hostname"].hint)[1]
     finally:
         formed["pi3"].run("hostname", name if "name" in locals() else "pi3")
-    until(lambda: looked(formed) == {}, 60, "the swarm to see the old one again")
+    until(lambda: findings(formed) == {}, 60, "the swarm to see the old one again")
 
 
 def test_a_node_that_was_removed_by_force_is_distinguished_from_one_in_order(formed):
@@ -164,6 +164,6 @@ def test_a_node_that_was_removed_by_force_is_distinguished_from_one_in_order(for
     until(lambda: not engine.inspect_node(node_id).get("ManagerStatus"), 60, "pi3 to be out of Raft")
     until(lambda: not formed["pi3"].info()["ControlAvailable"], 60, "pi3 to be a worker")
     engine.remove_node(node_id, force=True)
-    found = looked(formed)
+    found = findings(formed)
     assert (found["unlisted"].node, found["unlisted"].severity) == ("pi3", "error")
-    assert node_id in found["unlisted"].what
+    assert node_id in found["unlisted"].message

@@ -8,8 +8,8 @@ import pytest
 from fake_node import FakeNode
 
 from rpiomega.errors import NodeError, Stopped
-from rpiomega.health.doctor.finding import Finding
 from rpiomega.health.doctor.fix import Fixer
+from rpiomega.health.finding import Finding
 from rpiomega.node.steps.clock import Clock
 from rpiomega.node.steps.inventory import Inventory, ReadInventory, SaltKind, ServedFile
 from rpiomega.node.steps.machineid import Identity, ReadIdentity
@@ -129,9 +129,9 @@ def test_what_a_board_was_is_written_down_before_the_doctor_changes_it(sent, mon
     monkeypatch.setattr(reach, "board", lambda *_, **__: SimpleNamespace(connect=lambda wait: ""))
     site = load(SITE)
     name = site.master.name
-    fixer = Fixer(site, None, [Finding(name, "memory-cgroup", "error", "what", "why", "hint", fix="cmdline")])
-    fixer._node(SimpleNamespace(name=name, log=None, event=None))
-    assert ([step.step_name for step in sent.steps], fixer.done) == (["before", "cmdline"], {name: []})
+    fixer = Fixer(site, None, [Finding(name, "memory-cgroup", "error", "message", "hint", fix="cmdline")])
+    fixer._fix_node(SimpleNamespace(name=name, log=None, event=None))
+    assert ([step.step_name for step in sent.steps], fixer.changed) == (["before", "cmdline"], {name: []})
 
 
 def test_password_logins_come_back_where_a_new_login_hangs(monkeypatch):

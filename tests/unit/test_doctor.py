@@ -1,13 +1,15 @@
-"""What the doctor makes of facts no test machine has: other boards, bad power, slow cards, wrong clocks."""
+"""The doctor's findings for facts that no test machine has: other boards, weak power, slow cards, wrong clocks."""
 
 import copy
+import errno
 import io
+import os
 
 import pytest
 from rich.console import Console
 
 from rpiomega.health.doctor import evaluate, ports, power, report
-from rpiomega.health.doctor.finding import Finding
+from rpiomega.health.finding import Finding
 from rpiomega.node.board import Board
 from rpiomega.node.doctor import ports as board_ports
 from rpiomega.node.doctor import reach
@@ -16,7 +18,7 @@ from rpiomega.site.schema import Site
 
 
 def site(nodes=3, managers=3, swarm=True):
-    """Give a site of some nodes, the first ones managers."""
+    """Return a site whose first nodes are managers."""
     entries = {}
     for number in range(1, nodes + 1):
         roles = ["manager"] if number <= managers else ["worker"]
@@ -29,7 +31,7 @@ def site(nodes=3, managers=3, swarm=True):
 
 
 def healthy(name="n1", address="192.168.1.1"):
-    """Give the facts of a Pi 4 in order."""
+    """Return the facts of a healthy Pi 4."""
     return {
         "identity": {
             "hostname": name,
@@ -74,11 +76,11 @@ def healthy(name="n1", address="192.168.1.1"):
     }
 
 
-def test_a_board_in_order_has_no_findings():
-    assert evaluate.judge(site(), {"n1": healthy(), "n2": healthy("n2", "192.168.1.2")}) == []
+def test_a_healthy_board_has_no_findings():
+    assert evaluate.evaluate(site(), {"n1": healthy(), "n2": healthy("n2", "192.168.1.2")}) == []
 
 
-SICK = [
+FAULTS = [
     ("power throttled", 0x1, {"throttled": "error"}),
     ("power throttled", 0x50000, {"throttled": "warning"}),
     ("power celsius", 82.0, {"temperature": "warning"}),
@@ -127,24 +129,24 @@ SICK = [
 ]
 
 
-@pytest.mark.parametrize(("path", "value", "expected"), SICK, ids=[f"{path}={value}" for path, value, _ in SICK])
-def test_one_thing_wrong_gives_exactly_its_findings(path, value, expected):
+@pytest.mark.parametrize(("path", "value", "expected"), FAULTS, ids=[f"{path}={value}" for path, value, _ in FAULTS])
+def test_each_fault_causes_exactly_its_findings(path, value, expected):
     facts = {"n1": healthy(), "n2": healthy("n2", "192.168.1.2")}
     _set(facts["n1"], path, value)
-    found = evaluate.judge(site(), facts)
+    found = evaluate.evaluate(site(), facts)
     # What two nodes share is reported for both; here the first counts.
     names = {item.check: item.severity for item in found if item.node == "n1" or item.check == "clock-spread"}
     assert names == expected
     for item in found:
-        assert item.why and item.hint and "\n" not in item.what + item.why + item.hint
+        assert item.message and item.hint and "\n" not in item.message + item.hint
 
 
-def test_a_small_master_that_is_a_worker_already_is_not_to_become_one():
+def test_a_small_master_that_is_a_worker_suggests_move_master():
     facts = {name: healthy(name, f"192.168.1.{name[1]}") for name in ("n1", "n2")}
     facts["n1"]["boot"]["memory_mb"] = 425
-    (found,) = evaluate.judge(site(managers=0), facts)
-    assert "the master with 425 MB" in found.what
-    assert "role worker" not in found.hint
+    (found,) = evaluate.evaluate(site(managers=0), facts)
+    assert (found.node, found.check) == ("n1", "memory")
+    assert "rpiomega move-master" in found.hint
 
 
 @pytest.mark.parametrize(
@@ -157,7 +159,7 @@ def test_a_small_master_that_is_a_worker_already_is_not_to_become_one():
 )
 def test_the_hint_for_several_nodes_is_a_command_that_works(hint, printed):
     out = io.StringIO()
-    found = [Finding(name, "x", "error", "what", "why", hint.replace("n1", name)) for name in ("n1", "n2")]
+    found = [Finding(name, "x", "error", "message", hint.replace("n1", name)) for name in ("n1", "n2")]
     report.text(Console(file=out), found, 2, 1.0)
     assert f"hint: {printed}\n" in out.getvalue()
 
@@ -169,7 +171,7 @@ def test_the_hint_for_several_nodes_is_a_command_that_works(hint, printed):
 def test_a_home_network_inside_the_swarms_pool_is_reported_until_there_is_another(pools, warned):
     node = {"name": "n1", "address": "10.0.0.7", "roles": ["master", "manager"]}
     given = {"cluster": "test", "nodes": {"n1": node}, "swarm": {"default_addr_pool": pools}}
-    found = evaluate.judge(Site.model_validate(given), {"n1": healthy("n1", "10.0.0.7")})
+    found = evaluate.evaluate(Site.model_validate(given), {"n1": healthy("n1", "10.0.0.7")})
     assert ("subnet" in [one.check for one in found]) == warned
 
 
@@ -183,16 +185,15 @@ def _set(facts, path, value):
 def test_the_blocked_time_server_of_a_board_without_battery_is_named():
     facts = healthy()
     facts["clock"].update(synchronised=False, refused={"0.debian.pool.ntp.org": "no answer within 2 s"})
-    found = evaluate.judge(site(1, 1), {"n1": facts})
+    found = evaluate.evaluate(site(1, 1), {"n1": facts})
     assert [item.check for item in found] == ["clock-sync"]
-    assert "0.debian.pool.ntp.org: no answer" in found[0].what
+    assert "0.debian.pool.ntp.org: no answer" in found[0].message
 
 
-def test_throttling_word_names_now_and_since_boot():
+def test_the_throttling_mask_is_decoded():
     assert power.decode(0) == ([], [])
     assert power.decode(0x50005) == (["under-voltage", "throttled"], [])
-    assert power.decode(0xE0008) == (
-        ["soft temperature limit"], ["processor slowed by the firmware", "throttled"])  # fmt: skip
+    assert power.decode(0xE0008) == (["soft temperature limit"], ["CPU frequency capped", "throttled"])
 
 
 def needed(found):
@@ -200,7 +201,7 @@ def needed(found):
 
 
 def test_ports_follow_the_roles():
-    found = needed(ports.needs(site(4, 3)))
+    found = needed(ports.required_connections(site(4, 3)))
     assert {source for source, target, _, port in found if port == 4505} == {"n2", "n3", "n4"}
     assert {target for source, target, _, port in found if port == 2377 and source == "n4"} == {"n1", "n2", "n3"}
     assert not [1 for source, target, _, port in found if port == 2377 and target == "n4"]
@@ -210,8 +211,8 @@ def test_ports_follow_the_roles():
 
 
 def test_two_managers_mean_one_consul_server_and_no_swarm_means_no_swarm_ports():
-    assert ports.consul_servers(site(3, 2)) == ["n1"]
-    assert {need.port for need in ports.needs(site(3, 2, swarm=False))} == {4505, 4506, 8300, 8301}
+    assert site(3, 2).consul_servers == ["n1"]
+    assert {need.port for need in ports.required_connections(site(3, 2, swarm=False))} == {4505, 4506, 8300, 8301}
 
 
 BUSY = {"to": "n2", "address": "192.168.1.2", "protocol": "udp", "port": 7946, "busy": True, "sport": 4000}
@@ -220,18 +221,37 @@ FLOW = ["192.168.1.1", 4000, 7946]
 
 
 @pytest.mark.parametrize(
-    ("seen", "passed", "reason"),
+    ("seen", "passed", "kind"),
     [
         ([FLOW], [FLOW], ""),
-        ([FLOW], [], "firewall of n2"),
-        ([], [], "does not arrive"),
+        ([FLOW], [], "target_firewall"),
+        ([], [], "not_delivered"),
         ([FLOW], None, ""),  # no connection tracking: arrival is all that can be known
-        ([["192.168.1.9", 4000, 7946]], [], "does not arrive"),
+        ([["192.168.1.9", 4000, 7946]], [], "not_delivered"),
     ],
 )
-def test_a_busy_udp_port_is_judged_by_what_the_target_saw(seen, passed, reason):
-    said = ports.explain({**BUSY, "result": "silent"}, "n1", HoldResult(seen, passed), SENDER, SENDER)
-    assert (reason in said) if reason else said == ""
+def test_a_busy_udp_port_is_evaluated_from_the_targets_capture(seen, passed, kind):
+    probe = {**BUSY, "result": "silent"}
+    results = ports.PortResults({"n1": SENDER}, {"n1": [probe]}, {"n2": HoldResult(seen, passed)})
+    assert results.blocked("n1", probe) == kind
+    assert [finding.node for finding in ports.evaluate(results)] == (["n1"] if kind else [])
+
+
+@pytest.mark.parametrize(
+    ("result", "kind", "command"),
+    [
+        ("refused", "rejected", "on n2: sudo ufw allow 7946/tcp"),
+        ("silent", "dropped", "on n2: sudo ufw allow 7946/tcp"),
+        (os.strerror(errno.EPERM), "source_firewall", "iptables -S OUTPUT"),
+        (os.strerror(errno.EHOSTUNREACH), "error", "ping 192.168.1.2"),
+    ],
+)
+def test_a_blocked_port_has_the_hint_for_its_cause(result, kind, command):
+    probe = {**BUSY, "protocol": "tcp", "result": result}
+    results = ports.PortResults({"n1": SENDER}, {"n1": [probe]})
+    (finding,) = ports.evaluate(results)
+    assert results.blocked("n1", probe) == kind
+    assert command in finding.hint
 
 
 def test_connection_tracking_table_is_read_in_original_direction():
@@ -263,8 +283,8 @@ def test_package_sources_of_both_formats_are_found(tmp_path):
     ]
 
 
-def test_judging_leaves_the_facts_alone():
+def test_evaluation_does_not_change_the_facts():
     facts = {"n1": healthy()}
     before = copy.deepcopy(facts)
-    evaluate.judge(site(1, 1), facts)
+    evaluate.evaluate(site(1, 1), facts)
     assert facts == before

@@ -11,7 +11,7 @@ from rpiomega.actions import reset, shutdown
 from rpiomega.actions.waves import Seen, order
 from rpiomega.commands import cli
 from rpiomega.errors import NodeError
-from rpiomega.health.status.view import Entry, Picture, Quorum
+from rpiomega.health.status.view import ClusterView, NodeEntry, Quorum
 from rpiomega.node.steps.cluster import ClusterStatus, Consul, Member, Swarm, SwarmNode
 from rpiomega.node.steps.reset import ResetResult
 from rpiomega.remote import reach
@@ -59,8 +59,8 @@ def test_the_leader_is_found_by_its_node_id():
 
 def picture(up=3, total=3):
     names = ["m", "a", "b"]
-    seen = Picture(None, {}, {}, swarm=Quorum(total, up), consul=Quorum(total, up))
-    seen.swarm_nodes = [Entry(name=n, manager=True, reachable=names.index(n) < up) for n in names]
+    seen = ClusterView(None, {}, {}, swarm=Quorum(total, up), consul=Quorum(total, up))
+    seen.swarm_nodes = [NodeEntry(name=n, manager=True, reachable=names.index(n) < up) for n in names]
     seen.members = {n: Member("alive" if names.index(n) < up else "failed", server=True) for n in names}
     return seen
 

@@ -100,10 +100,10 @@ def test_an_interrupted_check_reports_no_findings(start, tmp_path, command, summ
     stdout, stderr = process.communicate(timeout=40)
     assert process.returncode == 130, stderr
     assert summary in stdout
-    assert "minion" not in stdout and "nothing found" not in stdout
+    assert "minion" not in stdout and "no problems" not in stdout
 
 
 def test_a_board_without_python_was_never_bootstrapped(start):
     stdout, stderr = start("status", CODE="92").communicate(timeout=120)
-    assert "these boards have no cluster yet: m, a" in stdout, stderr
+    assert "hint: rpiomega bootstrap\n" in stdout, stderr
     assert stdout.count("hint: ") == 1

@@ -10,7 +10,6 @@ from pydantic import ValidationError
 from site_problems import kinds, on_master
 
 from omega.site import nodes as site_nodes
-from rpiomega.health.doctor import ports
 from rpiomega.site import checks, load, reference
 from rpiomega.site.describe import describe
 from rpiomega.site.schema import Site
@@ -88,7 +87,7 @@ def test_both_sides_choose_the_same_consul_servers(tmp_path, managers, master):
     nodes = {f"pi{n}": {"address": f"192.168.1.{10 + n}", "roles": roles[n]} for n in range(6)}
     site = {"cluster": "omega", "nodes": nodes}
     (tmp_path / "site.sls").write_text(yaml.safe_dump({"rpiomega": site}))
-    assert ports.consul_servers(load(tmp_path / "site.sls")) == site_nodes.consul_servers(site)
+    assert load(tmp_path / "site.sls").consul_servers == site_nodes.consul_servers(site)
 
 
 @pytest.mark.parametrize(

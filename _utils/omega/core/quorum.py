@@ -8,6 +8,9 @@ Understandable Consensus Algorithm", sections 5.2 and 6).
 
 from __future__ import annotations
 
+# Three Consul servers tolerate one failure; more would slow down Raft on SD cards.
+CONSUL_SERVERS = 3
+
 
 def majority(voters: int) -> int:
     """Return the number of voters that must be available in a cluster of `voters`."""
@@ -22,3 +25,15 @@ def has_quorum(available: int, voters: int) -> bool:
 def failure_tolerance(available: int, voters: int) -> int:
     """Return how many more voters can fail before the quorum is lost; negative if it is lost already."""
     return available - majority(voters)
+
+
+def consul_servers(master: str | None, managers: list[str]) -> list[str]:
+    """Return the names of the nodes that are Consul's voters.
+
+    With fewer than three managers, the master is the only server. Otherwise the servers are the master and the first
+    two other managers.
+    """
+    first = [master] if master else []
+    if len(managers) < CONSUL_SERVERS:
+        return first
+    return (first + [name for name in managers if name != master])[:CONSUL_SERVERS]

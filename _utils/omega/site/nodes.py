@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from typing import Any
 
+from omega.core import quorum
+
 # Minions do not get the schema, because Salt syncs only Python files. A test compares these two values with it.
 DEFAULT_ROLES = ["worker"]
 NAME_PATTERN = r"[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?"
-# Three Consul servers tolerate one failure; more would slow down Raft on SD cards.
-SERVERS = 3
 
 
 def nodes(site: dict[str, Any]) -> dict[str, dict[str, Any]]:
@@ -33,16 +33,8 @@ def master(site: dict[str, Any]) -> str | None:
 
 
 def consul_servers(site: dict[str, Any]) -> list[str]:
-    """Return the names of the Consul servers.
-
-    With fewer than three managers, the master is the only server. Otherwise the servers are the master and the
-    first two other managers in the site file.
-    """
-    first = with_role(site, "master")[:1]
-    managers = with_role(site, "manager")
-    if len(managers) < SERVERS:
-        return first
-    return (first + [name for name in managers if name not in first])[:SERVERS]
+    """Return the names of the Consul servers."""
+    return quorum.consul_servers(master(site), with_role(site, "manager"))
 
 
 def address(site: dict[str, Any], name: str) -> str:

@@ -7,7 +7,7 @@ from typing import Any
 from rpiomega.backup import runs, snapshots
 from rpiomega.errors import NodeError
 from rpiomega.health.doctor.backup import check
-from rpiomega.health.doctor.finding import Finding, ordered
+from rpiomega.health.finding import Finding, ordered
 from rpiomega.node.backup import BackupState
 from rpiomega.node.steps.backup import ReadBackupState
 from rpiomega.remote.bulk import Bulk, Row
@@ -45,10 +45,7 @@ def status(session: Session, names: list[str]) -> tuple[dict[str, BackupState], 
     """Return the backup state of each reachable node, and the findings, the most severe first."""
     session.require_backups()
     states, errors = read_states(session, names)
-    findings = [
-        Finding(name, "reach", "error", error.cause, "the state of its backups is unknown", error.hint)
-        for name, error in errors.items()
-    ]
+    findings = [Finding(name, "unreachable", "error", error.cause, error.hint) for name, error in errors.items()]
     for name, state in states.items():
         findings += check(name, state, session.site)
     return states, ordered(findings)

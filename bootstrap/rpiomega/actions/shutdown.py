@@ -9,7 +9,7 @@ from __future__ import annotations
 from omega.core.polling import NotYet, TimedOut, until
 from rpiomega.actions.waves import Seen, Turns, look, order
 from rpiomega.errors import ChecksFailed, NodeError, Refused
-from rpiomega.health.status.view import Picture, Quorum, compose
+from rpiomega.health.status.view import ClusterView, Quorum, compose
 from rpiomega.remote.bulk import Bulk, Row
 from rpiomega.remote.report import count
 from rpiomega.remote.session import Session
@@ -53,7 +53,7 @@ def shutdown(session: Session, names: list[str] | None, force: bool) -> None:
         raise ChecksFailed
 
 
-def refusal(seen: Picture, names: list[str]) -> str:
+def refusal(seen: ClusterView, names: list[str]) -> str:
     """Return which quorum would be lost without the nodes `names`, "" if none."""
     voters = [node.name for node in seen.swarm_nodes if node.manager and node.reachable]
     servers = [name for name, member in seen.members.items() if member.server and member.state == "alive"]
@@ -65,9 +65,9 @@ def refusal(seen: Picture, names: list[str]) -> str:
 
 
 def _lost(quorum: Quorum, leaving: int) -> str:
-    if not leaving or quorum.to_lose >= leaving:
+    if not leaving or quorum.failure_tolerance >= leaving:
         return ""
-    if not quorum.holds:
+    if not quorum.is_met:
         return "has no quorum even now"
     left = quorum.up - leaving
     return f"would lose its quorum: {left} of {quorum.total} voters would be left, {quorum.needed} are needed"

@@ -18,7 +18,6 @@ from omega.core.rfc3339 import seconds
 from omega.core.undo.look import STACKS
 from rpiomega.backup.reading import Reader
 from rpiomega.errors import NodeError
-from rpiomega.health.doctor.ports import consul_servers
 from rpiomega.node.steps.master_restore import MasterFile, MasterRestore
 from rpiomega.remote.node import Node
 from rpiomega.remote.ssh import Remote, SshError, shell
@@ -201,7 +200,7 @@ def parsed(text: str, where: str) -> Site:
 
 def alone(site: Site) -> bool:
     """Return whether the master is Consul's only server: a new one has to start Consul again, no other has its data."""
-    return consul_servers(site) == [site.master.name]
+    return site.consul_servers == [site.master.name]
 
 
 def for_site(site: Site, files: list[MasterFile]) -> list[MasterFile]:

@@ -11,8 +11,7 @@ from rich.table import Table
 from rich.text import Text
 
 from rpiomega.backup.sizes import StoredSize
-from rpiomega.health.doctor.finding import Finding
-from rpiomega.health.doctor.report import STYLES
+from rpiomega.health.finding import Finding, print_findings
 from rpiomega.health.status.render import backup_cells
 from rpiomega.node.backup import BackupState
 from rpiomega.remote.report import count, printable, size
@@ -63,11 +62,7 @@ def status(
             out.print(f"{name}: {line}", markup=False, highlight=False, soft_wrap=True)
     if sizes and facts:
         _print_sizes(out, sizes)
-    for found_one in findings:
-        style = STYLES[found_one.severity]
-        out.print(f"[{style}]{found_one.severity}[/] [bold]{found_one.node}[/]: ", end="", highlight=False)
-        out.print(printable(f"{found_one.what}; {found_one.why}"), markup=False, highlight=False, soft_wrap=True)
-        out.print(printable(f"  hint: {found_one.hint}"), markup=False, highlight=False, soft_wrap=True)
+    print_findings(out, findings)
 
 
 def _print_sizes(out: Console, sizes: dict[str, StoredSize]) -> None:

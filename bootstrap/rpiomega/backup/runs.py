@@ -9,7 +9,7 @@ from __future__ import annotations
 from typing import Any
 
 from rpiomega.errors import NodeError
-from rpiomega.health.doctor.backup import failure, next_proof, next_step
+from rpiomega.health.doctor.backup import backup_hint, drill_hint, failure_cause
 from rpiomega.node.backup import UNITS
 from rpiomega.node.steps.backup import BackupFollow, BackupFollowResult, BackupStart
 from rpiomega.remote.bulk import Row
@@ -45,5 +45,5 @@ def judge(name: str, what: str, ended: BackupFollowResult) -> None:
         said = ended.journal or "its journal is empty"
         raise NodeError(printable(f"{unit} ended ({how}) without a result: {said}"), look, what)
     if not result.get("ok"):
-        hint = next_proof(name, result) if what == "drill" else next_step(result) or look
-        raise NodeError(printable(failure(result)), printable(hint), what)
+        hint = drill_hint(name, result) if what == "drill" else backup_hint(result) or look
+        raise NodeError(printable(failure_cause(result)), printable(hint), what)

@@ -23,7 +23,7 @@ from rpiomega.remote.session import Session
 def doctor(session: Session, nodes: tuple[str, ...], fix: bool, strict: bool) -> None:
     """Diagnose hardware, network and software problems.
 
-    Examines all nodes, or those named, and prints each problem with its effect and a hint. Changes nothing without
+    Examines all nodes, or those named, and prints each problem with a hint. Changes nothing without
     --fix. Exits with 1 if it finds an error or cannot examine a node.
     """
     started = time.monotonic()

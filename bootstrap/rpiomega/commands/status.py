@@ -8,8 +8,9 @@ import click
 
 from rpiomega.commands import options
 from rpiomega.errors import ChecksFailed
-from rpiomega.health.doctor.finding import Finding
-from rpiomega.health.status import evaluate, render
+from rpiomega.health.finding import Finding
+from rpiomega.health.status import render
+from rpiomega.health.status.evaluate import evaluate
 from rpiomega.health.status.gather import gather
 from rpiomega.remote import report
 from rpiomega.remote.session import Session
@@ -41,7 +42,7 @@ def status(session: Session, nodes: tuple[str, ...], watch: bool) -> None:
 
 def _show(session: Session, names: list[str], watch: bool) -> list[Finding]:
     cluster = gather(session, names, show_progress=not watch)
-    findings = evaluate.judge(cluster)
+    findings = evaluate(cluster)
     if session.as_json:
         click.echo(render.as_json(cluster, findings))
         return findings

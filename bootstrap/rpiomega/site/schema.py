@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from pydantic import Field
 
+from omega.core import quorum
 from rpiomega.site.backup import Backup
 from rpiomega.site.board import Network, Node, System, Users
 from rpiomega.site.maintenance import Cache, Journal, Time, Upgrades
@@ -47,3 +48,8 @@ class Site(Section):
     def managers(self) -> list[Node]:
         """Return the swarm managers in file order."""
         return [node for node in self.nodes.values() if "manager" in node.roles]
+
+    @property
+    def consul_servers(self) -> list[str]:
+        """Return the names of the Consul servers."""
+        return quorum.consul_servers(self.master.name, [node.name for node in self.managers])

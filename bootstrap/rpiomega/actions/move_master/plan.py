@@ -5,7 +5,6 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 
 from rpiomega.errors import NodeError
-from rpiomega.health.doctor.ports import consul_servers
 from rpiomega.node.steps.membership import Membership
 from rpiomega.site import Site
 from rpiomega.site.document import TOP, Document
@@ -71,13 +70,13 @@ def refuse_more(before: Site, site: Site) -> None:
     if more:
         cause = f"the site file changes more than the role master: {', '.join(more)}"
         raise NodeError(cause, f"give that role to {old} again, apply the other change, then move the master")
-    wanted, servers = set(consul_servers(site)), set(consul_servers(before))
+    wanted, servers = set(site.consul_servers), set(before.consul_servers)
     if wanted == servers:
         return
     if len(site.managers) < 3:
         cause = f"with fewer than three managers {old} is Consul's only server, and its data would not come along"
         raise NodeError(cause, "make three nodes managers first (docs/operations.md, Change a role)")
-    able = [name for name in servers if set(consul_servers(_with_master(site, name))) == servers and name != old]
+    able = [name for name in servers if set(_with_master(site, name).consul_servers) == servers and name != old]
     cause = f"with the master on {new} Consul's servers would be {', '.join(sorted(wanted))}"
     raise NodeError(
         cause, f"choose {' or '.join(sorted(able)) or 'a server of Consul'}: its servers stay the same then"

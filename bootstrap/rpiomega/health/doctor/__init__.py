@@ -1,1 +1,1 @@
-"""`rpiomega doctor`: facts are read on the boards (`rpiomega.node.doctor`), judged here, each with its hint."""
+"""`rpiomega doctor`: evaluate the facts that `rpiomega.node.doctor` gathers on each board."""

@@ -1,198 +1,186 @@
-"""Findings about the backups of one node: whether they are made, recent, and proven by a drill. Pure."""
+"""Findings about the backups of one node: whether they run, are recent, and have passed a restore drill."""
 
 from __future__ import annotations
 
 import time
 from collections.abc import Iterator
-from dataclasses import replace
 from typing import Any
 
 from omega.core.errors import steps
-from rpiomega.health.doctor.finding import Finding
+from rpiomega.health.finding import Finding, apply_hint
 from rpiomega.node import schema
 from rpiomega.node.backup import BackupState
-from rpiomega.remote.report import age, printable
+from rpiomega.remote.report import age
 from rpiomega.site import Site
 
 HOUR, DAY = 3600, 86400
-# Days between two drills; a proof that is older than two of them is a finding.
-PERIODS = {"weekly": 7, "monthly": 31}
-APPLY = "on the master: sudo salt '{name}' state.apply"
+MAX_CLOCK_SKEW = HOUR  # a time stamp further in the future is an error
+DRILL_INTERVALS = {"weekly": 7 * DAY, "monthly": 31 * DAY}
+BACKUP_TIMER = "rpiomega-backup.timer"
+DRILL_TIMER = "rpiomega-backup-drill.timer"
+FORGET_TIMER = "rpiomega-backup-forget.timer"
+# Timer -> what happens without it.
 TIMERS = {
-    "rpiomega-backup.timer": "no backup is made unless you start one",
-    "rpiomega-backup-drill.timer": "nothing shows that the backups can be restored",
-    "rpiomega-backup-forget.timer": "old snapshots are kept for ever, and cost money",
+    BACKUP_TIMER: "no scheduled backups run",
+    DRILL_TIMER: "no scheduled restore drills run",
+    FORGET_TIMER: "old snapshots are never deleted",
 }
 
 
-def examined(found: dict[str, Any]) -> BackupState | None:
-    """Return the doctor's facts about a node's backups, None if there are none; an error of its reader is `problem`."""
-    if "error" in found:
-        return BackupState(problem=found["error"])
-    values = {key: value for key, value in found.items() if key != "seconds"}
+def decode_facts(facts: dict[str, Any]) -> BackupState | None:
+    """Return the backup state in the doctor's facts, or None if there is none. A read error becomes its `problem`."""
+    if "error" in facts:
+        return BackupState(problem=facts["error"])
+    values = {key: value for key, value in facts.items() if key != "seconds"}
     return schema.decode(BackupState, values, "backup") if values else None
 
 
 def check(name: str, facts: BackupState | None, site: Site) -> Iterator[Finding]:
-    """Yield what is wrong with the backups of a node, in lines that any terminal can print.
+    """Yield the findings about a node's backups.
 
-    :param facts: None if the node was not asked
+    :param facts: None if the node was not queried
     """
-    for one in _all(name, facts, site):
-        yield replace(one, what=printable(one.what), hint=printable(one.hint))
-
-
-def _all(name: str, facts: BackupState | None, site: Site) -> Iterator[Finding]:
     if not site.backup.bucket or not facts:
         return
     if facts.problem:
-        hint = f"on {name}: delete the file if it is damaged, then from here: rpiomega backup now {name}"
-        why = "what cannot be read is not known to be saved"
-        yield Finding(name, "backup", "error", f"the state of its backups cannot be read: {facts.problem}", why, hint)
+        hint = f"if the file is damaged, delete it on {name}; then rpiomega backup now {name}"
+        yield Finding(name, "backup", "error", f"cannot read the backup state: {facts.problem}", hint)
         return
     if not facts.configured:
-        what, why = "backups are not set up on this node", "nothing of it is saved"
-        yield Finding(name, "backup", "error", what, why, APPLY.format(name=name))
+        yield Finding(name, "backup", "error", "backups are not set up on this node", apply_hint(name))
         return
     yield from _timers(name, facts, site)
-    yield from _saved(name, facts, site)
-    yield from _modes(name, facts)
+    yield from _last_backup(name, facts, site)
+    yield from _mode_warnings(name, facts)
     yield from _skipped(name, facts)
-    yield from _proven(name, facts, site)
-    yield from _kit(name, facts)
-    if name == site.master.name:  # a former master keeps the file of its last run
-        yield from _forgotten(name, facts)
+    yield from _last_drill(name, facts, site)
+    yield from _recovery_kit(name, facts)
+    if name == site.master.name:  # a former master still has the result of its last run
+        yield from _retention(name, facts)
+
+
+def failure_cause(result: dict[str, Any]) -> str:
+    """Return in one line why a backup or drill failed: its own cause, or those of its failed groups or checks."""
+    parts = [*result.get("groups", []), *result.get("checks", [])]
+    causes = [f"{part['name']}: {part.get('cause', '')}" for part in parts if not part.get("ok")]
+    return result.get("cause") or "; ".join(causes) or "unknown cause"
+
+
+def backup_hint(result: dict[str, Any]) -> str:
+    """Return the hint of a failed backup: its own, or those of its failed groups. Empty if there is none."""
+    hints = (group.get("hint", "") for group in result.get("groups", []) if not group.get("ok"))
+    return result.get("hint") or steps(hints, "rpiomega backup status")
+
+
+def drill_hint(name: str, result: dict[str, Any]) -> str:
+    """Return the hints of a drill's failed checks; by default, to repeat the backup and the drill."""
+    repeat = f"rpiomega backup now {name}, then rpiomega backup drill {name}"
+    repeat += "; if it fails again: docs/backup.md, When a drill fails"
+    hints = (item.get("hint") or repeat for item in result.get("checks") or [] if not item.get("ok"))
+    return steps(hints, "rpiomega backup status --json") or repeat
 
 
 def _timers(name: str, facts: BackupState, site: Site) -> Iterator[Finding]:
-    for timer, why in TIMERS.items():
-        if "forget" in timer and name != site.master.name or "drill" in timer and not period(site):
+    required = [BACKUP_TIMER]
+    if site.backup.drill.every in DRILL_INTERVALS:
+        required.append(DRILL_TIMER)
+    if name == site.master.name:
+        required.append(FORGET_TIMER)
+    for timer in required:
+        unit = facts.units.get(timer)
+        if not unit or unit["active"] == "active":
             continue
-        seen = facts.units.get(timer)
-        if not seen or seen["active"] == "active":
-            continue
-        there = seen["load"] != "not-found"
-        hint = f"on {name}: sudo systemctl enable --now {timer}" if there else APPLY.format(name=name)
-        what = f"{timer} is {seen['active'] if there else 'not installed'}"
-        yield Finding(name, "backup-timer", "error", what, why, hint)
+        if unit["load"] == "not-found":
+            state, hint = "not installed", apply_hint(name)
+        else:
+            state, hint = unit["active"], f"on {name}: sudo systemctl enable --now {timer}"
+        yield Finding(name, "backup-timer", "error", f"{timer} is {state}: {TIMERS[timer]}", hint)
 
 
-def _saved(name: str, facts: BackupState, site: Site) -> Iterator[Finding]:
-    last, success = facts.state.get("last") or {}, facts.state.get("success") or 0
+def _last_backup(name: str, facts: BackupState, site: Site) -> Iterator[Finding]:
+    last, succeeded_at = facts.state.get("last") or {}, facts.state.get("success") or 0
     failed = bool(last) and not last.get("ok")
-    again = f"rpiomega backup now {name}"
-    cause = failure(last)
-    hint = f"{next_step(last)}; then {again}" if failed and next_step(last) else again
-    seconds = facts.now - success if success else 0
-    if seconds < -HOUR:
-        yield _future(name, "backup-age", "the newest backup", success, again)
+    command = f"rpiomega backup now {name}"
+    hint = f"{backup_hint(last)}; then {command}" if failed and backup_hint(last) else command
+    seconds = facts.now - succeeded_at if succeeded_at else 0
+    if seconds < -MAX_CLOCK_SKEW:
+        yield _future_date(name, "backup-age", "the last backup", succeeded_at, command)
         return
-    late = bool(success) and seconds > site.backup.max_age * HOUR
-    if success and not late:
+    last_success = f"the last successful backup is {age(seconds)} old" if succeeded_at else "never backed up"
+    if succeeded_at and seconds <= site.backup.max_age * HOUR:
         if failed:
-            what = f"the last backup failed: {cause}"
-            why = f"the newest good one is {age(seconds)} old; it becomes an error after {site.backup.max_age} h"
-            yield Finding(name, "backup-failed", "warning", what, why, hint)
+            message = f"the last backup failed: {failure_cause(last)}; {last_success}"
+            yield Finding(name, "backup-failed", "warning", message, hint)
         return
     if facts.running == "backup" and not failed:
-        what = "the first backup is running" if not success else f"the last good backup is {age(seconds)} old"
-        yield Finding(name, "backup-running", "note", what, "a new one is being made", f"{again} shows how far it is")
+        message = f"a backup is running; {last_success}" if succeeded_at else "the first backup is running"
+        yield Finding(name, "backup-running", "note", message, f"{command} (shows its progress)")
         return
-    what = f"the last good backup is {age(seconds)} old" if success else "never backed up"
-    why = f"what was written since is lost with the card (at most {site.backup.max_age} h are allowed: backup.max_age)"
-    why = why if success else "all that is on it is lost with its card"
-    what = f"{what}; the last run failed: {cause}" if failed else what
-    yield Finding(name, "backup-age" if success else "backup-never", "error", what, why, hint)
+    message = f"{last_success} (backup.max_age is {site.backup.max_age} h)" if succeeded_at else last_success
+    if failed:
+        message += f"; the last run failed: {failure_cause(last)}"
+    yield Finding(name, "backup-age" if succeeded_at else "backup-never", "error", message, hint)
 
 
-def _modes(name: str, facts: BackupState) -> Iterator[Finding]:
+def _mode_warnings(name: str, facts: BackupState) -> Iterator[Finding]:
+    hint = f"correct its backup mode (docs/backup.md) or start the service; then rpiomega backup now {name}"
     for group in (facts.state.get("last") or {}).get("groups") or []:
-        for text in group.get("warnings") or []:
-            why = "its data may not fit together, or lack what was written meanwhile"
-            hint = f"correct its mode (docs/backup.md), or start the service; then rpiomega backup now {name}"
-            yield Finding(name, "backup-mode", "warning", f"{group['name']}: {text}", why, hint)
+        for warning in group.get("warnings") or []:
+            yield Finding(name, "backup-mode", "warning", f"{group['name']} may be inconsistent: {warning}", hint)
 
 
 def _skipped(name: str, facts: BackupState) -> Iterator[Finding]:
-    """Yield a finding for data that the last run left out although the owner has not said so: these have a hint."""
-    for one in (facts.state.get("last") or {}).get("skipped") or []:
-        if one.get("hint"):
-            what, why = f"{one['name']} is not saved: {one['why']}", "no restore can bring it back"
-            yield Finding(name, "backup-skipped", "warning", what, why, one["hint"])
+    """Yield a finding for data that the last backup skipped. Data that the owner excluded has no hint."""
+    for item in (facts.state.get("last") or {}).get("skipped") or []:
+        if item.get("hint"):
+            message = f"{item['name']} is not backed up: {item['why']}"
+            yield Finding(name, "backup-skipped", "warning", message, item["hint"])
 
 
-def _future(name: str, check: str, what: str, seconds: float, again: str) -> Finding:
-    date = time.strftime("%Y-%m-%d %H:%M", time.localtime(seconds))
-    why = "the node's clock was or is wrong, and until then nothing would be reported as too old"
-    return Finding(
-        name, check, "error", f"{what} is dated in the future ({date})", why, f"rpiomega doctor {name}, then {again}"
-    )
+def _future_date(name: str, check: str, subject: str, timestamp: float, command: str) -> Finding:
+    """Return the error for a time stamp in the future, which would hide that later backups or drills are overdue."""
+    date = time.strftime("%Y-%m-%d %H:%M", time.localtime(timestamp))
+    message = f"{subject} is dated in the future ({date}): the clock is or was wrong"
+    return Finding(name, check, "error", message, f"rpiomega doctor {name}, then {command}")
 
 
-def failure(last: dict[str, Any]) -> str:
-    """Return in one line why a backup or a drill failed: its own cause, else those of its groups or checks."""
-    parts = [*last.get("groups", []), *last.get("checks", [])]
-    causes = [f"{one['name']}: {one.get('cause', '')}" for one in parts if not one.get("ok")]
-    return last.get("cause") or "; ".join(causes) or "no cause is known"
-
-
-def next_step(last: dict[str, Any]) -> str:
-    """Return what to do about a run that failed, as the run itself says: for all of it, else for its groups."""
-    groups = (group.get("hint", "") for group in last.get("groups", []) if not group.get("ok"))
-    return last.get("hint") or steps(groups, "rpiomega backup status")
-
-
-def next_proof(name: str, drill: dict[str, Any]) -> str:
-    """Return what to do about a drill that failed on a node: what its checks say, else a new backup and drill."""
-    again = f"rpiomega backup now {name}, then rpiomega backup drill {name}"
-    again += "; if it fails again: docs/backup.md, When a drill fails"
-    checks = (one.get("hint") or again for one in drill.get("checks") or [] if not one.get("ok"))
-    return steps(checks, "rpiomega backup status --json") or again
-
-
-def period(site: Site) -> int:
-    """Return the days between two drills, 0 if they are off."""
-    return PERIODS.get(site.backup.drill.every, 0)
-
-
-def _proven(name: str, facts: BackupState, site: Site) -> Iterator[Finding]:
-    state, days = facts.state, period(site)
-    drill, proven = state.get("drill") or {}, state.get("proven")
-    again = f"rpiomega backup drill {name}"
+def _last_drill(name: str, facts: BackupState, site: Site) -> Iterator[Finding]:
+    drill, passed_at = facts.state.get("drill") or {}, facts.state.get("proven")
+    interval = DRILL_INTERVALS.get(site.backup.drill.every)
+    command = f"rpiomega backup drill {name}"
     if drill and not drill.get("ok"):
-        what, why = f"the last drill failed: {failure(drill)}", "a restore from these backups may fail too"
-        yield Finding(name, "drill-failed", "error", what, why, next_proof(name, drill))
-    elif proven and facts.now - proven < -HOUR:
-        yield _future(name, "drill-age", "the last proof", proven, again)
-    elif state.get("success") and days and not proven:
-        why = "nobody knows whether a backup that was never restored is usable"
-        yield Finding(name, "drill-never", "warning", "never proven by a drill", why, again)
-    elif days and proven and facts.now - proven > 2 * days * DAY:
-        what = f"the last proof is {age(facts.now - proven)} old, drills are {site.backup.drill.every}"
-        yield Finding(name, "drill-age", "warning", what, "what was saved since was never restored", again)
+        message = f"the last restore drill failed: {failure_cause(drill)}"
+        yield Finding(name, "drill-failed", "error", message, drill_hint(name, drill))
+    elif passed_at and facts.now - passed_at < -MAX_CLOCK_SKEW:
+        yield _future_date(name, "drill-age", "the last restore drill", passed_at, command)
+    elif interval and not passed_at and facts.state.get("success"):
+        yield Finding(name, "drill-never", "warning", "no restore drill has tested the backups yet", command)
+    elif interval and passed_at and facts.now - passed_at > 2 * interval:
+        message = (
+            f"the last restore drill is {age(facts.now - passed_at)} old; drills should run {site.backup.drill.every}"
+        )
+        yield Finding(name, "drill-age", "warning", message, command)
 
 
-def _forgotten(name: str, facts: BackupState) -> Iterator[Finding]:
-    """Yield a finding for each node whose old snapshots the master could not forget: nobody reads that job's log."""
-    nodes = facts.upkeep.get("nodes") or {}
-    for node, found in nodes.items():
-        if not found.get("ok"):
-            what = f"old snapshots of {node} are not forgotten: {found.get('cause') or 'no cause is known'}"
-            hint = found.get("hint") or f"on {name}: sudo journalctl -u rpiomega-backup-forget"
-            yield Finding(name, "backup-forget", "warning", what, "they are kept for ever, and cost money", hint)
+def _retention(name: str, facts: BackupState) -> Iterator[Finding]:
+    """Yield a finding for each node whose old snapshots the master's weekly job could not delete."""
+    for node, result in (facts.upkeep.get("nodes") or {}).items():
+        if not result.get("ok"):
+            message = f"cannot delete old snapshots of {node}: {result.get('cause') or 'unknown cause'}"
+            hint = result.get("hint") or f"on {name}: sudo journalctl -u rpiomega-backup-forget"
+            yield Finding(name, "backup-forget", "warning", message, hint)
 
 
-def _kit(name: str, facts: BackupState) -> Iterator[Finding]:
+def _recovery_kit(name: str, facts: BackupState) -> Iterator[Finding]:
     kit = facts.kit
     if kit is None:
         return
     hint = "rpiomega backup kit, print it, then: rpiomega backup kit --check FILE"
     if kit.problem:
-        why = "nodes without their key are not saved, and no kit can be made"
-        yield Finding(name, "backup-kit", "error", kit.problem, why, "rpiomega backup init")
+        yield Finding(name, "backup-kit", "error", kit.problem, "rpiomega backup init")
     elif not kit.checked:
-        why = "without it, the backups are lost together with the master"
-        yield Finding(name, "backup-kit", "warning", "the recovery kit was never checked", why, hint)
+        message = "the recovery kit was never checked; without it, losing the master loses the backups"
+        yield Finding(name, "backup-kit", "warning", message, hint)
     elif kit.stale:
-        what = "the recovery kit is stale: what it shows has changed since it was checked"
-        yield Finding(name, "backup-kit", "warning", what, "the printed one may not open all backups", hint)
+        message = "the recovery kit is out of date and may not open all backups"
+        yield Finding(name, "backup-kit", "warning", message, hint)

@@ -1,127 +1,81 @@
-"""Findings from a comparison of the nodes: names, identities, clocks and swarms."""
+"""Findings from comparing the nodes: hostnames, identities, clocks and swarms."""
 
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from typing import Any
 
-from rpiomega.health.doctor.finding import Finding
-from rpiomega.site import Site
+from rpiomega.health.finding import Finding
 
-SPREAD = 2.0  # seconds between two clocks
+CLOCK_SPREAD_WARNING, CLOCK_SPREAD_ERROR = 2.0, 60.0  # seconds between two nodes' clocks
 
-
-def check(site: Site, facts: dict[str, dict[str, Any]]) -> Iterator[Finding]:
-    """Judge all examined nodes together; `facts` is node -> its facts."""
-    yield from _names(facts)
-    yield from _same(
-        facts,
-        "machine-id",
-        lambda found: {"": found["identity"]["machine_id"]},
-        "DHCP, logs and network addresses derived from it mix the nodes up",
-    )
-    yield from _same(
-        facts,
-        "host-key",
-        lambda found: found["identity"]["host_keys"],
-        "a person with one of the cards can pose as the other node",
-    )
-    yield from _clocks(facts)
-    yield from _swarms(facts)
+FactsByNode = dict[str, dict[str, Any]]
 
 
-def _names(facts: dict[str, dict[str, Any]]) -> Iterator[Finding]:
-    held = defaultdict(list)
-    for node, found in facts.items():
-        held[found["identity"]["hostname"]].append(node)
-        name, written = found["identity"]["hostname"], found["identity"]["written"]
-        if name != node:
-            yield Finding(
-                node,
-                "hostname",
-                "error",
-                f"is called {name}",
-                "swarm, Consul and Salt know the nodes by their names",
-                f"rpiomega bootstrap {node}",
-            )
-        elif written != node:
-            yield Finding(
-                node,
-                "hostname",
-                "error",
-                f"/etc/hostname says {written or 'nothing'}",
-                "the next boot brings that name back",
-                f"rpiomega bootstrap {node}",
-            )
-    for name, nodes in held.items():
-        if len(nodes) > 1:
-            for node in nodes:
-                others = ", ".join(other for other in nodes if other != node)
-                yield Finding(
-                    node,
-                    "unique-name",
-                    "error",
-                    f"has the name {name}, as {others}",
-                    "joins fail in silence when two nodes have one name",
-                    f"rpiomega bootstrap {node}",
-                )
+def check(facts: FactsByNode) -> Iterator[Finding]:
+    """Yield the findings that need the facts of all examined nodes."""
+    yield from _hostnames(facts)
+    yield from _unique(facts, "machine-id", {node: [facts[node]["identity"]["machine_id"]] for node in facts})
+    yield from _unique(facts, "host-key", {node: [*facts[node]["identity"]["host_keys"].values()] for node in facts})
+    yield from _clock_spread(facts)
+    yield from _split_swarm(facts)
 
 
-def _same(
-    facts: dict[str, dict[str, Any]], check: str, values: Callable[[dict[str, Any]], dict[str, str]], why: str
-) -> Iterator[Finding]:
-    held = defaultdict(set)
-    for node, found in facts.items():
-        for value in filter(None, values(found).values()):
-            held[value].add(node)
-    # Three keys shared by the same nodes are one cloned card.
-    groups = {frozenset(nodes) for nodes in held.values() if len(nodes) > 1}
-    for nodes in groups:
-        for node in nodes:
-            others = ", ".join(sorted(nodes - {node}))
-            yield Finding(
-                node, check, "error", f"has the same {check} as {others}", why, _clone_hint(node, facts[node])
-            )
-    for node, found in facts.items():
-        if not any(values(found).values()):
-            yield Finding(node, check, "error", f"has no {check}", why, f"rpiomega bootstrap {node}")
+def _hostnames(facts: FactsByNode) -> Iterator[Finding]:
+    hostnames = {node: facts[node]["identity"]["hostname"] for node in facts}
+    for node, hostname in hostnames.items():
+        hint, configured = f"rpiomega bootstrap {node}", facts[node]["identity"]["written"]
+        if hostname != node:
+            yield Finding(node, "hostname", "error", f"the hostname is {hostname}", hint)
+        elif configured != node:
+            message = f"/etc/hostname contains {configured or 'no name'}, which takes effect at the next boot"
+            yield Finding(node, "hostname", "error", message, hint)
+        if others := [other for other in hostnames if other != node and hostnames[other] == hostname]:
+            message = f"the hostname {hostname} is also used by {', '.join(others)}"
+            yield Finding(node, "unique-name", "error", message, hint)
 
 
-def _clone_hint(node: str, found: dict[str, Any]) -> str:
-    if found["docker"]["swarm"].get("state", "inactive") != "inactive":
-        return f"rpiomega bootstrap {node}   (asks for --renew-identity: the node is in a swarm)"
-    return f"rpiomega bootstrap {node}   (makes new ones on the cloned card)"
+def _unique(facts: FactsByNode, check: str, values: dict[str, list[str]]) -> Iterator[Finding]:
+    """Yield a finding for each node that has none of the `values`, or shares one with another node."""
+    owners = defaultdict(set)
+    for node, own in values.items():
+        if not any(own):
+            yield Finding(node, check, "error", f"has no {check}", f"rpiomega bootstrap {node}")
+        for value in filter(None, own):
+            owners[value].add(node)
+    # A cloned SD card shares all of its host keys, and gets one finding.
+    for clones in {frozenset(nodes) for nodes in owners.values() if len(nodes) > 1}:
+        for node in clones:
+            message = f"has the same {check} as {', '.join(sorted(clones - {node}))} (cloned SD card)"
+            yield Finding(node, check, "error", message, _clone_hint(node, facts[node]))
 
 
-def _clocks(facts: dict[str, dict[str, Any]]) -> Iterator[Finding]:
-    offsets = {node: found["clock"]["offset"] for node, found in facts.items()}
-    if len(offsets) < 2 or max(offsets.values()) - min(offsets.values()) <= SPREAD:
+def _clone_hint(node: str, facts: dict[str, Any]) -> str:
+    if facts["docker"]["swarm"].get("state", "inactive") != "inactive":
+        return f"rpiomega bootstrap {node} (asks for --renew-identity, because the node is in a swarm)"
+    return f"rpiomega bootstrap {node} (generates a new identity)"
+
+
+def _clock_spread(facts: FactsByNode) -> Iterator[Finding]:
+    offsets = {node: facts[node]["clock"]["offset"] for node in facts}
+    if not offsets:
         return
-    early, late = min(offsets, key=offsets.__getitem__), max(offsets, key=offsets.__getitem__)
-    apart = offsets[late] - offsets[early]
-    yield Finding(
-        late,
-        "clock-spread",
-        "error" if apart > 60 else "warning",
-        f"is {apart:.0f} s ahead of {early}",
-        "sessions, certificates and logs need one time",
-        f"rpiomega doctor {early} {late} --fix",
-    )
+    behind, ahead = min(offsets, key=offsets.__getitem__), max(offsets, key=offsets.__getitem__)
+    spread = offsets[ahead] - offsets[behind]
+    if spread > CLOCK_SPREAD_WARNING:
+        severity = "error" if spread > CLOCK_SPREAD_ERROR else "warning"
+        message = f"the clock is {spread:.0f} s ahead of {behind}"
+        yield Finding(ahead, "clock-spread", severity, message, f"rpiomega doctor {behind} {ahead} --fix")
 
 
-def _swarms(facts: dict[str, dict[str, Any]]) -> Iterator[Finding]:
-    """Yield a finding for each manager if they are in several swarms; workers do not know the ID of their swarm."""
-    held = {node: found["docker"]["swarm"].get("cluster", "") for node, found in facts.items()}
-    clusters = sorted(set(filter(None, held.values())))
-    if len(clusters) > 1:
-        for node, cluster in held.items():
-            if cluster:
-                yield Finding(
-                    node,
-                    "two-swarms",
-                    "error",
-                    f"is in swarm {cluster}; the site has {len(clusters)}",
-                    "their services and networks know nothing of each other",
-                    "decide which one stays; on the others' managers: docker swarm leave --force",
-                )
+def _split_swarm(facts: FactsByNode) -> Iterator[Finding]:
+    """
+    Yield a finding for each manager if the managers are in different swarms. Workers do not know their swarm's ID.
+    """
+    swarm_ids = {node: facts[node]["docker"]["swarm"].get("cluster", "") for node in facts}
+    swarms = len(set(filter(None, swarm_ids.values())))
+    hint = "choose the swarm to keep; on the managers of the others: docker swarm leave --force"
+    for node, swarm_id in swarm_ids.items():
+        if swarm_id and swarms > 1:
+            yield Finding(node, "split-swarm", "error", f"manages swarm {swarm_id}, one of {swarms} swarms", hint)

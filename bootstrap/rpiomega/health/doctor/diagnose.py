@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field
 
-from rpiomega.health.doctor.finding import Finding
 from rpiomega.health.doctor.fix import Fixer
 from rpiomega.health.doctor.run import Doctor
+from rpiomega.health.finding import Finding
 from rpiomega.remote.session import Session
 
 
@@ -24,17 +24,17 @@ def diagnose(session: Session, names: list[str], fix: bool) -> Diagnosis:
     """Return the findings on nodes, after the repairs if `fix` is set. An interrupted run returns what it has found."""
     result = _examine(session, names)
     fixer = Fixer(session.site, session.pool, result.findings)
-    if not (fix and result.finished and fixer.wanted):
+    if not (fix and result.finished and fixer.planned):
         return result
-    repairs = session.bulk(fixer.wanted)
+    repairs = session.bulk(fixer.planned)
     result.finished = fixer.run(repairs)
     if result.finished:
         result = _examine(session, names)
         result.findings += [
-            Finding(name, f"fix-{error.step}", "error", error.cause, "it could not be fixed", error.hint)
+            Finding(name, f"fix-{error.step}", "error", f"cannot fix: {error.cause}", error.hint)
             for name, error in repairs.errors.items()
         ]
-    result.fixed = fixer.done
+    result.fixed = fixer.changed
     return result
 
 

@@ -1,4 +1,4 @@
-"""From facts to findings: pure, so a report can be made from a saved set of facts as well."""
+"""Evaluates the facts of the examined nodes: pure functions that return the findings of `rpiomega doctor`."""
 
 from __future__ import annotations
 
@@ -6,37 +6,29 @@ from collections.abc import Iterator
 from typing import Any
 
 from rpiomega.health.doctor import backup, cluster, network, power, software, system
-from rpiomega.health.doctor.finding import Finding
+from rpiomega.health.finding import Finding
 from rpiomega.site import Node, Site
 
-READERS = ("identity", "boot", "power", "storage", "clock", "sources", "kernel", "docker", "leftovers")
+# A node is evaluated only if all of these facts could be read.
+REQUIRED_FACTS = ("identity", "boot", "power", "storage", "clock", "sources", "kernel", "docker", "leftovers")
 
 
-def judge(site: Site, facts: dict[str, dict[str, Any]]) -> list[Finding]:
-    """Given the facts of the examined nodes (node -> facts), return what is wrong, in no order."""
-    found = []
-    whole = {}
-    for name, values in facts.items():
-        broken = [reader for reader in READERS if "error" in values[reader]]
-        for reader in broken:
-            found.append(
-                Finding(
-                    name,
-                    "examine",
-                    "error",
-                    f"{reader} could not be read: {values[reader]['error']}",
-                    "what cannot be read is not known to be well",
-                    f"see the log of {name}",
-                )
-            )
-        if not broken:
-            whole[name] = values
-            found += one(site.nodes[name], values, site)
-    return found + list(cluster.check(site, whole))
+def evaluate(site: Site, facts: dict[str, dict[str, Any]]) -> list[Finding]:
+    """Return the findings, unsorted, for `facts`: node -> the result of its step `examine`."""
+    findings = []
+    complete = {}
+    for name, node_facts in facts.items():
+        failed = [key for key in REQUIRED_FACTS if "error" in node_facts[key]]
+        for key in failed:
+            message = f"cannot read the {key} facts: {node_facts[key]['error']}"
+            findings.append(Finding(name, "examine", "error", message, f"see the log of {name}"))
+        if not failed:
+            complete[name] = node_facts
+            findings += _node(site.nodes[name], node_facts, site)
+    return [*findings, *cluster.check(complete)]
 
 
-def one(node: Node, facts: dict[str, Any], site: Site) -> Iterator[Finding]:
-    """Yield what is wrong with one node, without a look at the others."""
+def _node(node: Node, facts: dict[str, Any], site: Site) -> Iterator[Finding]:
     name, swarm = node.name, site.swarm.enabled
     yield from system.cmdline(name, facts)
     yield from system.memory_cgroup(name, facts)
@@ -50,5 +42,5 @@ def one(node: Node, facts: dict[str, Any], site: Site) -> Iterator[Finding]:
     yield from network.kernel(name, facts, swarm)
     yield from software.docker(name, facts, swarm)
     yield from software.salt(node, facts, site)
-    yield from software.leftovers(node, facts, site)
-    yield from backup.check(name, backup.examined(facts.get("backup", {})), site)
+    yield from software.conflicts(node, facts, site)
+    yield from backup.check(name, backup.decode_facts(facts.get("backup", {})), site)

@@ -1,37 +1,46 @@
-"""Which ports the nodes must reach on each other, and findings from the connection tests.
+"""The ports that the nodes must reach on each other, and the findings from probing them.
 
-Ports: docs.saltproject.io (4505, 4506), docs.docker.com/engine/swarm/swarm-tutorial (2377, 7946, 4789),
+Sources: docs.saltproject.io (4505, 4506), docs.docker.com/engine/swarm/swarm-tutorial (2377, 7946, 4789),
 developer.hashicorp.com/consul/docs/install/ports (8300 to 8302).
 """
 
 from __future__ import annotations
 
 import errno
+import itertools
 import os
 from collections.abc import Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any
 
-from rpiomega.health.doctor.finding import Finding
+from rpiomega.health.finding import Finding
 from rpiomega.node.steps.doctor import HoldResult, ListenResult
 from rpiomega.site import Site
 
-SERVERS = 3
-_WHY = {
-    4505: "Salt's master cannot send jobs",
-    4506: "minions cannot answer Salt's master",
-    2377: "nodes cannot join or be managed",
-    7946: "swarm nodes do not find each other's containers",
-    4789: "overlay networks carry nothing between these nodes",
-    8300: "Consul's agents cannot ask the servers",
-    8301: "Consul takes the node for dead",
-    8302: "Consul's servers do not see each other across sites",
+PURPOSES = {
+    4505: "Salt jobs",
+    4506: "Salt results",
+    2377: "swarm management",
+    7946: "swarm gossip",
+    4789: "overlay networks",
+    8300: "Consul RPC",
+    8301: "Consul gossip",
+    8302: "Consul WAN gossip",
+}
+# How a port is blocked -> the cause in a finding.
+CAUSES = {
+    "rejected": "a firewall rejects the packets",
+    "dropped": "a firewall drops the packets",
+    "source_firewall": "this node's own firewall drops the packets",
+    "not_delivered": "the packets do not arrive; the network or this node's firewall drops them",
+    "target_firewall": "the firewall of {to} drops the packets",
+    "error": "{result}",
 }
 
 
 @dataclass(frozen=True)
-class Need:
-    """`source` must reach `protocol`/`port` of `target`; both are node names."""
+class Connection:
+    """Node `source` must reach `port` on node `target`."""
 
     source: str
     target: str
@@ -39,105 +48,84 @@ class Need:
     port: int
 
 
-def needs(site: Site) -> list[Need]:
-    """Return every connection the site's roles ask for."""
-    names, master = list(site.nodes), site.master.name
-    found = [Need(name, master, "tcp", port) for name in names for port in (4505, 4506)]
-    servers = consul_servers(site)
-    for source in names:
-        found += [Need(source, server, "tcp", 8300) for server in servers]
-        found += [Need(source, other, protocol, 8301) for other in names for protocol in ("tcp", "udp")]
-        if source in servers:
-            found += [Need(source, server, protocol, 8302) for server in servers for protocol in ("tcp", "udp")]
-        if site.swarm.enabled:
-            found += [Need(source, manager.name, "tcp", 2377) for manager in site.managers]
-            for other in names:
-                found += [Need(source, other, *port) for port in (("tcp", 7946), ("udp", 7946), ("udp", 4789))]
-    return [need for need in found if need.source != need.target]
+@dataclass
+class PortResults:
+    """The results of the port test, each by node.
 
-
-def consul_servers(site: Site) -> list[str]:
-    """Return the nodes with a Consul server: the master, and with three managers or more also two of them."""
-    managers, master = [node.name for node in site.managers], site.master.name
-    if len(managers) < SERVERS:
-        return [master]
-    return ([master] + [name for name in managers if name != master])[:SERVERS]
-
-
-def listening(site: Site, node: str) -> list[tuple[str, int]]:
-    """Return the (protocol, port) pairs of a node that others must reach."""
-    return sorted({(need.protocol, need.port) for need in needs(site) if need.target == node})
-
-
-def judge(
-    tried: dict[str, list[dict[str, Any]]], held: dict[str, HoldResult], listened: dict[str, ListenResult]
-) -> Iterator[Finding]:
-    """Yield a finding for each port that is blocked or could not be tested.
-
-    :param tried: node -> results of its connections to the others (step `connect`)
-    :param held: node -> packets that arrived there (step `hold`)
-    :param listened: node -> ports that were opened there (step `listen`)
+    :param listeners: the ports that the node opened (step `listen`)
+    :param probes: its connection attempts to the other nodes (step `connect`)
+    :param captures: the packets that arrived at the node (step `hold`)
     """
-    for source, results in tried.items():
-        for result in results:
-            said = explain(result, source, held.get(result["to"]), listened[result["to"]], listened[source])
-            if said:
-                port, protocol = result["port"], result["protocol"]
-                yield Finding(
-                    source,
-                    "port",
-                    "error",
-                    f"cannot reach {result['to']} at {port}/{protocol}: {said}",
-                    _WHY[port],
-                    _hint(result, said, source),
-                )
-    for node, listen in listened.items():
-        for protocol, port, why in listen.problems:
-            yield Finding(
-                node,
-                "port",
-                "warning",
-                f"{port}/{protocol} could not be tested here: {why}",
-                _WHY[port],
-                f"`ss -lnp | grep :{port}` on the board",
-            )
 
+    listeners: dict[str, ListenResult] = field(default_factory=dict)
+    probes: dict[str, list[dict[str, Any]]] = field(default_factory=dict)
+    captures: dict[str, HoldResult] = field(default_factory=dict)
 
-def explain(
-    result: dict[str, Any], source: str, held: HoldResult | None, target: ListenResult, sender: ListenResult
-) -> str:
-    """Return why a connection test counts as blocked, "" if it does not."""
-    said, busy = result["result"], result.get("busy", False)
-    if said == "open":
+    def blocked(self, source: str, probe: dict[str, Any]) -> str:
+        """Return how a probe from node `source` was blocked, as a key of CAUSES; "" if it was not."""
+        result = probe["result"]
+        if result != "silent":
+            known = {"open": "", "refused": "rejected", os.strerror(errno.EPERM): "source_firewall"}
+            return known.get(result, "error")
+        if probe["protocol"] == "tcp" or not probe.get("busy"):
+            return "dropped"
+        # The real UDP service has the port and ignores unknown senders, so only the target's capture can tell.
+        capture = self.captures.get(probe["to"])
+        if capture is None:
+            return ""
+        flows = [[item["address"], probe["sport"], probe["port"]] for item in self.listeners[source].addresses]
+        if not any(list(flow) in flows for flow in capture.seen):
+            return "not_delivered"
+        if capture.passed is not None and not any(list(flow) in flows for flow in capture.passed):
+            return "target_firewall"
         return ""
-    if said == "refused":
-        return "refused: a firewall rejects it"
-    if said == os.strerror(errno.EPERM):
-        return f"{source}'s own firewall drops it on the way out"
-    if said != "silent":
-        return said
-    if result["protocol"] == "tcp" or not busy:
-        return "no answer: a firewall drops it"
-    # UDP to the real service, which does not answer unknown senders: what did the target see of our packet?
-    if held is None:
-        return ""
-    own = {item["address"] for item in sender.addresses}
-    arrived = _holds(held.seen, own, result)
-    if not arrived:
-        return "it does not arrive: something between the two, or the sender's firewall, drops it"
-    if held.passed is not None and not _holds(held.passed, own, result):
-        return f"it arrives, and the firewall of {result['to']} drops it"
-    return ""
 
 
-def _holds(flows: list[list[Any]], own: set[str], result: dict[str, Any]) -> bool:
-    return any(source in own and [sport, port] == [result["sport"], result["port"]] for source, sport, port in flows)
+def required_connections(site: Site) -> list[Connection]:
+    """Return every connection between two nodes that their roles require."""
+    names, servers = list(site.nodes), site.consul_servers
+    managers = [node.name for node in site.managers]
+    # Sources, targets, protocols, port.
+    rules = [
+        (names, [site.master.name], ["tcp"], 4505),
+        (names, [site.master.name], ["tcp"], 4506),
+        (names, servers, ["tcp"], 8300),
+        (names, names, ["tcp", "udp"], 8301),
+        (servers, servers, ["tcp", "udp"], 8302),
+    ]
+    if site.swarm.enabled:
+        rules += [(names, managers, ["tcp"], 2377), (names, names, ["tcp", "udp"], 7946), (names, names, ["udp"], 4789)]
+    return [
+        Connection(source, target, protocol, port)
+        for sources, targets, protocols, port in rules
+        for source, target, protocol in itertools.product(sources, targets, protocols)
+        if source != target
+    ]
 
 
-def _hint(result: dict[str, Any], said: str, source: str) -> str:
-    port, protocol, to = result["port"], result["protocol"], result["to"]
-    if "own firewall" in said:
-        return f"on {source}: find the rule of the OUTPUT chain with `sudo iptables -S OUTPUT; sudo nft list ruleset`"
-    if "host" in said.lower() or "network is" in said.lower():
-        return f"check the route from here to {result['address']}: `ping {result['address']}`, `ip route`"
-    return f"on {to}: sudo ufw allow {port}/{protocol}, or find the rule with `sudo iptables -S; sudo nft list ruleset`"
+def inbound_ports(site: Site, node: str) -> list[tuple[str, int]]:
+    """Return the (protocol, port) pairs that other nodes must reach on a node."""
+    return sorted({(item.protocol, item.port) for item in required_connections(site) if item.target == node})
+
+
+def evaluate(results: PortResults) -> Iterator[Finding]:
+    """Yield a finding for each port that is blocked or could not be tested."""
+    for source, probes in results.probes.items():
+        for probe in probes:
+            if kind := results.blocked(source, probe):
+                target = f"{probe['to']} at {probe['port']}/{probe['protocol']} ({PURPOSES[probe['port']]})"
+                message = f"cannot reach {target}: {CAUSES[kind].format_map(probe)}"
+                yield Finding(source, "port", "error", message, _hint(source, probe, kind))
+    for node, listener in results.listeners.items():
+        for protocol, port, cause in listener.problems:
+            message = f"cannot test {port}/{protocol} ({PURPOSES[port]}): {cause}"
+            yield Finding(node, "port", "warning", message, f"on {node}: `ss -lnp | grep :{port}`")
+
+
+def _hint(source: str, probe: dict[str, Any], kind: str) -> str:
+    if kind == "source_firewall":
+        return f"on {source}: find the rule in the OUTPUT chain with `sudo iptables -S OUTPUT; sudo nft list ruleset`"
+    if kind == "error" and any(words in probe["result"].lower() for words in ("host", "network is")):
+        return f"check the route to {probe['address']}: `ping {probe['address']}`, `ip route`"
+    allow = f"sudo ufw allow {probe['port']}/{probe['protocol']}"
+    return f"on {probe['to']}: {allow}, or find the rule with `sudo iptables -S; sudo nft list ruleset`"

@@ -1,6 +1,7 @@
-"""Findings about power and temperature. The firmware of Raspberry Pi boards reports throttling as bits of a number.
+"""Findings about a board's power supply and temperature.
 
-Source: `vcgencmd get_throttled` in raspberrypi.com/documentation/computers/os.html.
+The Raspberry Pi firmware reports throttling as a bit mask: see `vcgencmd get_throttled` in
+raspberrypi.com/documentation/computers/os.html.
 """
 
 from __future__ import annotations
@@ -8,65 +9,33 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Any
 
-from rpiomega.health.doctor.finding import Finding
+from rpiomega.health.finding import Finding
 
-NOW = {0: "under-voltage", 1: "processor slowed by the firmware", 2: "throttled", 3: "soft temperature limit"}
-SINCE = 16  # the same four, since boot
-_HOT = 80.0
+CONDITIONS = {0: "under-voltage", 1: "CPU frequency capped", 2: "throttled", 3: "soft temperature limit"}
+SINCE_BOOT_SHIFT = 16  # bits 16 to 19: the same conditions have occurred since boot
+THROTTLE_CELSIUS = 80.0
 
 
-def decode(word: int) -> tuple[list[str], list[str]]:
-    """Return what happens now, and what has happened since boot but does not now."""
-    now = [name for bit, name in NOW.items() if word >> bit & 1]
-    past = [name for bit, name in NOW.items() if word >> (bit + SINCE) & 1 and name not in now]
-    return now, past
+def decode(mask: int) -> tuple[list[str], list[str]]:
+    """Return the conditions that are active now, and the others that have occurred since boot."""
+    active = [name for bit, name in CONDITIONS.items() if mask >> bit & 1]
+    past = [name for bit, name in CONDITIONS.items() if mask >> (bit + SINCE_BOOT_SHIFT) & 1 and name not in active]
+    return active, past
 
 
 def check(node: str, facts: dict[str, Any]) -> Iterator[Finding]:
-    """Yield findings about the power supply and the temperature of a board."""
-    word, celsius = facts["power"].get("throttled"), facts["power"].get("celsius")
-    if word is not None:
-        yield from _throttled(node, word)
-    if celsius is not None and celsius >= _HOT:
-        yield Finding(
-            node,
-            "temperature",
-            "warning",
-            f"{celsius:.0f} degrees Celsius",
-            "the processor is slowed down from 80 degrees on",
-            "give it a heat sink or fan, or more air",
-        )
-
-
-def _throttled(node: str, word: int) -> Iterator[Finding]:
-    now, past = decode(word)
-    if now:
-        yield Finding(
-            node,
-            "throttled",
-            "error",
-            f"now: {', '.join(now)} (0x{word:x})",
-            _why(now),
-            _hint(now),
-        )
-    if past:
-        yield Finding(
-            node,
-            "throttled",
-            "warning",
-            f"since boot: {', '.join(past)} (0x{word:x})",
-            _why(past),
-            _hint(past),
-        )
-
-
-def _why(names: list[str]) -> str:
-    if "under-voltage" in names:
-        return "a weak supply corrupts the card and resets USB devices under load"
-    return "the board is slower than it could be, and answers late under load"
-
-
-def _hint(names: list[str]) -> str:
-    if "under-voltage" in names:
-        return "use the board's own power supply (Pi 4: 5 V 3 A, Pi 5: 5 V 5 A) and a short, thick cable"
-    return "cool the board; `vcgencmd measure_temp` shows the temperature"
+    """Check for under-voltage, throttling and overheating."""
+    mask, celsius = facts["power"].get("throttled") or 0, facts["power"].get("celsius")
+    active, past = decode(mask)
+    for conditions, when, severity in ((active, "now", "error"), (past, "since boot", "warning")):
+        if not conditions:
+            continue
+        message = f"{when}: {', '.join(conditions)} (0x{mask:x})"
+        hint = "cool the board; `vcgencmd measure_temp` shows the temperature"
+        if "under-voltage" in conditions:
+            message += "; a weak power supply can corrupt the SD card"
+            hint = "use the official power supply (Pi 4: 5 V 3 A, Pi 5: 5 V 5 A) and a short, thick cable"
+        yield Finding(node, "throttled", severity, message, hint)
+    if celsius is not None and celsius >= THROTTLE_CELSIUS:
+        message = f"the CPU is at {celsius:.0f} degrees Celsius; it is throttled from {THROTTLE_CELSIUS:.0f}"
+        yield Finding(node, "temperature", "warning", message, "add a heat sink or a fan, or improve the airflow")

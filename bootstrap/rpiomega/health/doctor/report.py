@@ -1,67 +1,64 @@
-"""Prints the doctor's findings, as text and as JSON."""
+"""Prints the doctor's findings, as text or as JSON."""
 
 from __future__ import annotations
 
 import json
 import re
 from collections import Counter
-from typing import TYPE_CHECKING, Any
+from dataclasses import replace
+from typing import TYPE_CHECKING
 
 from rich.console import Console
 
-from rpiomega.health.doctor.finding import Finding
-from rpiomega.health.doctor.ports import explain
+from rpiomega.health.finding import SEVERITIES, Finding, print_findings
 from rpiomega.remote.report import count
 
 if TYPE_CHECKING:
     from rpiomega.health.doctor.run import Doctor
 
-STYLES = {"error": "bold red", "warning": "yellow", "note": "dim"}
-
 
 def text(out: Console, findings: list[Finding], nodes: int, seconds: float, finished: bool = True) -> None:
-    """Print the findings, equal ones of several nodes once, and a last line with their numbers.
+    """Print the findings and a summary line. A finding that several nodes share is printed once.
 
-    :param nodes: how many were examined
-    :param finished: False if the user interrupted it
+    :param nodes: number of nodes that were examined
+    :param finished: False if the user interrupted the command
     """
-    groups: dict[tuple[str, ...], list[str]] = {}
-    for found in findings:
-        hint = found.hint.replace(found.node, "NODE")
-        groups.setdefault((found.severity, found.check, found.what, found.why, hint), []).append(found.node)
-    for (severity, check, what, why, hint), names in groups.items():
-        out.print(f"[{STYLES[severity]}]{severity}[/] [bold]{', '.join(names)}[/]: {check}: ", end="", highlight=False)
-        out.print(what, markup=False, highlight=False, soft_wrap=True)
-        out.print(f"  why:  {why}", markup=False, highlight=False, soft_wrap=True)
-        out.print(f"  hint: {_of_all(hint, names)}", markup=False, highlight=False, soft_wrap=True)
-    counted = Counter(found.severity for found in findings)
-    numbers = ", ".join(count(counted[name], name) for name in STYLES if counted[name])
-    end = f"{count(nodes, 'node')} examined in {seconds:.1f} s: {numbers or 'nothing found'}"
-    out.print(end if finished else f"interrupted, {count(nodes, 'node')} examined", highlight=False)
+    groups: dict[Finding, list[str]] = {}
+    for finding in findings:
+        template = replace(finding, node="", hint=finding.hint.replace(finding.node, "NODE"), fix="")
+        groups.setdefault(template, []).append(finding.node)
+    print_findings(out, (_for_nodes(template, names) for template, names in groups.items()))
+    totals = Counter(finding.severity for finding in findings)
+    problems = ", ".join(count(totals[severity], severity) for severity in SEVERITIES if totals[severity])
+    summary = f"{count(nodes, 'node')} examined in {seconds:.1f} s: {problems or 'no problems'}"
+    out.print(summary if finished else f"interrupted, {count(nodes, 'node')} examined", highlight=False)
 
 
-def _of_all(hint: str, names: list[str]) -> str:
-    """Return a hint with the nodes' names in place of NODE; for `salt` several names become a list (-L)."""
+def _for_nodes(template: Finding, names: list[str]) -> Finding:
+    """Return a finding with `names` in place of NODE. For `salt`, several names become a list target (-L)."""
+    hint = template.hint
     if len(names) > 1:
         hint = re.sub(r"\bsalt ('?)NODE\1(?= )", f"salt -L '{','.join(names)}'", hint)
-    return hint.replace("NODE", " ".join(names))
+    message = f"{template.check}: {template.message}"
+    return replace(template, node=", ".join(names), message=message, hint=hint.replace("NODE", " ".join(names)))
 
 
 def as_json(findings: list[Finding], doctor: Doctor, fixed: dict[str, list[str]], seconds: float) -> str:
-    """Return everything as one JSON document: findings, facts and port tries per node, what was fixed."""
+    """Return one JSON document with ``findings``, ``seconds``, and by node ``facts``, ``ports`` and ``fixed``.
+
+    Each probe in ``ports`` has ``blocked``: a key of `ports.CAUSES`, or "" if the port is reachable.
+    """
+    probes = {
+        node: [{**probe, "blocked": doctor.ports.blocked(node, probe)} for probe in node_probes]
+        for node, node_probes in doctor.ports.probes.items()
+    }
     return json.dumps(
         {
-            "findings": [found.as_dict() for found in findings],
+            "findings": [finding.as_dict() for finding in findings],
             "facts": doctor.facts,
-            "ports": {node: [_judged(node, one, doctor) for one in tries] for node, tries in doctor.tried.items()},
+            "ports": probes,
             "fixed": fixed,
             "seconds": round(seconds, 1),
         },
         indent=2,
     )
-
-
-def _judged(node: str, one: dict[str, Any], doctor: Doctor) -> dict[str, Any]:
-    """Return a port try with ``blocked``: why it counts as blocked, empty if it does not."""
-    target, sender = doctor.listened[one["to"]], doctor.listened[node]
-    return {**one, "blocked": explain(one, node, doctor.held.get(one["to"]), target, sender)}

@@ -1,4 +1,4 @@
-"""Examines all nodes at once: each opens its ports, then each connects to the others, then the findings are made."""
+"""Examines all nodes in parallel: each opens its ports, gathers its facts, and probes the ports of the others."""
 
 from __future__ import annotations
 
@@ -9,8 +9,10 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from rpiomega.errors import NodeError, Stopped
-from rpiomega.health.doctor import evaluate, ports
-from rpiomega.health.doctor.finding import Finding, ordered
+from rpiomega.health.doctor import ports
+from rpiomega.health.doctor.evaluate import evaluate
+from rpiomega.health.doctor.ports import PortResults
+from rpiomega.health.finding import Finding, ordered
 from rpiomega.node import api, schema
 from rpiomega.node.step import Step
 from rpiomega.node.steps.doctor import Connect, Examine, Hold, HoldResult, Listen, ListenResult, Target
@@ -21,73 +23,69 @@ from rpiomega.remote.ssh import Pool, Remote
 from rpiomega.site import Site
 
 LISTEN_TIMEOUT = 30.0
-# Seconds to wait for the other nodes before and after the port tests; slower ones are left out of them.
-STRAGGLER = 8.0
-EXAMINE_TIMEOUT = api.ELECTION_TIMEOUT + 5  # seconds; the engine is the slowest to answer
+# Seconds to wait for the other nodes before and after the port tests; slower nodes are skipped.
+PEER_TIMEOUT = 8.0
+EXAMINE_TIMEOUT = api.ELECTION_TIMEOUT + 5  # seconds; Docker is the slowest to respond
 
 
 @dataclass
 class Doctor:
-    """One examination. After `run`, the facts are in `facts`, the port tries in `tried`."""
+    """One examination. `run` fills `facts` (by node) and `ports`."""
 
     site: Site
     pool: Pool
     wait: float = 0.0
     facts: dict[str, dict[str, Any]] = field(default_factory=dict)
-    listened: dict[str, ListenResult] = field(default_factory=dict)
-    held: dict[str, HoldResult] = field(default_factory=dict)
-    tried: dict[str, list[dict[str, Any]]] = field(default_factory=dict)
+    ports: PortResults = field(default_factory=PortResults)
 
     def run(self, bulk: Bulk) -> bool:
         """Examine the nodes of `bulk`; return False if interrupted."""
         self._changed = threading.Condition()
-        self._expected, self._out = set(bulk.rows), set[str]()
-        self._connected: set[str] = set()
-        return bulk.run(self._node, self._stop)
+        self._expected, self._finished = set(bulk.rows), set[str]()
+        self._probed: set[str] = set()
+        return bulk.run(self._worker, self._stop)
 
     def findings(self, bulk: Bulk) -> list[Finding]:
-        """Return all findings, the worst first; a node that could not be examined is one as well."""
-        found = evaluate.judge(self.site, self.facts)
-        found += ports.judge(self.tried, self.held, self.listened)
-        for row in bulk.failed():
-            if row.error:
-                found.append(
-                    Finding(row.name, "reach", "error", row.error.cause, "it could not be examined", row.error.hint)
-                )
-        return ordered(found)
+        """Return all findings, the most severe first, including one for each node that could not be examined."""
+        unreachable = [
+            Finding(name, "unreachable", "error", error.cause, error.hint) for name, error in bulk.errors.items()
+        ]
+        return ordered([*evaluate(self.site, self.facts), *ports.evaluate(self.ports), *unreachable])
 
     def _stop(self) -> None:
         self.pool.cancel()
         with self._changed:
             self._changed.notify_all()
 
-    def _node(self, row: Row) -> None:
+    def _worker(self, row: Row) -> None:
         try:
             self._examine(row)
         finally:
             with self._changed:
-                self._out.add(row.name)
+                self._finished.add(row.name)
                 self._changed.notify_all()
 
     def _examine(self, row: Row) -> None:
         row.start("ssh")
         remote = reach.board(self.pool, self.site, self.site.nodes[row.name], row.log, any_mark=True)
         remote.connect(self.wait)
-        part = _Part(remote, row, self._steps(row.name), self._on_event)
-        part.start()
+        job = _BoardJob(remote, row, self._steps(row.name), self._on_event)
+        job.start()
         try:
-            self._until(lambda: row.name in self.listened or part.ended, LISTEN_TIMEOUT, row, "its listeners")
-            if row.name in self.listened:
-                self._connect(remote, row)
-            self._until(lambda: row.name in self.facts or part.ended, EXAMINE_TIMEOUT, row, "its facts")
+            self._require(
+                lambda: row.name in self.ports.listeners or job.ended, LISTEN_TIMEOUT, row, "the test ports to open"
+            )
+            if row.name in self.ports.listeners:
+                self._probe_ports(remote, row)
+            self._require(lambda: row.name in self.facts or job.ended, EXAMINE_TIMEOUT, row, "the node's facts")
         finally:
-            part.release()
-        if part.error:
-            raise part.error
+            job.release()
+        if job.error:
+            raise job.error
 
     def _steps(self, node: str) -> list[Step[Any]]:
         return [
-            Listen([[*each] for each in ports.listening(self.site, node)]),
+            Listen([[*port] for port in ports.inbound_ports(self.site, node)]),
             Examine(self.site.sources.apt_proxy),
             Hold(),
         ]
@@ -100,54 +98,55 @@ class Doctor:
                     facts["clock"]["offset"] = round(facts["now"] - time.time(), 2)
                     self.facts[row.name] = facts
                 elif event["step"] == "listen":
-                    self.listened[row.name] = schema.decode(ListenResult, event["data"], event["step"])
+                    self.ports.listeners[row.name] = schema.decode(ListenResult, event["data"], event["step"])
                 elif event["step"] == "hold":
-                    self.held[row.name] = schema.decode(HoldResult, event["data"], event["step"])
+                    self.ports.captures[row.name] = schema.decode(HoldResult, event["data"], event["step"])
                 self._changed.notify_all()
         row.event(event)
 
-    def _connect(self, remote: Remote, row: Row) -> None:
-        """Wait for the others' listeners, try them, and wait until the others have tried ours."""
+    def _probe_ports(self, remote: Remote, row: Row) -> None:
+        """Wait for the other nodes' listeners, probe them, and wait until the other nodes have probed this node."""
         everyone = self._expected
-        self._quietly(lambda: everyone <= set(self.listened) | self._out, STRAGGLER)
+        self._wait_for(lambda: everyone <= set(self.ports.listeners) | self._finished, PEER_TIMEOUT)
         row.start("ports")
-        found = Node(remote, row.event).step(Connect(self._targets(row.name)), dry_run=True)
+        probes = Node(remote, row.event).step(Connect(self._targets(row.name)), dry_run=True)
         with self._changed:
-            self.tried[row.name] = found
-            self._connected.add(row.name)
+            self.ports.probes[row.name] = probes
+            self._probed.add(row.name)
             self._changed.notify_all()
-        self._quietly(lambda: set(self.listened) <= self._connected | self._out, STRAGGLER)
+        self._wait_for(lambda: set(self.ports.listeners) <= self._probed | self._finished, PEER_TIMEOUT)
 
     def _targets(self, source: str) -> list[Target]:
-        found = []
-        for need in ports.needs(self.site):
-            listen = self.listened.get(need.target)
-            key = [need.protocol, need.port]
-            if need.source != source or listen is None or key in [item[:2] for item in listen.problems]:
+        targets = []
+        for connection in ports.required_connections(self.site):
+            listener = self.ports.listeners.get(connection.target)
+            key = [connection.protocol, connection.port]
+            if connection.source != source or listener is None or key in [item[:2] for item in listener.problems]:
                 continue
-            busy = key in [item[:2] for item in listen.busy]
-            found.append(Target(need.target, self._address(need.target, listen), need.protocol, need.port, busy))
-        return found
+            busy = key in [item[:2] for item in listener.busy]
+            address = self._address(connection.target, listener)
+            targets.append(Target(connection.target, address, connection.protocol, connection.port, busy))
+        return targets
 
-    def _address(self, node: str, listen: ListenResult) -> str:
-        """Return where a node is now: the site's address if it has that, else its first."""
-        wanted, held = self.site.nodes[node].address, [item["address"] for item in listen.addresses]
-        return wanted if wanted in held or not held else held[0]
+    def _address(self, node: str, listener: ListenResult) -> str:
+        """Return the address to probe: the site file's if the node has it, otherwise the node's first address."""
+        configured, assigned = self.site.nodes[node].address, [item["address"] for item in listener.addresses]
+        return configured if configured in assigned or not assigned else assigned[0]
 
-    def _until(self, done: Callable[[], bool], timeout: float, row: Row, what: str) -> None:
-        if not self._quietly(done, timeout):
-            raise NodeError(f"waited {timeout:.0f} s for {what}", f"see the log {row.log_file}")
+    def _require(self, condition: Callable[[], bool], timeout: float, row: Row, description: str) -> None:
+        if not self._wait_for(condition, timeout):
+            raise NodeError(f"timed out after {timeout:.0f} s waiting for {description}", f"see the log {row.log_file}")
 
-    def _quietly(self, done: Callable[[], bool], timeout: float) -> bool:
+    def _wait_for(self, condition: Callable[[], bool], timeout: float) -> bool:
         with self._changed:
-            reached = self._changed.wait_for(lambda: done() or self.pool.stop.is_set(), timeout)
+            reached = self._changed.wait_for(lambda: condition() or self.pool.stop.is_set(), timeout)
         if self.pool.stop.is_set():
             raise Stopped
         return reached
 
 
-class _Part:
-    """A thread with the job that opens a board's ports and examines it, while `Doctor` tests those of the others."""
+class _BoardJob:
+    """Opens a board's ports and gathers its facts in a background thread, while `Doctor` probes the other boards."""
 
     def __init__(
         self, remote: Remote, row: Row, steps: list[Step[Any]], on_event: Callable[[Row, dict[str, Any]], None]
@@ -159,13 +158,13 @@ class _Part:
         self._thread = threading.Thread(target=self._run, daemon=True)
 
     def start(self) -> None:
-        """Start it."""
+        """Start the job."""
         self._thread.start()
 
     def _run(self) -> None:
         try:
             Node(self._remote, lambda event: self._on_event(self._row, event)).steps(self._steps, dry_run=True)
-        except BaseException as error:  # noqa: BLE001 - raised in the node's worker
+        except BaseException as error:  # noqa: BLE001 - re-raised in the node's worker thread
             # `release` ends the job early, which the job reports as a cancellation.
             if not self._released:
                 self.error = error

@@ -1,1 +1,1 @@
-"""`rpiomega status`: what the nodes say of their cluster, put together on the workstation."""
+"""`rpiomega status`: gather facts from the nodes, combine them into a cluster view, and evaluate that view."""

@@ -13,7 +13,7 @@ from rpiomega.remote.ssh import SshError
 from rpiomega.site.document import same_settings
 
 
-def gather(session: Session, names: list[str], show_progress: bool = True) -> view.Picture:
+def gather(session: Session, names: list[str], show_progress: bool = True) -> view.ClusterView:
     """Query nodes in parallel; return the cluster view, with the unreachable nodes. Raise Stopped if interrupted."""
     site = session.site
     facts: dict[str, ClusterStatus] = {}
@@ -30,7 +30,9 @@ def gather(session: Session, names: list[str], show_progress: bool = True) -> vi
         raise Stopped
     cluster = view.compose(site, facts, bulk.errors, backups)
     served = facts.get(site.master.name, ClusterStatus()).site
-    cluster.other_site = bool(served) and not same_settings(served, session.site_file.read_text(encoding="utf-8"))
+    cluster.site_file_differs = bool(served) and not same_settings(
+        served, session.site_file.read_text(encoding="utf-8")
+    )
     return cluster
 
 

@@ -1,4 +1,4 @@
-"""Prints the picture of the cluster, as text and as JSON."""
+"""Prints a cluster view and its findings, as text or as JSON."""
 
 from __future__ import annotations
 
@@ -8,103 +8,22 @@ from typing import Any
 from rich.console import Console
 from rich.table import Table
 
-from rpiomega.health.doctor.finding import Finding
-from rpiomega.health.doctor.report import STYLES
-from rpiomega.health.status.view import Picture, Quorum
+from rpiomega.health.doctor.backup import MAX_CLOCK_SKEW
+from rpiomega.health.finding import Finding, print_findings
+from rpiomega.health.status.view import ClusterView, Quorum
 from rpiomega.node.backup import BackupState
 from rpiomega.node.steps.cluster import ClusterStatus
-from rpiomega.remote.report import age, local
-
-CLOCK_SKEW = 3600  # seconds that clocks may differ
+from rpiomega.remote.report import age, count
 
 
-def rows(picture: Picture) -> list[dict[str, Any]]:
-    """Return one dict per node of the site: name, address, roles, swarm, consul, docker, b2, containers.
-
-    With `backup` and `proven` where the site has backups.
-    """
-    found = []
-    for name, node in picture.site.nodes.items():
-        fact = picture.facts.get(name, ClusterStatus())
-        found.append(
-            {
-                "name": name,
-                "address": node.address,
-                "roles": node.roles,
-                "swarm": _swarm(picture, name),
-                "consul": _consul(picture, name),
-                "docker": fact.swarm.version,
-                "b2": fact.b2,
-                "containers": fact.swarm.running,
-                **_backup(picture, name),
-            }
-        )
-    return found
-
-
-def backup_cells(facts: BackupState | None) -> tuple[str, str]:
-    """Return the columns BACKUP and PROVEN of a node: an age or `never`, and what runs or failed; "" if not asked."""
-    if not facts:
-        return "", ""
-    state, now = facts.state, facts.now
-    success, proven = state.get("success"), state.get("proven")
-    saved, proof = _age(success, now), _age(proven, now)
-    if facts.running == "backup":
-        saved += ", running"
-    elif state.get("last") and not state["last"].get("ok"):
-        saved += ", failed"
-    if facts.running == "drill":
-        proof += ", running"
-    elif state.get("drill") and not state["drill"].get("ok"):
-        proof += ", failed"
-    return saved, proof
-
-
-def _age(at: float | None, now: float) -> str:
-    if not at:
-        return "never"
-    return "in the future" if at - now > CLOCK_SKEW else age(now - at)
-
-
-def _backup(picture: Picture, name: str) -> dict[str, str]:
-    if not picture.site.backup.bucket:
-        return {}
-    return dict(zip(("backup", "proven"), backup_cells(picture.backups.get(name)), strict=True))
-
-
-def _swarm(picture: Picture, name: str) -> str:
-    now_is = _member(picture, name)
-    return f"{now_is}, maintenance" if name in picture.maintenance else now_is
-
-
-def _member(picture: Picture, name: str) -> str:
-    if name not in picture.facts:
-        known = (one.state for one in picture.swarm_nodes if one.name == name and not one.is_former)
-        return next(known, "unknown")
-    swarm = picture.facts[name].swarm
-    if swarm.state != "active":
-        return swarm.state or "no engine"
-    if picture.unlisted(name):
-        return "not in the node list"
-    role = "manager" if swarm.manager else "worker"
-    return f"{role}, leader" if name == picture.swarm_leader else role
-
-
-def _consul(picture: Picture, name: str) -> str:
-    member = picture.members.get(name)
-    if not member:
-        return "absent" if name in picture.facts or picture.members else "unknown"
-    kind = "leader" if name == picture.consul_leader else "server" if member.server else "client"
-    return f"{member.state}, {kind}"
-
-
-def text(out: Console, picture: Picture, findings: list[Finding]) -> None:
-    """Print the table, the two quorums, and each finding with its hint."""
+def text(out: Console, cluster: ClusterView, findings: list[Finding]) -> None:
+    """Print the node table, the two quorums, and each finding with its hint."""
+    node_rows = rows(cluster)
+    backup_columns = ("BACKUP", "PROVEN") if cluster.site.backup.bucket else ()
     table = Table(box=None, pad_edge=False, header_style="bold")
-    saved = ("BACKUP", "PROVEN") if picture.site.backup.bucket else ()
-    for column in ("NODE", "ADDRESS", "ROLES", "SWARM", "CONSUL", "DOCKER", "B2", "CONTAINERS", *saved):
+    for column in ("NODE", "ADDRESS", "ROLES", "SWARM", "CONSUL", "DOCKER", "B2", "CONTAINERS", *backup_columns):
         table.add_column(column)
-    for row in rows(picture):
+    for row in node_rows:
         table.add_row(
             row["name"],
             row["address"],
@@ -114,45 +33,121 @@ def text(out: Console, picture: Picture, findings: list[Finding]) -> None:
             row["docker"],
             row["b2"],
             str(row["containers"] or ""),
-            *(row[column.lower()] for column in saved),
+            *(row[column.lower()] for column in backup_columns),
         )
     out.print(table)
-    swarm = f"swarm {picture.cluster_id}".strip()
-    # Only a manager knows of a swarm; of Consul each node does.
-    nobody = "not there yet" if picture.asked_manager else "unknown, no manager was asked"
-    out.print(f"{swarm}: {_words(picture, picture.swarm, picture.swarm_leader, nobody)}", highlight=False)
-    stale = " (stale: what the agents remember)" if picture.consul_stale else ""
-    silent = all(fact.consul.error and fact.b2 for fact in picture.facts.values())  # b2: the states were applied
-    words = _words(
-        picture, picture.consul, picture.consul_leader, "unknown, no agent answers" if silent else "not there yet"
-    )
-    out.print(f"Consul: {words}{stale}", highlight=False)
-    for found in findings:
-        out.print(f"[{STYLES[found.severity]}]{found.severity}[/] [bold]{found.node}[/]: ", end="", highlight=False)
-        out.print(local(f"{found.what}; {found.why}"), markup=False, highlight=False, soft_wrap=True)
-        out.print(f"  hint: {found.hint}", markup=False, highlight=False, soft_wrap=True)
+    out.print(f"{f'swarm {cluster.cluster_id}'.strip()}: {_swarm_summary(cluster)}", highlight=False)
+    stale = " (cached by the agents, may be stale)" if cluster.consul_stale else ""
+    out.print(f"Consul: {_consul_summary(cluster)}{stale}", highlight=False)
+    print_findings(out, findings)
 
 
-def _words(picture: Picture, quorum: Quorum, leader: str, nobody: str) -> str:
-    if not quorum.total:
-        return nobody if picture.facts else "unknown, no node was reached"
-    state = f"leader {leader}" if leader else "no leader"
-    return f"{state}, {quorum.up} of {quorum.total} voters answer, {quorum.to_lose} more may fail"
-
-
-def as_json(picture: Picture, findings: list[Finding]) -> str:
-    """Return everything as one JSON document."""
-
-    def quorum(found: Quorum, leader: str) -> dict[str, Any]:
-        words = {"leader": leader, "voters": found.total, "up": found.up, "to_lose": found.to_lose}
-        return {**words, "quorum": bool(found.holds and leader)}
-
+def as_json(cluster: ClusterView, findings: list[Finding]) -> str:
+    """Return one JSON document with ``nodes`` (see `rows`), ``swarm``, ``consul`` and ``findings``."""
     return json.dumps(
         {
-            "nodes": rows(picture),
-            "swarm": {"cluster_id": picture.cluster_id, **quorum(picture.swarm, picture.swarm_leader)},
-            "consul": {"stale": picture.consul_stale, **quorum(picture.consul, picture.consul_leader)},
-            "findings": [found.as_dict() for found in findings],
+            "nodes": rows(cluster),
+            "swarm": {"cluster_id": cluster.cluster_id, **_quorum_json(cluster.swarm, cluster.swarm_leader)},
+            "consul": {"stale": cluster.consul_stale, **_quorum_json(cluster.consul, cluster.consul_leader)},
+            "findings": [finding.as_dict() for finding in findings],
         },
         indent=2,
     )
+
+
+def rows(cluster: ClusterView) -> list[dict[str, Any]]:
+    """Return one dict per node of the site: name, address, roles, swarm, consul, docker, b2, containers.
+
+    If the site has backups, each dict also has `backup` and `proven`.
+    """
+    result = []
+    for name, node in cluster.site.nodes.items():
+        facts = cluster.facts.get(name, ClusterStatus())
+        row = {
+            "name": name,
+            "address": node.address,
+            "roles": node.roles,
+            "swarm": _swarm_cell(cluster, name) + (", maintenance" if name in cluster.maintenance else ""),
+            "consul": _consul_cell(cluster, name),
+            "docker": facts.swarm.version,
+            "b2": facts.b2,
+            "containers": facts.swarm.running,
+        }
+        if cluster.site.backup.bucket:
+            row["backup"], row["proven"] = backup_cells(cluster.backups.get(name))
+        result.append(row)
+    return result
+
+
+def backup_cells(facts: BackupState | None) -> tuple[str, str]:
+    """Return the ages of a node's last successful backup and drill, for a table; empty if `facts` is None."""
+    if not facts:
+        return "", ""
+    return _job_cell(facts, "backup", "success", "last"), _job_cell(facts, "drill", "proven", "drill")
+
+
+def _job_cell(facts: BackupState, job: str, success_key: str, result_key: str) -> str:
+    succeeded_at, result = facts.state.get(success_key), facts.state.get(result_key)
+    if not succeeded_at:
+        cell = "never"
+    elif succeeded_at - facts.now > MAX_CLOCK_SKEW:
+        cell = "in the future"
+    else:
+        cell = age(facts.now - succeeded_at)
+    if facts.running == job:
+        return f"{cell}, running"
+    return f"{cell}, failed" if result and not result.get("ok") else cell
+
+
+def _swarm_cell(cluster: ClusterView, name: str) -> str:
+    if name not in cluster.facts:
+        states = (node.state for node in cluster.swarm_nodes if node.name == name and not node.is_former)
+        return next(states, "unknown")
+    swarm = cluster.facts[name].swarm
+    if swarm.state != "active":
+        return swarm.state or "no engine"
+    if cluster.is_unlisted(name):
+        return "not in the node list"
+    role = "manager" if swarm.manager else "worker"
+    return f"{role}, leader" if name == cluster.swarm_leader else role
+
+
+def _consul_cell(cluster: ClusterView, name: str) -> str:
+    member = cluster.members.get(name)
+    if not member:
+        return "absent" if name in cluster.facts or cluster.members else "unknown"
+    role = "server" if member.server else "client"
+    return f"{member.state}, {'leader' if name == cluster.consul_leader else role}"
+
+
+def _swarm_summary(cluster: ClusterView) -> str:
+    if cluster.swarm.total:
+        return _quorum_summary(cluster.swarm, cluster.swarm_leader)
+    if not cluster.facts:
+        return "unknown, no node is reachable"
+    return "not set up yet" if cluster.manager_queried else "unknown, no manager was queried"
+
+
+def _consul_summary(cluster: ClusterView) -> str:
+    if cluster.consul.total:
+        return _quorum_summary(cluster.consul, cluster.consul_leader)
+    if not cluster.facts:
+        return "unknown, no node is reachable"
+    # The b2 command shows that the states were applied, so each node should have an agent.
+    agents_down = all(facts.consul.error and facts.b2 for facts in cluster.facts.values())
+    return "unknown, no agent responds" if agents_down else "not set up yet"
+
+
+def _quorum_summary(quorum: Quorum, leader: str) -> str:
+    state = f"leader {leader}" if leader else "no leader"
+    return f"{state}, {quorum.up} of {quorum.total} voters up, tolerates {count(quorum.failure_tolerance, 'failure')}"
+
+
+def _quorum_json(quorum: Quorum, leader: str) -> dict[str, Any]:
+    return {
+        "leader": leader,
+        "voters": quorum.total,
+        "up": quorum.up,
+        "failure_tolerance": quorum.failure_tolerance,
+        "quorum": bool(quorum.is_met and leader),
+    }

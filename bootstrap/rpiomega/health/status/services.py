@@ -1,4 +1,4 @@
-"""Findings about the owner's services and their data. Pure."""
+"""Findings about the owner's services and their data."""
 
 from __future__ import annotations
 
@@ -6,22 +6,20 @@ from collections.abc import Iterator
 
 from omega.core import service_data
 from omega.core.service_data import ANONYMOUS, DISPOSABLE, HERE, LABEL, MISSING, VOLUME, Data
-from rpiomega.health.doctor.finding import Finding
-from rpiomega.health.status.view import Entry, Picture
+from rpiomega.health.finding import Finding, apply_hint
+from rpiomega.health.status.view import ClusterView, NodeEntry
 from rpiomega.node.steps.services import ENDED, Service
 
-APPLY = "on the master: sudo salt '*' state.apply"
 
-
-def check(picture: Picture) -> Iterator[Finding]:
+def check(cluster: ClusterView) -> Iterator[Finding]:
     """Yield the findings of all services."""
-    for name, service in picture.services.items():
-        if not any(awaits(service, record) for record in picture.maintenance.values()):
-            yield from _down(picture, name, service)
-        yield from _unpinned(picture, name, service)
-    yield from _copies(picture)
-    yield from _unsaved(picture)
-    yield from _anonymous(picture)
+    for name, service in cluster.services.items():
+        if not any(awaits(service, record) for record in cluster.maintenance.values()):
+            yield from _missing_tasks(cluster, name, service)
+        yield from _unpinned_data(cluster, name, service)
+    yield from _volume_copies(cluster)
+    yield from _not_backed_up(cluster)
+    yield from _anonymous_volumes(cluster)
 
 
 def awaits(service: Service, record: dict[str, str]) -> bool:
@@ -29,44 +27,46 @@ def awaits(service: Service, record: dict[str, str]) -> bool:
     return bool(service.awaits) and service.awaits == record.get("node_id")
 
 
-def _down(picture: Picture, name: str, service: Service) -> Iterator[Finding]:
-    """Yield a finding if fewer tasks run than should, with the cause if that is the node of its data."""
-    # The swarm needs some seconds more than SSH to notice that a node is off.
-    silent = [
-        node for node in _entries(picture, service.nodes) if node.name in picture.unreached and node.state != "ready"
-    ]
-    running, by = service.running - len(silent), picture.reporter
+def _missing_tasks(cluster: ClusterView, name: str, service: Service) -> Iterator[Finding]:
+    """Yield a finding if a service runs fewer tasks than desired."""
+    # The swarm notices an offline node a few seconds later than SSH does, and still counts its tasks.
+    nodes = _entries(cluster, service.nodes)
+    running = service.running - sum(node.name in cluster.unreachable and node.state != "ready" for node in nodes)
     if running >= service.desired:
         return
-    what = f"service {name}: {running} of {service.desired} tasks run"
-    why, hint = service.error or "the swarm reports no error", f"on {by}: sudo docker service ps --no-trunc {name}"
-    node = by
-    if service.error == ENDED:
-        why += ", as at a restart of its node, and its `restart_policy` does not start it again"
-        hint = f"on {by}: sudo docker service update --detach --force {name}"
-    for data in (one for one in service.data if one.kind != ANONYMOUS and one.label in service.pins):
-        holder = _holder(picture, data)
-        if holder is None:
-            what += f": no node has its {data}"
-            hint = f"restore it (docs/backup.md), then {APPLY}"
-        elif holder.state != "ready":
-            node, what = holder.name, f"{name} is down: its {data} is on {holder.name}, which is offline"
-            hint = f"switch {node} on; if the board is lost: rpiomega replace {node}"
-        elif holder.data[data.label] == MISSING:
-            node, what = holder.name, f"{name} is down: its {data} is missing on {holder.name}"
-            hint = _from_other_node(picture, data, node) or service_data.missing_hint(data, node)
-        else:
+    node, cause, hint = _diagnose(cluster, name, service)
+    message = f"{name} is degraded ({running} of {service.desired} tasks)" if running > 0 else f"{name} is down"
+    # A service that is moving off a node in maintenance may have no task for a moment.
+    may_be_moving = cluster.maintenance and node == cluster.reporting_manager
+    severity = "warning" if running or may_be_moving else "error"
+    yield Finding(node, "service", severity, f"{message}: {cause}" if cause else message, hint)
+
+
+def _diagnose(cluster: ClusterView, name: str, service: Service) -> tuple[str, str, str]:
+    """Return the node, the cause and the hint for a service that lacks tasks. Unavailable data takes precedence."""
+    manager = cluster.reporting_manager
+    for data in service.data:
+        if data.kind == ANONYMOUS or data.label not in service.pins:
             continue
-        why = "it does not start without its data"
-        break
-    # One that moves off a node in maintenance may have no task for a moment.
-    severity = "warning" if running or picture.maintenance and node == by else "error"
-    yield Finding(node, "service", severity, what, why, hint)
+        holder = _holder(cluster, data)
+        if holder is None:
+            return manager, f"no node has its {data}", f"restore it (docs/backup.md), then {apply_hint()}"
+        node = holder.name
+        if holder.state != "ready":
+            hint = f"switch {node} on; if the board is lost: rpiomega replace {node}"
+            return node, f"its {data} is on {node}, which is offline", hint
+        if holder.data[data.label] == MISSING:
+            hint = _other_copy_hint(cluster, data, node) or service_data.missing_hint(data, node)
+            return node, f"its {data} is missing on {node}", hint
+    if service.error == ENDED:
+        cause = f"{service.error}, and its restart_policy does not restart it"
+        return manager, cause, f"on {manager}: sudo docker service update --detach --force {name}"
+    return manager, service.error, f"on {manager}: sudo docker service ps --no-trunc {name}"
 
 
-def _from_other_node(picture: Picture, data: Data, holder: str) -> str:
-    """Return the hint for a missing volume of which another node has a copy, as after `volume move`; else ""."""
-    for node, facts in picture.facts.items():
+def _other_copy_hint(cluster: ClusterView, data: Data, holder: str) -> str:
+    """Return the hint for a missing volume if another node has a copy, as after `volume move`; otherwise ""."""
+    for node, facts in cluster.facts.items():
         if node != holder and (copies := {data.source, f"{data.source}.moved"} & {*facts.volumes}):
             return (
                 f"`rpiomega restore volume {data.source} --node {holder}`; if {holder} has no backup of it, {node} has "
@@ -75,91 +75,91 @@ def _from_other_node(picture: Picture, data: Data, holder: str) -> str:
     return ""
 
 
-def _unsaved(picture: Picture) -> Iterator[Finding]:
-    """Yield a finding for each node whose last backup was made before some data came there."""
-    pinned = {one.label: one for service in picture.services.values() for one in service.data if one.source}
-    for node in picture.swarm_nodes:
-        last = (picture.backups[node.name].state.get("last") or {}) if node.name in picture.backups else {}
-        listed = [*(last.get("groups") or ()), *(last.get("skipped") or ())]
-        known = {name for one in listed for name in (one["name"].removeprefix("volume:"), *(one.get("volumes") or ()))}
-        new = [str(one) for label, one in pinned.items() if node.data.get(label) == HERE and one.source not in known]
-        if new and last.get("groups"):
-            what, why = f"its last backup does not have {', '.join(new)}", "a new board would not get this data back"
-            yield Finding(node.name, "backup-lacks", "warning", what, why, f"rpiomega backup now {node.name}")
+def _not_backed_up(cluster: ClusterView) -> Iterator[Finding]:
+    """Yield a finding for each node that received service data after its last backup."""
+    by_label = {data.label: data for service in cluster.services.values() for data in service.data if data.source}
+    for node in cluster.swarm_nodes:
+        last = (cluster.backups[node.name].state.get("last") or {}) if node.name in cluster.backups else {}
+        if not last.get("groups"):
+            continue
+        covered: set[str] = set()
+        for group in (*last["groups"], *(last.get("skipped") or ())):
+            covered |= {group["name"].removeprefix("volume:"), *(group.get("volumes") or ())}
+        on_node = [data for label, data in by_label.items() if node.data.get(label) == HERE]
+        if missing := [str(data) for data in on_node if data.source not in covered]:
+            message = f"not in the last backup: {', '.join(missing)}"
+            yield Finding(node.name, "backup-incomplete", "warning", message, f"rpiomega backup now {node.name}")
 
 
-def _unpinned(picture: Picture, name: str, service: Service) -> Iterator[Finding]:
+def _unpinned_data(cluster: ClusterView, name: str, service: Service) -> Iterator[Finding]:
     """Yield a finding if Swarm may start a service on a node that does not have its data."""
-    data = [one for one in service.data if one.kind != ANONYMOUS]
-    if not (data and service.mobile):
+    local_data = [data for data in service.data if data.kind != ANONYMOUS]
+    if not (local_data and service.mobile):
         return
-    nodes = _entries(picture, service.nodes)
-    node = nodes[0].name if len(nodes) == 1 else "NODE"
-    labels = " ".join(f"--label-add {one.label}={HERE}" for one in data)
-    constraints = " ".join(f"--constraint-add {one.constraint}" for one in data)
-    hint = f"on a manager: docker node update {labels} {node} && docker service update --detach {constraints} {name}"
-    stack = picture.site.swarm.stacks.get(service.of_stack)
-    yield Finding(
-        nodes[0].name if nodes else picture.reporter,
-        "unpinned-data",
-        "warning",
-        f"service {name} has local data ({', '.join(map(str, data))}) and no constraint to its node",
-        "after a reboot or a failure it may start on another node, with empty data",
-        APPLY if stack else hint,
-    )
+    nodes = _entries(cluster, service.nodes)
+    if cluster.site.swarm.stacks.get(service.of_stack):
+        hint = apply_hint()
+    else:
+        node = nodes[0].name if len(nodes) == 1 else "NODE"
+        labels = " ".join(f"--label-add {data.label}={HERE}" for data in local_data)
+        constraints = " ".join(f"--constraint-add {data.constraint}" for data in local_data)
+        hint = (
+            f"on a manager: docker node update {labels} {node} && docker service update --detach {constraints} {name}"
+        )
+    message = f"{name} is not pinned to its data ({', '.join(map(str, local_data))}) and may restart without it"
+    yield Finding(nodes[0].name if nodes else cluster.reporting_manager, "unpinned-data", "warning", message, hint)
 
 
-def _copies(picture: Picture) -> Iterator[Finding]:
-    """Yield a finding for each volume of a service that has data on a node where no service is meant to use it."""
+def _volume_copies(cluster: ClusterView) -> Iterator[Finding]:
+    """Yield a finding for each service volume that also has data on a node where no service should use it."""
     users: dict[str, list[Service]] = {}
-    for service in picture.services.values():
-        for data in (one for one in service.data if one.kind == VOLUME):
-            users.setdefault(data.source, []).append(service)
+    for service in cluster.services.values():
+        for data in service.data:
+            if data.kind == VOLUME:
+                users.setdefault(data.source, []).append(service)
     for volume, services in sorted(users.items()):
         data = Data(VOLUME, volume)
-        having = {name for name, facts in picture.facts.items() if volume in facts.volumes}
-        holder = _holder(picture, data) if any(data.label in one.pins for one in services) else None
+        holder = _holder(cluster, data) if any(data.label in service.pins for service in services) else None
         if holder and holder.data[data.label] == MISSING:
-            continue  # the other copy is the only one: `_down` says how to use it
-        used = {node.name for one in services for node in _entries(picture, one.nodes)} | (
-            {holder.name} if holder else set()
-        )
-        split = len(used) > 1 and any(one.mobile for one in services)
-        others = sorted(having - used) or sorted(having)[1:] * split
-        if others and used and not any(one.everywhere for one in services):
-            yield Finding(
-                others[0],
-                "volume-copies",
-                "error",
-                f"volume {volume} has data on {' and '.join(sorted(having | used))}",
-                f"its services use that of {' and '.join(sorted(used))}; the other copy may have data that they lack",
-                f"compare them (docs/data.md, A volume on two nodes); to drop the copy, on {others[0]}: "
-                f"docker ps -aq --filter volume={volume} | xargs -r docker rm; docker volume rm {volume}",
+            continue  # the other copy is the only one, and `_missing_tasks` offers it
+        with_data = {name for name, facts in cluster.facts.items() if volume in facts.volumes}
+        in_use = {node.name for service in services for node in _entries(cluster, service.nodes)}
+        if holder:
+            in_use.add(holder.name)
+        extra = sorted(with_data - in_use)
+        if not extra and len(in_use) > 1 and any(service.mobile for service in services):
+            extra = sorted(with_data)[1:]  # unpinned tasks write to separate copies
+        if extra and in_use and not any(service.everywhere for service in services):
+            message = (
+                f"volume {volume} has data on {' and '.join(sorted(with_data | in_use))}; "
+                f"it is in use on {' and '.join(sorted(in_use))}"
             )
+            hint = (
+                f"compare the copies (docs/data.md, A volume on two nodes); to delete this one, on {extra[0]}: "
+                f"docker ps -aq --filter volume={volume} | xargs -r docker rm; docker volume rm {volume}"
+            )
+            yield Finding(extra[0], "volume-copies", "error", message, hint)
 
 
-def _anonymous(picture: Picture) -> Iterator[Finding]:
-    """Yield a finding for each service whose container writes to a volume that ends with its task."""
-    found = {
-        service: (node, paths) for node, facts in picture.facts.items() for service, paths in facts.anonymous.items()
+def _anonymous_volumes(cluster: ClusterView) -> Iterator[Finding]:
+    """Yield a finding for each service that writes to an anonymous volume, which is not reused by its next task."""
+    writers = {
+        service: (node, paths) for node, facts in cluster.facts.items() for service, paths in facts.anonymous.items()
     }
-    for service, (node, paths) in sorted(found.items()):
-        yield Finding(
-            node,
-            "anonymous-volume",
-            "warning",
-            f"service {service} keeps data in an anonymous volume at {', '.join(sorted({*paths}))}",
-            "its next task gets an empty one",
-            f"list `{paths[0]}` under its `volumes:` in a stack of the site file, which keeps the data; or under its "
-            f"`labels:` write `{LABEL}: {DISPOSABLE}:{paths[0]}`",
+    for service, (node, paths) in sorted(writers.items()):
+        message = f"{service} loses its data in {', '.join(sorted({*paths}))} when it restarts (anonymous volume)"
+        hint = (
+            f"to keep the data, list `{paths[0]}` under its `volumes:` in a stack of the site file; "
+            f"if it is disposable, add `{LABEL}: {DISPOSABLE}:{paths[0]}` to its `labels:`"
         )
+        yield Finding(node, "anonymous-volume", "warning", message, hint)
 
 
-def _entries(picture: Picture, node_ids: list[str]) -> list[Entry]:
-    return [node for node in picture.swarm_nodes if node.id in node_ids]
+def _entries(cluster: ClusterView, node_ids: list[str]) -> list[NodeEntry]:
+    return [node for node in cluster.swarm_nodes if node.id in node_ids]
 
 
-def _holder(picture: Picture, data: Data) -> Entry | None:
-    """Return the entry that has the label of some data; a node that has joined again has two for a while."""
-    holders = [node for node in picture.swarm_nodes if data.label in node.data]
+def _holder(cluster: ClusterView, data: Data) -> NodeEntry | None:
+    """Return the node that has the label of `data`. A node that rejoined has two entries; the ready one wins."""
+    holders = [node for node in cluster.swarm_nodes if data.label in node.data]
     return max(holders, key=lambda node: node.state == "ready", default=None)

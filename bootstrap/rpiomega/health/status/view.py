@@ -1,4 +1,4 @@
-"""One picture of the cluster out of what every node says. Pure: facts in, picture out."""
+"""Combines the facts that the nodes report into one view of the cluster. Pure functions."""
 
 from __future__ import annotations
 
@@ -17,32 +17,34 @@ from rpiomega.site import Site
 
 @dataclass
 class Quorum:
-    """Voters of one consensus: how many there are, how many answer, how many more may fail."""
+    """The voters of a Raft cluster: how many there are, and how many are up."""
 
     total: int = 0
     up: int = 0
 
     @property
     def needed(self) -> int:
-        """Return how many must answer."""
+        """Return the number of voters that must be up."""
         return quorum.majority(self.total)
 
     @property
-    def holds(self) -> bool:
-        """Return whether decisions can be made."""
+    def is_met(self) -> bool:
+        """Return whether enough voters are up to elect a leader."""
         return quorum.has_quorum(self.up, self.total)
 
     @property
-    def to_lose(self) -> int:
-        """Return how many more may fail before the quorum is lost."""
-        return quorum.failure_tolerance(self.up, self.total) if self.holds else 0
+    def failure_tolerance(self) -> int:
+        """Return how many more voters may fail before the quorum is lost."""
+        return quorum.failure_tolerance(self.up, self.total) if self.is_met else 0
 
 
 @dataclass(frozen=True)
-class Entry(SwarmNode):
-    """An entry of the swarm's node list. `name`: the site's node with this NodeID, if it is known.
+class NodeEntry(SwarmNode):
+    """An entry of the swarm's node list.
 
-    `hostname`: what its engine reports; `is_former`: it is an entry that the node had before.
+    :param name: the site's name for the node with this NodeID, if that is known; otherwise its hostname
+    :param hostname: the hostname that its engine reports
+    :param is_former: whether the node has since rejoined with another NodeID
     """
 
     hostname: str = ""
@@ -50,35 +52,35 @@ class Entry(SwarmNode):
 
 
 @dataclass
-class Picture:
-    """The cluster. `facts` and `backups`: what each node reported; `unreached`: why the other nodes did not answer."""
+class ClusterView:
+    """The state of the cluster. `facts` and `backups` are by reachable node; `unreachable` has the others' errors."""
 
     site: Site
     facts: dict[str, ClusterStatus]
-    unreached: dict[str, NodeError]
+    unreachable: dict[str, NodeError]
     backups: dict[str, BackupState] = field(default_factory=dict)
     cluster_id: str = ""
-    cluster_ids: dict[str, list[str]] = field(default_factory=dict)
+    cluster_ids: dict[str, list[str]] = field(default_factory=dict)  # swarm ID -> its managers
     swarm_leader: str = ""
     swarm: Quorum = field(default_factory=Quorum)
-    swarm_nodes: list[Entry] = field(default_factory=list)
+    swarm_nodes: list[NodeEntry] = field(default_factory=list)
     consul_leader: str = ""
     consul: Quorum = field(default_factory=Quorum)
-    members: dict[str, Member] = field(default_factory=dict)
-    record: dict[str, Any] = field(default_factory=dict)
-    published: dict[str, Published] = field(default_factory=dict)
-    maintenance: dict[str, dict[str, str]] = field(default_factory=dict)  # name -> what Consul records
-    other_site: bool = False  # whether the master has another site file than this command
+    members: dict[str, Member] = field(default_factory=dict)  # Consul's agents
+    record: dict[str, Any] = field(default_factory=dict)  # the swarm's record in Consul
+    published: dict[str, Published] = field(default_factory=dict)  # node -> its NodeIDs in Consul
+    maintenance: dict[str, dict[str, str]] = field(default_factory=dict)  # node -> its record in Consul
+    site_file_differs: bool = False  # between the master and the workstation
     now: float = field(default_factory=time.time)  # seconds since 1970
 
     @property
-    def asked_manager(self) -> bool:
-        """Return whether a manager is among the nodes that were asked, even if it did not answer."""
-        return any(node.name in self.facts or node.name in self.unreached for node in self.site.managers)
+    def manager_queried(self) -> bool:
+        """Return whether any manager was queried, even if it was unreachable."""
+        return any(node.name in self.facts or node.name in self.unreachable for node in self.site.managers)
 
     @property
-    def reporter(self) -> str:
-        """Return the manager whose list of services counts: the leader if it answers; "" if none has any."""
+    def reporting_manager(self) -> str:
+        """Return the manager whose list of services is used, preferably the leader; "" if no manager lists any."""
         return next(
             (name for name in (self.swarm_leader, *self.facts) if self.facts.get(name, ClusterStatus()).deployed), ""
         )
@@ -86,10 +88,10 @@ class Picture:
     @property
     def services(self) -> dict[str, Service]:
         """Return the swarm's services by name."""
-        return self.facts[self.reporter].deployed if self.reporter else {}
+        return self.facts[self.reporting_manager].deployed if self.reporting_manager else {}
 
-    def is_over(self, name: str) -> bool:
-        """Return whether the end of a node's maintenance has passed."""
+    def maintenance_expired(self, name: str) -> bool:
+        """Return whether the planned end of a node's maintenance has passed."""
         end = self.maintenance.get(name, {}).get("until", "")
         try:
             return bool(end) and rfc3339.seconds(end) <= self.now
@@ -98,15 +100,15 @@ class Picture:
 
     @property
     def consul_stale(self) -> bool:
-        """Return whether what Consul said may be out of date, because it has no leader."""
+        """Return whether Consul's data may be out of date, because Consul has no leader."""
         return bool(self.members) and not self.consul_leader
 
-    def unlisted(self, name: str) -> bool:
-        """Return whether a node's engine is in the swarm as far as it knows, and the managers do not list it."""
+    def is_unlisted(self, name: str) -> bool:
+        """Return whether a node considers itself a member of the swarm, but the managers do not list it."""
         swarm = self.facts.get(name, ClusterStatus()).swarm
-        here = swarm.state in ("active", "pending") and swarm.node_id
-        same = not swarm.cluster_id or swarm.cluster_id == self.cluster_id
-        return bool(here and same and self.swarm_nodes) and not any(
+        joined = swarm.state in ("active", "pending") and swarm.node_id
+        same_swarm = not swarm.cluster_id or swarm.cluster_id == self.cluster_id
+        return bool(joined and same_swarm and self.swarm_nodes) and not any(
             node.id == swarm.node_id for node in self.swarm_nodes
         )
 
@@ -114,74 +116,76 @@ class Picture:
 def compose(
     site: Site,
     facts: dict[str, ClusterStatus],
-    unreached: dict[str, NodeError],
+    unreachable: dict[str, NodeError],
     backups: dict[str, BackupState] | None = None,
-) -> Picture:
-    """Return the picture.
+) -> ClusterView:
+    """Return the cluster view for the facts of the reachable nodes.
 
-    `unreached`: node -> what its answer failed with; `backups`: of the nodes that were asked for them.
+    :param unreachable: node -> the error of its query
+    :param backups: node -> its backup state, if that was queried
     """
-    picture = Picture(site, facts, unreached, backups or {})
-    _swarm(picture)
-    _consul(picture)
-    return picture
+    cluster = ClusterView(site, facts, unreachable, backups or {})
+    _add_swarm(cluster)
+    _add_consul(cluster)
+    return cluster
 
 
-def _swarm(picture: Picture) -> None:
-    managers = {name: fact for name, fact in picture.facts.items() if fact.swarm.manager}
-    for name, fact in managers.items():
-        # Without a leader the engine does not say which swarm it manages.
-        if fact.swarm.cluster_id:
-            picture.cluster_ids.setdefault(fact.swarm.cluster_id, []).append(name)
-    picture.record = next((fact.consul.record for fact in picture.facts.values() if fact.consul.record), {})
-    recorded = picture.record.get("cluster_id") or ""
-    most = max(picture.cluster_ids, key=lambda known: len(picture.cluster_ids[known]), default="")
-    picture.cluster_id = recorded if recorded in picture.cluster_ids else most or recorded
-    seen = [managers[name].nodes for name in picture.cluster_ids.get(picture.cluster_id, [])]
-    said = (fact.consul.published for fact in picture.facts.values())
-    picture.published = next((published for published in said if published), {})
-    records = (fact.consul.maintenance for fact in picture.facts.values())
-    picture.maintenance = next((record for record in records if record), {})
-    picture.swarm_nodes = [_named(picture, node) for node in next((nodes for nodes in seen if nodes), [])]
-    if picture.swarm_nodes:
-        voters = [node for node in picture.swarm_nodes if node.manager]
-        picture.swarm = Quorum(len(voters), sum(node.reachable for node in voters))
-        picture.swarm_leader = next((node.name for node in voters if node.leader), "")
-    elif not picture.asked_manager:
-        return  # workers do not know
-    elif recorded or any(fact.swarm.state not in ("", "inactive") for fact in picture.facts.values()):
-        # Without a leader no manager lists the nodes: the site says how many there should be.
-        up = sum(fact.swarm.cluster_id in ("", picture.cluster_id) for fact in managers.values())
-        picture.swarm = Quorum(max(len(picture.site.managers), up), up)
+def _add_swarm(cluster: ClusterView) -> None:
+    managers = {name: facts for name, facts in cluster.facts.items() if facts.swarm.manager}
+    for name, facts in managers.items():
+        # Without a leader the engine does not report the ID of its swarm.
+        if facts.swarm.cluster_id:
+            cluster.cluster_ids.setdefault(facts.swarm.cluster_id, []).append(name)
+    cluster.record = next((facts.consul.record for facts in cluster.facts.values() if facts.consul.record), {})
+    recorded = cluster.record.get("cluster_id") or ""
+    largest = max(cluster.cluster_ids, key=lambda swarm_id: len(cluster.cluster_ids[swarm_id]), default="")
+    cluster.cluster_id = recorded if recorded in cluster.cluster_ids else largest or recorded
+    node_lists = [managers[name].nodes for name in cluster.cluster_ids.get(cluster.cluster_id, [])]
+    publications = (facts.consul.published for facts in cluster.facts.values())
+    cluster.published = next((published for published in publications if published), {})
+    records = (facts.consul.maintenance for facts in cluster.facts.values())
+    cluster.maintenance = next((record for record in records if record), {})
+    cluster.swarm_nodes = [_identify(cluster, node) for node in next((nodes for nodes in node_lists if nodes), [])]
+    if cluster.swarm_nodes:
+        voters = [node for node in cluster.swarm_nodes if node.manager]
+        cluster.swarm = Quorum(len(voters), sum(node.reachable for node in voters))
+        cluster.swarm_leader = next((node.name for node in voters if node.leader), "")
+    elif not cluster.manager_queried:
+        return  # workers know nothing about the quorum
+    elif recorded or any(facts.swarm.state not in ("", "inactive") for facts in cluster.facts.values()):
+        # Without a leader no manager lists the nodes: use the number of managers in the site file.
+        up = sum(facts.swarm.cluster_id in ("", cluster.cluster_id) for facts in managers.values())
+        cluster.swarm = Quorum(max(len(cluster.site.managers), up), up)
 
 
-def _named(picture: Picture, node: SwarmNode) -> Entry:
+def _identify(cluster: ClusterView, node: SwarmNode) -> NodeEntry:
+    """Match an entry of the node list to a node of the site by NodeID, because a hostname can be changed."""
     hostname = "" if node.name == node.id else node.name
-    names = [name for name, fact in picture.facts.items() if fact.swarm.node_id == node.id]
-    names = names or [name for name, said in picture.published.items() if said.node_id == node.id]
+    names = [name for name, facts in cluster.facts.items() if facts.swarm.node_id == node.id]
+    names = names or [name for name, published in cluster.published.items() if published.node_id == node.id]
     is_former = not names
     if is_former:
-        names = [name for name, said in picture.published.items() if node.id in said.previous]
+        names = [name for name, published in cluster.published.items() if node.id in published.previous]
     if len(names) > 1:
         names = [name for name in names if name.casefold() == hostname.casefold()]
-    known: dict[str, Any] = {"name": names[0], "is_former": is_former} if len(names) == 1 else {}
-    # A new leader calls all nodes unknown until they report, and for some seconds a dead manager reachable.
-    silent = node.state == "unknown" and known.get("name", node.name) in picture.unreached
-    return Entry(**{**vars(node), "hostname": hostname, "reachable": node.reachable and not silent, **known})
+    identity: dict[str, Any] = {"name": names[0], "is_former": is_former} if len(names) == 1 else {}
+    # A new leader lists all nodes as unknown until they report, and a dead manager as reachable for a few seconds.
+    offline = node.state == "unknown" and identity.get("name", node.name) in cluster.unreachable
+    return NodeEntry(**{**vars(node), "hostname": hostname, "reachable": node.reachable and not offline, **identity})
 
 
-def _consul(picture: Picture) -> None:
-    said = {name: fact.consul for name, fact in picture.facts.items() if fact.consul.members}
-    if not said:
+def _add_consul(cluster: ClusterView) -> None:
+    agents = {name: facts.consul for name, facts in cluster.facts.items() if facts.consul.members}
+    if not agents:
         return
-    leaders = Counter(consul.leader for consul in said.values() if consul.leader)
+    leaders = Counter(consul.leader for consul in agents.values() if consul.leader)
     address = leaders.most_common(1)[0][0] if leaders else ""
-    # The node that sees most members alive has the best view.
-    best = max(said.values(), key=lambda consul: sum(m.state == "alive" for m in consul.members.values()))
-    picture.members = best.members
-    names = {member.address: name for name, member in picture.members.items()}
-    picture.consul_leader = names.get(address, address)
-    servers = [name for name, member in picture.members.items() if member.server and member.state != "left"]
+    # The node that sees the most members alive has the best view.
+    best = max(agents.values(), key=lambda consul: sum(member.state == "alive" for member in consul.members.values()))
+    cluster.members = best.members
+    names = {member.address: name for name, member in cluster.members.items()}
+    cluster.consul_leader = names.get(address, address)
+    servers = [name for name, member in cluster.members.items() if member.server and member.state != "left"]
     voters = [names.get(peer, peer) for peer in best.peers] or servers
-    up = sum(picture.members.get(name, Member()).state == "alive" for name in voters)
-    picture.consul = Quorum(len(voters), up)
+    up = sum(cluster.members.get(name, Member()).state == "alive" for name in voters)
+    cluster.consul = Quorum(len(voters), up)

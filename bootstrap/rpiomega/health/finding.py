@@ -1,0 +1,61 @@
+"""A problem that `rpiomega status`, `rpiomega doctor` or `rpiomega backup status` reports."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from dataclasses import asdict, dataclass, field
+
+from rich.console import Console
+from rich.text import Text
+
+from rpiomega.remote.report import local, printable
+
+# Severity -> its style, the most severe first.
+SEVERITIES = {"error": "bold red", "warning": "yellow", "note": "dim"}
+
+
+@dataclass(frozen=True)
+class Finding:
+    """One problem on one node.
+
+    :param check: stable ID of the check, for scripts and tests
+    :param severity: a key of SEVERITIES; only errors make a command fail
+    :param message: what is wrong, in one line
+    :param hint: what to type or do
+    :param fix: the board step with which `doctor --fix` repairs the problem; empty if the owner must decide
+    """
+
+    node: str
+    check: str
+    severity: str
+    message: str
+    hint: str
+    fix: str = field(default="", kw_only=True)
+
+    def as_dict(self) -> dict[str, str]:
+        """Return the finding as JSON data."""
+        return asdict(self)
+
+
+def ordered(findings: Iterable[Finding]) -> list[Finding]:
+    """Return findings sorted by severity (errors first), node and check."""
+    severities = list(SEVERITIES)
+    return sorted(findings, key=lambda finding: (severities.index(finding.severity), finding.node, finding.check))
+
+
+def print_findings(out: Console, findings: Iterable[Finding]) -> None:
+    """Print two lines for each finding. Control characters are escaped, because the text comes from the nodes."""
+    for finding in findings:
+        text = Text.assemble(
+            (finding.severity, SEVERITIES[finding.severity]),
+            " ",
+            (printable(finding.node), "bold"),
+            f": {printable(local(finding.message))}\n  hint: {printable(finding.hint)}",
+        )
+        out.print(text, soft_wrap=True)
+
+
+def apply_hint(*nodes: str) -> str:
+    """Return the command that applies the states to `nodes`, or to all nodes if none is given."""
+    target = f"-L '{','.join(nodes)}'" if len(nodes) > 1 else f"'{nodes[0] if nodes else '*'}'"
+    return f"on the master: sudo salt {target} state.apply"
