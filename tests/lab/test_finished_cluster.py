@@ -127,8 +127,8 @@ def test_the_check_sees_what_is_broken_and_what_is_repaired(looker, wait, name):
 
 
 def test_an_account_of_b2_holds_where_owner_and_root_have_the_same(looker):
-    checks = ["the_account_is_roots_secret_and_only_where_the_site_gives_one"]
-    checks += ["the_owners_command_has_the_account_closed_to_others"]
+    checks = ["b2_credentials_are_private_and_exist_only_if_configured"]
+    checks += ["the_admin_users_b2_account_is_configured_and_private"]
     try:
         looker.run(LAST, f"{OWNERS_ACCOUNT}; echo B2_APPLICATION_KEY_ID=1 > /etc/rpiomega/b2.env")
         found = looker.look(LAST, checks, looker.altered(GIVEN))

@@ -18,12 +18,12 @@ pytestmark = pytest.mark.long
 NOT_HERE = {
     "the_clock_is_synchronised",
     "no_swap_is_on_the_card",
-    "compressed_memory_is_there_only_if_the_site_wants_it",
-    "the_owners_command_has_the_account_closed_to_others",
+    "zram_is_active_only_if_configured",
+    "the_admin_users_b2_account_is_configured_and_private",
 }
 # Backups need a bucket, which a lab gets by `--b2`.
-NO_BUCKET = {"restic_is_new_enough", "the_timers_of_backups_run_at_the_sites_times", "the_newest_backup_is_not_overdue"}
-TAKEN_AWAY = "updates_that_the_site_took_away_are_off"
+NO_BUCKET = {"restic_is_new_enough", "backup_timers_follow_the_configured_schedule", "the_newest_backup_is_not_overdue"}
+TAKEN_AWAY = "updates_are_off_after_being_disabled"
 DISK = "/mnt/disk"
 LAST_UPDATES = "/var/lib/systemd/timers/stamp-apt-daily-upgrade.timer"
 APPLY = "sudo salt-call --out=json state.apply"
@@ -158,5 +158,5 @@ def test_taken_away_again_all_holds_and_nothing_of_it_goes_on(node):
 def test_a_clock_of_ntpd_is_left_alone_and_not_looked_at(node):
     node.cluster.on_master("sudo mv /usr/sbin/chronyd /usr/sbin/chronyd.away; sudo touch /usr/sbin/ntpd")
     found = node.verified()
-    assert found["the_clock_is_kept_after_every_boot"] == "skipped"
+    assert found["the_time_client_is_running_and_enabled"] == "skipped"
     assert node.apply("test=True") == ({}, [])

@@ -63,10 +63,10 @@ def edited(path, command):
 
 
 BREAKS = {
-    "another name": Break(["the_node_has_its_name"], "hostname other", "hostname {node}"),
+    "another name": Break(["the_hostname_is_correct"], "hostname other", "hostname {node}"),
     "a name lost": Break(["every_node_is_in_the_hosts_file"], **edited("/etc/hosts", "grep -v rpiomega-master")),
     "cloud-init": Break(
-        ["cloud_init_leaves_the_name_alone"],
+        ["cloud_init_preserves_the_hostname"],
         f"mv /etc/cloud {KEPT}/cloud; mkdir -p /etc/cloud/cloud.cfg.d; touch /etc/cloud/cloud.cfg",
         f"rm -r /etc/cloud; [ ! -e {KEPT}/cloud ] || mv {KEPT}/cloud /etc/cloud",
     ),
@@ -78,49 +78,49 @@ BREAKS = {
         ["the_kernel_command_line_has_a_root_and_the_memory_cgroup"],
         **edited("/boot/firmware/cmdline.txt", "sed s/cgroup_enable=memory//"),
     ),
-    "another network": Break(["the_node_keeps_its_address"], site={"network": {"prefix": 20}}),
-    "no apt proxy": Break(["apt_asks_the_sites_cache"], **gone("/etc/apt/apt.conf.d/80rpiomega-proxy")),
-    "another time zone": Break(["the_time_zone_is_the_sites"], site={"system": {"timezone": "Pacific/Chatham"}}),
-    "passwords": Break(["nobody_logs_in_with_a_password"], site={"system": {"ssh_passwords": "off"}}),
+    "another network": Break(["the_static_address_is_assigned"], site={"network": {"prefix": 20}}),
+    "no apt proxy": Break(["apt_uses_the_configured_proxy"], **gone("/etc/apt/apt.conf.d/80rpiomega-proxy")),
+    "another time zone": Break(["the_time_zone_is_correct"], site={"system": {"timezone": "Pacific/Chatham"}}),
+    "passwords": Break(["ssh_password_login_is_disabled"], site={"system": {"ssh_passwords": "off"}}),
     "minion stopped": Break(
-        ["the_minion_runs_at_every_boot"], "systemctl stop salt-minion", "systemctl start salt-minion"
+        ["the_minion_is_running_and_enabled"], "systemctl stop salt-minion", "systemctl start salt-minion"
     ),
     "minion disabled": Break(
-        ["the_minion_runs_at_every_boot"], "systemctl disable salt-minion", "systemctl enable salt-minion"
+        ["the_minion_is_running_and_enabled"], "systemctl disable salt-minion", "systemctl enable salt-minion"
     ),
-    "minion of anybody": Break(["the_minion_obeys_only_its_master"], **gone("/etc/salt/minion.d/rpiomega.conf")),
+    "minion of anybody": Break(["the_minion_pins_the_master_key"], **gone("/etc/salt/minion.d/rpiomega.conf")),
     "master stopped": Break(
-        ["the_master_and_no_other_runs_a_salt_master"],
+        ["salt_master_runs_only_on_the_master"],
         "systemctl stop salt-master",
         "systemctl start salt-master",
         at=FIRST,
         seen=FIRST,
     ),
     "a second master": Break(
-        ["the_master_and_no_other_runs_a_salt_master"],
+        ["salt_master_runs_only_on_the_master"],
         "systemd-run --quiet --unit salt-master sleep 600",
         "systemctl stop salt-master",
     ),
     "package removed": Break(
-        ["the_packages_of_formula_site_role_and_node_are_installed"],
+        ["all_configured_packages_are_installed"],
         "dpkg --force-depends --remove python3-pip",
         "apt-get install -qq -y --no-install-recommends python3-pip",
     ),
     "package asked for": Break(
-        ["the_packages_of_formula_site_role_and_node_are_installed"],
+        ["all_configured_packages_are_installed"],
         site={"packages": {"extra": ["rpiomega-nonesuch"]}},
     ),
     "clock not kept": Break(
-        ["the_clock_is_kept_after_every_boot"],
+        ["the_time_client_is_running_and_enabled"],
         "systemctl disable chrony systemd-timesyncd",
         "systemctl enable chrony || systemctl enable systemd-timesyncd",
     ),
     "no timeout for the clock": Break(
-        ["the_boot_waits_for_the_clock_and_not_for_ever"],
+        ["the_boot_waits_for_the_clock_with_a_timeout"],
         **gone("/etc/systemd/system/systemd-time-wait-sync.service.d/rpiomega.conf", "systemctl daemon-reload"),
     ),
     "other time servers": Break(
-        ["the_clock_follows_the_sites_servers"], site={"time": {"servers": ["ntp.example.com"]}}
+        ["the_configured_time_servers_are_used"], site={"time": {"servers": ["ntp.example.com"]}}
     ),
     "clock not synchronised": Break(
         ["the_clock_is_synchronised"],
@@ -129,7 +129,7 @@ BREAKS = {
         without=True,
     ),
     "ntpd with servers": Break(
-        ["the_clock_is_kept_after_every_boot", "the_clock_follows_the_sites_servers"],
+        ["the_time_client_is_running_and_enabled", "the_configured_time_servers_are_used"],
         f"[ ! -e /usr/sbin/chronyd ] || mv /usr/sbin/chronyd {KEPT}/chronyd; touch /usr/sbin/ntpd",
         f"rm /usr/sbin/ntpd; [ ! -e {KEPT}/chronyd ] || mv {KEPT}/chronyd /usr/sbin/chronyd",
         site={"time": {"servers": ["ntp.example.com"]}},
@@ -141,162 +141,160 @@ BREAKS = {
         site={"system": {"swap": "off"}},
     ),
     "no compressed memory": Break(
-        ["compressed_memory_is_there_only_if_the_site_wants_it"], BOARD, NO_BOARD, site={"system": {"swap": "zram"}}
+        ["zram_is_active_only_if_configured"], BOARD, NO_BOARD, site={"system": {"swap": "zram"}}
     ),
     "compressed memory left for the next boot": Break(
-        ["compressed_memory_is_set_up_for_the_next_boot_only_if_the_site_wants_it"],
+        ["zram_is_enabled_at_boot_only_if_configured"],
         f"echo '# Written by rpiomega' > {ZRAM}",
         f"rm {ZRAM}",
     ),
     "no compressed memory at the next boot": Break(
-        ["compressed_memory_is_set_up_for_the_next_boot_only_if_the_site_wants_it"], site={"system": {"swap": "zram"}}
+        ["zram_is_enabled_at_boot_only_if_configured"], site={"system": {"swap": "zram"}}
     ),
-    "journal elsewhere": Break(["the_journal_is_written_where_the_site_says"], site={"journal": "other storage"}),
+    "journal elsewhere": Break(["the_journal_uses_the_configured_storage"], site={"journal": "other storage"}),
     "journal without that limit": Break(
-        ["the_journal_takes_no_more_than_the_site_allows"], site={"journal": {"max_use": "7M"}}
+        ["the_journal_has_the_configured_size_limit"], site={"journal": {"max_use": "7M"}}
     ),
     "no updates": Break(
         [
             "updates_come_from_security_archives_only",
-            "nothing_reboots_on_its_own_terms",
-            "updates_run_at_the_nodes_own_time",
+            "unattended_upgrades_does_not_reboot",
+            "updates_run_in_the_nodes_time_slot",
         ],
         site={"upgrades": {"security": True}},
     ),
-    "anybody's updates of Docker": Break(["docker_and_salt_are_held_out"], **gone(UPDATES)),
+    "anybody's updates of Docker": Break(["docker_and_salt_are_excluded_from_updates"], **gone(UPDATES)),
     "updates that go on": Break(
-        ["updates_that_the_site_took_away_are_off"],
+        ["updates_are_off_after_being_disabled"],
         f"cp -p {UPDATES} {KEPT}/updates; echo '{PERIODIC} \"0\";' >> {UPDATES}; echo '{PERIODIC} \"1\";' > {LATER}",
         f"mv {KEPT}/updates {UPDATES}; rm {LATER}",
         without=True,
     ),
     "updates left on": Break(
-        ["updates_that_the_site_took_away_are_off"],
+        ["updates_are_off_after_being_disabled"],
         f"cp -p {UPDATES} {KEPT}/updates; echo '{PERIODIC} \"1\";' >> {UPDATES}",
         f"mv {KEPT}/updates {UPDATES}",
         without=True,
     ),
     "no time for reboots": Break(
-        ["reboots_happen_only_at_the_nodes_own_time"], site={"upgrades": {"security": True, "reboot": True}}
+        ["reboots_happen_only_in_the_nodes_time_slot"], site={"upgrades": {"security": True, "reboot": True}}
     ),
     "no package cache": Break(
-        ["apt_looks_for_the_masters_cache", "the_masters_cache_answers"],
+        ["apt_detects_the_package_cache", "the_package_cache_responds"],
         site={"cache": {"packages": True}},
         seen=FIRST,
     ),
     "no registry": Break(
-        ["the_engine_asks_the_masters_registry_first", "the_masters_registry_answers"],
+        ["the_registry_is_the_first_mirror", "the_registry_responds"],
         site={"cache": {"images": True}},
         seen=FIRST,
     ),
-    "engine of another source": Break(["the_engine_comes_from_where_the_site_says"], site={"docker": "other source"}),
+    "engine of another source": Break(
+        ["docker_is_installed_from_the_configured_source"], site={"docker": "other source"}
+    ),
     "source for all keys": Break(
-        ["the_source_is_the_sites_and_trusted_for_its_key_alone"],
+        ["the_apt_source_is_pinned_to_its_key"],
         **edited("/etc/apt/sources.list.d/docker.sources", "grep -v Signed-By"),
     ),
     "another key pinned": Break(
-        ["the_source_is_the_sites_and_trusted_for_its_key_alone"],
+        ["the_apt_source_is_pinned_to_its_key"],
         site={"docker": {"repository": {"fingerprint": "0" * 40}}},
     ),
-    "another version": Break(
-        ["the_engine_has_the_sites_version_and_is_held_at_it"], site={"docker": {"version": "19.03"}}
-    ),
+    "another version": Break(["docker_is_held_at_the_configured_version"], site={"docker": {"version": "19.03"}}),
     "the version not held": Break(
-        ["the_engine_has_the_sites_version_and_is_held_at_it"], site={"docker": "version that is there"}
+        ["docker_is_held_at_the_configured_version"], site={"docker": "version that is there"}
     ),
-    "data elsewhere": Break(["the_data_is_on_the_sites_disk"], site={"docker": {"data_root": "/mnt/disk"}}),
+    "data elsewhere": Break(["the_data_root_is_on_the_configured_disk"], site={"docker": {"data_root": "/mnt/disk"}}),
     "a disk left to wait for": Break(
-        ["the_data_is_on_the_sites_disk"],
+        ["the_data_root_is_on_the_configured_disk"],
         f"mkdir -p {DROP_IN} && touch {DROP_IN}/rpiomega-data-root.conf",
         f"rm {DROP_IN}/rpiomega-data-root.conf",
     ),
     "other mirrors": Break(
-        ["the_engine_asks_the_sites_mirrors"], site={"docker": {"mirrors": ["http://mirror.example"]}}
+        ["docker_uses_the_configured_mirrors"], site={"docker": {"mirrors": ["http://mirror.example"]}}
     ),
     "a registry without certificate": Break(
-        ["only_the_sites_registries_need_no_certificate"],
+        ["only_the_configured_registries_are_insecure"],
         site={"docker": {"insecure_registries": ["registry.example:5000", "10.9.0.0/16"]}},
     ),
     "docker stopped": Break(
-        ["docker_runs_at_every_boot", "the_running_engine_has_read_its_settings", "the_node_is_active_in_its_role"],
+        ["docker_is_running_and_enabled", "docker_uses_the_configured_log_driver", "the_node_is_active_in_its_role"],
         "systemctl stop docker.socket docker",
         "systemctl start docker",
     ),
     "docker without a wait for the clock": Break(
         ["docker_starts_after_the_clock_is_set"], **gone(f"{DROP_IN}/rpiomega-clock.conf", "systemctl daemon-reload")
     ),
-    "docker disabled": Break(["docker_runs_at_every_boot"], "systemctl disable docker", "systemctl enable docker"),
+    "docker disabled": Break(["docker_is_running_and_enabled"], "systemctl disable docker", "systemctl enable docker"),
     "log rotation gone": Break(
-        ["the_engines_settings_are_the_sites_with_rotated_logs"], **edited("/etc/docker/daemon.json", "echo '{{}}'")
+        ["daemon_settings_are_correct_and_logs_are_rotated"], **edited("/etc/docker/daemon.json", "echo '{{}}'")
     ),
     "log driver not in use": Break(
-        ["the_running_engine_has_read_its_settings"], site={"docker": {"daemon": {"log-driver": "local"}}}
+        ["docker_uses_the_configured_log_driver"], site={"docker": {"daemon": {"log-driver": "local"}}}
     ),
     "owner out of the group": Break(
-        ["the_owner_uses_docker_without_sudo"], "gpasswd -d pi docker", "gpasswd -a pi docker"
+        ["the_admin_user_is_in_the_docker_group"], "gpasswd -d pi docker", "gpasswd -a pi docker"
     ),
-    "b2 gone": Break(["the_owner_uses_the_b2_command"], **gone("/usr/local/bin/b2")),
+    "b2 gone": Break(["the_admin_user_can_run_b2"], **gone("/usr/local/bin/b2")),
     "b2 of the distribution": Break(
-        ["the_owner_uses_the_b2_command"],
+        ["the_admin_user_can_run_b2"],
         f"mv /usr/local/bin/b2 {KEPT}/gone; echo 'echo b2 command line tool, version 3.19' > /usr/local/bin/b2;"
         " chmod +x /usr/local/bin/b2",
         f"mv {KEPT}/gone /usr/local/bin/b2",
     ),
-    "b2 of another version": Break(["the_b2_command_has_the_sites_version"], site={"b2": {"version": "4.0.0"}}),
+    "b2 of another version": Break(["b2_has_the_configured_version"], site={"b2": {"version": "4.0.0"}}),
     "an account left": Break(
-        ["the_account_is_roots_secret_and_only_where_the_site_gives_one"],
+        ["b2_credentials_are_private_and_exist_only_if_configured"],
         "touch /etc/rpiomega/b2.env",
         "rm /etc/rpiomega/b2.env",
     ),
-    "an account missing": Break(["the_account_is_roots_secret_and_only_where_the_site_gives_one"], site=GIVEN),
+    "an account missing": Break(["b2_credentials_are_private_and_exist_only_if_configured"], site=GIVEN),
     "an account for all to read": Break(
-        ["the_account_is_roots_secret_and_only_where_the_site_gives_one"],
+        ["b2_credentials_are_private_and_exist_only_if_configured"],
         "install -m 644 /dev/null /etc/rpiomega/b2.env",
         "rm /etc/rpiomega/b2.env",
         site=GIVEN,
     ),
-    "no account of the owner": Break(["the_owners_command_has_the_account_closed_to_others"], site=GIVEN),
+    "no account of the owner": Break(["the_admin_users_b2_account_is_configured_and_private"], site=GIVEN),
     "another account of the owner": Break(
-        ["the_owners_command_has_the_account_closed_to_others"],
+        ["the_admin_users_b2_account_is_configured_and_private"],
         f"{OWNERS_ACCOUNT}; echo B2_APPLICATION_KEY_ID=2 > /etc/rpiomega/b2.env",
         "rm ~pi/.b2_account_info /etc/rpiomega/b2.env",
         site=GIVEN,
     ),
     "an account of the owner for all to read": Break(
-        ["the_owners_command_has_the_account_closed_to_others"],
+        ["the_admin_users_b2_account_is_configured_and_private"],
         f"{OWNERS_ACCOUNT}; chmod 644 ~pi/.b2_account_info",
         "rm ~pi/.b2_account_info",
         site=GIVEN,
     ),
     "no restic": Break(["restic_is_new_enough"], site=SAVED),
     "secrets of backups left": Break(
-        ["the_secrets_of_backups_are_roots_and_only_where_the_site_has_a_bucket"],
+        ["backup_secrets_are_private_and_exist_only_if_configured"],
         "mkdir -p /etc/rpiomega/backup; touch /etc/rpiomega/backup/password",
         "rm -r /etc/rpiomega/backup",
     ),
-    "secrets of backups missing": Break(
-        ["the_secrets_of_backups_are_roots_and_only_where_the_site_has_a_bucket"], site=SAVED
-    ),
-    "no timers of backups": Break(["the_timers_of_backups_run_at_the_sites_times"], site=SAVED),
+    "secrets of backups missing": Break(["backup_secrets_are_private_and_exist_only_if_configured"], site=SAVED),
+    "no timers of backups": Break(["backup_timers_follow_the_configured_schedule"], site=SAVED),
     "never saved": Break(["the_newest_backup_is_not_overdue"], site=SAVED),
     "agent stopped": Break(
         [
-            "the_agent_runs_and_comes_back_after_a_reboot",
+            "the_agent_is_running_and_restarts_at_boot",
             "there_is_a_leader",
-            "without_a_token_consul_shows_nothing",
+            "keys_are_not_readable_without_a_token",
             "the_http_api_listens_on_loopback_only",
             "servers_follow_the_number_of_managers",
-            "the_record_names_this_swarm",
+            "the_swarm_matches_its_record_in_consul",
         ],
         "docker stop rpiomega-consul",
         "docker start rpiomega-consul",
     ),
     "agent without restart": Break(
-        ["the_agent_runs_and_comes_back_after_a_reboot"],
+        ["the_agent_is_running_and_restarts_at_boot"],
         "docker update --restart no rpiomega-consul",
         "docker update --restart always rpiomega-consul",
     ),
-    "another image": Break(["the_agent_is_the_sites_image"], site={"consul": {"image": "hashicorp/consul:0.1"}}),
+    "another image": Break(["the_agent_uses_the_configured_image"], site={"consul": {"image": "hashicorp/consul:0.1"}}),
     "another node's agent stopped": Break(
         ["every_node_is_an_alive_member"], "docker stop rpiomega-consul", "docker start rpiomega-consul", at=SECOND
     ),
@@ -310,7 +308,7 @@ BREAKS = {
         "systemctl stop rpiomega-red",
     ),
     "keys for everybody": Break(
-        ["without_a_token_consul_shows_nothing"],
+        ["keys_are_not_readable_without_a_token"],
         f'{AS_MANAGEMENT} {CONSUL} acl policy create -name red -rules \'key_prefix "" {{{{ policy = "read" }}}}\''
         f" && {CONSUL} acl token update {ANONYMOUS} -merge-policies -policy-name red",
         f"{AS_MANAGEMENT} {CONSUL} acl policy delete -name red",
@@ -330,27 +328,27 @@ BREAKS = {
         **edited("/etc/rpiomega/consul/consul.json", "sed '/default_policy/s/deny/allow/'"),
     ),
     "nobody watches the services": Break(
-        ["consul_knows_the_engine_and_the_minion_to_be_well"],
+        ["the_docker_and_minion_health_checks_pass"],
         "systemctl stop rpiomega-consul-health",
         "systemctl start rpiomega-consul-health",
     ),
-    "names elsewhere": Break(["dns_answers_for_every_node"], site={"nodes": "other addresses"}),
+    "names elsewhere": Break(["dns_resolves_every_node"], site={"nodes": "other addresses"}),
     "no snapshots": Break(
-        ["the_master_keeps_snapshots_to_itself"],
+        ["snapshots_are_scheduled_and_private"],
         "systemctl stop rpiomega-consul-snapshot.timer",
         "systemctl start rpiomega-consul-snapshot.timer",
         at=FIRST,
         seen=FIRST,
     ),
     "snapshots for all to read": Break(
-        ["the_master_keeps_snapshots_to_itself"],
+        ["snapshots_are_scheduled_and_private"],
         f"install -d -m 700 {SNAPSHOTS} && install -m 644 /dev/null {SNAPSHOTS}/red",
         f"rm {SNAPSHOTS}/red && rmdir --ignore-fail-on-non-empty {SNAPSHOTS}",
         at=FIRST,
         seen=FIRST,
     ),
     "out of the swarm": Break(
-        ["the_node_is_active_in_its_role", "the_record_names_this_swarm"],
+        ["the_node_is_active_in_its_role", "the_swarm_matches_its_record_in_consul"],
         "docker swarm leave --force",
         "salt-call state.apply swarm && for old in"
         " $(docker node ls --filter name={last} --format '{{{{.Status}}}} {{{{.ID}}}}' | sed -n 's/^Down //p');"
@@ -370,50 +368,48 @@ BREAKS = {
         "systemctl start docker",
         seen=FIRST,
     ),
-    "another address planned": Break(
-        ["the_swarm_is_reached_at_the_site_files_address"], site={"nodes": "other addresses"}
-    ),
+    "another address planned": Break(["the_node_advertises_its_configured_address"], site={"nodes": "other addresses"}),
     "another record": Break(
-        ["the_record_names_this_swarm"],
+        ["the_swarm_matches_its_record_in_consul"],
         f"{AS_MANAGEMENT} {CONSUL} kv get {RECORD} > {KEPT}/record"
         f' && {CONSUL} kv put {RECORD} "$(sed \'s/"cluster_id": *"/&x/\' {KEPT}/record)"',
         f'{AS_MANAGEMENT} {CONSUL} kv put {RECORD} "$(cat {KEPT}/record)"',
         at=FIRST,
     ),
     "an unknown node in the swarm": Break(
-        ["the_swarm_has_no_nodes_but_the_sites"], site={"nodes": "without the last"}, seen=FIRST
+        ["the_swarm_has_no_unknown_nodes"], site={"nodes": "without the last"}, seen=FIRST
     ),
     "a newer commit": Break(
-        ["the_checkout_is_where_its_branch_or_tag_is"],
+        ["the_checkout_matches_its_branch_or_tag"],
         f"cd /srv/rpiomega/formula.git && git rev-parse main > {KEPT}/main && git update-ref refs/heads/main main~1",
         f"cd /srv/rpiomega/formula.git && git update-ref refs/heads/main $(cat {KEPT}/main)",
         at=FIRST,
         seen=FIRST,
     ),
     "a file of somebody": Break(
-        ["nobody_edited_the_checkout"],
+        ["the_checkout_has_no_local_changes"],
         "touch /srv/rpiomega/formula/mine",
         "rm /srv/rpiomega/formula/mine",
         at=FIRST,
         seen=FIRST,
     ),
-    "no schedule": Break(["the_formula_is_looked_at_on_schedule"], site={"formula": {"every": 60}}, seen=FIRST),
+    "no schedule": Break(["formula_updates_are_scheduled_if_configured"], site={"formula": {"every": 60}}, seen=FIRST),
     "site file for all to read": Break(
-        ["the_site_file_is_closed_to_others"],
+        ["the_site_file_is_not_world_readable"],
         "chmod o+r /srv/rpiomega/pillar/site.sls",
         "chmod o-r /srv/rpiomega/pillar/site.sls",
         at=FIRST,
         seen=FIRST,
     ),
     "secrets folder open": Break(
-        ["the_secrets_folder_is_closed"],
+        ["the_secrets_folder_is_private"],
         "chmod 755 /etc/rpiomega/secrets",
         "chmod 700 /etc/rpiomega/secrets",
         at=FIRST,
         seen=FIRST,
     ),
     "a secret for all to read": Break(
-        ["the_secrets_folder_is_closed"],
+        ["the_secrets_folder_is_private"],
         "chmod o+r /etc/rpiomega/secrets/consul/management.token",
         "chmod o-r /etc/rpiomega/secrets/consul/management.token",
         at=FIRST,

@@ -79,7 +79,7 @@ def test_an_installed_rpiomega_reads_the_site_over_the_formulas_defaults(python,
     suite = run(python, "-c", "from rpiomega.health.verify import checks; print(checks.FOLDER)", cwd=folder).strip()
     assert not suite.startswith(str(ROOT))
     command = [python, "-m", "pytest", "-q", "-p", "no:cacheprovider", suite, f"--rootdir={suite}"]
-    only = "the_node_has_its_name or the_packages_of_formula or the_secrets_folder or the_journal"
+    only = "the_hostname_is_correct or all_configured_packages or the_secrets_folder or the_journal"
     command += ["-k", only, "--hosts=local://", f"--report={report}"]
     done = subprocess.run(
         [str(word) for word in command],
@@ -93,5 +93,5 @@ def test_an_installed_rpiomega_reads_the_site_over_the_formulas_defaults(python,
     rows = {row["check"]: row for row in map(json.loads, report.read_text().splitlines())}
     assert len(rows) == 5, done.stdout
     assert {row["node"] for row in rows.values()} == {OWN}
-    assert rows["the_node_has_its_name"]["result"] == "ok"
+    assert rows["the_hostname_is_correct"]["result"] == "ok"
     assert not [row for row in rows.values() if "Error" in row["cause"]]

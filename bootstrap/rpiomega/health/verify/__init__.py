@@ -1,1 +1,1 @@
-"""`rpiomega verify`: the checks of `suite` on the nodes, in a report a person can read."""
+"""`rpiomega verify`: run the testinfra checks in `suite` on the nodes, and print a report."""

@@ -1,4 +1,4 @@
-"""Running the checks of `suite`: over SSH from here, one process per node, or through Salt on the master."""
+"""Runs the checks of `suite`: over SSH with one pytest process per node, or through Salt on the master."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from rpiomega.site import Node, Site
 
 FOLDER = Path(__file__).parent / "suite"
 TIMEOUT = 900.0
-# On the master. Salt's Python runs the checks; pytest is in a folder of its own, so that an update of Salt keeps it.
+# On the master. Salt's Python runs the checks; pytest has its own folder, so that it survives an upgrade of Salt.
 TOOLS = "/opt/rpiomega/verify"
 PYTHONS = ("/opt/rpiomega/salt/bin/python", "/opt/saltstack/salt/bin/python3")
 FORMULA, SITE = "/srv/rpiomega/formula", "/srv/rpiomega/pillar/site.sls"
@@ -38,17 +38,17 @@ exit $code
 """
 NO_TOOLS = 94
 OPTIONS = ["-q", "-p", "no:cacheprovider", "--tb=line"]
-# pytest's exit codes that mean it did its work: all passed, some failed, none chosen.
-RAN = (0, 1, 5)
+# pytest's exit codes after a complete run: all passed, some failed, none selected.
+COMPLETED = (0, 1, 5)
 
 
 @dataclass
 class Check:
-    """One check on one node: `result` is ok, failed or skipped; `cause` is empty if it holds."""
+    """One check on one node: `result` is ok, failed or skipped; `cause` is empty if the check passed."""
 
     state: str
     check: str
-    promise: str
+    description: str
     hint: str
     node: str = ""
     result: str = ""
@@ -56,114 +56,121 @@ class Check:
 
 
 @dataclass
-class Found:
-    """What came out for one node; `error` if it could not be asked."""
+class NodeResult:
+    """The checks of one node; `error` is set if they could not run."""
 
     checks: list[Check] = field(default_factory=list)
     error: NodeError | None = None
 
     @property
     def failed(self) -> list[Check]:
-        """Return the checks that do not hold."""
+        """Return the checks that failed."""
         return [check for check in self.checks if check.result == "failed"]
 
     @property
     def passed(self) -> list[Check]:
-        """Return the checks that hold."""
+        """Return the checks that passed."""
         return [check for check in self.checks if check.result == "ok"]
 
     @property
     def ok(self) -> bool:
-        """Return whether everything holds, and anything was looked at."""
+        """Return whether at least one check passed and none failed."""
         return bool(self.passed) and not self.failed and not self.error
 
 
 def listed(only: str = "") -> list[Check]:
-    """Return all checks there are (`only`: of these names), without a result. Raise NodeError if there are none."""
-    done, rows = _pytest(["--collect-only", *(["-k", only] if only else [])])
-    if only and done.returncode:
-        cause = f"no check is named {only}" if done.returncode in RAN else _last(done).removeprefix("ERROR: ")
+    """Return the checks that match `only` (pytest's -k), without running them. Raise NodeError if there are none."""
+    process, rows = _pytest(["--collect-only", *(["-k", only] if only else [])])
+    if only and process.returncode:
+        cause = (
+            f"no check is named {only}"
+            if process.returncode in COMPLETED
+            else _last_line(process).removeprefix("ERROR: ")
+        )
         raise NodeError(cause, "rpiomega verify --list")
-    if done.returncode:
-        raise NodeError(f"the checks cannot be read: {_last(done)}", f"pytest --collect-only {FOLDER}")
+    if process.returncode:
+        raise NodeError(f"cannot collect the checks: {_last_line(process)}", f"pytest --collect-only {FOLDER}")
     return rows
 
 
 def over_ssh(site_file: Path, node: Node, remote: Remote, only: str = "") -> list[Check]:
-    """Check one node by the connection of `remote`; return its checks.
+    """Run the checks on one node over the open connection of `remote`, and return their results.
 
-    `only`: names of checks or files, as pytest's -k takes them. Raise NodeError if the checks could not run.
+    :param only: an expression for pytest's -k; empty: all checks
+    :raises NodeError: if the checks could not run
     """
     config = Path(remote.pool.folder, f"verify-{node.name}")
     config.write_text(ssh_config(remote, node.name))
     arguments = [f"--hosts=ssh://{node.name}", f"--ssh-config={config}", f"--site={site_file.resolve()}"]
     arguments += [] if remote.pool.settings.user == "root" else ["--sudo"]
-    done, rows = _pytest(arguments + (["-k", only] if only else []))
-    if done.returncode not in RAN:
-        raise NodeError(f"the checks did not run: {_last(done)}", "run them by hand: docs/verify.md", "verify")
+    process, rows = _pytest(arguments + (["-k", only] if only else []))
+    if process.returncode not in COMPLETED:
+        raise NodeError(f"the checks did not run: {_last_line(process)}", "run them by hand: docs/verify.md", "verify")
     return rows
 
 
 def ssh_config(remote: Remote, name: str) -> str:
     """Return an ssh_config with which testinfra uses the open connection of `remote`."""
-    settings, shown = remote.pool.settings, remote.effective()
+    settings, effective = remote.pool.settings, remote.effective()
     lines = [f"Host {name}", f"    HostName {remote.at}", f"    User {settings.user}"]
-    lines += [f"    Port {value(shown, 'port', '22')}", f"    HostKeyAlias {known_as(shown)}"]
+    lines += [f"    Port {value(effective, 'port', '22')}", f"    HostKeyAlias {known_as(effective)}"]
     lines += [f'    ControlPath "{remote.control_path(remote.at)}"', "    BatchMode yes", "    LogLevel ERROR"]
     lines += [f"    {key} {setting}" for key, setting in plain().items()]
     for key in ("ProxyJump", "ProxyCommand"):
-        lines += [f"    {key} {value(shown, key.lower())}"] if value(shown, key.lower()) else []
+        lines += [f"    {key} {value(effective, key.lower())}"] if value(effective, key.lower()) else []
     if settings.identity:
         lines += [f'    IdentityFile "{settings.identity}"', "    IdentitiesOnly yes"]
-    lines += [f"    UserKnownHostsFile {' '.join(path_value(Path(path)) for path in remote.files(shown))}"]
+    lines += [f"    UserKnownHostsFile {' '.join(path_value(Path(path)) for path in remote.files(effective))}"]
     include = settings.config or Path.home() / ".ssh" / "config"
     lines += [f'Include "{include}"'] if include.exists() else []
     return "\n".join(lines) + "\n"
 
 
 def through_salt(site: Site, remote: Remote, names: list[str], only: str = "", install: bool = False) -> list[Check]:
-    """Check the nodes `names` by the master's Salt; `remote` is the master.
+    """Run the checks on the nodes `names` through Salt on the master, and return their results.
 
-    `install`: install pytest and testinfra there if they are missing. Raise NodeError if the checks could not run.
+    :param remote: the connection to the master
+    :param install: install pytest and testinfra on the master if they are missing
+    :raises NodeError: if the checks could not run
     """
     options = [*OPTIONS, *(["-k", shlex.quote(only)] if only else [])]
-    everybody = set(names) == set(site.nodes)
+    all_nodes = set(names) == set(site.nodes)
     script = THROUGH_SALT.format(
         pythons=" ".join(PYTHONS),
         tools=TOOLS,
         install="yes" if install else "no",
         formula=FORMULA,
-        hosts="'salt://*'" if everybody else ",".join(f"salt://{name}" for name in names),
+        hosts="'salt://*'" if all_nodes else ",".join(f"salt://{name}" for name in names),
         site=SITE,
         options=" ".join(options),
     )
-    done = remote.run(remote.as_root(script), timeout=TIMEOUT)
-    if done.returncode == NO_TOOLS:
-        hint = "rpiomega verify --salt --install brings them there" if not install else "see the output above"
-        raise NodeError(f"pytest and testinfra are not in {TOOLS} on the master", hint, "verify")
-    text = done.stdout.decode(errors="replace")
-    if done.returncode not in RAN:
-        last = (done.stderr.decode(errors="replace").strip().splitlines() or ["no output"])[-1]
+    process = remote.run(remote.as_root(script), timeout=TIMEOUT)
+    if process.returncode == NO_TOOLS:
+        hint = "rpiomega verify --salt --install" if not install else "see the output above"
+        raise NodeError(f"pytest and testinfra are not installed in {TOOLS} on the master", hint, "verify")
+    text = process.stdout.decode(errors="replace")
+    if process.returncode not in COMPLETED:
+        last = (process.stderr.decode(errors="replace").strip().splitlines() or ["no output"])[-1]
         raise NodeError(f"the checks did not run on the master: {last}", "docs/verify.md has the command", "verify")
-    return _read(text)
+    return _parse_report(text)
 
 
 def _pytest(arguments: list[str]) -> tuple[subprocess.CompletedProcess[str], list[Check]]:
     with tempfile.NamedTemporaryFile(prefix="rpiomega-verify-", suffix=".jsonl") as report:
         command = [sys.executable, "-m", "pytest", str(FOLDER), f"--rootdir={FOLDER}", f"--report={report.name}"]
-        env = {**os.environ, "PYTEST_ADDOPTS": ""}  # a `-k` there would leave checks out
+        env = {**os.environ, "PYTEST_ADDOPTS": ""}  # a `-k` there would deselect checks
         try:
-            done = subprocess.run(
+            process = subprocess.run(
                 [*command, *OPTIONS, *arguments], env=env, capture_output=True, text=True, timeout=TIMEOUT, check=False
             )
         except subprocess.TimeoutExpired:
             raise NodeError(f"the checks took more than {TIMEOUT:.0f} s", "rpiomega doctor", "verify") from None
-        return done, _read(Path(report.name).read_text(encoding="utf-8"))
+        return process, _parse_report(Path(report.name).read_text(encoding="utf-8"))
 
 
-def _read(text: str) -> list[Check]:
+def _parse_report(text: str) -> list[Check]:
     return [Check(**json.loads(line)) for line in text.splitlines() if line.startswith("{")]
 
 
-def _last(done: subprocess.CompletedProcess[str]) -> str:
-    return ((done.stdout + done.stderr).strip().splitlines() or ["no output"])[-1]
+def _last_line(process: subprocess.CompletedProcess[str]) -> str:
+    return ((process.stdout + process.stderr).strip().splitlines() or ["no output"])[-1]

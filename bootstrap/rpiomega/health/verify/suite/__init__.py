@@ -1,1 +1,1 @@
-"""The checks themselves, for pytest with testinfra. `tests/verify` of a checkout is a link to this folder."""
+"""The checks, for pytest with testinfra. In a checkout, `tests/verify` is a link to this folder."""

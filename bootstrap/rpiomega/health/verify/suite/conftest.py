@@ -1,11 +1,11 @@
-"""The options and fixtures of `pytest tests/verify --hosts=…`: the site file, the node that a host is, the report.
+"""The options and fixtures of `pytest tests/verify --hosts=…`: the site file, each host's node, the report.
 
     pytest tests/verify --site pillar/site.sls --hosts=ssh://pi@192.168.1.10,ssh://pi@192.168.1.11 --sudo
     pytest tests/verify --site /srv/rpiomega/pillar/site.sls --hosts='salt://*'      # on the master: docs/verify.md
 
-A file has the checks of one state (`test_docker.py`: `docker`). A check's name says, as a sentence, what it checks;
-its marker `hint` (of the function or the file) says what to do when it does not hold. `--report FILE` takes one JSON
-line per check and node; `rpiomega verify` makes its report of them.
+Each file has the checks of one state (`test_docker.py`: `docker`). A check's name is its description in the report.
+The marker `hint`, on a function or a file, says what to do if the check fails. `--report FILE` receives one JSON line
+per check and node, which `rpiomega verify` reads.
 """
 
 import json
@@ -15,7 +15,7 @@ import re
 import pytest
 import yaml
 
-from rpiomega.health.verify.suite.wanted import docker_of, read_site
+from rpiomega.health.verify.suite.desired import docker_settings, read_site
 
 NOT_A_STATE = {"board": "rpiomega bootstrap {node}"}
 FAILED = re.compile(
@@ -27,7 +27,7 @@ APPLY = "on the master: sudo salt {node} state.apply {state}"
 
 
 def pytest_addoption(parser):
-    parser.addoption("--site", default="pillar/site.sls", help="the site file the cluster was made from")
+    parser.addoption("--site", default="pillar/site.sls", help="the cluster's site file")
     parser.addoption("--report", help="file for one JSON line per check and node; with --collect-only, of all checks")
 
 
@@ -35,13 +35,13 @@ def pytest_configure(config):
     config.addinivalue_line("markers", "hint(text): what to do when the check fails; {node} is the node's name")
 
 
-def described(item):
-    """Return a check as the report knows it: state, name, name as a sentence (`promise`), hint."""
+def describe(item):
+    """Return a check's row for the report: state, check, description and hint."""
     state = item.path.stem.removeprefix("test_")
     marker = item.get_closest_marker("hint")
     hint = marker.args[0] if marker else NOT_A_STATE.get(state, APPLY.replace("{state}", state))
     check = item.originalname.removeprefix("test_")
-    return {"state": state, "check": check, "promise": check.replace("_", " "), "hint": hint}
+    return {"state": state, "check": check, "description": check.replace("_", " "), "hint": hint}
 
 
 def write(config, rows):
@@ -53,14 +53,14 @@ def write(config, rows):
 def pytest_collection_finish(session):
     if session.config.option.collectonly:
         checks = {(item.path, item.originalname): item for item in session.items}  # parameters add no row
-        write(session.config, [described(item) for item in checks.values()])
+        write(session.config, [describe(item) for item in checks.values()])
 
 
 @pytest.hookimpl(wrapper=True)
 def pytest_runtest_makereport(item, call):
     report = yield
     if report.when == "call" or (report.when == "setup" and not report.passed):
-        row = described(item)
+        row = describe(item)
         row["node"] = node_name(item.funcargs["host"], item.config) if "host" in item.funcargs else ""
         row["hint"] = row["hint"].replace("{node}", row["node"])
         row["result"] = {"passed": "ok"}.get(report.outcome, report.outcome)
@@ -72,17 +72,17 @@ def pytest_runtest_makereport(item, call):
 def cause(error):
     """Return the first line of a failed check's message, without the expression that pytest adds."""
     text = str(getattr(error, "msg", "") or error)
-    # testinfra raises this one for a command that failed: the command's own output explains more.
+    # testinfra raises this error for a failed command, whose own output explains more.
     if failed := FAILED.search(text):
         command = failed["command"].removeprefix("sudo /bin/sh -c ").strip("'")
-        said = (failed["stderr"] or failed["stdout"] or "no word").replace("\\n", " ").strip()
-        return f"`{command}` ends with {failed['code']}: {said}"
+        output = (failed["stderr"] or failed["stdout"] or "no output").replace("\\n", " ").strip()
+        return f"`{command}` exited with {failed['code']}: {output}"
     lines = [line.strip() for line in text.splitlines() if line.strip()]
     return lines[0] if lines else type(error).__name__
 
 
 def node_name(host, config):
-    """Return the name of the site's node that a host is: the name in `--hosts`, else its hostname."""
+    """Return a host's name in the site file: the name in `--hosts` if it is listed there, otherwise its hostname."""
     known = yaml.safe_load(pathlib.Path(config.getoption("--site")).read_text())["rpiomega"]["nodes"]
     if host.backend.hostname in known:
         return host.backend.hostname
@@ -93,7 +93,7 @@ def node_name(host, config):
 
 @pytest.fixture(scope="session")
 def site(pytestconfig):
-    """The site file over the formula's defaults."""
+    """The site file merged over the formula's defaults."""
     return read_site(pytestconfig.getoption("--site"))
 
 
@@ -106,37 +106,37 @@ def name(host, pytestconfig):
 @pytest.fixture(scope="module")
 def node(site, name):
     """The site's entry of this node."""
-    assert name in site["nodes"], f"the host calls itself {name}, which the site file does not know"
+    assert name in site["nodes"], f"the hostname {name} is not in the site file"
     return site["nodes"][name]
 
 
 @pytest.fixture(scope="module")
 def docker(site, node):
     """Docker's settings on this node."""
-    return docker_of(site, node)
+    return docker_settings(site, node)
 
 
 @pytest.fixture(scope="module")
 def docker_info(host):
-    """What the node's engine says of itself."""
-    answer = host.run("docker info --format '{{json .}}'")
-    assert answer.rc == 0, f"the Docker Engine does not answer: {answer.stderr.strip()}"
-    return json.loads(answer.stdout)
+    """The output of `docker info`."""
+    result = host.run("docker info --format '{{json .}}'")
+    assert result.rc == 0, f"Docker is not responding: {result.stderr.strip()}"
+    return json.loads(result.stdout)
 
 
 @pytest.fixture(scope="module")
 def consul(host, site):
-    """Run the `consul` program of the node's agent with the node's own token; give its output."""
+    """A function that runs `consul` in the agent's container with the node's token, and returns its output."""
 
     def run(arguments):
-        # The token goes from file to environment inside the node: it is in no argument list, test output or job cache.
-        # It does not begin with NAME=: Salt would take it for a keyword argument.
+        # The token is read on the node, so that it appears in no argument list, test output or job cache.
+        # The script must not begin with NAME=: Salt would take it for a keyword argument.
         script = (
             "export CONSUL_HTTP_TOKEN=$(python3 -c \"import json;print(json.load(open('{dir}/consul.json'))"
             "['acl']['tokens']['agent'])\") && docker exec -e CONSUL_HTTP_TOKEN {container} consul {arguments}"
         ).format(dir=site["consul"]["config_dir"], container=site["consul"]["container"], arguments=arguments)
         result = host.run(script)
-        assert result.rc == 0, f"`consul {arguments}` fails: {(result.stderr.strip() or 'no word').splitlines()[-1]}"
+        assert result.rc == 0, f"`consul {arguments}` failed: {(result.stderr.strip() or 'no output').splitlines()[-1]}"
         return result.stdout
 
     return run

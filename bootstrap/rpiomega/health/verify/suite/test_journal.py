@@ -1,4 +1,4 @@
-"""State journal."""
+"""Checks of the state `journal`."""
 
 import re
 
@@ -13,21 +13,21 @@ def size(text):
     return float(number) * UNITS[unit]
 
 
-def test_the_journal_is_written_where_the_site_says(host, site):
+def test_the_journal_uses_the_configured_storage(host, site):
     storage = site["journal"]["storage"]
     if storage == "keep":
-        pytest.skip("the site leaves it as it is")
-    # What journald has open is where it writes; a folder may be left from before.
-    found = host.run("readlink /proc/$(systemctl show --property=MainPID --value systemd-journald)/fd/*").stdout
-    files = [path for path in found.splitlines() if path.endswith(".journal")]
+        pytest.skip("not managed by the site file")
+    # Use journald's open files, because the other folder may be left over from an earlier setting.
+    actual = host.run("readlink /proc/$(systemctl show --property=MainPID --value systemd-journald)/fd/*").stdout
+    files = [path for path in actual.splitlines() if path.endswith(".journal")]
     wrong = [path for path in files if not path.startswith(FOLDERS[storage])]
     assert files, "journald has no file open"
-    assert wrong == [], f"it writes to {wrong[0]}"
+    assert wrong == [], f"journald writes to {wrong[0]}"
 
 
-def test_the_journal_takes_no_more_than_the_site_allows(host, site):
+def test_the_journal_has_the_configured_size_limit(host, site):
     if not site["journal"]["max_use"]:
-        pytest.skip("the site names no limit")
+        pytest.skip("the site file sets no limit")
     limit = size(site["journal"]["max_use"])
     settings = host.check_output("systemd-analyze cat-config systemd/journald.conf").splitlines()
     for key in ("SystemMaxUse", "RuntimeMaxUse"):

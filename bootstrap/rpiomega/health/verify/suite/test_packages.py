@@ -1,4 +1,4 @@
-"""State packages."""
+"""Checks of the state `packages`."""
 
 import pytest
 
@@ -14,26 +14,26 @@ def cache(site):
     return f"http://{master['address']}:{site['cache']['packages_port']}"
 
 
-def test_the_packages_of_formula_site_role_and_node_are_installed(host, site, node):
-    wanted = site["packages"]["development"] + site["packages"]["extra"] + node["packages"]
+def test_all_configured_packages_are_installed(host, site, node):
+    expected = site["packages"]["development"] + site["packages"]["extra"] + node["packages"]
     for role in node["roles"]:
-        wanted = wanted + site["packages"]["roles"].get(role, [])
-    missing = [package for package in wanted if not host.package(package).is_installed]
+        expected = expected + site["packages"]["roles"].get(role, [])
+    missing = [package for package in expected if not host.package(package).is_installed]
     assert missing == [], f"not installed: {', '.join(missing)}"
 
 
-def test_apt_looks_for_the_masters_cache(host, cache):
-    found = host.check_output("apt-config dump Acquire::http::Proxy-Auto-Detect")
-    assert f'"{PROXY}"' in found, "apt does not ask for it"
-    answer = host.run(f"{PROXY} http://deb.debian.org/")
+def test_apt_detects_the_package_cache(host, cache):
+    actual = host.check_output("apt-config dump Acquire::http::Proxy-Auto-Detect")
+    assert f'"{PROXY}"' in actual, "Acquire::http::Proxy-Auto-Detect is not set"
+    result = host.run(f"{PROXY} http://deb.debian.org/")
     # Without an answer apt works without the cache. The check of the master reports that the cache is broken.
-    assert answer.rc == 0, f"{PROXY} ends with {answer.rc}, which is an error to apt"
-    assert answer.stdout.strip() in ("", cache), f"it says {answer.stdout.strip()}"
+    assert result.rc == 0, f"{PROXY} exited with {result.rc}, which apt treats as an error"
+    assert result.stdout.strip() in ("", cache), f"{PROXY} prints {result.stdout.strip()}"
 
 
 @pytest.mark.hint("on the master: sudo systemctl restart apt-cacher-ng")
-def test_the_masters_cache_answers(host, node, cache):
+def test_the_package_cache_responds(host, node, cache):
     if "master" not in node["roles"]:
         pytest.skip("only the master has the cache")
     assert host.service("apt-cacher-ng").is_enabled, "apt-cacher-ng is not enabled"
-    assert host.check_output(PROXY) == cache, f"nothing answers at {cache}"
+    assert host.check_output(PROXY) == cache, f"no response from {cache}"

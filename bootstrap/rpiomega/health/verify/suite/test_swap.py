@@ -1,8 +1,8 @@
-"""State swap, and the bootstrap's step of the same name."""
+"""Checks of the state `swap`, and the bootstrap's step of the same name."""
 
 import pytest
 
-OWN_MEANS = ("/etc/rpi/swap.conf", "/etc/default/armbian-zram-config")
+NATIVE_CONFIGS = ("/etc/rpi/swap.conf", "/etc/default/armbian-zram-config")
 
 
 @pytest.fixture
@@ -16,22 +16,24 @@ def active(host):
 @pytest.mark.hint("rpiomega bootstrap {node}; swap that is still in use ends with the next boot")
 def test_no_swap_is_on_the_card(active, site):
     if site["system"]["swap"] == "keep":
-        pytest.skip("the site leaves it as it is")
+        pytest.skip("not managed by the site file")
     wrong = [name for name in active if "zram" not in name]
     assert wrong == [], f"in use: {', '.join(wrong)}"
 
 
-def test_compressed_memory_is_there_only_if_the_site_wants_it(active, site):
-    wanted = site["system"]["swap"]
-    if wanted == "keep":
-        pytest.skip("the site leaves it as it is")
-    found = [name for name in active if "zram" in name]
-    assert bool(found) == (wanted == "zram"), f"in use: {', '.join(found) or 'none'}"
+def test_zram_is_active_only_if_configured(active, site):
+    expected = site["system"]["swap"]
+    if expected == "keep":
+        pytest.skip("not managed by the site file")
+    actual = [name for name in active if "zram" in name]
+    assert bool(actual) == (expected == "zram"), f"in use: {', '.join(actual) or 'none'}"
 
 
-def test_compressed_memory_is_set_up_for_the_next_boot_only_if_the_site_wants_it(host, site):
-    if any(host.file(path).exists for path in OWN_MEANS):
-        pytest.skip("the board brings its own means, which the bootstrap sets")
+def test_zram_is_enabled_at_boot_only_if_configured(host, site):
+    if any(host.file(path).exists for path in NATIVE_CONFIGS):
+        pytest.skip("the board has its own zram service, which the bootstrap configures")
     config = host.file(site["swap"]["config"])
     ours = config.exists and "Written by rpiomega" in config.content_string
-    assert ours == (site["system"]["swap"] == "zram"), f"{config.path} is {'still' if ours else 'not'} the formula's"
+    assert ours == (site["system"]["swap"] == "zram"), (
+        f"{config.path} is {'still' if ours else 'not'} managed by rpiomega"
+    )

@@ -1,0 +1,42 @@
+"""The desired settings: the site file merged over the formula's defaults, as salt/rpiomega/map.jinja does."""
+
+import pathlib
+
+import yaml
+
+# Links into salt/rpiomega; a wheel has copies.
+HERE = pathlib.Path(__file__).parent
+
+
+def merge(base, override):
+    """Return `override` merged into `base`: mappings are merged recursively, other values are replaced."""
+    mappings = isinstance(base, dict) and isinstance(override, dict)
+    return {**base, **{key: merge(base.get(key), value) for key, value in override.items()}} if mappings else override
+
+
+def read_site(path):
+    """Return the merged settings (`omega` in map.jinja), with the defaults filled in for each node."""
+    defaults = yaml.safe_load((HERE / "site.yaml").read_text())
+    site_file = yaml.safe_load(pathlib.Path(path).read_text())["rpiomega"]
+    formula = yaml.safe_load((HERE / "defaults.yaml").read_text())
+    merged = merge(merge(defaults["site"], formula), site_file)
+    merged["nodes"] = {name: merge(defaults["node"], entry) for name, entry in site_file["nodes"].items()}
+    return merged
+
+
+def docker_settings(site, node):
+    """Return Docker's settings on a node (`docker` in map.jinja)."""
+    settings = dict(site["docker"])
+    if site["cache"]["images"]:
+        settings["mirrors"] = [registry_url(site), *settings["mirrors"]]
+    if node["docker"]["source"] != "site":
+        settings["source"] = node["docker"]["source"]
+    if node["docker"]["data_root"]:
+        settings["data_root"] = node["docker"]["data_root"]
+    return settings
+
+
+def registry_url(site):
+    """Return the URL of the master's registry."""
+    master = next(entry for entry in site["nodes"].values() if "master" in entry["roles"])
+    return f"http://{master['address']}:{site['cache']['registry']['port']}"
