@@ -198,11 +198,6 @@ def links(board: Board) -> list[str]:
     return [path for path in real if os.readlink(board.path(path)).startswith(f"{LINK}/bin/")]
 
 
-def site_packages(board: Board) -> list[str]:
-    """Return the site-packages folders of the environment in use."""
-    return glob.glob(board.path(f"{LINK}/lib/python3.*/site-packages"))
-
-
 def _error(result: Result) -> StepError:
     output = result.output
     if "No space left" in output:
