@@ -3,7 +3,6 @@
 base:
   '*':
     - rpiomega.modules
-    - rpiomega.before
     - packages.proxy
     - time
     - journal

@@ -1,6 +1,46 @@
-{#- Undoes the state backup, and nothing that was here before it: docs/reset.md. -#}
-backup.clean:
-  concern.absent:
-    - name: backup
-    {#- The owner's data is deleted only if the command line sets `delete_data` in the pillar. #}
-    - delete_data: {{ (pillar.get('delete_data') is sameas true) | json }}
+{#- Stops the backups. The bucket, the master's keys in /etc/rpiomega/secrets/backup and the restic package are kept. -#}
+{% set jobs = ['rpiomega-backup', 'rpiomega-backup-drill', 'rpiomega-backup-forget'] %}
+{% set stamp = '/usr/local/lib/rpiomega/restic.json' %}
+
+backup.clean.units:
+  service.dead:
+    - names:
+      {% for job in jobs %}
+      - {{ job }}.timer
+      {% endfor %}
+      - rpiomega-stopping.service
+    - enable: False
+
+{#- A running oneshot unit is "activating", which service.dead takes for stopped. #}
+backup.clean.jobs:
+  cmd.run:
+    - name: systemctl stop 'rpiomega-backup*.service'
+    - onchanges:
+      - service: backup.clean.units
+
+backup.clean.restic:
+  file.absent:
+    - name: /usr/local/bin/restic
+    {#- The stamp has the checksum of the binary that the state installed. #}
+    - onlyif: grep -qs "$(sha256sum /usr/local/bin/restic | cut -c 1-64)" {{ stamp }}
+
+backup.clean.files:
+  file.absent:
+    - names:
+      {% for job in jobs %}
+      - /etc/systemd/system/{{ job }}.timer
+      - /etc/systemd/system/{{ job }}.service
+      {% endfor %}
+      - /etc/systemd/system/rpiomega-stopping.service
+      - /etc/rpiomega/backup
+      - /var/lib/rpiomega/backup
+      - /var/cache/rpiomega/restic
+      - {{ stamp }}
+    - require:
+      - service: backup.clean.units
+
+backup.clean.reload:
+  cmd.run:
+    - name: systemctl daemon-reload
+    - onchanges:
+      - file: backup.clean.files

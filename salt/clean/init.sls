@@ -1,17 +1,15 @@
-{#- Undoes all states at once, in the right order. `rpiomega reset` undoes the bootstrap, too: docs/reset.md. -#}
-{% from 'rpiomega/map.jinja' import omega, packages with context %}
+{#- Reverts all states. The order matters: the node leaves the swarm while it has Consul, and Consul while it has Docker.
+    No clean state deletes the owner's data. `rpiomega reset` applies this SLS without a master: see docs/reset.md. -#}
 include:
-  {% if omega.swarm.enabled %}
   - swarm.clean
-  {% endif %}
-  - consul.clean
+  - backup.clean
   - repo.clean
-
-clean:
-  concern.absent:
-    - name: all
-    - packages: {{ packages | unique | json }}
-    {#- The owner's data is deleted only if the command line sets `delete_data` in the pillar. #}
-    - delete_data: {{ (pillar.get('delete_data') is sameas true) | json }}
-    - require:
-      - concern: consul.clean
+  - consul.clean
+  - b2.clean
+  - registry.clean
+  - packages.clean
+  - docker.clean
+  - upgrades.clean
+  - swap.clean
+  - journal.clean
+  - time.clean

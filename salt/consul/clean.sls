@@ -1,14 +1,47 @@
-{#- Reverts the consul state gracefully. The node must have left the swarm: docs/reset.md. -#}
+{#- Leaves Consul gracefully; apply swarm.clean first. The master's snapshots and the cluster's secrets are kept. -#}
 {% from 'rpiomega/map.jinja' import omega with context %}
-consul.left:
-  consul_agent.absent:
-    - name: {{ omega.consul.container }}
-    - marker: {{ omega.consul.marker }}
+{% set consul = omega.consul %}
 
-consul.clean:
-  concern.absent:
-    - name: consul
-    {#- The owner's data is deleted only if the command line sets `delete_data` in the pillar. #}
-    - delete_data: {{ (pillar.get('delete_data') is sameas true) | json }}
+{% if salt['cmd.retcode']('docker container inspect ' ~ consul.container, python_shell=True, ignore_retcode=True) == 0 %}
+consul.clean.agent:
+  consul_agent.absent:
+    - name: {{ consul.container }}
+    - marker: {{ consul.marker }}
+    - failhard: True
+{% endif %}
+
+consul.clean.units:
+  service.dead:
+    - names:
+      - rpiomega-consul-health.service
+      - rpiomega-consul-snapshot.timer
+    - enable: False
+
+consul.clean.volume:
+  cmd.run:
+    - name: docker volume rm {{ consul.volume }}
+    - onlyif: docker volume inspect {{ consul.volume }}
+
+consul.clean.files:
+  file.absent:
+    - names:
+      - /etc/systemd/system/rpiomega-consul-health.service
+      - /etc/systemd/system/rpiomega-consul-snapshot.service
+      - /etc/systemd/system/rpiomega-consul-snapshot.timer
+      - {{ consul.programs }}/consul_health.py
+      - {{ consul.config_dir }}
     - require:
-      - consul_agent: consul.left
+      - service: consul.clean.units
+      - cmd: consul.clean.volume
+  cmd.run:
+    - name: systemctl daemon-reload
+    - onchanges:
+      - file: consul.clean.files
+
+consul.clean.resolver:
+  file.absent:
+    - name: /etc/systemd/resolved.conf.d/rpiomega-consul.conf
+  cmd.run:
+    - name: systemctl try-restart systemd-resolved
+    - onchanges:
+      - file: consul.clean.resolver

@@ -1,4 +1,7 @@
-{#- Undoes the state journal, and nothing that was here before it: docs/reset.md. -#}
-journal.clean:
-  concern.absent:
-    - name: journal
+journal.clean.config:
+  file.absent:
+    - name: /etc/systemd/journald.conf.d/zz-rpiomega.conf
+  cmd.run:
+    - name: systemctl try-restart systemd-journald
+    - onchanges:
+      - file: journal.clean.config

@@ -1,4 +1,6 @@
-{#- Undoes the state repo: the master's formula is no longer updated, and stays as it is. docs/reset.md -#}
-repo.clean:
+{#- Stops updating the master's formula. The checkout is kept. Only a running minion has schedules. -#}
+{% if opts.file_client != 'local' %}
+repo.clean.schedule:
   schedule.absent:
     - name: rpiomega-formula
+{% endif %}

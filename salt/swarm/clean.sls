@@ -1,17 +1,21 @@
-{#- Reverts the state swarm. The last manager does not leave, because that would delete the swarm. See docs/reset.md. -#}
+{#- Leaves the swarm gracefully. The last manager is refused, because the swarm would end. -#}
 {% from 'rpiomega/map.jinja' import omega with context %}
-swarm.left:
+{#- A swarm on a node without our Consul agent is the owner's. -#}
+{% set has_agent = salt['file.file_exists'](omega.consul.config_dir ~ '/consul.json') and salt['cmd.which']('docker') %}
+
+{% if has_agent and salt['cmd.run_stdout']("docker info --format '{{.Swarm.LocalNodeState}}'") != 'inactive' %}
+swarm.clean.membership:
   swarm.absent:
     - name: {{ omega.cluster | json }}
+    - failhard: True
+{% endif %}
 
 {% if opts.file_client != 'local' %}
-swarm.maintenance:
+swarm.clean.schedule:
   schedule.absent:
     - name: rpiomega-maintenance
 {% endif %}
 
-swarm.clean:
-  concern.absent:
-    - name: swarm
-    - require:
-      - swarm: swarm.left
+swarm.clean.unlock_key:
+  file.absent:
+    - name: /etc/rpiomega/secrets/swarm

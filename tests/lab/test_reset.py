@@ -1,7 +1,6 @@
-"""A cluster is switched off and on again, gives one board back, and ends: the boards differ by what was said."""
+"""A cluster is switched off and on again, resets one board, is reset as a whole, and is bootstrapped again."""
 
 import json
-import re
 
 import pytest
 from lab_cluster import Cluster
@@ -9,56 +8,35 @@ from lab_cluster import Cluster
 from rpiomega_lab import engine, pi, smoke
 
 pytestmark = pytest.mark.long
-# All that is on a board's card, without what the printed list calls logs, caches and package lists.
-LOOK = r"""
-cd / && find . -xdev \( -path ./proc -o -path ./sys -o -path ./dev -o -path ./run -o -path ./tmp -o -path ./var/tmp \
-  -o -path ./var/log -o -path ./var/cache -o -path ./var/lib/apt -o -path ./var/lib/dpkg \) -prune -o \
-  -name __pycache__ -prune -o \( -type f -o -type l -o -type d \) -printf '/%P\t%y %m %u:%g %l\n'
-find /etc -xdev -type f -exec md5sum {} + | awk '{print $2 "\t" $1}'
-dpkg-query -W -f 'package ${Package}\t${db:Status-Status}\n'
-systemctl list-unit-files --no-legend --no-pager | awk '{print "unit " $1 "\t" $2}'
-getent passwd | sed -E 's/^([^:]*):/user \1\t/'
-getent group | sed -E 's/^([^:]*):/group \1\t/'
-printf 'host name\t%s\n' "$(hostname)"
+# Prints rpiomega's files and units, Salt's keys and programs, and the cluster's host names.
+LEFTOVERS = r"""
+find /etc /opt /srv /usr/local /var/lib/rpiomega -xdev ! -type d -path '*rpiomega*' 2>/dev/null
+ls -d /etc/salt/pki /opt/saltstack 2>/dev/null
+command -v salt-call dockerd
+grep -l '^# rpiomega' /etc/hosts
+systemctl list-units --no-legend --plain --state=active 'rpiomega-*' 'salt-*' 'docker*'
+true
 """
-# What every system keeps for itself.
-OWN = re.compile(
-    r"^/(etc/((passwd|shadow|group|gshadow|subuid|subgid)-?|ld\.so\.cache|mtab|resolv\.conf|\.pwd\.lock|\.updated)"
-    r"|var/lib/(systemd|NetworkManager|polkit-1|sudo|private|ucf)(/.*)?|var/backups(/.*)?|(home/pi/\.ssh|(home/pi|root)/\.cache)(/.*)?"
-    # Volumes of the lab, whose modes the engine has set.
-    r"|var/lib/(containerd|docker))$"
-)
+# The static address is kept; `reset` lists it without its files.
+NETWORK = ("/etc/NetworkManager/", "/etc/netplan/", "/etc/systemd/network/")
 SERVICES_BACK = 120
 
 
-def look(docker, lab, node):
-    """Return {file, package, unit, user or group: what it is} of a board."""
-    found = {}
-    for line in engine.run(pi.find(docker, lab, node), LOOK).splitlines():
-        name, _, what = line.partition("\t")
-        found[name] = f"{found.get(name, '')} {what}"
-    return found
+def on(docker, cluster, node, script):
+    return engine.run(pi.find(docker, cluster.lab, node), script)
 
 
-def differences(before, after):
-    """Return the names of all that differs, of a folder that came or went with all in it the folder alone."""
-    names = [name for name in before.keys() | after.keys() if before.get(name) != after.get(name)]
-    whole = tuple(f"{name}/" for name in names if name.startswith("/") and not (name in before and name in after))
-    return sorted(name for name in names if not name.startswith(whole) and not OWN.match(name))
-
-
-def unsaid(different, printed):
-    """Return what differs and is not in the list that was printed."""
-    words = set(re.split(r"[\s,:]+", printed))
-    inside = {word[:at] for word in words for at in range(len(word)) if word[at] == "/"}
-    return [name for name in different if name.rpartition(" ")[2] not in words | inside]
+def unlisted(docker, cluster, node, output):
+    """Return the leftovers on a board that the output of `reset` does not list."""
+    listed = [line.strip().partition(": ")[0] for line in output.splitlines() if line.startswith("  /")]
+    return [
+        line for line in on(docker, cluster, node, LEFTOVERS).splitlines() if not line.startswith((*listed, *NETWORK))
+    ]
 
 
 @pytest.fixture(scope="module")
-def cluster(docker, make_lab):
-    made = Cluster(make_lab("reset", 3))
-    made.before = {node: look(docker, made.lab, node) for node in made.names}
-    return made.set_up()
+def cluster(make_lab):
+    return Cluster(make_lab("reset", 3)).set_up()
 
 
 def status(cluster):
@@ -88,28 +66,27 @@ def test_a_cluster_that_was_switched_off_comes_back_in_any_order(docker, cluster
         assert after["swarm"]["cluster_id"] == before["swarm"]["cluster_id"]
 
 
-def test_one_board_is_given_back_while_the_others_go_on(docker, cluster):
-    lab, node = cluster.lab, "rpiomega-3"
-    cluster.on_node = lambda command: engine.run(pi.find(docker, lab, node), command)
-    cluster.on_node("docker volume create db")
-    ahead = cluster.rpiomega("reset", node, "--dry-run", timeout=600)
-    assert ahead.returncode == 0, ahead.stdout + ahead.stderr
-    assert "1 volume (db)" in ahead.stdout
-    done = cluster.rpiomega("reset", node, "--yes", timeout=900)
-    assert done.returncode == 0, done.stdout + done.stderr
-    assert "1 volume (db)" in done.stdout
-    assert unsaid(differences(cluster.before[node], look(docker, lab, node)), done.stdout) == []
-    again = cluster.rpiomega("reset", node, "--yes", "--delete-data", timeout=600)
-    assert again.returncode == 0, again.stdout + again.stderr
-    assert cluster.on_node("ls /var/lib/docker") == ""
+def test_one_board_is_reset_and_keeps_its_volume(docker, cluster):
+    node, file = "rpiomega-3", "/var/lib/docker/volumes/db/_data/row"
+    on(docker, cluster, node, f"docker volume create db && echo precious > {file}")
+    assert "volumes: db" in cluster.must("reset", node, "--dry-run", timeout=600)
+    assert status(cluster)["swarm"]["voters"] == 3
+    output = cluster.must("reset", node, "--yes", timeout=900)
+    assert unlisted(docker, cluster, node, output) == []
+    assert on(docker, cluster, node, "command -v dockerd || true").strip() == ""
+    cluster.must("reset", node, "--yes", timeout=600)
+    assert cluster.on(node, f"cat {file}").strip() == "precious"  # over SSH: the owner is not locked out
     assert status(cluster)["swarm"]["voters"] == 2
 
 
-def test_a_cluster_ends_and_its_boards_are_as_before(docker, cluster):
-    lab = cluster.lab
-    done = cluster.rpiomega("reset", "--all", "--yes", timeout=1200)
-    assert done.returncode == 0, done.stdout + done.stderr
-    for node in lab.node_names():
-        assert unsaid(differences(cluster.before[node], look(docker, lab, node)), done.stdout) == [], node
-    again = cluster.rpiomega("reset", "--all", "--yes", timeout=600)
-    assert again.returncode == 0, again.stdout + again.stderr
+def test_the_whole_cluster_is_reset_and_bootstrapped_again(docker, cluster):
+    on(docker, cluster, "rpiomega-2", "docker volume create scratch")
+    output = cluster.must("reset", "--all", "--yes", "--delete-data", timeout=1200)
+    for node in cluster.names:
+        if node != "rpiomega-3":  # the test above has reset it
+            assert unlisted(docker, cluster, node, output) == [], node
+    assert on(docker, cluster, "rpiomega-2", "ls /var/lib/docker/volumes 2>/dev/null || true").strip() == ""
+    cluster.must("reset", "--all", "--yes", timeout=600)
+    cluster.set_up()
+    assert status(cluster)["swarm"]["voters"] == 3
+    assert "db" in cluster.on("rpiomega-3", "docker volume ls --quiet").split()

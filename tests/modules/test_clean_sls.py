@@ -1,39 +1,91 @@
-"""The twins of the states: each compiles for every node, and takes the owner's data only by a word."""
+"""The `clean` states, compiled by Salt: they need no custom module, and revert what the other states manage."""
 
 import formula_minion
 import pytest
 import salt.loader
 
-NODES = {
-    "pi1": {"address": "10.0.0.1", "roles": ["master", "manager"]},
-    "pi2": {"address": "10.0.0.2", "packages": ["htop"]},
+from rpiomega.actions.reset import state_files
+from rpiomega.node.board import Board
+from rpiomega.node.steps.reset import LOCAL_CONFIG, StageStates
+
+NAMES = sorted(path.parent.name for path in formula_minion.ROOT.glob("salt/*/clean.sls"))
+SITE = {
+    "cluster": "omega",
+    "nodes": {"pi1": {"address": "10.0.0.1", "roles": ["master", "manager"]}},
+    "backup": {"bucket": "bucket"},
+    "cache": {"packages": True, "images": True},
+    "consul": {"dns": True},
+    "journal": {"max_use": "50M"},
+    "system": {"swap": "zram"},
+    "time": {"servers": ["10.0.0.9"]},
+    "upgrades": {"security": True, "reboot": True},
 }
+SALTS_OWN = {"cmd", "file", "pkg", "schedule", "service"}
+SYSTEM_SERVICES = {"apt-daily.timer", "apt-daily-upgrade.timer", "chrony", "systemd-timesyncd"}
 
 
 @pytest.fixture(scope="module")
-def compiled(tmp_path_factory):
-    """compiled(sls, minion, **pillar): the states of an SLS for a node."""
+def functions(tmp_path_factory):
     opts = formula_minion.options(tmp_path_factory.mktemp("minion"))
-    grains = salt.loader.grains(opts)
-
-    def compiled(sls, minion, **pillar):
-        site = {"rpiomega": {"cluster": "omega", "nodes": NODES, "packages": {"extra": ["mc"]}}}
-        opts.update(id=minion, pillar={**site, **pillar}, grains={**grains, "id": minion})
-        low = salt.loader.minion_mods(opts, utils=salt.loader.utils(opts))["state.show_low_sls"](sls)
-        assert all(isinstance(chunk, dict) for chunk in low), low
-        return {chunk["__id__"]: chunk for chunk in low}
-
-    return compiled
+    opts.update(id="pi1", grains={**salt.loader.grains(opts), "id": "pi1"})
+    opts["pillar"] = {"rpiomega": SITE, "rpiomega_secrets": {}}
+    return salt.loader.minion_mods(opts, utils=salt.loader.utils(opts))
 
 
-def test_data_goes_only_by_a_word_on_the_command_line(compiled):
-    wanted = [
-        compiled("docker.clean", "pi1", delete_data=word)["docker.clean"]["delete_data"] for word in (True, "yes")
-    ]
-    assert wanted == [True, False]
+def compiled(functions, sls, **options):
+    chunks = functions["state.show_low_sls"](sls, **options)
+    assert all(isinstance(chunk, dict) for chunk in chunks), chunks
+    return chunks
 
 
-def test_all_go_at_once_with_the_packages_of_the_site(compiled):
-    states = compiled("clean", "pi2")
-    assert list(states)[:3] == ["swarm.left", "swarm.clean", "consul.left"]
-    assert (states["clean"]["name"], states["clean"]["packages"]) == ("all", ["mc", "htop"])
+@pytest.fixture(scope="module")
+def clean(functions, tmp_path_factory):
+    """The SLS `clean` as `rpiomega reset` stages it, for a node on which every probe at render time finds something."""
+    board = Board(str(tmp_path_factory.mktemp("board")))
+    probes = {
+        "salt['file.file_exists']": "'{}'.format",
+        "salt['file.read'](config)": "'rpiomega'",
+        "salt['cmd.which']": "'{}'.format",
+        "salt['cmd.run_stdout']": "'active'.format",
+        "salt['cmd.retcode']": "0 == 0 or dict",
+    }
+    files = state_files()
+    for path in files:
+        for probe, answer in probes.items():
+            files[path] = files[path].replace(probe, answer)
+    StageStates(files).on(board).apply()
+    return compiled(functions, "clean", localconfig=board.path(LOCAL_CONFIG))
+
+
+def names(chunks, *functions):
+    return {chunk["name"] for chunk in chunks if f"{chunk['state']}.{chunk['fun']}" in functions}
+
+
+def test_clean_includes_every_clean_sls_in_a_safe_order(clean):
+    order = list(dict.fromkeys(chunk["__sls__"].removesuffix(".clean") for chunk in clean))
+    assert sorted([*order, "repo"]) == NAMES  # repo.clean has only a schedule, which needs a running minion
+    assert order.index("swarm") == 0
+    assert order.index("consul") < order.index("docker") > order.index("registry")
+
+
+def test_only_leaving_the_cluster_needs_a_custom_state_and_its_failure_stops_the_run(clean):
+    custom = {chunk["state"]: chunk.get("failhard") for chunk in clean if chunk["state"] not in SALTS_OWN}
+    assert custom == {"swarm": True, "consul_agent": True}
+
+
+def test_a_node_without_an_agent_needs_no_custom_state(functions):
+    assert {chunk["state"] for chunk in compiled(functions, "clean")} <= SALTS_OWN
+
+
+def test_clean_reverts_the_files_and_services_of_the_other_states(functions, clean):
+    states = compiled(functions, ",".join(name for name in NAMES if name != "repo"))
+    assert names(states, "file.managed", "file.serialize", "dropin.in_force") <= names(clean, "file.absent")
+    started = {name.removesuffix(".service") for name in names(states, "service.running", "service.enabled")}
+    stopped = {name.removesuffix(".service") for name in names(clean, "service.dead", "service.disabled")}
+    assert started - stopped <= SYSTEM_SERVICES
+
+
+def test_clean_keeps_the_owners_data(clean):
+    data = ["/var/lib/docker/volumes", "/etc/docker/daemon.json", "/etc/rpiomega/secrets/backup", "/srv/rpiomega/files"]
+    removed = tuple(f"{path}/" for path in names(clean, "file.absent"))
+    assert [path for path in data if f"{path}/".startswith(removed)] == []

@@ -95,7 +95,7 @@ def test_the_steps_of_a_master_and_of_another_node(sent, kind, monkeypatch, tmp_
     monkeypatch.setattr(run, "_files", lambda: [(tmp_path / "consul.tar", ServedFile("consul.tar", "sum", 1))])
     run._steps(Row(site.master.name), site.master)
     names = [step.step_name for step in sent.steps]
-    assert names[:2] == ["before", "hostname"]
+    assert names[0] == "hostname"
     assert names[-4:] == ["salt", "formula", "master", "minion"]
     (placed,) = [step for step in sent.steps if step.step_name == "formula"]
     assert placed.files == [ServedFile("consul.tar", "sum", 1, f"{INCOMING}/consul.tar")]
@@ -125,13 +125,13 @@ def test_a_user_who_stops_while_the_master_is_asked_sees_no_traceback(monkeypatc
     assert isinstance(run.master_finger.exception(), Stopped)
 
 
-def test_what_a_board_was_is_written_down_before_the_doctor_changes_it(sent, monkeypatch):
+def test_the_doctor_runs_only_the_steps_that_its_findings_name(sent, monkeypatch):
     monkeypatch.setattr(reach, "board", lambda *_, **__: SimpleNamespace(connect=lambda wait: ""))
     site = load(SITE)
     name = site.master.name
     fixer = Fixer(site, None, [Finding(name, "memory-cgroup", "error", "message", "hint", fix="cmdline")])
     fixer._fix_node(SimpleNamespace(name=name, log=None, event=None))
-    assert ([step.step_name for step in sent.steps], fixer.changed) == (["before", "cmdline"], {name: []})
+    assert ([step.step_name for step in sent.steps], fixer.changed) == (["cmdline"], {name: []})
 
 
 def test_password_logins_come_back_where_a_new_login_hangs(monkeypatch):

@@ -1,4 +1,4 @@
-"""`rpiomega reset` and `rpiomega shutdown`: order, quorum, and what is refused before anything is done."""
+"""`rpiomega shutdown`: order, quorum, and what is refused before anything is done."""
 
 import threading
 from subprocess import CompletedProcess
@@ -7,13 +7,12 @@ from types import SimpleNamespace
 import pytest
 from click.testing import CliRunner
 
-from rpiomega.actions import reset, shutdown
+from rpiomega.actions import shutdown
 from rpiomega.actions.waves import Seen, order
 from rpiomega.commands import cli
 from rpiomega.errors import NodeError
 from rpiomega.health.status.view import ClusterView, NodeEntry, Quorum
-from rpiomega.node.steps.cluster import ClusterStatus, Consul, Member, Swarm, SwarmNode
-from rpiomega.node.steps.reset import ResetResult
+from rpiomega.node.steps.cluster import ClusterStatus, Member, Swarm, SwarmNode
 from rpiomega.remote import reach
 from rpiomega.remote.session import Session
 from rpiomega.remote.ssh_errors import SshError
@@ -72,15 +71,6 @@ def test_one_of_three_managers_may_go_and_no_second_one():
     assert "has no quorum even now" in shutdown.refusal(picture(1), ["m"])
 
 
-def test_packages_of_the_site_go_by_name_role_and_node(site):
-    assert reset.packages(site, site.nodes["w"]) == ["htop", "vim", "tmux"]
-
-
-def test_a_wrong_address_of_a_node_to_reset_is_said_in_the_site_files_words(site_file):
-    done = CliRunner().invoke(cli.main, ["reset", "--site", str(site_file), "gone", "--at", "192.168.1.300", "--yes"])
-    assert done.exit_code == 2 and "192.168.1.300" in done.output
-
-
 @pytest.mark.parametrize("arguments", [("reset", "a"), ("reset", "--all"), ("shutdown",), ("remove", "gone")])
 def test_where_nobody_can_answer_no_board_is_asked(site_file, arguments, monkeypatch):
     monkeypatch.setattr(reach, "board", None)
@@ -88,27 +78,9 @@ def test_where_nobody_can_answer_no_board_is_asked(site_file, arguments, monkeyp
     assert (done.exit_code, "--yes" in done.stderr) == (2, True), done.output
 
 
-def test_the_master_of_others_is_refused_before_anything_is_asked(site_file):
-    done = CliRunner().invoke(cli.main, ["reset", "--site", str(site_file), "m"])
-    assert done.exit_code == 1
-    assert "m: it is the master of a, b, w" in done.output
-    assert "rpiomega reset --all" in done.output
-    assert "rpiomega move-master NODE" in done.output
+def test_the_master_cannot_be_removed(site_file):
     done = CliRunner().invoke(cli.main, ["remove", "--replace", "--site", str(site_file), "m"])
     assert (done.exit_code, "rpiomega move-master NODE" in done.output) == (2, True)
-
-
-def test_what_stays_is_a_list():
-    differs = {"changed": ["/etc/fstab", "/etc/x"], "new": ["/data", "/n1", "/n2"]}
-    data = ResetResult({"/data": "1 volume"}, {}, ["/etc/fstab"], known=True, differs=differs)
-    assert reset.stays("a", "10.0.0.1", data) == [
-        "a: as before the bootstrap, but for:",
-        "  its address 10.0.0.1, logs, caches and package lists",
-        "  /data: 1 volume (--delete-data removes it)",
-        "  /etc/fstab: edited since, so it stays as it is",
-        "  changed: /etc/x",
-        "  new: /n1, /n2",
-    ]
 
 
 class Board:
@@ -153,14 +125,3 @@ def test_where_nobody_can_see_that_a_board_is_off_the_row_says_so(monkeypatch):
     board.asked = [SshError("silent", "", "")] * 9
     with pytest.raises(NodeError, match="ProxyCommand .* does not tell whether it is off"):
         shutdown._off(board)
-
-
-def test_a_master_that_is_lost_while_it_saves_consul_does_not_end_the_reset(site):
-    def run(script, timeout):
-        raise SshError("timeout", "it did not answer within 120 s", "")
-
-    seen, notes = Seen(), []
-    seen.facts = {"m": ClusterStatus(consul=Consul(leader="192.168.1.10:8300"))}
-    seen.remotes = {"m": SimpleNamespace(run=run, as_root=str)}
-    reset._snapshot(site, SimpleNamespace(rows={"m": SimpleNamespace(notes=notes)}), seen)
-    assert [note.partition(":")[0] for note in notes] == ["Consul's state could not be saved once more"]

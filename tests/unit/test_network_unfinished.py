@@ -13,7 +13,7 @@ from rpiomega.node.errors import StepError
 from rpiomega.node.network import guard, links, rollback
 from rpiomega.node.network.stack import InterfaceConfig
 from rpiomega.node.step import Diff
-from rpiomega.node.steps import network, reset
+from rpiomega.node.steps import network
 
 WIRED = InterfaceConfig("eth0", "192.168.1.10", 24, "192.168.1.1", ("192.168.1.1",))
 
@@ -88,25 +88,6 @@ def test_a_change_is_confirmed_only_once_it_has_begun(unfinished, monkeypatch):
     confirm.apply()
     late.join()
     assert _text(unfinished) == "new\n"
-
-
-@pytest.mark.parametrize(("activated", "text"), [(False, "old\n"), (True, "new\n")])
-def test_a_reset_ends_the_change_before_it_removes_the_way_back(unfinished, monkeypatch, activated, text):
-    class Ended(Exception):
-        """Nothing of this machine is removed."""
-
-    def end():
-        raise Ended
-
-    if activated:
-        guard.main("activate", str(unfinished))
-    step = reset.Reset().on(Board())
-    step.facts = SimpleNamespace(record=None, swarm=False)
-    monkeypatch.setattr(step, "_quiet", end)
-    monkeypatch.setattr(step, "_plan", end)
-    with pytest.raises(Ended):
-        step.apply()
-    assert _text(unfinished) == text
 
 
 @pytest.mark.parametrize("address", ["192.168.1.10", "192.168.1.57"])

@@ -10,7 +10,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 
 from omega.core import apt, files, restic_release
-from omega.core.edited import KEPT
+from omega.core.files import BACKUP_SUFFIX
 from omega.core.restic_release import ARCHITECTURES, OLDEST, SHA256, InstallError
 from omega.docker import packages
 
@@ -128,7 +128,7 @@ def apply(install_plan: InstallPlan, program: str = PROGRAM, stamp: str = STAMP)
         files.remove(program)
         files.remove(stamp)
     elif install_plan.retire:
-        os.replace(program, files.free_name(program + KEPT))
+        os.replace(program, files.free_name(program + BACKUP_SUFFIX))
 
 
 def _download(install_plan: InstallPlan, program: str, stamp: str) -> None:
@@ -137,7 +137,7 @@ def _download(install_plan: InstallPlan, program: str, stamp: str) -> None:
     with tempfile.TemporaryDirectory(dir=folder, prefix=".restic-") as scratch:
         new = restic_release.download(install_plan.url, install_plan.archive, install_plan.version, scratch)
         if install_plan.retire:
-            os.replace(program, files.free_name(program + KEPT))
+            os.replace(program, files.free_name(program + BACKUP_SUFFIX))
         # Write the stamp first: after a power cut in between, the next run sees a mismatch and downloads again.
         text = json.dumps(
             {"version": install_plan.version, "archive": install_plan.archive, "binary": files.sha256(new)}

@@ -15,7 +15,7 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 from urllib.parse import unquote, urlsplit
 
-from omega.core import edited, files, mask
+from omega.core import files, mask
 
 MAIN = "/etc/apt/sources.list"
 PARTS = "/etc/apt/sources.list.d"
@@ -215,7 +215,7 @@ def _edit(
     change.files[name] = re.sub(r"\n{3,}", "\n\n", rest) if keep else None
     if foreign:
         # apt silently ignores *.save (`apt-config dump Dir::Ignore-Files-Silently`).
-        copy = files.free_name(f"{name}{edited.KEPT}", ".save", exists)
+        copy = files.free_name(f"{name}{files.BACKUP_SUFFIX}", ".save", exists)
         change.files[copy], change.copies[copy] = text, name
         for entry, uris in foreign:
             source = mask.masked(f"{' '.join(uris)} {' '.join(entry.suites)}".strip())

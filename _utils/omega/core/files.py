@@ -13,13 +13,13 @@ import tempfile
 from collections.abc import Callable, Iterator
 from typing import IO, TYPE_CHECKING, Any, TypeVar, cast
 
-from omega.core import edited
 from omega.core.polling import TimedOut, until
 
 if TYPE_CHECKING:
     from omega.core.errors import Failure
 
 TEMPORARY = ".rpiomega"  # suffix of a file that is about to replace another
+BACKUP_SUFFIX = ".before-rpiomega"  # suffix of the copy of an owner's file from before an edit
 State = TypeVar("State", bound=Callable[..., dict[str, Any]])
 
 
@@ -94,7 +94,6 @@ def write(path: str, text: str, mode: int = 0o644, owner: str | os.PathLike[str]
             give(file.fileno(), owner)
         os.fchmod(file.fileno(), mode)
     sync_folder(folder)
-    edited.note(path, data)
 
 
 def give(path: str | os.PathLike[str] | int, folder: str | os.PathLike[str]) -> None:

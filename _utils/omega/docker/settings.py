@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterator
 from typing import TYPE_CHECKING, Any
 
 from omega.core import engine_fit, files, mask
-from omega.core.edited import KEPT
+from omega.core.files import BACKUP_SUFFIX
 from omega.docker import choice, config, data, engine, flags, logs, store
 
 if TYPE_CHECKING:
@@ -204,8 +204,8 @@ class Settings:
             files.write(self.backup_path, self.text, files.mode_of(self.path) or 0o644)
 
     def _backup_paths(self) -> Iterator[str]:
-        yield f"{self.path}{KEPT}"
-        yield from (f"{self.path}{KEPT}.{number}" for number in itertools.count(2))
+        yield f"{self.path}{BACKUP_SUFFIX}"
+        yield from (f"{self.path}{BACKUP_SUFFIX}.{number}" for number in itertools.count(2))
 
     def restart(self, base_url: str = engine.SOCKET) -> str | None:
         """Copy the data if needed, and restart the engine. Roll the settings back if it does not start."""

@@ -1,9 +1,9 @@
-"""A node's removal from Consul and from the master's secrets. What concerns the swarm is in omega.swarm.removal."""
+"""A node's removal from Consul and from the master's secrets. See omega.swarm.removal for the swarm."""
 
 from __future__ import annotations
 
 import contextlib
-import fnmatch
+import glob
 import os
 import re
 import shutil
@@ -16,7 +16,6 @@ from omega.consul.client import Client, ConsulError
 from omega.core import consul_agent, files, quorum
 from omega.core import pillar as salt_pillar
 from omega.core.polling import until_clear
-from omega.core.undo import concerns
 from omega.docker import containers, engine
 from omega.site import nodes as site_nodes
 
@@ -24,6 +23,10 @@ if TYPE_CHECKING:
     from docker.models.containers import Container
 
 SECRETS = "/etc/rpiomega/secrets"
+UNITS = "/etc/systemd/system"
+# Patterns below UNITS, from salt/time and salt/backup. Timers come first, so that none starts a stopped service again.
+CLOCK_DROP_INS = ("systemd-time-wait-sync.service.d/rpiomega.conf", "chrony-wait.service.d/rpiomega.conf")
+BACKUP_UNITS = ("rpiomega-backup*.timer", "rpiomega-backup*.service", "rpiomega-stopping.service")
 STATES = {1: "alive", 2: "leaving", 3: "left", 4: "failed"}  # serf/serf.go: MemberStatus
 
 
@@ -180,12 +183,12 @@ def leave_consul(client: Client, container: str, base_url: str = engine.SOCKET, 
     return "left Consul, agent removed"
 
 
-def leave_clock(units: str = concerns.UNITS) -> tuple[list[str], list[str]]:
+def leave_clock(units: str = UNITS) -> tuple[list[str], list[str]]:
     """
     Remove the drop-ins by which this node's boot and Docker Engine wait for a synchronised clock; returns (their paths,
     the services that waited and must be disabled: without its drop-in such a wait has no timeout).
     """
-    waits = concerns.unit_files("time", units)
+    waits = _unit_files(units, *CLOCK_DROP_INS)
     engines = os.path.join(units, "docker.service.d", "rpiomega-clock.conf")
     there = [*([engines] if os.path.lexists(engines) else []), *waits]
     for path in there:
@@ -193,23 +196,26 @@ def leave_clock(units: str = concerns.UNITS) -> tuple[list[str], list[str]]:
     return there, [os.path.basename(os.path.dirname(path)).removesuffix(".service.d") for path in waits]
 
 
-def backup_units(units: str = concerns.UNITS) -> list[str]:
+def backup_units(units: str = UNITS) -> list[str]:
     """Return the names of this node's units of backups, the timers first: nothing starts again what is stopped."""
-    there = {os.path.basename(path) for path in concerns.unit_files("backup", units)}
-    return [name for pattern in concerns.CONCERNS["backup"].units for name in sorted(fnmatch.filter(there, pattern))]
+    return [os.path.basename(path) for path in _unit_files(units, *BACKUP_UNITS)]
 
 
-def leave_backup(units: str = concerns.UNITS, folder: str = restic.FOLDER) -> list[str]:
+def leave_backup(units: str = UNITS, folder: str = restic.FOLDER) -> list[str]:
     """
     Remove the units of this node's backups, which must be off, and the files with its key; its repository and
     what the node recorded of its runs stay. Returns the paths.
     """
-    there = concerns.unit_files("backup", units)
+    there = _unit_files(units, *BACKUP_UNITS, "rpiomega-backup*.d")
     for path in there:
         files.remove_tree(path)  # also a folder, in which `systemctl edit` keeps the owner's changes
     secrets = config_files.diff(folder, {}) if os.path.isdir(folder) else {}
     config_files.apply(folder, {}, secrets)
     return [*there, *secrets]
+
+
+def _unit_files(units: str, *patterns: str) -> list[str]:
+    return [path for pattern in patterns for path in sorted(glob.glob(os.path.join(units, pattern)))]
 
 
 def _leave(client: Client, agent: Container, timeout: float) -> None:

@@ -1,180 +1,220 @@
-"""`rpiomega reset`: makes boards as they were before the bootstrap, and lists what stays.
+"""`rpiomega reset`: leave the cluster, apply the `clean` states, remove Salt, and list what is kept.
 
-Each board undoes its own part (step `reset`), without Salt and without the cluster. So the same command resumes an
-interrupted run, whatever is left of either. A single node first leaves swarm, Consul and Salt.
+Each board applies the `clean` states without a master, from a copy of the workstation's formula. So they also work
+after the node's key was deleted, and when the master is lost. The board's mark is removed last: a board that still has
+its mark has not been reset, and the same command resumes.
 """
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from collections.abc import Callable
+from dataclasses import dataclass, replace
+from pathlib import Path
+from typing import Any
 
-from rpiomega.actions.remove import Removal, RemovalRequest, site_entry
-from rpiomega.actions.waves import Seen, Turns, order
-from rpiomega.errors import NodeError
-from rpiomega.node.steps.cluster import ClusterStatus
-from rpiomega.node.steps.reset import Reset, ResetResult
-from rpiomega.provision import preflight
-from rpiomega.remote.bulk import Bulk, Row
-from rpiomega.remote.node import Node
-from rpiomega.remote.phases import run_phases
-from rpiomega.remote.report import count
+from rpiomega.actions import states
+from rpiomega.actions.remove import APPLY_HINT, Removal, RemovalRequest, site_entry
+from rpiomega.errors import NodeError, Refused
+from rpiomega.node.mark import Mark
+from rpiomega.node.step import Step
+from rpiomega.node.steps.membership import Membership
+from rpiomega.node.steps.reset import (
+    LOCAL_CONFIG,
+    DeleteData,
+    Disconnect,
+    ReadRemains,
+    Remains,
+    RemoveSalt,
+    SnapshotConsul,
+    StageStates,
+)
+from rpiomega.node.steps.sources import Sources
+from rpiomega.provision import formula, preflight
+from rpiomega.remote.bulk import Row
+from rpiomega.remote.phases import AnyPhase, NodePhase, Phase, run_phases
+from rpiomega.remote.report import printable
 from rpiomega.remote.session import Session
 from rpiomega.remote.ssh import SshError
-from rpiomega.site import Node as SiteNode
-from rpiomega.site import Site
+from rpiomega.site import load
 
-SNAPSHOT = "rpiomega-consul-snapshot.service"
-SNAPSHOT_TIMEOUT = 120
+ALWAYS_KEPT = (
+    "Also kept: the address, host name, SSH keys, time zone, locale, swap and kernel settings, the docker group, bind",
+    "mounts, logs, and packages such as git and python3. `sudo apt autoremove` removes unused dependencies.",
+)
 
 
 @dataclass(frozen=True)
-class Wanted:
-    """What the user asked for. `delete_data`: also delete the owner's data; `force`: do not leave the cluster first;
-    `at`: the address of a node that the site file does not have.
+class ResetRequest:
+    """The boards to reset, and how.
+
+    :param names: one node, or all nodes of the site
+    :param delete_data: also delete the owner's data
+    :param force: one node: do not contact the rest of the cluster; all nodes: skip those that are unreachable
     """
 
-    dry_run: bool = False
+    names: list[str]
     delete_data: bool = False
     force: bool = False
-    at: str = ""
 
 
-def packages(site: Site, node: SiteNode) -> list[str]:
-    """Return the names of the packages that the site file adds to those of the states, for one node."""
-    extra, roles = site.packages.extra, site.packages.roles
-    return list(dict.fromkeys([*extra, *node.packages, *(name for role in node.roles for name in roles.get(role, []))]))
+def reset(session: Session, request: ResetRequest) -> None:
+    """Reset the boards after a confirmation.
+
+    :raises Refused: ``master`` (other nodes depend on it), ``cluster`` (the node cannot leave gracefully),
+        ``unmarked`` (`delete_data`, but no board has a mark), ``unreachable`` (`force` has skipped a node)
+    :raises NodesFailed: a board is unreachable, has another mark (``foreign``), or a phase failed on it
+    """
+    action = Reset(session, request)
+    master = session.site.master.name
+    if master in request.names and not (action.whole_cluster or request.force):
+        hint = "run `rpiomega move-master NODE` first, or `rpiomega reset --all`; add --force if the others are lost"
+        raise Refused("master", f"{master} is the master of the other nodes", hint)
+    if not run_phases(session, action.phases(), confirm=True):
+        return
+    if action.unreachable:
+        hint = "run the same command again when they are reachable"
+        raise Refused("unreachable", f"not reset: {', '.join(action.unreachable)}", hint)
+    if action.marked and not action.whole_cluster and master not in request.names:
+        session.say("Next steps:", *(f"  {step}" for step in action.next_steps()))
 
 
-def whole(session: Session, bulk: Bulk, seen: Seen, wanted: Wanted) -> dict[str, ResetResult]:
-    """Reset all nodes that answer, the master last; return node -> its answer. Raise Stopped if interrupted."""
-    site, pool = session.site, session.pool
-    done: dict[str, ResetResult] = {}
-    turns = Turns(order(site, list(bulk.rows), seen.leader), pool)
-    if not wanted.dry_run and not wanted.delete_data:
-        _snapshot(site, bulk, seen)
-
-    def one(row: Row) -> None:
-        if row.name not in seen.remotes:
-            raise seen.errors[row.name]
-        step = Reset(packages(site, site.nodes[row.name]), wanted.delete_data, leave_swarm=True)
-        done[row.name] = Node(seen.remotes[row.name], row.event).step(step, wanted.dry_run)
-
-    if not bulk.run(one if wanted.dry_run else lambda row: turns.take(row, one), pool.cancel):
-        bulk.check()
-    return done
+def state_files() -> dict[str, str]:
+    """Return path -> content of the SLS files in this checkout, with the files that they import."""
+    try:
+        root = formula.find(Path(__file__).parent).root / "salt"
+    except NodeError as error:
+        raise NodeError(error.cause, "reset needs the formula: install rpiomega from its git checkout") from None
+    paths = [path for path in sorted(root.glob("*/*")) if path.suffix in (".sls", ".jinja", ".yaml")]
+    return {str(path.relative_to(root)): path.read_text(encoding="utf-8") for path in paths}
 
 
-def _snapshot(site: Site, bulk: Bulk, seen: Seen) -> None:
-    """Have the master save what is stored in Consul: with the last server it would be gone."""
-    master = site.master.name
-    if master in bulk.rows and seen.facts.get(master, ClusterStatus()).consul.leader:
-        remote, row = seen.remotes[master], bulk.rows[master]
+class Reset:
+    """One reset. Its first phase finds the boards that still have their mark; the others skip all other boards."""
+
+    def __init__(self, session: Session, request: ResetRequest):
+        self.session, self.site, self.request = session, session.site, request
+        self.whole_cluster = set(request.names) == set(self.site.nodes)
+        self.marked: dict[str, Membership] = {}
+        self.unreachable: list[str] = []
+        self._remains: dict[str, Remains] = {}
+        self._states = state_files()
+
+    def phases(self) -> list[AnyPhase]:
+        """Return the phases. The master is removed last, so its secrets exist as long as another board is not done."""
+        names, master = self.request.names, self.site.master.name
+        phases: list[AnyPhase] = [Phase("Check the boards", self._preflight, read_only=True)]
+        if not (self.whole_cluster or self.request.force):
+            phases += self._leave_gracefully(names[0])
+        if master in names and not self.request.delete_data:
+            phases.append(self._step_phase("Save a Consul snapshot", [master], SnapshotConsul()))
+        # On all boards at once, or the swarm would start their tasks on the remaining nodes.
+        phases.append(self._step_phase("Stop Salt, the swarm and Consul", names, Disconnect()))
+        for group in ([name for name in names if name != master], [name for name in names if name == master]):
+            phases.append(NodePhase("Apply the clean states", group, self._clean, done=self._has_no_minion))
+            if self.request.delete_data:
+                phases.append(self._step_phase("Delete the data", group, DeleteData()))
+            # Without arguments, Sources removes the site's proxy, package index and certificate authorities.
+            phases.append(self._step_phase("Remove Salt", group, Sources(), RemoveSalt()))
+        return [*phases, Phase("List what is kept", self._list_remains, done=lambda: not self.marked)]
+
+    def next_steps(self) -> list[str]:
+        """Return what the user must do after the reset of a single node, one line each."""
+        name, steps = self.request.names[0], []
+        if name in load(self.session.site_file).nodes:  # not if it was named with --at
+            steps.append(f"delete its entry at {site_entry(self.site, self.session.site_file, name)}")
+        if self.request.force:
+            steps.append(f"rpiomega remove {name} --force-dead   # if the other nodes still exist")
+        return [*steps, "rpiomega bootstrap   # removes its name from the other nodes", APPLY_HINT]
+
+    def _step_phase(self, title: str, names: list[str], *steps: Step[Any]) -> NodePhase:
+        def run(row: Row) -> None:
+            self.session.node(row.name, row).steps(steps)
+
+        return NodePhase(title, names, run, done=lambda name: name not in self.marked)
+
+    def _has_no_minion(self, name: str) -> bool:
+        """Return whether the bootstrap never got as far as Salt, or an interrupted reset has begun to remove it."""
+        return name not in self.marked or not self.marked[name].master
+
+    def _preflight(self) -> None:
+        """Check the marks, and say what will be lost."""
+        session, request = self.session, self.request
+        session.run(request.names, self._check_board, quiet=True, all_at_once=True).check()
+        for name in request.names:
+            if name in self.unreachable:
+                session.say(f"{name}: unreachable, skipped")
+            elif name not in self.marked:
+                session.say(f"{name}: never bootstrapped, or already reset: left unchanged")
+            else:
+                fate = "will be DELETED" if request.delete_data else "is kept"
+                data = self._remains[name].data
+                session.say(*(printable(f"{name}: {path} {fate}: {text}") for path, text in data.items()))
+        if request.delete_data and not self.marked:
+            cause = "no data was deleted: a board without rpiomega's mark could be any machine"
+            raise Refused("unmarked", cause, "delete the data by hand")
+        if any(membership.swarm for membership in self.marked.values()):
+            if self.whole_cluster:
+                session.say("The swarm ends: its services, secrets and configs are LOST.")
+            elif request.force:
+                session.say("If the swarm loses its quorum with this node, its services, secrets and configs are LOST.")
+
+    def _check_board(self, row: Row) -> None:
+        name = row.name
         try:
-            failed = remote.run(remote.as_root(f"systemctl start {SNAPSHOT}"), timeout=SNAPSHOT_TIMEOUT).returncode
-        except SshError:  # the reset itself connects again, or says why it cannot
-            failed = True
-        if failed:
-            row.notes.append("Consul's state could not be saved once more: the newest snapshot is that of its timer")
+            node = self.session.node(name, row)
+        except SshError as error:
+            if not self.whole_cluster:
+                raise
+            if not self.request.force:
+                raise NodeError(error.cause, f"{error.hint}; or add --force to reset the other nodes") from error
+            self.unreachable.append(name)
+            return
+        found = preflight.membership(node.remote)
+        if not found.node:
+            return
+        if not Mark(found.node, found.cluster, found.master).of(self.site, name):
+            cause = f"the board is {found.node} of the cluster {found.cluster or f'with the master {found.master}'}"
+            raise Refused("foreign", printable(cause), "check the address, or use that cluster's site file")
+        self._remains[name] = node.step(ReadRemains(), dry_run=True)
+        self.marked[name] = found
 
+    def _leave_gracefully(self, name: str) -> list[Phase]:
+        """Return the phases of `rpiomega remove`, which skip whatever the cluster has already forgotten."""
+        check, *changes = Removal(self.session, RemovalRequest(name, reset=True)).phases()
 
-class One:
-    """The reset of one node while the others stay."""
+        def run_check() -> None:
+            try:
+                check.run()
+            except NodeError as error:
+                cause = ": ".join(filter(None, [f"{name} cannot leave the cluster", error.subject, error.cause]))
+                hint = "see `rpiomega status`; add --force if the rest of the cluster is lost"
+                raise Refused("cluster", cause, hint) from error
 
-    def __init__(self, session: Session, name: str, wanted: Wanted):
-        self.session, self.site, self.name, self.wanted = session, session.site, name, wanted
-        self.left = False  # the others do not expect it any more
+        def unless_unmarked(done: Callable[[], bool]) -> Callable[[], bool]:
+            return lambda: name not in self.marked or done()
 
-    def refuse_master(self) -> None:
-        """Raise NodeError for the master of others: without it nobody could change them."""
-        others = [name for name in self.site.nodes if name != self.name]
-        if self.name == self.site.master.name and others and not self.wanted.force:
-            cause = f"it is the master of {', '.join(others)}"
-            hint = "`rpiomega move-master NODE` makes another node the master first; `rpiomega reset --all` resets all"
-            raise NodeError(cause, f"{hint}; --force if the others are gone")
+        return [replace(phase, done=unless_unmarked(phase.done)) for phase in [replace(check, run=run_check), *changes]]
 
-    def run(self, row: Row) -> ResetResult:
-        """Let the node leave the others in good order, then reset it; return its answer."""
-        remote = self.session.node(self.name, row).remote
-        member = preflight.membership(remote).node
-        if member not in ("", self.name):
-            cause = f"the machine at {remote.at} is {member}, not {self.name}"
-            raise NodeError(cause, "correct the address, or name that node", "ssh")
-        alone = len(self.site.nodes) == 1 or self.name == self.site.master.name
-        if member and not alone and not self.wanted.force:
-            row.start("leave")
-            self._leave()
-        elif not (member or alone or self.wanted.force):
-            self.left = self._forgotten()
-        step = Reset(
-            packages(self.site, self.site.nodes[self.name]),
-            self.wanted.delete_data,
-            leave_swarm=alone or self.wanted.force or self.wanted.dry_run,
-        )
-        return Node(remote, row.event).step(step, self.wanted.dry_run)
+    def _clean(self, row: Row) -> None:
+        node = self.session.node(row.name, row)
+        node.step(StageStates(self._states))
+        pillar = {"rpiomega": {"cluster": self.site.cluster, "users": {"admin": self.site.users.admin}}}
+        arguments = {"mods": "clean", "localconfig": LOCAL_CONFIG, "pillar": pillar, "queue": states.QUEUE}
+        results = node.call("state.apply", arguments, local=True, detach=True, timeout=states.TIMEOUT)
+        if isinstance(results, dict) and results:
+            ordered = sorted(results.values(), key=lambda state: state.get("__run_num__", 0))
+            failures = [f"{state.get('__id__')}: {state['comment']}" for state in ordered if not state["result"]]
+        else:  # Salt returns a list of messages if it cannot render the SLS
+            failures = [f"state.apply: {results}"]
+        for failure in failures:
+            row.log(failure)
+        if failures:
+            raise NodeError(printable(" ".join(failures[0].split())), "fix the cause on the board")
 
-    def _leave(self) -> None:
-        master = self.site.master
-        try:
-            self.session.master()
-        except NodeError as error:
-            cause = f"the master {master.name} does not answer ({error.cause}), so it cannot leave in good order"
-            raise NodeError(cause, "bring the master back, or --force, or `rpiomega reset --all`") from None
-        if self.wanted.dry_run and not self.session.dry_run:  # the preview before the confirmation
-            self._removal().preflight()
-        else:
-            run_phases(self.session, self._removal().phases())
-        self.left = True
-
-    def _removal(self) -> Removal:
-        return Removal(self.session, RemovalRequest(self.name, reset=True))
-
-    def _forgotten(self) -> bool:
-        """Return whether the cluster has nothing any more of a node that is already reset; False if that is unknown."""
-        try:
-            return self._removal().gather().removed
-        except NodeError:
-            return False
-
-    def left_to_do(self) -> list[str]:
-        """Return what remains for the user, one line each."""
-        if len(self.site.nodes) == 1:
-            return []
-        line = "" if self.wanted.at else site_entry(self.site, self.session.site_file, self.name)
-        lines = [f"delete its entry at {line}, or `rpiomega bootstrap {self.name}` takes it in again"] if line else []
-        if not self.left and self.name != self.site.master.name:
-            lines.append(f"rpiomega remove {self.name} --force-dead   # the others still expect it")
-        return [*lines, "rpiomega bootstrap   # the others forget its name", "on the master: sudo salt '*' state.apply"]
-
-
-def stays(name: str, address: str, data: ResetResult, delete_data: bool = False) -> list[str]:
-    """Return the list of what stays on a board, one line each."""
-    lines = [f"{name}: as before the bootstrap, but for:"]
-    if not data.known:
-        lines = [
-            f"{name}: what rpiomega has written is gone. Its packages stay, Docker and Salt among them: it was set up "
-            "before there was a record of what was on the board. Besides:"
-        ]
-    lines.append(f"  its address {address}, logs, caches and package lists")
-    for path, what in data.kept.items():
-        lines.append(f"  {path}: {what}" + ("" if delete_data else " (--delete-data removes it)"))
-    own = {"/etc/hosts": "edited since: rpiomega's lines are gone, yours stay"}
-    lines += [f"  {path}: {own.get(path, 'edited since, so it stays as it is')}" for path in data.theirs]
-    for what, names in data.differs.items():
-        names = [found for found in names if found not in data.theirs and not _inside(found, data.kept)]
-        if names:
-            lines.append(f"  {what}: {', '.join(names)}")
-    if data.reboot:
-        lines.append(f"  until its next boot: {data.reboot}")
-    return lines
-
-
-def _inside(path: str, folders: dict[str, str]) -> bool:
-    return any(
-        path == folder or f"{path}/".startswith(f"{folder}/") or folder.startswith(f"{path}/") for folder in folders
-    )
-
-
-def summary(data: dict[str, ResetResult], failed: list[str]) -> str:
-    """Return the last line of a run."""
-    said = f"{count(len(data), 'board')} reset"
-    return f"{said}, {', '.join(failed)} not: run the same command again once they answer" if failed else said
+    def _list_remains(self) -> None:
+        for name in self.request.names:
+            if name in self.marked:
+                remains = self.session.node(name).step(ReadRemains(), dry_run=True)
+                lines = [printable(f"  {path}: {text}") for path, text in (remains.data | remains.other).items()]
+                self.session.say(f"{name} was reset.{' Kept:' if lines else ''}", *lines)
+        self.session.say(*ALWAYS_KEPT)

@@ -15,9 +15,9 @@ from pathlib import Path
 from typing import Any
 
 from omega.core.rfc3339 import seconds
-from omega.core.undo.look import STACKS
 from rpiomega.backup.reading import Reader
 from rpiomega.errors import NodeError
+from rpiomega.node.steps.formula import STACKS
 from rpiomega.node.steps.master_restore import MasterFile, MasterRestore
 from rpiomega.remote.node import Node
 from rpiomega.remote.ssh import Remote, SshError, shell

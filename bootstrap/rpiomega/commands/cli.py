@@ -45,7 +45,7 @@ SECTIONS = {
         "replace": "Replace a dead node with a blank board.",
         "remove": "Remove a node from the cluster.",
         "move-master": "Move the Salt master to another node.",
-        "reset": "Undo the bootstrap on a node or on the whole cluster.",
+        "reset": "Remove rpiomega from a node or from the whole cluster.",
         "shutdown": "Power off the cluster or some of its nodes.",
         "save-master": "Save the master's secrets and keys to an encrypted file.",
         "restore-master": "Restore the master's secrets and keys from a saved file.",

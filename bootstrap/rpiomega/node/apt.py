@@ -7,6 +7,7 @@ import glob
 import os
 import re
 import time
+from collections.abc import Sequence
 
 from omega.core import apt_rules
 from rpiomega.node.board import Board
@@ -43,6 +44,17 @@ def change(board: Board, packages: list[str]) -> None:
     """Install `packages` in the version that sources and pins select, even an older one; raise as `install`."""
     update(board)
     _install(board, ["--allow-downgrades", "--allow-change-held-packages", *packages])
+
+
+def purge(board: Board, packages: Sequence[str]) -> None:
+    """Remove those of `packages` that dpkg knows, with their configuration files; raise as `install`."""
+    _ready(board)
+    lines = board.shell.run(["dpkg-query", "-W", "-f", "${Package}\n", *packages]).output.splitlines()
+    known = [package for package in packages if package in lines]
+    if known:
+        result = _apt(board, ["purge", "--allow-change-held-packages", *known])
+        if result.code:
+            raise _error(f"removing {' '.join(known)}", result)
 
 
 def _install(board: Board, desired: list[str]) -> None:

@@ -8,7 +8,7 @@ from typing import Any
 
 from omega.core import files
 from omega.core.dropin import Override
-from omega.core.edited import KEPT
+from omega.core.files import BACKUP_SUFFIX
 from rpiomega.node import salt_onedir, salt_pip
 from rpiomega.node.board import Board
 from rpiomega.node.errors import StepError
@@ -141,7 +141,7 @@ def override_error(item: Override, ours: str) -> StepError:
 
 def retire(board: Board, path: str) -> str:
     """Rename a file so that Salt ignores it; return the new path."""
-    kept = files.free_name(path + KEPT, exists=board.exists)
+    kept = files.free_name(path + BACKUP_SUFFIX, exists=board.exists)
     os.rename(board.path(path), board.path(kept))
     return kept
 

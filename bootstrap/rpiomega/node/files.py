@@ -11,7 +11,6 @@ import pwd
 import stat
 from dataclasses import dataclass
 
-from omega.core import edited
 from omega.core.files import replacing, sync_folder
 from rpiomega.node.board import Board, read_file
 from rpiomega.node.errors import StepError
@@ -34,7 +33,6 @@ def write(path: str, text: str | bytes, mode: int | None = None, owner: tuple[in
             _set_attributes(stream.fileno(), mode, owner)
         with contextlib.suppress(OSError):  # FAT and overlay folders may refuse
             sync_folder(folder)
-        edited.note(path, data)
     except OSError as error:
         raise StepError(f"{path} cannot be written: {error.strerror}", _hint(error)) from None
 

@@ -14,7 +14,6 @@ from typing import Any
 from rpiomega.errors import NodeError, Stopped
 from rpiomega.node.salt_onedir import Repository
 from rpiomega.node.step import Step
-from rpiomega.node.steps.before import Before
 from rpiomega.node.steps.clock import Clock
 from rpiomega.node.steps.cmdline import Cmdline
 from rpiomega.node.steps.formula import CA_BUNDLE, WIFI_SECRET, Formula
@@ -171,7 +170,6 @@ class Bootstrap:
         nodes = {name: other.address for name, other in site.nodes.items()}
         files = [file for _, file in self._files()] if node is site.master else []
         return [
-            Before(),
             Hostname(node.name, site.cluster, nodes, self.options.renew_identity),
             Cmdline(),
             ReadIdentity(),

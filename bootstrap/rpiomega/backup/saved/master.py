@@ -12,10 +12,10 @@ import zlib
 from dataclasses import dataclass, field, replace
 from typing import Any
 
-from omega.core.undo.look import STACKS
 from rpiomega.backup import master
 from rpiomega.backup.saved import sealed
 from rpiomega.errors import NodeError, last_line
+from rpiomega.node.steps.formula import STACKS
 from rpiomega.node.steps.master_restore import MasterFile
 from rpiomega.remote.ssh import Remote, shell
 from rpiomega.site import Site

@@ -7,7 +7,6 @@ from typing import Any
 
 from rpiomega.health.finding import Finding
 from rpiomega.node.step import Step
-from rpiomega.node.steps.before import Before
 from rpiomega.node.steps.clock import Clock
 from rpiomega.node.steps.cmdline import Cmdline
 from rpiomega.node.steps.modules import Modules
@@ -41,7 +40,7 @@ class Fixer:
         remote = reach.board(self.pool, self.site, self.site.nodes[row.name], row.log, any_mark=True)
         remote.connect(0)
         steps = [step for step in STEPS if step.step_name in self.planned.get(row.name, [])]
-        outcomes = Node(remote, row.event).steps([Before(), *steps])  # the first bootstrap may come later
+        outcomes = Node(remote, row.event).steps(steps)
         changed = [step.step_name for step in steps if outcomes[type(step)].status == "changed"]
         with self._lock:
             self.changed[row.name] = changed

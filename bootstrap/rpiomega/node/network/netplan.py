@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import os
 
-from omega.core.edited import KEPT
+from omega.core.files import BACKUP_SUFFIX
 from rpiomega.node.errors import StepError
 from rpiomega.node.files import File
 from rpiomega.node.network import links, netplan_check, netplan_edit, networkd, wifi
@@ -78,7 +78,7 @@ class Netplan(Stack):
         for path in result.changed:
             if not path.startswith(f"{FOLDER}/"):
                 raise StepError(f"{path} also configures {self.interface}", f"move it to {FOLDER}, or remove it")
-        changed = {path: f"{MARK} The original: {path}{KEPT}\n{text}" for path, text in result.changed.items()}
+        changed = {path: f"{MARK} The original: {path}{BACKUP_SUFFIX}\n{text}" for path, text in result.changed.items()}
         before = netplan_check.generate(everything, "netplan rejects the existing configuration", "correct them first")
         after = netplan_check.generate(
             {**owners, **changed, own: result.own}, "netplan would reject the new configuration", MANUAL_HINT

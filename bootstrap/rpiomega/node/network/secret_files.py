@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import re
 
-from omega.core.edited import KEPT
+from omega.core.files import BACKUP_SUFFIX
 from rpiomega.node.board import Board, read_file
 from rpiomega.node.files import File
 from rpiomega.node.step import Diff
@@ -51,7 +51,7 @@ def backup_copy(board: Board, path: str, folder: str = "") -> list[File]:
     text = board.read(path)
     if text is None:
         return []
-    base = (f"{folder}/{os.path.basename(path)}" if folder else path) + KEPT
+    base = (f"{folder}/{os.path.basename(path)}" if folder else path) + BACKUP_SUFFIX
     number, name = 1, base
     while board.exists(name):
         if board.read(name) == text:

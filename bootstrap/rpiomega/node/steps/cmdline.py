@@ -9,7 +9,7 @@ import os
 import platform
 from dataclasses import dataclass
 
-from omega.core.edited import KEPT
+from omega.core.files import BACKUP_SUFFIX
 from rpiomega.node import boot_files, files, kernel_line
 from rpiomega.node.board import read_file
 from rpiomega.node.boot_files import BootFile
@@ -83,7 +83,7 @@ class Cmdline(Step[None]):
             if boot.generate and self.board.live:
                 files.write(self.board.path(PENDING.format(boot.generate[0])), "")
             old = self.board.read(file.path)
-            copy = self.board.path(file.path + KEPT)
+            copy = self.board.path(file.path + BACKUP_SUFFIX)
             try:
                 if old is not None and read_file(copy) is None:
                     files.write(copy, old)
@@ -173,7 +173,7 @@ class Cmdline(Step[None]):
         lines = [boot.path for boot in found if boot.line]
         if not booted or not lines:
             return False
-        for path in [name for line in lines for name in (line, line + KEPT)]:
+        for path in [name for line in lines for name in (line, line + BACKUP_SUFFIX)]:
             words = kernel_line.words(kernel_line.split(self.board.read(path) or "")[1])
             # The firmware rewrites console names, and the first boot removes its own `init=` from the file.
             mine = {word for word in words if not word.startswith(("console=", "init=")) and word not in FLAGS}

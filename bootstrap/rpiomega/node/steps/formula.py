@@ -20,6 +20,7 @@ from rpiomega.node.steps.inventory import SERVED, SUMS, ServedFile, known_sums, 
 SITE = "/srv/rpiomega/pillar/site.sls"
 # The master's copies of the small files that the site file names, by their key in the site file.
 SITE_FILES = "/srv/rpiomega/pillar/site-files"
+STACKS = "/srv/rpiomega/files"  # the owner's compose files, and the files that they refer to
 CA_BUNDLE, WIFI_SECRET = "sources.ca_bundle", "network.wifi.secret_file"
 MASTER_CACHE = "/var/cache/salt/master"
 LOG = "see this node's log"

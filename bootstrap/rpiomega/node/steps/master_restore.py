@@ -14,7 +14,6 @@ from omega.core.service_data import within
 from rpiomega.node import files
 from rpiomega.node.errors import StepError
 from rpiomega.node.step import Diff, Step
-from rpiomega.node.steps.before import Before
 
 PLACES = ("/etc/rpiomega/secrets", "/etc/salt", "/srv/rpiomega/pillar", "/srv/rpiomega/files")
 KEPT = "/root/rpiomega-before-restore-{}"
@@ -82,10 +81,6 @@ class MasterRestore(Step[MasterRestoreResult]):
         return diff
 
     def apply(self) -> None:
-        # The bootstrap runs later: in its record these files would be the owner's, and a reset would leave the keys.
-        before = Before().on(self.board)
-        if before.check():
-            before.apply()
         self._result = replace(self._result, written=[*self._result.new, *self._result.other], old=self._result.other)
         if self._result.other:
             stamp = time.strftime("%Y%m%dT%H%M%SZ", time.gmtime())

@@ -1,176 +1,326 @@
-"""The board as it was before the bootstrap. Needs neither Salt nor the cluster, and leaves the owner's data."""
+"""The steps of `rpiomega reset`. Each is idempotent, and none needs the master or another node."""
 
 from __future__ import annotations
 
+import json
 import os
 import re
-import socket
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 
-from omega.core import dockerd
-from omega.core.undo import act, look, record, rest, system
-from omega.core.undo.concerns import CONCERNS
-from omega.core.undo.plan import Facts, Plan, decide
-from omega.core.undo.record import Record
-from omega.core.undo.system import UndoError
-from rpiomega.node import boot_files, files, mark
-from rpiomega.node.errors import Cancelled, StepError
-from rpiomega.node.network.secret_files import PROFILES
+from omega.core import consul_agent, mounts
+from omega.core import files as core_files
+from rpiomega.node import apt, mark, salt_onedir, salt_pip, service
+from rpiomega.node.board import Board
+from rpiomega.node.errors import StepError
+from rpiomega.node.files import File, apply_all
+from rpiomega.node.formula_tree import BARE, TREE
 from rpiomega.node.step import Diff, Step
-from rpiomega.node.steps import network
-from rpiomega.node.steps.hostname import edit_hosts, without_block
-from rpiomega.node.steps.sources import CAS
+from rpiomega.node.steps.formula import STACKS
+from rpiomega.node.steps.hostname import without_block
+from rpiomega.node.steps.machineid import in_swarm
 
-SALT = ("salt-minion.service", "salt-master.service")
-SWARM_TIMEOUT = 60.0
-LOCALES = "/usr/lib/locale/locale-archive"
+SALT_UNITS = ("salt-minion.service", "salt-master.service")
+SALT_PACKAGES = ("salt-minion", "salt-master", "salt-common")
+CONSUL_CONTAINER = "rpiomega-consul"
+SNAPSHOT_UNIT = "rpiomega-consul-snapshot.service"
+STAGING = "/run/rpiomega/reset"
+LOCAL_CONFIG = f"{STAGING}/minion"
+DOCKER_HINT = "repair Docker (`journalctl -u docker`) or uninstall it"
+
+# Pattern -> description of the owner's data outside Docker.
+DATA = {
+    STACKS: "compose files of the stacks",
+    "/etc/rpiomega/secrets/backup": "keys and passwords of the backups",
+    "/etc/rpiomega/secrets/b2": "B2 application keys",
+    "/var/lib/rpiomega/consul-snapshots": "Consul snapshots",
+    "/root/rpiomega-master-until-*": "secrets of a former master",
+    "/root/rpiomega-before-restore-*": "files that a restore has replaced",
+}
+# The directories that the daemons create in their roots. A root may be a disk that has other files, too.
+DOCKER_CONTENT = (
+    *("buildkit", "containerd", "containers", "engine-id", "image", "network", "plugins", "runtimes", "swarm", "tmp"),
+    *("volumes", "btrfs", "fuse-overlayfs", "overlay2", "rootfs", "vfs", "zfs"),
+)
+CONTAINERD_CONTENT = ("io.containerd.*", "tmpmounts")
+# Pattern -> description of what a reset never removes: the owner may depend on it, or could be locked out without it.
+KEPT = {
+    "/etc/ssh/sshd_config.d/10-rpiomega.conf": "disables SSH password logins",
+    "/var/lib/rpiomega/network": "the network configuration before the static address",
+    "/etc/cloud/cloud.cfg.d/*rpiomega*": "keeps cloud-init from changing the board's settings",
+    "/etc/modules-load.d/rpiomega.conf": "loads kernel modules",
+    "/etc/rpi/swap.conf.d/90-rpiomega.conf": "swap settings",
+    "/usr/*bin/dockerd": "the Docker Engine, which has containers or was not installed by rpiomega",
+    "/etc/apt/sources.list.d/docker.sources": "the source of Docker's updates",
+    "/etc/systemd/system/*.service.d/rpiomega-data-root.conf": "keeps Docker from starting without its disk",
+    "/etc/docker/daemon.json": "Docker's settings, including the site's mirrors",
+    "/var/lib/rpiomega/docker.json": "records which settings in daemon.json are rpiomega's",
+    "/var/cache/apt-cacher-ng": "cached packages",
+    "/var/lib/docker-registry": "cached images",
+    "/etc/salt": "Salt configuration that rpiomega did not write",
+    **{
+        f"{folder}/*{core_files.BACKUP_SUFFIX}*": "a copy from before rpiomega changed the file"
+        for folder in ("/boot", "/boot/*", "/etc/*", "/etc/*/*", "/usr/local/bin")
+    },
+}
+# rpiomega's own files, except for those in DATA and KEPT.
+BOOTSTRAP_FILES = (
+    "/etc/salt/master.d/rpiomega.conf",
+    "/etc/salt/minion.d/_schedule.conf",
+    "/etc/salt/minion_id",
+    "/etc/salt/pki",
+    "/etc/systemd/system/salt-master.service.d/rpiomega-*.conf",
+    "/var/cache/salt",
+    "/run/salt",
+    "/etc/rpiomega/secrets/*",
+    "/etc/rpiomega/*",
+    "/srv/rpiomega/*",
+    "/var/lib/rpiomega/*",
+    "/opt/rpiomega",
+    "/usr/local/lib/rpiomega",
+    "/var/cache/rpiomega",
+    "/run/rpiomega",
+)
+# Removed in this order if they are empty.
+BOOTSTRAP_FOLDERS = (
+    "/etc/salt/*.d",
+    "/etc/salt",
+    "/etc/rpiomega/secrets",
+    "/etc/rpiomega",
+    "/srv/rpiomega",
+    "/var/lib/rpiomega",
+    "/usr/local/share/ca-certificates/rpiomega",
+)
+HOSTS_FILES = ("/etc/hosts", "/etc/cloud/templates/hosts.debian.tmpl")
 
 
 @dataclass(frozen=True)
-class ResetResult:
-    """`kept`, `deletes`: folder -> what it contains, for the owner's data that stays, or that `delete_data` deletes;
-    `theirs`: files that their owner has edited since; `known`: whether it is known what was on the board before;
-    `differs`: what else is not as before, kind -> names; `reboot`: why a reboot is needed, or empty.
-    """
+class Remains:
+    """What a reset leaves on a board, as path -> description. `data` is the part that `DeleteData` deletes."""
 
-    kept: dict[str, str]
-    deletes: dict[str, str]
-    theirs: list[str]
-    known: bool
-    differs: dict[str, list[str]] = field(default_factory=dict)
-    reboot: str = ""
+    data: dict[str, str] = field(default_factory=dict)
+    other: dict[str, str] = field(default_factory=dict)
 
 
 @dataclass
-class Reset(Step[ResetResult]):
-    """Removes all that bootstrap and states have set up.
+class ReadRemains(Step[Remains]):
+    """Returns the owner's data, and the other files that a reset keeps."""
 
-    :param packages: names that the site adds to those of the states
-    :param delete_data: also delete the owner's data
-    :param leave_swarm: also reset a member of a swarm, which leaves it by force
-    """
+    step_name = "remains"
 
-    step_name = "reset"
+    def result(self) -> Remains:
+        docker_root, containerd_root = _docker_roots(self.board)
+        data = _owner_files(self.board)
+        if _content(self.board, docker_root, DOCKER_CONTENT):
+            volumes = [path.split("/")[-2] for path in self.board.glob(f"{docker_root}/volumes/*/_data")]
+            named = [name for name in volumes if name != CONSUL_CONTAINER and not re.fullmatch("[0-9a-f]{64}", name)]
+            data[docker_root] = f"Docker's images, containers and volumes (named volumes: {', '.join(named) or 'none'})"
+        if _content(self.board, containerd_root, CONTAINERD_CONTENT):
+            data[containerd_root] = "containerd's images and container file systems"
+        return Remains(data, _existing(self.board, KEPT))
 
-    packages: list[str] = field(default_factory=list)
-    delete_data: bool = False
-    leave_swarm: bool = False
+
+@dataclass
+class SnapshotConsul(Step[None]):
+    """Saves a last Consul snapshot on the master. A failure is only a note: a broken cluster can be reset, too."""
+
+    step_name = "snapshot"
 
     def check(self) -> Diff:
-        diff, plan = Diff(), self._plan()
-        if self.facts.swarm:
-            if not self.leave_swarm:
-                cause = "this node is a member of a swarm, and others may need it"
-                raise StepError(cause, "`rpiomega reset --all` for the whole cluster, or --force")
-            diff.add("leave the swarm")
-        diff.lines += plan.lines
-        known = self.facts.known or self.finished or not any(map(self.board.exists, record.SIGNS))
-        deletes = {path: self.facts.data[path] for path in plan.data}
-        self._result = ResetResult(plan.kept, deletes, plan.theirs, known)
+        has_unit = self.board.exists(f"/etc/systemd/system/{SNAPSHOT_UNIT}")
+        return Diff([f"start {SNAPSHOT_UNIT}"] if has_unit else [])
+
+    def apply(self) -> None:
+        if self.board.shell.run(["systemctl", "start", SNAPSHOT_UNIT], timeout=660).code:  # the unit's limit is 600 s
+            self.notes.append("no new Consul snapshot could be saved; the earlier snapshots are kept")
+
+    def verify(self) -> None:
+        """Do nothing: `apply` has reported the result."""
+
+
+@dataclass
+class Disconnect(Step[None]):
+    """Stops Salt with its jobs, leaves the swarm and removes the Consul agent, without telling the other nodes."""
+
+    step_name = "disconnect"
+
+    def check(self) -> Diff:
+        diff = Diff([f"stop {unit}" for unit in self._salt_units()])
+        if self._has_agent():
+            if in_swarm(self.board):
+                diff.add("leave the swarm")
+            # Without a running engine, assume that the container exists.
+            result = self.board.shell.run(["docker", "ps", "--all", "--format", "{{.Names}}"])
+            if result.code or CONSUL_CONTAINER in result.output.split():
+                diff.add(f"remove the container {CONSUL_CONTAINER}")
         return diff
 
     def apply(self) -> None:
-        before = self.facts.record
-        network.resolve_pending(self.board)  # first: the reset removes the rollback of an unconfirmed address
+        shell = self.board.shell
+        # First, because a state that is being applied would join the cluster again.
+        for unit in self._salt_units():
+            shell.run(["systemctl", "disable", "--quiet", unit])
+            shell.run(["systemctl", "kill", unit])  # `stop` would leave the jobs running (KillMode=process)
+            shell.run(["systemctl", "stop", unit], timeout=120)
+        if not self._has_agent():
+            return
+        shell.must(["systemctl", "start", "docker.service"], DOCKER_HINT, timeout=300)
+        if in_swarm(self.board):
+            shell.must(["docker", "swarm", "leave", "--force"], DOCKER_HINT, timeout=120, finish=True)
+        shell.run(["docker", "rm", "--force", "--volumes", CONSUL_CONTAINER], timeout=120)
+
+    def _salt_units(self) -> list[str]:
+        """Return the units of Salt that are running or enabled."""
+        units = []
+        for unit in SALT_UNITS:
+            values = self.board.shell.run(["systemctl", "show", "-p", "UnitFileState,ActiveState", unit]).values
+            if values.get("UnitFileState") == "enabled" or values.get("ActiveState") not in ("inactive", "failed"):
+                units.append(unit)
+        return units
+
+    def _has_agent(self) -> bool:
+        """Return whether the states have set up Consul. If not, a swarm on this board is the owner's."""
+        return self.board.exists(consul_agent.CONFIG) and self.board.has("docker")
+
+
+@dataclass
+class StageStates(Step[None]):
+    """Writes SLS files, and the minion configuration LOCAL_CONFIG with which Salt applies them without a master.
+
+    :param files: path relative to the file root -> content
+    """
+
+    step_name = "stage_states"
+
+    files: dict[str, str] = field(repr=False)
+
+    def check(self) -> Diff:
+        return Diff([f"write {file.path}" for file in self._files() if file.diff(self.board)])
+
+    def apply(self) -> None:
+        apply_all(self.board, self._files())
+
+    def _files(self) -> list[File]:
+        config = {"file_client": "local", "file_roots": {"base": [self.board.path(f"{STAGING}/salt")]}}
+        states = [File(f"{STAGING}/salt/{path}", text) for path, text in self.files.items()]
+        return [*states, File(LOCAL_CONFIG, json.dumps(config) + "\n")]
+
+
+@dataclass
+class DeleteData(Step[None]):
+    """Deletes the data that `ReadRemains` lists. This is no state, because `file.absent` descends into mounts."""
+
+    step_name = "delete_data"
+
+    def check(self) -> Diff:
+        return Diff([f"delete {path}" for path in self._paths()])
+
+    def apply(self) -> None:
+        if self.board.live:
+            for unit in ("docker.socket", "docker.service", "containerd.service"):
+                self.board.shell.run(["systemctl", "stop", unit], timeout=180)
+        _remove(self.board, self._paths())
+
+    def _paths(self) -> list[str]:
+        docker_root, containerd_root = _docker_roots(self.board)
+        return [
+            *_content(self.board, docker_root, DOCKER_CONTENT),
+            *_content(self.board, containerd_root, CONTAINERD_CONTENT),
+            *_owner_files(self.board),
+        ]
+
+
+@dataclass
+class RemoveSalt(Step[None]):
+    """Removes Salt, the cluster's secrets and host names, and the board's mark.
+
+    The minion's configuration goes first and the mark last, so a resumed reset knows how far this step got.
+    """
+
+    step_name = "remove_salt"
+
+    def check(self) -> Diff:
+        diff = Diff([f"remove {path}" for path in [*self._paths(), mark.PATH] if self.board.exists(path)])
+        for file in self._hosts_files():
+            diff += file.diff(self.board)
+        return diff
+
+    def apply(self) -> None:
+        _remove(self.board, [mark.MINION])
+        if self._has_packages():
+            apt.purge(self.board, SALT_PACKAGES)
+        apply_all(self.board, self._hosts_files())
+        _remove(self.board, self._paths())
+        if self.board.live:
+            self.board.shell.run(["systemctl", "daemon-reload"], timeout=120)
+        _remove(self.board, [mark.PATH])
+        for pattern in BOOTSTRAP_FOLDERS:
+            for folder in map(self.board.path, self.board.glob(pattern)):
+                if os.path.isdir(folder) and not os.listdir(folder) and not os.path.ismount(folder):
+                    os.rmdir(folder)
+
+    def _has_packages(self) -> bool:
+        """Return whether the bootstrap has installed Salt from its apt repository."""
+        return self.board.exists(salt_onedir.PREFERENCES)
+
+    def _paths(self) -> list[str]:
+        board = self.board
+        kept = {*_owner_files(board), *_existing(board, KEPT), "/etc/rpiomega/secrets", mark.PATH}
+        paths = [mark.MINION, *salt_pip.links(board)]
+        paths += [path for pattern in BOOTSTRAP_FILES for path in board.glob(pattern) if path not in kept]
+        units = [f"/etc/systemd/system/{unit}" for unit in SALT_UNITS]
+        paths += [path for path in units if (board.read(path) or "").startswith(service.MARK)]
+        if self._has_packages():
+            paths += ["/opt/saltstack", salt_onedir.SOURCES, salt_onedir.KEYRING, salt_onedir.PREFERENCES]
+        return paths
+
+    def _hosts_files(self) -> list[File]:
+        return [File(path, without_block(text)) for path in HOSTS_FILES if (text := self.board.read(path))]
+
+
+def _existing(board: Board, descriptions: dict[str, str]) -> dict[str, str]:
+    return {path: description for pattern, description in descriptions.items() for path in board.glob(pattern)}
+
+
+def _owner_files(board: Board) -> dict[str, str]:
+    """Return path -> description of the owner's data outside Docker. Empty directories do not count."""
+    found = {path: description for path, description in _existing(board, DATA).items() if board.glob(f"{path}/*")}
+    if _has_local_changes(board):
+        found.update(_existing(board, dict.fromkeys([TREE, BARE], "the formula, with changes made on this board")))
+    return found
+
+
+def _has_local_changes(board: Board) -> bool:
+    """Return whether the master's checkout of the formula has edits, stashes or commits that were never pushed."""
+    if not board.exists(f"{TREE}/.git"):
+        return False
+    git = ["git", "-c", "safe.directory=*", "-C", board.path(TREE)]
+    unpushed = ["rev-list", "HEAD", "--branches", "--not", "--remotes", "--tags"]
+    queries = (["status", "--porcelain"], ["stash", "list"], unpushed)
+    return any(board.shell.run([*git, *query]).output.strip() for query in queries)
+
+
+def _docker_roots(board: Board) -> tuple[str, str]:
+    """Return the data roots of Docker and of containerd."""
+    docker = re.search(r'"data-root"\s*:\s*"(/.+?)"', board.read("/etc/docker/daemon.json") or "")
+    top_level = (board.read("/etc/containerd/config.toml") or "").partition("\n[")[0]
+    containerd = re.search(r"""^\s*root\s*=\s*["'](/.+?)["']""", top_level, re.MULTILINE)
+    return docker[1] if docker else "/var/lib/docker", containerd[1] if containerd else "/var/lib/containerd"
+
+
+def _content(board: Board, root: str, patterns: tuple[str, ...]) -> list[str]:
+    return [path for pattern in patterns for path in board.glob(f"{root}/{pattern}")]
+
+
+def _remove(board: Board, paths: list[str]) -> None:
+    """Remove files and directory trees. Raise StepError first if one contains a mount, such as an NFS volume."""
+    mount_points = mounts.known()
+    for path in paths:
+        real = os.path.realpath(board.path(path))
+        mounted = [point for point in mount_points if f"{point}/".startswith(f"{real}/")]
+        if mounted and not os.path.islink(board.path(path)):
+            raise StepError(f"cannot delete {path}: {mounted[0]} is a mount point", "unmount it")
+    for path in paths:
         try:
-            self._quiet()
-            if self.facts.swarm:
-                self._leave()
-            # Salt's jobs, which have just ended, may have installed something since the first plan.
-            plan = self._plan()
-            act.carry_out(plan, before, self._say)
-            self._host_name(before, "/etc/hosts" in plan.theirs)
-            self._boot_files(plan)
-            if any(path.startswith(CAS) for path in plan.files) and self.board.has("update-ca-certificates"):
-                self.board.shell.run(["update-ca-certificates", "--fresh"], timeout=300, finish=True)
-            for path in (mark.PATH, "/etc/rpiomega/secrets", "/etc/rpiomega"):
-                if os.path.lexists(path) and not any(f"{kept}/".startswith(f"{path}/") for kept in plan.kept):
-                    act.remove(path, before)
-            self._finish(before, plan)
-        except UndoError as error:
-            raise StepError(error.cause, error.hint or "run the same command again") from None
-
-    def verify(self) -> None:
-        """Look again: what is left is data, or the owner's."""
-        result = self._result
-        left = self.check()
-        self._result = result
-        if left:
-            raise StepError(f"still there after the reset: {left.lines[0]}", "run the same command again")
-
-    def result(self) -> ResetResult:
-        return replace(self._result, reboot=self.reboot)
-
-    def _plan(self) -> Plan:
-        names = list(CONCERNS)
-        try:
-            self.facts: Facts = look.look(names, self.packages)
-        except UndoError as error:
-            raise StepError(error.cause, error.hint or "see this node's log") from None
-        self.finished = bool(self.facts.record and not self.facts.record.taken)
-        return decide(names, self.facts, self.delete_data, whole=True)
-
-    def _say(self, line: str) -> None:
-        if self.board.cancelled.is_set():
-            raise Cancelled
-        self.board.log(line)
-        if " packages: " in line:
-            self.board.tell("progress", step=self.step_name, what=line.partition(":")[0])
-
-    def _quiet(self) -> None:
-        """End Salt with all its jobs: a state that is being applied would install again what the reset removes."""
-        for unit in SALT:
-            self.board.shell.run(["systemctl", "disable", "--quiet", unit])
-            # The unit leaves its jobs alone (KillMode=process).
-            self.board.shell.run(["systemctl", "kill", "--kill-who=all", unit])
-            self.board.shell.run(["systemctl", "stop", unit], timeout=120)
-
-    def _leave(self) -> None:
-        status, answer = dockerd.ask("POST", "/swarm/leave?force=true", SWARM_TIMEOUT)
-        if status not in (200, 406, 503):  # 503: it is in none
-            cause = f"the node does not leave its swarm: {(answer or {}).get('message', status)}"
-            raise StepError(cause, "see `journalctl -u docker`, then run the same command again")
-
-    def _host_name(self, before: Record | None, theirs: bool) -> None:
-        """Restore the former host name; `theirs`: also in /etc/hosts, which its owner has edited and which stays."""
-        hosts = self.board.read("/etc/hosts") or ""
-        new = edit_hosts(hosts, before.hostname, os.uname().nodename, {}) if before and theirs else without_block(hosts)
-        if new != hosts:
-            files.write("/etc/hosts", new)
-        name = (self.board.read("/etc/hostname") or "").strip()
-        if before and name == before.hostname and re.fullmatch(r"[\w.-]+", name):
-            socket.sethostname(name)
-            if self.board.has("avahi-daemon"):  # it asks for the name only at its start
-                self.board.shell.run(["systemctl", "try-restart", "avahi-daemon"], timeout=30)
-
-    def _boot_files(self, plan: Plan) -> None:
-        """Generate the boot loader's file again if its source has changed."""
-        changed = [path for path in plan.texts if path.startswith(("/boot/", "/etc/"))]
-        for boot in boot_files.find(self.board):
-            if boot.path in changed:
-                self.reboot = "the kernel starts with the command line of before"
-                if boot.generate:
-                    self.board.shell.must(
-                        list(boot.generate), f"run `sudo {boot.generate[0]}`", timeout=300, finish=True
-                    )
-
-    def _finish(self, before: Record | None, plan: Plan) -> None:
-        """Report what differs from before, and reduce the record to the data that stays."""
-        if before and self.facts.known:
-            self._result.differs.update(rest.differences(before, rest.now()))
-        if "/etc/locale.gen" in plan.texts:
-            self._result.differs.setdefault("changed", []).append(LOCALES)
-        kept = sorted(path for path in plan.kept if os.path.exists(path))
-        for name in os.listdir("/var/lib/rpiomega") if os.path.isdir("/var/lib/rpiomega") else []:
-            path = f"/var/lib/rpiomega/{name}"
-            if name == "network" and self.board.glob(f"{PROFILES}/*"):
-                # The profiles that the board had before its static address, which stays.
-                self._result.differs.setdefault("its network settings", []).append(PROFILES)
-            elif path not in kept and name != "before.json":
-                act.remove(path, before)
-        if kept:
-            self._result.differs.setdefault("new", []).append(record.PATH)  # so that a later run knows whose they are
-            record.write(replace(Record(), kept=kept))
-        else:
-            act.remove(record.PATH, before)
-        system.run("systemctl", "reset-failed")
+            core_files.remove_tree(board.path(path))
+        except OSError as error:
+            raise StepError(f"cannot delete {path}: {error.strerror}", "see `dmesg` on the board") from None

@@ -7,8 +7,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from omega.core.edited import KEPT
-from omega.core.files import TEMPORARY, replacing
+from omega.core.files import BACKUP_SUFFIX, TEMPORARY, replacing
 from rpiomega.errors import NodeError
 from rpiomega.node import boot_files, firmware, kernel_line
 from rpiomega.node.errors import StepError
@@ -116,7 +115,7 @@ def _edited(folder: Path, names: list[str], change: Callable[[str], str]) -> dic
 
 def _back_up(folder: Path, name: str) -> None:
     """Back up a file, unless a backup already exists."""
-    copy, old = folder / f"{name}{KEPT}", _read(folder / name)
+    copy, old = folder / f"{name}{BACKUP_SUFFIX}", _read(folder / name)
     if old and not copy.exists():
         _write_private(copy, old)
 
