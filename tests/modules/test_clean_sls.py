@@ -1,5 +1,7 @@
 """The `clean` states, compiled by Salt: they need no custom module, and revert what the other states manage."""
 
+import re
+
 import formula_minion
 import pytest
 import salt.loader
@@ -19,6 +21,14 @@ SITE = {
     "system": {"swap": "zram"},
     "time": {"servers": ["10.0.0.9"]},
     "upgrades": {"security": True, "reboot": True},
+}
+# The Salt functions that the SLS files call at render time, and their results on a member of the cluster.
+PROBES = {
+    "file.file_exists": True,
+    "file.read": "# Written by rpiomega",
+    "cmd.which": "/usr/bin/docker",
+    "cmd.run_stdout": "active",
+    "cmd.retcode": 0,
 }
 SALTS_OWN = {"cmd", "file", "pkg", "schedule", "service"}
 SYSTEM_SERVICES = {"apt-daily.timer", "apt-daily-upgrade.timer", "chrony", "systemd-timesyncd"}
@@ -42,17 +52,10 @@ def compiled(functions, sls, **options):
 def clean(functions, tmp_path_factory):
     """The SLS `clean` as `rpiomega reset` stages it, for a node on which every probe at render time finds something."""
     board = Board(str(tmp_path_factory.mktemp("board")))
-    probes = {
-        "salt['file.file_exists']": "'{}'.format",
-        "salt['file.read'](config)": "'rpiomega'",
-        "salt['cmd.which']": "'{}'.format",
-        "salt['cmd.run_stdout']": "'active'.format",
-        "salt['cmd.retcode']": "0 == 0 or dict",
-    }
     files = state_files()
     for path in files:
-        for probe, answer in probes.items():
-            files[path] = files[path].replace(probe, answer)
+        for probe, answer in PROBES.items():
+            files[path] = re.sub(rf"salt\['{probe}'\]\([^)]*\)", repr(answer), files[path])
     StageStates(files).on(board).apply()
     return compiled(functions, "clean", localconfig=board.path(LOCAL_CONFIG))
 
