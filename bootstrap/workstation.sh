@@ -25,6 +25,7 @@ missing_packages() {
     [ -n "${DOCKER_HOST:-}" ] || [ -S /run/docker.sock ] || have dockerd || echo docker.io
     [ -e /etc/ssl/certs/ca-certificates.crt ] || echo ca-certificates
     if [ "$1" = test ]; then
+        have age || echo age
         have git || echo git
         [ -x /usr/sbin/sshd ] || echo openssh-server
         have gpg || echo gnupg

@@ -127,7 +127,7 @@ def test_a_run_goes_on_without_the_command_that_started_it_and_another_follows_i
     process.wait(timeout=30)
     done = saved.rpiomega("backup", "now", saved.node, timeout=300)
     assert done.returncode == 0, done.stdout
-    assert "a backup was running already" in done.stdout
+    assert "a backup was already running" in done.stdout
     assert saved.state(saved.node)["last"]["id"] != before
 
 

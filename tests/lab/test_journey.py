@@ -127,7 +127,7 @@ def test_replace_the_databases_node(cluster):
     node = cluster.node_of("db")
     cluster.must("backup", "now", node)
     cluster.new_cards(node)
-    cluster.must("replace", node, "--yes", *(("--kit", cluster.kit) if node == cluster.master else ()))
+    cluster.must("replace", node, "--yes", *(("--from", cluster.kit) if node == cluster.master else ()))
     household.check(cluster.lab)
     assert cluster.node_of("db") == node
     cluster.wait_healthy()
@@ -158,7 +158,7 @@ def test_restore_the_cluster_after_all_cards_and_the_workstation_burnt(cluster, 
         **engine.inherited_environment(*engine.PROXY_VARIABLES, "RPIOMEGA_DEBIAN_MIRROR"),
         "PYTHONPATH": f"{checkout}/bootstrap:{checkout}/_utils",
     }
-    command = [sys.executable, "-m", "rpiomega", "restore", "cluster", "--kit", cluster.kit]
+    command = [sys.executable, "-m", "rpiomega", "restore", "cluster", "--from", cluster.kit]
     done = run(command, 2400, cwd=checkout, env=environment)
     assert done.returncode == 0, done.stdout + done.stderr
 

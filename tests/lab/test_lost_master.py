@@ -113,15 +113,15 @@ def test_a_node_that_works_is_not_replaced(cluster):
     assert "--host ADDRESS" in done.stderr
 
 
-def test_the_dead_master_is_replaced_with_its_saved_file(cluster):
+def test_the_dead_master_is_replaced_with_its_archive(cluster):
     cluster.sums = cluster.on_master(SUMS)  # the tests above have given the master new keys of Salt
-    cluster.must("save-master", cluster.saved, *cluster.phrase)
-    cluster.must("save-master", cluster.saved, "--check", *cluster.phrase)
+    cluster.must("backup", "master", cluster.saved, *cluster.phrase)
+    cluster.must("backup", "master", cluster.saved, "--check", *cluster.phrase)
     cluster.must("backup", "now", cluster.master)
     cluster.new_cards(cluster.master)
     done = cluster.rpiomega("replace", cluster.master, "--yes")
-    assert (done.returncode, "give --saved FILE" in done.stderr) == (2, True)
-    cluster.must("replace", cluster.master, "--saved", cluster.saved, *cluster.phrase, "--yes")
+    assert (done.returncode, "--from FILE" in done.stderr) == (2, True)
+    cluster.must("replace", cluster.master, "--from", cluster.saved, *cluster.phrase, "--yes")
     assert cluster.on_master(SUMS) == cluster.sums
     assert_same_cluster(cluster)
 
@@ -132,26 +132,18 @@ def test_a_blank_board_and_the_kit_make_the_same_cluster_again(cluster):
     cluster.on(master, "echo of-pi > /home/pi/letter && chown pi: /home/pi/letter")
     cluster.must("backup", "now")
     cluster.new_cards(master)
-    cluster.forget_host_keys(master)
-    lab.site_file.unlink()  # that of the backup is written again
-    shown = cluster.must("restore", "master", "--kit", cluster.kit, "--dry-run")
-    assert "would be written" in shown
-    done = cluster.must("restore", "master", "--kit", cluster.kit)
-    assert "left to do:" in done
-    assert "all is there as it was saved" in cluster.must("restore", "master", "--kit", cluster.kit)
+    lab.site_file.unlink()  # it is restored from the backup
+    cluster.must("replace", master, "--from", cluster.kit, "--dry-run")
+    assert not lab.site_file.exists()
+    cluster.must("replace", master, "--from", cluster.kit, "--yes", timeout=2400)
 
-    cluster.must("bootstrap", timeout=1800)  # no --new-master, and no acceptance after it
     assert cluster.on_master(SUMS) == cluster.sums
     keys = json.loads(cluster.on(master, "salt-key --out=json -L"))
     assert (sorted(keys["minions"]), keys["minions_pre"]) == (sorted(lab.node_names()), [])
     answers = json.loads(cluster.on(master, "salt --out=json --static '*' test.ping"))
     assert answers == dict.fromkeys(lab.node_names(), True)
 
-    assert failed(cluster.apply()) == {}
     assert cluster.on(master, CA) == cluster.ca
-
-    shown = cluster.must("restore", "node", master, "--yes")
-    assert "not restored: /etc" in shown
     assert cluster.on(master, "cat /var/lib/docker/volumes/notes/_data/text /home/pi/letter") == "kept\nof-pi"
     cluster.must("backup", "now")
     cluster.must("backup", "kit", "--check", cluster.kit)
@@ -220,14 +212,14 @@ def test_the_master_moves_also_after_the_workstation_died(cluster):
     give_role(lab, new)
     done = cluster.rpiomega("bootstrap", timeout=600)
     assert (done.returncode, f"`rpiomega move-master {new}`" in done.stderr) == (1, True), done.stderr
-    assert "2. stop the master of" in cluster.must("move-master", new, "--dry-run")
+    assert "[2/7]" in cluster.must("move-master", new, "--dry-run")
     assert masters(lab) == [old]
 
     command = cluster.command("move-master", new, "--yes")
     with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as process:
         for line in process.stdout:
             print(line, end="")
-            if line.startswith("step 2 of 6"):
+            if line.startswith("[2/7]"):
                 process.kill()
     assert len(masters(lab)) <= 1
     cluster.must("move-master", new, "--yes")

@@ -56,7 +56,7 @@ def test_each_node_gets_the_new_release_and_its_data(make_lab, mirror):
         options = ()
         if node == cluster.master:
             cluster.must("backup", "kit", "--out", cluster.kit)
-            options = ("--kit", cluster.kit)
+            options = ("--from", cluster.kit)
         cluster.must("shutdown", node, "--yes")
         cluster.new_cards(node)
         cluster.must("replace", node, "--yes", *options, timeout=2400)

@@ -12,8 +12,9 @@ import botocore.config
 from botocore.exceptions import ClientError
 
 from rpiomega.backup.account import Account
-from rpiomega.backup.init import Init, Options
+from rpiomega.backup.init import BackupSetup
 from rpiomega.node import backup_kit
+from rpiomega.remote.node import Node
 from rpiomega.remote.ssh import Remote
 from rpiomega.site import load
 
@@ -87,11 +88,11 @@ def site(service, **given):
 
 
 def init(service, board, lines=None, key=None, **given):
-    """Run `init` as the command does; return whether anything changed. Options are Init's, the rest the site's."""
-    options = Options(**{name: given.pop(name) for name in ("dry_run", "rotate", "change") if name in given})
-    wanted = site(service, **given)
+    """Run `init` as the command does; return whether anything changed. Other keywords go to BackupSetup or the site."""
+    options = {name: given.pop(name) for name in ("dry_run", "rotate", "change_bucket") if name in given}
+    say = ([] if lines is None else lines).append
     account = Account(*(key or (service.key_id, service.key)), endpoint=service.url)
-    return Init(wanted, account, board, options, ([] if lines is None else lines).append).run()
+    return BackupSetup(site(service, **given), account, Node(board), say, **options).run()
 
 
 def client(service, key_id, key):

@@ -163,7 +163,7 @@ def test_a_kit_is_checked_with_its_content_alone(cluster, tmp_path, monkeypatch)
     assert "pi2: opens" in checked.output
     assert "recorded the check" in checked.output
     mark = (cluster.board.folder / "kit.json").read_text()
-    assert backup_kit.digest(kit.read(file.read_text())) in mark
+    assert backup_kit.digest(kit.parse(file.read_text())) in mark
     assert not any(secret in checked.output for secret in (cluster.phrase, cluster.board.key("reader")[1]))
     # from standard input
     again = cluster.command(monkeypatch, "kit", "--check", "-", given=file.read_text())
@@ -178,7 +178,7 @@ def test_a_kit_from_before_a_rotation_is_refused(service, cluster, tmp_path, mon
     init(service, cluster.board, rotate=True)
     checked = cluster.command(monkeypatch, "kit", "--check", str(file))
     assert checked.exit_code == 1
-    assert "make a new kit" in checked.output
+    assert "rpiomega backup kit" in checked.output
     refused = cluster.command(monkeypatch, "kit", "--out", str(file))
     assert refused.exit_code == 1
     assert "--overwrite" in refused.output
@@ -186,55 +186,56 @@ def test_a_kit_from_before_a_rotation_is_refused(service, cluster, tmp_path, mon
     init(service, cluster.board, names=("pi1", "pi2", "pi3"))
     stale = cluster.command(monkeypatch, "kit", "--check", str(file))
     assert stale.exit_code == 1
-    assert "is stale" in stale.output
+    assert stale.exception.__cause__.kind == "stale"
 
 
 def fields(**given):
     return {
         "cluster": "omega", "bucket": BUCKET, "endpoint": "https://s3.us-west-004.backblazeb2.com",
-        "region": "us-west-004", "key_id": "0014a48", "key": "K004a+/b", "recovery": phrase.new(),
+        "region": "us-west-004", "key_id": "0014a48", "key": "K004a+/b", "recovery": phrase.generate(),
         "nodes": ["pi1", "pi2"], **given,
     }  # fmt: skip
 
 
 def test_a_kit_is_read_back_from_page_and_code():
     made = fields()
-    page = kit.page(made, time.time())
-    assert kit.read(page) == made
-    assert kit.read(page.replace("   ", "\t").replace("\n", " \r\n").replace("\r", "")) == made
-    assert kit.code(made).startswith("<?xml")
+    page = kit.render_page(made, time.time())
+    assert kit.parse(page) == made
+    assert kit.parse(page.replace("   ", "\t").replace("\n", " \r\n").replace("\r", "")) == made
+    assert kit.render_qr_code(made).startswith("<?xml")
 
 
 @pytest.mark.parametrize(
-    ("change", "said"),
+    ("change", "kind"),
     [
-        (lambda page, made: page.replace(made["key"], "K004a+/c"), "check does not fit"),
-        (lambda page, made: page.replace("pi1 pi2", "pi1"), "check does not fit"),
-        (lambda page, made: page.replace(made["recovery"].split()[3], "zzzz", 1), "word 4 of the recovery phrase"),
-        (lambda page, made: page.replace(made["recovery"], made["recovery"].rpartition(" ")[0]), "has 12 words"),
-        (lambda page, made: page.replace("bucket:", "bukcet:"), "no line `bucket:`"),
-        (lambda page, made: page.replace("pi1 pi2", "pi1 -rf"), "cannot be the name of a node"),
-        (lambda page, made: "{" + page, "not the text of a kit's QR code"),
-        (lambda page, made: json.dumps({**made, "nodes": "pi1"}), "not the text of a kit's QR code"),
-        (lambda page, made: json.dumps({**made, "recovery": 7}), "not the text of a kit's QR code"),
-        (lambda page, made: json.dumps({**made, "nodes": [["pi1"]]}), "not the text of a kit's QR code"),
+        (lambda page, made: page.replace(made["key"], "K004a+/c"), "checksum"),
+        (lambda page, made: page.replace("pi1 pi2", "pi1"), "checksum"),
+        (lambda page, made: page.replace(made["recovery"].split()[3], "zzzz", 1), "unknown_word"),
+        (lambda page, made: page.replace(made["recovery"], made["recovery"].rpartition(" ")[0]), "word_count"),
+        (lambda page, made: page.replace("bucket:", "bukcet:"), "missing_field"),
+        (lambda page, made: page.replace("pi1 pi2", "pi1 -rf"), "invalid_field"),
+        (lambda page, made: "{" + page, "invalid_json"),
+        (lambda page, made: json.dumps({**made, "nodes": "pi1"}), "invalid_json"),
+        (lambda page, made: json.dumps({**made, "recovery": 7}), "invalid_json"),
+        (lambda page, made: json.dumps({**made, "nodes": [["pi1"]]}), "invalid_json"),
     ],
 )
-def test_a_mistake_in_a_typed_kit_is_named(change, said):
+def test_a_mistake_in_a_typed_kit_is_named(change, kind):
     made = fields(recovery="legal winner thank year wave sausage worth useful legal winner thank yellow")
-    with pytest.raises(Failure, match=said) as caught:
-        kit.read(change(kit.page(made, time.time()), made))
+    with pytest.raises(Failure) as caught:
+        kit.parse(change(kit.render_page(made, time.time()), made))
+    assert caught.value.kind == kind
     assert made["key"] not in str(caught.value)
 
 
 def test_the_phrase_finds_a_word_that_is_another_one():
     good = "legal winner thank year wave sausage worth useful legal winner thank yellow"
-    assert phrase.read(f"  {good.upper()} \n") == good
+    assert phrase.parse(f"  {good.upper()} \n") == good
     with pytest.raises(Failure, match="checksum"):
-        phrase.read(good.replace("wave", "water"))
-    with pytest.raises(Failure, match="word 1 .* is it `legal`"):
-        phrase.read(good.replace("legal", "legall", 1))
-    assert len({phrase.new() for _ in range(5)}) == 5
+        phrase.parse(good.replace("wave", "water"))
+    with pytest.raises(Failure, match="word 1 .*`legal`"):
+        phrase.parse(good.replace("legal", "legall", 1))
+    assert len({phrase.generate() for _ in range(5)}) == 5
 
 
 @pytest.mark.parametrize(

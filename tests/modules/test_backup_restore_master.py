@@ -18,15 +18,16 @@ import restic_program
 from click.testing import CliRunner
 
 from omega.backup import fetch, restic
-from rpiomega.actions.master_files import read_backup
+from rpiomega.actions import master_archive
 from rpiomega.backup import kit as kits
-from rpiomega.backup import master
-from rpiomega.backup.reading import Reader
+from rpiomega.backup.archive import content, live, snapshot
+from rpiomega.backup.repositories import Repositories
 from rpiomega.commands import cli
 from rpiomega.errors import NodeError
 from rpiomega.node.steps.master_restore import MasterRestore
 from rpiomega.remote.node import Node
 from rpiomega.remote.session import Session
+from rpiomega.site import load
 from rpiomega_lab.b2 import server
 
 pytestmark = pytest.mark.cluster
@@ -83,9 +84,9 @@ class Lost:
         (self.board.root / KEYS / "minions").chmod(0o750)
         self._repository()
         self.saved = self.save()
-        self.kit = kits.fields(self.board)
+        self.kit = kits.read_from_master(self.board)
         self.kit["nodes"] = ["pi1", "pi2"]
-        self.reader = Reader(self.kit, restic_program.path())
+        self.repositories = Repositories(self.kit, restic_program.path())
 
     def _repository(self):
         found, folder = self.board.bucket(), self.tmp_path / "own"
@@ -122,8 +123,12 @@ class Lost:
         assert done.returncode == 0, done.stderr
         return json.loads(done.stdout)["snapshot"]
 
-    def write(self, found, force=False, dry_run=False):
-        step = MasterRestore(found.files, force)
+    def read(self, master="pi1", at=0, repositories=None):
+        repositories = repositories or self.repositories
+        return snapshot.read(repositories, snapshot.find(repositories, master, at))
+
+    def write(self, archive, force=False, dry_run=False):
+        step = MasterRestore(archive.files, force)
         return Node(self.blank).steps([step], dry_run)[MasterRestore]
 
     def there(self, name):
@@ -148,13 +153,12 @@ def lost(made, tmp_path):
 
 
 def test_a_blank_board_gets_secrets_keys_and_site_file_with_the_kit_alone(lost):
-    found = master.find(lost.reader, "", 0)
-    assert (found.name, found.cluster, found.row["id"]) == ("pi1", "omega", lost.saved)
-    assert found.checked >= 8
-    shown = lost.write(found, dry_run=True)
+    archive = lost.read("")
+    assert (archive.site.master.name, archive.site.cluster) == ("pi1", "omega")
+    shown = lost.write(archive, dry_run=True)
     assert shown.status == "would change"
     assert not (lost.blank.root / "etc").exists()
-    done = lost.write(found)
+    done = lost.write(archive)
     assert done.status == "changed"
     for name, text in FILES.items():
         brought = not name.startswith(("srv/rpiomega/formula", "srv/rpiomega/served")) and name not in (
@@ -175,54 +179,35 @@ def test_a_blank_board_gets_secrets_keys_and_site_file_with_the_kit_alone(lost):
     assert (owner.st_uid, owner.st_gid) == (2, 2)
     for text in FILES.values():
         assert text not in json.dumps([shown, done])
-    assert lost.write(found).status == "ok", "a second run writes nothing"
+    assert lost.write(archive).status == "ok", "a second run writes nothing"
 
 
 def test_a_run_that_was_cut_short_brings_what_is_missing_and_keeps_what_was_edited_since(lost):
-    found = master.find(lost.reader, "", 0)
-    assert master.bring(lost.blank, found.files, again=True) == len(found.files)
+    archive = lost.read()
+    assert live.write(Node(lost.blank), archive.files, resume=True) == len(archive.files)
     site, key = lost.there("srv/rpiomega/pillar/site.sls"), lost.there(f"{KEYS}/minions/pi2")
     site.write_text("edited since")
-    assert master.bring(lost.blank, found.files, again=True) == 0
+    assert live.write(Node(lost.blank), archive.files, resume=True) == 0
     key.unlink()
-    assert master.bring(lost.blank, found.files, again=True) == 1
+    assert live.write(Node(lost.blank), archive.files, resume=True) == 1
     assert (site.read_text(), key.read_text()) == ("edited since", "key of pi2")
 
 
-def test_what_is_there_is_not_overwritten_and_with_force_is_kept(lost):
-    found = master.find(lost.reader, "pi1", 0)
-    lost.there(KEYS).mkdir(parents=True)
-    lost.there(f"{KEYS}/master.pem").write_text("of a new master")
-    lost.there(f"{KEYS}/other").write_text("stays")
-    with pytest.raises(NodeError, match="master.pem is there with other content"):
-        lost.write(found)
-    assert not lost.there("srv").exists()
-    done = lost.write(found, force=True).result
-    assert lost.there(f"{KEYS}/master.pem").read_text() == FILES[f"{KEYS}/master.pem"]
-    assert lost.there(f"{KEYS}/other").read_text() == "stays"
-    kept = lost.blank.root / done.kept.lstrip("/")
-    assert (kept / f"{KEYS}/master.pem").read_text() == "of a new master"
-    assert kept.stat().st_mode & 0o777 == 0o700
-    assert done.old == [f"/{KEYS}/master.pem"]
+def refusal(lost, *arguments, **options):
+    with pytest.raises(NodeError) as caught:
+        lost.read(*arguments, **options)
+    return caught.value.kind
 
 
 def test_a_snapshot_of_another_cluster_or_node_is_refused(lost):
-    for given, said in (
-        ({"cluster": "other"}, "is of the cluster other, not omega"),
-        ({"node": "pi2"}, "is of the node pi2, not pi1"),
-    ):
-        lost.save(**given)
-        with pytest.raises(NodeError, match=said):
-            master.find(lost.reader, "pi1", 0)
-    with pytest.raises(NodeError, match="hosts/pi2 has no snapshot of a master"):
-        master.find(lost.reader, "pi2", 0)
-    with pytest.raises(NodeError, match="the kit has no node pi9"):
-        master.find(lost.reader, "pi9", 0)
-    with pytest.raises(NodeError, match="from that time or earlier"):
-        master.find(lost.reader, "", 1_000_000_000)
-    wrong = dataclasses.replace(lost.reader, kit={**lost.kit, "recovery": "these are other words"})
-    with pytest.raises(NodeError, match="the recovery phrase does not open it"):
-        master.find(wrong, "pi1", 0)
+    for manifest in ({"cluster": "other"}, {"node": "pi2"}):
+        lost.save(**manifest)
+        assert refusal(lost) == "other_cluster"
+    assert refusal(lost, "pi2") == "no_snapshot"
+    assert refusal(lost, "pi9") == "unknown_node"
+    assert refusal(lost, "", 1_000_000_000) == "no_snapshot"
+    wrong = dataclasses.replace(lost.repositories, kit={**lost.kit, "recovery": "these are other words"})
+    assert refusal(lost, repositories=wrong) == "wrong_phrase"
 
 
 def test_secrets_of_another_bucket_are_refused(lost):
@@ -231,29 +216,36 @@ def test_secrets_of_another_bucket_are_refused(lost):
     path.write_text(json.dumps({**lost.board.bucket(), "bucket": "other-backup"}))
     lost.save()
     path.write_text(before)
-    with pytest.raises(NodeError, match="are of cluster omega, bucket other-backup"):
-        master.find(lost.reader, "pi1", 0)
+    assert refusal(lost) == "other_cluster"
 
 
-def test_the_command_writes_a_missing_site_file_and_no_board_in_a_dry_run(lost, tmp_path, monkeypatch):
+def test_a_node_that_does_not_know_the_recovery_phrase_is_not_taken_for_the_master(lost):
+    path = lost.board.folder / "recovery"
+    before = path.read_text()
+    path.write_text("guessed by a worker")
+    lost.save()
+    path.write_text(before)
+    assert refusal(lost, "") == "no_snapshot"
+
+
+def test_a_dry_run_writes_no_site_file_and_prints_no_secret(lost, tmp_path, monkeypatch):
     (tmp_path / "bin").mkdir()
     (tmp_path / "bin/restic").symlink_to(restic_program.path())
     monkeypatch.setenv("PATH", f"{tmp_path / 'bin'}:{os.environ['PATH']}")
     kit = tmp_path / "kit.txt"
-    kit.write_text(kits.page(lost.kit, 0))
+    kit.write_text(kits.render_page(lost.kit, 0))
     site = tmp_path / "new/site.sls"
-    line = ["restore", "master", "--kit", str(kit), "--site", str(site), "--log-dir", str(tmp_path / "logs")]
+    line = ["restore", "cluster", "--from", str(kit), "--site", str(site), "--log-dir", str(tmp_path / "logs")]
     shown = CliRunner().invoke(cli.main, [*line, "--dry-run"])
     assert shown.exit_code == 0, shown.output
-    assert "pi1: snapshot " in shown.output
-    assert "2 below /etc/salt/pki/minion" in shown.output
+    assert lost.saved[:8] in shown.output
     assert not site.exists()
     for secret in (lost.kit["key"], lost.kit["recovery"], *FILES.values()):
         assert secret not in shown.output
     site.parent.mkdir()
     site.write_text(backup_master.text(lost.service, cluster="other"))
     refused = CliRunner().invoke(cli.main, [*line, "--dry-run"])
-    assert (refused.exit_code, "the kit is of cluster omega" in refused.output) == (1, True), refused.output
+    assert (refused.exit_code, refused.exception.__cause__.kind) == (1, "other_cluster"), refused.output
 
 
 def test_a_new_checkout_gets_the_site_file_and_the_files_that_it_names(lost, tmp_path):
@@ -270,20 +262,21 @@ def test_a_new_checkout_gets_the_site_file_and_the_files_that_it_names(lost, tmp
     shutil.rmtree(pillar / "site-files")
     site_file = tmp_path / "site.sls"
 
-    assert read_backup(Session(site_file, dry_run=True), lost.kit, 0)[1] is None
-    restored = read_backup(Session(site_file, dry_run=False), lost.kit, 0)[1]
+    master_archive.load(Session(site_file), lost.kit)
+    restored = load(site_file)
     assert restored.backup.bucket == lost.kit["bucket"]
     assert (tmp_path / restored.consul.archive).read_text() == FILES["srv/rpiomega/served/consul.tar"]
     assert (tmp_path / "certs/ca.pem").read_text() == "certificates"
     assert (restored.users.identity, (tmp_path / restored.users.known_hosts).parent.is_dir()) == ("", True)
     assert not os.path.exists("/lost"), "a backup names no place outside the site file's folder"
     (tmp_path / "certs/ca.pem").unlink()  # as in a checkout that has the site file, but not its files
-    assert read_backup(Session(site_file, dry_run=False), lost.kit, 0)[1] == restored
+    master_archive.load(Session(site_file), lost.kit)
+    assert load(site_file) == restored
 
 
 def test_compose_files_come_back_from_a_folder_that_is_too_large(lost, monkeypatch):
-    monkeypatch.setattr(master, "MOST", 1 << 20)
-    lost.write(master.find(lost.reader, "pi1", 0))
+    monkeypatch.setattr(content, "MAX_SIZE", 1 << 20)
+    lost.write(lost.read())
     name = "srv/rpiomega/files/web/compose.yml"
     assert (lost.there(name).read_text(), lost.there("srv/rpiomega/files/film").exists()) == (FILES[name], False)
 

@@ -196,7 +196,7 @@ def test_a_service_that_restarts_on_failure_runs_again(node, daemon, monkeypatch
     manager = types.SimpleNamespace(name="pi1", log=None, as_root=str, run=shell)
     monkeypatch.setattr(workstation.reach, "connected", lambda *_: manager)
     session = types.SimpleNamespace(pool=None, site=types.SimpleNamespace(managers=[manager]))
-    assert workstation._start(session, manager, second.service.name) == ""
+    assert workstation._restart_service(session, manager, second.service.name) == ""
     assert second.run("sh", "-c", COPY["rpiomega.backup.dump"]) == "saved"
     second.service.remove()
-    assert workstation._start(session, manager, second.service.name)
+    assert workstation._restart_service(session, manager, second.service.name)

@@ -205,17 +205,17 @@ def test_what_was_saved_and_what_was_not_is_shown_with_its_reason():
     last = {**FAILED, "skipped": [{"name": "volume:cache", "why": "label rpiomega.backup=no"}]}
     out = io.StringIO()
     facts = replace(backup.read(Board("/nowhere")), state={"last": last, "success": NOW}, units=TIMERS)
-    render.status(Console(file=out, width=200), ["w", "x"], {"w": facts}, [])
+    render.print_status(Console(file=out, width=200), ["w", "x"], {"w": facts}, [])
     assert "w: files (hot): 1.0 kB added, 5.0 MB in 3 files\n" in out.getvalue()
     assert "w: volume:db FAILED: pg_dump: no such db; next: docker start db\n" in out.getvalue()
     assert "w: volume:cache is not saved: label rpiomega.backup=no\n" in out.getvalue()
-    assert json.loads(render.as_json(["w", "x"], {"w": facts}, []))["nodes"]["x"]["known"] is False
+    assert json.loads(render.status_json(["w", "x"], {"w": facts}, []))["nodes"]["x"]["known"] is False
 
 
 def test_a_mistyped_label_is_a_warning_beside_the_size_of_what_was_saved(board):
     said = "label rpiomega.backup=Pauze of service wiki is none of hot, pause, dump, stop, no: saved in mode pause"
     last = {**GOOD, "groups": [{**GROUP, "name": "volume:wiki", "warnings": [said]}]}
-    saved, warning = render.lines(last)
+    saved, warning = render.group_lines(last)
     assert (saved.startswith("volume:wiki (hot): 1.0 kB added"), warning) == (True, f"volume:wiki: warning: {said}")
     state(board, last)
     seen = found(board)["backup-mode"]
@@ -234,8 +234,8 @@ def test_skipped_data_is_a_finding_unless_the_owner_chose_it(board):
 def test_the_time_for_which_a_service_was_stopped_is_shown():
     group = {"name": "volume:db", "mode": "stop", "ok": True, "files": 1, "stopped": ["db"], "stopped_seconds": 12.34}
     last = {**GOOD, "groups": [group]}
-    assert render.lines(last)[0] == "volume:db (stop): 0 B added, 0 B in 1 file, db stopped for 12.3 s"
-    assert render.ended("backup", last).endswith("0 B added of 0 B, db stopped for 12.3 s")
+    assert render.group_lines(last)[0] == "volume:db (stop): 0 B added, 0 B in 1 file, db stopped for 12.3 s"
+    assert render.summary("backup", last).endswith("0 B added of 0 B, db stopped for 12.3 s")
 
 
 def test_a_lock_of_another_process_is_a_run_and_looking_does_not_take_it(board):
@@ -309,7 +309,7 @@ LISTED = [
     ],
 )
 def test_snapshots_are_chosen_by_volume_and_time(volume, until, ids):
-    chosen = snapshots.chosen(LISTED, volume, rfc3339.seconds(until) if until else None)
+    chosen = snapshots.select(LISTED, volume, rfc3339.seconds(until) if until else None)
     assert "".join(one["id"] for one in chosen) == ids
 
 
@@ -346,8 +346,8 @@ def test_a_state_whose_values_have_other_types_is_damaged_and_breaks_nothing(boa
     put(board, backup.STATE, {"version": 1, "last": GOOD, "success": NOW, **changes})
     assert f"`{key}` has another type" in found(board)["backup"].message
     facts = {"w": backup.read(board)}
-    assert json.loads(render.as_json(["w"], facts, []))
-    render.status(Console(file=io.StringIO()), ["w"], facts, [])
+    assert json.loads(render.status_json(["w"], facts, []))
+    render.print_status(Console(file=io.StringIO()), ["w"], facts, [])
 
 
 def test_the_state_of_a_newer_release_is_read(board):
@@ -368,12 +368,12 @@ def test_no_text_of_a_node_or_of_a_bucket_reaches_the_terminal_as_code(board):
     state(board, last, saved=None, drill={"ok": False, "cause": HOSTILE})
     facts, out = {"w": backup.read(board)}, io.StringIO()
     console = Console(file=out, width=4000, force_terminal=True, color_system=None)
-    render.status(console, ["w"], facts, list(found(board).values()))
+    render.print_status(console, ["w"], facts, list(found(board).values()))
     rows = [{"id": HOSTILE, "time": "2026-11-28T14:30:00Z", "group": HOSTILE, "mode": HOSTILE, "run": HOSTILE}]
-    render.snapshots(console, {"w": snapshots.chosen(rows)})
+    render.print_snapshots(console, {"w": snapshots.select(rows)})
     shown = out.getvalue()
     # What is left are rich's own attributes of text (bold, reset).
     plain = re.sub(r"\x1b\[[0-9;]*m", "", shown)
     assert all(char.isprintable() or char == "\n" for char in plain)
     assert "[bold]c[/bold]" in plain
-    assert json.loads(render.as_json(["w"], facts, []))["nodes"]["w"]["last"]["groups"][0]["cause"] == HOSTILE
+    assert json.loads(render.status_json(["w"], facts, []))["nodes"]["w"]["last"]["groups"][0]["cause"] == HOSTILE

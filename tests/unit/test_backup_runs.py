@@ -120,7 +120,7 @@ def test_a_second_command_follows_the_run_of_the_first(beside, node, tmp_path):
     first, second = first(), second()
     assert (first.returncode, second.returncode) == (0, 0), first.stdout + second.stdout
     assert node.starts() == ["backup"]
-    assert "a backup was running already" in second.stdout
+    assert "a backup was already running" in second.stdout
 
 
 def test_groups_that_failed_are_named_and_a_new_run_does_not_wait_for_systemds_own(backup, node):

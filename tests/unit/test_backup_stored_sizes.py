@@ -38,5 +38,5 @@ def test_a_report_dated_in_the_future_does_not_win():
 def test_a_malformed_report_is_tolerated(stored):
     facts = {"m": BackupState(now=100, configured=True, state={"stored": stored})}
     sizes = stored_sizes(["m"], facts, SITE)
-    render.status(Console(file=io.StringIO()), ["m"], facts, [], sizes)
-    assert not json.loads(render.as_json(["m"], facts, [], sizes))["stored"]["m"]["bytes"]
+    render.print_status(Console(file=io.StringIO()), ["m"], facts, [], sizes)
+    assert not json.loads(render.status_json(["m"], facts, [], sizes))["stored"]["m"]["bytes"]

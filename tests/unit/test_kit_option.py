@@ -21,9 +21,8 @@ nodes: pi1
     [
         ["backup", "kit", "--check"],
         ["backup", "past", "pi1", "--at", "2026-11-28", "--into", "copy", "--kit"],
-        ["restore", "master", "--kit"],
-        ["restore", "cluster", "--kit"],
-        ["replace", "pi1", "--kit"],
+        ["restore", "cluster", "--from"],
+        ["replace", "pi1", "--from"],
     ],
 )
 @pytest.mark.parametrize("typed", [True, False])

@@ -8,17 +8,17 @@ from types import SimpleNamespace
 import pytest
 from click.testing import CliRunner
 
-from rpiomega.actions.move_master import turn as turns
-from rpiomega.actions.move_master.plan import Plan, plan, refuse_more
+from rpiomega.actions.move_master import lock
+from rpiomega.actions.move_master.plan import MovePlan, check_site_change, plan_move
 from rpiomega.commands import cli
-from rpiomega.errors import NodeError
+from rpiomega.errors import Refused
 from rpiomega.node.board import Board
 from rpiomega.node.steps.master_retire import MasterRetire
 from rpiomega.node.steps.membership import Membership
 from rpiomega.site import Site
 
 ADDRESS = {"a": "192.168.1.10", "b": "192.168.1.11", "c": "192.168.1.12", "d": "192.168.1.13"}
-ALL = ["copy", "switch", "retire", "connect", "apply", "forget"]
+ALL = ["copy", "switch", "retire", "reconnect", "apply", "clean_up"]
 
 
 def site(master="b", managers="abc", nodes="abc"):
@@ -34,11 +34,11 @@ def facts(obeyed="aaa", serving="a", takeover=None, held="", kept=""):
     """What three nodes are: whom each one's minion obeys, who serves a site file, who is being made the master (and how
     far it is), whose master starts only by this command, who keeps what it had as the master.
     """
-    found = {}
+    members = {}
     for name, master in zip("abc", obeyed, strict=True):
         text = json.dumps({"rpiomega": {"cluster": "omega"}}) if name in serving else ""
         stage = (takeover or {}).get(name)
-        found[name] = Membership(
+        members[name] = Membership(
             start=[name],
             node=name,
             master=ADDRESS[master],
@@ -48,67 +48,68 @@ def facts(obeyed="aaa", serving="a", takeover=None, held="", kept=""):
             held=name in held,
             kept=name in kept,
         )
-    return found
+    return members
 
 
 @pytest.mark.parametrize(
-    ("found", "wanted"),
+    ("members", "expected"),
     [
-        pytest.param(facts(), Plan("a", ALL, ["a"]), id="begin"),
-        pytest.param(facts(takeover={"b": "begun"}, held="ab"), Plan("a", ALL, ["a"]), id="the copy was cut short"),
-        pytest.param(facts("aba", "ab", {"b": "copied"}, "ab"), Plan("a", ALL, ["a"]), id="on trial"),
-        pytest.param(facts("aba", "ab", {"b": "done"}, "ab"), Plan("b", ALL[2:], ["a"]), id="after it"),
-        pytest.param(facts("aba", "b", {"b": "done"}, kept="a"), Plan("b", ALL[3:]), id="the old one is retired"),
-        pytest.param(facts("bba", "b"), Plan("b", ALL[3:5]), id="a minion that was off"),
-        pytest.param(facts("bbb", "b", kept="a"), Plan("b", ["forget"]), id="the old one still has the keys"),
-        pytest.param(facts("bbb", "b"), Plan("b"), id="done"),
-        pytest.param(facts("bbb", "ab", held="a"), Plan("b", ALL[2:], ["a"]), id="the old one was off and is back"),
+        pytest.param(facts(), MovePlan("a", ALL, ["a"]), id="begin"),
+        pytest.param(facts(takeover={"b": "begun"}, held="ab"), MovePlan("a", ALL, ["a"]), id="the copy was cut short"),
+        pytest.param(facts("aba", "ab", {"b": "copied"}, "ab"), MovePlan("a", ALL, ["a"]), id="on trial"),
+        pytest.param(facts("aba", "ab", {"b": "done"}, "ab"), MovePlan("b", ALL[2:], ["a"]), id="after it"),
+        pytest.param(facts("aba", "b", {"b": "done"}, kept="a"), MovePlan("b", ALL[3:]), id="the old one is retired"),
+        pytest.param(facts("bba", "b"), MovePlan("b", ALL[3:5]), id="a minion that was off"),
+        pytest.param(facts("bbb", "b", kept="a"), MovePlan("b", ["clean_up"]), id="the old one still has the keys"),
+        pytest.param(facts("bbb", "b"), MovePlan("b"), id="done"),
+        pytest.param(facts("bbb", "ab", held="a"), MovePlan("b", ALL[2:], ["a"]), id="the old one was off and is back"),
     ],
 )
-def test_each_moment_has_one_master_and_a_way_on(found, wanted):
-    assert plan(site(), found) == wanted
+def test_each_moment_has_one_master_and_a_way_on(members, expected):
+    assert plan_move(site(), members) == expected
+
+
+def refusal(function, *arguments):
+    with pytest.raises(Refused) as caught:
+        function(*arguments)
+    return caught.value
 
 
 def test_a_move_is_given_up_by_the_old_site_file():
     half = facts("aba", "ab", {"b": "copied"}, "ab")
-    assert plan(site("a"), half) == Plan("a", ALL[2:], ["b"])
-    assert plan(site("a"), facts(takeover={"b": "begun"})) == Plan("a", ALL[2:], ["b"])
+    assert plan_move(site("a"), half) == MovePlan("a", ALL[2:], ["b"])
+    assert plan_move(site("a"), facts(takeover={"b": "begun"})) == MovePlan("a", ALL[2:], ["b"])
     del half["b"]
-    assert plan(site("a"), half) == Plan("a", ALL[3:5]), "the new one died: the old one starts again"
+    assert plan_move(site("a"), half) == MovePlan("a", ALL[3:5]), "the new one died: the old one starts again"
 
 
 def test_without_a_master_that_answers_only_a_whole_copy_goes_on():
-    with pytest.raises(NodeError, match="no node that answers is the master"):
-        plan(site(), facts(serving=""))
+    assert refusal(plan_move, site(), facts(serving="")).kind == "no_master"
     dead = facts(takeover={"b": "copied"}, held="ab")
     del dead["a"]
-    assert plan(site(), dead) == Plan("a", ["take", "connect", "apply"])
+    assert plan_move(site(), dead) == MovePlan("a", ["take_over", "reconnect", "apply"])
     dead["b"].takeover["stage"] = "begun"
-    with pytest.raises(NodeError, match="no node that answers is the master"):
-        plan(site(), dead)
+    assert refusal(plan_move, site(), dead).kind == "no_master"
 
 
 def test_a_node_that_the_old_master_does_not_know_is_refused():
-    found = facts()
-    found["a"].accepted.remove("b")
-    with pytest.raises(NodeError, match="b is no minion of the master a yet"):
-        plan(site(), found)
+    members = facts()
+    members["a"].accepted.remove("b")
+    assert refusal(plan_move, site(), members).kind == "not_a_minion"
 
 
-def refused(before, after):
-    with pytest.raises(NodeError) as found:
-        refuse_more(before, after)
-    return str(found.value)
+def test_the_site_file_may_move_the_role_if_consuls_servers_stay():
+    check_site_change(site("a"), site("b"))
+    error = refusal(check_site_change, site("a", nodes="abcd"), site("d", nodes="abcd"))
+    assert (error.kind, "b or c" in error.hint) == ("consul_servers", True)
+    assert refusal(check_site_change, site("a", managers="a"), site("b", managers="a")).kind == "single_consul_server"
 
 
-def test_the_role_moves_alone_and_where_consuls_servers_stay():
-    refuse_more(site("a"), site("b"))
-    assert "more than the role master: node d" in refused(site("a"), site("b", nodes="abcd"))
-    assert "more than the role master: node c" in refused(site("a"), site("b", managers="ab"))
+def test_other_changes_of_the_site_file_are_refused():
     newer = site("b").model_copy(update={"docker": site().docker.model_copy(update={"version": "28.5.2"})})
-    assert "more than the role master: docker" in refused(site("a"), newer), "its engine would stop in the last step"
-    assert "fewer than three managers" in refused(site("a", managers="a"), site("b", managers="a"))
-    assert "choose b or c" in refused(site("a", nodes="abcd"), site("d", nodes="abcd"))
+    for changed, name in ((site("b", nodes="abcd"), "node d"), (site("b", managers="ab"), "node c"), (newer, "docker")):
+        error = refusal(check_site_change, site("a"), changed)
+        assert (error.kind, error.cause.endswith(name)) == ("other_changes", True)
 
 
 def test_the_site_file_says_who_becomes_the_master(tmp_path):
@@ -127,7 +128,7 @@ def test_the_site_file_says_who_becomes_the_master(tmp_path):
         )
     )
     done = CliRunner().invoke(cli.main, ["move-master", "b", "--yes", "--site", str(path)])
-    assert (done.exit_code, "gives the role master to a: give that role to b" in done.output) == (2, True), done.output
+    assert (done.exit_code, "role to b" in done.output) == (2, True), done.output
 
 
 def test_a_second_run_is_refused_until_the_first_has_ended(tmp_path, monkeypatch):
@@ -144,12 +145,12 @@ def test_a_second_run_is_refused_until_the_first_has_ended(tmp_path, monkeypatch
         def ended(self, process):
             assert process.poll() is not None
 
-    monkeypatch.setattr(turns, "LOCK", str(tmp_path / "lock"))
-    with turns.turn(Remote(), "b"):
-        second = turns.turn(Remote(), "b")
-        with pytest.raises(NodeError, match="b: another run moves the master, by .*@.* since"):
+    monkeypatch.setattr(lock, "LOCK_FILE", str(tmp_path / "lock"))
+    with lock.move_lock(Remote(), "b", "me@laptop"):
+        second = lock.move_lock(Remote(), "b", "me@laptop")
+        with pytest.raises(Refused, match="me@laptop"):
             second.__enter__()
-    with turns.turn(Remote(), "b"):
+    with lock.move_lock(Remote(), "b", "me@laptop"):
         pass
 
 
@@ -184,4 +185,4 @@ def test_a_half_made_master_is_switched_off_too(tmp_path):
     (tmp_path / "etc/rpiomega").mkdir(parents=True)
     (tmp_path / "etc/rpiomega/takeover.json").write_text("{}")
     step = MasterRetire().on(Board(str(tmp_path)))
-    assert step.check().lines[0] == "switch salt-master.service off"
+    assert step.check().lines[0] == "disable salt-master.service"

@@ -19,6 +19,7 @@ from rpiomega.node.board import Board
 from rpiomega.node.steps.master import CONF
 from rpiomega.node.steps.master_retire import MasterRetire
 from rpiomega.node.steps.membership import HELD, ReadMembership
+from rpiomega.remote.phases import run_phases
 from rpiomega.remote.session import Session
 
 MINION = "etc/salt/minion.d/rpiomega.conf"
@@ -27,7 +28,8 @@ UNIT = "run/salt-master-runs"
 SYSTEMCTL = f"""
 systemctl() {{
     case "$1 $2" in
-    "start salt-master") [ -e /{MINION} ] && {{ [ ! -e {HELD} ] || [ -e {run.ALLOWED} ]; }} && touch /{UNIT}; true;;
+    "start salt-master") [ -e /{MINION} ] && {{ [ ! -e {HELD} ] || [ -e {run.START_ALLOWED} ]; }} &&
+        touch /{UNIT}; true;;
     "stop salt-master") rm -f /{UNIT};;
     "is-active --quiet") [ -e /{UNIT} ];;
     esac
@@ -90,44 +92,44 @@ class Boards:
                 raise NodeError(f"{name} does not answer", "switch it on")
 
 
-class Simulated(run.Run):
+class Simulated(run.MasterMove):
     """A run over `Boards`."""
 
     def __init__(self, boards, master="b"):
-        session = Session()
+        session = Session(log_dir=boards.folder, yes=True)
         session.site, session.pool = site(master), SimpleNamespace()
         super().__init__(session)
         self.boards = boards
 
-    def _ask(self):
+    def _read_members(self):
         for name in sorted({*"abc"} - self.boards.dead):
             membership = ReadMembership().on(Board(str(self.boards.folder / name))).result()
-            self.found[name] = dataclasses.replace(membership, accepted=[*"abc"])
-        if self.new not in self.found:
+            self.members[name] = dataclasses.replace(membership, accepted=[*"abc"])
+        if self.new not in self.members:
             raise NodeError(f"{self.new} does not answer", "switch it on")
 
-    def _before(self):
+    def _old_site(self):
         return site(self.old)
 
-    def _refuse_alive(self):
+    def _require_old_master_down(self):
         assert self.old in self.boards.dead
 
     def _remote(self, name):
         self.boards.reach(name)
         return SimpleNamespace(run=lambda script: SimpleNamespace(returncode=0))
 
-    def _root(self, name, script):
+    def _run_as_root(self, name, script):
         self.boards.act(name)
         self.boards.shell(name, SYSTEMCTL + script)
 
-    def _bring(self):
+    def _copy_archive(self):
         self.boards.act(self.old, self.new)
         self.boards.write(self.new, SECRET, (self.boards.folder / self.old / SECRET).read_text())
 
-    def _gather(self, *options):
+    def _copy_data(self, *options):
         self.boards.act(self.old, self.new)
 
-    def _digest(self, name):
+    def _secrets_digest(self, name):
         return (self.boards.folder / name / SECRET).read_text()
 
     def _bootstrap(self, names, standby=False):
@@ -172,28 +174,28 @@ def move(boards, master="b", cut=None):
     boards.count, boards.cut = 0, cut or (lambda: None)
     made = Simulated(boards, master)
     try:
-        made.do(made.look())
+        run_phases(made.session, made.phases(made.plan()))
     finally:
         boards.cut = lambda: None
     return made
 
 
-def whole(boards, master, former):
+def assert_moved(boards, master, former):
     """The master is this one, all obey it, and the former has neither keys nor anything that holds a master back."""
     assert (boards.running(), boards.obeyed()) == (master, master * 3)
     assert (boards.folder / master / SECRET).read_text() == "secret"
     left = [path for path in (boards.folder / former).rglob("*") if path.is_file() and path.name != "rpiomega.conf"]
-    assert left in ([], [boards.folder / former / run.ALLOWED[1:]])
+    assert left in ([], [boards.folder / former / run.START_ALLOWED[1:]])
     boards.reboot(master)
     assert boards.running() == master
-    assert Simulated(boards, master).look().steps == []
+    assert Simulated(boards, master).plan().phases == []
 
 
 def test_a_whole_move_and_back(boards):
     move(boards)
-    whole(boards, "b", "a")
+    assert_moved(boards, "b", "a")
     move(boards, "a")
-    whole(boards, "a", "b")
+    assert_moved(boards, "a", "b")
 
 
 def ctrl_c(boards):
@@ -247,7 +249,7 @@ def test_a_run_that_was_cut_short_is_finished_or_given_up(tmp_path, boards, cut,
             boards.reboot("a"), boards.reboot("b")
             assert boards.running(), f"no master starts after Ctrl-C before action {number}"
         move(boards, wanted)
-        whole(boards, wanted, "a" if wanted == "b" else "b")
+        assert_moved(boards, wanted, "a" if wanted == "b" else "b")
 
 
 @pytest.mark.cluster
@@ -262,7 +264,7 @@ def test_the_old_master_dies_and_the_same_command_goes_on(tmp_path, boards):
         try:
             move(boards)
         except NodeError as error:
-            assert "no node that answers is the master" in str(error)
+            assert error.kind == "no_master"
             assert not finished
             boards.dead.clear()
         else:
@@ -272,5 +274,5 @@ def test_the_old_master_dies_and_the_same_command_goes_on(tmp_path, boards):
             boards.reboot("a")
             assert boards.running() == "b", "the dead one is back, and no master"
         move(boards)
-        whole(boards, "b", "a")
+        assert_moved(boards, "b", "a")
     assert len(finished) > 10

@@ -9,9 +9,9 @@ from omega.backup.restore import RestoreOptions
 from omega.core import secretbox
 from omega.recovery import consul
 from omega.swarm import unlocked
-from rpiomega.actions.restore_cluster import refuse_live_node
+from rpiomega.actions.restore_cluster import files_for_new_boards, refuse_live_node
 from rpiomega.actions.states import apply_states
-from rpiomega.backup import master
+from rpiomega.backup.archive.content import MasterArchive, parse_site
 from rpiomega.errors import NodeError, Refused
 from rpiomega.node.steps import services
 from rpiomega.node.steps.master_restore import MasterFile
@@ -66,7 +66,8 @@ def test_new_boards_get_no_keys_of_lost_minions_and_no_mark_of_a_lost_consul():
     paths = [f"{keys}/master.pem", f"{keys}/minions/pi1", f"{keys}/minions/pi2", f"{keys}/minions_denied/pi3"]
     paths += ["/etc/rpiomega/secrets/consul/ca.pem", "/etc/rpiomega/secrets/consul/bootstrapped"]
     files = [MasterFile(f"{keys}/minions", "folder"), *(MasterFile(path, "file") for path in paths)]
-    kept = master.for_new_boards(master.Found("pi1", {}, "home", "", files))
+    site = parse_site("rpiomega: {cluster: home, nodes: {pi1: {address: 10.0.0.1, roles: [master, manager]}}}", "test")
+    kept = files_for_new_boards(MasterArchive(site, 0, files))
     assert [item.path for item in kept] == [f"{keys}/minions", paths[0], paths[1], paths[4]]
 
 

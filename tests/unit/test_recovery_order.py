@@ -8,7 +8,8 @@ from fake_node import FakeNode
 
 from rpiomega.actions import recovery, restore_cluster
 from rpiomega.actions.replace import board, run
-from rpiomega.backup import master, restore
+from rpiomega.backup import restore
+from rpiomega.backup.archive import live
 from rpiomega.errors import NodesFailed
 from rpiomega.node.backup import BackupState
 from rpiomega.node.steps.backup import ReadBackupState
@@ -40,10 +41,10 @@ class Cluster:
         return {"state": {"result": True}}
 
     def restore(self, _session, row, request):
-        self.events.append((row.name, request.what))
-        if request.what == self.not_saved:
-            raise restore.NotSaved("no snapshot")
-        left = self.failed if request.what == "node" else []
+        self.events.append((row.name, request.scope))
+        if request.scope == self.not_saved:
+            raise restore.BackupNotFound("no snapshot")
+        left = self.failed if request.scope == "node" else []
         return {
             "snapshot": "",
             "actions": [],
@@ -73,10 +74,10 @@ def cluster(monkeypatch):
     monkeypatch.setattr(preflight, "membership", lambda _remote: blank)
     monkeypatch.setattr(board, "probe", lambda *_: board.NewBoard("", [], "", blank, cluster.marker))
     monkeypatch.setattr(restore, "run", cluster.restore)
-    monkeypatch.setattr(master, "bring", cluster.record("secrets", 0))
+    monkeypatch.setattr(live, "write", cluster.record("secrets", 0))
     monkeypatch.setattr(recovery.Bootstrap, "run", bootstrap)
     monkeypatch.setattr(recovery, "accept", lambda _session, bulk: bulk.run(lambda row: None, None))
-    monkeypatch.setattr(run, "Managers", lambda _session: SimpleNamespace(one=str, call=lambda _function: {}))
+    monkeypatch.setattr(run, "connect_manager", lambda _session, avoid: (avoid, FakeNode({"swarm.maintenance": {}})))
     for method in ("wait_offline", "revoke", "trust", "reconnect_minions", "apply", "finish"):
         monkeypatch.setattr(run.Replacement, f"_{method}", cluster.record(method))
     return cluster
@@ -158,6 +159,12 @@ def test_a_cluster_is_restored_before_the_highstate(cluster, session, swarm):
     restore_all(session, new_swarm=swarm == "new_swarm")
     assert cluster.of("m") == ["secrets", "bootstrap", CONSUL, "node", "consul", swarm, "highstate", "services"]
     assert cluster.of("w") == ["secrets", "bootstrap", PREPARE, "node", "highstate", "services"]
+
+
+def test_a_cluster_without_backups_gets_its_secrets_before_the_highstate(cluster, session):
+    session.site = site(bucket="")
+    restore_all(session)
+    assert cluster.of("m") == ["secrets", "bootstrap", "highstate", "services"]
 
 
 def test_a_node_whose_volume_is_not_restored_joins_only_with_skip_failed(cluster, session):

@@ -12,7 +12,8 @@ from click.testing import CliRunner
 from rpiomega.actions.apply import apply, described, failures, returns
 from rpiomega.actions.replace import board, run
 from rpiomega.actions.replace.run import Replacement, ReplaceRequest
-from rpiomega.backup import master, phrase
+from rpiomega.backup import phrase
+from rpiomega.backup.archive import content, live
 from rpiomega.commands import cli
 from rpiomega.errors import BadInput, Refused
 from rpiomega.node.steps.master_restore import MasterFile
@@ -51,12 +52,12 @@ def test_a_new_master_starts_consul_again_only_if_no_other_server_is_left(monkey
     for number in range(1, 3):
         roles = ["manager"] if number < managers else ["worker"]
         nodes[f"n{number}"] = {"name": f"n{number}", "address": f"192.168.1.2{number}", "roles": roles}
-    files = [MasterFile(path, "file") for path in (master.CONSUL_MARK, master.MASTER_KEY)]
+    files = [MasterFile(path, "file") for path in (content.CONSUL_MARKER, content.PRIVATE_KEY)]
     brought = []
-    monkeypatch.setattr(master, "bring", lambda _remote, files, again: brought.extend(files) or len(files))
+    monkeypatch.setattr(live, "write", lambda _node, files, resume: brought.extend(files) or len(files))
     monkeypatch.setattr(reach, "connected", lambda *_: None)
     Replacement(session_of(site(nodes=nodes)), ReplaceRequest("m"), files)._restore_secrets()
-    assert (master.CONSUL_MARK in [item.path for item in brought]) == marked
+    assert (content.CONSUL_MARKER in [item.path for item in brought]) == marked
 
 
 @pytest.mark.parametrize(
@@ -130,19 +131,19 @@ def test_a_state_that_failed_is_named_with_its_reason_in_one_line():
 @pytest.mark.parametrize(
     ("arguments", "said"),
     [
-        (["m", "--yes"], "--saved FILE"),
+        (["m", "--yes"], "--from FILE"),
         (["x", "--yes"], "x is not a node"),
         (["x"], "x is not a node"),
         (["w"], "--yes"),
         (["w", "--yes", "--host", "a b"], "--host"),
-        (["w", "--yes", "--saved", "f", "--kit", "f"], "--kit"),
+        (["w", "--yes", "--from", "f"], "--from"),
         (["w", "--yes", "--new-swarm"], "--new-swarm"),
     ],
 )
 def test_bad_input_ends_before_any_board_is_asked(tmp_path, monkeypatch, arguments, said):
     monkeypatch.chdir(tmp_path)
     kit = {"cluster": "omega", "bucket": "pi-backups", "endpoint": "https://s3.example.org", "region": "eu"}
-    kit |= {"key_id": "1", "key": "k", "recovery": phrase.new(), "nodes": ["m", "w"]}
+    kit |= {"key_id": "1", "key": "k", "recovery": phrase.generate(), "nodes": ["m", "w"]}
     (tmp_path / "f").write_text(json.dumps(kit))
     (tmp_path / "site.sls").write_text(
         json.dumps(

@@ -122,12 +122,12 @@ def test_the_drill_of_the_timer_runs_without_a_master_and_fails_by_its_exit_code
 @pytest.mark.parametrize(
     ("arguments", "said"),
     [
-        (["file", "/home/pi/notes", "--yes"], "is no NODE:PATH"),
-        (["file", "pi-1:notes", "--yes"], "is no NODE:PATH"),
+        (["file", "/home/pi/notes", "--yes"], "NODE:PATH, such as"),
+        (["file", "pi-1:notes", "--yes"], "NODE:PATH, such as"),
         (["file", "pi-9:/home", "--yes"], "pi-9"),
         (["file", "pi-1:/", "--yes"], "name a folder below it"),
         (["file", "pi-1:/home", "--yes", "--to", "here"], "--to"),
-        (["file", "pi-1:/home", "--yes", "--at", "yesterday"], "is no time"),
+        (["file", "pi-1:/home", "--yes", "--at", "yesterday"], "is not a time"),
         (["file", "pi-1:/home", "--yes", "--at", "2999-01-01"], "is in the future"),
         (["file", "pi-1:/home"], "--yes"),
         (["volume", "db", "--json"], "--yes"),
@@ -148,13 +148,13 @@ def test_a_site_without_backups(line):
 
 def test_the_node_of_a_volume_is_the_one_that_saved_it():
     states = {name: {"last": {"groups": [{"name": f"volume:{volume}"}]}} for name, volume in (("a", "x"), ("b", "y"))}
-    assert restore.node_of("y", states) == "b"
+    assert restore.find_volume_node("y", states) == "b"
     with pytest.raises(ValueError, match="volume z"):
-        restore.node_of("z", states)
+        restore.find_volume_node("z", states)
     # Its last run broke off, or came after the volume was lost.
-    assert restore.node_of("z", {**states, "c": {"last": {"groups": []}, "files": {"volume:z": 3}}}) == "c"
-    with pytest.raises(ValueError, match="is saved on a, b: say which with --node"):
-        restore.node_of("x", {**states, "b": states["a"]})
+    assert restore.find_volume_node("z", {**states, "c": {"last": {"groups": []}, "files": {"volume:z": 3}}}) == "c"
+    with pytest.raises(ValueError, match="a, b.*--node"):
+        restore.find_volume_node("x", {**states, "b": states["a"]})
 
 
 def test_a_volume_in_use_is_refused_before_the_question():
@@ -187,7 +187,8 @@ def test_a_second_replace_restores_only_what_failed():
 
 
 @pytest.mark.parametrize(
-    ("kind", "raised"), [("bad_request", restore.BadInput), ("not_found", restore.NotSaved), ("killed", CallError)]
+    ("kind", "raised"),
+    [("bad_request", restore.BadInput), ("not_found", restore.BackupNotFound), ("killed", CallError)],
 )
 def test_the_kind_of_a_failure_decides_the_error(kind, raised):
     node = FakeNode({"backup_restore.node": CallError(kind, "message", "hint")})
@@ -233,7 +234,7 @@ def test_the_cause_of_an_end_is_not_what_systemd_says_of_every_unit(tmp_path, mo
 def test_both_sides_read_a_time_alike():
     now = 1_800_000_000.0
     for text in ("2026-11-28", "2026-11-28 14:30", "2026-11-28T14:30:00Z", "2026-11-28T14:30:00+02:00"):
-        assert restore.moment(text, now) == pytest.approx(catalog.parse_time(text, now), abs=1)
+        assert restore.parse_time(text, now) == pytest.approx(catalog.parse_time(text, now), abs=1)
 
 
 @pytest.mark.parametrize("text", ["2026-11-28 14:30:05Z", "2026-11-28T14:30:05+00:00", "2026-11-28 14:30:05+00:00"])
@@ -268,5 +269,5 @@ def test_what_is_no_time_is_named_by_each_command_with_exit_code_2(tmp_path, tex
     ):
         done = CliRunner().invoke(cli.main, [*line, "--at", text])
         assert done.exit_code == 2, (line, done.output, done.exception)
-        assert "is no time: write 2026-11-28 or" in done.output, done.output
+        assert "is not a time: write 2026-11-28 or" in done.output, done.output
         assert "\x1b" not in done.output

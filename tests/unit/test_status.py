@@ -155,7 +155,7 @@ def test_a_saved_master_that_is_stale_is_named_with_the_command(site, facts):
     assert evaluate_facts(site, facts)[1] == {}
     facts[name]["saved"]["stale"] = True
     finding = evaluate_facts(site, facts)[1][name, "saved-master"]
-    assert (finding.severity, finding.hint) == ("warning", "rpiomega save-master FILE")
+    assert (finding.severity, finding.hint) == ("warning", "rpiomega backup master FILE")
 
 
 @pytest.mark.parametrize(("running", "severity"), [(0, "error"), (2, "warning"), (3, "")])

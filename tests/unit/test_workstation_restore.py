@@ -50,7 +50,7 @@ def test_the_kit_says_where_rpiomega_comes_from_without_credentials(tmp_path, re
         *[["remote", "add", "origin", remote]] * bool(remote),
     ):
         subprocess.run([*git, *step], check=True, capture_output=True)
-    lines = kit.source(checkout=tmp_path)
+    lines = kit.install_instructions(checkout=tmp_path)
     assert f"git clone {cloned} rpiomega" in lines
     assert subprocess.check_output([*git, "rev-parse", "HEAD"], text=True).strip() in lines
     assert "hunter2" not in lines

@@ -285,7 +285,7 @@ class NodeRestore:
         not_restored = {
             "swarm": ("replicated by the other managers", "docs/operations.md, Quorum lost for ever"),
             "consul": ("replicated by the other Consul servers", "docs/consul.md, All servers lost their data"),
-            "salt": ("restored with the master", "rpiomega restore master --kit FILE"),
+            "salt": ("restored with the master", "rpiomega replace NODE --from FILE"),
         }
         for group, (cause, hint) in not_restored.items():
             if group in groups:

@@ -144,9 +144,7 @@ class Store:
         certificate, key = self._pair(*names, lambda: pki.new_ca(cluster))
         renewed = pki.renewed_ca(certificate, key)
         if renewed != certificate:
-            self._read_or_create(
-                "consul/ca-first.pem", lambda: certificate
-            )  # identifies the cluster of a saved master's file
+            self._read_or_create("consul/ca-first.pem", lambda: certificate)  # identifies a master archive's cluster
             _write(self.root / names[0], renewed)
         return renewed, key
 

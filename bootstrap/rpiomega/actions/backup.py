@@ -1,10 +1,12 @@
-"""Runs and queries the backups of several nodes."""
+"""Sets up, runs and queries the backups of several nodes."""
 
 from __future__ import annotations
 
 from typing import Any
 
 from rpiomega.backup import runs, snapshots
+from rpiomega.backup.account import Account
+from rpiomega.backup.init import BackupSetup
 from rpiomega.errors import NodeError
 from rpiomega.health.doctor.backup import check
 from rpiomega.health.finding import Finding, ordered
@@ -12,6 +14,13 @@ from rpiomega.node.backup import BackupState
 from rpiomega.node.steps.backup import ReadBackupState
 from rpiomega.remote.bulk import Bulk, Row
 from rpiomega.remote.session import Session
+
+
+def init(session: Session, admin_key: tuple[str, str], rotate: bool, change_bucket: bool) -> bool:
+    """Set up the bucket and its keys; see `BackupSetup`. `admin_key`: key ID and key."""
+    site = session.site
+    account = Account(*admin_key, endpoint=site.b2.endpoint)
+    return BackupSetup(site, account, session.master(), session.say, session.dry_run, rotate, change_bucket).run()
 
 
 def run(session: Session, names: list[str], job: str) -> tuple[dict[str, dict[str, Any]], Bulk]:
@@ -54,12 +63,12 @@ def status(session: Session, names: list[str]) -> tuple[dict[str, BackupState], 
 def list_snapshots(
     session: Session, names: list[str], volume: str, at: float | None
 ) -> tuple[dict[str, list[dict[str, Any]]], Bulk]:
-    """Return the snapshots of each reachable node (see `snapshots.chosen`), and the Bulk, for the caller to check."""
+    """Return the snapshots of each reachable node (see `snapshots.select`), and the Bulk, for the caller to check."""
     session.require_backups()
     listed: dict[str, list[dict[str, Any]]] = {}
 
     def query(row: Row) -> None:
-        listed[row.name] = snapshots.chosen(snapshots.of_node(session.node(row.name, row)), volume, at)
+        listed[row.name] = snapshots.select(snapshots.fetch(session.node(row.name, row)), volume, at)
 
     bulk = session.run(names, query, quiet=True)
     return {name: listed[name] for name in names if name in listed}, bulk

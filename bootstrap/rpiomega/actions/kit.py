@@ -10,8 +10,9 @@ from typing import Any
 
 from omega.core.files import replacing
 from rpiomega.backup import kit as kits
-from rpiomega.backup import opening, restic_program
+from rpiomega.backup import restic_program
 from rpiomega.backup.account import Account
+from rpiomega.backup.repositories import Repositories, RepositoryError
 from rpiomega.errors import BadInput, ChecksFailed, NodeError, Refused
 from rpiomega.node import backup_kit
 from rpiomega.node.steps.backup_secrets import BackupKit
@@ -21,8 +22,9 @@ from rpiomega.remote.session import Session
 
 def render(session: Session) -> tuple[str, str]:
     """Return the kit's page, and its QR code as SVG."""
-    fields, formula = kits.fields(session.master().remote), session.site.formula
-    return kits.page(fields, time.time(), kits.source(formula.remote, formula.branch)), kits.code(fields)
+    fields, formula = kits.read_from_master(session.master().remote), session.site.formula
+    install = kits.install_instructions(formula.remote, formula.branch)
+    return kits.render_page(fields, time.time(), install), kits.render_qr_code(fields)
 
 
 def write(session: Session, path: Path | None, overwrite: bool) -> tuple[Path, Path]:
@@ -48,15 +50,15 @@ def check(session: Session, kit: dict[str, Any]) -> None:
     :raises ChecksFailed: a repository did not open
     :raises Refused: ``stale``: the master has a newer key, phrase or list of nodes
     """
-    program = restic_program.path(session.say)
-    session.say(f"opening {len(kit['nodes'])} repositories with this machine's restic ({program})")
-    repositories = opening.here(kit, program)
-    for repository in repositories:
-        if repository.cause:
-            session.warn(f"{repository.node}: {repository.cause}", f"  next: {repository.hint}")
-        else:
-            session.say(f"{repository.node}: opens, {report.count(repository.snapshots, 'snapshot')}")
-    if any(repository.cause for repository in repositories):
+    repositories, failed = Repositories(kit, restic_program.path(session.say)), False
+    session.say(f"opening {len(kit['nodes'])} repositories with {repositories.restic}")
+    for node in kit["nodes"]:
+        try:
+            session.say(f"{node}: opens, {report.count(len(repositories.snapshots(node)), 'snapshot')}")
+        except RepositoryError as error:
+            session.warn(f"{error.subject}: {error.cause}", f"  next: {error.hint}")
+            failed = True
+    if failed:
         raise ChecksFailed
     try:
         current = session.master().step(BackupKit(backup_kit.digest(kit), int(time.time())))
@@ -82,11 +84,11 @@ def download_repository(
     """
     if not re.fullmatch(r"[a-z0-9][a-z0-9-]*", node):
         raise BadInput(f"{report.printable(node)} is not a valid node name")
-    kit = kit or kits.fields(session.master().remote)
+    kit = kit or kits.read_from_master(session.master().remote)
     endpoint = session.site.b2.endpoint if session.site_file.exists() else ""
     account, bucket = Account(kit["key_id"], kit["key"], endpoint), kit["bucket"]
     marker = _start_download(folder, {"bucket": bucket, "node": node, "at": at})
-    result = account.ask(
+    result = account.call(
         "fetch_at", f"bucket {bucket}", name=bucket, prefix=f"hosts/{node}/", at=at, folder=str(folder)
     )
     if not result["files"]:

@@ -97,7 +97,7 @@ class Recovery:
     def restore_state(self, row: Row, component: str) -> None:
         """Restore ``consul`` or ``swarm`` from the node's backup; ``new_swarm`` discards the old swarm's records.
 
-        :raises NotSaved: no backup contains the component
+        :raises BackupNotFound: no backup contains the component
         """
         result = self._restore(row, restore.RestoreRequest(component, at=self.at))
         self.lost += [f"{item['name']}: {item['why']}; next: {item['hint']}" for item in result["left"]]
@@ -113,7 +113,7 @@ class Recovery:
             return
         try:
             result = self._restore(row, request)
-        except restore.NotSaved as error:
+        except restore.BackupNotFound as error:
             if request.only:
                 raise
             self.lost.append(f"{row.name}: starts without data: {error.cause}")
@@ -128,7 +128,7 @@ class Recovery:
         result = restore.run(session, row, request)
         if result["snapshot"]:
             skipped = [item for item in result.get("left") or () if item["name"] not in RESTORED_ELSEWHERE]
-            session.say(*restore.lines(row.name, {**result, "left": skipped}))
+            session.say(*restore.describe(row.name, {**result, "left": skipped}))
         else:  # there was nothing to restore
             session.say(*(f"{row.name}: {action}" for action in result["actions"]))
         return result

@@ -17,7 +17,7 @@ def find_volume(session: Session, volume: str) -> str:
     """Return the node that backs up a volume. Raise BadInput unless exactly one node does."""
     states, errors = read_states(session, session.select())
     try:
-        return restores.node_of(volume, {name: state.state for name, state in states.items()})
+        return restores.find_volume_node(volume, {name: state.state for name, state in states.items()})
     except ValueError as error:
         unreachable = f" (unreachable: {', '.join(errors)})" if errors else ""
         raise BadInput(f"{error}{unreachable}") from None
@@ -31,7 +31,7 @@ def restore(session: Session, node: str, request: RestoreRequest) -> dict[str, A
     """
     if not (session.yes or request.dry_run):
         preview = _run(session, node, replace(request, dry_run=True))
-        session.say(*restores.lines(node, preview))
+        session.say(*restores.describe(node, preview))
         if refusal := restores.refusal(request, preview):
             refusal.subject = node
             raise refusal

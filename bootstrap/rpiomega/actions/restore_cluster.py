@@ -1,16 +1,21 @@
-"""`rpiomega restore cluster`: restores a cluster from its backups after all nodes were lost."""
+"""`rpiomega restore cluster`: restores a cluster on blank boards after all nodes were lost."""
 
 from __future__ import annotations
 
 import time
+from dataclasses import dataclass, field
+from pathlib import Path
 from typing import Any
 
 from omega.core.rfc3339 import seconds
-from rpiomega.actions.master_files import read_backup
+from rpiomega.actions import master_archive
 from rpiomega.actions.recovery import Recovery
-from rpiomega.backup import master
-from rpiomega.backup.reading import Reader
-from rpiomega.errors import Refused
+from rpiomega.backup import restic_program
+from rpiomega.backup.archive import live
+from rpiomega.backup.archive.content import CONSUL_MARKER, MINION_KEYS, MasterArchive
+from rpiomega.backup.archive.encrypted import EncryptedArchive
+from rpiomega.backup.repositories import Repositories
+from rpiomega.errors import BadInput, Refused
 from rpiomega.node.steps.master_restore import MasterFile
 from rpiomega.node.steps.membership import Membership
 from rpiomega.provision import preflight
@@ -18,39 +23,73 @@ from rpiomega.remote import reach
 from rpiomega.remote.bulk import Row
 from rpiomega.remote.phases import AnyPhase, NodePhase, run_phases
 from rpiomega.remote.session import Session
+from rpiomega.site import load
 
 FAILURE_HINT = "fix the cause, or add --skip-failed: a service that you pinned yourself then starts without that data"
+NO_DATA = "all volumes, folders, swarm secrets and configs, and Consul's data: the site file has no backup.bucket"
 
 
-def restore_cluster(
-    session: Session, kit: dict[str, Any], *, at: float, new_swarm: bool, force: bool, skip_failed: bool
-) -> list[str]:
-    """Restore the cluster. A dry run reads the backups and contacts no node, so it also works beside a live cluster.
+@dataclass(frozen=True)
+class ClusterRestoreRequest:
+    """The arguments of `rpiomega restore cluster`.
 
+    :param source: the recovery kit, or the master archive, which `passphrase_file` opens
     :param at: restore the newest backups up to this time, in seconds since 1970; 0: the newest
     :param new_swarm: create a new swarm instead of restoring the old swarm's state
     :param force: also replace files on the master that differ
     :param skip_failed: continue even if a folder or volume cannot be restored
-    :return: one line for each item that was not restored, and for each service that is down
     """
-    backup, site, reader = read_backup(session, kit, at)
-    session.site = site or master.parsed(backup.site, "the backup")
-    if session.dry_run:
-        session.say(*(f"{name}: {_describe_backup(reader, name, at)}" for name in session.site.nodes))
-    recovery = Recovery(session, FAILURE_HINT, at, skip_failed)
-    run_phases(session, phases(recovery, master.for_new_boards(backup), new_swarm, force))
+
+    source: master_archive.Source = field(repr=False)
+    passphrase_file: Path | None = None
+    at: float = 0.0
+    new_swarm: bool = False
+    force: bool = False
+    skip_failed: bool = False
+
+
+def restore_cluster(session: Session, request: ClusterRestoreRequest) -> list[str]:
+    """Restore the cluster. A dry run contacts no node, so it also works beside a live cluster.
+
+    :return: one line for each item that was not restored, and for each service that is down
+    :raises Refused: see `master_archive.load`
+    :raises NodesFailed: a phase failed, or a node is still running
+    """
+    source = request.source
+    archive = master_archive.load(session, source, request.passphrase_file, request.at)
+    session.site = load(session.site_file, files=not session.dry_run) if session.site_file.exists() else archive.site
+    recovery = Recovery(session, FAILURE_HINT, request.at, request.skip_failed)
+    if not session.site.backup.bucket:
+        if request.at:
+            raise BadInput("--at selects a backup, but the site has no backups", "omit --at")
+        session.warn("warning: the site has no backups, so no data is restored; if you have a recovery kit, use that")
+        recovery.lost.append(NO_DATA)
+    elif isinstance(source, EncryptedArchive):
+        session.say(f"the data comes from the backups in bucket {session.site.backup.bucket}")
+    elif session.dry_run:
+        repositories = Repositories(source, restic_program.path())
+        session.say(*(f"{name}: {_describe_backup(repositories, name, request.at)}" for name in session.site.nodes))
+    run_phases(session, phases(recovery, files_for_new_boards(archive), request.new_swarm, request.force))
     return recovery.lost + recovery.down
 
 
+def files_for_new_boards(archive: MasterArchive) -> list[MasterFile]:
+    """Return the archive's files without the keys of the lost minions, and without the marker of the lost Consul."""
+    # The prefix includes minions_pre, minions_denied and minions_rejected.
+    keys = {item.path for item in archive.files if item.path.startswith(MINION_KEYS) and item.kind != "folder"}
+    keys.discard(f"{MINION_KEYS}/{archive.site.master.name}")  # the archive has the key of the master's own minion
+    return [item for item in archive.files if item.path not in keys and item.path != CONSUL_MARKER]
+
+
 def phases(recovery: Recovery, files: list[MasterFile], new_swarm: bool, force: bool) -> list[AnyPhase]:
-    """Return the phases. `files`: those of the lost master; the other arguments are those of `restore_cluster`."""
+    """Return the phases. `files`: those of the lost master; for the others see `ClusterRestoreRequest`."""
     session, site = recovery.session, recovery.session.site
     nodes, salt_master = session.select(), site.master.name
     # The node whose saved state becomes the swarm.
     manager = salt_master if site.master in site.managers or not site.managers else site.managers[0].name
 
     def restore_secrets(row: Row) -> None:
-        master.bring(session.node(row.name, row).remote, files, force)
+        live.write(session.node(row.name, row), files, force)
 
     def restore_state(title: str, node: str, component: str) -> NodePhase:
         return NodePhase(title, [node], lambda row: recovery.restore_state(row, component))
@@ -62,14 +101,17 @@ def phases(recovery: Recovery, files: list[MasterFile], new_swarm: bool, force: 
         NodePhase("Restore the master's secrets and keys", [salt_master], restore_secrets),
         recovery.bootstrap(nodes),
         recovery.accept(nodes),
-        recovery.install(nodes, with_consul={salt_master, manager}),
-        recovery.restore_data(nodes),
-        restore_state("Restore Consul", salt_master, "consul"),
     ]
-    if site.swarm.enabled and new_swarm:
-        result.append(restore_state("Discard the old swarm", salt_master, "new_swarm"))
-    elif site.swarm.enabled:
-        result.append(restore_state("Restore the swarm", manager, "swarm"))
+    if site.backup.bucket:
+        result += [
+            recovery.install(nodes, with_consul={salt_master, manager}),
+            recovery.restore_data(nodes),
+            restore_state("Restore Consul", salt_master, "consul"),
+        ]
+        if site.swarm.enabled and new_swarm:
+            result.append(restore_state("Discard the old swarm", salt_master, "new_swarm"))
+        elif site.swarm.enabled:
+            result.append(restore_state("Restore the swarm", manager, "swarm"))
     result.append(NodePhase("Apply the states", nodes, recovery.apply))
     if site.swarm.enabled:
         result.append(recovery.wait_for_services(lambda: manager))
@@ -82,7 +124,7 @@ def refuse_live_node(membership: Membership, restored: dict[str, Any]) -> None:
     :param restored: the node's record of an earlier restore on this card
     """
     if membership.swarm and not restored:
-        hint = "to recover single nodes use `rpiomega replace NODE`"
+        hint = "recover single nodes with `rpiomega replace NODE`; finish a new swarm by applying the states"
         raise Refused("alive", "this node is still a member of the swarm, so the cluster is not lost", hint)
 
 
@@ -96,11 +138,11 @@ def _check_board(recovery: Recovery, row: Row) -> None:
         refuse_live_node(membership, recovery.read_restored(row))
 
 
-def _describe_backup(reader: Reader, name: str, at: float) -> str:
+def _describe_backup(repositories: Repositories, name: str, at: float) -> str:
     """Return the time and the groups of the backup that a node would get."""
-    if name not in reader.kit["nodes"]:
+    if name not in repositories.kit["nodes"]:
         return "not in the kit: would start without data"
-    snapshots = [snapshot for snapshot in reader.snapshots(name) if not at or seconds(snapshot["time"]) <= at]
+    snapshots = [snapshot for snapshot in repositories.snapshots(name) if not at or seconds(snapshot["time"]) <= at]
     if not snapshots:
         return "no backup from that time or earlier: would start without data"
     tags = [dict(tag.partition("=")[::2] for tag in snapshot.get("tags") or ()) for snapshot in snapshots]

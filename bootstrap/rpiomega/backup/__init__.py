@@ -1,1 +1,1 @@
-"""Backups from the workstation: runs of the nodes started and followed, and what is known of them."""
+"""The workstation's part of backups: bucket and keys, recovery kit, master archive, backup runs and restores."""

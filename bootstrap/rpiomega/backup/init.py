@@ -1,7 +1,7 @@
 """`rpiomega backup init`: creates the bucket and the keys of a cluster's backups, and copies the keys to the master.
 
-No key that leaves this machine can delete a version of a file: only the admin key has `deleteFiles` and `writeKeys`,
-and it is only in the memory of this run. The same command resumes an interrupted run; a second run changes nothing.
+No key that leaves this machine can delete a file version: only the admin key has `deleteFiles` and `writeKeys`, and it
+is never stored. The command is idempotent, and resumes an interrupted run.
 """
 
 from __future__ import annotations
@@ -10,203 +10,194 @@ import json
 import re
 import time
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any
 
 from rpiomega.backup import bucket, phrase
-from rpiomega.backup.account import Account, key_text
-from rpiomega.errors import NodeError
+from rpiomega.backup.account import Account, format_key_file
+from rpiomega.backup.bucket import Bucket, BucketSpec
+from rpiomega.errors import Refused
+from rpiomega.node.backup_kit import FOLDER
 from rpiomega.node.steps.backup_secrets import BackupSecrets
 from rpiomega.remote.node import Node
-from rpiomega.remote.ssh import Remote
 from rpiomega.site import Site
 
-READS = ("listBuckets", "listAllBucketNames", "listFiles", "readFiles")
-WRITES = (*READS, "writeFiles")
-ADMIN = ("listBuckets", "writeBuckets", "listKeys", "writeKeys", "deleteKeys")
-LOCKS = ("readBucketRetentions", "writeBucketRetentions")
+READ_CAPABILITIES = ("listBuckets", "listAllBucketNames", "listFiles", "readFiles")
+WRITE_CAPABILITIES = (*READ_CAPABILITIES, "writeFiles")
+ADMIN_CAPABILITIES = ("listBuckets", "writeBuckets", "listKeys", "writeKeys", "deleteKeys")
+RETENTION_CAPABILITIES = ("readBucketRetentions", "writeBucketRetentions")
+
+ApplicationKey = dict[str, Any]  # as `omega.b2.worker` describes it
 
 
 @dataclass(frozen=True)
-class Key:
-    """An application key. `file`: its path below secrets/backup; `prefix`: of the file names it is restricted to."""
+class KeySpec:
+    """An application key that the site needs. `file`: its path below FOLDER; `prefix`: the files that it may access."""
 
     name: str
     file: str
     capabilities: tuple[str, ...]
     prefix: str
 
-
-@dataclass(frozen=True)
-class Options:
-    """`dry_run`: change nothing; `rotate`: replace all keys; `change`: give the bucket the site file's settings."""
-
-    dry_run: bool = False
-    rotate: bool = False
-    change: bool = False
+    def matches(self, key: ApplicationKey) -> bool:
+        """Return whether a key has exactly these permissions, and has not expired."""
+        expired = key["expires"] is not None and key["expires"] <= time.time()
+        return set(key["capabilities"]) == set(self.capabilities) and key["name_prefix"] == self.prefix and not expired
 
 
-def keys(site: Site) -> list[Key]:
-    """Return the keys that a site's backups need. Pure."""
-    top = f"rpiomega-{site.cluster}"
-    found = [Key(f"{top}-node-{name}", f"nodes/{name}/key", WRITES, f"{bucket.PREFIX}{name}/") for name in site.nodes]
-    found.append(Key(f"{top}-maintenance", "maintenance", WRITES, bucket.PREFIX))
-    return [*found, Key(f"{top}-reader", "reader", READS, bucket.PREFIX)]
+def required_keys(site: Site) -> list[KeySpec]:
+    """Return the keys that a site's backups need."""
+    prefix = f"rpiomega-{site.cluster}"
+    node_keys = [
+        KeySpec(f"{prefix}-node-{name}", f"nodes/{name}/key", WRITE_CAPABILITIES, f"{bucket.PREFIX}{name}/")
+        for name in site.nodes
+    ]
+    return [
+        *node_keys,
+        KeySpec(f"{prefix}-maintenance", "maintenance", WRITE_CAPABILITIES, bucket.PREFIX),
+        KeySpec(f"{prefix}-reader", "reader", READ_CAPABILITIES, bucket.PREFIX),
+    ]
 
 
 def region(endpoint: str) -> str:
-    """Return the region in an S3 endpoint of B2 (https://s3.REGION.backblazeb2.com); us-east-1 for another one."""
-    found = re.fullmatch(r"https?://s3\.([a-z0-9-]+)\.backblazeb2\.com/?", endpoint)
-    return found[1] if found else "us-east-1"
+    """Return the region of a B2 S3 endpoint (https://s3.REGION.backblazeb2.com); us-east-1 for any other endpoint."""
+    match = re.fullmatch(r"https?://s3\.([a-z0-9-]+)\.backblazeb2\.com/?", endpoint)
+    return match[1] if match else "us-east-1"
 
 
-class Init:
-    """One run. `say` gets each line for the user; `notes`: after the run, lines about what was left as it is."""
+@dataclass
+class BackupSetup:
+    """One run of `rpiomega backup init`.
 
-    def __init__(self, site: Site, account: Account, remote: Remote, options: Options, say: Callable[[str], None]):
-        self.site, self.account, self.remote, self.options, self._say = site, account, remote, options, say
-        self.changes, self.notes = 0, list[str]()
+    :param say: receives a line for each change and each note
+    :param rotate: replace all keys
+    :param change_bucket: apply the site file's settings to the existing bucket
+    """
 
-    def say(self, text: str) -> None:
-        """Say one line about something that changes, or would."""
-        self.changes += 1
-        self._say(text)
+    site: Site
+    account: Account
+    master: Node
+    say: Callable[[str], None]
+    dry_run: bool = False
+    rotate: bool = False
+    change_bucket: bool = False
+    _changed: bool = field(default=False, init=False)
+    _secrets: BackupSecrets = field(default_factory=BackupSecrets, init=False)  # collects the files for the master
 
     def run(self) -> bool:
-        """Do all of it; return whether anything changed (or would). Raise NodeError, B2Error, SshError."""
-        about = self._admin()
-        known = Node(self.remote).step(BackupSecrets(), dry_run=True)
-        self._same_bucket(known.bucket)
-        self._still_there(known.bucket)
-        made = bucket.ensure(self.account, self._wanted(), self.say, self.options.dry_run, self.options.change)
-        files, replace, old = self._keys(made, known.present)
-        if "recovery" not in known.present:
-            self._tell("the recovery phrase", "made")
-            files["recovery"] = phrase.new() + "\n"
-        files |= self._bucket_file(made, about, known.bucket)
-        if files and not self.options.dry_run:
-            done = Node(self.remote).steps([BackupSecrets(files, replace)])[BackupSecrets]
-            self.say(f"{self.site.master.name}: {len(done.diff)} files written to its secrets")
-        for key_id, name in old:  # after the new one is on the master: a run cut short leaves a key that works
-            self._tell(f"key {name} ({key_id})", "deleted")
-            if not self.options.dry_run:
-                self.account.ask("delete_key", f"key {name}", key_id=key_id)
-        return bool(self.changes)
+        """Return whether anything changed, or would change in a dry run.
 
-    def _tell(self, what: str, done: str) -> None:
-        self.say(f"{what} {'would be' if self.options.dry_run else 'is'} {done}")
-
-    def _wanted(self) -> bucket.Wanted:
+        :raises Refused: ``admin_key``, ``other_bucket``, ``other_account``, ``foreign_key``; see also `bucket.ensure`
+        :raises B2Error: a request failed
+        """
+        admin = self._check_admin_key()
+        stored = self.master.step(BackupSecrets(), dry_run=True)
+        if stored.bucket:
+            self._require_same_bucket(stored.bucket)
         backup = self.site.backup
-        return bucket.Wanted(backup.bucket, self.site.cluster, backup.immutable, backup.hidden_days)
+        spec = BucketSpec(backup.bucket, self.site.cluster, backup.immutable, backup.hidden_days)
+        current = bucket.ensure(self.account, spec, self._report, self.dry_run, self.change_bucket)
+        obsolete = self._ensure_keys(current, stored.present)
+        files = self._secrets.files
+        if "recovery" not in stored.present:
+            self._report("generate the recovery phrase")
+            files["recovery"] = phrase.generate() + "\n"
+        if not stored.bucket:
+            files["bucket.json"] = self._bucket_file(current, admin["s3_endpoint"])
+        if files and not self.dry_run:
+            self._report(f"write the secrets to {self.site.master.name}")
+            self.master.step(self._secrets)
+        for key in obsolete:  # last, so that the master has valid keys after an interruption
+            self._report(f"delete key {key['name']} ({key['key_id']})")
+            if not self.dry_run:
+                self.account.call("delete_key", f"key {key['name']}", key_id=key["key_id"])
+        return self._changed
 
-    def _admin(self) -> dict[str, Any]:
-        about = self.account.ask("whoami")
-        needs = [*ADMIN, *(LOCKS if self.site.backup.immutable else ())]
-        missing = [name for name in needs if name not in about["capabilities"]]
+    def _report(self, change: str) -> None:
+        self._changed = True
+        self.say(f"would {change}" if self.dry_run else change)
+
+    def _check_admin_key(self) -> dict[str, Any]:
+        admin = self.account.call("whoami")
+        required = ADMIN_CAPABILITIES + (RETENTION_CAPABILITIES if self.site.backup.immutable else ())
+        missing = [name for name in required if name not in admin["capabilities"]]
         if missing:
-            cause = f"the admin key {about['key_id']} lacks {', '.join(missing)}"
-            raise NodeError(cause, "use the account's master key, or a key with them: see docs/backup.md")
-        if about["buckets"] or about["name_prefix"]:
-            cause = f"the admin key {about['key_id']} is restricted to {', '.join(about['buckets']) or 'a prefix'}"
-            raise NodeError(cause, "use a key of the whole account: keys are made with it")
-        return about
+            cause = f"the admin key {admin['key_id']} lacks {', '.join(missing)}"
+            raise Refused("admin_key", cause, "use the account's master key: see docs/backup.md")
+        if admin["buckets"] or admin["name_prefix"]:
+            cause = f"the admin key {admin['key_id']} is restricted to {', '.join(admin['buckets']) or 'a prefix'}"
+            raise Refused("admin_key", cause, "use a key without restrictions: only such a key can create keys")
+        return admin
 
-    def _same_bucket(self, known: dict[str, Any]) -> None:
-        """Refuse to mix two buckets: the repositories of the first would be left without keys."""
-        wanted = {"bucket": self.site.backup.bucket, "cluster": self.site.cluster}
-        for name, value in wanted.items():
-            if known and known.get(name) != value:
-                cause = f"the master has the keys of {name} {known.get(name)}, the site file says {value}"
-                hint = "set it back, or on the master: sudo mv /etc/rpiomega/secrets/backup /root/backup-secrets-old"
-                raise NodeError(cause, hint)
+    def _require_same_bucket(self, stored: dict[str, Any]) -> None:
+        """Refuse a second bucket: the repositories in the first would be left without keys."""
+        move_away = f"on the master: sudo mv {FOLDER} /root/backup-secrets-old"
+        name = self.site.backup.bucket
+        for key, value in (("bucket", name), ("cluster", self.site.cluster)):
+            if stored.get(key) != value:
+                cause = f"the master has keys for {key} {stored.get(key)}, but the site file has {value}"
+                raise Refused("other_bucket", cause, f"change the site file back; or {move_away}")
+        existing = self.account.call("buckets", f"bucket {name}", name=name)
+        if not existing or existing[0]["id"] != stored.get("bucket_id"):
+            cause = f"the master has keys for bucket {name}, which is not in this account"
+            raise Refused("other_account", cause, f"use the bucket's account; if the bucket is lost, {move_away}")
 
-    def _still_there(self, known: dict[str, Any]) -> None:
-        """Refuse to create a second bucket if the one of the master's keys is not in this account."""
-        if not known:
-            return
-        name = known["bucket"]
-        found = self.account.ask("buckets", f"bucket {name}", name=name)
-        if not found or found[0]["id"] != known.get("bucket_id"):
-            cause = f"the bucket {name} that the master has the keys of is not in this account"
-            hint = "use the account it is in; if it is lost: sudo mv /etc/rpiomega/secrets/backup /root/ on the master"
-            raise NodeError(cause, hint)
-
-    def _keys(
-        self, made: dict[str, Any], present: dict[str, str]
-    ) -> tuple[dict[str, str], dict[str, str], list[tuple[str, str]]]:
-        """Create the missing keys; return files to write, IDs of the keys they replace, and keys to delete then."""
-        files: dict[str, str] = {}
-        replace: dict[str, str] = {}
-        old: list[tuple[str, str]] = []
-        everywhere = self.account.ask("keys", "application keys")
-        here = [key for key in everywhere if made and key["bucket_ids"] == [made["id"]]]
-        for key in keys(self.site):
-            named = [found for found in here if found["name"] == key.name]
-            good = [found for found in named if found["key_id"] == present.get(key.file) and _fits(found, key)]
-            if good and not self.options.rotate:
-                old += [(found["key_id"], key.name) for found in named if found not in good]
+    def _ensure_keys(self, current: Bucket, stored_ids: dict[str, str]) -> list[ApplicationKey]:
+        """Create the missing keys; return the keys to delete. `stored_ids`: file on the master -> key ID."""
+        account_keys = self.account.call("keys", "application keys")
+        bucket_keys = [key for key in account_keys if current and key["bucket_ids"] == [current["id"]]]
+        specs, obsolete = required_keys(self.site), []
+        for spec in specs:
+            stored_id = stored_ids.get(spec.file)
+            same_name = [key for key in bucket_keys if key["name"] == spec.name]
+            valid = [key for key in same_name if key["key_id"] == stored_id and spec.matches(key) and not self.rotate]
+            obsolete += [key for key in same_name if key not in valid]
+            if valid:
                 continue
-            self._not_the_owners(key, present.get(key.file), named, everywhere)
-            self._tell(f"key {key.name} for {key.prefix}", _reason(named, present.get(key.file), self.options.rotate))
-            old += [(found["key_id"], key.name) for found in named]
-            if self.options.dry_run:
-                continue
-            fresh = self.account.ask(
-                "create_key", f"key {key.name}", name=key.name, capabilities=list(key.capabilities),
-                bucket_ids=[made["id"]], name_prefix=key.prefix,
-            )  # fmt: skip
-            files[key.file] = key_text(fresh["key_id"], fresh["key"])
-            if key.file in present:
-                replace[key.file] = present[key.file]
-        known = {key.name for key in keys(self.site)}
-        for found in here:
-            if found["name"].startswith(f"rpiomega-{self.site.cluster}-node-") and found["name"] not in known:
-                self.notes.append(
-                    f"key {found['name']} ({found['key_id']}) is of a node that is not in the site file: it stays"
-                )
-        return files, replace, old
+            foreign = [key for key in account_keys if key["key_id"] == stored_id and key not in same_name]
+            if foreign and not self.rotate:
+                path = f"{FOLDER}/{spec.file}"
+                cause = f"{path} on the master contains the key {foreign[0]['name']}, which rpiomega did not create"
+                raise Refused("foreign_key", cause, f"on the master: sudo mv {path} /root/; or add --rotate")
+            self._report(f"create key {spec.name} for {spec.prefix}{self._reason(same_name, stored_id)}")
+            if not self.dry_run:
+                self._create_key(spec, current, stored_id)
+        names = {spec.name for spec in specs}
+        for key in bucket_keys:
+            if key["name"].startswith(f"rpiomega-{self.site.cluster}-node-") and key["name"] not in names:
+                self.say(f"note: keeping key {key['name']} ({key['key_id']}), whose node is not in the site file")
+        return obsolete
 
-    def _not_the_owners(
-        self, key: Key, held: str | None, named: list[dict[str, Any]], everywhere: list[dict[str, Any]]
-    ) -> None:
-        """Refuse to replace a key on the master that works and was not made by init."""
-        found = [other for other in everywhere if other["key_id"] == held and other not in named]
-        if found and not self.options.rotate:
-            path = f"/etc/rpiomega/secrets/backup/{key.file}"
-            cause = f"{path} on the master has the key {found[0]['name']} ({held}), which init did not make"
-            raise NodeError(cause, f"on the master: sudo mv {path} /root/, or replace all keys with --rotate")
+    def _create_key(self, spec: KeySpec, current: Bucket, stored_id: str | None) -> None:
+        key = self.account.call(
+            "create_key",
+            f"key {spec.name}",
+            name=spec.name,
+            capabilities=list(spec.capabilities),
+            bucket_ids=[current["id"]],
+            name_prefix=spec.prefix,
+        )
+        self._secrets.files[spec.file] = format_key_file(key["key_id"], key["key"])
+        if stored_id is not None:
+            self._secrets.replace[spec.file] = stored_id
 
-    def _bucket_file(self, made: dict[str, Any], about: dict[str, Any], known: dict[str, Any]) -> dict[str, str]:
-        if known:
-            return {}
-        wanted = {
+    def _reason(self, same_name: list[ApplicationKey], stored_id: str | None) -> str:
+        """Return why a key is replaced, in parentheses; empty for a first key."""
+        if self.rotate:
+            return " (--rotate)"
+        if not same_name:
+            return "" if stored_id is None else " (the master's key was deleted at B2)"
+        if stored_id not in [key["key_id"] for key in same_name]:
+            return " (the secret of the existing key is lost)"
+        return " (the existing key has expired, or has other permissions)"
+
+    def _bucket_file(self, current: Bucket, endpoint: str) -> str:
+        fields = {
             "cluster": self.site.cluster,
             "bucket": self.site.backup.bucket,
-            "bucket_id": made.get("id", ""),
-            "endpoint": about["s3_endpoint"],
-            "region": region(about["s3_endpoint"]),
+            "bucket_id": current.get("id", ""),
+            "endpoint": endpoint,
+            "region": region(endpoint),
             "made": int(time.time()),
         }
-        return {"bucket.json": json.dumps(wanted) + "\n"}
-
-
-def _fits(found: dict[str, Any], key: Key) -> bool:
-    expires = found["expires"]
-    return (
-        set(found["capabilities"]) == set(key.capabilities)
-        and found["name_prefix"] == key.prefix
-        and (expires is None or expires > time.time())
-    )
-
-
-def _reason(named: list[dict[str, Any]], held: str | None, rotate: bool) -> str:
-    if rotate:
-        return "made in place of the old one (--rotate)"
-    if not named and held is None:
-        return "made"
-    if not named:
-        return "made again (the one on the master is not at B2 any more)"
-    if held is None or held not in [found["key_id"] for found in named]:
-        return "made again (the secret of the one at B2 is lost)"
-    return "made again (the one at B2 may do something else)"
+        return json.dumps(fields) + "\n"

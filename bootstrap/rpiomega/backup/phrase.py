@@ -1,6 +1,6 @@
-"""The recovery phrase: twelve words of a list, easy to write down and to read aloud, with a checksum for mistakes.
+"""The recovery phrase: twelve words that encode 128 random bits and a checksum, as in BIP 39.
 
-Words and checksum are those of BIP 39 (github.com/bitcoin/bips, bip-0039): 128 random bits.
+See github.com/bitcoin/bips, bip-0039.
 """
 
 from __future__ import annotations
@@ -9,31 +9,32 @@ import difflib
 
 from mnemonic import Mnemonic
 
-from omega.core.errors import Failure
+from rpiomega.errors import Refused
 
 WORDS = 12
-_STRENGTH = 128
+ENTROPY_BITS = 128
+COMPARE_HINT = "compare it with the kit, word by word"
 
 
-def new() -> str:
-    """Return a new recovery phrase: WORDS words, separated by spaces."""
-    return Mnemonic("english").generate(_STRENGTH)
+def generate() -> str:
+    """Return a new recovery phrase, with spaces between the words."""
+    return Mnemonic("english").generate(ENTROPY_BITS)
 
 
-def read(text: str) -> str:
-    """Return a recovery phrase in its normal form, from text as a person types it.
+def parse(text: str) -> str:
+    """Return a typed recovery phrase in lower case, with single spaces.
 
-    :raises Failure: a word is not in the list (the error has its position), or their number or the checksum is wrong
+    :raises Refused: ``unknown_word``, ``word_count``, ``phrase_checksum``
     """
-    machine, words = Mnemonic("english"), text.lower().split()
-    for place, word in enumerate(words, 1):
-        if word not in machine.wordlist:
-            near = difflib.get_close_matches(word, machine.wordlist, 1)
-            hint = f": is it `{near[0]}`?" if near else ""
-            raise Failure(f"word {place} of the recovery phrase is not in the list{hint}", "compare it with the kit")
+    mnemonic, words = Mnemonic("english"), text.lower().split()
+    for position, word in enumerate(words, 1):
+        if word not in mnemonic.wordlist:
+            similar = difflib.get_close_matches(word, mnemonic.wordlist, 1)
+            hint = f"did you mean `{similar[0]}`?" if similar else COMPARE_HINT
+            raise Refused("unknown_word", f"word {position} of the recovery phrase is not in the word list", hint)
     if len(words) != WORDS:
-        raise Failure(f"the recovery phrase has {WORDS} words, {len(words)} are given", "compare it with the kit")
-    if not machine.check(" ".join(words)):
-        cause = "the recovery phrase's checksum is wrong: a word is another one, or two have changed places"
-        raise Failure(cause, "compare it with the kit, word by word")
+        raise Refused("word_count", f"the recovery phrase must have {WORDS} words, not {len(words)}", COMPARE_HINT)
+    if not mnemonic.check(" ".join(words)):
+        cause = "the checksum of the recovery phrase is wrong: a word is mistyped, or the order is wrong"
+        raise Refused("phrase_checksum", cause, COMPARE_HINT)
     return " ".join(words)

@@ -16,149 +16,152 @@ from rpiomega.health.status.render import backup_cells
 from rpiomega.node.backup import BackupState
 from rpiomega.remote.report import count, printable, size
 
-BACKUP = "rpiomega-backup.timer"
-Facts = dict[str, BackupState]  # by node
+BACKUP_TIMER = "rpiomega-backup.timer"
+States = dict[str, BackupState]  # by node name; an unreachable node is missing
+Sizes = dict[str, StoredSize]
 
 
-def node(facts: BackupState | None) -> dict[str, Any]:
-    """Return a node's backups as JSON data; the times are seconds since 1970, None for never or unknown."""
-    if not facts:
+def status_json(names: list[str], states: States, findings: list[Finding], sizes: Sizes | None = None) -> str:
+    """Return the status as a JSON document with the keys ``nodes``, ``stored`` and ``findings``."""
+    nodes = {name: _node_status(states.get(name)) for name in names}
+    stored = {
+        name: {"bytes": entry.bytes, "hidden_bytes": entry.hidden_bytes, "problem": entry.problem}
+        for name, entry in (sizes or {}).items()
+    }
+    document = {"nodes": nodes, "stored": stored, "findings": [finding.as_dict() for finding in findings]}
+    return json.dumps(document, indent=2)
+
+
+def print_status(
+    console: Console, names: list[str], states: States, findings: list[Finding], sizes: Sizes | None = None
+) -> None:
+    """Print a row for each node, the groups of its last backup, the repository sizes, and the findings."""
+    table = _table("NODE", "BACKUP", "PROVEN", "NEXT", "ADDED", "TOTAL", "GROUPS")
+    nodes = {name: _node_status(states.get(name)) for name in names}
+    for name, node in nodes.items():
+        groups = (node.get("last") or {}).get("groups") or []
+        next_run = time.strftime("%Y-%m-%d %H:%M", time.localtime(node["next"])) if node.get("next") else ""
+        totals = ["", "", ""]
+        if groups:
+            totals = [size(node["bytes_added"]), size(node["bytes_total"]), f"{_count_ok(groups)}/{len(groups)}"]
+        table.add_row(name, *backup_cells(states.get(name)), next_run, *totals)
+    console.print(table)
+    for name, node in nodes.items():
+        for line in group_lines(node.get("last") or {}):
+            _print_plain(console, f"{name}: {line}")
+    if sizes and states:
+        _print_sizes(console, sizes)
+    print_findings(console, findings)
+
+
+def print_snapshots(console: Console, by_node: dict[str, list[dict[str, Any]]]) -> None:
+    """Print the snapshots of each node, oldest first."""
+    table = _table("NODE", "TIME", "GROUP", "MODE", "SNAPSHOT", "RUN")
+    for name, snapshots in by_node.items():
+        for snapshot in sorted(snapshots, key=lambda snapshot: snapshot["time"]):
+            created = time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(snapshot["time"]))
+            # Anybody with a node's key can write tags, so they may contain markup or control codes.
+            untrusted = snapshot["group"], snapshot["mode"], snapshot["id"][:8], snapshot["run"]
+            table.add_row(name, created, *(Text(printable(str(value))) for value in untrusted))
+    console.print(table)
+    if by_node and not any(by_node.values()):
+        console.print("no snapshots", highlight=False)
+
+
+def group_lines(result: dict[str, Any], include_failed: bool = True) -> list[str]:
+    """Return a line for each group of a backup, each warning, and each item that the backup skipped."""
+    lines = []
+    for group in result.get("groups") or []:
+        if group.get("ok"):
+            lines.append(_describe_group(group))
+        elif include_failed:
+            hint = f"; next: {group['hint']}" if group.get("hint") else ""
+            lines.append(f"{group['name']} FAILED: {group.get('cause') or 'unknown cause'}{hint}")
+        lines += [f"{group['name']}: warning: {text}" for text in group.get("warnings") or []]
+    lines += [f"{item['name']} is not saved: {item['why']}" for item in result.get("skipped") or []]
+    return [printable(line) for line in lines]
+
+
+def summary(job: str, result: dict[str, Any]) -> str:
+    """Return the result of a ``backup`` or a ``drill`` in one line."""
+    seconds = max((result.get("ended") or 0) - (result.get("started") or 0), 0)
+    if job == "drill":
+        outcome = "proven" if result.get("ok") else "not proven"
+        return f"{outcome} in {seconds:.0f} s, {_describe_count(result.get('checks') or [], 'check')} passed"
+    groups = result.get("groups") or []
+    if not groups and not result.get("ok"):
+        return "nothing was saved"
+    added, total = size(_total(groups, "bytes_added")), size(_total(groups, "bytes_total"))
+    paused = max((group.get("paused_seconds") or 0 for group in groups), default=0)
+    pause = f", longest pause {paused:.1f} s" if paused else ""
+    downtime = printable("".join(map(_describe_downtime, groups)))
+    return f"saved in {seconds:.0f} s: {_describe_count(groups, 'group')}, {added} added of {total}{pause}{downtime}"
+
+
+def _node_status(backup: BackupState | None) -> dict[str, Any]:
+    """Return a node's status as JSON data. Times are in seconds since 1970; None means never or unknown."""
+    if not backup:
         return {"known": False, "error": "the node was not reached"}
-    state = facts.state
+    state = backup.state
     last, success, proven = state.get("last") or {}, state.get("success"), state.get("proven")
     groups = last.get("groups") or []
     return {
         "known": True,
-        "configured": facts.configured,
-        "running": facts.running,
+        "configured": backup.configured,
+        "running": backup.running,
         "success": success,
-        "age": round(facts.now - success) if success else None,
+        "age": round(backup.now - success) if success else None,
         "proven": proven,
-        "proven_age": round(facts.now - proven) if proven else None,
-        "next": (facts.units.get(BACKUP) or {}).get("next") or None,
-        "bytes_added": sum(group.get("bytes_added") or 0 for group in groups),
-        "bytes_total": sum(group.get("bytes_total") or 0 for group in groups),
+        "proven_age": round(backup.now - proven) if proven else None,
+        "next": (backup.units.get(BACKUP_TIMER) or {}).get("next") or None,
+        "bytes_added": _total(groups, "bytes_added"),
+        "bytes_total": _total(groups, "bytes_total"),
         "last": last or None,
         "drill": state.get("drill") or None,
     }
 
 
-def status(
-    out: Console, names: list[str], facts: Facts, findings: list[Finding], sizes: dict[str, StoredSize] | None = None
-) -> None:
-    """Print a line for each node, its groups and what is not saved, the repository sizes, then what is wrong."""
-    table = Table(box=None, pad_edge=False, header_style="bold")
-    for column in ("NODE", "BACKUP", "PROVEN", "NEXT", "ADDED", "TOTAL", "GROUPS"):
-        table.add_column(column)
-    known = {name: node(facts.get(name)) for name in names}
-    for name, found in known.items():
-        groups = (found.get("last") or {}).get("groups") or []
-        good = sum(bool(group.get("ok")) for group in groups)
-        row = [size(found["bytes_added"]), size(found["bytes_total"]), f"{good}/{len(groups)}"] if groups else [""] * 3
-        table.add_row(name, *backup_cells(facts.get(name)), _when(found.get("next")), *row)
-    out.print(table)
-    for name, found in known.items():
-        for line in lines(found.get("last") or {}):
-            out.print(f"{name}: {line}", markup=False, highlight=False, soft_wrap=True)
-    if sizes and facts:
-        _print_sizes(out, sizes)
-    print_findings(out, findings)
+def _table(*columns: str) -> Table:
+    return Table(*columns, box=None, pad_edge=False, header_style="bold")
 
 
-def _print_sizes(out: Console, sizes: dict[str, StoredSize]) -> None:
-    table = Table(box=None, pad_edge=False, header_style="bold")
-    for column in ("REPOSITORY", "STORED", "HIDDEN"):
-        table.add_column(column)
+def _print_plain(console: Console, line: str) -> None:
+    console.print(printable(line), markup=False, highlight=False, soft_wrap=True)
+
+
+def _print_sizes(console: Console, sizes: Sizes) -> None:
+    table = _table("REPOSITORY", "STORED", "HIDDEN")
     for name, stored in sizes.items():
         if stored.problem:
             table.add_row(Text(printable(name)), Text(printable(f"unknown: {stored.problem}")))
         else:
             table.add_row(Text(printable(name)), size(stored.bytes or 0), size(stored.hidden_bytes or 0))
-    out.print(table)
+    console.print(table)
 
 
-def lines(last: dict[str, Any], failed: bool = True) -> list[str]:
-    """Return a line for each group that a run saved or (with `failed`) did not save, and for what it left out."""
-    found = []
-    for group in last.get("groups") or []:
-        if group.get("ok"):
-            found.append(_saved(group))
-        elif failed:
-            hint = f"; next: {group['hint']}" if group.get("hint") else ""
-            found.append(f"{group['name']} FAILED: {group.get('cause') or 'no cause is known'}{hint}")
-        found += [f"{group['name']}: warning: {text}" for text in group.get("warnings") or []]
-    found += [f"{one['name']} is not saved: {one['why']}" for one in last.get("skipped") or []]
-    return [printable(line) for line in found]
-
-
-def _saved(group: dict[str, Any]) -> str:
+def _describe_group(group: dict[str, Any]) -> str:
     paused = group.get("paused_seconds") or 0
-    rest = f", paused {paused:.1f} s" if paused else ""
+    pause = f", paused {paused:.1f} s" if paused else ""
     added, total = size(group.get("bytes_added") or 0), size(group.get("bytes_total") or 0)
     files = count(group.get("files") or 0, "file")
-    name = ", ".join([group["name"], *(group.get("volumes") or ())[1:]])  # a group is named by its first volume
-    return f"{name} ({group.get('mode', '')}): {added} added, {total} in {files}{rest}{_stopped(group)}"
+    name = ", ".join([group["name"], *(group.get("volumes") or ())[1:]])  # a group is named after its first volume
+    return f"{name} ({group.get('mode', '')}): {added} added, {total} in {files}{pause}{_describe_downtime(group)}"
 
 
-def ended(what: str, result: dict[str, Any]) -> str:
-    """Return in one line how a run went, and how much of it ended well."""
-    seconds = max((result.get("ended") or 0) - (result.get("started") or 0), 0)
-    if what == "drill":
-        head = "proven" if result.get("ok") else "not proven"
-        return f"{head} in {seconds:.0f} s, {_good(result.get('checks') or [], 'check')} passed"
-    groups = result.get("groups") or []
-    if not groups and not result.get("ok"):
-        return "nothing was saved"
-    added = size(sum(group.get("bytes_added") or 0 for group in groups))
-    total = size(sum(group.get("bytes_total") or 0 for group in groups))
-    paused = max((group.get("paused_seconds") or 0 for group in groups), default=0)
-    rest = f", longest pause {paused:.1f} s" if paused else ""
-    rest += printable("".join(map(_stopped, groups)))
-    return f"saved in {seconds:.0f} s: {_good(groups, 'group')}, {added} added of {total}{rest}"
-
-
-def _good(rows: list[dict[str, Any]], noun: str) -> str:
-    """Return how many rows are ok: ``3 groups``, or ``2 of 3 groups`` where some are not."""
-    good = sum(bool(row.get("ok")) for row in rows)
-    return f"{good} of " * (good < len(rows)) + count(len(rows), noun)
-
-
-def _stopped(group: dict[str, Any]) -> str:
-    """Return for how long the services of a group had no replicas, "" if none was stopped."""
+def _describe_downtime(group: dict[str, Any]) -> str:
     names = ", ".join(group.get("stopped") or [])
     return f", {names} stopped for {group.get('stopped_seconds') or 0:.1f} s" if names else ""
 
 
-def _when(epoch: int | None) -> str:
-    return time.strftime("%Y-%m-%d %H:%M", time.localtime(epoch)) if epoch else ""
+def _describe_count(items: list[dict[str, Any]], noun: str) -> str:
+    """Return ``3 groups`` if all items succeeded, otherwise ``2 of 3 groups``."""
+    succeeded, total = _count_ok(items), count(len(items), noun)
+    return total if succeeded == len(items) else f"{succeeded} of {total}"
 
 
-def as_json(names: list[str], facts: Facts, findings: list[Finding], sizes: dict[str, StoredSize] | None = None) -> str:
-    """Return the status as one JSON document."""
-    nodes = {name: node(facts.get(name)) for name in names}
-    stored = {
-        name: {"bytes": entry.bytes, "hidden_bytes": entry.hidden_bytes, "problem": entry.problem}
-        for name, entry in (sizes or {}).items()
-    }
-    found = {"nodes": nodes, "stored": stored, "findings": [one.as_dict() for one in findings]}
-    return json.dumps(found, indent=2)
+def _count_ok(items: list[dict[str, Any]]) -> int:
+    return sum(bool(item.get("ok")) for item in items)
 
 
-def snapshots(out: Console, found: dict[str, list[dict[str, Any]]]) -> None:
-    """Print the snapshots of each node, the newest last."""
-    table = Table(box=None, pad_edge=False, header_style="bold")
-    for column in ("NODE", "TIME", "GROUP", "MODE", "SNAPSHOT", "RUN"):
-        table.add_column(column)
-    for name, listed in found.items():
-        for one in sorted(listed, key=lambda snapshot: snapshot["time"]):
-            # Anybody with a node's key can write any text into the tags: print no markup of rich, no control codes.
-            tags = [Text(printable(str(one[key]))) for key in ("group", "mode")]
-            last = [Text(printable(str(text))) for text in (one["id"][:8], one["run"])]
-            table.add_row(name, _local(one["time"]), *tags, *last)
-    out.print(table)
-    if found and not any(found.values()):
-        out.print("no snapshots", highlight=False)
-
-
-def _local(epoch: float) -> str:
-    return time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(epoch))
+def _total(groups: list[dict[str, Any]], key: str) -> int:
+    return sum(group.get(key) or 0 for group in groups)

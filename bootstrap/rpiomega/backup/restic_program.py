@@ -1,4 +1,4 @@
-"""The workstation's restic: its own if that is new enough, else one that is downloaded into the user's cache."""
+"""Finds a recent restic on the workstation, or downloads restic into the user's cache."""
 
 from __future__ import annotations
 
@@ -17,11 +17,11 @@ from omega.core.restic_release import NEWEST_TESTED, OLDEST
 from rpiomega import paths
 from rpiomega.errors import NodeError, last_line
 
-DEBIAN_RELEASE = "trixie"  # the first one with a restic that is new enough
+DEBIAN_RELEASE = "trixie"  # the first release with a recent enough restic
 DEBIAN_MIRROR = "http://deb.debian.org/debian"
 APT_TIMEOUT = 600  # seconds
-_ARCHITECTURES = {"x86_64": "amd64", "aarch64": "arm64", "armv7l": "arm", "armv6l": "arm"}  # uname's: the vendor's
-_NEEDED = f"restic {OLDEST[0]}.{OLDEST[1]} or newer"
+_ARCHITECTURES = {"x86_64": "amd64", "aarch64": "arm64", "armv7l": "arm", "armv6l": "arm"}  # uname -m -> restic's name
+_REQUIREMENT = f"restic {OLDEST[0]}.{OLDEST[1]} or newer"
 
 
 def debian_mirror() -> str:
@@ -30,22 +30,22 @@ def debian_mirror() -> str:
 
 
 def path(say: Callable[[str], object] = lambda line: None) -> str:
-    """Return the path of a restic that is new enough: $RPIOMEGA_RESTIC, the one on PATH, or a downloaded one.
+    """Return the path of a recent restic: $RPIOMEGA_RESTIC, restic on PATH, or a download.
 
-    That is the pinned release, or Debian's package where the vendor cannot be reached.
+    The download is the pinned release, or Debian's package if the vendor's site is unreachable.
 
-    :param say: gets a line for the user before a download
-    :raises NodeError: there is none, and neither download works
+    :param say: receives a line for the user before a download
+    :raises NodeError: no recent restic is installed, and both downloads failed
     """
-    if given := os.environ.get("RPIOMEGA_RESTIC"):
-        if not _fits(given):
-            raise NodeError(f"RPIOMEGA_RESTIC={given} is no {_NEEDED}", "correct or unset the variable")
-        return given
+    if override := os.environ.get("RPIOMEGA_RESTIC"):
+        if not _is_recent(override):
+            raise NodeError(f"RPIOMEGA_RESTIC={override} is not {_REQUIREMENT}", "correct or unset the variable")
+        return override
     cached = paths.cache() / f"restic-{platform.machine()}" / "restic"
     for program in (shutil.which("restic"), str(cached)):
-        if program and _fits(program):
+        if program and _is_recent(program):
             return program
-    say(f"this machine has no {_NEEDED}: downloading it to {cached}")
+    say(f"this machine has no {_REQUIREMENT}: downloading it to {cached}")
     causes = []
     for source in (_from_vendor, _from_debian):
         try:
@@ -55,17 +55,17 @@ def path(say: Callable[[str], object] = lambda line: None) -> str:
             return str(cached)
         except (Failure, OSError, subprocess.SubprocessError) as error:
             causes.append(error.cause if isinstance(error, Failure) else str(error))
-    hint = "install it (https://restic.net), or name one in RPIOMEGA_RESTIC, or a mirror in RPIOMEGA_DEBIAN_MIRROR"
-    raise NodeError(f"this machine has no {_NEEDED}, and cannot download it: {'; '.join(causes)}", hint)
+    hint = "install it (https://restic.net), or set RPIOMEGA_RESTIC or RPIOMEGA_DEBIAN_MIRROR"
+    raise NodeError(f"this machine has no {_REQUIREMENT}, and cannot download it: {'; '.join(causes)}", hint)
 
 
-def _fits(program: str) -> bool:
+def _is_recent(program: str) -> bool:
     try:
-        done = subprocess.run([program, "version"], capture_output=True, text=True, check=False, timeout=60)
+        process = subprocess.run([program, "version"], capture_output=True, text=True, check=False, timeout=60)
     except (OSError, subprocess.TimeoutExpired):
         return False
-    found = re.search(r"restic (\d+)\.(\d+)\.(\d+)", done.stdout)
-    return found is not None and tuple(map(int, found.groups())) >= OLDEST
+    match = re.search(r"restic (\d+)\.(\d+)\.(\d+)", process.stdout)
+    return match is not None and tuple(map(int, match.groups())) >= OLDEST
 
 
 def _from_vendor(folder: Path) -> str:
@@ -79,19 +79,19 @@ def _from_vendor(folder: Path) -> str:
     return restic_release.download(url, sha256, NEWEST_TESTED, str(folder))
 
 
-def _from_debian(box: Path) -> str:
-    """Unpack Debian's package without root, by an apt that has folders of its own; apt checks Debian's signature."""
+def _from_debian(scratch: Path) -> str:
+    """Unpack Debian's package without root, using apt with private state folders. apt verifies Debian's signature."""
     for folder in ("lists/partial", "cache/archives/partial", "etc"):
-        (box / folder).mkdir(parents=True)
-    (box / "status").touch()
+        (scratch / folder).mkdir(parents=True)
+    (scratch / "status").touch()
     keyring = "/usr/share/keyrings/debian-archive-keyring.gpg"
-    (box / "sources.list").write_text(f"deb [signed-by={keyring}] {debian_mirror()} {DEBIAN_RELEASE} main\n")
+    (scratch / "sources.list").write_text(f"deb [signed-by={keyring}] {debian_mirror()} {DEBIAN_RELEASE} main\n")
     options = {
-        "Dir::Etc::SourceList": box / "sources.list",
+        "Dir::Etc::SourceList": scratch / "sources.list",
         "Dir::Etc::SourceParts": "/dev/null",
-        "Dir::State::Lists": box / "lists",
-        "Dir::State::Status": box / "status",
-        "Dir::Cache": box / "cache",
+        "Dir::State::Lists": scratch / "lists",
+        "Dir::State::Status": scratch / "status",
+        "Dir::Cache": scratch / "cache",
         "APT::Sandbox::User": "root",
         "APT::Update::Error-Mode": "any",
         "Acquire::Languages": "none",
@@ -100,10 +100,10 @@ def _from_debian(box: Path) -> str:
     }
     command = ["apt-get", *(part for key, value in options.items() for part in ("-o", f"{key}={value}"))]
     for step in (["update"], ["download", "restic"]):
-        done = subprocess.run([*command, *step], cwd=box, capture_output=True, check=False, timeout=APT_TIMEOUT)
-        if done.returncode:
-            raise Failure(f"Debian's package cannot be fetched ({last_line(done.stderr or done.stdout)})")
-    subprocess.run(["dpkg-deb", "-x", str(next(box.glob("restic_*.deb"))), str(box / "x")], check=True)
-    if not _fits(program := str(box / "x/usr/bin/restic")):
+        process = subprocess.run([*command, *step], cwd=scratch, capture_output=True, check=False, timeout=APT_TIMEOUT)
+        if process.returncode:
+            raise Failure(f"cannot download Debian's package ({last_line(process.stderr or process.stdout)})")
+    subprocess.run(["dpkg-deb", "-x", str(next(scratch.glob("restic_*.deb"))), str(scratch / "x")], check=True)
+    if not _is_recent(program := str(scratch / "x/usr/bin/restic")):
         raise Failure("Debian's package does not run here")
     return program

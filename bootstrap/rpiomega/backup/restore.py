@@ -1,4 +1,4 @@
-"""Restore on one node. The restore is a detached call: it continues if this command or its connection ends."""
+"""Restores data on one node. The call is detached: it continues if this command or its connection ends."""
 
 from __future__ import annotations
 
@@ -20,23 +20,23 @@ START_TIMEOUT = 300  # seconds until a service runs again
 CLUSTER_PARTS = ("consul", "swarm", "new_swarm")
 
 
-class NotSaved(NodeError):
-    """No backup has what is to be restored."""
+class BackupNotFound(NodeError):
+    """No backup contains the requested data."""
 
 
 @dataclass(frozen=True)
 class RestoreRequest:
-    """A restore. All fields but `what` are the arguments of the Salt function, under the same names.
+    """A restore. All fields but `scope` are the arguments of the Salt function, under the same names.
 
-    :param what: ``file``, ``volume`` or ``node`` (functions of `backup_restore`), or one of CLUSTER_PARTS
+    :param scope: ``file``, ``volume`` or ``node`` (functions of `backup_restore`), or one of CLUSTER_PARTS
     :param path: of the file
     :param name: of the volume
-    :param to: a folder for the file, instead of its place
+    :param to: restore the file into this folder instead of its original location
     :param at: use the newest snapshot up to this time, in seconds since 1970; 0: the newest
-    :param only: the parts of a node that failed before; empty: all
+    :param only: the folders and volumes of a node that failed in an earlier restore; empty: all
     """
 
-    what: str
+    scope: str
     path: str = ""
     name: str = ""
     to: str = ""
@@ -47,12 +47,12 @@ class RestoreRequest:
 
 
 def remaining(restored: dict[str, Any], at: float = 0.0) -> RestoreRequest | None:
-    """Return what a new card still lacks: all, what failed in the restore before, or nothing.
+    """Return the request for the data that a new card still lacks; None if the card is complete.
 
-    What that restore brought back is in use since, so it is newer than its backup.
+    Data from an earlier restore may have been in use since, so only the items that failed are restored again.
 
-    :param restored: what the card's state.json says of that restore, {} if there was none
-    :param at: for the first restore, the newest backup up to then, in seconds since 1970; 0: the newest
+    :param restored: the record of the earlier restore in the card's state.json; empty if there was none
+    :param at: for a first restore: the newest backup up to this time, in seconds since 1970; 0: the newest
     """
     if not restored.get("run"):
         return RestoreRequest("node", at=at)
@@ -60,128 +60,129 @@ def remaining(restored: dict[str, Any], at: float = 0.0) -> RestoreRequest | Non
     return RestoreRequest("node", at=restored["time"], only=failed) if failed else None
 
 
-def split(text: str) -> tuple[str, str]:
-    """Return (node, path) of ``NODE:PATH``. Raise ValueError with what is wrong."""
+def parse_location(text: str) -> tuple[str, str]:
+    """Return (node, path) of ``NODE:PATH``. Raise ValueError."""
     node, colon, path = text.partition(":")
     if colon and not path.strip("/"):
-        raise ValueError(f"{text}: all of a node is not restored as one path: name a folder below it")
+        raise ValueError(f"{text}: cannot restore the root folder: name a folder below it")
     if not colon or not node or not path.startswith("/"):
-        raise ValueError(f"{text} is no NODE:PATH: write it as rpiomega-2:/home/pi/notes.txt")
+        raise ValueError(f"{text} is not in the form NODE:PATH, such as rpiomega-2:/home/pi/notes.txt")
     return node, path
 
 
-def moment(text: str, now: float | None = None) -> float:
-    """Return a time as seconds since 1970, in this workstation's time zone unless it names one. A day means its end.
+def parse_time(text: str, now: float | None = None) -> float:
+    """Return a typed time as seconds since 1970. The default time zone is the local zone; a date means its end.
 
-    Raise ValueError with what is wrong.
+    :raises ValueError: the text is not a time, or is in the future
     """
     now = now or time.time()
     try:
         seconds = rfc3339.typed(text, now)
     except ValueError:
-        raise ValueError(f"{printable(text)} is no time: write 2026-11-28 or '2026-11-28 14:30'") from None
+        raise ValueError(f"{printable(text)} is not a time: write 2026-11-28 or '2026-11-28 14:30'") from None
     if seconds > now:
         raise ValueError(f"{text} is in the future")
     return seconds
 
 
 def run(session: Session, row: Row, request: RestoreRequest) -> dict[str, Any]:
-    """Restore, or with `dry_run` ask what would be done; return the result of the formula's `backup_restore`.
+    """Run or preview a restore, restart the services that it stopped, and return the report of `backup_restore`.
 
-    :raises BadInput: what the user typed is wrong
-    :raises NodeError: it failed; SshError, Stopped
+    :raises BadInput: an argument is invalid
+    :raises NodeError: the restore failed
     """
     result = call(session.node(row.name, row), request)
     for service in dict.fromkeys(result.get("stopped") or ()):
         row.start("start services")
-        if cause := _start(session, row, service):
+        if cause := _restart_service(session, row, service):
             hint = f"on a manager: docker service ps --no-trunc {service}; docker service update --force {service}"
-            left = {"name": f"service {service}", "why": f"it does not run again: {cause}", "hint": hint}
-            result.setdefault("left", []).append({**left, "failed": True})
+            failure = {"name": f"service {service}", "why": f"it did not restart: {cause}", "hint": hint}
+            result.setdefault("left", []).append({**failure, "failed": True})
         else:
             result["actions"].append(f"start service {service} again")
     return result
 
 
-def _start(session: Session, row: Row, service: str) -> str:
-    """Have a manager replace the tasks of a service, and wait until they run; return why they do not, else ""."""
+def _restart_service(session: Session, row: Row, service: str) -> str:
+    """Replace the tasks of a service and wait until they run. Return the cause of a failure; empty on success."""
     update = shell("timeout", str(START_TIMEOUT), "docker", "service", "update", "--force", "--quiet", "--", service)
     cause = "the site has no manager"
     for manager in session.site.managers:
         try:
             remote = reach.connected(session.pool, session.site, manager.name, 10, row.log)
-            done = remote.run(remote.as_root(update), timeout=START_TIMEOUT + 30)
+            process = remote.run(remote.as_root(update), timeout=START_TIMEOUT + 30)
         except NodeError as error:
             cause = f"{manager.name}: {error.cause}"
             continue
-        if done.returncode == 124:  # timeout(1)
+        if process.returncode == 124:  # timeout(1)
             return f"its tasks have not started within {START_TIMEOUT} s"
-        return last_line(done.stderr) or "the update failed" if done.returncode else ""
+        return last_line(process.stderr) or "the update failed" if process.returncode else ""
     return cause
 
 
 def call(node: Node, request: RestoreRequest) -> dict[str, Any]:
     """Call the Salt function of a restore and return its report.
 
-    :raises BadInput, NotSaved, CallError: the restore failed
+    :raises BadInput, BackupNotFound, CallError: the restore failed
     """
-    local = request.what not in CLUSTER_PARTS
-    function = f"{'backup_restore' if local else 'cluster_restore'}.{request.what}"
-    arguments = {name: value for name, value in vars(request).items() if value and name != "what"}
+    local = request.scope not in CLUSTER_PARTS
+    function = f"{'backup_restore' if local else 'cluster_restore'}.{request.scope}"
+    arguments = {name: value for name, value in vars(request).items() if value and name != "scope"}
     try:
         return dict(node.call(function, arguments, local=local, detach=True, cleanup="backup_restore.finish"))
     except CallError as error:
         if error.kind == "bad_request":
             raise BadInput(error.message, error.hint) from None
         if error.kind == "not_found":
-            raise NotSaved(error.message, error.hint) from None
+            raise BackupNotFound(error.message, error.hint) from None
         raise
 
 
 def refusal(request: RestoreRequest, preview: dict[str, Any]) -> NodeError | None:
-    """Return why a restore that was previewed would not be done, None if it would."""
+    """Return the error with which a previewed restore would be refused, or None."""
     if preview.get("in_use") and not request.force:
         users = ", ".join(preview["in_use"])
         return NodeError(f"volume {request.name}: used by {users}", printable(local(preview["hint"])))
     return None
 
 
-def lines(node: str, result: dict[str, Any]) -> list[str]:
-    """Return what a restore does or did, a line for each step."""
-    when = time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(result["time"]))
-    head = f"{node}: {result['what']}: snapshot {result['snapshot'][:8]} of {when}"
-    many = f"{count(result['files'], 'file')}, {size(result['bytes'])}"
-    done = [printable(f"{head}, {many}"), *(f"  {printable(local(action))}" for action in result["actions"])]
-    for one in result.get("left") or ():
-        done.append(printable(f"  not restored: {one['name']}: {one['why']}"))
-        done += [printable(f"    next: {one['hint']}")] * bool(one["hint"])
-    return done
+def describe(node: str, result: dict[str, Any]) -> list[str]:
+    """Return the report of a restore as lines: a heading, the actions, and the items that were not restored."""
+    created = time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(result["time"]))
+    amount = f"{count(result['files'], 'file')}, {size(result['bytes'])}"
+    lines = [f"{node}: {result['what']}: snapshot {result['snapshot'][:8]} of {created}, {amount}"]
+    lines += [f"  {local(action)}" for action in result["actions"]]
+    for item in result.get("left") or ():
+        lines.append(f"  not restored: {item['name']}: {item['why']}")
+        if item["hint"]:
+            lines.append(f"    next: {item['hint']}")
+    return [printable(line) for line in lines]
 
 
 def failures(result: dict[str, Any]) -> list[str]:
-    """Return the names of the files, folders and volumes that the restore of a node could not restore."""
-    return [one["name"] for one in result.get("left") or () if one["failed"]]
+    """Return the names of the files, folders and volumes that failed in the restore of a node."""
+    return [item["name"] for item in result.get("left") or () if item["failed"]]
 
 
-def node_of(volume: str, states: dict[str, dict[str, Any]]) -> str:
-    """Return the node that saves a volume, from the nodes' state.json. Raise ValueError with why not one.
+def find_volume_node(volume: str, states: dict[str, dict[str, Any]]) -> str:
+    """Return the node whose last backup contains a volume, or else the node that backed the volume up earlier.
 
-    That is the node whose last run saved it. If none did, because the run broke off or the volume was lost, it is the
-    node that saved it at any time.
+    :param states: the content of each node's state.json
+    :raises ValueError: no node or several nodes qualify
     """
-    group = f"volume:{volume}"
-    last = {name: (state.get("last") or {}).get("groups") or [] for name, state in states.items()}
-    having = [
-        name
-        for name, groups in last.items()
-        if any(one["name"] == group or volume in (one.get("volumes") or ()) for one in groups)
-    ]
-    having = having or [name for name, state in states.items() if group in (state.get("files") or {})]
-    if len(having) == 1:
-        return having[0]
-    if having:
-        raise ValueError(f"volume {volume} is saved on {', '.join(having)}: say which with --node")
+    group_name = f"volume:{volume}"
+
+    def in_last_backup(state: dict[str, Any]) -> bool:
+        groups = (state.get("last") or {}).get("groups") or []
+        return any(group["name"] == group_name or volume in (group.get("volumes") or ()) for group in groups)
+
+    nodes = [name for name, state in states.items() if in_last_backup(state)]
+    nodes = nodes or [name for name, state in states.items() if group_name in (state.get("files") or {})]
+    if len(nodes) == 1:
+        return nodes[0]
+    if nodes:
+        raise ValueError(f"volume {volume} is backed up on {', '.join(nodes)}: choose a node with --node")
     raise ValueError(
-        f"no node's last backup has volume {volume}: `rpiomega backup list --volume {volume}` shows older "
-        "snapshots; give their --node"
+        f"no node's last backup contains volume {volume}: find an older snapshot with "
+        f"`rpiomega backup list --volume {volume}`, and add --node"
     )

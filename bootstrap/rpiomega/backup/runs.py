@@ -1,7 +1,6 @@
-"""A backup or a drill on one node: start its unit, follow it to its end, read its result.
+"""Runs a backup or a drill on one node.
 
-The run belongs to the node's systemd. A connection that is lost ends nothing: it is opened again, and a second
-command follows the same run.
+The job is a systemd unit on the node, so it survives a lost connection, and a second command attaches to it.
 """
 
 from __future__ import annotations
@@ -17,33 +16,32 @@ from rpiomega.remote.report import printable
 from rpiomega.remote.session import Session
 
 
-def run(session: Session, row: Row, what: str, results: dict[str, dict[str, Any]]) -> None:
-    """Start a backup or a drill on a node, or attach to the one that runs, and follow it to its end.
+def run(session: Session, row: Row, job: str, results: dict[str, dict[str, Any]]) -> None:
+    """Start a job on a row's node, or attach to the running job, and wait until it ends.
 
-    :param what: ``backup`` or ``drill``
-    :param results: gets the run's result (see state.json) under the node's name, also that of a run that failed
-    :raises NodeError: it failed or ended without a result; SshError, Stopped
+    :param job: ``backup`` or ``drill``
+    :param results: receives the job's result (as in state.json) under the node's name, even if the job failed
+    :raises NodeError: the job failed, or ended without a result
     """
     node = session.node(row.name, row)
-    started = node.step(BackupStart(what))
+    started = node.step(BackupStart(job))
     if started.attached:
-        row.notes.append(f"a {what} was running already: this is its result")
-    ended = node.follow(BackupFollow(what, started.before))
-    if ended.result is not None:
-        results[row.name] = ended.result
-    judge(row.name, what, ended)
+        row.notes.append(f"a {job} was already running: this is its result")
+    outcome = node.follow(BackupFollow(job, started.before))
+    if outcome.result is not None:
+        results[row.name] = outcome.result
+    _check_outcome(row.name, job, outcome)
 
 
-def judge(name: str, what: str, ended: BackupFollowResult) -> None:
-    """Raise NodeError if a run that was followed did not end well."""
-    result, unit = ended.result, f"{UNITS[what]}.service"
-    look = f"on {name}: sudo journalctl -u {unit} -n 50"
+def _check_outcome(name: str, job: str, outcome: BackupFollowResult) -> None:
+    result, unit = outcome.result, f"{UNITS[job]}.service"
+    journal_hint = f"on {name}: sudo journalctl -u {unit} -n 50"
     if result is None:
-        how = ended.unit.get("result") or "unknown"
-        if how == "success" and not ended.journal:
-            raise NodeError("the board was restarted before the end", "run the same command again", what)
-        said = ended.journal or "its journal is empty"
-        raise NodeError(printable(f"{unit} ended ({how}) without a result: {said}"), look, what)
+        unit_result = outcome.unit.get("result") or "unknown"
+        if unit_result == "success" and not outcome.journal:
+            raise NodeError(f"the node rebooted during the {job}", "run the same command again", job)
+        cause = f"{unit} ended ({unit_result}) without a result: {outcome.journal or 'its journal is empty'}"
+        raise NodeError(printable(cause), journal_hint, job)
     if not result.get("ok"):
-        hint = drill_hint(name, result) if what == "drill" else backup_hint(result) or look
-        raise NodeError(printable(failure_cause(result)), printable(hint), what)
+        hint = drill_hint(name, result) if job == "drill" else backup_hint(result) or journal_hint
+        raise NodeError(printable(failure_cause(result)), printable(hint), job)

@@ -11,9 +11,9 @@ import click
 
 from rpiomega.actions import backup as backups
 from rpiomega.actions import kit as kits
+from rpiomega.actions import master_archive
 from rpiomega.backup import render
-from rpiomega.backup.account import Account, from_file
-from rpiomega.backup.init import Init, Options
+from rpiomega.backup.account import read_key_file
 from rpiomega.backup.sizes import stored_sizes
 from rpiomega.commands import options
 from rpiomega.errors import BadInput, ChecksFailed, on_interrupt
@@ -25,7 +25,7 @@ QUERY_WAIT = 5.0  # seconds to wait for SSH: a dead node must not delay the resu
 
 @click.group()
 def backup() -> None:
-    """Back up to Backblaze B2, and inspect and test the backups."""
+    """Back up the nodes and the master, and test the backups."""
 
 
 @backup.command()
@@ -63,9 +63,9 @@ def _run(session: Session, nodes: tuple[str, ...], job: str) -> None:
         options.print_json({"results": results, "errors": errors})
     else:
         for name, result in results.items():
-            session.say(f"{name}: {render.ended(job, result)}")
+            session.say(f"{name}: {render.summary(job, result)}")
             if job == "backup":
-                session.say(*(f"  {line}" for line in render.lines(result, failed=False)))
+                session.say(*(f"  {line}" for line in render.group_lines(result, include_failed=False)))
         session.say(*report.notes(bulk))
     bulk.check()
 
@@ -84,9 +84,9 @@ def status(session: Session, nodes: tuple[str, ...]) -> None:
     facts, findings = backups.status(session, names)
     sizes = stored_sizes(names, facts, session.site)
     if session.as_json:
-        click.echo(render.as_json(names, facts, findings, sizes))
+        click.echo(render.status_json(names, facts, findings, sizes))
     else:
-        render.status(session.console, names, facts, findings, sizes)
+        render.print_status(session.console, names, facts, findings, sizes)
     if any(finding.severity == "error" for finding in findings):
         raise ChecksFailed
 
@@ -108,7 +108,7 @@ def list_(session: Session, nodes: tuple[str, ...], named: tuple[str, ...], volu
     if session.as_json:
         options.print_json(snapshots)
     else:
-        render.snapshots(session.console, snapshots)
+        render.print_snapshots(session.console, snapshots)
     if bulk.errors:
         session.warn(
             f"not listed: the snapshots of {', '.join(bulk.errors)}. Each node lists its own repository; "
@@ -134,12 +134,8 @@ def init(session: Session, admin_key_file: Path | None, rotate: bool, change_buc
     The command is idempotent. Run it again after an interruption, and after adding a node to the site file.
     """
     session.require_backups()
-    admin_key = from_file(admin_key_file) if admin_key_file else _prompt_admin_key()
-    account = Account(*admin_key, endpoint=session.site.b2.endpoint)
-    request = Options(session.dry_run, rotate, change_bucket)
-    run = Init(session.site, account, session.master().remote, request, session.say)
-    changed = run.run()
-    session.say(*(f"note: {note}" for note in run.notes))
+    admin_key = read_key_file(admin_key_file) if admin_key_file else _prompt_admin_key()
+    changed = backups.init(session, admin_key, rotate, change_bucket)
     if not changed:
         session.say("the bucket, its keys and the master's files match the site file: nothing to do")
     elif not session.dry_run:
@@ -184,6 +180,27 @@ def kit(session: Session, out: Path | None, overwrite: bool, check: dict[str, An
         test = f"rpiomega backup kit --check {page}{session.site_option}"
         session.say(f"{page} and {qr_code}: print them, then test them: {test}")
         session.say("then delete the files from this machine")
+
+
+@backup.command()
+@click.argument("file", type=click.Path(path_type=Path, dir_okay=False))
+@options.connection()
+@options.passphrase_file
+@click.option("--check", is_flag=True, help="Only test that FILE is intact and that the passphrase opens it.")
+@options.pass_session
+def master(session: Session, file: Path, passphrase_file: Path | None, check: bool) -> None:
+    """Save the master's secrets, keys and site file to an encrypted archive. Needs no bucket.
+
+    FILE also contains your Salt settings and compose files, but no volumes. Keep it and its passphrase away from the
+    boards. `rpiomega replace` and `rpiomega restore cluster` take it with --from; `age -d FILE | tar t` lists it.
+
+    An existing FILE is replaced only if it is an archive of the same master, with the same passphrase.
+    """
+    if check:
+        archive = master_archive.check(file, passphrase_file)
+    else:
+        archive = master_archive.save(session, file, passphrase_file)
+    session.say(f"{file}: {archive.describe()}; verified")
 
 
 @backup.command()

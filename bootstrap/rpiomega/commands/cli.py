@@ -38,7 +38,7 @@ SECTIONS = {
         "maintenance": "Drain a node for maintenance, or return it to service.",
         "rebalance": "Spread the tasks of services evenly over the nodes.",
         "volume": "Move Docker volumes between nodes.",
-        "backup": "Back up to Backblaze B2, and inspect and test the backups.",
+        "backup": "Back up the nodes and the master, and test the backups.",
         "restore": "Restore files, volumes, a node or the cluster from backups.",
     },
     "Manage nodes": {
@@ -47,8 +47,6 @@ SECTIONS = {
         "move-master": "Move the Salt master to another node.",
         "reset": "Remove rpiomega from a node or from the whole cluster.",
         "shutdown": "Power off the cluster or some of its nodes.",
-        "save-master": "Save the master's secrets and keys to an encrypted file.",
-        "restore-master": "Restore the master's secrets and keys from a saved file.",
     },
     "Try it without a board": {
         "lab": "Run virtual Pis on this machine.",
@@ -56,8 +54,6 @@ SECTIONS = {
 }
 LOCATIONS = {
     "lab": "rpiomega_lab.command:lab",
-    "save-master": "rpiomega.commands.saved_master:save_master",
-    "restore-master": "rpiomega.commands.saved_master:restore_saved",
 }
 
 

@@ -15,7 +15,6 @@ import functools
 import json
 import resource
 import signal
-import sys
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any, TypeVar
@@ -65,6 +64,9 @@ site = _session_option(
 dry_run = _session_option("--dry-run", is_flag=True, help="Show what would change; change nothing.")
 yes = _session_option("--yes", is_flag=True, help="Do not ask for confirmation.")
 as_json = _session_option("--json", "as_json", is_flag=True, help="Print JSON on standard output.")
+passphrase_file = click.option(
+    "--passphrase-file", type=EXISTING_FILE, help="A file with the master archive's passphrase; default: prompt."
+)
 nodes = click.argument("nodes", nargs=-1, metavar="[NODE]...")
 
 
@@ -111,7 +113,7 @@ class Moment(click.ParamType):  # type: ignore[type-arg]  # older releases of cl
         if isinstance(value, float):
             return value
         try:
-            return restore.moment(value)
+            return restore.parse_time(value)
         except ValueError as error:
             self.fail(str(error), param, ctx)
 
@@ -121,13 +123,30 @@ class Kit(click.ParamType):  # type: ignore[type-arg]  # as above
 
     name = "file|-"
 
-    def convert(self, value: str, param: click.Parameter | None, ctx: click.Context | None) -> dict[str, Any]:
-        """Return the fields of the kit."""
-        from rpiomega.backup import kit
+    def convert(self, value: str, param: click.Parameter | None, ctx: click.Context | None) -> object:
+        """Read and parse the file."""
+        from rpiomega.backup.archive.encrypted import MAX_FILE_SIZE
 
         try:
-            return kit.read(sys.stdin.read() if value == "-" else Path(value).read_text(errors="replace"))
+            with click.open_file(value, "rb") as stream:
+                return self.parse(value, stream.read(MAX_FILE_SIZE))
         except OSError as error:
             self.fail(f"{value}: {error.strerror}", param, ctx)
         except Failure as error:
             self.fail(f"{value}: {error.cause}; {error.hint}", param, ctx)
+
+    def parse(self, name: str, data: bytes) -> object:
+        """Return the fields of the kit."""
+        from rpiomega.backup import kit
+
+        return kit.parse(data.decode(errors="replace"))
+
+
+class KitOrArchive(Kit):
+    """A recovery kit or a master archive, told apart by the content."""
+
+    def parse(self, name: str, data: bytes) -> object:
+        """Return the fields of a kit, or an EncryptedArchive."""
+        from rpiomega.backup.archive.encrypted import AGE_HEADER, EncryptedArchive
+
+        return EncryptedArchive(name, data) if data.startswith(AGE_HEADER) else super().parse(name, data)

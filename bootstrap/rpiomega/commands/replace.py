@@ -18,9 +18,8 @@ from rpiomega.remote.session import Session
 @options.dry_run
 @options.yes
 @click.option("--host", default="", metavar="ADDRESS", help="The new board's current address, if not that of NODE.")
-@click.option("--saved", type=options.EXISTING_FILE, help="For the master: the file from `rpiomega save-master`.")
-@click.option("--passphrase-file", type=options.EXISTING_FILE, help="The passphrase of --saved; default: prompt.")
-@click.option("--kit", type=options.Kit(), help="For the master: the recovery kit, instead of --saved.")
+@click.option("--from", "source", type=options.KitOrArchive(), help="For the master: its archive or the recovery kit.")
+@options.passphrase_file
 @click.option("--new-swarm", is_flag=True, help="For the master, if it was the only manager: create a new swarm.")
 @options.pass_session
 def replace(session: Session, **request: Any) -> None:
@@ -29,7 +28,5 @@ def replace(session: Session, **request: Any) -> None:
     The board gets the name, address, roles and labels of NODE, and its data from the backups. Switch the old board off
     and the new board on; leave the site file unchanged. Run the command again to resume after an interruption.
     """
-    if request["saved"] and request["kit"]:
-        raise click.UsageError("--saved cannot be combined with --kit")
     if replace_node(session, ReplaceRequest(**request)):
         session.say(f"{request['name']} is replaced; next: rpiomega status{session.site_option}")

@@ -8,11 +8,10 @@ from typing import Any
 import click
 
 from rpiomega.actions import restore as action
-from rpiomega.actions.restore_cluster import restore_cluster
+from rpiomega.actions.restore_cluster import ClusterRestoreRequest, restore_cluster
 from rpiomega.backup import restore as restores
 from rpiomega.backup.restore import RestoreRequest
 from rpiomega.commands import options
-from rpiomega.commands.restore_master import restore_master
 from rpiomega.errors import ChecksFailed, NodesFailed
 from rpiomega.remote import report
 from rpiomega.remote.session import Session
@@ -25,9 +24,6 @@ _at = click.option(
 @click.group()
 def restore() -> None:
     """Restore files, volumes, a node or the cluster from backups."""
-
-
-restore.add_command(restore_master)
 
 
 @restore.command()
@@ -46,7 +42,7 @@ def file(session: Session, source: str, at: float, to: str, force: bool) -> None
     A current file that differs is kept as NAME.before-restore-DATE.
     """
     try:
-        node, path = restores.split(source)
+        node, path = restores.parse_location(source)
     except ValueError as error:
         raise click.UsageError(str(error)) from None
     if to and not to.startswith("/"):
@@ -110,7 +106,7 @@ def _restore(session: Session, node: str, request: RestoreRequest) -> None:
     if session.as_json:
         options.print_json({"node": node, "result": result, "error": None})
     else:
-        session.say(*restores.lines(node, result))
+        session.say(*restores.describe(node, result))
         if request.dry_run and (refusal := restores.refusal(request, result)):
             session.warn(f"{node}: without --dry-run this is refused: {refusal.cause}", f"  next: {refusal.hint}")
     if restores.failures(result):
@@ -118,7 +114,10 @@ def _restore(session: Session, node: str, request: RestoreRequest) -> None:
 
 
 @restore.command()
-@click.option("--kit", type=options.Kit(), required=True, help="The recovery kit (`-`: standard input).")
+@click.option(
+    "--from", "source", type=options.KitOrArchive(), required=True, help="The recovery kit, or the master archive."
+)
+@options.passphrase_file
 @options.connection()
 @options.dry_run
 @_at
@@ -126,21 +125,25 @@ def _restore(session: Session, node: str, request: RestoreRequest) -> None:
 @click.option("--force", is_flag=True, help="Also replace files on the master that differ; a copy is kept.")
 @click.option("--skip-failed", is_flag=True, help="Continue even if a volume or folder cannot be restored.")
 @options.pass_session
-def cluster(session: Session, kit: dict[str, Any], at: float, new_swarm: bool, force: bool, skip_failed: bool) -> None:
+def cluster(session: Session, **request: Any) -> None:
     """Restore the whole cluster on blank boards, after all nodes were lost.
 
-    You need only the recovery kit: a missing site file and the files that it names are restored, and restic is
-    downloaded. The blank boards must have the addresses of the lost nodes, or those that the site file gives as `host`.
-    Run the command again to resume after an interruption. Exits with 1 if data is lost or a service is down.
+    You need only the recovery kit or the master archive; a missing site file is restored from it. Data comes from the
+    backups. A site without backups gets its secrets, keys and compose files, a new swarm, and no data.
+
+    The blank boards must have the addresses of the lost nodes, or those that the site file gives as `host`. Run the
+    command again to resume after an interruption. Exits with 1 if data is lost or a service is down.
     """
     started = time.monotonic()
-    problems = restore_cluster(session, kit, at=at, new_swarm=new_swarm, force=force, skip_failed=skip_failed)
+    problems = restore_cluster(session, ClusterRestoreRequest(**request))
     if session.dry_run:
         return
     site, option = session.site, session.site_option
     session.say(*(f"lost: {line}" for line in problems))
+    outcome = "restored" if site.backup.bucket else "set up WITHOUT their data"
     nodes = report.count(len(site.nodes), "node")
-    session.say(f"cluster {site.cluster}: {nodes} restored in {time.monotonic() - started:.0f} s")
-    session.say(f"next: rpiomega status{option}; rpiomega backup now{option}")
+    session.say(f"cluster {site.cluster}: {nodes} {outcome} in {time.monotonic() - started:.0f} s")
+    backup = "backup now" if site.backup.bucket else "backup master FILE"
+    session.say(f"next: rpiomega status{option}; rpiomega {backup}{option}")
     if problems:
         raise ChecksFailed

@@ -1,4 +1,4 @@
-"""Whether the master has changed since `rpiomega save-master` last read it: a digest of then, kept on the master."""
+"""Detects a stale master archive, by the digest that `rpiomega backup master` records on the master."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ if TYPE_CHECKING:
     from rpiomega.node.board import Board
 
 MARK = "/var/lib/rpiomega/saved-master.json"
-# What a new master needs. Certificates of nodes are not among it, because the states renew them.
+# The secrets that a new master needs. Node certificates are excluded, because the states renew them.
 SECRETS = (
     "/etc/rpiomega/secrets/consul/*",
     "/etc/rpiomega/secrets/consul/nodes/*/token",

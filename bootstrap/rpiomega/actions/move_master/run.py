@@ -1,25 +1,28 @@
-"""Moves the master, step by step.
+"""The phases of `rpiomega move-master`.
 
-During a move no Salt master starts at boot, on either node: a drop-in (HELD) requires a file in /run, which this run
-creates and a reboot removes. So at most one of the two masters runs, whatever fails, and the same command resumes the
-move.
+At most one of the two masters runs, whatever fails. During a move neither starts at boot: a systemd drop-in (HELD)
+requires a file in /run, which this action creates and a reboot removes. The new master records the stage of the move
+(TAKEOVER), so the same command resumes it from any workstation.
 """
 
 from __future__ import annotations
 
+import contextlib
 import json
-import time
 from dataclasses import dataclass, field
 from pathlib import Path
 
+from omega.core.errors import Failure
+from omega.core.service_data import within
 from rpiomega.actions.apply import apply
-from rpiomega.actions.move_master import plan
-from rpiomega.actions.move_master.plan import Plan
-from rpiomega.backup import master as backups
-from rpiomega.backup.saved import master as saved
-from rpiomega.errors import NodeError, Stopped, last_line
+from rpiomega.actions.move_master.lock import move_lock
+from rpiomega.actions.move_master.plan import MovePlan, check_site_change, plan_move
+from rpiomega.backup.archive import content, live
+from rpiomega.backup.archive.content import MINION_KEYS, SECRETS, SITE_FILE
+from rpiomega.errors import BadInput, NodeError, Refused, Stopped, last_line
 from rpiomega.node import mark
-from rpiomega.node.steps.master_restore import MasterFile, MasterRestore
+from rpiomega.node.steps.formula import STACKS
+from rpiomega.node.steps.master_restore import MasterRestore
 from rpiomega.node.steps.master_retire import MasterRetire
 from rpiomega.node.steps.master_saved import MasterSaved
 from rpiomega.node.steps.membership import HELD, KEPT, TAKEOVER, Membership
@@ -29,241 +32,277 @@ from rpiomega.provision.keys import silent
 from rpiomega.remote import report
 from rpiomega.remote.bulk import Row
 from rpiomega.remote.node import Node
+from rpiomega.remote.phases import Phase, run_phases
 from rpiomega.remote.session import Session
 from rpiomega.remote.ssh import Remote, shell
 from rpiomega.site import Site
 
-ALLOWED = "/run/rpiomega-master"
-_TEXT = f"# rpiomega move-master was cut short: run it again.\\n[Unit]\\nConditionPathExists={ALLOWED}\\n"
-# HELD is not written again: `_switch` copies the files that are newer than it.
-_HOLD = (
-    f"{{ grep -qs {ALLOWED} {HELD} || (umask 022; mkdir -p {Path(HELD).parent}; printf '{_TEXT}' > {HELD}); }} "
-    "&& systemctl daemon-reload"
+START_ALLOWED = "/run/rpiomega-master"
+_DROP_IN = f"# rpiomega move-master was interrupted: run it again.\\n[Unit]\\nConditionPathExists={START_ALLOWED}\\n"
+# An existing drop-in is not rewritten: `_switch` copies the files that are newer than it.
+_WRITE_DROP_IN = (
+    f"{{ grep -qs {START_ALLOWED} {HELD} || (umask 022; mkdir -p {Path(HELD).parent}; printf '{_DROP_IN}' > {HELD}); }}"
+    " && systemctl daemon-reload"
 )
-# The master keeps running, does not start at boot, and is no longer marked as one that is being set up.
-STAY = f"touch {ALLOWED} && {_HOLD} && rm -f {TAKEOVER} && systemctl start salt-master"
-# Stops the master and keeps it from starting. `systemctl stop` also fails if the unit does not exist yet.
-STOP = (
-    f"rm -f {ALLOWED} && {_HOLD} && {{ systemctl stop salt-master 2>/dev/null; "
+# The master runs until the next boot, and is no longer marked as being set up.
+RUN_UNTIL_BOOT = f"touch {START_ALLOWED} && {_WRITE_DROP_IN} && rm -f {TAKEOVER} && systemctl start salt-master"
+# The master stops and cannot start. `systemctl stop` also fails if the unit does not exist yet.
+DISABLE = (
+    f"rm -f {START_ALLOWED} && {_WRITE_DROP_IN} && {{ systemctl stop salt-master 2>/dev/null; "
     "! systemctl is-active --quiet salt-master || { echo 'salt-master does not stop' >&2; false; }; }"
 )
-# Makes it a normal master again: it runs, and starts at boot.
-FREE = f"rm -f {HELD} && systemctl daemon-reload && systemctl start salt-master"
-UPGRADES = "f=/run/rpiomega/upgrade/lock; [ ! -e $f ] || flock --nonblock --shared $f true"  # omega.upgrade
-# What belongs to the node itself, master or not, and is not copied.
-OWN = ("/etc/salt/pki/minion", "/etc/salt/minion.d", f"{backups.SECRETS}/swarm", backups.SITE)
-KEYS = "/etc/salt/pki/master/minions"
-# What a master has collected besides its secrets, keys and settings; paths are relative to /.
-GATHERED = (
-    "srv/rpiomega/files",
+# The master runs, and starts at boot.
+ENABLE = f"rm -f {HELD} && systemctl daemon-reload && systemctl start salt-master"
+NO_UPGRADE_RUNNING = "f=/run/rpiomega/upgrade/lock; [ ! -e $f ] || flock --nonblock --shared $f true"  # omega.upgrade
+
+# The files of the archive that are not copied: the node has its own, and the bootstrap writes the new site file.
+NOT_COPIED = ("/etc/salt/pki/minion", "/etc/salt/minion.d", f"{SECRETS}/swarm", SITE_FILE)
+# Copied in addition to the archive, without a size limit. Relative to /.
+DATA_PATHS = (
+    STACKS.lstrip("/"),
     "var/lib/rpiomega/consul-snapshots",
     "var/lib/rpiomega/upgrade",
     "var/log/rpiomega/upgrade.log",
 )
-ALIVE = """
+# Arguments: address, ports. Prints a line for each port that accepts a connection.
+PROBE_PORTS = """
 import socket, sys
 for port in sys.argv[2:]:
     try:
         socket.create_connection((sys.argv[1], int(port)), 3).close()
-        print("alive")
+        print(port)
     except OSError:
         pass
 """
 
 
+def move_master(session: Session, name: str) -> bool:
+    """Move the master to a node. Return False if there was nothing to do, after a dry run, or if the user declined.
+
+    :raises BadInput: the site file gives the role to another node
+    :raises Refused: ``locked``; see also `MasterMove.plan`
+    """
+    session.require_confirmable()
+    if name != session.site.master.name:
+        cause = f"{session.site_file} gives the role master to {session.site.master.name}"
+        raise BadInput(cause, f"give that role to {name} in the site file first")
+    with contextlib.ExitStack() as locks:
+        locks.enter_context(move_lock(session.node(name).remote, name, session.user))
+        move = MasterMove(session)
+        plan = move.plan()
+        if plan.old != name and plan.old in move.members:
+            # A concurrent run with another site file may have another new master.
+            locks.enter_context(move_lock(session.node(plan.old).remote, plan.old, session.user))
+        if not plan.phases:
+            session.say(f"{name} is the master, and all minions are connected to it: nothing to do")
+            return False
+        try:
+            return run_phases(session, move.phases(plan), confirm=True)
+        except (Failure, Stopped, KeyboardInterrupt) as error:
+            error.add_note(
+                f"{move.active} is the master now." if move.active else "No master is running; services continue."
+            )
+            raise
+
+
 @dataclass
-class Run:
-    """One run. The master of the session's site is the new one."""
+class MasterMove:
+    """One run of a move to the master of the session's site. `plan` sets the other fields."""
 
     session: Session
-    found: dict[str, Membership] = field(default_factory=dict)
+    members: dict[str, Membership] = field(default_factory=dict)  # of the reachable nodes
     old: str = ""
-    working: str = ""  # the node whose master answers now, "" if none does; printed after an error
+    active: str = ""  # the node whose master is running; empty if none is
 
     @property
     def site(self) -> Site:
-        """Return the site."""
+        """The site, with the new master."""
         return self.session.site
 
     @property
     def new(self) -> str:
-        """Return the name of the new master."""
+        """The name of the new master."""
         return self.site.master.name
 
-    def look(self) -> Plan:
-        """Ask all nodes what they are; return what remains to be done. Changes nothing. Raise NodeError, Stopped."""
-        self._ask()
-        found = plan.plan(self.site, self.found)
-        self.old = found.old
-        self.working = "" if "take" in found.steps or self.found[found.old].held else found.old
-        if "copy" in found.steps:
-            plan.refuse_more(self._before(), self.site)
-            if self._remote(self.old).run(Remote.as_root(UPGRADES)).returncode:
-                raise NodeError(f"an upgrade runs on the master {self.old}", "wait for its end, then run this again")
-        if "take" in found.steps:
-            self._refuse_alive()
-        return found
+    def plan(self) -> MovePlan:
+        """Query all nodes, and return the remaining work. Changes nothing.
 
-    def _ask(self) -> None:
-        def ask(row: Row) -> None:
-            remote = self.session.node(row.name, row, min(self.session.wait, 10)).remote
-            self.found[row.name] = preflight.membership(remote)
+        :raises Refused: ``upgrade_running``, ``old_master_alive``; see also `plan_move` and `check_site_change`
+        """
+        self._read_members()
+        plan = plan_move(self.site, self.members)
+        self.old = plan.old
+        self.active = "" if "take_over" in plan.phases or self.members[plan.old].held else plan.old
+        if "copy" in plan.phases:
+            check_site_change(self._old_site(), self.site)
+            if self._remote(self.old).run(Remote.as_root(NO_UPGRADE_RUNNING)).returncode:
+                raise Refused(
+                    "upgrade_running", f"an upgrade is running on the master {self.old}", "wait until it ends"
+                )
+        if "take_over" in plan.phases:
+            self._require_old_master_down()
+        return plan
 
-        bulk = self.session.run(self.site.nodes, ask, quiet=True)
-        for row in bulk.failed():
-            if row.name == self.new and row.error:
-                raise row.error
-            self.session.say(f"{row.name}: does not answer, and is left out; once it does, run the same command again")
+    def phases(self, plan: MovePlan) -> list[Phase]:
+        """Return the phases of a plan."""
+        old, new, retired = self.old, self.new, ", ".join(plan.retired) or "the old master"
+        phases = {
+            "copy": Phase(
+                f"Install a standby master on {new}, and copy secrets, keys and files from {old}", self._copy
+            ),
+            "switch": Phase(
+                f"Stop the master on {old}, copy the last changes, start the master on {new}", self._switch
+            ),
+            "take_over": Phase(f"Start the master on {new} from its copy: {old} is unreachable", self._take_over),
+            "retire": Phase(f"Disable the master's services on {retired}", lambda: self._retire(plan.retired)),
+            "reconnect": Phase(f"Connect all minions to {new}", self._reconnect),
+            "apply": Phase("Apply the states", self._apply),
+            "clean_up": Phase(f"Delete the master's keys and secrets from {retired}", self._clean_up),
+        }
+        return [*(phases[name] for name in plan.phases), Phase("Mark the move as complete", self._finish)]
 
-    def do(self, todo: Plan) -> None:
-        """Carry the steps out. Raise NodeError at the first that cannot be done, Stopped if interrupted."""
-        for number, step in enumerate(todo.steps, 1):
-            self.session.say(f"step {number} of {len(todo.steps)}: {todo.text(step, self.new)}")
-            {
-                "copy": self._copy,
-                "switch": self._switch,
-                "take": self._start,
-                "retire": lambda: self._retire(todo.retired),
-                "connect": self._connect,
-                "apply": self._apply,
-                "forget": self._forget,
-            }[step]()
-        self._root(self.new, f"rm -f {TAKEOVER}")
-
-    # -- steps ---------------------------------------------------------------------------------------------
+    # -- phases --------------------------------------------------------------------------------------------
 
     def _copy(self) -> None:
         try:
-            self._aside()
-            self._root(self.old, STAY)
-            self.working = self.old
-            self._bring()  # first: a master without the key that its own minion knows is refused
+            self._make_standby()
+            self._run_as_root(self.old, RUN_UNTIL_BOOT)
+            self.active = self.old
+            self._copy_archive()  # first: the bootstrap refuses a master without the key that its own minion knows
             self._bootstrap([self.new], standby=True)
-            self._gather()
-            self._root(self.new, self._record("copied"))
+            self._copy_data()
+            self._run_as_root(self.new, self._record_stage("copied"))
         except BaseException:
-            self._back()
+            self._roll_back()
             raise
 
     def _switch(self) -> None:
-        """Stop the old master and start the new one. After any error the old one is started again."""
+        """Stop the old master and start the new master. Roll back after any error before the takeover."""
         try:
-            self.working = ""
-            self._root(self.old, STOP)
-            self._bring()
-            self._gather(f"--newer={HELD}")  # written as the copy began
-            if self._digest(self.old) != self._digest(self.new):
-                raise NodeError(f"the secrets on {self.new} are not those of {self.old}", "run the same command again")
-            self._start()
+            self.active = ""
+            self._run_as_root(self.old, DISABLE)
+            self._copy_archive()
+            self._copy_data(f"--newer={HELD}")  # HELD was written when the copy began
+            if self._secrets_digest(self.old) != self._secrets_digest(self.new):
+                raise NodeError(f"the secrets on {self.new} differ from those on {self.old} after the copy")
+            self._take_over()
         except BaseException:
-            if self.working != self.new:
-                self._back()
+            if self.active != self.new:
+                self._roll_back()
             raise
 
-    def _start(self) -> None:
-        """Start the new master, and make it the master for good once its own minion has answered it."""
-        self._root(self.new, f"touch {ALLOWED}")
+    def _take_over(self) -> None:
+        """Start the new master, and commit to it once its own minion has responded."""
+        self._run_as_root(self.new, f"touch {START_ALLOWED}")
         self._bootstrap([self.new])
         if silent(self.session.pool, self.site, [self.new]):
-            cause = f"the new master's own minion does not answer it on {self.new}"
-            raise NodeError(cause, f"see `journalctl -u salt-master -u salt-minion` on {self.new}")
-        self._root(self.new, f"{self._record('done')} && {FREE}")
-        self.working = self.new
+            hint = f"on {self.new}: journalctl -u salt-master -u salt-minion"
+            raise NodeError(f"the minion on {self.new} does not respond to the new master", hint)
+        self._run_as_root(self.new, f"{self._record_stage('done')} && {ENABLE}")
+        self.active = self.new
 
     def _retire(self, names: list[str]) -> None:
         for name in names:
             Node(self._remote(name)).step(MasterRetire())
 
-    def _connect(self) -> None:
-        self._root(self.new, FREE)
-        self.working = self.new
-        # The new master's own minion, too: an abandoned move may have left it connected to the other master.
-        self._bootstrap([self.new, *[name for name in self.found if name != self.new]])
+    def _reconnect(self) -> None:
+        self._run_as_root(self.new, ENABLE)
+        self.active = self.new
+        # Including the new master's minion: an abandoned move may have left it connected to the other master.
+        self._bootstrap([self.new, *(name for name in self.members if name != self.new)])
 
     def _apply(self) -> None:
-        quiet = silent(self.session.pool, self.site, list(self.found))
-        for name in quiet:
-            self.session.say(f"{name}: does not answer the new master, and is left out: rpiomega doctor {name}")
-        there = [name for name in self.found if name not in quiet]
-        remote = self._remote(self.new)
-        # The schedule of state `repo`, which a former master has; others say that they have none.
-        for name in there:
-            if name != self.new:
+        unresponsive = silent(self.session.pool, self.site, list(self.members))
+        for name in unresponsive:
+            self.session.say(f"{name}: skipped: does not respond to the new master: rpiomega doctor {name}")
+        targets = [name for name in self.members if name not in unresponsive]
+        for name in targets:
+            if name != self.new:  # a former master still has the schedule of the state `repo`
                 Node(self._remote(name)).call("schedule.delete", name="rpiomega-formula")
-        failed = {name: problems for name, problems in apply(remote, there, self.session.say).items() if problems}
-        for name, problems in failed.items():
-            for problem in problems:
-                self.session.say(f"{name}: FAILED: {problem}")
-        if failed or quiet:
-            cause = f"states are not applied on {', '.join([*failed, *quiet])}"
-            raise NodeError(cause, "correct that, then run the same command again")
+        results = apply(self._remote(self.new), targets, self.session.say)
+        failed = [name for name, problems in results.items() if problems]
+        for name in failed:
+            self.session.warn(*(f"{name}: FAILED: {problem}" for problem in results[name]))
+        if failed or unresponsive:
+            raise NodeError(f"the states were not applied on {', '.join([*failed, *unresponsive])}")
 
-    def _forget(self) -> None:
-        """Delete what `_retire` has moved away: all of it is on the new master, which works."""
-        for name in self.found:
-            self._root(name, f"rm -rf -- {KEPT.format('*')}")
+    def _clean_up(self) -> None:
+        """Delete the files that `MasterRetire` set aside. The new master has them, and has proved to work."""
+        for name in self.members:
+            self._run_as_root(name, f"rm -rf -- {KEPT.format('*')}")
 
-    # -- parts ---------------------------------------------------------------------------------------------
+    def _finish(self) -> None:
+        self._run_as_root(self.new, f"rm -f {TAKEOVER}")
 
-    def _aside(self) -> None:
-        """Stop the master on the new node, and connect the node's minion to the old master."""
-        line = f"master: {self.site.nodes[self.old].address}"
-        obey = f"sed -i 's/^master: .*/{line}/' {mark.MINION} && systemctl restart salt-minion"
-        again = f"{{ grep -qx '{line}' {mark.MINION} || {{ {obey}; }}; }}"
-        self._root(self.new, f"{self._record('begun')} && {STOP} && {again}")
+    # -- helpers -------------------------------------------------------------------------------------------
 
-    def _back(self) -> None:
-        """Make the old master the only one again. Where one of the two does not answer both stay as they are."""
-        try:
-            # Ctrl-C has ended the connections of the other pool, which opens no new ones.
-            with self.session.fork() as self.session:
-                self._remote(self.old)  # it has to answer before the copy is given up, which may be all that is left
-                self._aside()
-                self._root(self.old, FREE)
-            self.working = self.old
-        except (NodeError, Stopped) as error:
-            self.session.say(f"{self.old} and {self.new} stay as they are: {error}")
+    def _read_members(self) -> None:
+        def read(row: Row) -> None:
+            remote = self.session.node(row.name, row, min(self.session.wait, 10)).remote
+            self.members[row.name] = preflight.membership(remote)
 
-    def _refuse_alive(self) -> None:
-        """Raise NodeError if any node reaches the old master, which does not answer this workstation."""
-        command = ["python3", "-c", ALIVE, self.site.nodes[self.old].address, str(self.site.users.port), "4506"]
-        for name in self.found:
+        errors = self.session.run(self.site.nodes, read, quiet=True).errors
+        if self.new in errors:
+            raise errors[self.new]
+        self.session.say(*(f"{name}: skipped: unreachable; run this command again when it is back" for name in errors))
+
+    def _require_old_master_down(self) -> None:
+        """Raise Refused if any node can reach the old master, which this workstation cannot reach."""
+        command = ["python3", "-c", PROBE_PORTS, self.site.nodes[self.old].address, str(self.site.users.port), "4506"]
+        for name in self.members:
             if self._remote(name).run(shell(*command)).stdout:
-                cause = f"{self.old} answers {name}, but not this workstation: there would be two masters"
-                raise NodeError(cause, f"`rpiomega doctor {self.old}`, or switch it off; then run this again")
+                cause = f"{self.old} is reachable from {name}, but not from here: there would be two masters"
+                raise Refused("old_master_alive", cause, f"run `rpiomega doctor {self.old}`, or switch it off")
 
-    def _before(self) -> Site:
-        """Return the site as the working master serves it."""
-        return backups.parsed(self.found[self.old].site, f"the master {self.old}")
+    def _make_standby(self) -> None:
+        """Disable the master on the new node, and connect that node's minion to the old master."""
+        setting = f"master: {self.site.nodes[self.old].address}"
+        reconnect = f"sed -i 's/^master: .*/{setting}/' {mark.MINION} && systemctl restart salt-minion"
+        use_old_master = f"{{ grep -qx '{setting}' {mark.MINION} || {{ {reconnect}; }}; }}"
+        self._run_as_root(self.new, f"{self._record_stage('begun')} && {DISABLE} && {use_old_master}")
 
-    def _bring(self) -> None:
-        """Make the new master's secrets, keys and settings those of the old one."""
-        found, _ = saved.collect(self._remote(self.old), self._before(), time.time())
-        files = [item for item in found.files if not _own(item)]
+    def _roll_back(self) -> None:
+        """Make the old master the only master again. If either node is unreachable, change neither."""
+        try:
+            # After Ctrl-C the session opens no more connections.
+            with self.session.fork() as self.session:
+                self._remote(self.old)  # if the old master is lost, the copy is all that is left and must stay valid
+                self._make_standby()
+                self._run_as_root(self.old, ENABLE)
+            self.active = self.old
+        except (NodeError, Stopped) as error:
+            self.session.say(f"cannot roll back to {self.old}: {error}")
+
+    def _old_site(self) -> Site:
+        return content.parse_site(self.members[self.old].site, self.old)
+
+    def _copy_archive(self) -> None:
+        """Give the new master exactly the old master's secrets, keys and settings."""
+        archive = live.read(self._remote(self.old), self._old_site())
+        files = [item for item in archive.files if not any(within(item.path, path) for path in NOT_COPIED)]
         remote = self._remote(self.new)
-        data = Node(remote).step(MasterRestore(files, force=True))
-        # Delete what the old master does not have any more since an earlier run, such as the key of a removed node.
-        find = f"find {backups.SECRETS} {KEYS} -path {backups.SECRETS}/swarm -prune -o -type f -print0"
-        there = remote.run(remote.as_root(find)).stdout.decode(errors="surrogateescape").split("\0")
-        gone = sorted({*filter(None, there)} - {item.path for item in files})
-        if gone:
-            self._root(self.new, shell("rm", "-f", "--", *gone))
-        written = data.written
+        written = Node(remote).step(MasterRestore(files, force=True)).written
+        # An earlier run may have copied files that the old master has deleted since, such as the key of a removed node.
+        find = f"find {SECRETS} {MINION_KEYS} -path {SECRETS}/swarm -prune -o -type f -print0"
+        present = remote.run(remote.as_root(find)).stdout.decode(errors="surrogateescape").split("\0")
+        obsolete = sorted({*filter(None, present)} - {item.path for item in files})
+        if obsolete:
+            self._run_as_root(self.new, shell("rm", "-f", "--", *obsolete))
         self.session.say(f"{self.new}: {report.count(len(written), 'file')} written")
 
-    def _gather(self, *options: str) -> None:
-        """Copy GATHERED from the old master to the new one; `options`: for the tar that reads it."""
-        names = f'cd /; set --; for one in {shell(*GATHERED)}; do [ ! -e "$one" ] || set -- "$@" "$one"; done'
-        read = f'tar {shell("-cf", "-", *options)} "$@" || [ $? = 1 ]'  # 1: a file changed meanwhile, as a log does
-        read = f"{names}; [ $# != 0 ] || set -- --files-from=/dev/null; {read}"
+    def _copy_data(self, *tar_options: str) -> None:
+        """Stream DATA_PATHS from the old master to the new master."""
+        # Logs change while they are read.
+        tar = f'tar {shell("-cf", "-", *tar_options)} "$@" || [ $? = {live.TAR_FILE_CHANGED} ]'
+        read = f"cd /; {live.select_existing(*DATA_PATHS)}; {tar}"
         old, new = self._remote(self.old), self._remote(self.new)
         old.pipe_to(old.as_root(read), new, new.as_root("exec tar -C / --keep-directory-symlink --warning=none -xpf -"))
 
-    def _digest(self, name: str) -> str:
+    def _secrets_digest(self, name: str) -> str:
         return Node(self._remote(name)).step(MasterSaved(), dry_run=True)
 
-    def _record(self, stage: str) -> str:
-        """Return a script that records on the new master how far the move is: begun, copied or done."""
+    def _record_stage(self, stage: str) -> str:
+        """Return a script that records the stage of the move on the new master: begun, copied or done."""
         text = shell(json.dumps({"from": self.old, "stage": stage}))
         return f"(umask 022; mkdir -p /etc/rpiomega; echo {text} > {TAKEOVER}.new) && mv {TAKEOVER}.new {TAKEOVER}"
 
@@ -273,15 +312,10 @@ class Run:
         self.session.say(*report.notes(bulk))
         bulk.check()
 
-    def _root(self, name: str, script: str) -> None:
-        done = self._remote(name).run(Remote.as_root(script), timeout=180)
-        if done.returncode:
-            said = last_line(done.stderr)
-            raise NodeError(f"{name}: {said}", "correct that, then run the same command again")
+    def _run_as_root(self, name: str, script: str) -> None:
+        process = self._remote(name).run(Remote.as_root(script), timeout=180)
+        if process.returncode:
+            raise NodeError(last_line(process.stderr), f"rpiomega doctor {name}", subject=name)
 
     def _remote(self, name: str) -> Remote:
         return self.session.node(name).remote
-
-
-def _own(item: MasterFile) -> bool:
-    return any(f"{item.path}/".startswith(f"{own}/") for own in OWN)

@@ -7,18 +7,18 @@ import time
 from collections.abc import Iterator
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Any
 
 from omega.core import files as core_files
 from omega.core.polling import until
-from rpiomega.actions import master_files
+from rpiomega.actions import master_archive
 from rpiomega.actions.apply import apply
 from rpiomega.actions.managers import connect_manager
 from rpiomega.actions.recovery import Recovery
 from rpiomega.actions.remove import Removal, RemovalRequest
 from rpiomega.actions.replace import board
-from rpiomega.backup import master
-from rpiomega.backup.restore import NotSaved
+from rpiomega.backup.archive import live
+from rpiomega.backup.archive.content import CONSUL_MARKER
+from rpiomega.backup.restore import BackupNotFound
 from rpiomega.errors import BadInput, NodeError, Refused
 from rpiomega.node.steps.master_restore import MasterFile
 from rpiomega.provision.accept import accept
@@ -44,16 +44,14 @@ class ReplaceRequest:
     """The arguments of `rpiomega replace`.
 
     :param host: the new board's current address; empty: where the site file expects the node
-    :param saved: for the master: a file from `rpiomega save-master`, which `passphrase_file` opens
-    :param kit: for the master: the recovery kit, instead of `saved`
+    :param source: for the master: the recovery kit, or its archive, which `passphrase_file` opens
     :param new_swarm: for a master that was the only manager: create a new swarm instead of restoring the old one
     """
 
     name: str
     host: str = ""
-    saved: Path | None = None
+    source: master_archive.Source | None = field(default=None, repr=False)
     passphrase_file: Path | None = None
-    kit: dict[str, Any] | None = field(default=None, repr=False)
     new_swarm: bool = False
 
 
@@ -68,7 +66,7 @@ def replace(session: Session, request: ReplaceRequest) -> bool:
     if not site_missing:
         _validate(load(session.site_file, files=False), request)
     session.require_confirmable()
-    files = _read_master_files(session, request)
+    files = master_archive.load(session, request.source, request.passphrase_file).files if request.source else []
     if files and site_missing and session.dry_run:
         session.say(f"cannot check the board without {session.site_file}")
         return False
@@ -87,28 +85,16 @@ def replace(session: Session, request: ReplaceRequest) -> bool:
 
 
 def _validate(site: Site, request: ReplaceRequest) -> None:
-    name, has_source = request.name, request.saved or request.kit
+    name, has_source = request.name, request.source is not None
     if problem := unknown_node(site, [name]):
         raise BadInput(problem)
     if name == site.master.name and not has_source:
-        hint = "give --saved FILE or --kit FILE; if you have neither, see docs/operations.md, The master's card died"
+        hint = "add --from FILE, with its archive or the recovery kit; if you have neither, see docs/operations.md"
         raise BadInput(f"{name} is the master", hint)
     if name != site.master.name and has_source:
-        raise BadInput(f"{name} is not the master", "omit --saved and --kit")
+        raise BadInput(f"{name} is not the master", "omit --from")
     if request.new_swarm and not (site.backup.bucket and name == site.master.name and site.managers == [site.master]):
         raise BadInput("--new-swarm is only for a master with backups that was the only manager", "omit --new-swarm")
-
-
-def _read_master_files(session: Session, request: ReplaceRequest) -> list[MasterFile]:
-    """Return the lost master's verified files, and restore a missing site file. Other nodes have no such files."""
-    if request.saved:
-        saved = master_files.open_saved(session, request.saved, request.passphrase_file)
-        session.say(f"{request.saved}: master {saved.name} of cluster {saved.cluster}, saved {saved.when}")
-        master_files.restore_saved_site(session, saved)
-        return saved.files
-    if request.kit:
-        return master_files.read_backup(session, request.kit, 0)[0].files
-    return []
 
 
 @contextlib.contextmanager
@@ -156,7 +142,7 @@ class Replacement:
             ]
         if site.backup.bucket:
             phases += [recovery.install(nodes), recovery.restore_data(nodes)]
-        if site.backup.bucket and is_master and master.alone(site):
+        if site.backup.bucket and is_master and self._is_only_consul_server():
             phases += [
                 recovery.install(nodes, with_consul=nodes),
                 NodePhase("Restore Consul and the swarm", nodes, self._restore_cluster_state),
@@ -169,6 +155,9 @@ class Replacement:
             ]
         phases.append(Phase("Mark the replacement as complete", self._finish))
         return phases
+
+    def _is_only_consul_server(self) -> bool:
+        return self.site.consul_servers == [self.name]
 
     def _is_resumed(self) -> bool:
         return self.resumed
@@ -210,7 +199,12 @@ class Replacement:
         board.write_marker(remote, board.marker_text(self.site, self.name, time.time()))
 
     def _restore_secrets(self) -> None:
-        written = master.bring(self.session.master().remote, master.for_site(self.site, self.files), again=True)
+        files = self.files
+        if self._is_only_consul_server():  # with the marker it would wait for other servers
+            files = [item for item in files if item.path != CONSUL_MARKER]
+            if not self.site.backup.bucket:
+                self.recovery.lost.append("Consul starts without its data: the site has no backups")
+        written = live.write(self.session.master(), files, resume=True)
         self.session.say(f"{self.name}: {report.count(written, 'file')} written")
 
     def _reconnect_minions(self) -> None:
@@ -247,7 +241,7 @@ class Replacement:
         """Restore Consul, and the swarm if the master was its only manager, before the states create new ones."""
         try:
             self.recovery.restore_state(row, "consul")
-        except NotSaved as error:
+        except BackupNotFound as error:
             self.recovery.lost.append(f"Consul and the swarm start without their data: {error.cause}")
             return
         if self.site.swarm.enabled and self.site.managers == [self.site.master]:

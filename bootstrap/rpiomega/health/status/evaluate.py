@@ -169,12 +169,12 @@ def _quorum(node: str, component: str, quorum: Quorum, leader: str, impact: str)
 
 
 def _master_archive(cluster: ClusterView, name: str) -> Iterator[Finding]:
-    """Yield a finding if the file of `rpiomega save-master` is stale. Having none is fine: there may be backups."""
+    """Yield a finding if the file of `rpiomega backup master` is stale. Having none is fine: there may be backups."""
     saved = cluster.facts[name].saved
     if name == cluster.site.master.name and saved.get("stale"):
         day = time.strftime("%Y-%m-%d", time.localtime(saved["at"]))
         message = f"the master archive of {day} is out of date: secrets or keys have changed"
-        yield Finding(name, "saved-master", "warning", message, "rpiomega save-master FILE")
+        yield Finding(name, "saved-master", "warning", message, "rpiomega backup master FILE")
 
 
 def _node_list(cluster: ClusterView) -> Iterator[Finding]:

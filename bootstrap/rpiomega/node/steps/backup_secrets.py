@@ -1,4 +1,4 @@
-"""Writes the secrets of backups, which the workstation sends, to the master."""
+"""Reads and writes the backup secrets on the master, and records the check of a recovery kit."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ ALLOWED = re.compile(r"bucket\.json|maintenance|reader|recovery|nodes/[a-z0-9][a
 
 @dataclass(frozen=True)
 class BackupSecretsResult:
-    """`bucket`: content of bucket.json, {} without it; `present`: file -> ID of its key ("" if it has none)."""
+    """`bucket`: the content of bucket.json, or empty; `present`: existing file -> its key ID, or empty."""
 
     bucket: dict[str, Any]
     present: dict[str, str]
@@ -27,9 +27,9 @@ class BackupSecretsResult:
 
 @dataclass
 class BackupSecrets(Step[BackupSecretsResult]):
-    """Writes missing files below FOLDER. Their content is in no diff, note or log.
+    """Writes missing files below FOLDER. Their content appears in no diff, note or log.
 
-    An existing file with other content is an error, unless `replace` has the ID of its key.
+    An existing file that differs is an error, unless `replace` has the ID of its key.
 
     :param files: path below FOLDER -> content
     :param replace: path -> ID of the key that the new content may replace
@@ -44,11 +44,11 @@ class BackupSecrets(Step[BackupSecretsResult]):
         if not os.path.isdir(
             self.board.path(os.path.dirname(FOLDER))
         ):  # otherwise `init` would create keys that cannot be stored
-            cause = f"the master has no {os.path.dirname(FOLDER)} yet: the bootstrap makes it"
-            raise StepError(cause, "`rpiomega bootstrap`, then the same command again")
+            cause = f"the master is not bootstrapped: {os.path.dirname(FOLDER)} does not exist"
+            raise StepError(cause, "run `rpiomega bootstrap` first")
         bucket = self.board.read(f"{FOLDER}/bucket.json")
         present = {name: self._key_id(name) for name in self._names() if self._read(name) is not None}
-        self._result = BackupSecretsResult(_json(bucket) if bucket is not None else {}, present)
+        self._result = BackupSecretsResult(_parse_bucket_file(bucket) if bucket is not None else {}, present)
         diff = Diff()
         for name, text in self.files.items():
             if not ALLOWED.fullmatch(name):
@@ -58,7 +58,7 @@ class BackupSecrets(Step[BackupSecretsResult]):
                 diff.add(f"write {FOLDER}/{name}")
             elif old != text:
                 if name not in self.replace or self.replace[name] != self._key_id(name):
-                    cause = f"{FOLDER}/{name} is there with other content, and is not overwritten"
+                    cause = f"{FOLDER}/{name} exists with different content"
                     raise StepError(cause, f"compare it, then move it away: sudo mv {FOLDER}/{name} /root/")
                 diff.add(f"replace the key in {FOLDER}/{name}")
         return diff
@@ -69,15 +69,15 @@ class BackupSecrets(Step[BackupSecretsResult]):
             if self._read(name) == text:
                 continue
             path = self.board.path(f"{FOLDER}/{name}")
-            self._folder(os.path.dirname(path), owner)
+            self._create_folder(os.path.dirname(path), owner)
             files.write(path, text, 0o600, (owner.st_uid, owner.st_gid))
 
     def result(self) -> BackupSecretsResult:
         return self._result
 
-    def _folder(self, path: str, owner: os.stat_result) -> None:
+    def _create_folder(self, path: str, owner: os.stat_result) -> None:
         if not os.path.isdir(path):
-            self._folder(os.path.dirname(path), owner)
+            self._create_folder(os.path.dirname(path), owner)
             os.mkdir(path, 0o700)
             os.chown(path, owner.st_uid, owner.st_gid)
 
@@ -108,9 +108,9 @@ class BackupKit(Step[bool]):
     checked: int = 0
 
     def check(self) -> Diff:
-        found = backup_kit.mark(self.board)
+        previous = backup_kit.mark(self.board)
         diff = Diff()
-        if self.hash and self.result() and found["checked"] < self.checked:
+        if self.hash and self.result() and previous["checked"] < self.checked:
             diff.add(f"record in {backup_kit.MARK} that the recovery kit was checked")
         return diff
 
@@ -123,19 +123,18 @@ class BackupKit(Step[bool]):
         files.write(path, text, 0o600, (owner.st_uid, owner.st_gid))
 
     def verify(self) -> None:
-        found = backup_kit.mark(self.board)
-        if found["hash"] != self.hash:
+        if backup_kit.mark(self.board)["hash"] != self.hash:
             raise StepError(f"{backup_kit.MARK} was not written", "see this node's log")
 
     def result(self) -> bool:
         return self.hash == backup_kit.digest(backup_kit.fields(self.board))
 
 
-def _json(text: str) -> dict[str, Any]:
+def _parse_bucket_file(text: str) -> dict[str, Any]:
     try:
-        found = json.loads(text)
+        value = json.loads(text)
     except ValueError:
-        found = None
-    if not isinstance(found, dict):
-        raise StepError(f"{FOLDER}/bucket.json is not what init writes", f"sudo mv {FOLDER}/bucket.json /root/")
-    return found
+        value = None
+    if not isinstance(value, dict):
+        raise StepError(f"{FOLDER}/bucket.json is damaged", f"sudo mv {FOLDER}/bucket.json /root/")
+    return value

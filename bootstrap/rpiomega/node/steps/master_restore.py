@@ -1,4 +1,4 @@
-"""Writes the files of a lost master's backup to the board that replaces it. No diff, note or log has their content."""
+"""Writes the files of a master archive to a board. Their content appears in no diff, note or log."""
 
 from __future__ import annotations
 
@@ -15,14 +15,14 @@ from rpiomega.node import files
 from rpiomega.node.errors import StepError
 from rpiomega.node.step import Diff, Step
 
-PLACES = ("/etc/rpiomega/secrets", "/etc/salt", "/srv/rpiomega/pillar", "/srv/rpiomega/files")
-KEPT = "/root/rpiomega-before-restore-{}"
+ALLOWED_FOLDERS = ("/etc/rpiomega/secrets", "/etc/salt", "/srv/rpiomega/pillar", "/srv/rpiomega/files")
+REPLACED_FILES = "/root/rpiomega-before-restore-{}"
 UNITS = ("salt-master.service", "salt-minion.service")
 
 
 @dataclass(frozen=True)
 class MasterFile:
-    """A file or folder of a master's backup. `content`: Base64; `target`: of a link; owners by name."""
+    """An entry of a master archive. `content`: Base64; `target`: of a link; `user` and `group`: names."""
 
     path: str
     kind: str  # file, folder, link
@@ -35,24 +35,19 @@ class MasterFile:
 
 @dataclass(frozen=True)
 class MasterRestoreResult:
-    """Paths in a master's backup. `same`: the board has them with the same content; `new`: it does not have them;
-    `other`: it has them with other content; `written`: this step wrote them; `old`: those of `written` whose former
-    content was moved to the folder `kept` ("" if there are none).
-    """
+    """The archive's paths by their state on the board, and the paths that this step wrote."""
 
-    same: list[str]
-    new: list[str]
-    other: list[str]
+    unchanged: list[str]
+    missing: list[str]
+    different: list[str]
     written: list[str]
-    old: list[str]
-    kept: str
 
 
 @dataclass
 class MasterRestore(Step[MasterRestoreResult]):
-    """Writes the missing files of a master. A file with other content is an error.
+    """Writes the missing files of a master. A file that differs is an error.
 
-    :param force: move such a file to KEPT and replace it
+    :param force: move such a file to REPLACED_FILES and replace it
     """
 
     step_name = "master_restore"
@@ -60,37 +55,40 @@ class MasterRestore(Step[MasterRestoreResult]):
     files: list[MasterFile] = field(default_factory=list, repr=False)
     force: bool = False
 
-    _result = MasterRestoreResult([], [], [], [], [], "")
+    _result = MasterRestoreResult([], [], [], [])
+    _replaced_files = ""
 
     def check(self) -> Diff:
-        paths: dict[str, list[str]] = {"same": [], "new": [], "other": []}
+        paths: dict[str, list[str]] = {"unchanged": [], "missing": [], "different": []}
         for item in self.files:
-            if not any(within(item.path, place) for place in PLACES) or os.path.normpath(item.path) != item.path:
-                raise StepError(f"{item.path} is no file of a master's backup", "this is a defect of rpiomega")
+            allowed = any(within(item.path, folder) for folder in ALLOWED_FOLDERS)
+            if not allowed or os.path.normpath(item.path) != item.path:
+                raise StepError(f"{item.path} does not belong in a master archive", "report this as a bug")
             paths[self._state(item)].append(item.path)
-        self._result = replace(self._result, same=paths["same"], new=paths["new"], other=paths["other"])
-        if self._result.other and not self.force:
-            first, more = self._result.other[0], len(self._result.other) - 1
-            cause = f"{first}{f' and {more} more' * bool(more)} is there with other content, and is not overwritten"
-            raise StepError(cause, f"look at it; --force moves it to {KEPT.format('DATE')} and restores")
+        self._result = MasterRestoreResult(**paths, written=self._result.written)
+        different = self._result.different
+        if different and not self.force:
+            more = f" (and {len(different) - 1} more)" if len(different) > 1 else ""
+            hint = f"move it away; `rpiomega restore cluster --force` moves it to {REPLACED_FILES.format('DATE')}"
+            raise StepError(f"{different[0]}{more} exists with different content", hint)
         diff = Diff()
-        for path in self._result.new:
+        for path in self._result.missing:
             diff.add(f"write {path}")
-        for path in self._result.other:
-            diff.add(f"replace {path}, and keep it")
+        for path in different:
+            diff.add(f"replace {path}, and keep a copy")
         return diff
 
     def apply(self) -> None:
-        self._result = replace(self._result, written=[*self._result.new, *self._result.other], old=self._result.other)
-        if self._result.other:
-            stamp = time.strftime("%Y%m%dT%H%M%SZ", time.gmtime())
-            self._result = replace(self._result, kept=KEPT.format(stamp))
-        # A folder comes before what is in it.
+        self._result = replace(self._result, written=[*self._result.missing, *self._result.different])
+        self._replaced_files = REPLACED_FILES.format(time.strftime("%Y%m%dT%H%M%SZ", time.gmtime()))
+        if self._result.different:
+            self.notes.append(f"the replaced files are in {self._replaced_files}")
+        # Sorted, so that a folder precedes its content.
         for item in sorted(self.files, key=lambda item: item.path):
-            if self._state(item) != "same":
+            if self._state(item) != "unchanged":
                 self._write(item)
         if self.board.live and self.board.has("systemctl"):
-            for unit in UNITS:  # on a blank board there are none; where there are, they read their keys again
+            for unit in UNITS:  # reload the keys; a blank board has neither unit
                 self.board.shell.run(["systemctl", "try-restart", unit])
 
     def result(self) -> MasterRestoreResult:
@@ -99,29 +97,29 @@ class MasterRestore(Step[MasterRestoreResult]):
     def _state(self, item: MasterFile) -> str:
         path = self.board.path(item.path)
         try:
-            found = os.lstat(path)
+            status = os.lstat(path)
         except (FileNotFoundError, NotADirectoryError):
-            return "new"
+            return "missing"
         if item.kind == "folder":
-            return "same" if stat.S_ISDIR(found.st_mode) else "other"
+            return "unchanged" if stat.S_ISDIR(status.st_mode) else "different"
         if item.kind == "link":
-            return "same" if stat.S_ISLNK(found.st_mode) and os.readlink(path) == item.target else "other"
-        if not os.path.isfile(path):  # a link to a file with that content is right, too: Salt makes master.pem a link
-            return "other"
+            return "unchanged" if stat.S_ISLNK(status.st_mode) and os.readlink(path) == item.target else "different"
+        if not os.path.isfile(path):  # follows links, because Salt turns master.pem into a link
+            return "different"
         with open(path, "rb") as stream:
-            return "same" if stream.read() == base64.b64decode(item.content) else "other"
+            return "unchanged" if stream.read() == base64.b64decode(item.content) else "different"
 
     def _write(self, item: MasterFile) -> None:
         path = self.board.path(item.path)
         if os.path.lexists(path):
-            kept = self.board.path(self._result.kept) + item.path
-            os.makedirs(os.path.dirname(kept), mode=0o700, exist_ok=True)
-            os.chmod(self.board.path(self._result.kept), 0o700)
-            if _one_disk(path, kept):
-                os.rename(path, kept)
+            copy = self.board.path(self._replaced_files) + item.path
+            os.makedirs(os.path.dirname(copy), mode=0o700, exist_ok=True)
+            os.chmod(self.board.path(self._replaced_files), 0o700)
+            if _same_file_system(path, copy):
+                os.rename(path, copy)
             else:
-                self.board.shell.must(["mv", "--", path, kept], "see `df -h` on the board")
-        _parents(os.path.dirname(path))
+                self.board.shell.must(["mv", "--", path, copy], "see `df -h` on the board")
+        _create_parents(os.path.dirname(path))
         if item.kind == "folder":
             os.mkdir(path, item.mode)
             os.chmod(path, item.mode)
@@ -132,19 +130,19 @@ class MasterRestore(Step[MasterRestoreResult]):
             files.write(path, base64.b64decode(item.content), item.mode, _owner(item))
 
 
-def _parents(folder: str) -> None:
-    """Make the missing folders, readable for all whatever the umask: Salt's user has to reach its files."""
+def _create_parents(folder: str) -> None:
+    """Create missing folders with mode 0755, regardless of the umask: Salt's user must reach its files."""
     if not os.path.isdir(folder):
-        _parents(os.path.dirname(folder))
+        _create_parents(os.path.dirname(folder))
         os.mkdir(folder)
         os.chmod(folder, 0o755)
 
 
 def _owner(item: MasterFile) -> tuple[int, int]:
-    """Return the IDs of an owner by its name; root where the board has no such user yet.
+    """Return the user ID and group ID of an entry; root if the board has no such user yet.
 
-    The backup has names, because a number may be another user's here. Salt's package creates its user later, and gives
-    it its files.
+    The archive has names, because an ID may belong to another user here. Salt's package creates its user later, and
+    changes the owner of its files.
     """
     try:
         user = pwd.getpwnam(item.user).pw_uid
@@ -156,5 +154,5 @@ def _owner(item: MasterFile) -> tuple[int, int]:
         return user, 0
 
 
-def _one_disk(path: str, other: str) -> bool:
+def _same_file_system(path: str, other: str) -> bool:
     return os.lstat(path).st_dev == os.lstat(os.path.dirname(other)).st_dev

@@ -1,4 +1,4 @@
-"""Notes on the master that it was saved, so that `rpiomega status` can say when the file is stale."""
+"""Records on the master that its archive was saved, so that `rpiomega status` can report a stale archive."""
 
 from __future__ import annotations
 
@@ -11,10 +11,10 @@ from rpiomega.node.step import Diff, Step
 
 @dataclass
 class MasterSaved(Step[str]):
-    """Records that the master was saved; returns the present digest of its secrets.
+    """Records that the archive was saved; returns the current digest of the master's secrets.
 
-    :param at: when it was saved, in seconds since 1970
-    :param digest: of its secrets before they were read; empty: record nothing
+    :param at: when the archive was saved, in seconds since 1970
+    :param digest: of the secrets before they were read; empty: record nothing
     """
 
     step_name = "master_saved"

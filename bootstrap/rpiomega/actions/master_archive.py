@@ -1,0 +1,136 @@
+"""Saves the master archive, and loads it for `rpiomega replace` and `rpiomega restore cluster`."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+from rpiomega.backup import restic_program, site_files
+from rpiomega.backup.archive import content, encrypted, live, snapshot
+from rpiomega.backup.archive.content import MasterArchive
+from rpiomega.backup.archive.encrypted import EncryptedArchive
+from rpiomega.backup.kit import Kit
+from rpiomega.backup.repositories import Repositories
+from rpiomega.errors import BadInput, Refused
+from rpiomega.node.steps.formula import SITE_FILES
+from rpiomega.node.steps.inventory import SERVED
+from rpiomega.node.steps.master_saved import MasterSaved
+from rpiomega.remote.session import Session
+from rpiomega.site import Site
+from rpiomega.site import load as load_site
+
+Source = EncryptedArchive | Kit  # the value of --from
+OTHER_CLUSTER_HINT = "use a file of this cluster, or move the site file away to restore the saved site file"
+
+
+def save(session: Session, file: Path, passphrase_file: Path | None) -> MasterArchive:
+    """Write the running master's archive to an encrypted file, verify the file, and record that on the master.
+
+    An existing file is replaced only if it is an archive of the same master with the same passphrase. Any other
+    archive may be the only copy of its secrets.
+
+    :param passphrase_file: None: prompt
+    :raises Refused: ``not_an_archive``, ``passphrase``, ``damaged`` or ``other_master``, about the existing file
+    """
+    if not file.parent.is_dir():
+        raise BadInput(f"{file.parent} is not a folder", "create it, or name another file")
+    existing = encrypted.read(file) if file.exists() else None
+    passphrase = encrypted.get_passphrase(passphrase_file, new=True)
+    master = session.master()
+    digest = master.step(MasterSaved(), dry_run=True)  # first, so that a concurrent change makes the archive stale
+    archive = live.read(master.remote, session.site)
+    if existing:
+        _require_replaceable(existing, passphrase, archive)
+    site_files.write_private(file.resolve(), encrypted.encrypt(archive, passphrase))
+    encrypted.read(file).decrypt(passphrase)
+    master.step(MasterSaved(int(archive.created), digest))
+    return archive
+
+
+def check(file: Path, passphrase_file: Path | None) -> MasterArchive:
+    """Decrypt and validate an archive file. Raise Refused as `EncryptedArchive.decrypt` does."""
+    return encrypted.read(file).decrypt(encrypted.get_passphrase(passphrase_file))
+
+
+def load(session: Session, source: Source, passphrase_file: Path | None = None, at: float = 0) -> MasterArchive:
+    """Return a lost master's archive. Restore the site file and the files that it names, if they are missing.
+
+    Call this before the first use of `session.site`. A dry run writes nothing.
+
+    :param passphrase_file: for an archive file; None: prompt
+    :param at: for a kit: use the newest backup up to this time, in seconds since 1970; 0: the newest
+    :raises Refused: ``other_cluster``, ``other_master``, ``other_bucket``: the source does not match the site file;
+        ``no_backup_keys``; the kinds of `EncryptedArchive.decrypt`, `snapshot.find` and `snapshot.read`
+    """
+    site = load_site(session.site_file, files=False) if session.site_file.exists() else None
+    if isinstance(source, EncryptedArchive):
+        archive = source.decrypt(encrypted.get_passphrase(passphrase_file))
+        _require_matching_archive(site or archive.site, archive, source.name)
+        session.say(f"{source.name}: {archive.describe()}")
+        _restore_site_files(session, archive, lambda key, _name: archive.read(f"{SITE_FILES}/{key}"))
+        return archive
+
+    if site:
+        _require_matching_kit(site, source)
+    repositories = Repositories(source, restic_program.path(session.say))
+    session.say(f"reading the master's backup with {repositories.restic}")
+    newest = snapshot.find(repositories, site.master.name if site else "", at)
+    archive = snapshot.read(repositories, newest)
+    session.say(f"{newest}: {archive.describe()}")
+
+    def read_copy(key: str, name: str) -> bytes:
+        if key == site_files.CONSUL_IMAGE:  # too large for an archive
+            return snapshot.read_file(repositories, newest, f"{SERVED}/{name}")
+        return archive.read(f"{SITE_FILES}/{key}")
+
+    _restore_site_files(session, archive, read_copy)
+    return archive
+
+
+def _require_replaceable(existing: EncryptedArchive, passphrase: str, archive: MasterArchive) -> None:
+    hint = "the file was not replaced: name another file, or move this file away"
+    try:
+        previous = existing.decrypt(passphrase)
+    except Refused as error:
+        error.hint = hint
+        raise
+    if (previous.site.cluster, previous.identity) != (archive.site.cluster, archive.identity):
+        cause = f"it contains other secrets, and may be their only copy ({previous.describe()})"
+        raise Refused("other_master", cause, hint, existing.name)
+
+
+def _require_matching_archive(site: Site, archive: MasterArchive, name: str) -> None:
+    cluster, master = archive.site.cluster, archive.site.master.name
+    if cluster != site.cluster:
+        cause = f"{name} is for cluster {cluster}, but the site file is for cluster {site.cluster}"
+        raise Refused("other_cluster", cause, OTHER_CLUSTER_HINT)
+    if master != site.master.name:
+        cause = f"{name} is for the master {master}, but the site file gives that role to {site.master.name}"
+        raise Refused("other_master", cause, f"give the role master back to {master}, or use a newer archive")
+    if site.backup.bucket and not archive.read(content.BUCKET_FILE):
+        cause = f"{name} was saved before `rpiomega backup init`, so it cannot open the backups"
+        hint = "use the recovery kit; if there are no backups, remove backup.bucket from the site file"
+        raise Refused("no_backup_keys", cause, hint)
+
+
+def _require_matching_kit(site: Site, kit: Kit) -> None:
+    if kit["cluster"] != site.cluster:
+        cause = f"the kit is for cluster {kit['cluster']}, but the site file is for cluster {site.cluster}"
+        raise Refused("other_cluster", cause, OTHER_CLUSTER_HINT)
+    if kit["bucket"] != site.backup.bucket:
+        cause = f"the kit is for bucket {kit['bucket']}, but backup.bucket is {site.backup.bucket or 'empty'}"
+        raise Refused("other_bucket", cause, "correct the site file, or move it away to restore the saved site file")
+
+
+def _restore_site_files(session: Session, archive: MasterArchive, read_copy: site_files.ReadCopy) -> None:
+    path, saved = session.site_file, archive.read(content.SITE_FILE).decode(errors="replace")
+    if path.exists():
+        current = path.read_text(encoding="utf-8")
+        if current != saved:
+            session.say(f"{path}: differs from the saved site file; using yours")
+        if not session.dry_run:
+            site_files.restore(current, path.parent, read_copy, True, session.say)
+    elif session.dry_run:
+        session.say(f"{path}: would be restored, with the files that it names")
+    else:
+        site_files.write_private(path, site_files.restore(saved, path.parent, read_copy, False, session.say).encode())
+        session.say(f"{path}: restored")

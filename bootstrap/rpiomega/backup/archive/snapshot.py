@@ -1,0 +1,146 @@
+"""Reads the master archive from the master's backup (the group `salt`), with the recovery kit alone."""
+
+from __future__ import annotations
+
+import base64
+import hashlib
+import json
+import posixpath
+from dataclasses import dataclass
+from typing import Any
+
+from omega.core.rfc3339 import seconds
+from rpiomega.backup.archive import content
+from rpiomega.backup.archive.content import BUCKET_FILE, PILLAR, SALT, SECRETS, MasterArchive
+from rpiomega.backup.repositories import Repositories
+from rpiomega.errors import Refused
+from rpiomega.node.steps.formula import STACKS
+from rpiomega.node.steps.master_restore import MasterFile
+from rpiomega.remote.report import printable
+
+BACKUP_MANIFEST = "/rpiomega-manifest.json"
+RECOVERY_PHRASE = f"{SECRETS}/backup/recovery"
+# `restic dump` omits the folder itself. The mode and owner of SECRETS are needed, so its parent is dumped.
+DUMPED_FOLDERS = (posixpath.dirname(SECRETS), SALT, PILLAR)
+MAX_SINGLE_FILES = 100  # each costs a run of restic
+OTHER_BACKUP = "choose an older backup with `rpiomega restore cluster --at`, or use a master archive"
+
+
+@dataclass(frozen=True)
+class Snapshot:
+    """A snapshot in a node's repository. `time`: seconds since 1970; `paths`: the paths that were backed up."""
+
+    node: str
+    id: str
+    time: float
+    paths: list[str]
+
+    def __str__(self) -> str:
+        return f"snapshot {self.id[:8]} of {self.node}"
+
+
+def find(repositories: Repositories, master: str, at: float) -> Snapshot:
+    """Return the newest snapshot of a master's files.
+
+    :param master: the master's name; empty: search all repositories of the kit
+    :param at: the newest snapshot up to this time, in seconds since 1970; 0: no limit
+    :raises Refused: ``unknown_node``, ``no_snapshot``
+    :raises RepositoryError: a repository cannot be read
+    """
+    nodes = repositories.kit["nodes"]
+    if master and master not in nodes:
+        cause = f"the kit does not list the master {master}, only {', '.join(nodes)}"
+        raise Refused("unknown_node", cause, "use the kit and the site file of the same cluster")
+    candidates = []
+    for node in [master] if master else nodes:
+        entries = [entry for entry in repositories.snapshots(node, "salt") if not at or seconds(entry["time"]) <= at]
+        candidates += [Snapshot(node, entry["id"], seconds(entry["time"]), entry["paths"]) for entry in entries[-1:]]
+    for snapshot in sorted(candidates, key=lambda snapshot: snapshot.time, reverse=True):
+        if master or _is_from_master(repositories, snapshot):
+            return snapshot
+    cause = f"found no backup of the master{' from that time or earlier' if at else ''}"
+    raise Refused("no_snapshot", cause, "choose another --at, or name the cluster's site file with --site")
+
+
+def read(repositories: Repositories, snapshot: Snapshot) -> MasterArchive:
+    """Return the archive in a snapshot, verified against the snapshot's manifest and the kit.
+
+    :raises Refused: ``other_cluster``, ``damaged``, or as `content.create`
+    :raises RepositoryError: the repository cannot be read
+    """
+    kit, origin = repositories.kit, str(snapshot)
+    manifest_path = next((path for path in snapshot.paths if path.endswith(BACKUP_MANIFEST)), "")
+    manifest_text = repositories.dump(snapshot.node, snapshot.id, manifest_path) if manifest_path else b""
+    manifest = _parse_json(manifest_text, "the manifest", origin)
+    _expect(manifest, {"cluster": kit["cluster"], "node": snapshot.node, "group": "salt"}, "the manifest", origin)
+    files = [item for folder in DUMPED_FOLDERS for item in _read_folder(repositories, snapshot, folder)]
+    files += _read_stack_files(repositories, snapshot)
+    _verify_checksums(manifest, files, origin)
+    archive = content.create(files, snapshot.time, origin)
+    bucket = _parse_json(archive.read(BUCKET_FILE), BUCKET_FILE, origin)
+    _expect(bucket, {"cluster": kit["cluster"], "bucket": kit["bucket"]}, BUCKET_FILE, origin)
+    site = {"cluster": archive.site.cluster, "master": archive.site.master.name}
+    _expect(site, {"cluster": kit["cluster"], "master": snapshot.node}, "the site file", origin)
+    return archive
+
+
+def read_file(repositories: Repositories, snapshot: Snapshot, path: str) -> bytes:
+    """Return the content of a file in a snapshot; empty if the snapshot does not contain it."""
+    entries = repositories.list_files(snapshot.node, snapshot.id, path)
+    if [entry["type"] for entry in entries] != ["file"]:
+        return b""
+    return repositories.dump(snapshot.node, snapshot.id, path)
+
+
+def _is_from_master(repositories: Repositories, snapshot: Snapshot) -> bool:
+    """Any node can write a group `salt` to its own repository, but only a master knows the recovery phrase."""
+    phrase = read_file(repositories, snapshot, RECOVERY_PHRASE).decode(errors="replace")
+    return phrase.lower().split() == repositories.kit["recovery"].split()
+
+
+def _read_folder(repositories: Repositories, snapshot: Snapshot, folder: str) -> list[MasterFile]:
+    return content.read_tar(repositories.dump_folder(snapshot.node, snapshot.id, folder), str(snapshot))
+
+
+def _read_stack_files(repositories: Repositories, snapshot: Snapshot) -> list[MasterFile]:
+    """Return the files in STACKS. If the folder is too large, return its smallest files, compose files first."""
+    entries = repositories.list_files(snapshot.node, snapshot.id, STACKS)
+    if sum(entry.get("size") or 0 for entry in entries) <= content.MAX_SIZE:
+        return _read_folder(repositories, snapshot, STACKS) if entries else []
+    files = [MasterFile(entry["path"], "folder", entry["mode"] & 0o777) for entry in entries if entry["type"] == "dir"]
+    small = [entry for entry in entries if entry["type"] == "file" and entry.get("size", 0) <= content.MAX_STACK_FILE]
+    small.sort(key=lambda entry: (not entry["path"].endswith((".yml", ".yaml")), entry.get("size", 0)))
+    for entry in small[:MAX_SINGLE_FILES]:
+        data = repositories.dump(snapshot.node, snapshot.id, entry["path"])
+        files.append(MasterFile(entry["path"], "file", entry["mode"] & 0o777, content=base64.b64encode(data).decode()))
+    return files
+
+
+def _parse_json(text: bytes, name: str, origin: str) -> dict[str, Any]:
+    try:
+        value = json.loads(text)
+    except ValueError:
+        value = None
+    if not isinstance(value, dict):
+        raise Refused("damaged", f"{name} is missing or damaged", OTHER_BACKUP, origin)
+    return value
+
+
+def _expect(actual: dict[str, Any], expected: dict[str, str], name: str, origin: str) -> None:
+    for key, value in expected.items():
+        if actual.get(key) != value:
+            cause = printable(f"{name} has {key} {actual.get(key)}, expected {value}")
+            raise Refused("other_cluster", cause, "use the kit and the site file of the same cluster", origin)
+
+
+def _verify_checksums(manifest: dict[str, Any], files: list[MasterFile], origin: str) -> None:
+    """Raise Refused (``damaged``) if files do not match the sample of checksums in the manifest."""
+    contents = {item.path: base64.b64decode(item.content) for item in files if item.kind == "file"}
+    sample = [entry for entry in manifest.get("sample") or () if entry["path"] in contents]
+    mismatches = [entry for entry in sample if hashlib.sha256(contents[entry["path"]]).hexdigest() != entry["sha256"]]
+    for entry in mismatches:
+        # A file may be written during the backup. Then its size differs, or it is a file that the owner edits.
+        if len(contents[entry["path"]]) == entry["size"] and not entry["path"].startswith((PILLAR, STACKS)):
+            raise Refused("damaged", printable(f"{entry['path']} does not match its checksum"), OTHER_BACKUP, origin)
+    if sample and mismatches == sample:
+        raise Refused("damaged", "no file matches its checksum", OTHER_BACKUP, origin)

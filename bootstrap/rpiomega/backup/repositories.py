@@ -1,0 +1,98 @@
+"""Reads the nodes' repositories with the workstation's restic and the recovery kit alone."""
+
+from __future__ import annotations
+
+import json
+import os
+import re
+import subprocess
+from dataclasses import dataclass, field
+from typing import Any
+
+from omega.core.errors import KindOfFailure
+from omega.core.service_data import within
+from rpiomega.backup.kit import Kit
+from rpiomega.errors import NodeError, last_line
+from rpiomega.remote.report import printable
+
+TIMEOUT = 1800.0  # seconds, for one run of restic
+NO_REPOSITORY, WRONG_PASSWORD = 10, 12  # exit codes of restic (its documentation, "Scripting")
+KEY_ERRORS = ("not valid", "Access Denied", "InvalidAccessKeyId", "Signature")
+# Runs its arguments with the password and the key from standard input, so that neither is in argv or the environment.
+# They are kept in private files, in memory where possible. The shell removes them even if rpiomega is killed.
+WITH_SECRETS = r"""
+umask 077
+ulimit -c 0
+folder=$(mktemp -d /dev/shm/rpiomega-kit.XXXXXX 2>/dev/null || mktemp -d) || exit 93
+trap 'rm -rf "$folder"' EXIT
+trap 'exit 129' HUP INT TERM
+IFS= read -r line && printf '%s\n' "$line" >"$folder/password" && cat >"$folder/aws" || exit 93
+export RESTIC_PASSWORD_FILE="$folder/password" AWS_SHARED_CREDENTIALS_FILE="$folder/aws"
+export RESTIC_CACHE_DIR="$folder/cache"
+"$@" </dev/null
+"""
+
+
+class RepositoryError(KindOfFailure, NodeError):
+    """A repository cannot be read. `kind`: ``no_repository``, ``wrong_phrase``, ``denied``, ``timeout``, ``failed``."""
+
+
+@dataclass(frozen=True)
+class Repositories:
+    """The repositories that a kit opens. `restic`: the path of the program. All methods raise RepositoryError."""
+
+    kit: Kit = field(repr=False)
+    restic: str
+
+    def snapshots(self, node: str, group: str = "") -> list[dict[str, Any]]:
+        """Return the snapshots of a group, or of all groups, as `restic snapshots --json` does; oldest first."""
+        tags = f"rpiomega,group={group}" if group else "rpiomega"
+        snapshots = json.loads(self._run(node, "snapshots", "--json", "--tag", tags) or b"null") or []
+        return sorted(snapshots, key=lambda snapshot: snapshot["time"])
+
+    def list_files(self, node: str, snapshot: str, path: str) -> list[dict[str, Any]]:
+        """Return the entries of a snapshot at and below a path, as `restic ls --json` does."""
+        lines = self._run(node, "ls", "--json", "--recursive", snapshot, path).splitlines()
+        return [entry for entry in map(json.loads, lines) if within(entry.get("path", ""), path)]
+
+    def dump(self, node: str, snapshot: str, path: str) -> bytes:
+        """Return the content of a file in a snapshot."""
+        return self._run(node, "dump", "--", snapshot, path)
+
+    def dump_folder(self, node: str, snapshot: str, path: str) -> bytes:
+        """Return a folder of a snapshot as a tar file, with owners and modes."""
+        return self._run(node, "dump", "--archive", "tar", snapshot, path)
+
+    def _run(self, node: str, *arguments: str) -> bytes:
+        kit = self.kit
+        url = f"s3:{kit['endpoint'].rstrip('/')}/{kit['bucket']}/hosts/{node}"
+        command = ["sh", "-c", WITH_SECRETS, "sh", self.restic, "-r", url, "--no-lock", *arguments]
+        credentials = f"[default]\naws_access_key_id = {kit['key_id']}\naws_secret_access_key = {kit['key']}\n"
+        secrets = f"{kit['recovery']}\n{credentials}".encode()
+        # restic would prefer the user's own key or password to those of the kit.
+        environment = {name: value for name, value in os.environ.items() if not name.startswith(("AWS_", "RESTIC_"))}
+        environment |= {"AWS_DEFAULT_REGION": kit["region"], "GOGC": "20"}
+        try:
+            process = subprocess.run(
+                command, input=secrets, env=environment, capture_output=True, timeout=TIMEOUT, check=False
+            )
+        except subprocess.TimeoutExpired:
+            cause = f"restic timed out after {TIMEOUT:.0f} s"
+            raise RepositoryError("timeout", cause, "check the network", f"repository of {node}") from None
+        if process.returncode:
+            raise RepositoryError(*_classify(process.returncode, last_line(process.stderr)), f"repository of {node}")
+        return process.stdout
+
+
+def _classify(exit_code: int, message: str) -> tuple[str, str, str]:
+    """Return kind, cause and hint for restic's exit code and the last line of its standard error."""
+    # A deleted key also gives the exit code of a missing repository: the response to HEAD has no error code.
+    if exit_code == NO_REPOSITORY and "Access Denied" not in message:
+        return "no_repository", "it does not exist", "apply the state `backup` on the master to create it"
+    if exit_code == WRONG_PASSWORD and "Access Denied" not in message:
+        hint = "apply the state `backup` on the master, then run `rpiomega backup kit`"
+        return "wrong_phrase", "the recovery phrase does not open it", hint
+    cause = printable(re.sub(r'^\{.*"message":"(.*?)".*\}$', r"\1", message))
+    if any(text in cause for text in KEY_ERRORS):
+        return "denied", cause, "the kit's key is no longer valid: write a new kit with `rpiomega backup kit`"
+    return "failed", cause, "check the kit's bucket and endpoint, and the network"
