@@ -30,7 +30,7 @@ def removal(node):
         salt rpiomega-master rpiomega.removal rpiomega-4
     """
     client = removal_node.clients(__opts__, __pillar__, management=True)
-    return removal_node.look(client, salt_pillar.site(__pillar__), node)
+    return removal_node.gather_facts(client, salt_pillar.site(__pillar__), node)
 
 
 @execution.errors_of_node

@@ -1,7 +1,8 @@
 """
-The data of services on this node. Managers call these functions through Salt's peer interface when they deploy a stack.
+Find and create the data of services on this node. A manager calls these functions through Salt's peer interface when it
+deploys a stack.
 
-Part of the module `swarm`, with the rules of swarm.py: errors are CommandExecutionError with the next step.
+Part of the module `swarm`; see swarm.py for the conventions.
 """
 
 import contextlib
@@ -25,11 +26,11 @@ def _client():
 @execution.errors_of_node
 def find_data(items):
     """
-    Return which of some volumes and paths this node has. Changes nothing.
+    Report which of the given volumes and paths exist on this node. Changes nothing.
 
-    :param items: list of dicts, each with `label` (any name for the answer), and `volume` or `path`
-    :return: dict: found ({label: "data" or "empty"} of those that exist), free (bytes on the engine's disk)
-    :raises CommandExecutionError: no engine answers
+    :param items: list of dicts, each with `label` (its key in the result), and `volume` or `path`
+    :return: dict: found ({label: "data" or "empty"} for the items that exist), free (bytes on Docker's disk)
+    :raises CommandExecutionError: the engine is unreachable
 
     CLI Example:
 
@@ -44,11 +45,11 @@ def find_data(items):
 @execution.errors_of_node
 def create_data(items):
     """
-    Create the missing folders of bind mounts, and move a service's anonymous volume into a named one.
+    Create missing bind mount directories, and move a service's anonymous volume into a named volume.
 
-    :param items: as for `find_data`; with `volume`, `service` and `target` name the anonymous volume
-    :return: list of the items' labels
-    :raises CommandExecutionError: a folder cannot be created; no engine answers
+    :param items: as for `find_data`; in an item with `volume`, `service` and `target` identify the anonymous volume
+    :return: the items' labels
+    :raises CommandExecutionError: a directory cannot be created; the engine is unreachable
 
     CLI Example:
 

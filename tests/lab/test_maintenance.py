@@ -114,7 +114,7 @@ def test_a_node_goes_and_comes_back_while_a_service_is_asked(cluster, asked_serv
     household.check(lab)
     rpiomega("rebalance", "--dry-run")
     rpiomega("rebalance")
-    assert "all services are spread" in rpiomega("rebalance")
+    assert json.loads(rpiomega("rebalance", "--json"))["moves"] == {}
     assert sorted(tasks("web")) == sorted(lab.node_names())
     moved = {name: client.look() for name, client in asked.items()}
     print("maintenance and rebalance (answered, failed, longest pause):", moved)

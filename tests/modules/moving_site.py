@@ -13,13 +13,12 @@ import types
 
 import docker
 import swarm_site
-from life_site import IMAGE, SECOND
+from services_site import IMAGE, SECOND
 from swarm_site import ROOT
 
-from omega.services.volume.orders import Orders
-from rpiomega.actions.volume import run as volume_life
-from rpiomega.actions.volume.plan import Wanted
-from rpiomega.node.steps.volume import VolumeLook
+from rpiomega.actions.volume import run as volume_run
+from rpiomega.actions.volume.plan import MoveRequest
+from rpiomega.node.steps.volume import InspectVolumes
 from rpiomega.remote import reach
 from rpiomega.remote.node import Node
 from rpiomega.remote.session import Session
@@ -33,8 +32,8 @@ COUNT += "while :; do i=$((i+1)); echo $i >>/data/log; sleep 0.05; done"
 class Board:
     """Stands in for an rpiomega.remote.reach.Board: a script runs in the namespaces of the node's engine."""
 
-    def __init__(self, moving, name):
-        self.moving, self.name, self.at = moving, name, name
+    def __init__(self, moving, name, runs_salt=False):
+        self.moving, self.name, self.at, self.runs_salt, self.running = moving, name, name, runs_salt, []
         self.pool = types.SimpleNamespace(stop=threading.Event(), settings=None)
 
     def connect(self, wait):
@@ -46,24 +45,30 @@ class Board:
     def ended(self, process):
         pass
 
+    def hang_up(self):
+        for process in self.running:
+            process.stdin.close()
+
     def start(self, script, read_only=False):
-        daemon = self.moving.life.site.dockerds[self.name]
-        # Salt's own process is outside: Consul is there.
-        inside = [] if "salt-call" in script else daemon.keeper.enter("net", "mount", "uts", "pid")
-        environment = {**os.environ, "PATH": f"{self.moving.folder / self.name}:{os.environ['PATH']}"}
+        enter = self.moving.swarm.site.dockerds[self.name].keeper.enter("net", "mount", "uts", "pid")
+        if self.runs_salt:  # in the host's network, where Consul is, with the node's own salt-call and /run
+            folder = self.moving.folder / self.name
+            enter = ["unshare", "--mount"]
+            script = f"mount --bind {folder} /usr/local/sbin && mount --bind {folder}/run /run || exit\n{script}"
         pipes = dict.fromkeys(("stdin", "stdout", "stderr"), subprocess.PIPE)
-        process = subprocess.Popen([*inside, "sh", "-c", script], env=environment, start_new_session=True, **pipes)
-        self.moving.processes.append((script, process))
+        process = subprocess.Popen([*enter, "sh", "-c", script], start_new_session=True, **pipes)
+        self.moving.processes.append(process)
+        self.running.append(process)
         return process
 
 
 class Moving:
-    """:param life: a life_site.Life"""
+    """:param swarm: a services_site.Swarm"""
 
-    def __init__(self, life, folder, monkeypatch):
-        self.life, self.folder, self.processes, self.said = life, folder, [], []
+    def __init__(self, swarm, folder, monkeypatch):
+        self.swarm, self.folder, self.processes, self.said = swarm, folder, [], []
         nodes = {}
-        for daemon in life.site.dockerds:
+        for daemon in swarm.site.dockerds:
             nodes[daemon.name] = f"{{address: {daemon.address}, roles: [manager]}}"
             daemon.run("ln", "-sf", str(daemon.socket), "/run/docker.sock")
             self._salt_call(daemon.name)
@@ -72,25 +77,19 @@ class Moving:
         (folder / "site.sls").write_text(f"rpiomega:\n  cluster: omega\n  nodes:\n{listed}")
         self.site = load(folder / "site.sls")
         monkeypatch.setattr(reach, "board", lambda pool, site, node, *_: Board(self, node.name))
-        monkeypatch.setattr(volume_life, "connect_manager", lambda session, avoid: (self.one(avoid), self))
+        monkeypatch.setattr(volume_run, "connect_manager", self._connect_manager)
 
     def _salt_call(self, name):
         main = swarm_site._MAIN.format(utils=str(ROOT / "_utils"), patch="pass")
-        words = [sys.executable, "-c", main, "--config-dir", str(self.life.site.root / name), "--local"]
+        words = [sys.executable, "-c", main, "--config-dir", str(self.swarm.site.root / name), "--local"]
         path = self.folder / name / "salt-call"
-        path.parent.mkdir(exist_ok=True)
-        path.write_text(f'#!/bin/sh\nexec {shlex.join(words)} "$@"\n')
+        (path.parent / "run").mkdir(parents=True)
+        path.write_text(f'#!/bin/sh\necho $$ >/run/salt.pid\nexec {shlex.join(words)} --module-dirs {ROOT} "$@"\n')
         path.chmod(path.stat().st_mode | stat.S_IXUSR)
 
-    # -- in place of rpiomega.actions.managers.Managers
-
-    def one(self, rather_not=""):
-        return next(name for name in ("pi1", "pi2") if name != rather_not)
-
-    def call(self, function, **named):
-        return self.life.minion.call(function, **named)
-
-    # --
+    def _connect_manager(self, session, avoid):
+        name = "pi2" if avoid == "pi1" else "pi1"
+        return name, Node(Board(self, name, runs_salt=True))
 
     def service(self, name, *volumes, on="pi2"):
         """Create a service that counts into the first of its volumes, bound to a node; return its ID."""
@@ -104,34 +103,38 @@ class Moving:
         placement = {"Constraints": [f"node.hostname=={on}"]}
         template = {"ContainerSpec": container, "Networks": [{"Target": "host"}], "Placement": placement}
         spec = {"Name": name, "TaskTemplate": template, "Mode": {"Replicated": {"Replicas": 1}}}
-        api = self.life.engine.api
+        api = self.swarm.engine.api
         answer = api._post_json(api._url("/services/create"), data=spec)
         assert answer.status_code == 201, answer.text
-        self.life.runs()
+        self.swarm.runs()
         return answer.json()["ID"]
 
     def move(self, *names, to="pi3", **options):
         """What the command does once all nodes have answered; return its result."""
-        looks = {}
+        facts = {}
         for name in self.site.nodes:
-            looks[name] = Node(Board(self, name)).step(VolumeLook([*names]), dry_run=True)
-        wanted = Wanted(names, to, **options)
+            facts[name] = Node(Board(self, name)).step(InspectVolumes([*names]), dry_run=True)
+        request = MoveRequest(names, to, **options)
         self.said.clear()
-        session = Session(self.folder / "site.sls", yes=True, dry_run=wanted.preview)
+        session = Session(self.folder / "site.sls", yes=True)
         session.pool, session.say = None, self._say
-        return volume_life.carry_out(session, wanted, looks)
+        return volume_run.move_volumes(session, request, facts)
 
     def _say(self, text):
         self.said.append(f"{time.strftime('%X')} {text}")
 
     def counted(self, node, volume):
         """Return the numbers in a volume's file, [] without one; the last line may be half written."""
-        path = self.life.site.dockerds[node].root / "data" / "volumes" / volume / "_data" / "log"
+        path = self.swarm.site.dockerds[node].root / "data" / "volumes" / volume / "_data" / "log"
         return [int(line) for line in path.read_text().splitlines()[:-1]] if path.exists() else []
 
     def kill(self):
         """SIGKILL to all that a command has started, on this machine and on the nodes."""
-        for _, process in self.processes:
+        for pid_file in self.folder.glob("*/run/salt.pid"):  # first, or the function would roll back
+            with contextlib.suppress(ProcessLookupError):
+                os.kill(int(pid_file.read_text()), signal.SIGKILL)
+            pid_file.unlink()
+        for process in self.processes:
             with contextlib.suppress(ProcessLookupError):
                 os.killpg(process.pid, signal.SIGKILL)
             process.wait(30)
@@ -139,8 +142,8 @@ class Moving:
     def clean(self):
         """End what is left of moves, and remove all volumes."""
         self.kill()
-        self.life.clear()
-        for daemon in self.life.site.dockerds:
+        self.swarm.clear()
+        for daemon in self.swarm.site.dockerds:
             client = daemon.client(60)
             for container in client.containers.list(all=True):  # a killed engine may have forgotten whose they were
                 with contextlib.suppress(docker.errors.APIError):
@@ -150,10 +153,20 @@ class Moving:
             client.close()
 
 
-def given(*orders):
-    """The Orders of a workstation that gives these, and then ends."""
-    lines, written = os.pipe()
-    os.write(written, "".join(f"{order}\n" for order in orders).encode())
-    made = Orders(os.fdopen(lines))
-    made.written = written  # open as long as the orders are used
-    return made
+class InstantWorkstation:
+    """Stands in for `omega.services.volume.move.Workstation`: it copies nothing, and sends each signal at once."""
+
+    def __init__(self):
+        self.stages = []
+
+    def report(self, stage, **_values):
+        self.stages.append(stage)
+
+    def wait_for(self, signal, timeout=None):
+        return True
+
+    def check(self):
+        pass
+
+    def wait_until_disconnected(self):
+        pass

@@ -43,11 +43,11 @@ class Swarm:
         return done
 
     def service(self, name):
-        return next(one for one in view.look(self.engine).services.values() if one.name == name)
+        return next(one for one in view.read_view(self.engine).services.values() if one.name == name)
 
     def nodes(self, name):
         """Return the hostnames of the nodes on which a service runs."""
-        return sorted(self.engine.find(task["NodeID"]).hostname for task in self.service(name).running())
+        return sorted(self.engine.find(task["NodeID"]).hostname for task in self.service(name).running_tasks())
 
     def labelled(self, data):
         return {node.hostname: node.labels[data.label] for node in self.engine.nodes() if data.label in node.labels}
@@ -138,11 +138,11 @@ def test_a_stack_that_was_deployed_by_hand_stays_on_its_node_and_keeps_its_anony
     command = ["docker", "-H", swarm.engine.base_url, "stack", "deploy", "--resolve-image", "never", "-c"]
     subprocess.run([*command, tmp_path / "compose.yml", "c"], check=True, capture_output=True)
     until(lambda: swarm.nodes("c_db") and swarm.nodes("c_app"), 60, "the services to run")
-    (node,), task = swarm.nodes("c_app"), swarm.service("c_db").running()[0]["ID"]
+    (node,), task = swarm.nodes("c_app"), swarm.service("c_db").running_tasks()[0]["ID"]
     (swarm.mounted(node, "c_app", "/state") / "note").write_text("kept")
 
     swarm.deploy("c", stack)
-    assert (swarm.service("c_db").pinned, swarm.service("c_db").running()[0]["ID"]) == (True, task)
+    assert (swarm.service("c_db").pinned, swarm.service("c_db").running_tasks()[0]["ID"]) == (True, task)
     assert swarm.minion.call("swarm.drain", node)["waits"].keys() >= {"c_app"}
     swarm.minion.call("swarm.undrain", node)
     until(lambda: swarm.nodes("c_app") == [node], 60, "its next task")
@@ -168,7 +168,7 @@ def test_a_database_waits_for_its_dead_node_and_for_its_data_on_the_next_board(s
     daemon = swarm.daemons[node]
 
     def waits():
-        tasks = swarm.service("e_db").wanted
+        tasks = swarm.service("e_db").desired_tasks
         return [
             task for task in tasks if not task.get("NodeID") and "no suitable node" in task["Status"].get("Err", "")
         ]

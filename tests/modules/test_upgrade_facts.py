@@ -1,7 +1,7 @@
 """The facts and probes of an upgrade, with real Docker Engines and a real Consul."""
 
-import life_site
 import pytest
+import services_site
 import swarm_site
 from dockerds import missing
 from swarm_site import until
@@ -10,41 +10,41 @@ from omega.swarm.api import Engine
 from omega.upgrade import facts, overlay
 
 pytestmark = [pytest.mark.cluster, pytest.mark.skipif(bool(missing()), reason=missing() or "runs")]
-consul, formed, life = swarm_site.consul, life_site.formed, life_site.life
+consul, formed, swarm = swarm_site.consul, services_site.formed, services_site.swarm
 
 
-def test_a_manager_reports_the_swarm_status(life):
-    life.create("web", 2)
-    status = life.minion.call("upgrade.swarm_status")
+def test_a_manager_reports_the_swarm_status(swarm):
+    swarm.create("web", 2)
+    status = swarm.minion.call("upgrade.swarm_status")
     assert status["services"]["web"] == {"running": 2, "desired": 2}
     assert [(node["manager"], node["reachable"], node["ready"], node["maintenance"]) for node in status["nodes"]] == [
         (True, True, True, "")
     ] * 3
-    life.minion.call("swarm.drain", "pi3", reason="a new fan")
-    maintenance = {node["name"]: node["maintenance"] for node in life.minion.call("upgrade.swarm_status")["nodes"]}
+    swarm.minion.call("swarm.drain", "pi3", reason="a new fan")
+    maintenance = {node["name"]: node["maintenance"] for node in swarm.minion.call("upgrade.swarm_status")["nodes"]}
     assert maintenance == {"pi1": "", "pi2": "", "pi3": "a new fan"}
-    life.minion.call("swarm.undrain", "pi3")
+    swarm.minion.call("swarm.undrain", "pi3")
 
 
-def test_a_manager_probes_the_published_ports_of_a_node(life):
-    port = life_site.PORT + 1  # the first web task listens on it
-    life.create("web", 1, on="pi2", web=True, port=port)
-    life.create("unresponsive", 1, on="pi2", port=9000)
-    addresses = {node.hostname: node.address for node in life.engine.nodes()}
-    probed = {name: life.minion.call("upgrade.probe_ports", name, addresses[name]) for name in ("pi2", "pi3")}
+def test_a_manager_probes_the_published_ports_of_a_node(swarm):
+    port = services_site.PORT + 1  # the first web task listens on it
+    swarm.create("web", 1, on="pi2", web=True, port=port)
+    swarm.create("unresponsive", 1, on="pi2", port=9000)
+    addresses = {node.hostname: node.address for node in swarm.engine.nodes()}
+    probed = {name: swarm.minion.call("upgrade.probe_ports", name, addresses[name]) for name in ("pi2", "pi3")}
     assert probed["pi2"] == {"open": {str(port): "web"}, "closed": {"9000": "unresponsive"}}
     assert probed["pi3"] == {"open": {}, "closed": {}}
 
 
-def test_each_node_knows_the_tasks_in_the_overlay_networks_of_its_containers(life):
-    with life.overlay("inner") as network:
-        life.create("everywhere", global_=True, network=network)
-        life.create("elsewhere", 1, on="pi2")
-        tasks = life.minion.call("upgrade.overlay_tasks")
+def test_each_node_knows_the_tasks_in_the_overlay_networks_of_its_containers(swarm):
+    with swarm.overlay("inner") as network:
+        swarm.create("everywhere", global_=True, network=network)
+        swarm.create("elsewhere", 1, on="pi2")
+        tasks = swarm.minion.call("upgrade.overlay_tasks")
         assert set(tasks) == {network}
         assert list(tasks[network].values()) == ["everywhere"] * 3
         for name in ("pi1", "pi2", "pi3"):
-            engine = Engine(life.site.dockerds[name].base_url)
+            engine = Engine(swarm.site.dockerds[name].base_url)
             until(
                 lambda engine=engine: not overlay.unresolved_services(tasks, overlay.endpoints(engine)),
                 30,
@@ -54,14 +54,14 @@ def test_each_node_knows_the_tasks_in_the_overlay_networks_of_its_containers(lif
     assert overlay.unresolved_services(tasks, {network: []}) == ["everywhere"]
 
 
-def test_a_manager_without_a_leader_is_unhealthy(life, consul):
+def test_a_manager_without_a_leader_is_unhealthy(swarm, consul):
     def problem():
-        return facts.health_problem(life.engine, consul.client(), consul.name, swarm=True)
+        return facts.health_problem(swarm.engine, consul.client(), consul.name, swarm=True)
 
     assert problem() == ""
     for name in ("pi2", "pi3"):
-        life.site.dockerds[name].stop()
+        swarm.site.dockerds[name].stop()
     until(lambda: "no leader" in problem(), 60, "the loss of the leader")
     for name in ("pi2", "pi3"):
-        life.site.dockerds[name].start()
+        swarm.site.dockerds[name].start()
     until(lambda: problem() == "", 60, "a leader")

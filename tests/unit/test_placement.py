@@ -1,7 +1,7 @@
 """Which node the services of a stack get, given their mounts and what the nodes have."""
 
 import pytest
-from test_life_plan import node, view
+from test_drain_plan import node, view
 
 from omega.core import service_data
 from omega.core.service_data import BIND, VOLUME, Data

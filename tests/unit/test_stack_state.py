@@ -7,7 +7,7 @@ import pytest
 
 from omega.backup.stopping import services as stopping
 from omega.core.dockerd import STACK_NAME
-from omega.services.volume import marks as moves
+from omega.services.volume import markers as moves
 from omega.swarm import maintenance
 from omega.swarm.api import Node, SwarmError
 from omega.swarm.stack import diff
@@ -37,7 +37,7 @@ def spec(placement=None, mode=None, **template):
 HELD = {
     "maintenance": maintenance.add_constraint(maintenance.wait_constraint("n1")),
     "backup": lambda one: stopping.stopped(one, stopping.Mark("pi3", 7, 2, 9.0)),
-    "volume": moves.stopped(moves.Mark(("data",), 7, 2, 9.0)),
+    "volume": moves.stop(moves.MoveMarker(("data",), 7, 2, 9.0)),
 }
 
 

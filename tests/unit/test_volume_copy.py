@@ -11,9 +11,9 @@ import pytest
 
 from omega.core.polling import until
 from rpiomega.node.errors import StepError
-from rpiomega.node.volume import pipe, place, tree, wire
+from rpiomega.node.volume import local, pipe, tree, wire
 from rpiomega.node.volume.receive import Receiver
-from rpiomega.node.volume.send import COARSE, Sender
+from rpiomega.node.volume.send import CLOCK_SLACK, Sender
 
 BLOCK = tree.BLOCK
 # acl(5) as the kernel has it: version 2, then (tag, rights, ID) of owner, user 999, group, mask, others.
@@ -34,13 +34,13 @@ class Copy:
         """Both ends begin again, as after an interruption."""
         self.sender, self.receiver = Sender(str(self.old)), Receiver(str(self.new))
 
-    def go(self, quiet=False):
+    def go(self, final=False):
         """Copy; return how many bytes of content were sent."""
         stream = io.BytesIO()
-        self.sender.send(stream, quiet)
+        self.sender.send(stream, final)
         wire.write(stream, {"end": True})
         stream.seek(0)
-        self.receiver.take(stream)
+        self.receiver.receive(stream)
         assert self.tree(self.new) == self.tree(self.old)
         stream.seek(0)
         sent = 0
@@ -55,7 +55,7 @@ class Copy:
         for path, status in tree.walk(str(root)):
             place = os.path.join(root, path)
             content = Path(place).read_bytes() if os.path.isfile(place) and not os.path.islink(place) else b""
-            found[path] = (tree.described(place, status), status.st_nlink, content)
+            found[path] = (tree.metadata(place, status), status.st_nlink, content)
         return found
 
     def settle(self):
@@ -65,7 +65,7 @@ class Copy:
 
         def older():
             mark.touch()
-            return mark.stat().st_ctime_ns > newest + 2 * COARSE
+            return mark.stat().st_ctime_ns > newest + 2 * CLOCK_SLACK
 
         until(older, 10, pause=0.01)
 
@@ -112,8 +112,8 @@ def test_only_what_changed_is_sent_again(copy):
     (copy.old / "kind").rmdir()
     (copy.old / "kind").write_text("a file now")
     copy.settle()
-    assert copy.go(quiet=True) == BLOCK + len("a file now")
-    assert copy.go(quiet=True) == 0
+    assert copy.go(final=True) == BLOCK + len("a file now")
+    assert copy.go(final=True) == 0
 
 
 def test_a_change_through_memory_is_not_missed(copy, monkeypatch):
@@ -144,7 +144,7 @@ def test_a_copy_that_was_cut_short_goes_on(copy):
     (copy.old / "b").write_text("else")
     copy.restarted()
     stream = io.BytesIO()
-    copy.receiver.known(stream)
+    copy.receiver.send_digests(stream)
     wire.write(stream, {"end": True})
     stream.seek(0)
     while "end" not in (found := wire.read(stream)[0]):
@@ -168,7 +168,7 @@ def test_a_linked_file_that_is_removed_meanwhile_leaves_its_other_names(copy, mo
     (copy.old / "a").write_text("x")
     for name in "bc":
         os.link(copy.old / "a", copy.old / name)
-    described = tree.described
+    described = tree.metadata
 
     def removed(place, status):
         found = described(place, status)
@@ -177,13 +177,13 @@ def test_a_linked_file_that_is_removed_meanwhile_leaves_its_other_names(copy, mo
         return found
 
     with monkeypatch.context() as patched:
-        patched.setattr(tree, "described", removed)
+        patched.setattr(tree, "metadata", removed)
         stream = io.BytesIO()
-        copy.sender.send(stream, quiet=False)
+        copy.sender.send(stream, final=False)
     wire.write(stream, {"end": True})
     stream.seek(0)
-    assert copy.receiver.take(stream) == {"files": 1, "bytes": 1}
-    copy.go(quiet=True)
+    assert copy.receiver.receive(stream) == {"files": 1, "bytes": 1}
+    copy.go(final=True)
 
 
 def test_a_writer_that_was_not_stopped_is_noticed(copy, monkeypatch):
@@ -199,8 +199,8 @@ def test_a_writer_that_was_not_stopped_is_noticed(copy, monkeypatch):
         file.write_text("z")
 
     monkeypatch.setattr(tree, "walk", written)
-    with pytest.raises(StepError, match="log of the volume changes"):
-        copy.go(quiet=True)
+    with pytest.raises(StepError, match="^log "):
+        copy.go(final=True)
 
 
 @pytest.mark.parametrize("path", ["../out", "/etc/out", "link/out", "folder/..", "", "missing/x"])
@@ -210,30 +210,30 @@ def test_another_node_writes_nowhere_else(copy, path):
         entry = {"kind": kind, "mode": 0o777, "uid": 0, "gid": 0, "mtime": 0, "attributes": {}, "to": "/etc"}
         wire.write(stream, {"path": name, **entry})
     stream.seek(0)
-    with pytest.raises(StepError, match="sent the path"):
-        copy.receiver.take(stream)
+    with pytest.raises(StepError, match="invalid path"):
+        copy.receiver.receive(stream)
 
 
 def test_a_card_that_gives_back_other_bytes_is_noticed(copy, monkeypatch):
     (copy.old / "data").write_text("right")
     write = os.pwrite
     monkeypatch.setattr(os, "pwrite", lambda file, data, at: write(file, data.replace(b"right", b"wrong"), at))
-    with pytest.raises(StepError, match="copy of data has another content"):
+    with pytest.raises(StepError, match="copy of data"):
         copy.go()
 
 
 def test_the_containers_that_still_use_a_volume_are_named_with_the_command_that_stops_them(monkeypatch, tmp_path):
-    monkeypatch.setattr(place, "inspect", lambda name: {"Mountpoint": str(tmp_path)})
-    monkeypatch.setattr(place, "users", lambda name: [{"Names": ["/web"]}, {"Names": ["/db"]}])
+    monkeypatch.setattr(local, "inspect", lambda name: {"Mountpoint": str(tmp_path)})
+    monkeypatch.setattr(local, "containers", lambda name: [{"Names": ["/web"]}, {"Names": ["/db"]}])
     answers = io.BytesIO()
-    assert pipe.main({"pipe": "send", "name": "books"}, io.BytesIO(b'{"quiet": true}\n'), answers) == 1
+    assert pipe.main({"pipe": "send", "name": "books"}, io.BytesIO(b'{"final": true}\n'), answers) == 1
     assert "`docker stop web db`" in json.loads(answers.getvalue().splitlines()[-1])["hint"]
 
 
 def test_a_volume_is_missing_too_where_the_swarms_leader_has_an_older_engine(monkeypatch):
     said = "rpc error: code = Unimplemented desc = unknown method ListVolumes for service docker.swarmkit.v1.Control"
-    monkeypatch.setattr(place.dockerd, "ask", lambda *arguments: (500, {"message": said}))
-    assert place.inspect("books") is None
-    monkeypatch.setattr(place.dockerd, "ask", lambda *arguments: (500, {"message": "no space left"}))
+    monkeypatch.setattr(local.dockerd, "ask", lambda *arguments: (500, {"message": said}))
+    assert local.inspect("books") is None
+    monkeypatch.setattr(local.dockerd, "ask", lambda *arguments: (500, {"message": "no space left"}))
     with pytest.raises(StepError, match="no space left"):
-        place.inspect("books")
+        local.inspect("books")

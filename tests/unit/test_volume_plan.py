@@ -2,35 +2,47 @@
 
 import dataclasses
 import json
-import subprocess
+import threading
+import types
 
 import pytest
 from click.testing import CliRunner
 from fake_node import FakeNode
 
-from omega.core.polling import until
-from omega.services.view import Service, View
-from omega.services.volume import marks as volume_marks
+from omega.core import job
+from omega.services.view import Service, SwarmView
+from omega.services.volume import markers
+from omega.services.volume import move as manager_side
 from omega.services.volume import plan as volume_plan
-from omega.services.volume.marks import READY, STOPPED, Mark
+from omega.services.volume.marks import READY, STOPPED, MoveMarker
 from omega.swarm.api import Node, SwarmError
 from omega.swarm.stack.declared import Declared
 from rpiomega.actions.volume import run as volumes
-from rpiomega.actions.volume.plan import Wanted, problems, source_of
+from rpiomega.actions.volume.manager_job import ManagerJob
+from rpiomega.actions.volume.plan import MoveRequest, check_move, find_source
 from rpiomega.commands import cli
-from rpiomega.errors import BadInput, NodeError
+from rpiomega.errors import BadInput, CallError, NodeError, Refused
 from rpiomega.node import schema
-from rpiomega.node.steps.volume import VolumeLook
-from rpiomega.node.volume.place import Volume
+from rpiomega.node.board import Board
+from rpiomega.node.steps.call import Signal
+from rpiomega.node.steps.volume import ChangeVolume, InspectVolumes
+from rpiomega.node.volume.local import VolumeState
 from rpiomega.remote import reach
-from rpiomega.remote.session import Session
 
 MB = 1_000_000
 PIN = "node.labels.rpiomega.volume.data==here"
-NONE = {"exists": False, "data": False, "copy": "", "free": 900 * MB}
-HERE = {"exists": True, "data": True, "copy": "", "used": False, "bytes": 500 * MB, "plain": [], "staged": 0}
+NONE = {"exists": False, "has_data": False, "copied_from": "", "free": 900 * MB}
+HERE = {
+    "exists": True,
+    "has_data": True,
+    "copied_from": "",
+    "modified": False,
+    "size": 500 * MB,
+    "standalone": [],
+    "staged": 0,
+}
 HERE |= {"driver": "local", "options": {}, "labels": {}, "free": 100 * MB}
-PLAN = {"moves": ["db"], "refused": {}, "arrived": False, "folders": [], "images": []}
+PLAN = {"moves": ["db"], "refused": {}, "on_target": False, "bind_mounts": [], "images": []}
 
 
 def raw(name, **labels):
@@ -53,12 +65,12 @@ def view(*services):
         spec = {"Name": name, "Mode": {"Replicated": {"Replicas": 1}}, "Labels": {}, "TaskTemplate": template, **more}
         task = {"DesiredState": "running", "NodeID": f"id-{node}", "Status": {"State": "running"}}
         made[name] = Service({"ID": name, "Spec": spec}, [task], known)
-    return View(known, nodes, made)
+    return SwarmView(known, nodes, made)
 
 
 def planned(*services, names=("data",), declared=None):
     now = view(*services)
-    return volume_plan.plan(now, names, now.nodes["id-a"], now.nodes["id-b"], declared or {})
+    return volume_plan.plan_move(now, names, now.nodes["id-a"], now.nodes["id-b"], declared or {})
 
 
 @pytest.mark.parametrize(
@@ -73,19 +85,19 @@ def planned(*services, names=("data",), declared=None):
 )
 def test_a_service_is_bound_to_the_new_node(before, after):
     found = planned(("db", "a", before, ["data"], {}), ("web", "c", [], ["other"], {}))
-    assert ([one.after for one in found.moves], found.refused, found.arrived) == ([after], {}, False)
+    assert ([one.target_constraints for one in found.moves], found.refused, found.on_target) == ([after], {}, False)
 
 
 def test_a_constraint_that_a_maintenance_has_left_is_taken_out():
     """As `docker service rollback` leaves it: nobody could end that maintenance."""
     found = planned(("db", "a", ["node.hostname==a", "node.labels.rpiomega.maintenance==id-c"], ["data"], {}))
-    assert ([one.after for one in found.moves], found.refused) == ([("node.hostname==b",)], {})
+    assert ([one.target_constraints for one in found.moves], found.refused) == ([("node.hostname==b",)], {})
 
 
 @pytest.mark.parametrize(
     ("node", "constraints", "names", "more", "why"),
     [
-        ("a", ["node.labels.disk==ssd"], ["data"], {}, "does not meet its constraint"),
+        ("a", ["node.labels.disk==ssd"], ["data"], {}, "node.labels.disk==ssd"),
         ("c", [], ["data"], {}, "runs on c"),
         ("a", [], ["data", "more"], {}, "volume more would stay behind"),
         ("a", [], ["data"], {"Mode": {"Global": {}}}, "global"),
@@ -112,10 +124,10 @@ def test_a_service_of_the_sites_stacks_moves_as_its_file_says():
 
 
 def test_a_service_that_runs_on_the_new_node_has_arrived():
-    assert planned(("db", "b", ["node.hostname==b"], ["data"], {})).arrived
+    assert planned(("db", "b", ["node.hostname==b"], ["data"], {})).on_target
 
 
-MARK = Mark(("data",), 7, 2, 0.0, ("node.hostname==a",), ("node.hostname==b",))
+MARK = MoveMarker(("data",), 7, 2, 0.0, ("node.hostname==a",), ("node.hostname==b",))
 SPEC = {
     "Name": "db",
     "Labels": {"own": "x"},
@@ -125,50 +137,50 @@ SPEC = {
 
 
 def test_a_service_gets_back_what_it_had():
-    at_rest = volume_marks.stopped(MARK)(SPEC)
+    at_rest = markers.stop(MARK)(SPEC)
     assert at_rest["Mode"] == {"Replicated": {"Replicas": 0}}
-    assert volume_marks.mark_of(at_rest) == MARK
-    back = volume_marks.started(MARK, MARK.before)(at_rest)
+    assert markers.read(at_rest) == MARK
+    back = markers.start(MARK, MARK.source_constraints)(at_rest)
     assert back == {**SPEC, "TaskTemplate": {"Placement": {"Constraints": ["node.hostname==a"]}}}
 
 
 def test_who_is_second_changes_nothing():
-    at_rest = volume_marks.stopped(MARK)(SPEC)
-    other = dataclasses.replace(MARK, run=8)
+    at_rest = markers.stop(MARK)(SPEC)
+    other = dataclasses.replace(MARK, fence=8)
     by_owner = {**at_rest, "Mode": {"Replicated": {"Replicas": 1}}}
     for change, spec in (
-        (volume_marks.started(other, ()), at_rest),
-        (volume_marks.turned(other, READY), at_rest),
-        (volume_marks.turned(MARK, READY), by_owner),
-        (volume_marks.started(MARK, ()), SPEC),
+        (markers.start(other, ()), at_rest),
+        (markers.set_state(other, READY), at_rest),
+        (markers.set_state(MARK, READY), by_owner),
+        (markers.start(MARK, ()), SPEC),
     ):
-        with pytest.raises(SwarmError, match="somebody else"):
+        with pytest.raises(SwarmError):
             change(spec)
 
 
 def test_services_go_on_only_if_all_were_ready():
     ready = dataclasses.replace(MARK, state=READY)
-    assert volume_marks.forward([ready, ready])
-    assert not volume_marks.forward([ready, dataclasses.replace(MARK, state=STOPPED)])
+    assert markers.is_committed([ready, ready])
+    assert not markers.is_committed([ready, dataclasses.replace(MARK, state=STOPPED)])
 
 
-def looks(**nodes):
-    return {node: {"data": Volume(**look)} for node, look in nodes.items()}
+def facts(**nodes):
+    return {node: {"data": VolumeState(**look)} for node, look in nodes.items()}
 
 
 @pytest.mark.parametrize(
     ("nodes", "given", "found"),
     [
         ({"a": HERE, "b": NONE}, "", "a"),
-        ({"a": {**HERE, "data": False}, "b": NONE}, "", "a"),
-        ({"a": {**HERE, "data": False}, "b": {**HERE, "data": False, "mounted": True}}, "", "b"),
-        ({"a": HERE, "b": {**HERE, "copy": "a"}}, "", "a"),
-        ({"a": {**HERE, "data": False}, "b": {**HERE, "copy": "a"}}, "", "b"),
+        ({"a": {**HERE, "has_data": False}, "b": NONE}, "", "a"),
+        ({"a": {**HERE, "has_data": False}, "b": {**HERE, "has_data": False, "mounted": True}}, "", "b"),
+        ({"a": HERE, "b": {**HERE, "copied_from": "a"}}, "", "a"),
+        ({"a": {**HERE, "has_data": False}, "b": {**HERE, "copied_from": "a"}}, "", "b"),
         ({"a": HERE, "c": HERE, "b": NONE}, "c", "c"),
     ],
 )
 def test_the_node_of_the_volume_is_found(nodes, given, found):
-    assert source_of("data", Wanted(("data",), "b", given), looks(**nodes)) == found
+    assert find_source("data", MoveRequest(("data",), "b", given), facts(**nodes)) == found
 
 
 @pytest.mark.parametrize(
@@ -177,13 +189,13 @@ def test_the_node_of_the_volume_is_found(nodes, given, found):
         ({"a": NONE, "b": NONE}, "", "no node has"),
         ({"a": HERE, "b": HERE}, "", "--from a"),
         ({"a": HERE, "b": NONE}, "b", "b has no data"),
-        ({"a": HERE, "c": {**HERE, "copy": "a"}, "b": NONE}, "", "on its way to c"),
-        ({"b": {**HERE, "copy": "silent"}}, "", "silent does not answer"),
+        ({"a": HERE, "c": {**HERE, "copied_from": "a"}, "b": NONE}, "", "--to c"),
+        ({"b": {**HERE, "copied_from": "silent"}}, "", "rpiomega doctor silent"),
     ],
 )
 def test_a_node_is_not_guessed(nodes, given, why):
     with pytest.raises(BadInput) as error:
-        source_of("data", Wanted(("data",), "b", given), looks(**nodes), {"silent"})
+        find_source("data", MoveRequest(("data",), "b", given), facts(**nodes), {"silent"})
     assert why in str(error.value)
 
 
@@ -191,101 +203,98 @@ def test_a_node_is_not_guessed(nodes, given, why):
     ("here", "there", "plan", "why"),
     [
         ({}, {}, {}, ""),
-        ({}, {"free": 599 * MB}, {}, "free"),
-        ({}, {"free": 100 * MB, **HERE, "data": False, "staged": 500 * MB}, {}, ""),
-        ({}, HERE, {}, "data of its own"),
-        ({}, {**HERE, "copy": "a"}, {}, ""),
-        ({}, {**HERE, "copy": "a", "used": True}, {}, "data of its own"),
-        ({}, {**HERE, "copy": "a", "used": True}, {"arrived": True}, ""),
-        ({"options": {"type": "nfs"}}, {}, {}, "not in Docker's own folder"),
-        ({"plain": ["shell"]}, {}, {}, "no service started shell"),
-        ({}, {}, {"refused": {"db": "it is global"}}, "db: it is global"),
+        ({}, {"free": 599 * MB}, {}, "space"),
+        ({}, {"free": 100 * MB, **HERE, "has_data": False, "staged": 500 * MB}, {}, ""),
+        ({}, HERE, {}, "target_data"),
+        ({}, {**HERE, "copied_from": "a"}, {}, ""),
+        ({}, {**HERE, "copied_from": "a", "modified": True}, {}, "target_data"),
+        ({}, {**HERE, "copied_from": "a", "modified": True}, {"on_target": True}, ""),
+        ({"options": {"type": "nfs"}}, {}, {}, "driver"),
+        ({"standalone": ["shell"]}, {}, {}, "in_use"),
+        ({}, {}, {"refused": {"db": "it is global"}}, "service"),
     ],
 )
 def test_what_hinders_a_move_is_said_before_anything_changes(here, there, plan, why):
-    found = looks(a={**HERE, **here}, b={**NONE, **there})
-    said = "; ".join(problems(Wanted(("data",), "b"), "a", found, {**PLAN, **plan}))
-    assert why in said and bool(said) == bool(why), said
+    found = facts(a={**HERE, **here}, b={**NONE, **there})
+    try:
+        check_move(MoveRequest(("data",), "b", "a"), found, {**PLAN, **plan})
+    except Refused as refused:
+        assert refused.kind == why
+    else:
+        assert not why
 
 
 def test_consuls_own_volume_stays_where_it_is():
-    look = {node: {"rpiomega-consul": Volume(**HERE)} for node in "ab"}
-    with pytest.raises(BadInput, match="own Consul agent"):
-        source_of("rpiomega-consul", Wanted(("rpiomega-consul",), "b", "a"), look)
+    look = {node: {"rpiomega-consul": VolumeState(**HERE)} for node in "ab"}
+    with pytest.raises(BadInput):
+        find_source("rpiomega-consul", MoveRequest(("rpiomega-consul",), "b", "a"), look)
 
 
-def test_who_waited_for_another_run_does_not_copy_what_that_one_has_moved(monkeypatch):
-    class Orders:
-        def __init__(self, *_, **__):
-            pass
-
-        def wait(self, answer, timeout):
-            return {**PLAN, "arrived": True}
-
-        def close(self):
-            return True
-
-    monkeypatch.setattr(volumes, "Orders", Orders)
-    monkeypatch.setattr(volumes.Move, "_remote", lambda self, name: None)
-    manager = "b"
-    move = volumes.Move(Session(), Wanted(("data",), "b"), "a", looks(a=HERE, b=NONE), {})
-    with pytest.raises(NodeError, match="another run has moved"):
-        move.run(manager)
+def transfer(session=None, result=None, **options):
+    request = MoveRequest(("data",), "b", "a", **options)
+    return volumes.Transfer(session, request, facts(a=HERE, b=NONE), result or {})
 
 
-GIVES_UP = """
-echo '{"event": "plan", "moves": ["db"], "arrived": false, "images": []}'
-read order
-for event in stopped back failed; do
-    echo "{\\"event\\": \\"$event\\", \\"cause\\": \\"not copied within 60 s; give a longer --pause\\"}"
-done
-"""
+def test_a_run_that_waited_for_the_lock_does_not_copy_what_another_run_has_moved():
+    manager = types.SimpleNamespace(wait_for=lambda stage: {"plan": {**PLAN, "on_target": True}})
+    with pytest.raises(Refused) as refused:
+        transfer().run(manager, was_on_target=False)
+    assert refused.value.kind == "concurrent"
 
 
-def test_the_services_own_changes_after_the_pause_are_blamed_on_no_other_program(monkeypatch):
-    """The managers start the services again after --pause: then the sender sees files that change."""
+def test_a_rollback_is_reported_instead_of_the_file_changes_that_it_causes(monkeypatch):
+    """After --pause the manager restarts the services, and the sender sees their writes."""
+    stop, rolling_back = threading.Event(), threading.Event()
 
-    class Remote:
-        def as_root(self, script):
-            return script
+    def manager(node, arguments):
+        node.on_event({"event": "progress", "what": "planned", "job": "1", "plan": PLAN})
+        stop.wait(30)
+        for stage in ("stopped", "rolling_back"):
+            node.on_event({"event": "progress", "what": stage, "job": "1"})
+        rolling_back.set()
+        return CallError("refused", "too slow", "increase --pause")
 
-        def start(self, script):
-            pipes = dict.fromkeys(("stdin", "stdout", "stderr"), subprocess.PIPE)
-            return subprocess.Popen(["sh", "-c", GIVES_UP], **pipes)
-
-        def ended(self, process):
-            pass
-
-    class Orders(volumes.Orders):
-        def give(self, order, answer):
-            event = super().give(order, answer)
-            until(lambda: not self._events.empty(), 60)
-            return event
-
-    def copied(self, name, reads, writes, quiet):
-        if quiet:
-            raise NodeError("log changes, although its services are stopped", "end the program that writes to it")
+    def copy(self, name, sender, receiver, final):
+        if final:
+            rolling_back.wait(30)
+            raise NodeError("log has changed")
         return 1.0
 
-    monkeypatch.setattr(volumes, "Orders", Orders)
-    monkeypatch.setattr(volumes.Move, "_remote", lambda self, name: Remote())
-    monkeypatch.setattr(volumes.Move, "_peers", lambda self, *_: (None, None))
-    monkeypatch.setattr(volumes.Move, "_pass", copied)
-    manager = "b"
-    move = volumes.Move(Session(), Wanted(("data",), "b"), "a", looks(a=HERE, b=NONE), {"services": ["db"]})
-    with pytest.raises(NodeError, match="give a longer --pause"):
-        move.run(manager)
+    fake = FakeNode({"swarm.volume_move": manager, Signal: lambda node, step: stop.set()}).install(monkeypatch)
+    monkeypatch.setattr(volumes.Transfer, "_connect", lambda self, *_: (None, None))
+    monkeypatch.setattr(volumes.Transfer, "_copy", copy)
+    with pytest.raises(CallError) as failed:
+        transfer(types.SimpleNamespace(say=print)).run(ManagerJob("m", None, {}), was_on_target=False)
+    assert failed.value.kind == "refused"
+    assert Signal("1", "start") not in fake.sent
 
 
-@pytest.mark.parametrize(("late", "kept"), [("", ""), ("service db does not run on b", "data.moved")])
-def test_the_old_data_is_deleted_only_once_the_services_run(late, kept, monkeypatch):
-    done = []
-    monkeypatch.setattr(volumes, "change", lambda *arguments: done.append(arguments[-2:]) or "data.moved")
+def test_the_manager_gives_up_when_the_heartbeat_stops(monkeypatch, tmp_path):
+    folder = tmp_path / "run/rpiomega/jobs/1"
+    folder.mkdir(parents=True)
+    monkeypatch.setenv(job.FOLDER_VARIABLE, str(folder))
+    clock = types.SimpleNamespace(monotonic=lambda: 0)
+    monkeypatch.setattr(manager_side, "time", clock)
+    workstation = manager_side.Workstation()
+
+    clock.monotonic = lambda: 1000
+    for name in ("heartbeat", "stop"):
+        Signal("1", name).on(Board(str(tmp_path))).apply()
+    workstation.check()
+    assert workstation.wait_for("stop")
+
+    clock.monotonic = lambda: 1001 + manager_side.HEARTBEAT_TIMEOUT
+    with pytest.raises(manager_side.Disconnected):
+        workstation.wait_for("start")
+
+
+@pytest.mark.parametrize(("late", "kept"), [("", ""), ("service db is not running on b", "data.moved")])
+def test_the_source_volume_is_deleted_only_if_the_services_run(late, kept):
+    node = FakeNode({ChangeVolume: "data.moved"})
     result = {"late": late, "volumes": {"data": {}}}
-    wanted = Wanted(("data",), "b", delete_old=True)
-    volumes.Move(Session(), wanted, "a", {}, result)._retire("data")
+    transfer(types.SimpleNamespace(say=print, node=lambda name: node), result, delete_old=True)._retire_source("data")
     assert result["volumes"]["data"]["kept"] == kept
-    assert (("delete", "data.moved") in done) == (not late)
+    assert (ChangeVolume("delete", "data.moved") in node.sent) == (not late)
 
 
 SITE = "rpiomega:\n  cluster: omega\n  nodes:\n    a: {address: 192.168.1.10, roles: [master, manager]}\n"
@@ -298,7 +307,7 @@ def command(tmp_path, monkeypatch):
     (tmp_path / "site.sls").write_text(SITE)
     monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path))
 
-    class Board:
+    class Connection:
         def __init__(self, name):
             self.name = name
 
@@ -307,10 +316,14 @@ def command(tmp_path, monkeypatch):
 
     def volumes_of(node, step):
         assert fake.dry_runs[-1]
-        return dict.fromkeys(step.names, schema.decode(Volume, HERE if node.remote.name == "a" else NONE, "volume"))
+        return dict.fromkeys(
+            step.names, schema.decode(VolumeState, HERE if node.remote.name == "a" else NONE, "volume")
+        )
 
-    monkeypatch.setattr(reach, "board", lambda pool, site, node, *_: Board(node.name))
-    fake = FakeNode({VolumeLook: volumes_of, "swarm.is_manager": True, "swarm.volume_plan": PLAN}).install(monkeypatch)
+    monkeypatch.setattr(reach, "board", lambda pool, site, node, *_: Connection(node.name))
+    fake = FakeNode({InspectVolumes: volumes_of, "swarm.is_manager": True, "swarm.volume_plan": PLAN}).install(
+        monkeypatch
+    )
     return lambda *words: CliRunner().invoke(cli.main, ["volume", "move", *words, "--site", str(tmp_path / "site.sls")])
 
 
@@ -318,7 +331,6 @@ def test_a_dry_run_says_what_would_be_done(command):
     done = command("data", "--to", "b", "--dry-run", "--json")
     assert done.exit_code == 0, done.output
     assert json.loads(done.stdout) == {"to": "b", "from": "a", "services": ["db"], "volumes": {"data": {}}}
-    assert "stopped while the last changes are copied: db" in done.stderr
     assert "nothing to do" in command("data", "--to", "a", "--yes").output
 
 

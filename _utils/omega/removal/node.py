@@ -1,4 +1,4 @@
-"""A node's removal from Consul and from the master's secrets. See omega.swarm.removal for the swarm."""
+"""Remove a node from Consul and from the master's secrets. `omega.swarm.removal` covers the swarm."""
 
 from __future__ import annotations
 
@@ -32,9 +32,9 @@ STATES = {1: "alive", 2: "leaving", 3: "left", 4: "failed"}  # serf/serf.go: Mem
 
 def own_token(pillar: dict[str, Any], path: str = consul_agent.CONFIG) -> str | None:
     """
-    Return this node's Consul token, from its pillar or else from its agent's configuration; None if there is none.
+    Return this node's Consul token from its pillar, or else from its agent's configuration; None if there is none.
 
-    A node that was taken out of the site file has no secrets in its pillar, and still needs the token to leave Consul.
+    A node that was deleted from the site file has no secrets in its pillar, but needs the token to leave Consul.
     """
     secrets = salt_pillar.secrets(pillar)
     if (secrets.get("consul") or {}).get("token"):
@@ -47,39 +47,38 @@ def own_token(pillar: dict[str, Any], path: str = consul_agent.CONFIG) -> str | 
 # -- on the master ------------------------------------------------------------------------------------------
 
 
-def look(client: Client, site: dict[str, Any], name: str, secrets: str = SECRETS) -> dict[str, Any]:
+def gather_facts(client: Client, site: dict[str, Any], name: str, secrets: str = SECRETS) -> dict[str, Any]:
     """
-    Return what the master and Consul know of node `name`: {"address", "consul" (alive, leaving, left, failed or
-    "absent"), "refused" (why Consul needs it, "" if not), "token", "policy", "secrets" (bool each)}.
+    Return what the master and Consul know of a node: the result of `rpiomega.removal`.
 
     :param client: with the management token
-    :raises ConsulError: "bad_request" if `name` is no name of a node
+    :raises ConsulError: "bad_request" if `name` is not a valid node name
     """
-    name = _node(name)
+    name = _validated(name)
     return {
         "address": (site_nodes.nodes(site).get(name) or {}).get("address") or _member(client, name).get("Addr", ""),
-        "consul": state(client, name),
-        "refused": refused(servers.read(client), name),
+        "consul": member_state(client, name),
+        "refused": quorum_problem(servers.read(client), name),
         "token": bool(tokens(client, name)),
         "policy": acl.read_policy(client, policies.policy_name(name)) is not None,
-        "secrets": os.path.isdir(folder(name, secrets)),
+        "secrets": os.path.isdir(secrets_folder(name, secrets)),
     }
 
 
-def folder(name: str, secrets: str = SECRETS) -> str:
+def secrets_folder(name: str, secrets: str = SECRETS) -> str:
     """Return the folder of a node's secrets on the master."""
-    return os.path.join(secrets, "consul", "nodes", _node(name))
+    return os.path.join(secrets, "consul", "nodes", _validated(name))
 
 
-def _node(name: object) -> str:
-    """Return `name` as text. Raise ConsulError if no node can have it: a path could lead to the secrets of others."""
+def _validated(name: object) -> str:
+    """Return a node's name as a string. Raise ConsulError if it is invalid: a path could reach other secrets."""
     if not re.fullmatch(site_nodes.NAME_PATTERN, str(name)):
-        raise ConsulError("bad_request", f"{name!r} is not a node's name: give one as the site file writes it")
+        raise ConsulError("bad_request", f"{name!r} is not a valid node name", "use the name from the site file")
     return str(name)
 
 
-def state(client: Client, name: str) -> str:
-    """Return a member's state as this agent sees it, "absent" if it does not know it."""
+def member_state(client: Client, name: str) -> str:
+    """Return a member's state as this agent sees it; "absent" for an unknown member."""
     member = _member(client, name)
     return STATES.get(member["Status"], "unknown") if member else "absent"
 
@@ -89,22 +88,22 @@ def _member(client: Client, name: str) -> dict[str, Any]:
     return next((member for member in members if member["Name"] == name), {})
 
 
-def refused(peers: list[servers.Server], name: str) -> str:
+def quorum_problem(peers: list[servers.Server], name: str) -> str:
     """
-    Return why the server `name` must not be taken out of `peers` (Servers), "" if it may be, or if it is no server.
+    Return why the server `name` cannot be removed from `peers`; "" if it can, or if the node is not a server.
 
-    The change itself needs a healthy majority of all servers, and afterwards the others need one among themselves.
+    Committing the removal needs a quorum of all servers, and afterwards the remaining servers need their own.
     """
     if servers.find(peers, name) is None:
         return ""
     others = [peer for peer in peers if peer.name != name]
-    good = sum(peer.healthy_voter for peer in others)
+    healthy = sum(peer.healthy_voter for peer in others)
     writable = quorum.has_quorum(sum(peer.healthy_voter for peer in peers), len(peers))
-    if writable and quorum.has_quorum(good, len(others)):
+    if writable and quorum.has_quorum(healthy, len(others)):
         return ""
     return (
-        f"{name} is one of {len(peers)} Consul servers, and of the others only {good} are healthy voters: bring the "
-        "others back, or give the site more managers first"
+        f"{name} is one of {len(peers)} Consul servers, and only {healthy} of the others are healthy voters: bring "
+        "the others back, or add managers first"
     )
 
 
@@ -116,50 +115,50 @@ def tokens(client: Client, name: str) -> list[str]:
 
 def forget(client: Client, name: str, secrets: str = SECRETS) -> list[str]:
     """
-    Take a node that does not answer out of Consul, revoke its token and delete its secrets on the master.
+    Remove an unreachable node from Consul, revoke its token, and delete its secrets on the master.
 
-    :return: what was done, one clause each, and that its backups stay; empty if nothing was left
-    :raises ConsulError: "conflict" if Consul sees it alive or needs it for its quorum, "bad_request" if `name` is no
-        name of a node
+    :return: a description of each action, and of the backups that are kept; empty if nothing was left
+    :raises ConsulError: "conflict" if the node is alive or the quorum needs it; "bad_request" for an invalid name
     """
-    name = _node(name)
-    done, now = [], state(client, name)
-    if now in ("alive", "leaving"):
-        raise ConsulError("conflict", f"Consul sees {name} as {now}: let it leave first, or switch the board off")
+    name = _validated(name)
+    done, state = [], member_state(client, name)
+    if state in ("alive", "leaving"):
+        raise ConsulError(
+            "conflict", f"Consul reports {name} as {state}", "let it leave first, or switch the board off"
+        )
     peers = servers.read(client)
-    why = refused(peers, name)
-    if why:
-        raise ConsulError("conflict", why)
-    if now != "absent":
-        # It answers once the others have heard of it, which takes seconds on a busy board.
-        patient, path = client.clone(timeout=30), f"/v1/agent/force-leave/{name}"
-        patient.request("put", path, [("prune", "1")], action=f"taking {name} out of Consul")
-        done.append(f"taken out of Consul, where it was {now}")
-    _until_no_peer(client, name)
+    if problem := quorum_problem(peers, name):
+        raise ConsulError("conflict", problem)
+    if state != "absent":
+        # Consul responds only after the broadcast, which takes seconds on a busy board.
+        slow_client, path = client.clone(timeout=30), f"/v1/agent/force-leave/{name}"
+        slow_client.request("put", path, [("prune", "1")], action=f"removing {name} from Consul")
+        done.append(f"removed from Consul (state: {state})")
+    _wait_for_raft_removal(client, name)
     for accessor in tokens(client, name):
         acl.delete_token(client, accessor)
         done.append("Consul token revoked")
     if acl.delete_policy(client, policies.policy_name(name)):
         done.append("Consul policy deleted")
-    if os.path.isdir(folder(name, secrets)):
-        shutil.rmtree(folder(name, secrets))
-        done.append("its secrets on the master deleted")
-    kept = backups_kept(name, secrets)
+    if os.path.isdir(secrets_folder(name, secrets)):
+        shutil.rmtree(secrets_folder(name, secrets))
+        done.append("secrets on the master deleted")
+    kept = _kept_backups(name, secrets)
     return [*done, kept] if kept else done
 
 
-def backups_kept(name: str, secrets: str = SECRETS) -> str:
-    """Return in one clause that the backups of node `name` stay, and what opens them; "" if it has none."""
-    opens = os.path.join(secrets, "backup", "nodes", _node(name), "password")
-    if not os.path.exists(opens):
+def _kept_backups(name: str, secrets: str = SECRETS) -> str:
+    """Describe where a node's backups and their password remain; "" if the node has no backups."""
+    password = os.path.join(secrets, "backup", "nodes", _validated(name), "password")
+    if not os.path.exists(password):
         return ""
-    return f"its backups stay in the bucket, below hosts/{name}, and {opens} on the master, which opens them"
+    return f"kept its backups (hosts/{name} in the bucket) and their password ({password} on the master)"
 
 
-def _until_no_peer(client: Client, name: str, timeout: float = 30.0) -> None:
+def _wait_for_raft_removal(client: Client, name: str, timeout: float = 30.0) -> None:
     # The leader drops a server that has left from Raft (agent/consul/leader.go: removeConsulServer).
     if until_clear(lambda: servers.find(servers.read(client), name), timeout, retry_on=()):
-        raise ConsulError("timeout", f"{name} is still one of Consul's Raft peers after {timeout:g} s; run again")
+        raise ConsulError("timeout", f"{name} is still a Raft peer of Consul after {timeout:g} s", "try again")
 
 
 # -- on the node --------------------------------------------------------------------------------------------
@@ -167,16 +166,16 @@ def _until_no_peer(client: Client, name: str, timeout: float = 30.0) -> None:
 
 def leave_consul(client: Client, container: str, base_url: str = engine.SOCKET, timeout: float = 60.0) -> str:
     """
-    Let this node's agent leave the cluster in good order and stay away; returns what was done, "" if there was none.
+    Make this node's agent leave gracefully, and remove its container. Return a description; "" if there was no agent.
 
-    :param container: name of the agent's container; Docker must not start it again
-    :raises ConsulError: the agent did not leave; Docker goes on to start it
-    :raises omega.docker.engine.EngineError: the engine refused, or does not answer
+    :param container: the name of the agent's container
+    :raises ConsulError: the agent did not leave; its restart policy is restored
+    :raises omega.docker.engine.EngineError: the engine refused, or is unreachable
     """
     agent = containers.container(engine.connect(base_url), container)
     if agent is None:
         return ""
-    with engine.asking(f"container {container} was not taken away", "see `journalctl -u docker`, then run again"):
+    with engine.asking(f"container {container} was not removed", "see `journalctl -u docker`, then run again"):
         if agent.status == "running":
             _leave(client, agent, timeout)
         agent.remove(v=True)
@@ -225,14 +224,14 @@ def _leave(client: Client, agent: Container, timeout: float) -> None:
     try:
         client.clone(timeout=30).request("put", "/v1/agent/leave", action="leaving Consul")
     except ConsulError:
-        # It stays in the cluster, so it has to be there after a reboot.
+        # The agent is still a member, so it must start again after a reboot.
         agent.update(restart_policy={"Name": "always"})
         raise
     try:
         agent.wait(timeout=timeout)
     except requests.exceptions.RequestException as error:
         raise ConsulError(
-            "timeout", f"the agent has not ended {timeout:g} s after it left: {error}; run again"
+            "timeout", f"the agent is still running {timeout:g} s after leaving: {error}", "try again"
         ) from None
 
 

@@ -1,8 +1,8 @@
 """
-Keeps services on the node that has their data: asks the nodes, sets the node labels, adds the constraints.
+Keep services on the node that has their data: survey the nodes, set the node labels, and add the constraints.
 
-The decisions are in omega.services.placement. Managers ask the other nodes by Salt's peer interface, which the master
-opens to them for the two functions FIND and CREATE only (docs.saltproject.io, "Peer Communication").
+The decisions are in `omega.services.placement`. Managers query the other nodes through Salt's peer interface, where the
+master allows them only the functions FIND and CREATE (docs.saltproject.io, "Peer Communication").
 """
 
 from __future__ import annotations
@@ -22,26 +22,26 @@ from omega.docker import local_data
 from omega.docker.engine import connect
 from omega.docker.local_data import DATA
 from omega.services import placement
-from omega.services import view as views
-from omega.services.placement import Group, Spec, Survey
-from omega.services.view import View
+from omega.services.placement import ServiceGroup, Spec, Survey
+from omega.services.view import SwarmView, read_view
 from omega.site import nodes as site_nodes
 from omega.swarm import maintenance, owner
 from omega.swarm.api import Engine, SwarmError
 from omega.swarm.record import PREFIX, Store
 
 FIND, CREATE = "swarm.find_data", "swarm.create_data"
-PEER_TIMEOUT = 90  # seconds: a slow board that applies states needs long to start another job
+PEER_TIMEOUT = 90  # seconds; a slow board that is applying states takes long to start another job
 PEER_LOCK = PREFIX + "peer-lock"
-JOIN_TIMEOUT = 120.0  # seconds until a node that has data is in the swarm: all nodes apply at once
+JOIN_TIMEOUT = 120.0  # seconds for a node with data to join the swarm; all nodes apply their states concurrently
 
 
 @dataclass(frozen=True)
 class Peers:
-    """The nodes that a manager can ask.
+    """
+    The nodes that a manager can query.
 
-    :param names: of these nodes; without a Salt master only the manager itself
-    :param call: takes (names, function, items), returns {name: answer} of the nodes that answered
+    :param names: the nodes' names; in masterless mode, only the manager itself
+    :param call: takes (names, function, items); returns {name: result} of the nodes that responded
     """
 
     names: Sequence[str]
@@ -49,245 +49,266 @@ class Peers:
 
     @classmethod
     def of_minion(cls, module: Mapping[str, Any], store: Store) -> Peers:
-        """Return the Peers of a minion. `module`: globals() of a module of Salt, with __opts__ and so on.
+        """
+        Return the peers of this minion.
 
-        Concurrent peer calls deadlock a master without worker pools: each blocks a worker, and needs another one
-        (salt/daemons/masterapi.py, `minion_pub`). So before Salt 3008 the managers take turns, by a lock in `store`.
+        Concurrent peer calls deadlock a master without worker pools: each call blocks one worker and needs another
+        (salt/daemons/masterapi.py, `minion_pub`). So before Salt 3008, a Consul lock serialises the managers' calls.
+
+        :param module: the globals() of a Salt module, with `__opts__`, `__pillar__`, `__salt__` and `__grains__`
         """
         opts, pillar, functions = module["__opts__"], module["__pillar__"], module["__salt__"]
         has_pools = module["__grains__"].get("saltversioninfo", [3008])[0] >= 3008
 
         def call(names: list[str], function: str, items: list[dict[str, str]]) -> Mapping[str, Any]:
             others = [name for name in names if name != opts["id"]]
-            answers = {opts["id"]: functions[function](items)} if opts["id"] in names else {}
+            results = {opts["id"]: functions[function](items)} if opts["id"] in names else {}
             if others:
                 lock = consul_lock.hold(store.client, PEER_LOCK, store.node, wait=3 * PEER_TIMEOUT)
                 with contextlib.nullcontext() if has_pools else lock:
                     published = functions["publish.publish"](others, function, [items], "list", timeout=PEER_TIMEOUT)
-                answers.update(published if isinstance(published, dict) else {})
-            return answers
+                results.update(published if isinstance(published, dict) else {})
+            return results
 
-        alone = opts.get("file_client") == "local"
-        return cls([opts["id"]] if alone else list(site_nodes.nodes(salt_pillar.site(pillar))), call)
+        masterless = opts.get("file_client") == "local"
+        return cls([opts["id"]] if masterless else list(site_nodes.nodes(salt_pillar.site(pillar))), call)
 
 
 class Pinning:
-    """The placement of one stack's services; see omega.swarm.stack.run.Placement.
+    """
+    The placement of one stack's services. Implements `omega.swarm.stack.run.Placement`.
 
-    :param engine: of a manager
+    :param engine: a manager's engine
     """
 
     def __init__(self, engine: Engine, store: Store, peers: Peers) -> None:
         self.engine, self.store, self.peers = engine, store, peers
         self.warnings: list[str] = []
-        self._view: View  # set by `plan`
-        self._unsettled: list[Group] = []
+        self._view: SwarmView  # set by `plan`
+        self._unplaced: list[ServiceGroup] = []
         self._pins: dict[str, list[Data]] = {}
-        self._labels: dict[str, dict[str, str]] = {}  # {NodeID: the labels that it gets}
-        self._create: dict[str, list[dict[str, str]]] = {}  # {name of a node: items}
+        self._labels: dict[str, dict[str, str]] = {}  # {NodeID: labels to set}
+        self._to_create: dict[str, list[dict[str, str]]] = {}  # {node name: items for CREATE}
 
     def plan(self, specs: Sequence[Spec]) -> None:
         """
         Determine the constraints for `pinned`, without contacting other nodes.
 
-        :param specs: of the services, as the Docker CLI sends them
+        :param specs: the services' specs, as the Docker CLI sends them
         :raises SwarmError: "refused" for an invalid data label or constraint
         """
-        view, specs = views.look(self.engine), [placement.with_named_volumes(spec) for spec in specs]
+        view, specs = read_view(self.engine), [placement.with_named_volumes(spec) for spec in specs]
         for spec in specs:
             placement.check_label(spec)
             placement.check_constraints(spec, view)
         groups = placement.groups(specs, view)
-        servers = [spec for spec in specs if not any("Job" in mode for mode in spec["Mode"])]
+        long_running = [spec for spec in specs if not any("Job" in mode for mode in spec["Mode"])]
         self.warnings = [
-            _unkept(spec, one) for spec in servers for one in service_data.of_service(spec) if not one.source
+            _anonymous_warning(spec, data)
+            for spec in long_running
+            for data in service_data.of_service(spec)
+            if not data.source
         ]
         self._pins = {name: data for group in groups for name, data in group.pins.items()}
-        self._labels, self._create = {}, {}
-        self._view, self._unsettled = view, [group for group in groups if not placement.settled(group, view)]
+        self._labels, self._to_create = {}, {}
+        self._view, self._unplaced = view, [group for group in groups if not placement.is_placed(group, view)]
 
     def locate(self) -> dict[str, dict[str, Any]]:
         """
-        Choose a node for the data of the last `plan`. The nodes are surveyed only if some data is not settled.
+        Choose a node for the data of the last `plan`. The nodes are surveyed only if some data is not placed yet.
 
         :return: the changes that `prepare` would make, {data: {"old": node, "new": node}}
         :raises SwarmError: "refused" if it is not certain which node has some data
         """
-        groups = self._unsettled
-        if not groups:
+        if not self._unplaced:
             return {}
-        view, survey, names = self._survey(groups, self._view)
-        located = [(group, placement.locate(group, view, survey)) for group in groups]
-        taken = [(group, node_id) for group, node_id in located if node_id]
-        for group in (group for group, node_id in located if not node_id):
-            taken.append((group, placement.choose(group, view, survey, taken)))
-        return {key: change for one in taken for key, change in self._place(*one, view, survey, names).items()}
+        view, survey, names = self._survey(self._unplaced)
+        located = [(group, placement.locate(group, view, survey)) for group in self._unplaced]
+        assigned = [(group, node_id) for group, node_id in located if node_id]
+        for group, node_id in located:
+            if not node_id:
+                assigned.append((group, placement.choose(group, view, survey, assigned)))
+        changes = {}
+        for group, node_id in assigned:
+            changes.update(self._assign(group, node_id, view, survey, names))
+        return changes
 
     def pinned(self, spec: Spec) -> Spec:
-        """Return a service's spec as it is deployed: with names for anonymous volumes, and its data's constraints."""
+        """Return the spec to deploy: with named volumes, container labels and the constraints for its data."""
         spec = placement.with_container_labels(placement.with_named_volumes(spec))
         return placement.pinned(spec, self._pins.get(spec["Name"], ()))
 
     def prepare(self) -> None:
-        """Create folders and set labels as planned. Raise SwarmError if a node does not confirm its folders."""
-        for name, items in self._create.items():
-            answer = self.peers.call([name], CREATE, items).get(name)
-            if not isinstance(answer, list):
-                listed = ", ".join(item.get("path") or item["volume"] for item in items)
-                raise SwarmError("refused", f"{name} has not created {listed}: {answer or 'no answer'}")
+        """Create the planned directories and set the labels. Raise SwarmError if a node does not confirm its part."""
+        for name, items in self._to_create.items():
+            result = self.peers.call([name], CREATE, items).get(name)
+            if not isinstance(result, list):
+                paths = ", ".join(item.get("path") or item["volume"] for item in items)
+                raise SwarmError("refused", f"{name} did not create {paths}: {result or 'no response'}")
         for node_id, labels in self._labels.items():
             set_labels(self.engine, node_id, labels)
 
-    def _survey(self, groups: Sequence[Group], before: View) -> tuple[View, Survey, dict[str, str]]:
-        """Ask the nodes what they have; return the view after that, their answers, and {NodeID: name}."""
-        mounts = [(spec, one) for group in groups for spec in group.specs for one in service_data.local_mounts(spec)]
-        items = [placement.request(one, spec["Name"]) for spec, one in mounts if one.kind != ANONYMOUS]
-        ids = _node_ids(before, self.store)
-        off = [name for name in self.peers.names if name in ids and before.nodes[ids[name]].state == "down"]
-        asked = [name for name in self.peers.names if name not in off]
-        answers = _valid(self.peers.call(asked, FIND, items))
+    def _survey(self, groups: Sequence[ServiceGroup]) -> tuple[SwarmView, Survey, dict[str, str]]:
+        """Query the nodes for the groups' data; return a fresh view, the survey, and {NodeID: name}."""
+        items = [
+            placement.query_item(mount, spec["Name"])
+            for group in groups
+            for spec in group.specs
+            for mount in service_data.local_mounts(spec)
+            if mount.kind != ANONYMOUS
+        ]
+        members = {name: self._view.nodes[node_id] for name, node_id in _node_ids(self._view, self.store).items()}
+        online = [name for name in self.peers.names if name not in members or members[name].state != "down"]
+        results = _valid_results(self.peers.call(online, FIND, items))
         for name in self.peers.names:
-            if name in ids and name not in answers and before.nodes[ids[name]].ready:
-                hint = f"`rpiomega doctor {name}`; after a change of roles `rpiomega bootstrap`"
-                raise SwarmError("refused", f"{name} does not answer {FIND}, and may have data of this stack", hint)
-            if name not in answers:
-                self.warnings.append(f"{name} does not answer: data that it may have of this stack is not used")
-        labels = {one.label for group in groups for one in group.data}
-        having = [name for name, said in answers.items() if any(said["found"].get(one) == DATA for one in labels)]
+            if name in results:
+                continue
+            if name in members and members[name].ready:
+                hint = f"run `rpiomega doctor {name}`; after a change of roles, `rpiomega bootstrap`"
+                raise SwarmError("refused", f"{name} does not respond to {FIND}, and may have data of this stack", hint)
+            self.warnings.append(f"{name} does not respond: any data of this stack on that node is ignored")
+        labels = {item.label for group in groups for item in group.data}
+        with_data = [name for name, result in results.items() if DATA in map(result["found"].get, labels)]
 
-        def joined() -> tuple[View, dict[str, str]]:
-            view = views.look(self.engine)
+        def joined() -> tuple[SwarmView, dict[str, str]]:
+            view = read_view(self.engine)
             ids = _node_ids(view, self.store)
-            if absent := [name for name in having if name not in ids]:
+            if absent := [name for name in with_data if name not in ids]:
                 raise NotYet(", ".join(absent))
             return view, ids
 
-        late = SwarmError("refused", "a node with data of this stack is not in the swarm", "apply the states there")
-        view, ids = until(joined, JOIN_TIMEOUT, failure=late)
-        known = {ids[name]: said for name, said in answers.items() if name in ids}
-        survey = Survey(*({node_id: said[key] for node_id, said in known.items()} for key in ("found", "free")))
+        failure = SwarmError("refused", "a node with data of this stack is not in the swarm", "apply the states there")
+        view, ids = until(joined, JOIN_TIMEOUT, failure=failure)
+        by_id = {ids[name]: result for name, result in results.items() if name in ids}
+        survey = Survey(
+            found={node_id: result["found"] for node_id, result in by_id.items()},
+            free={node_id: result["free"] for node_id, result in by_id.items()},
+        )
         return view, survey, {node_id: name for name, node_id in ids.items()}
 
-    def _place(
-        self, group: Group, node_id: str, view: View, survey: Survey, names: Mapping[str, str]
+    def _assign(
+        self, group: ServiceGroup, node_id: str, view: SwarmView, survey: Survey, names: Mapping[str, str]
     ) -> dict[str, dict[str, Any]]:
-        """Note what a group's node needs; return the changes."""
-        node, name = view.nodes[node_id], names.get(node_id) or view.nodes[node_id].hostname
+        """Record the labels and directories that a group's node needs; return the changes."""
+        node = view.nodes[node_id]
+        name = names.get(node_id) or node.hostname
         labels, changes = placement.label_values(group, node_id, view, survey), {}
-        for one in group.data:
-            if labels[one.label] == MISSING:
-                self.warnings.append(missing(one, name))
-            elif node.labels.get(one.label) != HERE:
-                changes[str(one)] = {"old": None, "new": name}
-            for other in survey.having(one) - {node_id}:
-                self.warnings.append(f"{one} of {name} is used; {names[other]} has another copy: see `rpiomega status`")
+        for data in group.data:
+            if labels[data.label] == MISSING:
+                self.warnings.append(_missing_warning(data, name))
+            elif node.labels.get(data.label) != HERE:
+                changes[str(data)] = {"old": None, "new": name}
+            for other in survey.nodes_with(data) - {node_id}:
+                self.warnings.append(f"using {data} on {name}; {names[other]} has another copy: see `rpiomega status`")
         self._labels.setdefault(node_id, {}).update(labels)
         for spec in group.specs:
-            for one in group.pins.get(spec["Name"], ()):
-                item = placement.request(one, spec["Name"])
-                new = one.kind == BIND and survey.lacks(node_id, one)
-                if labels[one.label] == HERE and (new or "service" in item and node_id in survey.having(one)):
-                    self._create.setdefault(name, []).append(item)
+            for data in group.pins.get(spec["Name"], ()):
+                item = placement.query_item(data, spec["Name"])
+                new_directory = data.kind == BIND and survey.lacks(node_id, data)
+                was_anonymous = "service" in item and node_id in survey.nodes_with(data)
+                if labels[data.label] == HERE and (new_directory or was_anonymous):
+                    self._to_create.setdefault(name, []).append(item)
         return changes
 
 
 def confirm(engine: Engine, store: Store, peers: Peers) -> tuple[dict[str, Any], list[str]]:
     """
-    Turn the labels MISSING into HERE on the nodes that have this data now: their services start then.
+    Change MISSING labels to HERE on the nodes that now have the data, so that their services start.
 
-    :return: (changes as {data: {"old", "new"}}, one warning for each piece of data that is still missing)
+    :return: (the changes as {data: {"old", "new"}}, a warning for each volume or directory that is still missing)
     """
     if not any(node.ready and MISSING in node.labels.values() for node in engine.nodes()):
         return {}, []
-    view, changes, warnings = views.look(engine), {}, []
+    view, changes, warnings = read_view(engine), {}, []
     for name, node_id in _node_ids(view, store).items():
         node = view.nodes[node_id]
-        data = [one for one in _used(view) if node.ready and node.labels.get(one.label) == MISSING]
-        items = [placement.request(one) for one in data]
-        # Without a Salt master nobody can be asked: each node confirms its own data, and a worker cannot.
-        answer = _valid(peers.call([name], FIND, items)).get(name) if data and name in peers.names else None
-        there = [one for one in data if answer and one.label in answer["found"]]
-        if there:
-            set_labels(engine, node_id, {one.label: HERE for one in there})
-        changes.update({f"{one} on {name}": {"old": MISSING, "new": HERE} for one in there})
-        warnings += [missing(one, name) for one in data if one not in there]
+        missing = [data for data in _mounted_data(view) if node.ready and node.labels.get(data.label) == MISSING]
+        result = None
+        # In masterless mode each manager confirms only its own data, and workers cannot confirm theirs.
+        if missing and name in peers.names:
+            result = _valid_results(peers.call([name], FIND, [placement.query_item(data) for data in missing])).get(
+                name
+            )
+        restored = [data for data in missing if result and data.label in result["found"]]
+        if restored:
+            set_labels(engine, node_id, {data.label: HERE for data in restored})
+        changes.update({f"{data} on {name}": {"old": MISSING, "new": HERE} for data in restored})
+        warnings += [_missing_warning(data, name) for data in missing if data not in restored]
     return changes, warnings
 
 
 def pin_in_place(engine: Engine) -> list[str]:
     """
-    Pin each service that has data and no constraint to the node of its last task; return the names of these services.
+    Pin each unconstrained service with data to the node of its last task; return the names of these services.
 
-    For a swarm that is restored, or has lost managers: it would start them on the nodes that are left, without data.
+    A swarm that is restored or has lost managers would otherwise start them on the remaining nodes, without their data.
     """
-    view, done = views.look(engine), []
+    view, pinned = read_view(engine), []
     for service in view.services.values():
-        data = [one for one in service.data if one.kind != ANONYMOUS]
-        nodes = {node_id for one in data for node_id in placement.last_nodes(service, one) if node_id in view.nodes}
-        elsewhere = any(placement.holding(one.label, view) - nodes for one in data)
-        fixed = (
+        data = [item for item in service.data if item.kind != ANONYMOUS]
+        nodes = {node_id for item in data for node_id in placement.last_nodes(service, item) if node_id in view.nodes}
+        labelled_elsewhere = any(placement.labelled_nodes(item.label, view) - nodes for item in data)
+        constrained = (
             service.pinned
             or service_data.is_global(service.spec)
-            or constraints.owners_pin(service.spec, view.raw.values())
+            or constraints.owners_pin(service.spec, view.raw_nodes.values())
         )
-        if len(nodes) == 1 and service.placeable and not (fixed or elsewhere):
-            set_labels(engine, min(nodes), {one.label: HERE for one in data})
+        if len(nodes) == 1 and service.has_placement and not (constrained or labelled_elsewhere):
+            set_labels(engine, min(nodes), {item.label: HERE for item in data})
             with maintenance.unless_removed():
                 engine.update_service(service.id, functools.partial(placement.pinned, data=data))
-                done.append(service.name)
-    return sorted(done)
+                pinned.append(service.name)
+    return sorted(pinned)
 
 
 def withhold_missing(engine: Engine) -> None:
-    """Turn this manager's own labels HERE into MISSING for the data that it does not have, after a restore."""
-    view, node_id = views.look(engine), engine.local().node_id
-    data = [one for one in _used(view) if view.nodes[node_id].labels.get(one.label) == HERE]
+    """After a restore, change this manager's HERE labels to MISSING for the data that the node does not have."""
+    view, node_id = read_view(engine), engine.local().node_id
+    expected = [data for data in _mounted_data(view) if view.nodes[node_id].labels.get(data.label) == HERE]
     with contextlib.closing(connect(engine.base_url)) as client:
-        found = local_data.find(client, [placement.request(one) for one in data])["found"]
-    set_labels(engine, node_id, {one.label: MISSING for one in data if one.label not in found})
+        found = local_data.find(client, [placement.query_item(data) for data in expected])["found"]
+    set_labels(engine, node_id, {data.label: MISSING for data in expected if data.label not in found})
 
 
 def set_labels(engine: Engine, node_id: str, labels: Mapping[str, str]) -> None:
-    """Give labels of data to one node, and take them from all others."""
+    """Set data labels on one node, after removing them from all other nodes."""
 
-    def change(spec: dict[str, Any], own: bool) -> dict[str, Any]:
-        kept = {key: value for key, value in spec["Labels"].items() if key not in labels}
-        return {**spec, "Labels": {**kept, **labels} if own else kept}
+    def remove(spec: dict[str, Any]) -> dict[str, Any]:
+        return {**spec, "Labels": {key: value for key, value in spec["Labels"].items() if key not in labels}}
 
     for node in engine.nodes():
         if node.id != node_id and labels.keys() & node.labels.keys():
             with maintenance.unless_removed():
-                engine.update_node(node.id, functools.partial(change, own=False))
-    engine.update_node(node_id, functools.partial(change, own=True))
+                engine.update_node(node.id, remove)
+    engine.update_node(node_id, lambda spec: {**spec, "Labels": {**spec["Labels"], **labels}})
 
 
-def missing(data: Data, node: str) -> str:
-    """Return the line that says that some data is not on its node, with the next steps."""
+def _missing_warning(data: Data, node: str) -> str:
     return f"{data} is missing on {node}, so its services do not start; {service_data.missing_hint(data, node)}"
 
 
-def _used(view: View) -> list[Data]:
-    """Return the volumes and bind mounts of all services, each once."""
-    mounts = [one for service in view.services.values() for one in service.mounts if one.kind != ANONYMOUS]
-    return list({one.label: one for one in mounts}.values())
-
-
-def _unkept(spec: Spec, data: Data) -> str:
+def _anonymous_warning(spec: Spec, data: Data) -> str:
     hint = f"name the volume, or label the service `{LABEL}: {DISPOSABLE}:{data.target}`"
     return f"service {spec['Name']} has several tasks, so each new task gets an empty {data}; {hint}"
 
 
-def _node_ids(view: View, store: Store) -> dict[str, str]:
-    """Return {name: NodeID} of the nodes that have published which entry of the swarm they are."""
+def _mounted_data(view: SwarmView) -> list[Data]:
+    """Return the named volumes and bind mounts of all services, without duplicates."""
+    mounts = [mount for service in view.services.values() for mount in service.mounts if mount.kind != ANONYMOUS]
+    return list({mount.label: mount for mount in mounts}.values())
+
+
+def _node_ids(view: SwarmView, store: Store) -> dict[str, str]:
+    """Return {name: NodeID} of the nodes that have published their NodeID in Consul."""
     published = store.snapshot().published
-    named = {owner.current(published, node): node.id for node in view.nodes.values()}
-    return {name: node_id for name, node_id in named.items() if name}
+    ids = {owner.current(published, node): node.id for node in view.nodes.values()}
+    return {name: node_id for name, node_id in ids.items() if name}
 
 
-def _valid(answers: Mapping[str, Any]) -> dict[str, dict[str, Any]]:
-    """Return the answers to FIND that have its shape; a failed job answers with a text."""
+def _valid_results(results: Mapping[str, Any]) -> dict[str, dict[str, Any]]:
+    """Return the well-formed results of FIND. A failed job returns a string, and workers are not trusted."""
     return {
-        name: said
-        for name, said in answers.items()
-        if isinstance(said, dict) and isinstance(said.get("found"), dict) and isinstance(said.get("free"), int)
+        name: result
+        for name, result in results.items()
+        if isinstance(result, dict) and isinstance(result.get("found"), dict) and isinstance(result.get("free"), int)
     }

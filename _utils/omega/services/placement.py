@@ -1,14 +1,14 @@
 """
-Where the services of a stack have to run, because their data is there: pure decisions.
+Decide on which node the services of a stack must run because their data is there. Pure functions.
 
-Services that share data form a group. A group's node is the one that has the label of its data; without a label, the
-one that has the data itself; for new data, the node with the least data so far.
+Services that share data form a group. A group runs on the node that has the label of its data; without a label, on the
+node that has the data itself; and with new data, on the node that has the least data so far.
 """
 
 from __future__ import annotations
 
 import copy
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
@@ -16,20 +16,21 @@ from omega.core import constraints, dockerd, service_data
 from omega.core.constraints import constraints_of
 from omega.core.service_data import ANONYMOUS, BIND, DISPOSABLE, HERE, LABEL, MISSING, SHARED, VOLUME, Data
 from omega.docker.local_data import DATA
-from omega.services import places
-from omega.services.view import Service, View
+from omega.services import scheduler
+from omega.services.view import Service, SwarmView
 from omega.swarm import maintenance
 from omega.swarm.api import SwarmError
 
-Spec = dict[str, Any]  # of a service, decoded
+Spec = dict[str, Any]  # a ServiceSpec of the Engine API
 
 
 @dataclass
-class Group:
-    """Services that have to run on the same node.
+class ServiceGroup:
+    """
+    Services that must run on the same node.
 
-    :param specs: all of them, also those that their owner has pinned
-    :param pins: {name of a service that gets constraints: its data}
+    :param specs: all services of the group, including those that the user has constrained to a node
+    :param pins: {name of a service that needs data constraints: its data}
     """
 
     specs: list[Spec]
@@ -37,8 +38,8 @@ class Group:
 
     @property
     def data(self) -> list[Data]:
-        """The data that needs a label, each once."""
-        return list({one.label: one for data in self.pins.values() for one in data}.values())
+        """The data that needs a node label, without duplicates."""
+        return list({item.label: item for data in self.pins.values() for item in data}.values())
 
     def __str__(self) -> str:
         return f"service {', '.join(self.pins)} ({', '.join(map(str, self.data))})"
@@ -46,7 +47,8 @@ class Group:
 
 @dataclass(frozen=True)
 class Survey:
-    """What the nodes say they have, by NodeID; a node that did not answer is missing.
+    """
+    The results of `swarm.find_data` by NodeID. A node that did not respond has no entry.
 
     :param found: {NodeID: {label: "data" or "empty"}}
     :param free: {NodeID: free bytes}
@@ -55,28 +57,30 @@ class Survey:
     found: Mapping[str, Mapping[str, str]] = field(default_factory=dict)
     free: Mapping[str, int] = field(default_factory=dict)
 
-    def having(self, data: Data) -> set[str]:
-        """Return the NodeIDs of the nodes on which this data is not empty."""
+    def nodes_with(self, data: Data) -> set[str]:
+        """Return the NodeIDs of the nodes on which the data exists and is not empty."""
         return {node_id for node_id, found in self.found.items() if found.get(data.label) == DATA}
 
     def lacks(self, node_id: str, data: Data) -> bool:
-        """Return whether a node has answered, and this data does not even exist there."""
+        """Return whether a node has reported that the data does not exist there."""
         return node_id in self.found and data.label not in self.found[node_id]
 
 
 def volume_name(service: str, target: str) -> str:
-    """Return the name that an anonymous volume of a service gets."""
+    """Return the name for a service's anonymous volume at the container path `target`."""
     return f"{service}_{service_data.slug(target)}"
 
 
 def with_named_volumes(spec: Spec) -> Spec:
     """
-    Return a spec whose anonymous volumes have names. `docker compose` keeps such a volume, Swarm gives each new task
-    an empty one. Several replicas keep theirs: they would share a named one.
+    Return a spec in which anonymous volumes have names.
+
+    `docker compose` keeps an anonymous volume, but Swarm gives each new task an empty one. Services with several
+    replicas are unchanged, because their tasks would share a named volume.
     """
     if "Replicated" not in spec["Mode"] or dockerd.replicas(spec) > 1:
         return spec
-    targets = {one.target for one in service_data.of_service(spec) if one.kind == ANONYMOUS}
+    targets = {item.target for item in service_data.of_service(spec) if item.kind == ANONYMOUS}
     spec = copy.deepcopy(spec)
     for mount in spec["TaskTemplate"]["ContainerSpec"].get("Mounts") or []:
         if mount.get("Target") in targets:
@@ -85,228 +89,250 @@ def with_named_volumes(spec: Spec) -> Spec:
 
 
 def with_container_labels(spec: Spec) -> Spec:
-    """Return a spec whose containers have our labels of `deploy.labels`, too: a worker's backup cannot read those."""
-    ours = {key: value for key, value in service_data.owner_labels(spec).items() if key.startswith("rpiomega.")}
+    """Copy the service's ``rpiomega.*`` labels to its containers: a worker's backup cannot read service labels."""
+    labels = {key: value for key, value in service_data.owner_labels(spec).items() if key.startswith("rpiomega.")}
     spec = copy.deepcopy(spec)
     container = spec["TaskTemplate"]["ContainerSpec"]
-    container["Labels"] = {**(container.get("Labels") or {}), **ours}
+    container["Labels"] = {**(container.get("Labels") or {}), **labels}
     return spec
 
 
 def pinned(spec: Spec, data: Iterable[Data]) -> Spec:
-    """Return a spec with the constraints of this data after its own."""
-    wanted = list(dict.fromkeys([*constraints_of(spec), *sorted(one.constraint for one in data)]))
-    return maintenance.with_constraints(spec, wanted) if wanted else spec
+    """Return a spec with the constraints for this data appended to its own."""
+    combined = list(dict.fromkeys([*constraints_of(spec), *sorted(item.constraint for item in data)]))
+    return maintenance.with_constraints(spec, combined) if combined else spec
 
 
 def check_label(spec: Spec) -> None:
-    """:raises SwarmError: "refused" if the owner's label has an unknown word, or names no mount of the service"""
+    """Raise SwarmError if the service's data label has an unknown value, or names a mount that does not exist."""
     mounts = spec["TaskTemplate"]["ContainerSpec"].get("Mounts") or []
     names = {"", *(str(mount.get(key) or "").rstrip("/") for mount in mounts for key in ("Source", "Target"))}
     for kind, name in service_data.exemptions(service_data.owner_labels(spec)):
-        if kind not in (DISPOSABLE, SHARED) or name not in names:
-            cause = f"label {LABEL}: " + (f"it has no mount {name}" if kind in (DISPOSABLE, SHARED) else f"{kind!r}")
-            hint = (
-                f"write `{DISPOSABLE}`, `{SHARED}`, or `{DISPOSABLE}:PATH, {SHARED}:PATH` with paths in the container"
-            )
-            raise SwarmError("refused", cause, hint, f"service {spec['Name']}")
+        if kind not in (DISPOSABLE, SHARED):
+            problem = f"unknown value {kind!r}"
+        elif name not in names:
+            problem = f"the service has no mount {name}"
+        else:
+            continue
+        hint = f"write `{DISPOSABLE}`, `{SHARED}`, or `{DISPOSABLE}:PATH, {SHARED}:PATH` with container paths"
+        raise SwarmError("refused", f"label {LABEL}: {problem}", hint, f"service {spec['Name']}")
 
 
-def check_constraints(spec: Spec, view: View) -> None:
-    """:raises SwarmError: "refused" if the owner's new constraints take a running service away from its data"""
-    for service in (one for one in view.services.values() if one.name == spec["Name"]):
-        added = [one for one in constraints_of(spec) if one not in service.constraints]
-        for data in service_data.of_service(spec) if added and not service_data.is_global(spec) else ():
-            nodes = last_nodes(service, data) & view.nodes.keys()
-            if len(nodes) == 1 and not all(constraints.meets(one, view.raw[min(nodes)]) for one in added):
-                cause = f"its new constraint excludes {_names(nodes, view)}, which has its {data}"
-                hint = f"move the data first (docs/data.md), or start empty: `docker service rm {service.name}`"
-                raise SwarmError("refused", cause, hint, f"service {service.name}")
+def check_constraints(spec: Spec, view: SwarmView) -> None:
+    """Raise SwarmError if new constraints would move a deployed service away from its data."""
+    service = next((service for service in view.services.values() if service.name == spec["Name"]), None)
+    if service is None or service_data.is_global(spec):
+        return
+    added = [constraint for constraint in constraints_of(spec) if constraint not in service.constraints]
+    if not added:
+        return
+    for data in service_data.of_service(spec):
+        nodes = last_nodes(service, data) & view.nodes.keys()
+        if len(nodes) == 1 and not all(constraints.meets(item, view.raw_nodes[min(nodes)]) for item in added):
+            cause = f"a new constraint excludes {_hostnames(nodes, view)}, which has its {data}"
+            hint = f"move the data first (docs/data.md), or start without it: `docker service rm {service.name}`"
+            raise SwarmError("refused", cause, hint, f"service {service.name}")
 
 
-def groups(specs: Sequence[Spec], view: View) -> list[Group]:
-    """Return the groups of a stack's services that need constraints. `specs`: after `with_named_volumes`."""
+def groups(specs: Sequence[Spec], view: SwarmView) -> list[ServiceGroup]:
+    """Return the groups of a stack's services that need constraints. `specs`: results of `with_named_volumes`."""
     specs = [spec for spec in specs if not service_data.is_global(spec)]
-    everyone = [*specs, *(one.spec for one in view.services.values() if not service_data.is_global(one.spec))]
-    written = [one for spec in everyone for one in service_data.of_service(spec)]
+    deployed = [service.spec for service in view.services.values() if not service_data.is_global(service.spec)]
+    # A read-only mount counts as data if any service writes to it.
+    writable = [item for spec in [*specs, *deployed] for item in service_data.of_service(spec)]
     data = {
-        spec["Name"]: [one for one in service_data.local_mounts(spec) if any(map(one.overlaps, written))]
+        spec["Name"]: [item for item in service_data.local_mounts(spec) if any(map(item.overlaps, writable))]
         for spec in specs
     }
-    fixed = [spec for spec in specs if constraints.owners_pin(spec, view.raw.values())]
-    found: list[Group] = []
-    for spec in sorted(specs, key=lambda one: one["Name"]):
-        if spec in fixed or not data[spec["Name"]]:
+    user_pinned = [spec for spec in specs if constraints.owners_pin(spec, view.raw_nodes.values())]
+    result: list[ServiceGroup] = []
+    for spec in sorted(specs, key=lambda spec: spec["Name"]):
+        name = spec["Name"]
+        if spec in user_pinned or not data[name]:
             continue
-        group = Group([spec], {spec["Name"]: data[spec["Name"]]})
-        for other in [one for one in found if _overlap(one.data, data[spec["Name"]])]:
-            found.remove(other)
-            group = Group([*other.specs, *group.specs], {**other.pins, **group.pins})
-        found.append(group)
-    for group in found:
-        group.specs += [spec for spec in fixed if _overlap(group.data, data[spec["Name"]])]
-    return found
+        merged = ServiceGroup([spec], {name: data[name]})
+        for other in [group for group in result if _overlap(group.data, data[name])]:
+            result.remove(other)
+            merged = ServiceGroup([*other.specs, *merged.specs], {**other.pins, **merged.pins})
+        result.append(merged)
+    for group in result:
+        group.specs += [spec for spec in user_pinned if _overlap(group.data, data[spec["Name"]])]
+    return result
 
 
-def settled(group: Group, view: View) -> bool:
-    """Return whether all of a group's data is confirmed on one node, and its services are pinned there already."""
-    deployed = {one.name: service_data.pinned_labels(one.spec) for one in view.services.values()}
-    holders = {node_id for one in group.data for node_id in holding(one.label, view)}
+def is_placed(group: ServiceGroup, view: SwarmView) -> bool:
+    """Return whether all of a group's data is confirmed on one node, and its services are already pinned there."""
+    deployed = {service.name: service_data.pinned_labels(service.spec) for service in view.services.values()}
+    nodes = {node_id for item in group.data for node_id in labelled_nodes(item.label, view)}
     return (
-        len(holders) == 1
-        and all(view.nodes[min(holders)].labels.get(one.label) == HERE for one in group.data)
-        and all(one.label in deployed.get(name, ()) for name, data in group.pins.items() for one in data)
-        and not _unmet(group, min(holders), view)
+        len(nodes) == 1
+        and all(view.nodes[min(nodes)].labels.get(item.label) == HERE for item in group.data)
+        and all(item.label in deployed.get(name, ()) for name, data in group.pins.items() for item in data)
+        and not _unmet_constraint(group, min(nodes), view)
     )
 
 
-def holding(label: str, view: View) -> set[str]:
-    """Return the NodeIDs that have a label of data, without the former entry of a node that has joined again."""
+def labelled_nodes(label: str, view: SwarmView) -> set[str]:
+    """Return the NodeIDs that have a data label, except the stale entry of a node that has rejoined."""
     nodes = [node for node in view.nodes.values() if label in node.labels]
-    present = {node.hostname for node in nodes if node.state != "down"}
-    return {node.id for node in nodes if node.state != "down" or node.hostname not in present}
+    online = {node.hostname for node in nodes if node.state != "down"}
+    return {node.id for node in nodes if node.state != "down" or node.hostname not in online}
 
 
-def locate(group: Group, view: View, survey: Survey) -> str:
+def locate(group: ServiceGroup, view: SwarmView, survey: Survey) -> str:
     """
-    Return the NodeID of the node that has a group's data, "" if all of it is new.
+    Return the NodeID of the node that has a group's data; "" if all of the data is new.
 
-    :raises SwarmError: "refused": the data is on several nodes, is lost, or is where the services must not run
+    :raises SwarmError: "refused" if the data is on several nodes, is lost, or is on a node that a constraint excludes
     """
-    where = {one: _nodes_of(one, view, survey) for one in group.data}
-    for one, nodes in where.items():
+    candidates = {item: _candidate_nodes(item, view, survey) for item in group.data}
+    for item, nodes in candidates.items():
         if len(nodes) > 1:
             hint = (
-                f"choose the copy that counts: `docker node update --label-add {one.label}={HERE} NODE` on a manager "
-                f"(only one node may have this label); for shared storage label the service `{LABEL}: {SHARED}`"
+                f"choose the valid copy: `docker node update --label-add {item.label}={HERE} NODE` on a manager "
+                f"(only one node may have this label); for shared storage, label the service `{LABEL}: {SHARED}`"
             )
-            raise SwarmError("refused", f"{one} is on {_names(nodes, view)}", hint)
-        if not nodes and (users := _pinned_to(one, view)):
-            hint = f"restore it (docs/backup.md), or start empty: `docker service rm {' '.join(users)}`, then apply"
-            raise SwarmError("refused", f"{one} of service {', '.join(users)} is on no node any more", hint)
-    located = {one: min(nodes) for one, nodes in where.items() if nodes}
-    if len({*located.values()}) > 1:
-        each = ", ".join(f"{one} is on {_names([node_id], view)}" for one, node_id in located.items())
-        raise SwarmError("refused", f"{group} needs one node, but {each}", "join them with `rpiomega volume move`")
-    node_id = next(iter(located.values()), "")
-    if node_id and (unmet := _unmet(group, node_id, view)):
-        cause = f"{group}: the data is on {_names([node_id], view)}, which does not meet {unmet}"
+            raise SwarmError("refused", f"{item} is on {_hostnames(nodes, view)}", hint)
+        if not nodes and (services := _pinned_services(item, view)):
+            hint = f"restore it (docs/backup.md), or start empty: `docker service rm {' '.join(services)}`, then apply"
+            raise SwarmError("refused", f"{item} of service {', '.join(services)} is no longer on any node", hint)
+    locations = {item: min(nodes) for item, nodes in candidates.items() if nodes}
+    if len(set(locations.values())) > 1:
+        details = ", ".join(f"{item} is on {_hostnames([node_id], view)}" for item, node_id in locations.items())
+        hint = "move the data to one node with `rpiomega volume move`"
+        raise SwarmError("refused", f"{group} must run on one node, but {details}", hint)
+    node_id = next(iter(locations.values()), "")
+    if node_id and (unmet := _unmet_constraint(group, node_id, view)):
+        cause = f"{group}: the data is on {_hostnames([node_id], view)}, which does not meet {unmet}"
         raise SwarmError("refused", cause, "change the constraint, or move the data with `rpiomega volume move`")
     return node_id
 
 
-def choose(group: Group, view: View, survey: Survey, taken: Sequence[tuple[Group, str]]) -> str:
+def choose(group: ServiceGroup, view: SwarmView, survey: Survey, assigned: Sequence[tuple[ServiceGroup, str]]) -> str:
     """
-    Return the NodeID of the node for a group's new data: one that has the folders that its services mount, then the one
-    with the least data of services, then with the most free space.
+    Return the NodeID of the best node for a group whose data is new.
 
-    :param taken: the groups of this deployment that have a node, with its NodeID
-    :raises SwarmError: "refused": no node can run the services
+    In order of priority: the node has the directories that the services mount, the least data, the most free space.
+
+    :param assigned: the groups of this deployment that already have a node, each with its NodeID
+    :raises SwarmError: "refused" if no node can run the services
     """
-    moving = {spec["Name"] for one in (group, *(one for one, _ in taken)) for spec in one.specs}
-    others = {key: one for key, one in view.services.items() if one.name not in moving}
-    loads = View(view.nodes, view.raw, others).loads()
-    for other, node_id in taken:
+    deploying = {spec["Name"] for spec in group.specs}
+    deploying |= {spec["Name"] for other, _ in assigned for spec in other.specs}
+    unaffected = {key: service for key, service in view.services.items() if service.name not in deploying}
+    loads = SwarmView(view.nodes, view.raw_nodes, unaffected).loads()
+    for other, node_id in assigned:
         for service in _services(other, view):
-            loads[node_id].take(service)
-    obstacles = {}
+            loads[node_id].add(service)
+    services, rejections = _services(group, view), {}
     for node_id, node in view.nodes.items():
-        reasons = (places.obstacle(one, node, view.raw[node_id], loads[node_id]) for one in _services(group, view))
-        obstacles[node_id] = next(filter(None, reasons), "")
-    able = [node_id for node_id, why in obstacles.items() if not why]
-    if not able:
-        raise SwarmError("refused", f"no node can take {group}: {'; '.join(obstacles.values())}")
-    folders = [one for spec in group.specs for one in service_data.local_mounts(spec) if one.path]
-    creatable = {one.label for one in group.data if one.kind == BIND}
+        reasons = (scheduler.rejection(service, node, view.raw_nodes[node_id], loads[node_id]) for service in services)
+        rejections[node_id] = next(filter(None, reasons), "")
+    suitable = [node_id for node_id, reason in rejections.items() if not reason]
+    if not suitable:
+        raise SwarmError("refused", f"no suitable node for {group}: {'; '.join(rejections.values())}")
+    directories = {item.label for spec in group.specs for item in service_data.local_mounts(spec) if item.path}
+    creatable = {item.label for item in group.data if item.kind == BIND}
 
     def rank(node_id: str) -> tuple[object, ...]:
-        lacking = {one.label for one in folders} - {*survey.found.get(node_id, ())}
-        labels = {*filter(service_data.is_node_label, view.nodes[node_id].labels)}
-        labels |= {one.label for other, at in taken if at == node_id for one in other.data}
-        # In whole GiB, so that a dry run names the same node as the deployment after it.
-        silent, free = node_id not in survey.found, survey.free.get(node_id, 0) >> 30
-        return silent, len(lacking - creatable), len(lacking), len(labels), -free, view.nodes[node_id].hostname
+        unresponsive = node_id not in survey.found
+        missing = directories - set(survey.found.get(node_id, ()))
+        labels = set(filter(service_data.is_node_label, view.nodes[node_id].labels))
+        labels |= {item.label for other, other_node in assigned if other_node == node_id for item in other.data}
+        # Rounded, so that a dry run chooses the same node as the deployment after it.
+        free_gib = survey.free.get(node_id, 0) // 2**30
+        hostname = view.nodes[node_id].hostname
+        return unresponsive, len(missing - creatable), len(missing), len(labels), -free_gib, hostname
 
-    return min(able, key=rank)
-
-
-def label_values(group: Group, node_id: str, view: View, survey: Survey) -> dict[str, str]:
-    """Return the labels that a group's node gets. Data that is MISSING stays so until the node has it."""
-    now, found = view.nodes[node_id].labels, survey.found.get(node_id, {})
-    return {
-        one.label: MISSING
-        if now.get(one.label) == MISSING and one.label not in found and _pinned_to(one, view)
-        else HERE
-        for one in group.data
-    }
+    return min(suitable, key=rank)
 
 
-def request(data: Data, service: str = "") -> dict[str, str]:
-    """Return how a node is asked for some data of a service (see omega.docker.local_data.find)."""
+def label_values(group: ServiceGroup, node_id: str, view: SwarmView, survey: Survey) -> dict[str, str]:
+    """Return the data labels for a group's node. A label stays MISSING until the node has the data."""
+    current, found = view.nodes[node_id].labels, survey.found.get(node_id, {})
+    labels = {}
+    for item in group.data:
+        missing = current.get(item.label) == MISSING and item.label not in found and _pinned_services(item, view)
+        labels[item.label] = MISSING if missing else HERE
+    return labels
+
+
+def query_item(data: Data, service: str = "") -> dict[str, str]:
+    """Return the item that describes a service's data to `swarm.find_data` and `swarm.create_data`."""
     if data.path:
         return {"label": data.label, "path": data.path}
-    was_anonymous = data.source == volume_name(service, data.target)
-    origin = {"service": service, "target": data.target} if was_anonymous else {}
-    return {"label": data.label, "volume": data.source, **origin}
+    item = {"label": data.label, "volume": data.source}
+    if data.source == volume_name(service, data.target):  # a formerly anonymous volume
+        item.update(service=service, target=data.target)
+    return item
 
 
 def last_nodes(service: Service, data: Data) -> set[str]:
-    """Return the NodeIDs on which a service's tasks use this data, or else of the task that used it last."""
+    """Return the NodeIDs of a service's running tasks that use the data, or else of the last task that used it."""
     started = [
         task
         for task in service.tasks
         if (task["Status"].get("ContainerStatus") or {}).get("ContainerID")
         and task["Status"]["State"] != "ready"
-        and any(_same(data, one, service.name) for one in service_data.local_mounts({"TaskTemplate": task["Spec"]}))
+        and _mounts(task, data, service.name)
     ]
-    running = [task for task in started if task in service.running()]
+    running = [task for task in started if task in service.running_tasks()]
     return {task["NodeID"] for task in running or sorted(started, key=lambda task: task["CreatedAt"])[-1:]}
 
 
-def _same(data: Data, mounted: Data, service: str) -> bool:
-    if mounted.kind == ANONYMOUS:
-        return data.kind == VOLUME and data.source == volume_name(service, mounted.target)
-    return data.overlaps(mounted)
+def _mounts(task: dict[str, Any], data: Data, service: str) -> bool:
+    """Return whether a task mounts the data, also as an anonymous volume that has been named since."""
+    for mount in service_data.local_mounts({"TaskTemplate": task["Spec"]}):
+        if mount.kind == ANONYMOUS:
+            if data.kind == VOLUME and data.source == volume_name(service, mount.target):
+                return True
+        elif data.overlaps(mount):
+            return True
+    return False
 
 
-def _nodes_of(data: Data, view: View, survey: Survey) -> set[str]:
-    """Return the NodeIDs that have some data: by its label, else by what the nodes have and where tasks have run."""
-    services = [one for one in view.services.values() if not service_data.is_global(one.spec)]
-    labels = {other.label for one in services for other in service_data.local_mounts(one.spec) if data.overlaps(other)}
-    labelled = holding(data.label, view)
-    if not _pinned_to(data, view):
-        # The label may have outlived its data: the owner has removed the stack, and then the volume.
+def _candidate_nodes(data: Data, view: SwarmView, survey: Survey) -> set[str]:
+    """Return the NodeIDs that have the data: by its label, or else by the survey and the task history."""
+    services = [service for service in view.services.values() if not service_data.is_global(service.spec)]
+    labelled = labelled_nodes(data.label, view)
+    if not _pinned_services(data, view):
+        # The label may be stale: the user has removed the stack, and then the volume.
         labelled = {node_id for node_id in labelled if not survey.lacks(node_id, data)}
-    labelled = labelled or {node_id for label in labels - {data.label} for node_id in holding(label, view)}
+    if not labelled:
+        overlapping = {mount.label for service in services for mount in service.mounts if data.overlaps(mount)}
+        labelled = {node_id for label in overlapping - {data.label} for node_id in labelled_nodes(label, view)}
     if labelled:
         return labelled
-    having = survey.having(data)
-    ran = {node_id for one in services for node_id in last_nodes(one, data) if node_id in view.nodes}
-    likely = {node_id for node_id in ran if node_id in having or node_id not in survey.found}
-    return likely or having or {*sorted(node_id for node_id in ran if not survey.lacks(node_id, data))[:1]}
+    reported = survey.nodes_with(data)
+    used = {node_id for service in services for node_id in last_nodes(service, data) if node_id in view.nodes}
+    likely = {node_id for node_id in used if node_id in reported or node_id not in survey.found}
+    empty = sorted(node_id for node_id in used if not survey.lacks(node_id, data))
+    return likely or reported or set(empty[:1])
 
 
-def _pinned_to(data: Data, view: View) -> list[str]:
-    """Return the names of the swarm's services that have the constraint of this data now."""
-    return sorted(one.name for one in view.services.values() if data.label in service_data.pinned_labels(one.spec))
+def _pinned_services(data: Data, view: SwarmView) -> list[str]:
+    """Return the names of the deployed services that have the constraint for this data."""
+    return [
+        service.name for service in view.sorted_services() if data.label in service_data.pinned_labels(service.spec)
+    ]
 
 
-def _unmet(group: Group, node_id: str, view: View) -> str:
-    """Return a constraint of the owner that the node does not meet, with its service; "" if it meets all."""
+def _unmet_constraint(group: ServiceGroup, node_id: str, view: SwarmView) -> str:
+    """Describe a user constraint of the group that the node does not meet; "" if it meets all."""
     for spec in group.specs:
         for constraint in constraints_of(spec):
-            if not constraints.meets(constraint, view.raw[node_id]):
+            if not constraints.meets(constraint, view.raw_nodes[node_id]):
                 return f"`{constraint}` of service {spec['Name']}"
     return ""
 
 
-def _services(group: Group, view: View) -> Iterator[Service]:
-    return (Service({"ID": spec["Name"], "Spec": spec}, [], view.nodes) for spec in group.specs)
+def _services(group: ServiceGroup, view: SwarmView) -> list[Service]:
+    return [Service({"ID": spec["Name"], "Spec": spec}, [], view.nodes) for spec in group.specs]
 
 
-def _overlap(some: Iterable[Data], others: Sequence[Data]) -> bool:
-    return any(one.overlaps(other) for one in some for other in others)
+def _overlap(first: Iterable[Data], second: Sequence[Data]) -> bool:
+    return any(item.overlaps(other) for item in first for other in second)
 
 
-def _names(node_ids: Iterable[str], view: View) -> str:
+def _hostnames(node_ids: Iterable[str], view: SwarmView) -> str:
     return " and ".join(sorted(view.nodes[node_id].hostname or node_id for node_id in node_ids))

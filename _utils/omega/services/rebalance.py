@@ -1,10 +1,10 @@
 """
-Spread the tasks of services over the nodes again: the swarm never does that (moby#24103).
+Spread the tasks of services evenly over the nodes, which Swarm never does by itself (moby#24103).
 
-One task moves at a time: the service gets one replica more, which the scheduler puts on the node with the fewest of its
-tasks, and once that runs one less, which the engine takes from the node with the most (swarmkit,
-manager/orchestrator/replicated/services.go). No other task is restarted. Meanwhile a label of the service has the
-owner's number of replicas, so that the next run can undo what an interrupted one has left.
+One task moves at a time. The service is scaled up by one replica, which the scheduler places on the node with the
+fewest of its tasks. Once that task runs, the service is scaled down, and the engine stops a task on the node with the
+most (swarmkit, manager/orchestrator/replicated/services.go). No other task is restarted. Meanwhile a service label
+holds the original number of replicas, so that the next run can clean up after an interruption.
 """
 
 from __future__ import annotations
@@ -14,12 +14,11 @@ import time
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
-from omega.core import dockerd
+from omega.core import dockerd, job
 from omega.core.polling import NotYet, TimedOut, until
 from omega.docker import marks
-from omega.services import places
-from omega.services import view as views
-from omega.services.view import Load, Service, View
+from omega.services import scheduler
+from omega.services.view import NodeLoad, Service, SwarmView, read_view
 from omega.swarm import maintenance
 from omega.swarm.api import Engine, SwarmError, describe
 from omega.swarm.stack.tasks import STOPPED, UPDATING
@@ -29,165 +28,165 @@ if TYPE_CHECKING:
     from omega.consul.lock import Lock
     from omega.swarm.record import Store
 
-REPLICAS = marks.SPREAD  # label of a service: the replicas it has from its owner, while it has one more from us
-SKEW = 2  # tasks that the fullest node has more than the emptiest before one moves
+REPLICAS_LABEL = marks.SPREAD  # holds the original number of replicas while the service is scaled up
+MIN_SKEW = 2  # a task moves if its node has at least this many more of the service's tasks than another node
 
 
-def next_move(service: Service, view: View, loads: dict[str, Load]) -> tuple[str, str] | None:
-    """Return the NodeIDs (from, to) of the next task that moves, None if the service is spread; changes `loads`."""
-    counts = {node_id: load.tasks[service.id] for node_id, load in loads.items()}
-    fullest = max(counts, key=lambda one: (counts[one], one))
-    to, _ = places.place(service, view, loads)
-    if not to:
-        return None
-    if counts[fullest] - counts[to] < SKEW:
-        loads[to].take(service, -1)
-        return None
-    loads[fullest].take(service, -1)
-    return fullest, to
-
-
-def kept(service: Service, every: bool) -> str:
-    """Return why a service is left as it is, however it is spread; "" if it may be spread."""
-    if service.mode != "replicated" or service.replicas < 2:
-        return "it has one task, or one on each node"
-    if service.data:
-        return f"its data ({', '.join(map(str, service.data))}) does not move"
-    if (service.spec["TaskTemplate"].get("Placement") or {}).get("Preferences"):
-        return "its placement preference says how it is spread"
-    if service.update in (*UPDATING, *STOPPED):
-        return f"the engine reports its update as {service.update}"
-    if not service.start_first and not every:
-        return "its `update_config.order` is not start-first (`all=True` moves it too)"
-    return ""
-
-
-def plan(view: View, every: bool = False) -> tuple[dict[str, int], dict[str, str]]:
+def plan_rebalance(view: SwarmView, all_services: bool = False) -> tuple[dict[str, int], dict[str, str]]:
     """
-    Return ({name: how many tasks move}, {name: why it stays though it is not spread}) of the services.
+    Return ({service: number of tasks to move}, {unbalanced service: why it is not moved}).
 
-    :param every: also services without start-first, whose tasks run twice for a moment then
+    :param all_services: include services that are not start-first, although they briefly run an extra task
     """
     loads, moves, stays = view.loads(), {}, {}
-    for service in sorted(view.services.values(), key=lambda one: one.name):
-        before = {node_id: collections.Counter(load.tasks) for node_id, load in loads.items()}
+    for service in view.sorted_services():
+        before = {node_id: load.tasks[service.id] for node_id, load in loads.items()}
         count = 0
-        while count < len(service.wanted) and next_move(service, view, loads):
+        while count < len(service.desired_tasks) and _simulate_move(service, view, loads):
             count += 1
-        why = kept(service, every)
-        if count and not why:
+        if not count:
+            continue
+        if reason := _exclusion(service, all_services):
+            stays[service.name] = reason
+            for node_id, load in loads.items():  # revert the simulated moves
+                load.add(service, before[node_id] - load.tasks[service.id])
+        else:
             moves[service.name] = count
-        elif count:
-            stays[service.name] = why
-            loads = _as(view, before, loads)
     return moves, stays
 
 
-def _as(view: View, before: dict[str, collections.Counter[str]], loads: dict[str, Load]) -> dict[str, Load]:
-    """Return the loads with the tasks as they were `before`."""
-    for node_id, load in loads.items():
-        for service_id, count in before[node_id].items():
-            load.take(view.services[service_id], count - load.tasks[service_id])
-    return loads
+def _simulate_move(service: Service, view: SwarmView, loads: dict[str, NodeLoad]) -> bool:
+    """Move one task of a service in `loads`; return False if the service is balanced."""
+    counts = {node_id: load.tasks[service.id] for node_id, load in loads.items()}
+    fullest = max(counts, key=lambda node_id: (counts[node_id], node_id))
+    target, _ = scheduler.schedule(service, view, loads)
+    if not target:
+        return False
+    if counts[fullest] - counts[target] < MIN_SKEW:
+        loads[target].add(service, -1)
+        return False
+    loads[fullest].add(service, -1)
+    return True
+
+
+def _exclusion(service: Service, all_services: bool) -> str:
+    """Return why a service must not be rebalanced; "" if it may be."""
+    if service.mode != "replicated" or service.replicas < 2:
+        return "it has a single task, or one per node"
+    if service.data:
+        return f"it has node-local data ({', '.join(map(str, service.data))})"
+    if (service.template.get("Placement") or {}).get("Preferences"):
+        return "it has a placement preference"
+    if service.update in (*UPDATING, *STOPPED):
+        return f"its update is in state {service.update}"
+    if not service.start_first and not all_services:
+        return "its `update_config.order` is not start-first (include it with --all, in Salt: all=True)"
+    return ""
 
 
 class Rebalance:
     """
-    One run.
+    Rebalances the services of a swarm.
 
-    :param engine: of a manager
-    :param every: as of `plan`
+    :param engine: a manager's engine
+    :param all_services: see `plan_rebalance`
     :param timeout: seconds for each task that moves
     """
 
-    def __init__(self, engine: Engine, store: Store, every: bool = False, timeout: float = 600) -> None:
-        self.engine, self.store, self.every = engine, store, every
+    def __init__(self, engine: Engine, store: Store, all_services: bool = False, timeout: float = 600) -> None:
+        self.engine, self.store, self.all_services = engine, store, all_services
         self.timeout = timeout
-        self._end = time.monotonic() + timeout
+        self._deadline = time.monotonic() + timeout
 
     def run(self, test: bool = False) -> dict[str, Any]:
-        """Return {"result", "moves": {service: tasks moved}, "stays": {service: why}, "comment"}."""
+        """Rebalance, or with `test` only plan; return the result of `swarm.rebalance`. Raise SwarmError."""
         local = retried(self.engine.local, self.engine)
         if not local.control or local.leaderless:
-            raise SwarmError("not_manager", f"{self.store.node}: {describe(local)}; ask a manager")
+            raise SwarmError("not_manager", f"{self.store.node}: {describe(local)}", "run this on a manager")
         if test:
-            moves, stays = plan(views.look(self.engine), self.every)
+            moves, stays = plan_rebalance(read_view(self.engine), self.all_services)
             return _result(None if moves else True, moves, stays, "would move")
-        done: collections.Counter[str] = collections.Counter()
+        moved: collections.Counter[str] = collections.Counter()
         with maintenance.tasks_lock(self.store) as lock:
-            self._finish(lock)
+            self._clean_up(lock)
             while True:
-                view = retried(lambda: views.look(self.engine), self.engine)
-                moves, stays = plan(view, self.every)
+                view = retried(lambda: read_view(self.engine), self.engine)
+                moves, stays = plan_rebalance(view, self.all_services)
                 if not moves:
-                    return _result(True, dict(done), stays, "moved")
+                    return _result(True, dict(moved), stays, "moved")
                 name = next(iter(moves))
-                service = next(one for one in view.services.values() if one.name == name)
-                if done[name] > len(service.wanted):
-                    raise SwarmError("refused", f"service {name} does not get spread: `docker service ps {name}`")
+                service = next(service for service in view.services.values() if service.name == name)
+                if moved[name] > len(service.desired_tasks):
+                    raise SwarmError("refused", f"service {name} stays unbalanced", f"see `docker service ps {name}`")
+                job.progress(f"moving a task of {name}")
                 with maintenance.unless_removed():
-                    self._move_one(lock, service)
-                    done[name] += 1
+                    self._move_task(lock, service)
+                    moved[name] += 1
 
-    def _finish(self, lock: Lock) -> None:
-        """Set the owner's number of replicas for services that an interrupted run has left with one more."""
+    def _clean_up(self, lock: Lock) -> None:
+        """Scale down the services that an interrupted run has left with an extra replica."""
         for service in self.engine.services():
-            if REPLICAS in (service["Spec"].get("Labels") or {}):
+            if REPLICAS_LABEL in (service["Spec"].get("Labels") or {}):
                 lock.check()
                 with maintenance.unless_removed():
-                    self.engine.update_service(service["ID"], fewer)
+                    self.engine.update_service(service["ID"], scale_down)
 
-    def _move_one(self, lock: Lock, service: Service) -> None:
+    def _move_task(self, lock: Lock, service: Service) -> None:
         lock.check()
-        self._end = time.monotonic() + self.timeout
-        retried(lambda: self.engine.update_service(service.id, more), self.engine)
+        self._deadline = time.monotonic() + self.timeout
+        retried(lambda: self.engine.update_service(service.id, scale_up), self.engine)
         try:
-            self._until(lambda: self._runs(service.id), f"one more task of {service.name} to run")
-        except TimedOut as late:
-            raise SwarmError("refused", f"service {service.name} stays as it was: {late}") from late
+            self._wait(lambda: self._all_running(service.id), f"an extra task of {service.name} to run")
+        except TimedOut as timeout:
+            raise SwarmError("refused", f"service {service.name} was not rebalanced: {timeout}") from timeout
         finally:
-            retried(lambda: self.engine.update_service(service.id, fewer), self.engine)
-        self._until(lambda: self._settled(service.id), f"the old task of {service.name} to end")
+            retried(lambda: self.engine.update_service(service.id, scale_down), self.engine)
+        self._wait(lambda: self._scaled_down(service.id), f"the old task of {service.name} to stop")
 
     def _service(self, service_id: str) -> Service:
-        found = views.look(self.engine).services.get(service_id)
-        if found is None:
+        service = read_view(self.engine).services.get(service_id)
+        if service is None:
             raise SwarmError("not_found", f"service {service_id} was removed")
-        return found
+        return service
 
-    def _runs(self, service_id: str) -> bool:
+    def _all_running(self, service_id: str) -> bool:
         service = self._service(service_id)
-        if len(service.running()) < service.replicas:
-            raise NotYet(f"{len(service.running())} of {service.replicas} run{service.why()}")
+        running = len(service.running_tasks())
+        if running < service.replicas:
+            raise NotYet(f"{running} of {service.replicas} tasks are running{service.why()}")
         return True
 
-    def _settled(self, service_id: str) -> bool:
+    def _scaled_down(self, service_id: str) -> bool:
         service = self._service(service_id)
-        return len(service.wanted) <= service.replicas
+        return len(service.desired_tasks) <= service.replicas
 
-    def _until(self, look: Callable[[], bool], what: str) -> None:
-        until(reconnecting(look, self.engine), max(0.0, self._end - time.monotonic()), what)
-
-
-def more(spec: dict[str, Any]) -> dict[str, Any]:
-    """Return a service's spec with one replica more, and the former number as a label; with that label, unchanged."""
-    own, labels = dockerd.replicas(spec), spec.get("Labels") or {}
-    return spec if REPLICAS in labels else _scaled({**spec, "Labels": {**labels, REPLICAS: str(own)}}, own + 1)
+    def _wait(self, probe: Callable[[], bool], description: str) -> None:
+        until(reconnecting(probe, self.engine), max(0.0, self._deadline - time.monotonic()), description)
 
 
-def fewer(spec: dict[str, Any]) -> dict[str, Any]:
-    """Return the spec as it was before `more`; a number that its owner has set meanwhile stays."""
+def scale_up(spec: dict[str, Any]) -> dict[str, Any]:
+    """Return a spec with one more replica, and the original number in a label. Idempotent."""
+    replicas, labels = dockerd.replicas(spec), spec.get("Labels") or {}
+    if REPLICAS_LABEL in labels:
+        return spec
+    return _with_replicas({**spec, "Labels": {**labels, REPLICAS_LABEL: str(replicas)}}, replicas + 1)
+
+
+def scale_down(spec: dict[str, Any]) -> dict[str, Any]:
+    """Revert `scale_up`. A number of replicas that the user has set in the meantime is kept."""
     labels = dict(spec.get("Labels") or {})
-    own, now = labels.pop(REPLICAS, ""), dockerd.replicas(spec)
-    taken = own.isdigit() and now == int(own) + 1
-    return _scaled({**spec, "Labels": labels}, int(own)) if taken else {**spec, "Labels": labels}
+    original = labels.pop(REPLICAS_LABEL, "")
+    spec = {**spec, "Labels": labels}
+    if original.isdigit() and dockerd.replicas(spec) == int(original) + 1:
+        return _with_replicas(spec, int(original))
+    return spec
 
 
-def _scaled(spec: dict[str, Any], replicas: int) -> dict[str, Any]:
+def _with_replicas(spec: dict[str, Any], replicas: int) -> dict[str, Any]:
     return {**spec, "Mode": {"Replicated": {"Replicas": replicas}}}
 
 
 def _result(result: bool | None, moves: dict[str, int], stays: dict[str, str], verb: str) -> dict[str, Any]:
-    listed = ", ".join(f"{count} of {name}" for name, count in moves.items())
-    comment = f"{verb} tasks: {listed}" if moves else "all services are spread"
+    tasks = ", ".join(f"{count} of {name}" for name, count in moves.items())
+    comment = f"{verb} tasks: {tasks}" if moves else "no tasks to move"
     return {"result": result, "moves": moves, "stays": stays, "comment": comment}

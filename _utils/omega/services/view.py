@@ -1,4 +1,4 @@
-"""One look at the swarm: its nodes, services and the tasks that the managers want to run."""
+"""A snapshot of the swarm: its nodes, its services, and the tasks that the managers have scheduled."""
 
 from __future__ import annotations
 
@@ -12,53 +12,59 @@ from omega.swarm.api import Engine, Node
 from omega.swarm.stack import tasks as stack_tasks
 
 START_FIRST = "start-first"
+TERMINAL_STATES = ("complete", "shutdown", "failed", "rejected", "remove", "orphaned")  # of a task
 
 
 class Service(stack_tasks.Service):
-    """A service with its tasks, and what decides where they can run."""
+    """
+    A service with its tasks, and the properties that determine where they can run.
+
+    :ivar desired_tasks: the tasks whose desired state is "running"
+    :ivar constraints: the user's placement constraints, without those of a maintenance
+    """
 
     def __init__(self, attrs: dict[str, Any], tasks: list[dict[str, Any]], nodes: dict[str, Node]) -> None:
         super().__init__(attrs, tasks, nodes)
         self.template = self.spec["TaskTemplate"]
-        self.wanted = [task for task in tasks if task["DesiredState"] == "running"]
-        self.started_update = (attrs.get("UpdateStatus") or {}).get("StartedAt") or ""
-        self.constraints = [one for one in self.constraints if not maintenance.is_constraint(one)]  # its owner's
+        self.desired_tasks = [task for task in tasks if task["DesiredState"] == "running"]
+        self.update_started_at = (attrs.get("UpdateStatus") or {}).get("StartedAt") or ""
+        self.constraints = [constraint for constraint in self.constraints if not maintenance.is_constraint(constraint)]
 
-    def on(self, node_id: str) -> list[dict[str, Any]]:
-        """Return the tasks that the managers want to run on a node."""
-        return [task for task in self.wanted if task.get("NodeID") == node_id]
+    def tasks_on(self, node_id: str) -> list[dict[str, Any]]:
+        """Return the desired tasks that are assigned to a node."""
+        return [task for task in self.desired_tasks if task.get("NodeID") == node_id]
 
-    def running(self) -> list[dict[str, Any]]:
-        """Return the tasks that run, and are to."""
-        return [task for task in self.wanted if task["Status"]["State"] == "running"]
+    def running_tasks(self) -> list[dict[str, Any]]:
+        """Return the desired tasks that are running."""
+        return [task for task in self.desired_tasks if task["Status"]["State"] == "running"]
 
     @property
     def start_first(self) -> bool:
-        """Whether its owner lets a new task run beside the old one."""
+        """Whether a new task may run alongside the task that it replaces."""
         return (self.spec.get("UpdateConfig") or {}).get("Order") == START_FIRST
 
     @property
-    def placeable(self) -> bool:
-        """Whether constraints can be added for a while (see omega.swarm.maintenance.add_constraint)."""
+    def has_placement(self) -> bool:
+        """Whether the spec has `Placement`, without which `omega.swarm.maintenance.add_constraint` does nothing."""
         return "Placement" in self.template
 
     @property
     def data(self) -> list[service_data.Data]:
-        """Its data, which is on the nodes of its tasks only."""
+        """The service's node-local data."""
         return service_data.of_service(self.spec)
 
     @property
     def mounts(self) -> list[service_data.Data]:
-        """Its data, and the bind mounts that it only reads."""
+        """The service's node-local data and its read-only bind mounts."""
         return service_data.local_mounts(self.spec)
 
     @property
     def pinned(self) -> bool:
-        """Whether it has the constraint of some data."""
+        """Whether a constraint ties the service to the node that has its data."""
         return bool(service_data.pinned_labels(self.spec))
 
     def host_ports(self) -> set[tuple[str, int]]:
-        """Return the (protocol, port) that a task takes on its node."""
+        """Return the (protocol, port) pairs that a task publishes in host mode."""
         ports = (self.spec.get("EndpointSpec") or {}).get("Ports") or []
         return {
             (port.get("Protocol") or "tcp", port["PublishedPort"])
@@ -66,53 +72,59 @@ class Service(stack_tasks.Service):
             if port.get("PublishMode") == "host" and port.get("PublishedPort")
         }
 
-    def reserved(self) -> tuple[int, int]:
-        """Return (billionths of a CPU, bytes of memory) that a task reserves."""
-        found = (self.template.get("Resources") or {}).get("Reservations") or {}
-        return found.get("NanoCPUs") or 0, found.get("MemoryBytes") or 0
+    def reservations(self) -> tuple[int, int]:
+        """Return the (nano CPUs, bytes of memory) that a task reserves."""
+        reserved = (self.template.get("Resources") or {}).get("Reservations") or {}
+        return reserved.get("NanoCPUs") or 0, reserved.get("MemoryBytes") or 0
 
 
 @dataclass
-class Load:
-    """What is taken on a node."""
+class NodeLoad:
+    """The resources that tasks have reserved on a node."""
 
-    cpus: int = 0
-    memory: int = 0
-    ports: dict[tuple[str, int], str] = field(default_factory=dict)  # (protocol, port): the service that has it
-    tasks: collections.Counter[str] = field(default_factory=collections.Counter)  # {service ID: tasks}
+    cpus: int = 0  # nano CPUs
+    memory: int = 0  # bytes
+    ports: dict[tuple[str, int], str] = field(default_factory=dict)  # {(protocol, port): service name}
+    tasks: collections.Counter[str] = field(default_factory=collections.Counter)  # {service ID: number of tasks}
 
-    def take(self, service: Service, count: int = 1) -> None:
-        """Add tasks of a service; a negative count takes them away."""
-        cpus, memory = service.reserved()
-        self.cpus, self.memory = self.cpus + count * cpus, self.memory + count * memory
-        self.ports.update(dict.fromkeys(service.host_ports(), service.name) if count > 0 else {})
+    def add(self, service: Service, count: int = 1) -> None:
+        """Add tasks of a service; a negative `count` removes tasks."""
+        cpus, memory = service.reservations()
+        self.cpus += count * cpus
+        self.memory += count * memory
         self.tasks[service.id] += count
+        if count > 0:
+            self.ports.update(dict.fromkeys(service.host_ports(), service.name))
 
 
 @dataclass
-class View:
-    """The swarm at one moment. `raw`: the decoded node descriptions."""
+class SwarmView:
+    """The swarm's nodes and services by ID. `raw_nodes` has the nodes as the Engine API returns them."""
 
     nodes: dict[str, Node]
-    raw: dict[str, dict[str, Any]]
+    raw_nodes: dict[str, dict[str, Any]]
     services: dict[str, Service]
 
-    def loads(self) -> dict[str, Load]:
-        """Return {NodeID: Load}."""
-        found = {node_id: Load() for node_id in self.nodes}
+    def loads(self) -> dict[str, NodeLoad]:
+        """Return the load of each node, by NodeID."""
+        loads = {node_id: NodeLoad() for node_id in self.nodes}
         for service in self.services.values():
-            for task in service.wanted:
-                if task.get("NodeID") in found:
-                    found[task["NodeID"]].take(service)
-        return found
+            for task in service.desired_tasks:
+                if task.get("NodeID") in loads:
+                    loads[task["NodeID"]].add(service)
+        return loads
+
+    def sorted_services(self) -> list[Service]:
+        """Return the services in the order of their names."""
+        return sorted(self.services.values(), key=lambda service: service.name)
 
 
-def look(engine: Engine) -> View:
-    """Return the View that a manager's engine has now."""
-    raw = {item["ID"]: item for item in engine.raw_nodes()}
-    nodes = {node_id: Node.of(item) for node_id, item in raw.items()}
+def read_view(engine: Engine) -> SwarmView:
+    """Return the current view of a manager's engine."""
+    raw_nodes = {item["ID"]: item for item in engine.raw_nodes()}
+    nodes = {node_id: Node.of(item) for node_id, item in raw_nodes.items()}
     tasks: dict[str, list[dict[str, Any]]] = {}
     for task in engine.listed("tasks"):
         tasks.setdefault(task["ServiceID"], []).append(task)
     services = {item["ID"]: Service(item, tasks.get(item["ID"], []), nodes) for item in engine.services()}
-    return View(nodes, raw, services)
+    return SwarmView(nodes, raw_nodes, services)

@@ -1,13 +1,13 @@
-"""`rpiomega shutdown`: powers off some nodes, if the others keep their quorum, or all nodes at nearly the same time.
+"""Powers off all nodes at nearly the same time, or some nodes if the others keep their quorums.
 
-The swarm starts the tasks of a lost node elsewhere some 15 s after its last heartbeat. So each wave begins as soon as
-the boards of the one before have accepted the command: after the next start services are on the same nodes.
+The swarm reschedules a node's tasks about 15 s after its last heartbeat. So each wave starts as soon as the previous
+wave has accepted the command, and after the next boot the services are on the same nodes.
 """
 
 from __future__ import annotations
 
 from omega.core.polling import NotYet, TimedOut, until
-from rpiomega.actions.waves import Seen, Turns, look, order
+from rpiomega.actions.waves import ClusterFacts, WaveBarrier, gather_facts, order
 from rpiomega.errors import ChecksFailed, NodeError, Refused
 from rpiomega.health.status.view import ClusterView, Quorum, compose
 from rpiomega.remote.bulk import Bulk, Row
@@ -15,9 +15,9 @@ from rpiomega.remote.report import count
 from rpiomega.remote.session import Session
 from rpiomega.remote.ssh import Remote, SshError
 
-COMMAND = "systemd-run --quiet --collect --on-active=1 systemctl poweroff"
-HIDDEN = "the ProxyCommand of its SSH connection does not tell whether it is off"
-TIMEOUT = 150.0  # seconds until a board is off: Docker gives its containers some, systemd its units 90
+POWEROFF_COMMAND = "systemd-run --quiet --collect --on-active=1 systemctl poweroff"
+UNDETECTABLE = "cannot detect through the SSH ProxyCommand whether the node is off"
+POWEROFF_TIMEOUT = 150.0  # seconds for a board to power off; systemd alone gives each unit 90 to stop
 
 
 def shutdown(session: Session, names: list[str] | None, force: bool) -> None:
@@ -29,23 +29,23 @@ def shutdown(session: Session, names: list[str] | None, force: bool) -> None:
     :raises NodesFailed, ChecksFailed: a node is not known to be off
     """
     session.require_confirmable()
-    site, seen = session.site, look(session)
-    if names and not force and (cause := refusal(compose(site, seen.facts, seen.errors), names)):
+    site, cluster = session.site, gather_facts(session)
+    if names and not force and (cause := quorum_problem(compose(site, cluster.facts, cluster.errors), names)):
         hint = (
             "bring the other nodes back (`rpiomega status`), or add --force; `rpiomega shutdown` powers off all nodes"
         )
         raise Refused("quorum", f"{', '.join(names)}: not switched off: {cause}", hint)
-    ordered = [name for wave in order(site, names or list(site.nodes), seen.leader) for name in wave]
+    ordered = [name for wave in order(site, names or list(site.nodes), cluster.leader) for name in wave]
     session.say(f"to be powered off, in this order: {', '.join(ordered)}")
-    session.say(*(f"  {line}" for line in stops(seen, ordered, everything=names is None)))
-    unreachable = [name for name in ordered if name in seen.errors]
-    session.warn(*(f"{name}: unreachable: {seen.errors[name].cause}" for name in unreachable))
-    reachable = [name for name in ordered if name in seen.remotes]
+    session.say(*(f"  {line}" for line in describe_impact(cluster, ordered, everything=names is None)))
+    unreachable = [name for name in ordered if name in cluster.errors]
+    session.warn(*(f"{name}: unreachable: {cluster.errors[name].cause}" for name in unreachable))
+    reachable = [name for name in ordered if name in cluster.remotes]
     if not reachable:
         raise ChecksFailed
     if not session.confirm():
         return
-    bulk = power_off(session, reachable, seen)
+    bulk = power_off(session, reachable, cluster)
     summary = f"{count(len(reachable) - len(bulk.errors), 'node')} off"
     session.say(f"{summary}; not known to be off: {', '.join(unreachable)}" if unreachable else summary)
     bulk.check()
@@ -53,85 +53,84 @@ def shutdown(session: Session, names: list[str] | None, force: bool) -> None:
         raise ChecksFailed
 
 
-def refusal(seen: ClusterView, names: list[str]) -> str:
-    """Return which quorum would be lost without the nodes `names`, "" if none."""
-    voters = [node.name for node in seen.swarm_nodes if node.manager and node.reachable]
-    servers = [name for name, member in seen.members.items() if member.server and member.state == "alive"]
-    for what, quorum, members in (("the swarm", seen.swarm, voters), ("Consul", seen.consul, servers)):
-        why = _lost(quorum, len(set(members) & set(names)))
-        if why:
-            return f"{what} {why}"
+def quorum_problem(view: ClusterView, names: list[str]) -> str:
+    """Describe the quorum that would be lost without the nodes `names`; "" if both quorums hold."""
+    voters = [node.name for node in view.swarm_nodes if node.manager and node.reachable]
+    servers = [name for name, member in view.members.items() if member.server and member.state == "alive"]
+    for system, quorum, members in (("the swarm", view.swarm, voters), ("Consul", view.consul, servers)):
+        if problem := _quorum_loss(quorum, len(set(members) & set(names))):
+            return f"{system} {problem}"
     return ""
 
 
-def _lost(quorum: Quorum, leaving: int) -> str:
+def _quorum_loss(quorum: Quorum, leaving: int) -> str:
     if not leaving or quorum.failure_tolerance >= leaving:
         return ""
     if not quorum.is_met:
-        return "has no quorum even now"
+        return "already has no quorum"
     left = quorum.up - leaving
-    return f"would lose its quorum: {left} of {quorum.total} voters would be left, {quorum.needed} are needed"
+    return f"would lose its quorum: {left} of {quorum.total} voters would remain, and {quorum.needed} are needed"
 
 
-def stops(seen: Seen, names: list[str], everything: bool) -> list[str]:
-    """Return what stops, one line each."""
-    services = sorted({name for fact in seen.facts.values() for name in fact.deployed})
-    lines = [f"{name}: {count(seen.facts[name].swarm.running, 'container')}" for name in names if name in seen.facts]
+def describe_impact(cluster: ClusterFacts, names: list[str], everything: bool) -> list[str]:
+    """Return the lines that tell the user which containers and services will stop."""
+    services = sorted({name for fact in cluster.facts.values() for name in fact.deployed})
+    lines = [
+        f"{name}: {count(cluster.facts[name].swarm.running, 'container')}" for name in names if name in cluster.facts
+    ]
     if everything and services:
         lines.append(f"services: {', '.join(services)}")
     if not everything:
-        lines.append(
-            "the swarm starts their services elsewhere, except those that are pinned to them, as by their data"
-        )
+        lines.append("the swarm restarts their services elsewhere, except those that data or constraints pin to them")
     return lines
 
 
-def power_off(session: Session, names: list[str], seen: Seen) -> Bulk:
+def power_off(session: Session, names: list[str], cluster: ClusterFacts) -> Bulk:
     """Power nodes off in waves, and wait until they are off. Raise Stopped if interrupted."""
-    turns = Turns(order(session.site, names, seen.leader), session.pool)
+    barrier = WaveBarrier(order(session.site, names, cluster.leader), session.pool)
 
     def send(row: Row) -> None:
-        if row.name not in seen.remotes:
-            raise seen.errors[row.name]
-        _send(row, seen.remotes[row.name])
+        if row.name not in cluster.remotes:
+            raise cluster.errors[row.name]
+        _request_poweroff(row, cluster.remotes[row.name])
 
-    def one(row: Row) -> None:
-        turns.take(row, send)
-        row.start("waiting until it is off")
-        _off(seen.remotes[row.name])
+    def work(row: Row) -> None:
+        barrier.run(row, send)
+        row.start("waiting for power-off")
+        _wait_until_off(cluster.remotes[row.name])
 
-    return session.run(names, one, all_at_once=True)
+    return session.run(names, work, all_at_once=True)
 
 
-def _send(row: Row, remote: Remote) -> None:
+def _request_poweroff(row: Row, remote: Remote) -> None:
     row.start("power off")
-    done = remote.run(remote.as_root(COMMAND), timeout=30)
+    done = remote.run(remote.as_root(POWEROFF_COMMAND), timeout=30)
     if done.returncode:
         last = done.stderr.decode(errors="replace").strip() or "no reason given"
-        raise NodeError(f"it does not shut down: {last}", "run `sudo systemctl poweroff` on the board")
+        raise NodeError(f"cannot power off: {last}", "run `sudo systemctl poweroff` on the board")
 
 
-def _off(remote: Remote) -> None:
-    """Wait until a board does not answer any more. Raise NodeError if it still does after TIMEOUT seconds.
+def _wait_until_off(remote: Remote) -> None:
+    """Wait until a board is unreachable. Raise NodeError after POWEROFF_TIMEOUT seconds.
 
-    sshd is one of the first services to end. While Docker still stops its containers the kernel refuses connections.
+    A refused connection proves nothing: sshd is among the first services to stop, long before Docker.
     """
 
-    def silent() -> bool:
+    def is_off() -> bool:
         remote.end_master()
         try:
             remote.ask("true", remote.at, 3)
         except SshError as error:
             if error.kind in ("unreachable", "timeout"):
                 return True
-            if error.kind == "silent":  # Docker may still stop its containers
-                raise NotYet(HIDDEN) from None
-        raise NotYet("it answers")
+            if error.kind == "silent":  # Docker may still be stopping containers
+                raise NotYet(UNDETECTABLE) from None
+        raise NotYet("the node responds")
 
-    def late(last: TimedOut) -> NodeError:
-        if last.seen == HIDDEN:
-            return NodeError(HIDDEN, "look at the board: the green LED of a Pi stays dark once it is off")
-        hint = "leave its power on; its screen shows what it waits for"
-        return NodeError(f"it is not off after {TIMEOUT:.0f} s", hint)
+    def timed_out(timeout: TimedOut) -> NodeError:
+        if timeout.seen == UNDETECTABLE:
+            return NodeError(UNDETECTABLE, "check the board: a Pi's green LED stays dark when it is off")
+        hint = "leave its power on; its console shows what the shutdown is waiting for"
+        return NodeError(f"the node is still on after {POWEROFF_TIMEOUT:.0f} s", hint)
 
-    until(silent, TIMEOUT, pause=2.0, failure=late, sleep=remote.pool.rest)
+    until(is_off, POWEROFF_TIMEOUT, pause=2.0, failure=timed_out, sleep=remote.pool.rest)

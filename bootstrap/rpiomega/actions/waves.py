@@ -1,4 +1,4 @@
-"""The order in which nodes stop: workers, managers, the swarm's leader, the Salt master. Each wave at once."""
+"""The order in which nodes stop: workers, managers, the swarm's leader, the Salt master. A wave runs in parallel."""
 
 from __future__ import annotations
 
@@ -16,21 +16,22 @@ from rpiomega.site import Site
 
 
 def order(site: Site, names: list[str], leader: str = "") -> list[list[str]]:
-    """Return `names` in waves, none of them empty.
-
-    :param leader: the node that leads the swarm, empty if nobody knows
-    """
+    """Group `names` into non-empty waves. `leader`: the name of the swarm's leader; "" if unknown."""
     managers = {node.name for node in site.managers}
 
     def rank(name: str) -> int:
-        return 3 if name == site.master.name else 2 if name == leader else int(name in managers)
+        if name == site.master.name:
+            return 3
+        if name == leader:
+            return 2
+        return 1 if name in managers else 0
 
     waves = [[name for name in names if rank(name) == number] for number in range(4)]
     return [wave for wave in waves if wave]
 
 
-class Seen:
-    """The connections to the nodes, and what each reported before anything was changed."""
+class ClusterFacts:
+    """The connections to the nodes, and each node's status or error before any change."""
 
     def __init__(self) -> None:
         self.remotes: dict[str, Remote] = {}
@@ -39,37 +40,37 @@ class Seen:
 
     @property
     def leader(self) -> str:
-        """Return the node that leads the swarm, empty if none says so."""
-        own = {fact.swarm.node_id: name for name, fact in self.facts.items() if fact.swarm.node_id}
+        """The name of the swarm's leader; "" if no node reports one."""
+        names = {fact.swarm.node_id: name for name, fact in self.facts.items() if fact.swarm.node_id}
         nodes = [node for fact in self.facts.values() for node in fact.nodes]
-        return next((own.get(node.id, "") for node in nodes if node.leader), "")
+        return next((names.get(node.id, "") for node in nodes if node.leader), "")
 
 
-def look(session: Session) -> Seen:
+def gather_facts(session: Session) -> ClusterFacts:
     """Query all nodes at once for their view of the cluster. Raise Stopped if interrupted."""
-    seen = Seen()
+    cluster = ClusterFacts()
     session.warn(f"querying {count(len(session.site.nodes), 'node')}...")
 
-    def ask(row: Row) -> None:
+    def query(row: Row) -> None:
         remote = session.node(row.name, row).remote
-        seen.remotes[row.name] = remote
-        seen.facts[row.name] = Node(remote, row.event).step(ReadClusterStatus(), dry_run=True)
+        cluster.remotes[row.name] = remote
+        cluster.facts[row.name] = Node(remote, row.event).step(ReadClusterStatus(), dry_run=True)
 
-    seen.errors = session.run(session.site.nodes, ask, quiet=True, all_at_once=True).errors
-    return seen
+    cluster.errors = session.run(session.site.nodes, query, quiet=True, all_at_once=True).errors
+    return cluster
 
 
-class Turns:
-    """Lets the nodes of a wave begin once all earlier waves have ended, also if nodes of these have failed."""
+class WaveBarrier:
+    """Holds back the nodes of a wave until all earlier waves have ended, successfully or not."""
 
     def __init__(self, waves: list[list[str]], pool: Pool):
         self._waves, self._pool = waves, pool
         self._done = {name: threading.Event() for wave in waves for name in wave}
 
-    def take(self, row: Row, work: Callable[[Row], None]) -> None:
-        """Wait for this node's turn, then call `work(row)`. Raise Stopped if the user stops meanwhile."""
+    def run(self, row: Row, work: Callable[[Row], None]) -> None:
+        """Wait for the earlier waves, then call `work(row)`. Raise Stopped if the user interrupts."""
         try:
-            for wave in self._waves[: self._number(row.name)]:
+            for wave in self._waves[: self._wave_of(row.name)]:
                 for name in wave:
                     if not self._done[name].is_set():
                         row.start(f"waiting for {name}")
@@ -82,5 +83,5 @@ class Turns:
         finally:
             self._done[row.name].set()
 
-    def _number(self, name: str) -> int:
+    def _wave_of(self, name: str) -> int:
         return next(number for number, wave in enumerate(self._waves) if name in wave)

@@ -7,7 +7,7 @@ import re
 import click
 
 from rpiomega.actions.volume import run as action
-from rpiomega.actions.volume.plan import Wanted
+from rpiomega.actions.volume.plan import MoveRequest
 from rpiomega.commands import options
 from rpiomega.errors import NodeError, on_interrupt
 from rpiomega.remote.session import Session
@@ -45,7 +45,7 @@ def move(session: Session, names: tuple[str, ...], target: str, source: str, pau
     if source == target:
         raise click.UsageError(f"--from and --to are both {target}")
     with on_interrupt("The services keep running. Run the same command again to resume."):
-        request = Wanted(tuple(dict.fromkeys(names)), target, source, pause, delete_old, session.dry_run)
+        request = MoveRequest(tuple(dict.fromkeys(names)), target, source, pause, delete_old)
         result = action.move(session, request)
     if session.as_json:
         options.print_json(result)

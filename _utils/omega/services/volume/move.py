@@ -1,49 +1,94 @@
 """
-Stops the services that use some volumes while these are copied; starts them on the new node, or again on the old one.
+The manager's part of `rpiomega volume move`: stop the services for the final copy, then start them on the target node.
 
-The copying is `rpiomega volume move` on the workstation, which gives the orders: "stop", then "start" or "back". If it
-gives no sign of life, the services go back. If this process dies, the managers start them (`settle_due`), as the marks
-in the services say (omega.services.volume.marks).
+The workstation copies the data. This job holds the locks for the whole move, reports its stage as progress events, and
+waits for the workstation's signals ``stop`` and ``start``. If the workstation disconnects or its heartbeat stops, the
+services return to the source node. If this job dies, the managers' schedule restarts them (`restart_abandoned`).
 """
 
 from __future__ import annotations
 
 import contextlib
+import math
 import time
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any, cast
 
 from omega.consul import lock as consul_lock
+from omega.core import job
 from omega.core.dockerd import STACK_NAME
 from omega.core.polling import NotYet, TimedOut, until
-from omega.services import view as views
-from omega.services.drain import GONE
-from omega.services.volume import marks as volume_marks
-from omega.services.volume import plan as volume_plan
-from omega.services.volume.marks import READY, Mark
-from omega.services.volume.orders import Orders, Silent
-from omega.services.volume.plan import Move, Plan
-from omega.services.volume.settle import LOCK, settle
+from omega.services.view import TERMINAL_STATES, read_view
+from omega.services.volume import markers as move_markers
+from omega.services.volume.markers import READY, MoveMarker
+from omega.services.volume.plan import MovePlan, ServiceMove, mount_sources, plan_move
+from omega.services.volume.restart import LOCK_PREFIX, restart_services
 from omega.swarm import maintenance
-from omega.swarm.api import Engine, Node, SwarmError
+from omega.swarm.api import Change, Engine, Node, SwarmError
 from omega.swarm.record import PREFIX, Membership, Store
 from omega.swarm.stack.declared import Declared
 from omega.swarm.waits import reconnecting, retried
 
-ENDING = 240.0  # seconds until the last task has ended
-STARTING = 300.0  # seconds until all tasks run on the new node
-REJECTED = 3  # tasks that could not be prepared there (no image, for example), after which the start has failed
-UNBEGUN = ("new", "allocated", "pending", "assigned", "accepted", "preparing", "ready", "rejected", "orphaned")
+HEARTBEAT_TIMEOUT = 90.0  # seconds; sshd may take hours to notice that the workstation has lost power
+SIGNAL_INTERVAL = 0.1  # seconds between two checks for a signal
+STOP_TIMEOUT = 240.0  # seconds until the last task has stopped
+START_TIMEOUT = 300.0  # seconds until all tasks run on the target node
+MAX_REJECTED = 3  # tasks that the target node rejects, for example for a missing image, until the start has failed
+# A task in one of these states has never run its container.
+UNSTARTED_STATES = ("new", "allocated", "pending", "assigned", "accepted", "preparing", "ready", "rejected", "orphaned")
 
 
-class Mover:
+class Disconnected(Exception):
+    """The workstation has disconnected, or has stopped sending heartbeats."""
+
+
+class Workstation:
+    """The caller of this job. `rpiomega.actions.volume.manager_job` is the other side."""
+
+    def __init__(self) -> None:
+        self._heartbeat: int | None = None
+        self._seen_at = time.monotonic()
+
+    def report(self, stage: str, **values: Any) -> None:
+        """Report the move's stage, with the job ID to which the workstation sends its signals."""
+        job.progress(stage, job=job.job_id(), **values)
+
+    def check(self) -> None:
+        """Raise Disconnected if the workstation is gone."""
+        # Compare the timestamps instead of their age: a board's clock can jump.
+        heartbeat = job.signal_time("heartbeat")
+        if heartbeat != self._heartbeat:
+            self._heartbeat, self._seen_at = heartbeat, time.monotonic()
+        if job.disconnected() or time.monotonic() - self._seen_at > HEARTBEAT_TIMEOUT:
+            raise Disconnected
+
+    def wait_for(self, signal: str, timeout: float = math.inf) -> bool:
+        """Return whether a signal has arrived within `timeout` seconds. Raise Disconnected."""
+        deadline = time.monotonic() + timeout
+        while job.signal_time(signal) is None:
+            self.check()
+            if time.monotonic() > deadline:
+                return False
+            time.sleep(SIGNAL_INTERVAL)
+        return True
+
+    def wait_until_disconnected(self) -> None:
+        """Return when the workstation is gone."""
+        with contextlib.suppress(Disconnected):
+            while True:
+                self.check()
+                time.sleep(SIGNAL_INTERVAL)
+
+
+class VolumeMove:
     """
-    The move of some volumes.
+    Moves the services that use a set of volumes.
 
-    :param engine: of a manager
-    :param volumes: their names
-    :param source: name of the old node; target: of the new one
-    :param declare: takes the decoded services that use them, returns {name: Declared}
+    :param engine: a manager's engine
+    :param source: name of the node that has the volumes
+    :param target: name of the node that receives them
+    :param read_declared: takes services as the Engine API returns them; returns their compose constraints by name
+    :raises SwarmError: "not_found" if the swarm has no such node
     """
 
     def __init__(
@@ -53,151 +98,163 @@ class Mover:
         volumes: Iterable[str],
         source: str,
         target: str,
-        declare: Callable[[list[dict[str, Any]]], Mapping[str, Declared]],
+        read_declared: Callable[[list[dict[str, Any]]], Mapping[str, Declared]],
     ) -> None:
-        self.engine, self.store, self.declare = engine, store, declare
+        self.engine, self.store, self.read_declared = engine, store, read_declared
         self.volumes = tuple(sorted(volumes))
         published = store.snapshot().published
-        self.source, self.target = (self._node(published, name) for name in (source, target))
+        self.source, self.target = self._find_node(published, source), self._find_node(published, target)
 
-    def _node(self, published: dict[str, Membership], name: str) -> Node:
-        node = retried(lambda: maintenance.find(self.engine, published, name), self.engine)
-        if node is None:
-            raise SwarmError("not_found", f"the swarm has no node {name}; `rpiomega status` shows the nodes")
-        return node
+    def plan(self) -> MovePlan:
+        """Return the plan for the current state of the swarm."""
 
-    def plan(self) -> Plan:
-        """Return which services move, as they are now."""
+        def attempt() -> MovePlan:
+            declared = self.read_declared(self._services())
+            return plan_move(read_view(self.engine), self.volumes, self.source, self.target, declared)
 
-        def look() -> Plan:
-            declared = self.declare(self._users())
-            return volume_plan.plan(views.look(self.engine), self.volumes, self.source, self.target, declared)
+        return retried(attempt, self.engine)
 
-        return retried(look, self.engine)
-
-    def _users(self) -> list[dict[str, Any]]:
-        return [
-            one
-            for one in self.engine.services()
-            if {*self.volumes} & {*volume_plan.mounts(one["Spec"]["TaskTemplate"])}
-        ]
-
-    # -- the run -------------------------------------------------------------------------------------------
-
-    def serve(self, orders: Orders, tell: Callable[..., None], pause: float) -> None:
+    def run(self, workstation: Workstation, pause: float) -> None:
         """
-        Carry out orders until they end.
+        Run the move in step with the workstation, and return when the workstation is gone.
 
-        :param tell: called with each event: plan, stopped, started, back
-        :param pause: seconds that the services may be stopped at most
-        :raises SwarmError, ConsulError: the services run as before, or the managers will start them
+        The stages: ``locking``, ``planned`` (with ``plan``), ``stopping``, ``stopped``, then either ``started`` (with
+        ``late``, the result of `_start`) or ``rolling_back`` and ``rolled_back``.
+
+        :param pause: maximum seconds between the stage ``stopped`` and the signal ``start``
+        :raises SwarmError, ConsulError: the services are running again, or the managers' schedule will restart them
         """
-        with contextlib.ExitStack() as held:
-            locks = [held.enter_context(self._held(LOCK + name)) for name in self.volumes]
-            settle(self.engine, self.volumes)  # what an interrupted run has left
-            stacks = {str((one["Spec"].get("Labels") or {}).get(STACK_NAME, "")) for one in self._users()} - {""}
-            # An apply would deploy them while the volume is copied.
-            locks += [*(held.enter_context(self._held(f"{PREFIX}stacks/{name}")) for name in sorted(stacks))]
-            tell("plan", **self.plan().value())
-            with contextlib.suppress(Silent):
-                while orders.next() == "stop":
-                    for one in locks:
-                        one.check()
-                    self._paused(cast(int, locks[0].fence), orders, tell, pause)
+        workstation.report("locking")
+        with contextlib.ExitStack() as stack, contextlib.suppress(Disconnected):
+            locks = [stack.enter_context(self._lock(LOCK_PREFIX + name)) for name in self.volumes]
+            restart_services(self.engine, self.volumes)  # clean up after an interrupted move
+            # An apply must not deploy these stacks during the copy.
+            stacks = {(service["Spec"].get("Labels") or {}).get(STACK_NAME, "") for service in self._services()}
+            locks += [stack.enter_context(self._lock(f"{PREFIX}stacks/{name}")) for name in sorted(stacks) if name]
+            workstation.report("planned", plan=self.plan().to_json())
+            workstation.wait_for("stop")
+            for lock in locks:
+                lock.check()
+            with maintenance.tasks_lock(self.store):
+                self._switch_over(workstation, cast(int, locks[0].fence), pause)
+            workstation.wait_until_disconnected()  # keep the locks while it retires the source volumes
 
-    def _held(self, key: str) -> contextlib.AbstractContextManager[consul_lock.Lock]:
-        return consul_lock.hold(self.store.client, key, self.store.node)
+    def _switch_over(self, workstation: Workstation, fence: int, pause: float) -> None:
+        """Stop the services, wait for the final copy, and start them on the target node. Roll back on any error."""
+        plan = self.plan()
+        if plan.refused:
+            raise SwarmError("refused", "; ".join(f"service {name}: {reason}" for name, reason in plan.refused.items()))
+        deadline = time.time() + pause + STOP_TIMEOUT
+        markers = {
+            move.id: MoveMarker(
+                self.volumes,
+                fence,
+                move.replicas,
+                deadline,
+                move.source_constraints,
+                move.target_constraints,
+                source=self.source.id,
+                target=self.target.id,
+            )
+            for move in plan.moves
+        }
+        try:
+            workstation.report("stopping")
+            self._stop(markers, workstation)
+            workstation.report("stopped")
+            if not workstation.wait_for("start", pause):
+                raise SwarmError("refused", f"the final copy took longer than {pause:g} s", "increase --pause")
+            late = self._start(plan.moves, markers)
+        except BaseException:
+            workstation.report("rolling_back")
+            restart_services(self.engine, self.volumes)
+            workstation.report("rolled_back")
+            raise
+        workstation.report("started", late=late)
 
-    def _paused(self, run: int, orders: Orders, tell: Callable[..., None], pause: float) -> None:
-        """Stop the services, wait for the copy, start them."""
-        with maintenance.tasks_lock(self.store):
-            found = self.plan()
-            if found.refused:
-                listed = "; ".join(f"service {name}: {why}" for name, why in found.refused.items())
-                raise SwarmError("refused", listed)
-            until_ = time.time() + pause + ENDING
-            nodes = {"source": self.source.id, "target": self.target.id}
-            marks = {
-                move.id: Mark(self.volumes, run, move.replicas, until_, move.before, move.after, **nodes)
-                for move in found.moves
-            }
-            try:
-                self._stop(marks, orders)
-                tell("stopped")
-                if orders.next(pause) != "start":
-                    raise Silent
-                late = self._start(found.moves, marks)
-            except BaseException:
-                tell("back", forward=settle(self.engine, self.volumes))
-                raise
-            tell("started", late=late)
+    def _stop(self, markers: Mapping[str, MoveMarker], workstation: Workstation | None = None) -> None:
+        """Scale the services to 0, and wait until their tasks have stopped."""
+        for service_id, marker in markers.items():
+            self._update(service_id, move_markers.stop(marker))
 
-    def _stop(self, marks: Mapping[str, Mark], orders: Orders | None = None) -> None:
-        for service, mark in marks.items():
-            self._update(service, volume_marks.stopped(mark))
-
-        def ended() -> bool:
-            if orders:
-                orders.check()
-            tasks = [task for one in marks for task in self.engine.listed("tasks", {"service": one})]
-            left = [task for task in tasks if task["Status"]["State"] not in GONE]
-            if left:
-                raise NotYet(f"{len(left)} tasks still run")
+        def stopped() -> bool:
+            if workstation:
+                workstation.check()
+            tasks = [task for service_id in markers for task in self.engine.listed("tasks", {"service": service_id})]
+            running = [task for task in tasks if task["Status"]["State"] not in TERMINAL_STATES]
+            if running:
+                raise NotYet(f"{len(running)} tasks are still running")
             return True
 
-        until(reconnecting(ended, self.engine), ENDING, "the services' tasks to end", failure=_refused)
+        until(reconnecting(stopped, self.engine), STOP_TIMEOUT, "the services to stop", failure=_refused)
 
-    def _start(self, moves: Iterable[Move], marks: Mapping[str, Mark]) -> str:
+    def _start(self, moves: Iterable[ServiceMove], markers: Mapping[str, MoveMarker]) -> str:
         """
-        Start the services on the new node; return what does not run there yet, "" if all do.
+        Start the services on the target node; return what is not running there yet, or "".
 
-        :raises SwarmError: that node cannot prepare a task, for example without the image. Nothing has written to the
-            volume there, and all services are marked to go back
+        :raises SwarmError: no task could start there, for example for a missing image. The target's volumes are
+            unmodified, and the services are marked to return to the source node
         """
-        for service, mark in marks.items():
-            self._update(service, volume_marks.turned(mark, READY))
-        if not settle(self.engine, self.volumes) and marks:
-            raise SwarmError("refused", "its services were started again where they were by another manager")
-        names = {move.id: move.name for move in moves}
+        if not self._commit(markers) and markers:
+            raise SwarmError("refused", "another manager has restarted the services on the source node")
+        service_ids = [move.id for move in moves]
         try:
-            until(
-                reconnecting(lambda: self._runs(names), self.engine), STARTING, "the services to run", failure=_refused
-            )
+            probe = reconnecting(lambda: self._all_running(service_ids), self.engine)
+            until(probe, START_TIMEOUT, "the services to run", failure=_refused)
         except SwarmError as error:
-            if not self._begun(names):
-                self._stop(marks)
-                if not self._begun(names):
+            # Once a task has run on the target, that node has the newest data, and a rollback would lose it.
+            if not self._has_started(service_ids):
+                self._stop(markers)
+                if not self._has_started(service_ids):
                     raise
-                for service, mark in marks.items():
-                    self._update(service, volume_marks.turned(mark, READY))
-                settle(self.engine, self.volumes)
+                self._commit(markers)
             return str(error)
         return ""
 
-    def _update(self, service: str, change: Callable[[dict[str, Any]], dict[str, Any]]) -> None:
-        retried(lambda: self.engine.update_service(service, change), self.engine)
+    def _commit(self, markers: Mapping[str, MoveMarker]) -> bool:
+        """Set all markers to READY, then restart the services; return whether they start on the target node."""
+        for service_id, marker in markers.items():
+            self._update(service_id, move_markers.set_state(marker, READY))
+        return restart_services(self.engine, self.volumes)
 
-    def _runs(self, names: Mapping[str, str]) -> bool:
-        services = views.look(self.engine).services
-        for one in (services[identity] for identity in names if identity in services):
-            running = [task for task in one.running() if task["NodeID"] == self.target.id]
-            if len(running) >= one.replicas:
+    def _all_running(self, service_ids: Iterable[str]) -> bool:
+        services = read_view(self.engine).services
+        for service in (services[service_id] for service_id in service_ids if service_id in services):
+            running = [task for task in service.running_tasks() if task["NodeID"] == self.target.id]
+            if len(running) >= service.replicas:
                 continue
-            tasks = self.engine.listed("tasks", {"service": one.id, "node": self.target.id})
-            rejected = [task for task in tasks if task["Status"]["State"] == "rejected"]
-            why = f"service {one.name} does not run on {self.target.hostname}{one.why()}"
-            if len(rejected) >= REJECTED:
-                raise SwarmError("refused", why)
-            raise NotYet(why)
+            problem = f"service {service.name} is not running on {self.target.hostname}{service.why()}"
+            if self._target_task_states(service.id).count("rejected") >= MAX_REJECTED:
+                raise SwarmError("refused", problem)
+            raise NotYet(problem)
         return True
 
-    def _begun(self, names: Iterable[str]) -> bool:
-        """Return whether a task may have written to the volume on the new node."""
-        tasks = [
-            task for one in names for task in self.engine.listed("tasks", {"service": one, "node": self.target.id})
-        ]
-        return any(task["Status"]["State"] not in UNBEGUN for task in tasks)
+    def _has_started(self, service_ids: Iterable[str]) -> bool:
+        """Return whether a task may have written to a volume on the target node."""
+        states = [state for service_id in service_ids for state in self._target_task_states(service_id)]
+        return any(state not in UNSTARTED_STATES for state in states)
+
+    def _target_task_states(self, service_id: str) -> list[str]:
+        tasks = self.engine.listed("tasks", {"service": service_id, "node": self.target.id})
+        return [task["Status"]["State"] for task in tasks]
+
+    def _services(self) -> list[dict[str, Any]]:
+        """Return the services that mount any of the volumes."""
+        volumes = set(self.volumes)
+        return [item for item in self.engine.services() if volumes & set(mount_sources(item["Spec"]["TaskTemplate"]))]
+
+    def _find_node(self, published: dict[str, Membership], name: str) -> Node:
+        node = retried(lambda: maintenance.find(self.engine, published, name), self.engine)
+        if node is None:
+            raise SwarmError("not_found", f"the swarm has no node {name}", "`rpiomega status` lists the nodes")
+        return node
+
+    def _lock(self, key: str) -> contextlib.AbstractContextManager[consul_lock.Lock]:
+        return consul_lock.hold(self.store.client, key, self.store.node)
+
+    def _update(self, service_id: str, change: Change) -> None:
+        retried(lambda: self.engine.update_service(service_id, change), self.engine)
 
 
-def _refused(late: TimedOut) -> SwarmError:
-    return SwarmError("refused", late.cause)
+def _refused(timeout: TimedOut) -> SwarmError:
+    return SwarmError("refused", timeout.cause)

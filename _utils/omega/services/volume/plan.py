@@ -1,4 +1,4 @@
-"""Which services move with volumes, and what hinders it: pure decisions."""
+"""Decide which services move with a set of volumes, and what prevents the move. Pure functions."""
 
 from __future__ import annotations
 
@@ -6,13 +6,12 @@ from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass, field
 from typing import Any
 
-from omega.backup.stopping.services import MARK as BACKUP
-from omega.core import constraints as placement
-from omega.core import service_data
+from omega.core import constraints, service_data
 from omega.core.constraints import constraints_of
 from omega.core.service_data import VOLUME, Data
-from omega.services import places
-from omega.services.view import Service, View
+from omega.docker import marks
+from omega.services import scheduler
+from omega.services.view import Service, SwarmView
 from omega.swarm import maintenance
 from omega.swarm.api import Node
 from omega.swarm.stack.declared import Declared
@@ -20,129 +19,150 @@ from omega.swarm.stack.tasks import UPDATING
 
 
 @dataclass(frozen=True)
-class Move:
-    """One service that moves."""
+class ServiceMove:
+    """A service that moves, with its placement constraints before and after the move."""
 
     id: str
     name: str
     replicas: int
-    before: tuple[str, ...]
-    after: tuple[str, ...]
+    source_constraints: tuple[str, ...]
+    target_constraints: tuple[str, ...]
 
 
 @dataclass
-class Plan:
+class MovePlan:
     """
-    `moves`: the services; `refused`: {name: why, with the next step}; `arrived`: all are on the new node already;
-    `folders`: of the old node that they use, which do not move; `images`: that the new node needs
+    The effect of a volume move on the services.
+
+    :param moves: the services that use the volumes
+    :param refused: {service: why it prevents the move, with a hint}
+    :param on_target: all services are already constrained to the target node
+    :param bind_mounts: directories on the source node that the services use and that are not moved
+    :param images: the images that the target node needs
     """
 
-    moves: list[Move] = field(default_factory=list)
+    moves: list[ServiceMove] = field(default_factory=list)
     refused: dict[str, str] = field(default_factory=dict)
-    arrived: bool = False
-    folders: list[str] = field(default_factory=list)
+    on_target: bool = False
+    bind_mounts: list[str] = field(default_factory=list)
     images: list[str] = field(default_factory=list)
 
-    def value(self) -> dict[str, Any]:
-        """Return it for the caller of Salt."""
+    def to_json(self) -> dict[str, Any]:
+        """Return the result of `swarm.volume_plan`."""
         return {**vars(self), "moves": [move.name for move in self.moves]}
 
 
-def plan(view: View, names: Collection[str], source: Node, target: Node, declared: Mapping[str, Declared]) -> Plan:
+def plan_move(
+    view: SwarmView, volumes: Collection[str], source: Node, target: Node, declared: Mapping[str, Declared]
+) -> MovePlan:
     """
-    Return which services move with volumes.
+    Return the plan for moving volumes from `source` to `target`.
 
-    :param names: of the volumes
-    :param declared: {name of a service: what the site's compose files say of it}
+    :param declared: the constraints in the site's compose files, by service name
     """
-    found, loads = Plan(), view.loads()
-    users = [service for service in view.services.values() if {*names} & {*mounts(service.template)}]
-    there = []
-    for service in sorted(users, key=lambda one: one.name):
-        before = tuple(one for one in constraints_of(service.spec) if not maintenance.is_constraint(one))
-        there.append(_fits(before, view.raw[target.id]) and not _fits(before, view.raw[source.id]))
-        given = declared.get(service.name)
-        own = given.constraints if given else rebound(before, view.raw[source.id], view.raw[target.id])
-        after = own
-        if not any(placement.names(one, view.raw[target.id]) for one in own):
-            after += tuple(sorted(Data(VOLUME, name).constraint for name in {*names} & {*mounts(service.template)}))
-        found.images += [(service.template.get("ContainerSpec") or {}).get("Image") or ""]
-        found.folders += mounts(service.template, "bind")
-        why = _hindrance(service, view, source, there[-1])
-        if not why and not there[-1]:
-            why = _left_behind(service, names)
-        if not why and given:
-            why = _undeclared(service, given, view, source, target)
-        if not why and not there[-1]:
-            service.constraints = list(own)
-            why = places.obstacle(service, target, view.raw[target.id], loads[target.id])
-        if why:
-            found.refused[service.name] = why
-        found.moves.append(Move(service.id, service.name, service.replicas, before, after))
-    found.arrived = bool(there) and all(there)
-    return found
+    plan, loads = MovePlan(), view.loads()
+    raw_source, raw_target = view.raw_nodes[source.id], view.raw_nodes[target.id]
+    moved = []
+    for service in view.sorted_services():
+        used = set(volumes) & set(mount_sources(service.template))
+        if not used:
+            continue
+        before = tuple(item for item in constraints_of(service.spec) if not maintenance.is_constraint(item))
+        on_target = _meets_all(before, raw_target) and not _meets_all(before, raw_source)
+        compose = declared.get(service.name)
+        user_constraints = compose.constraints if compose else _retarget(before, raw_source, raw_target)
+        after = user_constraints
+        if not any(constraints.names(item, raw_target) for item in user_constraints):
+            after += tuple(sorted(Data(VOLUME, name).constraint for name in used))
+
+        problem = _stop_problem(service, view, source, on_target)
+        if not problem and not on_target:
+            problem = _data_left_behind(service, volumes)
+        if not problem and compose:
+            problem = _compose_conflict(service, compose, view, source, target)
+        if not problem and not on_target:
+            service.constraints = list(user_constraints)
+            problem = scheduler.rejection(service, target, raw_target, loads[target.id])
+        if problem:
+            plan.refused[service.name] = problem
+
+        moved.append(on_target)
+        plan.moves.append(ServiceMove(service.id, service.name, service.replicas, before, after))
+        plan.images.append((service.template.get("ContainerSpec") or {}).get("Image") or "")
+        plan.bind_mounts += mount_sources(service.template, "bind")
+    plan.on_target = bool(moved) and all(moved)
+    return plan
 
 
-def mounts(template: Mapping[str, Any], kind: str = "volume") -> list[str]:
-    """Return the names of the volumes in a service's task template, or with `bind` its folders of the node."""
-    found = (template.get("ContainerSpec") or {}).get("Mounts") or []
-    return [mount["Source"] for mount in found if mount.get("Type") == kind and mount.get("Source")]
+def mount_sources(template: Mapping[str, Any], kind: str = "volume") -> list[str]:
+    """Return the volume names in a task template, or with ``kind="bind"`` the host paths."""
+    mounts = (template.get("ContainerSpec") or {}).get("Mounts") or []
+    return [mount["Source"] for mount in mounts if mount.get("Type") == kind and mount.get("Source")]
 
 
-def rebound(constraints: Iterable[str], source: dict[str, Any], target: dict[str, Any]) -> tuple[str, ...]:
-    """Return the constraints of a service without those of its data; one that names `source` names `target`."""
-    by_name = f"node.hostname=={target['Description']['Hostname']}"
-    found = []
-    for constraint in (one for one in constraints if not service_data.label_of(one)):
-        key = placement.names(constraint, source)
-        found.append({"": constraint, "node.id": f"node.id=={target['ID']}"}.get(key, by_name))
-    return tuple(dict.fromkeys(found))
+def _retarget(current: Iterable[str], source: dict[str, Any], target: dict[str, Any]) -> tuple[str, ...]:
+    """Return the constraints without those for data labels, and with `target` wherever they name `source`."""
+    result = []
+    for constraint in current:
+        if service_data.label_of(constraint):
+            continue
+        key = constraints.names(constraint, source)
+        if not key:
+            result.append(constraint)
+        elif key == "node.id":
+            result.append(f"node.id=={target['ID']}")
+        else:
+            result.append(f"node.hostname=={target['Description']['Hostname']}")
+    return tuple(dict.fromkeys(result))
 
 
-def _left_behind(service: Service, names: Collection[str]) -> str:
-    """Return which data of a service does not move with these volumes, and the next step; "" if all does."""
-    pins = service_data.pinned_labels(service.spec)
-    data = [one for one in service.mounts if one in service.data or one.label in pins]
-    left = [one for one in data if not (one.kind == VOLUME and one.source in names)]
-    if not left:
-        return ""
-    hint = "name that, too" if all(one.kind == VOLUME for one in left) else "see docs/data.md, Move a bind mount"
-    return f"its {', '.join(map(str, left))} would stay behind; {hint}"
+def _meets_all(required: Iterable[str], raw_node: dict[str, Any]) -> bool:
+    return all(constraints.meets(constraint, raw_node) for constraint in required)
 
 
-def _fits(constraints: Iterable[str], raw: dict[str, Any]) -> bool:
-    return all(placement.meets(constraint, raw) for constraint in constraints)
-
-
-def _hindrance(service: Service, view: View, source: Node, there: bool) -> str:
-    """Return why a service cannot be stopped now and started elsewhere, "" if it can."""
-    labels = service.spec.get("Labels") or {}
+def _stop_problem(service: Service, view: SwarmView, source: Node, on_target: bool) -> str:
+    """Return why a service cannot be stopped now and started on another node; "" if it can."""
     if service.mode != "replicated":
-        return f"it is {'global' if service.mode == 'global' else 'a job'}, and cannot be moved to one node"
-    if not service.placeable:
-        return "it was made without `Placement` and cannot be bound to a node; create it with `docker service create`"
-    resting = maintenance.node_ids(view.nodes.values())
-    if any(maintenance.is_constraint_for(constraint, resting) for constraint in constraints_of(service.spec)):
-        return "its node is in maintenance; `rpiomega maintenance NODE --end`, then run the same command again"
-    if BACKUP in labels:
-        return "it is stopped for a backup; wait for its end"
+        return f"a {'global service' if service.mode == 'global' else 'job'} cannot be moved to a single node"
+    if not service.has_placement:
+        return "its spec has no `Placement`, so it cannot be constrained; recreate it with `docker service create`"
+    drained = maintenance.node_ids(view.nodes.values())
+    if any(maintenance.is_constraint_for(constraint, drained) for constraint in constraints_of(service.spec)):
+        return "its node is in maintenance; run `rpiomega maintenance NODE --end` first"
+    if marks.BACKUP in (service.spec.get("Labels") or {}):
+        return "it is stopped for a backup; wait until the backup has finished"
     if service.update in UPDATING:
-        return "it is being updated; wait for its end"
-    elsewhere = {task["NodeID"] for task in service.wanted if task.get("NodeID")} - {source.id}
-    if elsewhere and not there:
-        where = ", ".join(sorted(view.nodes[one].hostname or one for one in elsewhere if one in view.nodes))
-        return f"it runs on {where or 'a node that is gone'}, where its data is another; bind it to one node first"
+        return "it is being updated; wait until the update has finished"
+    other_nodes = {task["NodeID"] for task in service.desired_tasks if task.get("NodeID")} - {source.id}
+    if other_nodes and not on_target:
+        names = sorted(view.nodes[node_id].hostname or node_id for node_id in other_nodes if node_id in view.nodes)
+        return f"it runs on {', '.join(names) or 'a removed node'} with other data; constrain it to one node first"
     return ""
 
 
-def _undeclared(service: Service, given: Declared, view: View, source: Node, target: Node) -> str:
-    """Return why the next apply would take a service of the site's stacks off the new node, "" if it would not."""
-    if _fits(given.constraints, view.raw[target.id]):
+def _data_left_behind(service: Service, volumes: Collection[str]) -> str:
+    """Describe the service's data that does not move with these volumes; "" if all of it moves."""
+    pinned = service_data.pinned_labels(service.spec)
+    data = [item for item in service.mounts if item in service.data or item.label in pinned]
+    left = [item for item in data if not (item.kind == VOLUME and item.source in volumes)]
+    if not left:
         return ""
-    wanted = f"`node.hostname == {target.hostname}`"
-    timeout = next((one for one in given.constraints if placement.names(one, view.raw[source.id])), "")
-    # Its line is known only where no other could be meant: another service's would then lose its volume.
-    where = given.lines[0][0] if timeout and len(given.lines) == 1 else given.file
-    change = f"change `{timeout}` to {wanted}" if timeout else f"let its constraints allow {target.hostname}"
-    change = f"on the master, for service {service.name} in {where}, {change}"
-    return f"the next apply would take it off {target.hostname}; {change}, then run this again before you apply"
+    only_volumes = all(item.kind == VOLUME for item in left)
+    hint = "move its volumes together" if only_volumes else "see docs/data.md, Move a bind mount"
+    return f"its {', '.join(map(str, left))} would stay behind; {hint}"
+
+
+def _compose_conflict(service: Service, compose: Declared, view: SwarmView, source: Node, target: Node) -> str:
+    """Return how to change a compose file whose constraints exclude the target node; "" if they allow it."""
+    if _meets_all(compose.constraints, view.raw_nodes[target.id]):
+        return ""
+    pin = next((item for item in compose.constraints if constraints.names(item, view.raw_nodes[source.id])), "")
+    # Name a line only if it is unambiguous: changing another service's line would separate that service from its data.
+    location = compose.lines[0][0] if pin and len(compose.lines) == 1 else compose.file
+    change = f"change the constraints to allow {target.hostname}"
+    if pin:
+        change = f"change `{pin}` to `node.hostname == {target.hostname}`"
+    return (
+        f"the next apply would move it off {target.hostname}; on the master, for service {service.name} in {location}, "
+        f"{change}, then run this again before you apply"
+    )

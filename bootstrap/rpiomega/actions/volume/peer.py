@@ -1,59 +1,72 @@
-"""One end of the copy: a process on a board that reads a volume, or writes one (`rpiomega.node.volume.pipe`)."""
+"""One end of the copy: the process on a board that reads or writes a volume (`rpiomega.node.volume.pipe`)."""
 
 from __future__ import annotations
 
 import contextlib
 import json
 import subprocess
-from typing import Any
+import threading
+from collections import deque
+from typing import IO, Any, cast
 
-from rpiomega.actions.volume.process import AGAIN, Process
-from rpiomega.errors import NodeError, Stopped
+from rpiomega.errors import NodeError, Stopped, last_line
+from rpiomega.node.steps.call import RETRY_HINT
 from rpiomega.node.volume import wire
 from rpiomega.remote import agent
 from rpiomega.remote.ssh import Remote, classify
 
+SSH_FAILED = 255  # ssh's exit code for its own errors
 
-class Peer(Process):
-    """Sends and receives the messages of `rpiomega.node.volume.wire`; `job`: the arguments of `pipe.main` there."""
+
+class Peer:
+    """Exchanges the messages of `rpiomega.node.volume.wire` with `node`. `job` is the argument of `pipe.main`."""
 
     def __init__(self, remote: Remote, node: str, **job: object) -> None:
-        super().__init__(remote, node, agent.pipe(remote, job))
+        self._remote, self._node = remote, node
+        self._process = agent.pipe(remote, job)
+        self._stdin, self._stdout = cast("IO[bytes]", self._process.stdin), cast("IO[bytes]", self._process.stdout)
+        self._stderr: deque[bytes] = deque(maxlen=20)
+        threading.Thread(target=self._stderr.extend, args=(self._process.stderr,), daemon=True).start()
         hello = json.dumps(wire.HELLO).encode() + b"\n"
-        while (line := self.output.readline()) != hello:
+        while (line := self._stdout.readline()) != hello:
             if not line:
-                raise self._lost()
+                raise self._exit_error()
 
     def read(self) -> tuple[dict[str, Any], bytes]:
-        """Return the next message. Raise NodeError with what failed there."""
+        """Return the header and the data of the next message. Raise NodeError if the process has failed."""
         try:
-            header, data = wire.read(self.output)
+            header, data = wire.read(self._stdout)
         except (EOFError, ValueError, OSError):
-            raise self._lost() from None
+            raise self._exit_error() from None
         if "failed" in header:
-            raise NodeError(header["failed"], header["hint"], subject=self.node)
+            raise NodeError(header["failed"], header["hint"], subject=self._node)
         return header, data
 
-    def write(self, header: dict[str, Any], data: bytes = b"", last: bool = True) -> None:
-        """Send a message; `last`: the other end waits for it."""
+    def write(self, header: dict[str, Any], data: bytes = b"", flush: bool = True) -> None:
+        """Send a message. Raise NodeError if the process has failed."""
         try:
-            wire.write(self.input, header, data)
-            if last:
-                self.input.flush()
+            wire.write(self._stdin, header, data)
+            if flush:
+                self._stdin.flush()
         except OSError:
-            while True:  # it has ended: `read` raises the reason, if it sent one
+            while True:  # the process has exited, and `read` raises the reason
                 self.read()
 
-    def _lost(self) -> NodeError:
-        if self.remote.pool.stop.is_set():
+    def close(self) -> None:
+        """End the process."""
+        with contextlib.suppress(OSError):
+            self._stdin.close()
+        with contextlib.suppress(subprocess.TimeoutExpired):
+            self._process.wait(2)
+        self._remote.ended(self._process)
+        self._process.kill()
+
+    def _exit_error(self) -> NodeError:
+        if self._remote.pool.stop.is_set():
             raise Stopped
         with contextlib.suppress(subprocess.TimeoutExpired):
-            self.process.wait(5)
-        if self.process.returncode == 255:
-            return classify(b"".join(self.errors).decode(errors="replace"), self.remote.at, self.remote.pool.settings)
-        return NodeError(f"the copying ended: {self.last_line()}", AGAIN, subject=self.node)
-
-    def close(self) -> None:
-        """End it."""
-        self.end(2)
-        self.process.kill()
+            self._process.wait(5)
+        stderr = b"".join(self._stderr).decode(errors="replace")
+        if self._process.returncode == SSH_FAILED:
+            return classify(stderr, self._remote.at, self._remote.pool.settings)
+        return NodeError(f"the copy process exited: {last_line(stderr)}", RETRY_HINT, subject=self._node)

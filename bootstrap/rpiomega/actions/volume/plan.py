@@ -1,4 +1,4 @@
-"""Finds the node that has the volumes, what prevents their move, and what it would do. Pure."""
+"""Finds the source node of a volume move, checks the move, and describes it. Pure functions."""
 
 from __future__ import annotations
 
@@ -6,18 +6,23 @@ from collections.abc import Collection, Mapping
 from dataclasses import dataclass
 from typing import Any
 
-from rpiomega.errors import BadInput
-from rpiomega.node.volume.place import Volume
+from rpiomega.errors import BadInput, Refused
+from rpiomega.node.volume.local import VolumeState
 from rpiomega.remote.report import size
 
-SPARE = 100_000_000  # bytes that have to be free on the new node besides
-CONSUL = "rpiomega-consul"  # of rpiomega's own agent
+RESERVE = 100_000_000  # bytes that must remain free on the target node
+CONSUL_VOLUME = "rpiomega-consul"
+
+VolumeFacts = Mapping[str, dict[str, VolumeState]]  # {node: {volume name: state}}
 
 
 @dataclass(frozen=True)
-class Wanted:
-    """`source`: the node that has them, "" to find out; `pause`: seconds that services may be stopped at most;
-    `preview`: change nothing.
+class MoveRequest:
+    """The arguments of `rpiomega volume move`.
+
+    :param source: the node that has the volumes; empty: find it
+    :param pause: maximum downtime of the services, in seconds
+    :param delete_old: delete the source volumes at the end, instead of renaming them
     """
 
     volumes: tuple[str, ...]
@@ -25,79 +30,82 @@ class Wanted:
     source: str = ""
     pause: int = 1800
     delete_old: bool = False
-    preview: bool = False
 
 
-Looks = Mapping[str, dict[str, Volume]]  # {node: {name of a volume: what the node has of it}}
-
-
-def source_of(name: str, wanted: Wanted, looks: Looks, silent: Collection[str] = ()) -> str:
-    """
-    Return the node that has the volume with the data to move.
-
-    :param silent: nodes that do not answer
-    :raises BadInput: none has it, or more than one
-    """
-    if name == CONSUL:
-        hint = "it stays where it is"
-        raise BadInput(f"{name} belongs to rpiomega's own Consul agent, and each node has one", hint)
-    found = {node: look[name] for node, look in looks.items()}
-    having = [node for node, look in found.items() if look.data]
-    for node in having:
-        if found[node].copy in silent:
-            cause = f"{node} has only a copy of volume {name}, and {found[node].copy} does not answer"
-            raise BadInput(cause, f"rpiomega doctor {found[node].copy}")
-    copies = [node for node in having if found[node].copy in having]
-    others = [node for node in copies if node != wanted.target]
-    if others:
-        hint = f"finish that first: rpiomega volume move {' '.join(wanted.volumes)} --to {others[0]}"
-        raise BadInput(f"volume {name} is on its way to {others[0]}", hint)
-    own = [node for node in having if node not in copies]
-    # If no node has data: several may have an empty volume, which stays where a service ran before.
-    own = own or [node for node, look in found.items() if look.mounted]
-    own = own or [node for node, look in found.items() if look.exists]
-    if wanted.source:
-        if wanted.source not in own:
-            raise BadInput(f"{wanted.source} has no data of volume {name}", f"it is on {', '.join(own) or 'no node'}")
-        return wanted.source
-    if not own:
+def find_source(name: str, request: MoveRequest, facts: VolumeFacts, unreachable: Collection[str] = ()) -> str:
+    """Return the node that has the valid data of a volume. Raise BadInput unless that is exactly one known node."""
+    if name == CONSUL_VOLUME:
+        raise BadInput(f"{name} cannot be moved: each node's Consul agent has its own")
+    states = {node: volumes[name] for node, volumes in facts.items()}
+    with_data = [node for node, state in states.items() if state.has_data]
+    for node in with_data:
+        origin = states[node].copied_from
+        if origin in unreachable:
+            cause = f"{node} has only a copy of volume {name}, and the original on {origin} is unreachable"
+            raise BadInput(cause, f"rpiomega doctor {origin}")
+    copies = [node for node in with_data if states[node].copied_from in with_data]
+    for node in copies:
+        if node != request.target:
+            hint = f"finish that move first: rpiomega volume move {' '.join(request.volumes)} --to {node}"
+            raise BadInput(f"a move of volume {name} to {node} is unfinished", hint)
+    # Without any data, several nodes may have an empty volume: one remains wherever the service has run.
+    candidates = (
+        [node for node in with_data if node not in copies]
+        or [node for node, state in states.items() if state.mounted]
+        or [node for node, state in states.items() if state.exists]
+    )
+    if request.source:
+        if request.source not in candidates:
+            hint = f"the volume is on {', '.join(candidates) or 'no node'}"
+            raise BadInput(f"{request.source} has no data of volume {name}", hint)
+        return request.source
+    if not candidates:
         raise BadInput(f"no node has a volume {name}", "`docker volume ls` on a node lists its volumes")
-    if len(own) > 1:
-        raise BadInput(f"{', '.join(own)} have a volume {name} each", f"say which one moves: --from {own[0]}")
-    return own[0]
+    if len(candidates) > 1:
+        raise BadInput(f"volume {name} exists on {', '.join(candidates)}", f"choose one: --from {candidates[0]}")
+    return candidates[0]
 
 
-def problems(wanted: Wanted, source: str, looks: Looks, plan: Mapping[str, Any]) -> list[str]:
-    """Return why the volumes cannot move now.
+def check_move(request: MoveRequest, facts: VolumeFacts, plan: Mapping[str, Any]) -> None:
+    """Raise Refused unless the volumes can move now.
 
-    :param plan: of `swarm.volume_plan`
+    The message lists all problems; the kind is that of the first: ``driver``, ``service``, ``in_use``, ``target_data``
+    or ``space``.
+
+    :param request: with its `source`
+    :param plan: the result of `swarm.volume_plan`
     """
-    found = [f"service {service}: {why}" for service, why in plan["refused"].items()]
-    room, needed = 0, SPARE
-    for name in wanted.volumes:
-        here, there = looks[source][name], looks[wanted.target][name]
-        if here.driver != "local" or here.options:
-            return [f"volume {name} is not in Docker's own folder on {source} (`docker volume inspect {name}`)"]
-        for node, look in ((source, here), (wanted.target, there)):
-            if look.plain:
-                found.append(f"{node}: no service started {', '.join(look.plain)}, which use {name}: stop them")
-        copied = there.copy == source
-        if there.data and not (copied and (plan["arrived"] or not there.used)):
-            found.append(f"{wanted.target} has a volume {name} with data of its own: remove that first")
-        room += there.staged + (there.bytes if copied else 0)
-        needed += here.bytes
-    free = looks[wanted.target][wanted.volumes[0]].free
-    if free + room < needed:
-        found.append(f"{wanted.target} has {size(free)} free, {size(needed - room)} are needed")
-    return found
+    source, target = request.source, request.target
+    problems = [("service", f"service {service}: {reason}") for service, reason in plan["refused"].items()]
+    needed = RESERVE
+    for name in request.volumes:
+        original, copy = facts[source][name], facts[target][name]
+        if original.driver != "local" or original.options:
+            cause = f"volume {name} on {source} is not stored in Docker's data directory"
+            raise Refused("driver", cause, f"see `docker volume inspect {name}`")
+        for node, state in ((source, original), (target, copy)):
+            if state.standalone:
+                containers = ", ".join(state.standalone)
+                problems.append(("in_use", f"standalone containers on {node} use {name}, stop them: {containers}"))
+        copied = copy.copied_from == source
+        if copy.has_data and not (copied and (plan["on_target"] or not copy.modified)):
+            problems.append(("target_data", f"{target} already has a volume {name} with other data: remove it first"))
+        needed += original.size - copy.staged - (copy.size if copied else 0)
+    free = facts[target][request.volumes[0]].free
+    if free < needed:
+        problems.append(("space", f"{target} has {size(free)} free, but {size(needed)} are needed"))
+    if problems:
+        cause = "; ".join(text for _, text in problems)
+        raise Refused(problems[0][0], cause, "fix the cause, then run the same command again")
 
 
-def lines(wanted: Wanted, source: str, looks: Looks, plan: Mapping[str, Any]) -> list[str]:
-    """Return what would be done."""
-    found = [f"{name}: {size(looks[source][name].bytes)}, {source} -> {wanted.target}" for name in wanted.volumes]
+def describe_move(request: MoveRequest, facts: VolumeFacts, plan: Mapping[str, Any]) -> list[str]:
+    """Return the lines that describe the move to the user. The arguments are those of `check_move`."""
+    source = request.source
+    lines = [f"{name}: {size(facts[source][name].size)}, {source} -> {request.target}" for name in request.volumes]
     if plan["moves"]:
-        found.append(f"stopped while the last changes are copied: {', '.join(plan['moves'])}")
-    if plan["folders"]:
-        found.append(f"used by them, and not moved: {', '.join(sorted({*plan['folders']}))} of {source}")
-    old = "removed" if wanted.delete_old else "kept under another name"
-    return [*found, f"the old data is {old} at the end"]
+        lines.append(f"services to stop for the final copy: {', '.join(plan['moves'])}")
+    if plan["bind_mounts"]:
+        lines.append(f"bind mounts that stay on {source}: {', '.join(sorted(set(plan['bind_mounts'])))}")
+    lines.append(f"the source volumes will be {'deleted' if request.delete_old else 'kept under another name'}")
+    return lines

@@ -1,199 +1,179 @@
-"""Moves volumes: copies them while their services run, then stops the services to copy the last changes."""
+"""Moves volumes: copies them while their services run, then stops the services for the final copy."""
 
 from __future__ import annotations
 
 import contextlib
 import time
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from typing import Any
 
 from rpiomega.actions.managers import connect_manager
-from rpiomega.actions.volume.orders import ENDING, Orders
+from rpiomega.actions.volume.manager_job import ManagerJob
 from rpiomega.actions.volume.peer import Peer
-from rpiomega.actions.volume.plan import Looks, Wanted, lines, problems, source_of
-from rpiomega.actions.volume.process import AGAIN
-from rpiomega.errors import BadInput, NodeError
-from rpiomega.node.steps.volume import VolumeChange, VolumeLook
-from rpiomega.node.volume.place import Volume
+from rpiomega.actions.volume.plan import MoveRequest, VolumeFacts, check_move, describe_move, find_source
+from rpiomega.errors import BadInput, NodeError, Refused
+from rpiomega.node.steps.call import RETRY_HINT
+from rpiomega.node.steps.volume import ChangeVolume, InspectVolumes
+from rpiomega.node.volume.local import VolumeState
 from rpiomega.remote.bulk import Row
 from rpiomega.remote.report import count, size
 from rpiomega.remote.session import Session
-from rpiomega.remote.ssh import Remote
 
-SHORT = 15.0  # seconds: after a pass that is not longer, the services are stopped for the last one
-PASSES = 4
+# The live passes end as soon as one takes at most SHORT_PASS seconds, which estimates the downtime.
+SHORT_PASS = 15.0
+MAX_LIVE_PASSES = 4
 
 
-def move(session: Session, wanted: Wanted) -> dict[str, Any]:
-    """Find the volumes on the nodes, and move them; return as `carry_out` does."""
+def move(session: Session, request: MoveRequest) -> dict[str, Any]:
+    """Find the volumes on the nodes and move them. Return and raise as `move_volumes` does."""
     session.require_confirmable()
     session.require_swarm()
-    looks: dict[str, dict[str, Volume]] = {}
+    facts: dict[str, dict[str, VolumeState]] = {}
 
-    def query(row: Row) -> None:
-        looks[row.name] = session.node(row.name, row).step(VolumeLook([*wanted.volumes]), dry_run=True)
+    def inspect(row: Row) -> None:
+        facts[row.name] = session.node(row.name, row).step(InspectVolumes(list(request.volumes)), dry_run=True)
 
-    for name, error in session.run(session.select(), query, quiet=True).errors.items():
-        if name in (wanted.target, wanted.source):
+    for name, error in session.run(session.select(), inspect, quiet=True).errors.items():
+        if name in (request.target, request.source):
             error.subject = name
             raise error
-        session.say(f"{name} is unreachable, and is left out")
-    return carry_out(session, wanted, looks)
+        session.say(f"{name}: skipped: unreachable")
+    return move_volumes(session, request, facts)
 
 
-def carry_out(session: Session, wanted: Wanted, looks: Looks) -> dict[str, Any]:
+def move_volumes(session: Session, request: MoveRequest, facts: VolumeFacts) -> dict[str, Any]:
+    """Check the move, ask for confirmation, and move the volumes.
+
+    :param facts: of all reachable nodes
+    :return: ``from``, ``to``, ``services`` and ``volumes`` (by name). After a move also ``stopped`` (the downtime in
+        seconds), ``late`` (what is not running on the target yet), and for each volume ``files``, ``bytes`` and
+        ``kept`` (the source volume's new name)
+    :raises BadInput: the source node is not certain
+    :raises NodeError: the move was refused or has failed; the same command resumes it
     """
-    Move volumes; return what `Move.run` does, or only what would move if the user declines.
-
-    :param looks: of all nodes that answer
-    :raises BadInput, NodeError: with the next step
-    """
-    sources = {name: source_of(name, wanted, looks, {*session.site.nodes} - {*looks}) for name in wanted.volumes}
-    for name in [name for name, node in sources.items() if node == wanted.target]:
-        if looks[sources.pop(name)][name].copy and not wanted.preview:
-            change(session, wanted.target, "settle", name)
-        session.say(f"{name}: is on {wanted.target}: nothing to do")
-    if len({*sources.values()}) > 1:
-        each = ", ".join(f"{name} on {node}" for name, node in sources.items())
-        raise BadInput(f"they are on several nodes: {each}", "move them one after the other")
-    result: dict[str, Any] = {"to": wanted.target, "volumes": {name: {} for name in sources}, "services": []}
+    unreachable = set(session.site.nodes) - set(facts)
+    sources = {name: find_source(name, request, facts, unreachable) for name in request.volumes}
+    for name in [name for name, node in sources.items() if node == request.target]:
+        del sources[name]
+        if facts[request.target][name].copied_from and not session.dry_run:
+            session.node(request.target).step(ChangeVolume("finalize", name))
+        session.say(f"{name}: already on {request.target}: nothing to do")
+    if len(set(sources.values())) > 1:
+        locations = ", ".join(f"{name} on {node}" for name, node in sources.items())
+        raise BadInput(f"the volumes are on different nodes: {locations}", "move them one at a time")
+    result: dict[str, Any] = {"to": request.target, "volumes": {name: {} for name in sources}, "services": []}
     if not sources:
         return result
-    wanted, source = replace(wanted, volumes=tuple(sources)), next(iter(sources.values()))
-    manager_name, manager = connect_manager(session, avoid=source)
-    plan = manager.call("swarm.volume_plan", volumes=[*sources], source=source, target=wanted.target)
-    hindered = problems(wanted, source, looks, plan)
-    if hindered:
-        raise NodeError("; ".join(hindered), "correct that, then run the same command again")
-    for line in lines(wanted, source, looks, plan):
-        session.say(line)
-    result.update({"from": source, "services": plan["moves"]})
+    request = replace(request, volumes=tuple(sources), source=next(iter(sources.values())))
+    arguments = {"volumes": list(request.volumes), "source": request.source, "target": request.target}
+    manager_name, manager = connect_manager(session, avoid=request.source)
+    plan = manager.call("swarm.volume_plan", arguments)
+    check_move(request, facts, plan)
+    session.say(*describe_move(request, facts, plan))
+    result.update({"from": request.source, "services": plan["moves"]})
     if not session.confirm():
         return result
-    return Move(session, wanted, source, looks, result, plan["arrived"]).run(manager_name)
+    job = ManagerJob(manager_name, manager.remote, {**arguments, "pause": request.pause})
+    try:
+        Transfer(session, request, facts, result).run(job, plan["on_target"])
+    finally:
+        job.close()
+        if job.services_stopped:
+            session.warn("the services may be stopped; the managers restart them within minutes: see `rpiomega status`")
+    return result
 
 
-def change(session: Session, node: str, do: str, name: str) -> str:
-    """Let a board change a volume (`do`: see `VolumeChange`); return the name under which it is kept."""
-    return session.node(node).step(VolumeChange(do, name))
+class Transfer:
+    """The workstation's part of a confirmed move. It completes `result`; see `move_volumes`."""
 
+    def __init__(self, session: Session, request: MoveRequest, facts: VolumeFacts, result: dict[str, Any]) -> None:
+        self.session, self.request, self.facts, self.result = session, request, facts, result
+        self.source, self.target = request.source, request.target
 
-@dataclass
-class Move:
-    """One run. `result`: from, to, services, volumes; `arrived`: whether the
-    services were on the new node already.
-    """
+    def run(self, job: ManagerJob, was_on_target: bool) -> None:
+        """Move the volumes. `was_on_target`: the plan's ``on_target`` when `facts` was gathered."""
+        plan = job.wait_for("planned")["plan"]
+        self.result.update(services=plan["moves"], late="")
+        if plan["on_target"] and not was_on_target:  # while this run waited for the lock
+            raise Refused("concurrent", f"another run has moved the services to {self.target}", RETRY_HINT)
+        copied = all(self.facts[self.target][name].copied_from == self.source for name in self.request.volumes)
+        if plan["on_target"] and copied:
+            self.session.say(f"an interrupted run has already started the services on {self.target}")
+        else:
+            self._copy_and_switch(job, plan["images"])
+        for name in self.request.volumes:
+            self._retire_source(name)
+        if self.session.site.backup.bucket:
+            self.session.say(f"the moved data has no backup on {self.target} yet: rpiomega backup now {self.target}")
 
-    session: Session
-    wanted: Wanted
-    source: str
-    looks: Looks
-    result: dict[str, Any]
-    arrived: bool = False
-
-    def _remote(self, name: str) -> Remote:
-        return self.session.node(name).remote
-
-    def run(self, manager: str) -> dict[str, Any]:
-        """Move the volumes; return `result` with stopped (seconds), late (services that do not run yet), and for each
-        volume files, bytes and kept (the name of the old volume).
-
-        :raises NodeError: the services run where they were, or on the new node; the same command resumes the move
-        """
-        wanted = self.wanted
-        arguments = {"source": self.source, "target": wanted.target, "pause": wanted.pause}
-        orders = Orders(self._remote(manager), manager, volumes=[*wanted.volumes], **arguments)
-        try:
-            plan = orders.wait("plan", self.session.wait + ENDING)
-            self.result.update(services=plan["moves"], late="")
-            copied = all(self.looks[wanted.target][name].copy == self.source for name in wanted.volumes)
-            if plan["arrived"] and not self.arrived:  # while this one waited for the lock
-                raise NodeError(f"another run has moved the services to {wanted.target} meanwhile", AGAIN)
-            if plan["arrived"] and copied:
-                self.session.say(f"its services run on {wanted.target} since the interrupted run")
-            else:
-                self._copied(orders, plan["images"])
-            for name in wanted.volumes:
-                self._retire(name)
-            if self.session.site.backup.bucket:
-                self.session.say(
-                    f"the backup of {wanted.target} lacks the moved data; next: rpiomega backup now {wanted.target}"
-                )
-        finally:
-            if not orders.close():
-                self.session.say("no manager confirms that its services run: see `rpiomega status`")
-        return self.result
-
-    def _copied(self, orders: Orders, images: list[str]) -> None:
-        """Copy while the services run, stop them to copy the last changes, and start them on the new node."""
-        services, target = ", ".join(self.result["services"]), self.wanted.target
-        with contextlib.ExitStack() as peers:
-            ends = {name: self._peers(name, images, peers) for name in self.wanted.volumes}
-            for name, both in ends.items():
-                seconds = [float("inf")]
-                while seconds[-1] > SHORT and len(seconds) <= PASSES:
-                    seconds.append(self._pass(name, *both, False))
-            orders.give("stop", "stopped")
-            began = time.monotonic()
+    def _copy_and_switch(self, job: ManagerJob, images: list[str]) -> None:
+        services = ", ".join(self.result["services"])
+        with contextlib.ExitStack() as stack:
+            peers = {name: self._connect(name, images, stack) for name in self.request.volumes}
+            for name, (sender, receiver) in peers.items():
+                for _ in range(MAX_LIVE_PASSES):
+                    if self._copy(name, sender, receiver, final=False) <= SHORT_PASS:
+                        break
+            job.signal("stop")
+            job.wait_for("stopped")
+            stopped_at = time.monotonic()
             if services:
                 self.session.say(f"stopped {services}")
             try:
-                for name, (reads, writes) in ends.items():
-                    self._pass(name, reads, writes, True)
+                for name, (sender, receiver) in peers.items():
+                    self._copy(name, sender, receiver, final=True)
             except NodeError:
-                orders.check()  # services that were started again change their files
+                job.raise_if_aborted()  # after a rollback, the services themselves have changed the files
                 raise
-            for _, writes in ends.values():
-                writes.write({"put": self.source})
-                writes.read()
-        self.result["late"] = orders.give("start", "started", 2 * ENDING + 60)["late"]
-        self.result["stopped"] = round(time.monotonic() - began, 1) if services else 0.0
+            for _, receiver in peers.values():
+                receiver.write({"install": self.source})
+                receiver.read()
+        job.signal("start")
+        self.result["late"] = job.wait_for("started")["late"]
+        self.result["stopped"] = round(time.monotonic() - stopped_at, 1) if services else 0.0
         if services:
-            self.session.say(f"started {services} on {target}, after {self.result['stopped']} s")
+            self.session.say(f"started {services} on {self.target} after {self.result['stopped']} s")
 
-    def _peers(self, name: str, images: list[str], peers: contextlib.ExitStack) -> tuple[Peer, Peer]:
-        """Return the processes that read and write a volume. The reader has the digests of what is copied already."""
-        reads = Peer(self._remote(self.source), self.source, pipe="send", name=name)
-        peers.callback(reads.close)
-        labels, target = self.looks[self.source][name].labels, self.wanted.target
-        writes = Peer(self._remote(target), target, pipe="receive", name=name, labels=labels, images=images)
-        peers.callback(writes.close)
-        reads.read()
-        while "ready" not in (found := writes.read()[0]):
-            reads.write(found, last=False)
-        for why in found["missing"]:
-            self.session.say(f"{target}: {why}; if the swarm cannot get it either, the services go back")
-        return reads, writes
+    def _connect(self, name: str, images: list[str], stack: contextlib.ExitStack) -> tuple[Peer, Peer]:
+        """Start a volume's sender and receiver, and give the sender the digests of an earlier partial copy."""
+        sender = Peer(self.session.node(self.source).remote, self.source, pipe="send", name=name)
+        stack.callback(sender.close)
+        labels, remote = self.facts[self.source][name].labels, self.session.node(self.target).remote
+        receiver = Peer(remote, self.target, pipe="receive", name=name, labels=labels, images=images)
+        stack.callback(receiver.close)
+        sender.read()
+        while "ready" not in (header := receiver.read()[0]):
+            sender.write(header, flush=False)
+        for error in header["pull_errors"]:
+            self.session.say(f"{self.target}: {error}; if the swarm cannot pull it either, the move is rolled back")
+        return sender, receiver
 
-    def _pass(self, name: str, reads: Peer, writes: Peer, quiet: bool) -> float:
-        """Copy what has changed since the last pass, and compare it; return the seconds that it took."""
-        began, sent = time.monotonic(), 0
-        reads.write({"quiet": quiet})
-        writes.write({"take": True}, last=False)
+    def _copy(self, name: str, sender: Peer, receiver: Peer, final: bool) -> float:
+        """Copy and verify the changes since the previous pass; return the duration in seconds."""
+        started_at, sent = time.monotonic(), 0
+        sender.write({"final": final})
+        receiver.write({"receive": True}, flush=False)
         while True:
-            header, data = reads.read()
-            writes.write(header, data, last="end" in header)
+            header, data = sender.read()
+            receiver.write(header, data, flush="end" in header)
             sent += len(data)
             if "end" in header:
                 break
-        found = writes.read()[0]["end"]
-        self.result["volumes"][name] = found
-        seconds = time.monotonic() - began
-        what = "the last changes" if quiet else "while services go on"
-        many = f"{size(sent)} of {count(found['files'], 'file')} ({size(found['bytes'])})"
-        self.session.say(f"{name}: copied and compared {what}: {many}, {seconds:.1f} s")
+        totals = self.result["volumes"][name] = receiver.read()[0]["end"]
+        seconds = time.monotonic() - started_at
+        amount = f"{size(sent)} of {count(totals['files'], 'file')} ({size(totals['bytes'])})"
+        self.session.say(f"{name}: {'final' if final else 'live'} copy verified: {amount}, {seconds:.1f} s")
         return seconds
 
-    def _retire(self, name: str) -> None:
-        """Rename or delete the old volume; it is never deleted while services do not run on the new node."""
-        where = self.session, self.source
-        kept = change(*where, "retire", name)
-        change(self.session, self.wanted.target, "settle", name)
-        delete = self.wanted.delete_old and not self.result["late"]
+    def _retire_source(self, name: str) -> None:
+        """Rename the source volume. Delete it only on request, and only if the services run on the target node."""
+        source = self.session.node(self.source)
+        kept = source.step(ChangeVolume("retire", name))
+        self.session.node(self.target).step(ChangeVolume("finalize", name))
+        delete = self.request.delete_old and not self.result["late"]
         self.result["volumes"][name]["kept"] = "" if delete else kept
         if kept and delete:
-            change(*where, "delete", kept)
-            self.session.say(f"{name}: removed from {self.source}")
+            source.step(ChangeVolume("delete", kept))
+            self.session.say(f"{name}: deleted on {self.source}")
         elif kept:
-            remove = f"to remove it, on {self.source}: sudo docker volume rm {kept}"
-            self.session.say(f"{name}: the old data is the volume {kept}; {remove}")
+            self.session.say(f"{name}: kept as {kept}; to delete it, on {self.source}: sudo docker volume rm {kept}")

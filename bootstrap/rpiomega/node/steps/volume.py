@@ -1,51 +1,47 @@
-"""The steps of a volume's move before and after the copying; see `rpiomega.node.volume.place`."""
+"""The steps of a volume move before and after the copy; see `rpiomega.node.volume.local`."""
 
 from __future__ import annotations
 
 from dataclasses import dataclass
 
 from rpiomega.node.step import Diff, Step
-from rpiomega.node.volume import place
-from rpiomega.node.volume.place import Volume
+from rpiomega.node.volume import local
+from rpiomega.node.volume.local import VolumeState
 
-CHANGES = {"settle": place.settle, "retire": place.retire, "delete": place.delete}
+OPERATIONS = {"finalize": local.finalize, "retire": local.retire, "delete": local.delete}
 
 
 @dataclass
-class VolumeLook(Step[dict[str, Volume]]):
+class InspectVolumes(Step[dict[str, VolumeState]]):
     """Returns the state of Docker volumes, by name."""
 
-    step_name = "volume_look"
+    step_name = "inspect_volumes"
 
     names: list[str]
 
-    def result(self) -> dict[str, Volume]:
-        return {name: place.look(name) for name in self.names}
+    def result(self) -> dict[str, VolumeState]:
+        return {name: local.read_state(name) for name in self.names}
 
 
 @dataclass
-class VolumeChange(Step[str]):
-    """Changes a volume; returns the name that ``retire`` gave it, else "".
+class ChangeVolume(Step[str]):
+    """Runs one of the idempotent OPERATIONS on a volume; returns the new name after ``retire``, otherwise ""."""
 
-    :param do: a key of CHANGES
-    """
+    step_name = "change_volume"
 
-    step_name = "volume_change"
-
-    do: str
+    operation: str
     name: str
 
-    _kept = ""
+    _new_name = ""
 
     def check(self) -> Diff:
-        return Diff([f"{self.do} volume {self.name}"])
+        return Diff([f"{self.operation} volume {self.name}"])
 
     def apply(self) -> None:
-        """Make the change. A second time it does nothing."""
-        self._kept = CHANGES[self.do](self.name) or ""
+        self._new_name = OPERATIONS[self.operation](self.name) or ""
 
     def verify(self) -> None:
-        """Nothing: the engine has answered."""
+        """Do nothing: the engine has confirmed the operation."""
 
     def result(self) -> str:
-        return self._kept
+        return self._new_name

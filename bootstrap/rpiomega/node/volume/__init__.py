@@ -1,1 +1,1 @@
-"""Copies a volume's files: read on one board (`send`), written on another (`receive`), by way of the workstation."""
+"""Copies a volume's files from one board (`send`) to another (`receive`), through the workstation."""

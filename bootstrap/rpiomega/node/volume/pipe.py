@@ -1,4 +1,4 @@
-"""One end of a copy as a process on a board: messages on its standard input and output (`wire`)."""
+"""One end of a copy: a process on a board that exchanges `wire` messages on its standard input and output."""
 
 from __future__ import annotations
 
@@ -8,66 +8,68 @@ from typing import IO, Any
 
 from omega.core.errors import Failure
 from rpiomega.node.errors import StepError
-from rpiomega.node.volume import place, wire
+from rpiomega.node.volume import local, wire
 from rpiomega.node.volume.receive import Receiver
 from rpiomega.node.volume.send import Sender
 
 
 def main(job: dict[str, Any], source: IO[bytes], out: IO[bytes]) -> int:
-    """Carry out the messages until they end; return 0, or 1 after sending a message with the failure.
+    """Serve requests until the input ends; return 0, or 1 after reporting a failure.
 
-    :param job: pipe: `send` or `receive`; name: of the volume; for `receive` its labels, and the images that its
-        services need
+    :param job: ``pipe`` (``send`` or ``receive``) and the volume's ``name``; for ``receive`` also the volume's
+        ``labels`` and the ``images`` to pull
     """
-    _say(out, **wire.HELLO)
+    _reply(out, **wire.HELLO)
     try:
         if job["pipe"] == "send":
-            _sending(job["name"], source, out)
+            _run_sender(job["name"], source, out)
         else:
-            _receiving(job, source, out)
+            _run_receiver(job, source, out)
     except EOFError:
         return 0
     except Failure as error:
-        _say(out, failed=error.cause, hint=error.hint)
+        _reply(out, failed=error.cause, hint=error.hint)
     except OSError as error:
         full = error.errno in (errno.ENOSPC, errno.EDQUOT)
         hint = "free some space (`df -h`), then run the same command again" if full else "see `dmesg` on that node"
-        _say(out, failed=f"{error.strerror} ({error.filename or job['name']})", hint=hint)
+        _reply(out, failed=f"{error.strerror} ({error.filename or job['name']})", hint=hint)
     return 1
 
 
-def _say(out: IO[bytes], **header: object) -> None:
+def _reply(out: IO[bytes], **header: object) -> None:
     wire.write(out, header)
     out.flush()
 
 
-def _sending(name: str, source: IO[bytes], out: IO[bytes]) -> None:
-    found = place.inspect(name)
-    if not found:
-        raise StepError(f"there is no volume {name} any more", "see `docker volume ls` on that node")
-    sender = Sender(found["Mountpoint"])
-    _say(out, ready=True)
+def _run_sender(name: str, source: IO[bytes], out: IO[bytes]) -> None:
+    volume = local.inspect(name)
+    if not volume:
+        raise StepError(f"volume {name} no longer exists", "see `docker volume ls` on that node")
+    sender = Sender(volume["Mountpoint"])
+    _reply(out, ready=True)
     while True:
-        order = wire.read(source)[0]
-        if "path" in order:
-            sender.known[order["path"]] = None, base64.b64decode(order["digests"])
+        request = wire.read(source)[0]
+        if "path" in request:
+            sender.known[request["path"]] = None, base64.b64decode(request["digests"])
             continue
-        if order["quiet"] and place.users(name):
-            names = " ".join(one["Names"][0].lstrip("/") for one in place.users(name))
+        if request["final"] and local.containers(name):
+            names = " ".join(container["Names"][0].lstrip("/") for container in local.containers(name))
             hint = f"`docker stop {names}`, then run the same command again"
             raise StepError(f"containers still use volume {name}: {names}", hint)
-        sender.send(out, order["quiet"])
-        _say(out, end=True)
+        sender.send(out, request["final"])
+        _reply(out, end=True)
 
 
-def _receiving(job: dict[str, Any], source: IO[bytes], out: IO[bytes]) -> None:
-    folder, lock = place.prepare(job["name"], job["labels"])
+def _run_receiver(job: dict[str, Any], source: IO[bytes], out: IO[bytes]) -> None:
+    folder, lock = local.prepare(job["name"], job["labels"])
     with lock:
         receiver = Receiver(folder)
-        receiver.known(out)
-        _say(out, ready=True, missing=[why for image in job["images"] if (why := place.fetch(image))])
+        receiver.send_digests(out)
+        _reply(out, ready=True, pull_errors=[error for image in job["images"] if (error := local.pull(image))])
         while True:
-            order = wire.read(source)[0]
-            if "put" in order:
-                place.put(job["name"], order["put"])
-            _say(out, end={} if "put" in order else receiver.take(source))
+            request = wire.read(source)[0]
+            if "install" in request:
+                local.install(job["name"], request["install"])
+                _reply(out, end={})
+            else:
+                _reply(out, end=receiver.receive(source))

@@ -1,4 +1,4 @@
-"""What a file is besides its content: kind, owner, mode, time, extended attributes (access lists, capabilities)."""
+"""File metadata (type, owner, mode, mtime, extended attributes such as ACLs) and content digests."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ import stat
 from collections.abc import Iterator
 from typing import Any
 
-BLOCK = 1 << 20  # bytes that are compared, and sent, as one
+BLOCK = 1 << 20  # bytes; the unit of comparison and transfer
 DIGEST = 32  # bytes
 KINDS = {
     stat.S_IFDIR: "folder",
@@ -23,7 +23,7 @@ KINDS = {
 
 
 def walk(root: str) -> Iterator[tuple[str, os.stat_result]]:
-    """Yield (path below `root`, lstat) of all it has, each folder before what is in it; the first is `root`, as "."."""
+    """Yield (relative path, lstat) of a tree, each directory before its contents. `root` comes first, as "."."""
     yield ".", os.lstat(root)
     folders = [""]
     while folders:
@@ -35,67 +35,69 @@ def walk(root: str) -> Iterator[tuple[str, os.stat_result]]:
         for name in names:
             path = os.path.join(folder, name)
             try:
-                found = os.lstat(os.path.join(root, path))
+                status = os.lstat(os.path.join(root, path))
             except FileNotFoundError:
                 continue
-            yield path, found
-            if stat.S_ISDIR(found.st_mode):
+            yield path, status
+            if stat.S_ISDIR(status.st_mode):
                 folders.append(path)
 
 
-def described(place: str, found: os.stat_result) -> dict[str, Any]:
-    """Return the properties of a file, for the other node. A socket has no `kind`: its program makes it again."""
-    kind = KINDS.get(stat.S_IFMT(found.st_mode), "")
+def metadata(path: str, status: os.stat_result) -> dict[str, Any]:
+    """
+    Return a file's metadata for the other node. A socket has no `kind` and is not copied: its server recreates it.
+    """
+    kind = KINDS.get(stat.S_IFMT(status.st_mode), "")
     entry: dict[str, Any] = {
         "kind": kind,
-        "mode": stat.S_IMODE(found.st_mode),
-        "uid": found.st_uid,
-        "gid": found.st_gid,
+        "mode": stat.S_IMODE(status.st_mode),
+        "uid": status.st_uid,
+        "gid": status.st_gid,
     }
-    entry["mtime"] = found.st_mtime_ns
-    entry["attributes"] = attributes(place)
+    entry["mtime"] = status.st_mtime_ns
+    entry["attributes"] = attributes(path)
     if kind == "link":
-        entry["to"] = os.readlink(place)
+        entry["to"] = os.readlink(path)
     if kind == "device":
-        entry.update(format=stat.S_IFMT(found.st_mode), device=found.st_rdev)
+        entry.update(format=stat.S_IFMT(status.st_mode), device=status.st_rdev)
     return entry
 
 
-def attributes(place: str) -> dict[str, str]:
+def attributes(path: str) -> dict[str, str]:
     """Return the extended attributes of a file, in Base64."""
     try:
-        names = os.listxattr(place, follow_symlinks=False)
+        names = os.listxattr(path, follow_symlinks=False)
     except OSError as error:
         if error.errno != errno.ENOTSUP:
             raise
         return {}
-    return {name: base64.b64encode(os.getxattr(place, name, follow_symlinks=False)).decode() for name in sorted(names)}
+    return {name: base64.b64encode(os.getxattr(path, name, follow_symlinks=False)).decode() for name in sorted(names)}
 
 
-def give(place: str, entry: dict[str, Any]) -> None:
-    """Set what `described` returns. The owner comes first: a new one clears capabilities and the set-user-ID bit."""
-    os.chown(place, entry["uid"], entry["gid"], follow_symlinks=False)
-    now = attributes(place)
-    for name in now.keys() - entry["attributes"].keys():
-        os.removexattr(place, name, follow_symlinks=False)
+def set_metadata(path: str, entry: dict[str, Any]) -> None:
+    """Apply the result of `metadata`. The owner is set first: chown clears capabilities and the set-user-ID bit."""
+    os.chown(path, entry["uid"], entry["gid"], follow_symlinks=False)
+    current = attributes(path)
+    for name in current.keys() - entry["attributes"].keys():
+        os.removexattr(path, name, follow_symlinks=False)
     if entry["kind"] != "link":
-        os.chmod(place, entry["mode"])
+        os.chmod(path, entry["mode"])
     for name, value in entry["attributes"].items():
-        if now.get(name) != value:
-            os.setxattr(place, name, base64.b64decode(value), follow_symlinks=False)
-    os.utime(place, ns=(entry["mtime"], entry["mtime"]), follow_symlinks=False)
+        if current.get(name) != value:
+            os.setxattr(path, name, base64.b64decode(value), follow_symlinks=False)
+    os.utime(path, ns=(entry["mtime"], entry["mtime"]), follow_symlinks=False)
 
 
 def blocks(file: int) -> Iterator[tuple[bytes, bytes]]:
-    """Yield (data, its digest) of each block of an open file."""
-    place = 0
-    while data := os.pread(file, BLOCK, place):
-        while len(data) < BLOCK and (more := os.pread(file, BLOCK - len(data), place + len(data))):
+    """Yield (data, digest) for each block of an open file."""
+    offset = 0
+    while data := os.pread(file, BLOCK, offset):
+        while len(data) < BLOCK and (more := os.pread(file, BLOCK - len(data), offset + len(data))):
             data += more
         yield data, hashlib.sha256(data).digest()
-        place += BLOCK
+        offset += BLOCK
 
 
-def whole(digests: bytes) -> str:
-    """Return the digest of a file from those of its blocks."""
+def file_digest(digests: bytes) -> str:
+    """Return a file's digest, given the concatenated digests of its blocks."""
     return hashlib.sha256(digests).hexdigest()

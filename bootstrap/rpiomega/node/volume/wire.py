@@ -1,12 +1,12 @@
-"""Messages between boards and workstation: a line of JSON, then as many bytes as its `n` says."""
+"""The message format of a volume copy: a JSON header on one line, followed by ``n`` bytes of data."""
 
 from __future__ import annotations
 
 import json
 from typing import IO, Any
 
-HELLO = {"volume": "hello"}  # the first message; what comes before it is a login script's
-MOST = 1 << 24  # bytes of a line or of data, so that a defective node cannot fill the memory
+HELLO = {"volume": "hello"}  # the first message; earlier output comes from a login script
+MAX_SIZE = 1 << 24  # bytes of a header or of data, so that a faulty node cannot exhaust the memory
 
 
 def write(stream: IO[bytes], header: dict[str, Any], data: bytes = b"") -> None:
@@ -17,12 +17,12 @@ def write(stream: IO[bytes], header: dict[str, Any], data: bytes = b"") -> None:
 
 
 def read(stream: IO[bytes]) -> tuple[dict[str, Any], bytes]:
-    """Return (header, data) of the next message. Raise EOFError if there is none, or half of one."""
-    line = stream.readline(MOST)
+    """Return (header, data) of the next message. Raise EOFError if it is missing or truncated."""
+    line = stream.readline(MAX_SIZE)
     if not line.endswith(b"\n"):
         raise EOFError
     header = json.loads(line)
-    data = stream.read(header["n"]) if 0 < header.get("n", 0) <= MOST else b""
+    data = stream.read(header["n"]) if 0 < header.get("n", 0) <= MAX_SIZE else b""
     if len(data) != header.pop("n", 0):
         raise EOFError
     return header, data

@@ -44,7 +44,7 @@ server.serve_forever()
 """
 
 
-class Life:
+class Swarm:
     """The swarm for these tests; `engine` and `store` are the first manager's."""
 
     def __init__(self, site: Site) -> None:
@@ -113,9 +113,9 @@ class Life:
 
     def tasks(self, name: str, running: bool = True) -> dict[str, str]:
         """{ID: name of its node} of a service's tasks that run, or that are to."""
-        now = view.look(self.engine)
+        now = view.read_view(self.engine)
         service = next(one for one in now.services.values() if one.name == name)
-        found = service.running() if running else service.wanted
+        found = service.running_tasks() if running else service.desired_tasks
         return {task["ID"]: now.nodes[task["NodeID"]].hostname for task in found if task.get("NodeID")}
 
     def spread(self, name: str) -> dict[str, int]:
@@ -126,9 +126,9 @@ class Life:
         """Wait until each task that is to run does; `but` are services that are not asked."""
 
         def all_run():
-            services = [one for one in view.look(self.engine).services.values() if one.name not in but]
-            enough = [len(one.wanted) >= one.replicas or one.mode == "global" for one in services]
-            return all(enough) and all(len(one.running()) == len(one.wanted) for one in services)
+            services = [one for one in view.read_view(self.engine).services.values() if one.name not in but]
+            enough = [len(one.desired_tasks) >= one.replicas or one.mode == "global" for one in services]
+            return all(enough) and all(len(one.running_tasks()) == len(one.desired_tasks) for one in services)
 
         until(all_run, 60, "all tasks to run")
 
@@ -179,9 +179,9 @@ class Traffic:
     are to, which is what the engine's DNS answers (`endpoint_mode: dnsrr`).
     """
 
-    def __init__(self, life: Life, name: str) -> None:
+    def __init__(self, swarm: Swarm, name: str) -> None:
         self.name, self.failed, self.sent, self.slowest = name, [], 0, 0.0
-        self._engine = Engine(life.site.dockerds["pi1"].base_url)
+        self._engine = Engine(swarm.site.dockerds["pi1"].base_url)
         self._addresses = {node.id: node.address for node in self._engine.nodes()}
         self._over, self._known = threading.Event(), []
         self._threads = [threading.Thread(target=one, daemon=True) for one in (self._resolve, self._ask)]
@@ -231,7 +231,7 @@ class Traffic:
 
 @pytest.fixture(scope="module")
 def formed(consul, tmp_path_factory):
-    """The Life of a test file; it takes these fixtures, and `consul` of swarm_site, by an assignment."""
+    """The Swarm of a test file; it takes these fixtures, and `consul` of swarm_site, by an assignment."""
     with Dockerds(NODES) as dockerds, Catalog(consul, dockerds) as catalog:
         site = Site(dockerds, dict.fromkeys(NODES, "manager"), consul, tmp_path_factory.mktemp("site"))
         for name in NODES:
@@ -239,11 +239,11 @@ def formed(consul, tmp_path_factory):
             client = dockerds[name].client(timeout=60)
             client.api.tag(tiny_image.build(client), IMAGE.rpartition(":")[0], "1")
         site.form()
-        yield Life(site)
+        yield Swarm(site)
 
 
 @pytest.fixture
-def life(formed):
+def swarm(formed):
     """The same without services, all nodes in service."""
     formed.clear()
     return formed

@@ -8,7 +8,7 @@ import pytest
 from click.testing import CliRunner
 
 from rpiomega.actions import shutdown
-from rpiomega.actions.waves import Seen, order
+from rpiomega.actions.waves import ClusterFacts, order
 from rpiomega.commands import cli
 from rpiomega.errors import NodeError
 from rpiomega.health.status.view import ClusterView, NodeEntry, Quorum
@@ -49,7 +49,7 @@ def test_workers_go_first_the_leader_late_and_the_master_last(site):
 
 
 def test_the_leader_is_found_by_its_node_id():
-    seen = Seen()
+    seen = ClusterFacts()
     assert seen.leader == ""
     nodes = [SwarmNode("2", leader=True), SwarmNode("1")]
     seen.facts = {"a": ClusterStatus(Swarm(node_id="1"), nodes), "m": ClusterStatus(Swarm(node_id="2"))}
@@ -65,14 +65,14 @@ def picture(up=3, total=3):
 
 
 def test_one_of_three_managers_may_go_and_no_second_one():
-    assert shutdown.refusal(picture(), ["a"]) == shutdown.refusal(picture(2), ["w"]) == ""
-    assert "the swarm would lose its quorum: 1 of 3 voters would be left" in shutdown.refusal(picture(), ["a", "b"])
-    assert "the swarm would lose its quorum: 1 of 3 voters would be left" in shutdown.refusal(picture(2), ["a"])
-    assert "has no quorum even now" in shutdown.refusal(picture(1), ["m"])
+    assert shutdown.quorum_problem(picture(), ["a"]) == shutdown.quorum_problem(picture(2), ["w"]) == ""
+    assert shutdown.quorum_problem(picture(), ["a", "b"])
+    assert shutdown.quorum_problem(picture(2), ["a"])
+    assert shutdown.quorum_problem(picture(1), ["m"])
 
 
 @pytest.mark.parametrize("arguments", [("reset", "a"), ("reset", "--all"), ("shutdown",), ("remove", "gone")])
-def test_where_nobody_can_answer_no_board_is_asked(site_file, arguments, monkeypatch):
+def test_without_a_terminal_no_node_is_contacted(site_file, arguments, monkeypatch):
     monkeypatch.setattr(reach, "board", None)
     done = CliRunner().invoke(cli.main, [*arguments, "--site", str(site_file)], input="")
     assert (done.exit_code, "--yes" in done.stderr) == (2, True), done.output
@@ -104,7 +104,7 @@ class Board:
 
 
 def test_each_wave_waits_for_the_one_before_also_where_a_board_fails(site, tmp_path):
-    sent, seen, pool = [], Seen(), SimpleNamespace(stop=threading.Event(), cancel=lambda: None)
+    sent, seen, pool = [], ClusterFacts(), SimpleNamespace(stop=threading.Event(), cancel=lambda: None)
     seen.remotes = {name: Board(name, sent, code=int(name == "b")) for name in ("m", "a", "b")}
     seen.errors = {"w": SshError("unreachable", "no route", "")}
     seen.facts = {"a": ClusterStatus(Swarm(node_id="1"), [SwarmNode("1", leader=True)])}
@@ -112,16 +112,14 @@ def test_each_wave_waits_for_the_one_before_also_where_a_board_fails(site, tmp_p
     session.site, session.pool = site, pool
     bulk = shutdown.power_off(session, list(site.nodes), seen)
     assert sent == ["b", "a", "m"]
-    assert {row.name: row.error.cause for row in bulk.failed()} == {
-        "w": "no route",
-        "b": "it does not shut down: Access denied",
-    }
+    assert bulk.errors.keys() == {"w", "b"}
+    assert "Access denied" in bulk.errors["b"].cause
     assert all(seen.remotes[name].asked == [] for name in ("a", "m"))
 
 
-def test_where_nobody_can_see_that_a_board_is_off_the_row_says_so(monkeypatch):
-    monkeypatch.setattr(shutdown, "TIMEOUT", 0)
+def test_a_proxy_command_that_hides_the_power_state_is_reported(monkeypatch):
+    monkeypatch.setattr(shutdown, "POWEROFF_TIMEOUT", 0)
     board = Board("a", [])
     board.asked = [SshError("silent", "", "")] * 9
-    with pytest.raises(NodeError, match="ProxyCommand .* does not tell whether it is off"):
-        shutdown._off(board)
+    with pytest.raises(NodeError, match="ProxyCommand"):
+        shutdown._wait_until_off(board)

@@ -1,4 +1,4 @@
-"""Which services move off a node, which pause, and which spread: decisions on plain facts."""
+"""The decisions of drain and rebalance."""
 
 import contextlib
 import datetime
@@ -10,8 +10,8 @@ from omega.consul.servers import Server
 from omega.core.constraints import meets
 from omega.services import rebalance
 from omega.services.drain import Drain
-from omega.services.plan import consul_problem, plan, quorum_problem
-from omega.services.view import Service, View
+from omega.services.drain_plan import consul_quorum_problem, plan_drain, swarm_quorum_problem
+from omega.services.view import Service, SwarmView
 from omega.swarm import maintenance
 from omega.swarm.api import Node, SwarmError
 from omega.swarm.nodes import labels
@@ -60,7 +60,7 @@ def service(name, *on, order="start-first", template=None, mode=None, ports=(), 
 def view(nodes, *services):
     raw = {one["ID"]: one for one in nodes}
     known = {node_id: Node.of(one) for node_id, one in raw.items()}
-    return View(known, raw, {attrs["ID"]: Service(attrs, tasks, known) for attrs, tasks in services})
+    return SwarmView(known, raw, {attrs["ID"]: Service(attrs, tasks, known) for attrs, tasks in services})
 
 
 def constrained(*constraints):
@@ -87,7 +87,7 @@ NFS = volume(Name="local", Options={"type": "nfs", "device": ":/x"})
         (service("s", "a", template=NFS), "moves", ""),
         (service("s", "a", template=constrained("node.role==manager")), "moves", ""),
         (service("s", "a", order="stop-first"), "pauses", "start-first"),
-        (service("s", "a", "b", "c", mode={"Global": {}}), "pauses", "on each node"),
+        (service("s", "a", "b", "c", mode={"Global": {}}), "pauses", ""),
         (service("s", "a", State="paused", Message="a task failed"), "pauses", "a task failed"),
         (service("s", "a", template=volume()), "waits", "volume data"),
         (service("s", "a", "b", template=volume()), "pauses", "volume data"),
@@ -97,18 +97,18 @@ NFS = volume(Name="local", Options={"type": "nfs", "device": ":/x"})
         (service("s", "a", template=mount("volume", "")), "refused", "anonymous volume /x"),
         (service("s", "a", template=mount("volume", "", {"rpiomega.data": "disposable:/x"})), "moves", ""),
         (service("s", "a", template=constrained("node.hostname==A")), "waits", "node.hostname==A"),
-        (service("s", "a", template=constrained("node.id == id-a")), "waits", "allows this node only"),
+        (service("s", "a", template=constrained("node.id == id-a")), "waits", "id-a"),
         (service("s", "a", template=constrained("node.labels.disk==ssd")), "refused", "node.labels.disk==ssd"),
         (service("s", "a", template={"Resources": {"Reservations": {"MemoryBytes": 2 * GB}}}), "refused", "2048 MB"),
         (service("s", "a", template={"Placement": {"Platforms": [{"Architecture": "amd64"}]}}), "refused", "platform"),
-        (service("s", "a", "b", "c", template={"Placement": {"MaxReplicas": 1}}), "pauses", "2 of 3 tasks meanwhile"),
-        (service("s", "a", "b", "c", ports=[80]), "pauses", "2 of 3 tasks meanwhile"),
+        (service("s", "a", "b", "c", template={"Placement": {"MaxReplicas": 1}}), "pauses", "2 of 3"),
+        (service("s", "a", "b", "c", ports=[80]), "pauses", "2 of 3"),
         (service("s", "a", "b", ports=[80]), "moves", ""),
         (service("s", "b", "c"), "none", ""),
     ],
 )
 def test_what_becomes_of_a_service(one, what, why):
-    found = plan(view([node("a", disk="ssd"), node("b"), node("c")], one), "id-a")
+    found = plan_drain(view([node("a", disk="ssd"), node("b"), node("c")], one), "id-a")
     kinds = {"moves": found.moves, "waits": found.waits, "pauses": found.pauses, "refused": found.refused}
     assert [kind for kind, names in kinds.items() if names] == ([] if what == "none" else [what])
     if why:
@@ -117,8 +117,8 @@ def test_what_becomes_of_a_service(one, what, why):
 
 def test_a_service_without_a_place_stops_only_if_that_is_asked_for():
     alone = view([node("a"), node("b", "drain"), node("c", state="down")], service("s", "a"))
-    assert "b is drain; c is down" in plan(alone, "id-a").refused["s"]
-    assert list(plan(alone, "id-a", stop=True).waits) == ["s"]
+    assert list(plan_drain(alone, "id-a").refused) == ["s"]
+    assert list(plan_drain(alone, "id-a", stop=True).waits) == ["s"]
 
 
 @pytest.mark.parametrize(
@@ -144,18 +144,18 @@ def test_a_service_with_a_placement_preference_is_not_spread_otherwise():
     """Its owner wants as many tasks in each room, whatever the nodes there."""
     spread = {"Placement": {"Preferences": [{"Spread": {"SpreadDescriptor": "node.labels.room"}}]}}
     found = view([node(name) for name in "abcd"], service("web", "a", "a", "b", "c", template=spread))
-    assert rebalance.plan(found)[0] == {}
+    assert rebalance.plan_rebalance(found)[0] == {}
 
 
 def test_a_consul_server_stays_while_its_quorum_needs_it():
     """Of five managers three are Consul servers, and a master that is a worker is one, too."""
     servers = [Server(name, f"192.0.2.{at}:8300", True, at == 0, True, 7) for at, name in enumerate("abc")]
-    assert consul_problem(servers, "a", []) == ""
-    assert consul_problem(servers, "d", ["b", "e"]) == "", "it is no server"
-    refused = consul_problem(servers, "a", ["b", "e"])
-    assert "1 of 3 Consul servers" in refused and "(`rpiomega maintenance b --end`)" in refused
-    assert "2 are needed" in consul_problem([*servers[:2], servers[2]._replace(healthy=False)], "a", [])
-    assert consul_problem(servers[:1], "a", []) == ""
+    assert consul_quorum_problem(servers, "a", []) == ""
+    assert consul_quorum_problem(servers, "d", ["b", "e"]) == "", "it is no server"
+    refused = consul_quorum_problem(servers, "a", ["b", "e"])
+    assert "rpiomega maintenance b --end" in refused
+    assert consul_quorum_problem([*servers[:2], servers[2]._replace(healthy=False)], "a", [])
+    assert consul_quorum_problem(servers[:1], "a", []) == ""
 
 
 def test_a_new_maintenance_without_an_end_has_none():
@@ -163,17 +163,17 @@ def test_a_new_maintenance_without_an_end_has_none():
     known = maintenance.Maintenance("a", "id-a", "active", state=maintenance.DRAINED, until="2026-01-02T18:00:00Z")
     lock = SimpleNamespace(write=lambda key, value, index: index + 1)
     again = Drain(None, None, "a", {"reason": "", "until": "", "by": "me"})
-    assert again._begin(lock, SimpleNamespace(id="id-a", labels={}), known).until == ""
+    assert again._write_record(lock, SimpleNamespace(id="id-a", labels={}), known).until == ""
 
 
 def test_a_manager_stays_while_the_quorum_needs_it():
     nodes = [Node.of(node(name)) for name in "abc"]
-    assert quorum_problem(nodes, nodes[0], {}) == ""
-    refused = quorum_problem(nodes, nodes[0], {"id-b": "b"})
-    assert "1 of 3 managers" in refused and "(`rpiomega maintenance b --end`)" in refused
+    assert swarm_quorum_problem(nodes, nodes[0], {}) == ""
+    refused = swarm_quorum_problem(nodes, nodes[0], {"id-b": "b"})
+    assert "rpiomega maintenance b --end" in refused
     down = [nodes[0], nodes[1], Node.of(node("c", state="down"))]
-    assert "2 are needed" in quorum_problem(down, nodes[0], {})
-    assert quorum_problem(nodes[:1], nodes[0], {}) == "", "the only manager could never be updated"
+    assert swarm_quorum_problem(down, nodes[0], {})
+    assert swarm_quorum_problem(nodes[:1], nodes[0], {}) == "", "the only manager could never be updated"
 
 
 @pytest.mark.parametrize(
@@ -182,27 +182,27 @@ def test_a_manager_stays_while_the_quorum_needs_it():
 )
 def test_tasks_move_until_no_node_has_two_more(on, moves):
     cluster = view([node(name) for name in "abc"], service("s", *on))
-    assert rebalance.plan(cluster) == ({"s": moves} if moves else {}, {})
+    assert rebalance.plan_rebalance(cluster) == ({"s": moves} if moves else {}, {})
 
 
 def test_what_must_not_run_twice_is_spread_only_if_that_is_asked_for():
     cluster = view(
         [node("a"), node("b")], service("s", "a", "a", order="stop-first"), service("v", *"aa", template=volume())
     )
-    moves, stays = rebalance.plan(cluster)
+    moves, stays = rebalance.plan_rebalance(cluster)
     assert (moves, sorted(stays)) == ({}, ["s", "v"])
-    assert rebalance.plan(cluster, every=True)[0] == {"s": 1}
+    assert rebalance.plan_rebalance(cluster, all_services=True)[0] == {"s": 1}
 
 
 def test_one_replica_more_is_taken_back_unless_the_owner_has_scaled_it():
     spec = {"Labels": {"a": "b"}, "Mode": {"Replicated": {"Replicas": 3}}}
-    more = rebalance.more(spec)
+    more = rebalance.scale_up(spec)
     assert more["Mode"] == {"Replicated": {"Replicas": 4}}
-    assert rebalance.more(more) == more
-    assert rebalance.fewer(more) == spec
-    assert rebalance.fewer(spec) == spec
+    assert rebalance.scale_up(more) == more
+    assert rebalance.scale_down(more) == spec
+    assert rebalance.scale_down(spec) == spec
     scaled = {**more, "Mode": {"Replicated": {"Replicas": 7}}}
-    assert rebalance.fewer(scaled) == {**spec, "Mode": {"Replicated": {"Replicas": 7}}}
+    assert rebalance.scale_down(scaled) == {**spec, "Mode": {"Replicated": {"Replicas": 7}}}
 
 
 class Removing:

@@ -1,0 +1,149 @@
+"""
+Decide what happens to each service of a node that is drained. Pure functions.
+
+A service moves without downtime if its `update_config.order` is start-first and another node can run it. All other
+services are interrupted, and the plan gives the reason.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass, field
+from typing import Any
+
+from omega.consul.servers import Server
+from omega.core import constraints, quorum
+from omega.core.service_data import ANONYMOUS, DISPOSABLE, LABEL
+from omega.services import scheduler
+from omega.services.view import NodeLoad, Service, SwarmView
+from omega.swarm.api import MANAGER, Node
+from omega.swarm.stack.tasks import STOPPED
+
+
+@dataclass
+class DrainPlan:
+    """
+    The services that have tasks on a node, by name. `waits`, `pauses` and `refused` map each name to a reason.
+
+    :param moves: move to other nodes without downtime
+    :param waits: are stopped until the node is back
+    :param pauses: are stopped, then started on another node if possible
+    :param refused: prevent the drain
+    :param ids: the IDs of all these services
+    """
+
+    moves: list[str] = field(default_factory=list)
+    waits: dict[str, str] = field(default_factory=dict)
+    pauses: dict[str, str] = field(default_factory=dict)
+    refused: dict[str, str] = field(default_factory=dict)
+    ids: dict[str, str] = field(default_factory=dict)
+
+    def to_json(self) -> dict[str, Any]:
+        """Return the plan's part of the result of `swarm.drain`."""
+        return {"moves": self.moves, "waits": self.waits, "pauses": self.pauses}
+
+
+def plan_drain(view: SwarmView, node_id: str, stop: bool = False) -> DrainPlan:
+    """
+    Return the plan for draining a node.
+
+    :param stop: stop the services that no other node can run, instead of listing them as `refused`
+    """
+    plan, loads = DrainPlan(), view.loads()
+    for service in view.sorted_services():
+        if service.tasks_on(node_id):
+            plan.ids[service.name] = service.id
+            _classify(service, view, node_id, plan, loads, stop)
+    return plan
+
+
+def _classify(
+    service: Service, view: SwarmView, node_id: str, plan: DrainPlan, loads: dict[str, NodeLoad], stop: bool
+) -> None:
+    """Add a service to the plan, and its relocated tasks to `loads`."""
+    name, total, local = service.name, len(service.desired_tasks), len(service.tasks_on(node_id))
+    if service.mode.startswith("global"):
+        plan.pauses[name] = "global service: its task on this node is stopped until the node is back"
+        return
+    data, only_here = ", ".join(map(str, service.data)), local == total
+    if loss := _data_loss(service, only_here):
+        (plan.pauses if stop else plan.refused)[name] = loss
+        return
+    for constraint in service.constraints:
+        if constraints.names(constraint, view.raw_nodes[node_id]):
+            plan.waits[name] = f"the constraint {constraint} allows only this node"
+            return
+    if service.pinned or (only_here and any(item.kind != ANONYMOUS for item in service.data)):
+        plan.waits[name] = f"its data is on this node: {data or ', '.join(map(str, service.mounts))}"
+        return
+    rejections: list[str] = []
+    unscheduled = 0
+    for _ in range(local):
+        chosen, rejections = scheduler.schedule(service, view, loads, exclude=node_id)
+        if not chosen:
+            unscheduled += 1
+    if unscheduled == total:
+        reason = f"no suitable node: {'; '.join(rejections) or 'the swarm has no other node'}"
+        (plan.waits if stop else plan.refused)[name] = reason
+    elif unscheduled:
+        plan.pauses[name] = f"only {total - unscheduled} of {total} tasks can run: {'; '.join(rejections)}"
+    elif service.is_job:
+        plan.pauses[name] = "job: its tasks on this node are stopped and restarted elsewhere"
+    elif service.update in STOPPED:
+        # Any change to the spec would resume the paused update.
+        plan.pauses[name] = f"its last update is paused ({service.update_message}), so it is stopped, then restarted"
+    elif data:
+        plan.pauses[name] = f"its task restarts elsewhere without its data on this node: {data}"
+    elif not service.start_first:
+        plan.pauses[name] = "its `update_config.order` is not start-first, so it is stopped, then restarted elsewhere"
+    else:
+        plan.moves.append(name)
+
+
+def _data_loss(service: Service, only_here: bool) -> str:
+    """Describe the data that a service loses if its tasks on a node stop; "" if it loses none."""
+    anonymous = [item for item in service.data if item.kind == ANONYMOUS and len(service.desired_tasks) == 1]
+    if anonymous and not service.is_job:
+        hint = f"deploy it as a stack of the site file to keep the volume, or label it `{LABEL}={DISPOSABLE}`"
+        return f"its next task would get an empty {', '.join(map(str, anonymous))} ({hint})"
+    if service.data and only_here and not service.has_placement:
+        return f"it has no `Placement`, so it would start elsewhere without {', '.join(map(str, service.data))}"
+    return ""
+
+
+def swarm_quorum_problem(nodes: Iterable[Node], node: Node, drained: Mapping[str, str]) -> str:
+    """
+    Return why the swarm's quorum needs a node; "" if the node can be switched off.
+
+    :param drained: {NodeID: name} of the other nodes in maintenance, which may be switched off at any time
+    """
+    managers = [other for other in nodes if other.role == MANAGER and other.hostname]
+    if node.role != MANAGER or len(managers) < 3:
+        return ""  # One or two managers are always needed, so a refusal would rule out their maintenance.
+    remaining = [other for other in managers if other.id != node.id and other.reachable and other.id not in drained]
+    drained_managers = [drained[other.id] for other in managers if other.id in drained]
+    return _quorum_problem("managers", len(remaining), len(managers), drained_managers)
+
+
+def consul_quorum_problem(servers: Iterable[Server], name: str, drained: Iterable[str]) -> str:
+    """
+    Return why Consul's quorum needs the node `name`; "" if the node can be switched off.
+
+    :param drained: names of the other nodes in maintenance
+    """
+    servers, drained = list(servers), set(drained)
+    if len(servers) < 3 or name not in [server.name for server in servers]:
+        return ""
+    remaining = [server for server in servers if server.healthy_voter and server.name not in drained | {name}]
+    drained_servers = [server.name for server in servers if server.name in drained]
+    return _quorum_problem("Consul servers", len(remaining), len(servers), drained_servers)
+
+
+def _quorum_problem(voters: str, remaining: int, total: int, drained: list[str]) -> str:
+    if quorum.has_quorum(remaining, total):
+        return ""
+    commands = ", ".join(f"`rpiomega maintenance {name} --end`" for name in drained) or "`rpiomega status`"
+    return (
+        f"only {remaining} of {total} {voters} would remain, and a quorum needs {quorum.majority(total)}; "
+        f"bring the others back first ({commands})"
+    )

@@ -1,0 +1,257 @@
+"""Drain, undrain and rebalance on real engines, while a client sends requests."""
+
+import nodes_site
+import pytest
+import services_site
+import swarm_site
+from dockerds import missing
+from salt.exceptions import CommandExecutionError
+from services_site import Traffic
+from swarm_site import until
+
+from omega.swarm import maintenance
+
+pytestmark = pytest.mark.skipif(bool(missing()), reason=missing() or "runs")
+consul, formed, swarm = swarm_site.consul, services_site.formed, services_site.swarm
+
+
+def test_a_node_is_drained_and_comes_back_as_it_was(swarm):
+    swarm.create("web", 3)
+    swarm.create("db", 1, volume="data", on="pi3")
+    swarm.set("pi3", "active", disk="ssd")
+    before, tasks = swarm.specs(), swarm.tasks("web")
+    ahead = swarm.minion.call("swarm.drain", "pi3", test=True)
+    assert (ahead["result"], swarm.specs()) == (None, before)
+
+    done = swarm.minion.call("swarm.drain", "pi3", reason="a new fan")
+    assert (done["result"], done["late"]) == (True, {}), done
+    assert [done[key] for key in ("moves", "waits", "pauses")] == [ahead[key] for key in ("moves", "waits", "pauses")]
+    assert (done["moves"], list(done["waits"])) == (["web"], ["db"])
+    assert swarm.engine.find("pi3").availability == "drain"
+    now = swarm.tasks("web")
+    assert "pi3" not in now.values() and len(now) == 3
+    assert {one for one, node in tasks.items() if node != "pi3"} < set(now), "a task on another node was restarted"
+    assert swarm.tasks("db", running=False) == {}, "it started elsewhere, without its data"
+    assert swarm.minion.call("swarm.maintenance")["pi3"]["reason"] == "a new fan"
+    assert swarm.minion.call("swarm.drain", "pi3")["result"] is True
+
+    assert swarm.minion.call("swarm.undrain", "pi3")["availability"] == "active"
+    until(lambda: list(swarm.tasks("db").values()) == ["pi3"], 30, "db to run where its data is")
+    assert swarm.specs() == before
+    assert swarm.minion.call("swarm.maintenance") == {}
+
+
+@pytest.mark.cluster
+def test_no_request_fails_in_drain_undrain_and_rebalance(swarm):
+    swarm.create("web", 4, web=True)
+    swarm.create("single", 1, web=True, on="pi3")
+    before = swarm.specs()
+    with Traffic(swarm, "web") as web, Traffic(swarm, "single") as single:
+        swarm.minion.call("swarm.drain", "pi3")
+        assert swarm.spread("web") == {"pi1": 2, "pi2": 2}
+        swarm.minion.call("swarm.undrain", "pi3")
+        swarm.minion.call("swarm.drain", "pi2")
+        swarm.minion.call("swarm.undrain", "pi2")
+        assert swarm.minion.call("swarm.rebalance", test=True)["moves"] == {"web": 1}
+        kept = set(swarm.tasks("web"))
+        assert swarm.minion.call("swarm.rebalance")["moves"] == {"web": 1}
+        assert len(kept & set(swarm.tasks("web"))) == 3, "more than one task was replaced"
+        assert swarm.minion.call("swarm.rebalance") == {
+            "result": True,
+            "moves": {},
+            "stays": {},
+            "comment": "no tasks to move",
+        }
+        assert max(swarm.spread("web").values()) - min(swarm.spread("web").values()) < 2
+    assert (web.failed, single.failed) == ([], [])
+    assert web.sent > 200
+    assert swarm.specs() == before
+
+
+@pytest.mark.long
+def test_the_engines_own_drain_fails_requests(swarm):
+    """What `swarm.drain` is for; and the client notices a pause."""
+    swarm.create("single", 1, web=True, on="pi3")
+    with Traffic(swarm, "single") as single:
+        swarm.set("pi3", "drain")
+        until(lambda: list(swarm.tasks("single").values()) not in (["pi3"], []), 60, "it to run elsewhere")
+    assert single.failed
+
+
+@pytest.mark.cluster
+@pytest.mark.parametrize("availability", ["pause", "drain"])
+def test_c11_the_owners_availability_is_there_afterwards(swarm, availability):
+    swarm.create("web", 3)
+    swarm.set("pi2", availability, disk="ssd")
+    before = swarm.specs()
+    swarm.runs()
+    swarm.minion.call("swarm.drain", "pi2")
+    assert swarm.engine.find("pi2").availability == "drain"
+    assert swarm.minion.call("swarm.undrain", "pi2")["availability"] == availability
+    assert swarm.specs() == before
+
+
+@pytest.mark.cluster
+def test_what_an_owner_sets_during_the_maintenance_stays(swarm):
+    swarm.minion.call("swarm.drain", "pi2")
+    swarm.set("pi2", "pause", disk="new")
+    assert swarm.minion.call("swarm.undrain", "pi2")["availability"] == "pause"
+    assert swarm.engine.find("pi2").labels == {"disk": "new"}
+
+
+class Killed(BaseException):
+    """The caller's end, at one of its writes."""
+
+
+@pytest.mark.long
+def test_c04_a_caller_that_dies_at_any_write_is_finished_by_the_same_call(swarm, monkeypatch):
+    swarm.create("web", 3)
+    swarm.create("bare", 2, placement=None)
+    swarm.create("db", 1, volume="data", on="pi3")
+    swarm.create("old", 2, order="stop-first")
+    before, left = swarm.specs(), [0]
+
+    def dying(function):
+        def call(*args, **kwargs):
+            result = function(*args, **kwargs)
+            left[0] -= 1
+            if left[0] == 0:
+                raise Killed
+            return result
+
+        return call
+
+    for thing, name in (
+        (maintenance, "write"),
+        (type(swarm.engine), "update_node"),
+        (type(swarm.engine), "update_service"),
+    ):
+        monkeypatch.setattr(thing, name, dying(getattr(thing, name)))
+
+    def killed_at(number, function):
+        left[0] = number
+        try:
+            swarm.minion.call(function, "pi3")
+        except Killed:
+            return True
+        finally:
+            left[0] = 0
+        return False
+
+    moments = 0
+    for function, other in (("swarm.drain", "swarm.undrain"), ("swarm.undrain", "swarm.drain")):
+        if function == "swarm.undrain":
+            swarm.minion.call("swarm.drain", "pi3")
+        while killed_at(moments + 1, function):
+            moments += 1
+            # By turns: gone on with, and undone.
+            swarm.minion.call(function if moments % 2 else other, "pi3")
+            wanted = "drain" if (function == "swarm.drain") == bool(moments % 2) else "active"
+            assert swarm.engine.find("pi3").availability == wanted, (function, moments)
+            swarm.minion.call(other, "pi3")
+        assert moments > 3
+        moments = 0
+    swarm.minion.call("swarm.undrain", "pi3")
+    swarm.runs()
+    after = swarm.specs()
+    for specs in (before, after):
+        specs["services"]["bare"]["TaskTemplate"].pop("ForceUpdate")
+    assert after == before
+
+
+@pytest.mark.long
+def test_a_killed_process_keeps_nobody_out(swarm):
+    swarm.create("web", 3)
+    patch = (
+        "import os, signal; from omega.swarm import api; old = api.Engine.update_service; "
+        "api.Engine.update_service = lambda *a: (old(*a), os.kill(os.getpid(), signal.SIGKILL))"
+    )
+    run = swarm.site.call("pi2", "swarm.drain", "pi3", patch=patch)
+    assert run.process.wait(120) == -9
+    assert swarm.minion.call("swarm.maintenance")["pi3"]["state"] == "draining"
+    assert swarm.minion.call("swarm.drain", "pi3")["result"] is True
+    assert "pi3" not in swarm.tasks("web").values()
+
+
+@pytest.mark.cluster
+def test_a_service_without_another_place_refuses_before_anything_moves(swarm):
+    swarm.set("pi3", "active", disk="ssd")
+    swarm.create("web", 3)
+    swarm.create("files", 1, constraints=["node.labels.disk==ssd"])
+    before, tasks = swarm.specs(), swarm.tasks("web")
+    with pytest.raises(CommandExecutionError, match=r"service files: .* constraint node.labels.disk==ssd.*stop=True"):
+        swarm.minion.call("swarm.drain", "pi3")
+    assert (swarm.specs(), swarm.tasks("web"), swarm.minion.call("swarm.maintenance")) == (before, tasks, {})
+    assert list(swarm.minion.call("swarm.drain", "pi3", stop=True)["waits"]) == ["files"]
+    swarm.minion.call("swarm.undrain", "pi3")
+    swarm.runs()
+    assert swarm.specs() == before
+
+
+@pytest.mark.cluster
+def test_a_service_that_does_not_start_elsewhere_leaves_the_node_in_service(swarm):
+    swarm.create("web", 2)
+    swarm.create("picky", 1, on="pi3")
+    tasks = swarm.tasks("picky")
+    with swarm.image_only_on("pi3"):
+        before = swarm.specs()
+        with pytest.raises(CommandExecutionError, match=r"pi3 .*picky"):
+            swarm.minion.call("swarm.drain", "pi3", timeout=20)
+        assert swarm.specs() == before
+        assert swarm.minion.call("swarm.maintenance") == {}
+        assert swarm.tasks("picky") == tasks
+
+
+@pytest.mark.cluster
+def test_a_service_that_does_not_start_elsewhere_is_not_spread(swarm):
+    swarm.create("picky", 2, on="pi3")
+    with swarm.image_only_on("pi3"):
+        before = swarm.specs()
+        with pytest.raises(CommandExecutionError, match="picky .*No such image"):
+            swarm.minion.call("swarm.rebalance", timeout=15)
+        assert swarm.specs() == before
+        until(lambda: swarm.spread("picky") == {"pi3": 2}, 30, "the old tasks to be left")
+
+
+@pytest.mark.cluster
+def test_the_managers_respect_a_maintenance_and_end_it(swarm):
+    site = swarm.site
+    site.set_node("pi2", availability="active", labels={"disk": "hdd"})
+    try:
+        swarm.minion.call("swarm.drain", "pi2", until="1h")
+        run = nodes_site.reconcile(site, "pi3")
+        assert "pi2 is in maintenance since" in run.comment
+        node = swarm.engine.find("pi2")
+        assert (node.availability, node.labels["disk"]) == ("drain", "hdd")
+        assert swarm.minion.call("swarm.end_maintenance") == []
+
+        record = maintenance.records(swarm.store.client)["pi2"]
+        swarm.store.client.put(maintenance.KEYS + "pi2", {**record.value(), "until": "2026-01-01T00:00:00Z"})
+        assert nodes_site.reconciler(site, "pi1").predict()[0] is None
+        assert nodes_site.reconcile(site, "pi3").changes["back from maintenance"] == ["pi2"]
+        assert swarm.engine.find("pi2").availability == "active"
+        assert nodes_site.reconcile(site, "pi1").changes == {}
+    finally:
+        site.set_node("pi2", availability=None, labels=None)
+
+
+@pytest.mark.cluster
+def test_a_paused_node_gets_the_service_back_whose_data_it_has(swarm):
+    swarm.create("db", 1, volume="data", on="pi3")
+    swarm.create("each", global_=True)
+    swarm.set("pi3", "pause")
+    before = swarm.specs()
+    done = swarm.minion.call("swarm.drain", swarm.engine.find("pi3").id)
+    assert (done["node"], list(done["waits"]), list(done["pauses"])) == ("pi3", ["db"], ["each"])
+    assert swarm.minion.call("swarm.undrain", "pi3")["availability"] == "pause"
+    until(lambda: list(swarm.tasks("db").values()) == ["pi3"], 30, "db to run where its data is")
+    assert swarm.specs() == before
+
+
+@pytest.mark.cluster
+def test_the_managers_give_a_node_back_whose_record_is_lost(swarm):
+    swarm.create("web", 2)
+    swarm.minion.call("swarm.drain", "pi3")
+    swarm.store.client.delete(maintenance.KEYS + "pi3")
+    nodes_site.reconcile(swarm.site, "pi1")
+    assert swarm.engine.find("pi3").availability == "active"
