@@ -120,8 +120,8 @@ class Moving:
         session.pool, session.say = None, self._say
         return volume_run.move_volumes(session, request, facts)
 
-    def _say(self, text):
-        self.said.append(f"{time.strftime('%X')} {text}")
+    def _say(self, *lines):
+        self.said += [f"{time.strftime('%X')} {line}" for line in lines]
 
     def counted(self, node, volume):
         """Return the numbers in a volume's file, [] without one; the last line may be half written."""

@@ -14,7 +14,7 @@ from omega.services.view import Service, SwarmView
 from omega.services.volume import markers
 from omega.services.volume import move as manager_side
 from omega.services.volume import plan as volume_plan
-from omega.services.volume.marks import READY, STOPPED, MoveMarker
+from omega.services.volume.markers import READY, STOPPED, MoveMarker
 from omega.swarm.api import Node, SwarmError
 from omega.swarm.stack.declared import Declared
 from rpiomega.actions.volume import run as volumes
