@@ -38,7 +38,7 @@ RUN = """
 import json, re, sys
 from omega.backup import restic, run, settings
 given = json.load(sys.stdin)
-dirs, own = settings.Places(*given["dirs"]), settings.Settings(**given["settings"])
+dirs, own = settings.BackupDirs(*given["dirs"]), settings.BackupSettings(**given["settings"])
 before = int(open("/proc/self/io").read().split("write_bytes: ")[1].split()[0])
 report = run.run(dirs, own, restic.Repository(**given["repository"]), synchronised=lambda: None)
 written = int(open("/proc/self/io").read().split("write_bytes: ")[1].split()[0]) - before

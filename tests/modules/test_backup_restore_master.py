@@ -58,12 +58,12 @@ from omega.backup import plan, restic, save, settings
 from omega.backup.progress import Progress
 given = json.loads(sys.argv[1])
 root, cluster, node = (given.pop(name) for name in ("root", "cluster", "node"))
-dirs = settings.Places(*(f"{root}/{name}" for name in ("etc", "var", "run")))
+dirs = settings.BackupDirs(*(f"{root}/{name}" for name in ("etc", "var", "run")))
 dirs.create()
-own = settings.Settings(node=node, cluster=cluster, master=True)
-context = save.Context("1", own, dirs, restic.Repository(**given), Progress(dirs.progress, "1"))
+own = settings.BackupSettings(node=node, cluster=cluster, master=True)
+context = save.RunContext("1", own, dirs, restic.Repository(**given), Progress(dirs.progress, "1"))
 paths = tuple(path for path in plan.MASTER_PATHS if os.path.exists(path))
-print(json.dumps(save.group(context, plan.Group("salt", "hot", paths, exclude=plan.NEVER))))
+print(json.dumps(save.save_group(context, plan.BackupGroup("salt", "hot", paths, exclude=plan.ALWAYS_EXCLUDED))))
 """
 
 
