@@ -119,7 +119,7 @@ def cluster(tmp_path, monkeypatch):
     def connected(pool, site, name, *_):
         address = site.nodes[name].address
         mark = SimpleNamespace(node=fake.marks[address])
-        return SimpleNamespace(name=name, at=address, seen=SimpleNamespace(mark=mark))
+        return SimpleNamespace(name=name, at=address, machine=SimpleNamespace(mark=mark))
 
     monkeypatch.setattr(reach, "connected", connected)
     return fake
