@@ -280,10 +280,10 @@ def can_reboot(tmp_path):
     def call(program, timeout=20, lock="/none"):
         probe = tmp_path / "can-reboot"
         text = (ROOT / "salt/upgrades/files/can-reboot").read_text()
-        assert "\nbound=60 " in text
+        assert "\ntimeout=60 " in text
         assert "\nbackup=/run/rpiomega/backup/lock\n" in text
         text = text.replace("\nbackup=/run/rpiomega/backup/lock\n", f"\nbackup={lock}\n")
-        probe.write_text(text.replace("\nbound=60 ", f"\nbound={timeout} "))
+        probe.write_text(text.replace("\ntimeout=60 ", f"\ntimeout={timeout} "))
         folder = tmp_path / "bin"
         folder.mkdir(exist_ok=True)
         for name in ("sh", "grep", "timeout", "cat", "sleep", "stat"):
