@@ -1,9 +1,8 @@
 """Verify that the settings of a drop-in file are in effect."""
 
 import os
-import subprocess
 
-from omega.core import dropin
+from omega.core import dropin, process
 
 TIMEOUT = 60
 
@@ -38,13 +37,7 @@ def in_force(name):
 
 
 def _run(argv, env):
-    result = subprocess.run(
-        argv,
-        env={**os.environ, "LC_ALL": "C.UTF-8", **env},
-        stdin=subprocess.DEVNULL,
-        capture_output=True,
-        text=True,
-        timeout=TIMEOUT,
-        check=False,
-    )
+    result = process.run(argv, TIMEOUT, env={**os.environ, "LC_ALL": "C.UTF-8", **env})
+    if result.aborted:
+        raise OSError(result.error)
     return result.returncode, result.stdout if result.returncode == 0 else f"{result.stdout}\n{result.stderr}"

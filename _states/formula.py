@@ -5,12 +5,11 @@ A revision is activated only if it descends from the active one, is signed (if t
 every node. It is checked out next to the active revision and activated by an atomic rename: see `omega.core.releases`.
 """
 
-import subprocess
 import sys
 
 import salt.config
 
-from omega.core import served
+from omega.core import process, served
 from omega.formula import finish, repository, update
 
 # The master's worker processes never reload these modules.
@@ -104,11 +103,7 @@ def _schedule_finish(service, master_config, commit):
     """Start a transient unit that syncs modules and restarts `service` once all jobs have finished."""
     unit = f"--unit=rpiomega-formula-{commit[:12]}"
     script = [sys.executable, "-I", finish.__file__, master_config, *([service] if service else [])]
-    try:
-        subprocess.run(
-            ["systemd-run", "--quiet", "--collect", unit, *script], check=True, capture_output=True, timeout=60
-        )
-    except (OSError, subprocess.SubprocessError):
+    if process.run(["systemd-run", "--quiet", "--collect", unit, *script], 60).returncode:
         restart = f", and restart {service}" if service else ""
         return f"old modules are still loaded: `salt '*' saltutil.sync_all`{restart}"
     return _follow_up(service)

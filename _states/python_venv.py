@@ -4,11 +4,10 @@ import glob
 import json
 import os
 import shutil
-import subprocess
 
 from packaging.requirements import Requirement
 
-from omega.core import files
+from omega.core import files, process
 
 STAMP = "rpiomega.json"
 CURRENT = "current"
@@ -116,15 +115,9 @@ def _create(path, requirement, python):
     # If a release requires another Python version, pip only reports that the release does not exist.
     pip_hint = f"check that this release exists for {version}, and that this node can reach the package index"
     for command, hint in (([python, "-m", "venv", path], VENV_HINT), (pip, pip_hint)):
-        try:
-            subprocess.run(command, check=True, capture_output=True, text=True, timeout=PIP_TIMEOUT)
-        except OSError as error:
-            return f"{path}: {command[0]} cannot be run: {error}; {hint}"
-        except subprocess.TimeoutExpired:
-            return f"{path}: `{' '.join(command)}` timed out after {PIP_TIMEOUT} s; {hint}"
-        except subprocess.CalledProcessError as error:
-            last = (error.stderr or error.stdout).strip().splitlines()[-1:] or ["no output"]
-            return f"{path}: `{' '.join(command)}` failed: {last[0]}; {hint}"
+        result = process.run(command, PIP_TIMEOUT)
+        if result.returncode:
+            return f"{path}: `{' '.join(command)}` failed: {result.error}; {hint}"
     stamp = {
         "python": os.path.realpath(os.path.join(path, "bin/python")),
         "version": _version(path, Requirement(requirement).name),

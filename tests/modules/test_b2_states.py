@@ -494,8 +494,6 @@ def test_the_account_is_taken_away_but_not_another_one(run, service, bucket, per
 @pytest.mark.long
 def test_no_secret_is_in_an_argument_list_or_environment(run, service, bucket, tmp_path, monkeypatch):
     """A look at every process that the calls start."""
-    from omega.b2 import client
-
     seen = []
     plain = subprocess.Popen
 
@@ -505,7 +503,7 @@ def test_no_secret_is_in_an_argument_list_or_environment(run, service, bucket, t
                 seen.append(str(arguments) + str(options["env"]))
             super().__init__(arguments, **options)
 
-    monkeypatch.setattr(client.subprocess, "Popen", Watched)
+    monkeypatch.setattr(subprocess, "Popen", Watched)
     monkeypatch.setenv("B2_APPLICATION_KEY", service.key)
     run("b2.application_key_present", "reader", secret_file=str(tmp_path / "k"), **READER)
     assert len(seen) >= 3

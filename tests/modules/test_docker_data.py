@@ -3,11 +3,11 @@
 import errno
 import json
 import os
-import subprocess
 
 import pytest
 from dockerds import missing
 
+from omega.core import process
 from omega.docker import data, settings
 from omega.docker import service as docker_service
 
@@ -110,15 +110,15 @@ def test_a_power_cut_while_data_is_copied_leaves_the_engine_its_old_data_root(ro
         assert found.check() is True
         return found.write() and found.restart()
 
-    def power_cut(timeout, *command):
+    def power_cut(command, timeout, **options):
         if command[0] == "cp":
             os.makedirs(f"{new}/volumes")
             raise KeyboardInterrupt
-        return whole(timeout, *command)
+        return real_run(command, timeout, **options)
 
     with monkeypatch.context() as once:
-        whole = data._run
-        once.setattr(data, "_run", power_cut)
+        real_run = process.run
+        once.setattr(process, "run", power_cut)
         with pytest.raises(KeyboardInterrupt):
             run()
     assert json.loads(path.read_text())["data-root"] == old, "what starts now is half of the data"
@@ -131,12 +131,12 @@ def test_a_power_cut_while_data_is_copied_leaves_the_engine_its_old_data_root(ro
         assert file.read() == "content"
 
 
-def killed(timeout, *command):
+def killed(command, timeout):
     """A `cp` that ends without a word."""
-    return subprocess.CompletedProcess(command, -9, "", "")
+    return process.Result(-9)
 
 
-def read_only(timeout, *command):
+def read_only(command, timeout):
     raise OSError(errno.EROFS, os.strerror(errno.EROFS), "volumes")
 
 
@@ -153,7 +153,7 @@ def test_an_engine_whose_data_could_not_be_copied_runs_again_with_its_old_data_r
     found = settings.Settings(str(path), {"data-root": new}, service, move_data=True, record=str(tmp_path / "record"))
     assert found.check() is True
     assert found.write() == "restart"
-    monkeypatch.setattr(data, "_run", run)
+    monkeypatch.setattr(process, "run", run)
     assert said in found.restart()
     assert service.started_on == [old]
 

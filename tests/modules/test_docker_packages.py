@@ -133,7 +133,7 @@ def test_a_program_that_does_not_end_is_named():
     assert "`apt-get` timed out" in packages.execute(PackagePlan({"docker-ce": ""}))
     assert "`apt-mark` timed out" in packages.apply_holds(PackagePlan(hold=["docker-ce"]))
     service = docker_service.Service()
-    assert "`systemctl restart docker.service` timed out after 0.2 s" in service.restart()
+    assert "`systemctl` timed out after 0.2 s" in service.restart()
     assert service.active() is False
 
 

@@ -11,10 +11,10 @@ from __future__ import annotations
 import json
 import os
 import shutil
-import subprocess
 from typing import TYPE_CHECKING, Any
 
 from omega.core import pillar as salt_pillar
+from omega.core import process
 from omega.core.errors import KindOfFailure
 
 if TYPE_CHECKING:
@@ -89,23 +89,15 @@ def ask(
     """
     worker = os.path.join(os.path.dirname(os.path.abspath(__file__)), "worker.py")
     request = {"account": credentials, "call": call, "arguments": arguments, "user": user}
+    result = process.run([python(), "-I", worker], timeout, json.dumps(request), env=_environment(), cwd="/")
+    if result.returncode == process.TIMED_OUT:
+        raise B2Error("unreachable", f"{call} timed out after {timeout} s", subject)
     try:
-        result = subprocess.run(
-            [python(), "-I", worker],
-            input=json.dumps(request),
-            capture_output=True,
-            text=True,
-            timeout=timeout,
-            env=_environment(),
-            cwd="/",
-            check=False,
-        )
         response = json.loads(result.stdout)
-    except subprocess.TimeoutExpired:
-        raise B2Error("unreachable", f"{call} timed out after {timeout} s", subject) from None
     except ValueError:
-        last = (result.stderr.strip().splitlines() or ["no output"])[-1]
-        raise B2Error("missing", _scrub(f"{python()} cannot run b2sdk: {last}", credentials), subject) from None
+        # Only stderr is quoted: truncated output may contain a new application key.
+        reason = process.last_line(result.stderr)
+        raise B2Error("missing", _scrub(f"{python()} cannot run b2sdk: {reason}", credentials), subject) from None
     if "error" in response:
         raise B2Error(response["error"]["kind"], _scrub(response["error"]["message"], credentials), subject)
     return response["result"]

@@ -16,6 +16,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from omega.backup.errors import ResticError, RetryLimit, classify, lock_refused, timeout_error
+from omega.core.process import run as run_program
 from omega.core.restic_release import OLDEST
 
 FOLDER = "/etc/rpiomega/backup"
@@ -134,10 +135,9 @@ def version(program: str = "restic") -> tuple[int, int, int]:
 
     :raises ResticError: missing: restic cannot be started; version: it is older than OLDEST or prints no version
     """
-    try:
-        result = subprocess.run([program, "version"], capture_output=True, text=True, timeout=60, check=False)
-    except (OSError, subprocess.TimeoutExpired) as error:
-        raise _start_error(program, error) from None
+    result = run_program([program, "version"], 60)
+    if result.aborted:
+        raise ResticError("missing", result.error, "apply the state `backup` on this node")
     match = re.search(r"restic (\d+)\.(\d+)\.(\d+)", result.stdout)
     if not match:
         raise ResticError("version", f"`{program} version` did not print a version", _UPGRADE_HINT)

@@ -3,15 +3,15 @@
 from __future__ import annotations
 
 import os
-import subprocess
 
 from omega.core import apt_rules as rules
+from omega.core import process
 from omega.core.errors import Failure
 from omega.core.polling import until_clear
+from omega.core.process import Result
 
 TIMEOUT = 1800  # seconds; enough for several hundred MB of packages on a slow SD card
 LOCK_TIMEOUT = 120
-Result = subprocess.CompletedProcess[str]
 
 
 class AptError(Failure):
@@ -83,19 +83,11 @@ def run(*command: str) -> Result:
     """
     Run an apt or dpkg command non-interactively, and return the completed process with text output.
 
-    :raises AptError: the command exceeded TIMEOUT
+    :raises AptError: the command exceeded TIMEOUT, or could not be started
     """
-    try:
-        return subprocess.run(
-            command,
-            capture_output=True,
-            text=True,
-            errors="replace",
-            timeout=TIMEOUT,
-            check=False,
-            stdin=subprocess.DEVNULL,
-            env={**os.environ, **rules.ENVIRONMENT},
-        )
-    except subprocess.TimeoutExpired:
-        cause = f"`{command[0]}` timed out after {TIMEOUT} s"
-        raise AptError(cause, "see `pgrep -a apt`, `pgrep -a dpkg`") from None
+    result = process.run(command, TIMEOUT, env={**os.environ, **rules.ENVIRONMENT})
+    if result.returncode == process.TIMED_OUT:
+        raise AptError(result.error, "see `pgrep -a apt`, `pgrep -a dpkg`")
+    if result.returncode == process.NOT_STARTED:
+        raise AptError(result.error)
+    return result

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import os
-import subprocess
+
+from omega.core import process
 
 TIMEOUT = 10  # seconds; systemd may have to start timedated first
 
@@ -12,9 +13,5 @@ def synchronised() -> bool | None:
     """Return systemd's NTPSynchronized flag; None if it is unknown, as in a container, which uses the host's clock."""
     if os.path.exists("/run/systemd/container") or os.path.exists("/.dockerenv"):
         return None
-    command = ("timedatectl", "show", "--property=NTPSynchronized", "--value")
-    try:
-        result = subprocess.run(command, capture_output=True, text=True, timeout=TIMEOUT, check=False)
-    except (OSError, subprocess.TimeoutExpired):
-        return None
+    result = process.run(["timedatectl", "show", "--property=NTPSynchronized", "--value"], TIMEOUT)
     return {"yes": True, "no": False}.get(result.stdout.strip())

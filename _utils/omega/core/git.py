@@ -8,6 +8,7 @@ import subprocess
 import tempfile
 from collections.abc import Iterable, Mapping
 
+from omega.core import process
 from omega.core.errors import Failure
 
 TIMEOUT = 40
@@ -29,7 +30,7 @@ class GitFailed(Exception):
 def run(folder: str, *arguments: str, timeout: float = TIMEOUT, environment: Mapping[str, str] | None = None) -> str:
     """Run `git -C folder arguments` and return its output. Raise GitFailed on failure or after ``timeout`` seconds."""
     try:
-        process = subprocess.Popen(
+        git = subprocess.Popen(
             ["git", "-C", folder, *arguments],
             stdin=subprocess.DEVNULL,
             stdout=subprocess.PIPE,
@@ -42,19 +43,19 @@ def run(folder: str, *arguments: str, timeout: float = TIMEOUT, environment: Map
     except OSError as error:
         raise GitFailed(f"git cannot be run: {error}", "install git") from None
     # Kill the whole process group: git reads from the remote in a child, which would keep the output open.
-    with process:
+    with git:
         try:
-            out, err = process.communicate(timeout=timeout)
+            out, err = git.communicate(timeout=timeout)
         except subprocess.TimeoutExpired:
-            os.killpg(process.pid, signal.SIGKILL)
-            process.communicate()
+            os.killpg(git.pid, signal.SIGKILL)
+            git.communicate()
             raise GitFailed(f"timed out after {timeout} s") from None
-    if process.returncode:
+    if git.returncode:
         lines = [line.strip() for line in err.splitlines() if line.strip() and not line.startswith("hint:")]
         errors = [line for line in lines if line.startswith(("fatal:", "error:", "ssh:"))]
         # If the checkout belongs to another user, git's last line is the command to run.
         hint = lines[-1] if lines and lines[-1].startswith("git config") else ""
-        raise GitFailed((errors or lines or [f"exit code {process.returncode}"])[0], hint)
+        raise GitFailed((errors or lines or [f"exit code {git.returncode}"])[0], hint)
     return out.strip()
 
 
@@ -92,12 +93,9 @@ def check_signature(folder: str, commit: str, signers: Iterable[str]) -> None:
 
 def _import_keys(home: str, keys: Iterable[str]) -> None:
     for key in keys:
-        try:
-            command = ["gpg", "--homedir", home, "--batch", "--quiet", "--no-autostart", "--import"]
-            subprocess.run(command, input=key, text=True, check=True, capture_output=True, timeout=60)
-        except FileNotFoundError:
-            raise FormulaError("gpg is not installed", "install gnupg, or sign with ssh keys") from None
-        except subprocess.SubprocessError as error:
-            last = ((getattr(error, "stderr", None) or str(error)).strip().splitlines())[-1]
-            cause = f"an OpenPGP key under formula.signers cannot be imported ({last})"
-            raise FormulaError(cause, "export it again with `gpg --armor --export`") from None
+        result = process.run(["gpg", "--homedir", home, "--batch", "--quiet", "--no-autostart", "--import"], 60, key)
+        if result.returncode == process.NOT_STARTED:
+            raise FormulaError(result.error, "install gnupg, or sign with ssh keys")
+        if result.returncode:
+            cause = f"an OpenPGP key under formula.signers cannot be imported ({result.error})"
+            raise FormulaError(cause, "export it again with `gpg --armor --export`")

@@ -7,9 +7,9 @@ import hashlib
 import http.client
 import os
 import ssl
-import subprocess
 import urllib.request
 
+from omega.core import process
 from omega.core.errors import Failure
 
 OLDEST = (0, 17, 0)  # --stdin-from-command and the exit codes 10 to 12 came with 0.17
@@ -102,11 +102,8 @@ def _unpack(url: str, archive: str, path: str) -> None:
 
 def _check_version(program: str, url: str, version: str) -> None:
     """Raise InstallError unless the executable runs and reports the expected version."""
-    try:
-        result = subprocess.run([program, "version"], capture_output=True, text=True, timeout=60, check=False)
-        output = (result.stdout or result.stderr).strip()
-    except (OSError, subprocess.TimeoutExpired) as error:
-        output = str(error)
+    result = process.run([program, "version"], 60)
+    output = (result.stdout or result.stderr).strip()
     if f"restic {version} " not in f"{output} ":
         cause = f"{url} does not run here as restic {version}: {output[:80] or 'no output'}"
         raise InstallError(cause, "check backup.restic.sha256 and the architecture (`dpkg --print-architecture`)")

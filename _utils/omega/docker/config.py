@@ -6,10 +6,10 @@ import codecs
 import json
 import os
 import re
-import subprocess
 from collections.abc import Sequence
 from typing import Any, NoReturn
 
+from omega.core import process
 from omega.core.errors import Failure
 
 # The keys that an engine reloads on SIGHUP (docs.docker.com/reference/cli/dockerd, "Configuration reload behavior").
@@ -139,41 +139,22 @@ def validate(settings: dict[str, Any], dockerd: str, flags: Sequence[str] = ()) 
     :param flags: the unit's flags; a setting that is in both the flags and the file is an error
     :raises ConfigError: with dockerd's message
     """
-    # Use a memfd: the settings may contain credentials, and `_validate_unprivileged` reads them as another user.
+    # Use a memfd: the settings may contain credentials, and an older dockerd reads them as another user.
     handle = os.memfd_create("daemon.json")
     try:
         with open(handle, "w", encoding="utf-8", closefd=False) as file:
             json.dump(settings, file)
-        path = f"/proc/self/fd/{handle}"
+        command = [dockerd, *flags, "--config-file", f"/proc/self/fd/{handle}"]
         # --validate was added in Docker 23.
-        result = _run([dockerd, *flags, "--validate", "--config-file", path], pass_fds=[handle])
+        result = process.run([*command, "--validate"], TIMEOUT, pass_fds=[handle])
         if result.returncode and "unknown flag: --validate" in result.stderr:
-            result = _validate_unprivileged(dockerd, flags, path, handle)
+            # Started as `nobody`, an older dockerd parses its settings, then exits because it is not root.
+            result = process.run(command, TIMEOUT, pass_fds=[handle], user=NOBODY, group=NOBODY, extra_groups=[])
+            if "needs to be started with root" in result.stderr:
+                return
     finally:
         os.close(handle)
+    if result.aborted:
+        raise ConfigError(f"cannot validate the settings: {result.error}")
     if result.returncode:
-        lines = result.stderr.strip().splitlines() or [f"exit code {result.returncode}"]
-        raise ConfigError(re.sub(r"^.*with file \S+: ", "", lines[-1]))
-
-
-def _validate_unprivileged(
-    dockerd: str, flags: Sequence[str], path: str, handle: int
-) -> subprocess.CompletedProcess[str]:
-    """Start a dockerd that lacks --validate as `nobody`: it parses its settings, then exits because it is not root."""
-
-    def drop_privileges() -> None:
-        os.setgroups([])
-        os.setgid(NOBODY)
-        os.setuid(NOBODY)
-
-    result = _run([dockerd, *flags, "--config-file", path], preexec_fn=drop_privileges, pass_fds=[handle])
-    if "needs to be started with root" in result.stderr:
-        result.returncode = 0
-    return result
-
-
-def _run(command: list[str], **options: Any) -> subprocess.CompletedProcess[str]:
-    try:
-        return subprocess.run(command, capture_output=True, text=True, timeout=TIMEOUT, check=False, **options)
-    except (OSError, subprocess.TimeoutExpired) as error:
-        raise ConfigError(f"{command[0]} cannot validate the settings: {error}") from error
+        raise ConfigError(re.sub(r"^.*with file \S+: ", "", result.error))

@@ -4,9 +4,8 @@ from __future__ import annotations
 
 import os
 import shutil
-import subprocess
 
-from omega.core import files
+from omega.core import files, process
 from omega.core.errors import Failure
 
 DEFAULT = "/var/lib/docker"
@@ -21,6 +20,7 @@ _CONTENT_DIRECTORIES = {
 COPYING = ".rpiomega-copying"
 COPY_TIMEOUT = 6 * 3600  # seconds; 100 GB at 5 MB/s
 MEASURE_TIMEOUT = 900
+_DISK_HINT = "check `dmesg` for disk errors"
 _ALWAYS_PRESENT = {"metadata.db", "backingFsBlockDev"}
 
 
@@ -137,13 +137,10 @@ def copy(old: str, new: str) -> None:
     os.makedirs(new, mode=0o710, exist_ok=True)
     with open(os.path.join(new, COPYING), "w", encoding="utf-8"):
         pass
-    try:
-        result = _run(COPY_TIMEOUT, "cp", "-a", f"{old}/.", new)
-        if result.returncode:
-            raise DataError((result.stderr.strip() or f"`cp` exited with code {result.returncode}").splitlines()[-1])
-    except DataError as error:
+    result = process.run(["cp", "-a", f"{old}/.", new], COPY_TIMEOUT)
+    if result.returncode:
         _clear_incomplete(new)
-        raise DataError(f"docker.data_root: {old} was not copied to {new}: {error}") from None
+        raise DataError(f"docker.data_root: {old} was not copied to {new}: {result.error}", _DISK_HINT)
     os.sync()
 
 
@@ -180,19 +177,11 @@ def _clear_incomplete(folder: str) -> None:
 
 def megabytes(path: str) -> int:
     """Return the disk usage of a directory in MB, excluding mounts below it."""
-    try:
-        # Ignore the exit code: the engine is still running, so files may vanish.
-        output = _run(MEASURE_TIMEOUT, "du", "-smx", path).stdout
-    except DataError as error:
-        raise DataError(f"docker.data_root: cannot determine the size of {path}: {error}") from None
-    return int(output.split()[0]) if output else 0
-
-
-def _run(timeout: float, *command: str) -> subprocess.CompletedProcess[str]:
-    try:
-        return subprocess.run(command, capture_output=True, text=True, timeout=timeout, check=False)
-    except subprocess.TimeoutExpired:
-        raise DataError(f"`{command[0]}` timed out after {timeout} s; check `dmesg` for disk errors") from None
+    result = process.run(["du", "-smx", path], MEASURE_TIMEOUT)
+    # Other failures are ignored: the engine is still running, so files may vanish.
+    if result.aborted:
+        raise DataError(f"docker.data_root: cannot determine the size of {path}: {result.error}", _DISK_HINT)
+    return int(result.stdout.split()[0]) if result.stdout else 0
 
 
 def _free_mb(path: str) -> int:

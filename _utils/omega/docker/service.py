@@ -5,19 +5,17 @@ from __future__ import annotations
 import contextlib
 import re
 import shlex
-import subprocess
 import time
 from collections.abc import Iterable
 
 from omega.core import files as core_files
+from omega.core import process
 from omega.core.polling import until_clear
 
 UNIT = "docker.service"
 CONTAINERD = "containerd.service"
 DROP_IN = f"/etc/systemd/system/{UNIT}.d/rpiomega-data-root.conf"
 TIMEOUT = 180
-NOT_FOUND = 127  # a shell's exit code for a missing command
-TIMED_OUT = 124  # the exit code of timeout(1)
 
 
 class Service:
@@ -84,7 +82,8 @@ class Service:
 
     def last_error(self) -> str:
         """Return the last error in the engine's journal, or ""."""
-        log = _run("journalctl", "--unit", UNIT, "--lines", "40", "--output", "cat", "--no-pager").stdout.splitlines()
+        command = ["journalctl", "--unit", UNIT, "--lines", "40", "--output", "cat", "--no-pager"]
+        log = process.run(command, TIMEOUT).stdout.splitlines()
         errors = [line for line in log if re.search(r"failed|unable|invalid|error", line, re.IGNORECASE)]
         # systemd's own lines say only that it failed.
         errors = [line for line in errors if not line.startswith((UNIT, "Failed to start"))] or errors
@@ -94,8 +93,8 @@ class Service:
         result = _systemctl(verb, *units, UNIT)
         if not result.returncode:
             return None
-        if result.returncode in (NOT_FOUND, TIMED_OUT):
-            return result.stderr
+        if result.aborted:
+            return f"cannot {verb} Docker: {result.error}; see `systemctl status docker`, `journalctl -u docker`"
         return f"`systemctl {verb} docker`: {self.last_error() or result.stderr.strip()}"
 
 
@@ -142,17 +141,5 @@ def _write_dropin(path: str, text: str | None) -> bool:
     return True
 
 
-def _systemctl(*arguments: str) -> subprocess.CompletedProcess[str]:
-    return _run("systemctl", *arguments)
-
-
-def _run(*command: str) -> subprocess.CompletedProcess[str]:
-    try:
-        return subprocess.run(command, capture_output=True, text=True, timeout=TIMEOUT, check=False)
-    except subprocess.TimeoutExpired:
-        hint = "see `systemctl status docker`, `journalctl -u docker`"
-        message = f"`{' '.join(command)}` timed out after {TIMEOUT} s; {hint}"
-        return subprocess.CompletedProcess(command, TIMED_OUT, "", message)
-    except FileNotFoundError:
-        # For example in a container in which a state runs with test=True.
-        return subprocess.CompletedProcess(command, NOT_FOUND, "", f"systemd is not available: {command[0]} not found")
+def _systemctl(*arguments: str) -> process.Result:
+    return process.run(["systemctl", *arguments], TIMEOUT)

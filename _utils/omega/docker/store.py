@@ -10,11 +10,10 @@ from __future__ import annotations
 import functools
 import os
 import re
-import subprocess
 import tempfile
 from typing import Any
 
-from omega.core import files
+from omega.core import files, process
 from omega.docker import data
 
 CONFIG = "/etc/containerd/config.toml"
@@ -48,11 +47,8 @@ def root(config: str | None = None) -> str:
 
 @functools.lru_cache(maxsize=4)
 def _configured_root(config: str, _mtime: int) -> str:
-    try:
-        command = ["containerd", *(["--config", config] if config else []), "config", "dump"]
-        output = subprocess.run(command, capture_output=True, text=True, timeout=TIMEOUT, check=False).stdout
-    except (OSError, subprocess.TimeoutExpired):
-        output = ""
+    command = ["containerd", *(["--config", config] if config else []), "config", "dump"]
+    output = process.run(command, TIMEOUT).stdout
     match = re.search(r"""^root = (["'])(.+)\1$""", output.partition("\n[")[0], re.MULTILINE)
     return match[2] if match else DEFAULT
 

@@ -5,12 +5,12 @@ from __future__ import annotations
 import contextlib
 import json
 import os
-import subprocess
 import sys
 import tempfile
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 
+from omega.core import process
 from omega.formula import repository as git
 from omega.formula.release import Releases
 from omega.formula.repository import FormulaError
@@ -116,21 +116,11 @@ def _check_history(
 def _check_rendering(tree: str, path: str, commit: str, master_config: str) -> None:
     request = {"tree": tree, "candidate": path, "master_config": master_config}
     script = os.path.join(os.path.dirname(os.path.abspath(__file__)), "render.py")
+    result = process.run([sys.executable, "-I", script], RENDER_TIMEOUT, json.dumps(request), cwd="/")
     try:
-        result = subprocess.run(
-            [sys.executable, "-I", script],
-            input=json.dumps(request),
-            capture_output=True,
-            text=True,
-            timeout=RENDER_TIMEOUT,
-            check=False,
-            cwd="/",
-        )
         problems = json.loads(result.stdout)
-    except subprocess.TimeoutExpired:
-        problems = [f"rendering timed out after {RENDER_TIMEOUT} s"]
     except ValueError:
-        problems = (result.stderr.strip().splitlines() or ["the renderer exited without output"])[-1:]
+        problems = [process.last_line(result.stderr, "the renderer exited without output")]
     if problems:
         more = f" (and {len(problems) - 1} more)" if len(problems) > 1 else ""
         raise FormulaError(f"{commit[:12]} does not render: {problems[0]}{more}", "correct it in the remote")

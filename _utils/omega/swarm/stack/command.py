@@ -5,11 +5,10 @@ from __future__ import annotations
 import os
 import re
 import shutil
-import subprocess
 from collections.abc import Callable, Iterator
 from typing import Any
 
-from omega.core import plain_yaml
+from omega.core import plain_yaml, process
 from omega.core.mask import HIDDEN
 from omega.swarm.api import Change, Engine, SwarmError
 from omega.swarm.stack import check, hints
@@ -131,22 +130,11 @@ class Command:
             "DOCKER_HOST": address,
             "DOCKER_CONFIG": os.path.join(self.home, ".docker"),
         }
-        try:
-            result = subprocess.run(
-                [*argv, self.name],
-                env={**shell, **self.env, **fixed},
-                cwd=self.files.working,
-                capture_output=True,
-                text=True,
-                errors="replace",
-                timeout=TIMEOUT,
-                check=False,
-                stdin=subprocess.DEVNULL,
-            )
-        except subprocess.TimeoutExpired:
+        result = process.run([*argv, self.name], TIMEOUT, env={**shell, **self.env, **fixed}, cwd=self.files.working)
+        if result.returncode == process.TIMED_OUT:
             hint = "check that the registries are reachable, or set `resolve_image: never`"
             cause = f"docker stack deploy timed out after {TIMEOUT} s"
-            raise SwarmError("timeout", cause, hint, f"stack {self.name}") from None
+            raise SwarmError("timeout", cause, hint, f"stack {self.name}")
         return result.returncode, result.stderr or (result.stdout if result.returncode else "")
 
     def redact(self, value: Any) -> Any:
