@@ -23,7 +23,7 @@ def __virtual__():
 
 @execution.errors
 def _call(call, subject="B2", **arguments):
-    return client.ask(client.account(__pillar__), call, subject, **arguments)
+    return client.request(client.account(__pillar__), call, subject, **arguments)
 
 
 def account():

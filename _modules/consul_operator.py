@@ -254,10 +254,10 @@ def recover_peers(confirm=None, container="rpiomega-consul", timeout=60):
 def _restart_with_new_peers(agent, name, data_dir, address):
     """Stop the agent's container and write peers.json. Start the container again even if the write fails."""
     start = f"`docker start {name}`"
-    with engine.asking(f"container {name} did not stop, so nothing was written", f"run {start} and try again"):
+    with engine.api_errors(f"container {name} did not stop, so nothing was written", f"run {start} and try again"):
         agent.stop(timeout=20)
     try:
         recover.write_peers(data_dir, address)
     finally:
-        with engine.asking(f"container {name} does not start", f"run {start}"):
+        with engine.api_errors(f"container {name} does not start", f"run {start}"):
             agent.start()

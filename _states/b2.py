@@ -107,12 +107,12 @@ def deauthorized(name, env_file="/etc/rpiomega/b2.env"):
         return ret
     ret["changes"][env_file] = "removed"
     try:
-        if account and client.ask(account, "remembered", f"user {name}", user=name):
+        if account and client.request(account, "remembered", f"user {name}", user=name):
             ret["changes"][name] = "deauthorized"
         if __opts__["test"]:
             return _would(ret, f"would remove the B2 account from {' and '.join(ret['changes'])}")
         if name in ret["changes"]:
-            client.ask(account, "forget", f"user {name}", user=name)
+            client.request(account, "forget", f"user {name}", user=name)
         os.unlink(env_file)
     except client.B2Error as error:
         if error.kind != "missing":

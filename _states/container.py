@@ -108,7 +108,7 @@ def _load(client, name, archive):
     if not path or not os.path.exists(path):
         return f"{name}: {archive} was not found on the master: run `rpiomega bootstrap` for the master again"
     hint = "recreate the archive with `docker save`, and check `df` on this node"
-    with engine.asking(f"{name}: {archive} cannot be loaded", hint), open(path, "rb") as file:
+    with engine.api_errors(f"{name}: {archive} cannot be loaded", hint), open(path, "rb") as file:
         client.images.load(file)
     if not containers.image(client, name):
         return f"{name}: {archive} contains another image: check consul.image and consul.archive in the site file"
@@ -119,7 +119,7 @@ def _pull(client, name):
     import docker
 
     hint = "check this node's DNS, clock and disk (`df`), or set an image archive in the site file"
-    with engine.asking(f"{name} cannot be pulled", hint):
+    with engine.api_errors(f"{name} cannot be pulled", hint):
         # The SDK's `images.pull` ignores errors in the stream, and then reports only that the image is missing.
         for line in client.api.pull(name, stream=True, decode=True):
             if "error" in line:

@@ -125,15 +125,15 @@ def test_a_drill_names_the_next_step_of_each_check_that_failed(board):
 
 
 def test_old_snapshots_that_are_not_forgotten_are_the_masters_finding(board):
-    """The upkeep is weekly, and its cause was in the journal alone."""
+    """Retention runs weekly, and its cause was in the journal alone."""
     state(board)
-    upkeep = {
+    retention = {
         "nodes": {"w": {"ok": False, "cause": "snapshot 1f is of 2031", "hint": "set the clock"}, "m": {"ok": True}}
     }
-    one = found(board, "m", upkeep=upkeep)["backup-forget"]
+    one = found(board, "m", retention=retention)["backup-forget"]
     assert "w: snapshot 1f is of 2031" in one.message
     assert one.hint == "set the clock"
-    assert "backup-forget" not in found(board, "w", upkeep=upkeep), "a former master keeps its file"
+    assert "backup-forget" not in found(board, "w", retention=retention), "a former master keeps its file"
 
 
 def test_the_first_backup_that_runs_is_no_error_yet(board):

@@ -89,7 +89,7 @@ def test_a_service_is_reported_with_its_last_error():
     ]
     # Global: while its tasks wait to be started again the engine wants none.
     found = services.service({**entry, "ServiceStatus": {}}, tasks, [])
-    assert found == Service(running=0, desired=1, error="No such image: own:1", everywhere=True)
+    assert found == Service(running=0, desired=1, error="No such image: own:1", is_global=True)
 
 
 @pytest.mark.parametrize(

@@ -551,7 +551,7 @@ def test_a_service_that_waits_for_its_data_is_an_error_of_that_node(site, facts,
 
 
 def test_a_hand_made_service_with_data_gets_the_commands_that_pin_it(site, facts):
-    with_database(facts, label="", pins=[], mobile=True)
+    with_database(facts, label="", pins=[], movable=True)
     (finding,) = evaluate_facts(site, facts)[1].values()
     assert finding.check == "unpinned-data"
     assert f"--label-add {PIN}=here w " in finding.hint

@@ -68,7 +68,7 @@ def python() -> str:
     return interpreter
 
 
-def ask(
+def request(
     credentials: dict[str, str],
     call: str,
     subject: str = "B2",
@@ -88,8 +88,8 @@ def ask(
     :raises B2Error: the call failed
     """
     worker = os.path.join(os.path.dirname(os.path.abspath(__file__)), "worker.py")
-    request = {"account": credentials, "call": call, "arguments": arguments, "user": user}
-    result = process.run([python(), "-I", worker], timeout, json.dumps(request), env=_environment(), cwd="/")
+    message = {"account": credentials, "call": call, "arguments": arguments, "user": user}
+    result = process.run([python(), "-I", worker], timeout, json.dumps(message), env=_environment(), cwd="/")
     if result.returncode == process.TIMED_OUT:
         raise B2Error("unreachable", f"{call} timed out after {timeout} s", subject)
     try:

@@ -73,7 +73,7 @@ def write(path: str, key_id: str, key: str) -> None:
     folder = os.path.dirname(os.path.abspath(path))
     if not os.path.isdir(folder):
         os.makedirs(folder, mode=0o700)
-        files.give(folder, os.path.dirname(folder))
+        files.inherit_owner(folder, os.path.dirname(folder))
     files.write(os.path.abspath(path), f"key_id: {json.dumps(key_id)}\nkey: {json.dumps(key)}\n", 0o600, folder)
 
 

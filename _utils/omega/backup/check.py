@@ -15,7 +15,7 @@ from omega.backup.errors import RestoreError
 from omega.backup.facts import Volume, mount_name, volume_path
 from omega.consul import snapshot as consul_snapshot
 from omega.consul.client import ConsulError
-from omega.docker.engine import EngineError, asking
+from omega.docker.engine import EngineError, api_errors
 
 if TYPE_CHECKING:
     from docker import DockerClient
@@ -79,7 +79,7 @@ def run(client: DockerClient, service: ServiceCheck, manifest: dict[str, Any], r
     :raises EngineError: a Docker request failed
     """
     subject = f"check command of {service.name}"
-    with asking(f"cannot run the {subject}", "see `docker images` and `journalctl -u docker`"):
+    with api_errors(f"cannot run the {subject}", "see `docker images` and `journalctl -u docker`"):
         container = client.containers.create(
             _local_image(client, service),
             command=dump.command_argv(service.command),
@@ -104,7 +104,7 @@ def run(client: DockerClient, service: ServiceCheck, manifest: dict[str, Any], r
 
 def remove_containers(client: DockerClient) -> None:
     """Remove the containers left by an interrupted drill."""
-    with asking("cannot remove the containers of an interrupted drill"):
+    with api_errors("cannot remove the containers of an interrupted drill"):
         for container in client.containers.list(all=True, filters={"label": CONTAINER_LABEL}):
             container.remove(force=True, v=True)
 

@@ -11,7 +11,7 @@ import time
 from typing import IO, TYPE_CHECKING, Any
 
 from omega.backup.errors import ResticError
-from omega.docker.engine import asking
+from omega.docker.engine import api_errors
 
 if TYPE_CHECKING:
     from docker import DockerClient
@@ -93,7 +93,7 @@ def _write(client: DockerClient, container: Container, command: str, path: str, 
     digest, size, output, deadline = hashlib.sha256(), 0, b"", time.monotonic() + timeout
     head = tail = b""
     hint = f"run it manually: `docker exec {container.name} ...`"
-    with asking(f"cannot run the dump command of container {container.name}", "see `docker ps`"):
+    with api_errors(f"cannot run the dump command of container {container.name}", "see `docker ps`"):
         execution = client.api.exec_create(container.id, dump_argv(command), stdout=True, stderr=True)
         stream = client.api.exec_start(execution["Id"], stream=True, demux=True)
         with open(path, "wb", opener=_open_private) as file:

@@ -23,7 +23,7 @@ from omega.backup.restic import Repository
 from omega.backup.settings import BackupDirs
 from omega.core import dockerd, files, service_data
 from omega.core.polling import until, until_clear
-from omega.docker.engine import asking
+from omega.docker.engine import api_errors
 
 if TYPE_CHECKING:
     from docker import DockerClient
@@ -154,7 +154,7 @@ def _saved_container(manifest: dict[str, Any]) -> dict[str, Any]:
 
 def _run_restore_command(client: DockerClient, container: str, command: str, path: str) -> str:
     """Run the restore command with the dump on stdin. Return an error message, or "" on success."""
-    with asking("cannot run the restore command", "see `docker ps`"):
+    with api_errors("cannot run the restore command", "see `docker ps`"):
         execution = client.api.exec_create(container, dump.command_argv(command), stdin=True, stdout=True, stderr=True)
         stream = client.api.exec_start(execution["Id"], socket=True)
         raw = getattr(stream, "_sock", stream)

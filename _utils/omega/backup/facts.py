@@ -100,7 +100,7 @@ def gather(
     fstab = _read_fstab()
     mounts = _resolve_automounts(mounted(), fstab)
     if client is not None:
-        with engine.asking("cannot list Docker's volumes and containers"):
+        with engine.api_errors("cannot list Docker's volumes and containers"):
             info = client.info()
             root, manager = info["DockerRootDir"], bool((info.get("Swarm") or {}).get("ControlAvailable"))
             volumes = tuple(map(_parse_volume, client.api.volumes()["Volumes"] or []))

@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Any
 from omega.backup.facts import Container, mount_name
 from omega.core import files
 from omega.core.polling import TimedOut, until
-from omega.docker.engine import EngineError, asking
+from omega.docker.engine import EngineError, api_errors
 
 if TYPE_CHECKING:
     from docker import DockerClient
@@ -138,7 +138,7 @@ def _container_status(client: DockerClient, container: str) -> str:
     """Return a container's status, or "gone" if it does not exist."""
     import docker
 
-    with asking(f"cannot inspect container {container[:12]}", _HINT):
+    with api_errors(f"cannot inspect container {container[:12]}", _HINT):
         try:
             return str(client.api.inspect_container(container)["State"]["Status"])
         except docker.errors.NotFound:
@@ -168,7 +168,7 @@ def _last_error(timed_out: TimedOut) -> BaseException | None:
 def _pause_once(client: DockerClient, item: Container) -> str:
     import docker
 
-    with asking(f"cannot pause container {item.name}", _HINT):
+    with api_errors(f"cannot pause container {item.name}", _HINT):
         try:
             client.api.pause(item.id)
             return "paused"
@@ -186,7 +186,7 @@ def _pause_once(client: DockerClient, item: Container) -> str:
 def _unpause(client: DockerClient, container: str) -> bool:
     import docker
 
-    with asking(f"cannot unpause container {container[:12]}", f"run `docker unpause {container[:12]}`"):
+    with api_errors(f"cannot unpause container {container[:12]}", f"run `docker unpause {container[:12]}`"):
         try:
             if client.api.inspect_container(container)["State"]["Status"] != "paused":
                 return False
@@ -203,7 +203,7 @@ def _unpause(client: DockerClient, container: str) -> bool:
 def detect_new_container(client: DockerClient, volumes: Iterable[str], since: float) -> str:
     """Return a message if a container that uses one of `volumes` was created after the Unix time `since`, else ""."""
     names = set(volumes)
-    with asking("cannot list containers", _HINT):
+    with api_errors("cannot list containers", _HINT):
         for info in client.api.containers(all=True):
             used = {mount_name(mount) for mount in info.get("Mounts") or []}
             if info["Created"] > since and used & names:
@@ -218,7 +218,7 @@ def _detect_writer(client: DockerClient, containers: Sequence[Container], volume
         state = _container_status(client, item.id)
         if state == "running":
             return f"container {item.name} was unpaused by another process during the backup"
-    with asking("cannot list containers", _HINT):
+    with api_errors("cannot list containers", _HINT):
         for info in client.api.containers():
             mounts = [mount for mount in info.get("Mounts") or [] if mount.get("RW", True)]
             if info["State"] == "running" and {*map(mount_name, mounts)} & {*volumes}:

@@ -18,7 +18,7 @@ from omega.backup.restic import Repository
 from omega.backup.settings import BackupDirs
 from omega.core import files
 from omega.core.service_data import is_system_path, within
-from omega.docker.engine import asking
+from omega.docker.engine import api_errors
 
 if TYPE_CHECKING:
     from docker import DockerClient
@@ -139,7 +139,7 @@ def _refuse_in_use(client: DockerClient, target: str, preserved: list[str]) -> N
     :param preserved: paths below `target` that the restore does not touch
     """
     real, untouched = os.path.realpath(target), [os.path.realpath(item) for item in preserved]
-    with asking("cannot list containers"):
+    with api_errors("cannot list containers"):
         containers = client.api.containers()
     for container in containers:
         for mount in (item for item in container.get("Mounts") or () if item.get("Source")):

@@ -23,7 +23,7 @@ from omega.backup.restore import RestoreOptions, RestoreReport
 from omega.backup.settings import BackupDirs
 from omega.core.errors import Failure
 from omega.core.service_data import within
-from omega.docker.engine import asking
+from omega.docker.engine import api_errors
 
 if TYPE_CHECKING:
     from docker import DockerClient
@@ -120,7 +120,7 @@ class NodeRestore:
         """
         start = time.monotonic()
         if self.client:
-            with asking("cannot read Docker's data root"):
+            with api_errors("cannot read Docker's data root"):
                 self._docker_root = self.client.info()["DockerRootDir"]
         snapshots = restic.snapshots(self.repository, [catalog.TAG])
         first = state.read(self.dirs.state_file).get("first")

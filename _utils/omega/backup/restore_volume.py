@@ -43,7 +43,7 @@ from omega.backup.settings import BackupDirs
 from omega.core import dockerd, files, mounts, rfc3339
 from omega.core.polling import until_clear
 from omega.core.service_data import within
-from omega.docker.engine import asking
+from omega.docker.engine import api_errors
 
 if TYPE_CHECKING:
     from docker import DockerClient
@@ -106,7 +106,7 @@ def restore_volume(
 
 def containers_using(client: DockerClient, name: str) -> list[Container]:
     """Return the running, paused or restarting containers that use a volume."""
-    with asking(f"cannot list the containers of volume {name}"):
+    with api_errors(f"cannot list the containers of volume {name}"):
         containers = client.api.containers(all=True)
     return [
         Container(info["Id"], info["Names"][0].lstrip("/"), info["State"], labels=info.get("Labels") or {})
@@ -310,7 +310,7 @@ def _future_data_path(client: DockerClient, volume: Volume) -> str:
     if is_bind(volume.name):
         _refuse_unmounted_disk(volume)
         return os.path.realpath(volume.name)
-    with asking("cannot read Docker's data root"):
+    with api_errors("cannot read Docker's data root"):
         root = client.info()["DockerRootDir"]
     # Avoid `volumes` if possible: at startup, Docker treats every directory in it as a volume.
     folder = volumes if os.path.ismount(volumes := os.path.join(root, "volumes")) else root
@@ -401,7 +401,7 @@ def _restart_containers(client: DockerClient, name: str, inode: int) -> None:
             item for item in containers_using(client, name) if not _sees_new_data(client, item, name, inode, swapped_at)
         ]
         for item in outdated:
-            with asking(f"cannot restart container {item.name}"):
+            with api_errors(f"cannot restart container {item.name}"):
                 _restart_container(client, item, name)
         return ", ".join(item.name for item in outdated)
 
@@ -468,7 +468,7 @@ def _create_volume(client: DockerClient, volume: Volume) -> str:
     name = volume.name
     if is_bind(name):
         return os.path.realpath(name)  # created by renaming the restored data
-    with asking(f"cannot create volume {name}"):
+    with api_errors(f"cannot create volume {name}"):
         client.api.create_volume(name, volume.driver, volume.options or None, volume.labels or None)
     created = inspect(client, name)
     if created is None:
@@ -482,7 +482,7 @@ def inspect(client: DockerClient, name: str) -> Volume | None:
 
     if is_bind(name):
         return Volume(name, path=os.path.realpath(name)) if os.path.exists(name) else None
-    with asking(f"cannot inspect volume {name}"):
+    with api_errors(f"cannot inspect volume {name}"):
         try:
             info = client.api.inspect_volume(name)
         except docker.errors.NotFound:

@@ -17,7 +17,7 @@ from omega.backup import dump
 from omega.backup.errors import RestoreError
 from omega.core import files, mounts
 from omega.core.polling import until_clear
-from omega.docker.engine import EngineError, asking
+from omega.docker.engine import EngineError, api_errors
 
 if TYPE_CHECKING:
     from docker import DockerClient
@@ -40,7 +40,7 @@ def describe(client: DockerClient, container_id: str) -> dict[str, Any]:
 
     :raises EngineError: the container no longer exists, or Docker does not respond
     """
-    with asking(f"cannot inspect container {container_id[:12]}", "see `docker ps`"):
+    with api_errors(f"cannot inspect container {container_id[:12]}", "see `docker ps`"):
         info = client.api.inspect_container(container_id)
         config, host, pid = info["Config"], info["HostConfig"], pid_of(info)
         requested = {mount["Target"]: mount for mount in host.get("Mounts") or ()}
@@ -90,7 +90,7 @@ def temporary_container(
     if idle:
         config.update(Entrypoint=["sh"], Cmd=[], OpenStdin=True)
     try:
-        with asking(f"cannot run a temporary container of {description['image']}"):
+        with api_errors(f"cannot run a temporary container of {description['image']}"):
             mounted = [*_mounts(client, description, folders), *_secret_mounts(description, scratch)]
             config["HostConfig"] = {**description["host_config"], "NetworkMode": "none", "Mounts": mounted}
             config["HostConfig"]["LogConfig"] = {"Type": "local"}
@@ -99,7 +99,7 @@ def temporary_container(
             if not idle:
                 _wait_until_ready(client, container, description)
         yield container
-        with asking(f"cannot stop the temporary container of {description['image']}"):
+        with api_errors(f"cannot stop the temporary container of {description['image']}"):
             client.api.stop(container, timeout=0 if idle else max(description["stop_timeout"], STOP_TIMEOUT))
     finally:
         remove_containers(client, scratch)
@@ -108,7 +108,7 @@ def temporary_container(
 def remove_containers(client: DockerClient, scratch: str) -> None:
     """Remove the temporary containers, and their secrets in `scratch`."""
     files.remove_tree(scratch)
-    with asking("cannot remove the temporary restore container"):
+    with api_errors("cannot remove the temporary restore container"):
         for container in client.api.containers(all=True, filters={"label": LABEL}):
             client.api.remove_container(container["Id"], v=True, force=True)
 
@@ -185,7 +185,7 @@ def _ensure_image(client: DockerClient, description: Mapping[str, Any]) -> str:
     import docker
 
     def present(name: str) -> bool:
-        with asking(f"cannot inspect image {name}"), contextlib.suppress(docker.errors.NotFound):
+        with api_errors(f"cannot inspect image {name}"), contextlib.suppress(docker.errors.NotFound):
             return bool(client.api.inspect_image(name))
         return False
 
@@ -194,7 +194,7 @@ def _ensure_image(client: DockerClient, description: Mapping[str, Any]) -> str:
     reference: str = description["image"]
     tag = reference.partition("@")[0]
     try:
-        with asking(f"cannot pull image {tag}", "`docker pull` or `docker load` it on this node, then try again"):
+        with api_errors(f"cannot pull image {tag}", "`docker pull` or `docker load` it on this node, then try again"):
             if not present(reference):
                 client.images.pull(reference)
     except EngineError:

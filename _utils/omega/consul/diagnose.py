@@ -29,7 +29,7 @@ def last_error(name: str, engine: DockerClient | None = None) -> str:
         container = containers.container(engine or docker_engine.connect(), name)
         if container is None:
             return f"there is no container {name}"
-        with docker_engine.asking(f"cannot read the log of container {name}"):
+        with docker_engine.api_errors(f"cannot read the log of container {name}"):
             lines = container.logs(tail=LOG_TAIL).decode(errors="replace").splitlines()
     except docker_engine.EngineError as error:
         return str(error)

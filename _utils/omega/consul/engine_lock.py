@@ -212,7 +212,7 @@ def _poll_managers(base_url: str, check: ManagerCheck, timeout: float) -> str | 
     def probe() -> str | None:
         try:
             client = engine.connect(base_url, timeout=30)
-            with engine.asking("cannot list the swarm's managers"):
+            with engine.api_errors("cannot list the swarm's managers"):
                 node_id = client.info()["Swarm"]["NodeID"]
                 nodes = [node.attrs for node in client.nodes.list(filters={"role": "manager"})]
         except engine.SdkError:

@@ -84,7 +84,7 @@ def from_image(
             return version
     if from_tag(name) or not image_id or not may_run:
         return from_tag(name)
-    with docker_engine.asking(f"cannot run `consul version` in image {name}"):
+    with docker_engine.api_errors(f"cannot run `consul version` in image {name}"):
         # The SDK's `run` would leave the container behind if it cannot be started.
         container = engine.containers.create(image_id, ["version"], entrypoint=["consul"], network_mode="none")
         try:

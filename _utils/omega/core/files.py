@@ -91,12 +91,12 @@ def write(path: str, text: str, mode: int = 0o644, owner: str | os.PathLike[str]
     with replacing(path) as file:
         file.write(data)
         if owner:
-            give(file.fileno(), owner)
+            inherit_owner(file.fileno(), owner)
         os.fchmod(file.fileno(), mode)
     sync_folder(folder)
 
 
-def give(path: str | os.PathLike[str] | int, folder: str | os.PathLike[str]) -> None:
+def inherit_owner(path: str | os.PathLike[str] | int, folder: str | os.PathLike[str]) -> None:
     """
     Set the owner of a file (path or descriptor) to that of ``folder``. Does nothing unless running as root.
 

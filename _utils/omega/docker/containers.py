@@ -152,7 +152,7 @@ def _perform(
     stop_timeout: int,
 ) -> str | None:
     try:
-        with engine.asking(f"{name}: cannot {action} the container"):
+        with engine.api_errors(f"{name}: cannot {action} the container"):
             if existing and action == "start":
                 # A container in a restart loop counts as started, so `start` would do nothing.
                 if existing.status == "restarting":
@@ -186,7 +186,7 @@ def absent(client: DockerClient, name: str, stop_timeout: int = 20, test: bool =
         if test:
             comment = f"{name}: would remove the container"
             return {**ret, "result": None, "changes": {name: "remove"}, "comment": comment}
-        with engine.asking(f"{name}: cannot remove the container"):
+        with engine.api_errors(f"{name}: cannot remove the container"):
             existing.stop(timeout=stop_timeout)
             existing.remove(v=True)
     except engine.EngineError as error:
@@ -213,7 +213,7 @@ def container(client: DockerClient, name: str) -> Container | None:
 def _get(collection: ContainerCollection | ImageCollection, subject: str, name: str) -> Any:
     import docker
 
-    with engine.asking(f"{subject} cannot be inspected"):
+    with engine.api_errors(f"{subject} cannot be inspected"):
         try:
             return collection.get(name)
         except docker.errors.NotFound:

@@ -93,7 +93,7 @@ def info(base_url: str = SOCKET, timeout: float = 60) -> dict[str, Any]:
 
 
 @contextlib.contextmanager
-def asking(subject: str, hint: str = "see `journalctl -u docker`") -> Iterator[None]:
+def api_errors(subject: str, hint: str = "see `journalctl -u docker`") -> Iterator[None]:
     """
     Context manager that translates the SDK's errors to EngineError.
 

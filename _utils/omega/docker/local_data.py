@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 
 from omega.core import dockerd, service_data
 from omega.core.errors import Failure
-from omega.docker.engine import asking
+from omega.docker.engine import api_errors
 
 if TYPE_CHECKING:
     from docker import DockerClient
@@ -26,7 +26,7 @@ def find(client: DockerClient, items: Iterable[Mapping[str, str]]) -> dict[str, 
     :return: ``{"found": {label: DATA or EMPTY}, "free": free bytes in the data root}``; missing items are omitted
     :raises EngineError: the engine is unreachable
     """
-    with asking("volumes cannot be listed"):
+    with api_errors("volumes cannot be listed"):
         volumes = _volumes(client)
         paths = {
             item["label"]: item.get("path") or volumes.get(item["volume"]) or _anonymous(client, item) for item in items
@@ -56,7 +56,7 @@ def create(client: DockerClient, items: Iterable[Mapping[str, str]]) -> list[str
             if item.get("path") and not os.path.lexists(item["path"]):
                 os.makedirs(item["path"], 0o755)
             elif item.get("service"):
-                with asking(f"volume {item['volume']} cannot be created"):
+                with api_errors(f"volume {item['volume']} cannot be created"):
                     _adopt(client, item)
         except OSError as error:
             raise Failure(f"{error.filename}: {error.strerror}", "correct that, then apply again") from None

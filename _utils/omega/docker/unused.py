@@ -45,7 +45,7 @@ def prune(client: DockerClient, days: float, test: bool = False, record: str = R
     """
     if clock.synchronised() is False:
         return {"removed": [], "mb": 0, "kept": {}, "unused": 0, "comment": "the clock is not synchronised yet"}
-    with engine.asking("images cannot be listed"):
+    with engine.api_errors("images cannot be listed"):
         used = {item["ImageID"] for item in client.api.containers(all=True)}
         images = {item["Id"]: item for item in client.api.images() if item["Id"] not in used}
     now = time.time()
@@ -87,7 +87,7 @@ def _not_pullable(client: DockerClient, image: dict[str, Any]) -> str:
     if not digests:
         return "built or loaded on this node"
     try:
-        with engine.asking("not available from its registry"):
+        with engine.api_errors("not available from its registry"):
             client.api.inspect_distribution(digests[0])
     except engine.EngineError as error:
         return str(error)
@@ -99,7 +99,7 @@ def _remove(client: DockerClient, image: dict[str, Any]) -> str:
     import docker
 
     try:
-        with engine.asking("cannot be removed", "the next run will retry"):
+        with engine.api_errors("cannot be removed", "the next run will retry"):
             for name in _names(image):
                 # Removing a repository's last tag also removes its digests.
                 with contextlib.suppress(docker.errors.NotFound):

@@ -175,7 +175,7 @@ def leave_consul(client: Client, container: str, base_url: str = engine.SOCKET, 
     agent = containers.container(engine.connect(base_url), container)
     if agent is None:
         return ""
-    with engine.asking(f"container {container} was not removed", "see `journalctl -u docker`, then run again"):
+    with engine.api_errors(f"container {container} was not removed", "see `journalctl -u docker`, then run again"):
         if agent.status == "running":
             _leave(client, agent, timeout)
         agent.remove(v=True)

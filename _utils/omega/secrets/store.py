@@ -55,7 +55,7 @@ class Store:
         os.chmod(self.root, 0o700)
         path = self.root / ".lock"
         with open(path, "w", encoding="utf-8", opener=functools.partial(os.open, mode=0o600)) as lock:
-            core_files.give(lock.fileno(), self.root)
+            core_files.inherit_owner(lock.fileno(), self.root)
             core_files.lock(lock, LOCK_TIMEOUT, _lock_timeout)
             yield
 
@@ -204,7 +204,7 @@ def _make_directory(path: pathlib.Path) -> None:
     if not path.is_dir():
         _make_directory(path.parent)
         path.mkdir(mode=0o700, exist_ok=True)
-        core_files.give(path, path.parent)
+        core_files.inherit_owner(path, path.parent)
 
 
 def _lock_timeout(timed_out: TimedOut) -> TimeoutError:

@@ -21,7 +21,7 @@ from rpiomega.node.errors import StepError
 SETTINGS = "/etc/rpiomega/backup/settings.json"
 STATE = "/var/lib/rpiomega/backup/state.json"
 PROGRESS = "/run/rpiomega/backup/progress.json"
-UPKEEP = "/var/lib/rpiomega/backup/forget.json"  # on the master
+RETENTION_RECORD = "/var/lib/rpiomega/backup/forget.json"  # on the master
 LOCK = "/run/rpiomega/backup/lock"
 UNITS = {"backup": "rpiomega-backup", "drill": "rpiomega-backup-drill", "forget": "rpiomega-backup-forget"}
 KINDS = ("timer", "service")
@@ -53,7 +53,7 @@ class BackupState:
     :param state: the content of state.json, or {}; `progress` is that of progress.json
     :param units: unit name -> see `unit`
     :param running: see `running`
-    :param upkeep: the master's record of repository maintenance
+    :param retention: the master's record of repository maintenance
     :param kit: None except on the master
     """
 
@@ -64,7 +64,7 @@ class BackupState:
     progress: dict[str, Any] = field(default_factory=dict)
     units: dict[str, dict[str, Any]] = field(default_factory=dict)
     running: str = ""
-    upkeep: dict[str, Any] = field(default_factory=dict)
+    retention: dict[str, Any] = field(default_factory=dict)
     kit: Optional[Kit] = None
 
 
@@ -85,7 +85,7 @@ def read(board: Board) -> BackupState:
         progress=progress,
         units=units,
         running=running(board, units, progress),
-        upkeep=document(board, UPKEEP)[0],
+        retention=document(board, RETENTION_RECORD)[0],
         kit=kit(board),
     )
 

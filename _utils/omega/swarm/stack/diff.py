@@ -32,10 +32,14 @@ def hold_reason(spec: dict[str, Any]) -> str:
     return next((reason for label, reason in marks.WHY.items() if label in (spec.get("Labels") or {})), "")
 
 
-def _without_temporary_changes(spec: dict[str, Any], scaled: bool, resting: Collection[str]) -> dict[str, Any]:
+def _without_temporary_changes(spec: dict[str, Any], scaled: bool, in_maintenance: Collection[str]) -> dict[str, Any]:
     """Return a spec without rpiomega's temporary changes. If `scaled`, drop the replica count too."""
     spec = {"TaskTemplate": {}, **spec}  # the spec is empty if the service has just been removed
-    kept = [constraint for constraint in constraints_of(spec) if not maintenance.is_constraint_for(constraint, resting)]
+    kept = [
+        constraint
+        for constraint in constraints_of(spec)
+        if not maintenance.is_constraint_for(constraint, in_maintenance)
+    ]
     result = maintenance.with_constraints(spec, kept) if kept != constraints_of(spec) else dict(spec)
     result["Labels"] = {name: value for name, value in (spec.get("Labels") or {}).items() if name not in marks.WHY}
     if scaled:
@@ -111,7 +115,7 @@ def _walk(old: Any, new: Any, path: tuple[str, ...] = ()) -> Iterator[tuple[tupl
 
 
 def service_differences(
-    current: dict[str, Any], sent: dict[str, Any], networks: dict[str, str], resting: Collection[str] = ()
+    current: dict[str, Any], sent: dict[str, Any], networks: dict[str, str], in_maintenance: Collection[str] = ()
 ) -> dict[str, dict[str, Any]]:
     """
     Return {path: {"old": .., "new": ..}} of two service specs; environment values and passwords are hidden.
@@ -119,11 +123,11 @@ def service_differences(
     :param current: decoded spec as the engine returns it
     :param sent: decoded spec as the CLI sends it
     :param networks: {name: ID} of the engine's networks
-    :param resting: NodeIDs of the nodes in maintenance
+    :param in_maintenance: NodeIDs of the nodes in maintenance
     """
     scaled = any(label in (current.get("Labels") or {}) for label in marks.WHY)
     old, new = (
-        _compact(_with_defaults(_without_temporary_changes(spec, scaled, resting), networks))
+        _compact(_with_defaults(_without_temporary_changes(spec, scaled, in_maintenance), networks))
         for spec in (current, sent)
     )
     differences = {}
@@ -150,7 +154,7 @@ def planned(mutations: list[Mutation], engine: Engine) -> dict[str, dict[str, An
         "configs": {item["ID"]: item for item in engine.listed("configs")},
         "secrets": {item["ID"]: item for item in engine.listed("secrets")},
     }
-    networks, resting = _networks(mutations, engine), maintenance.node_ids(engine.nodes())
+    networks, in_maintenance = _networks(mutations, engine), maintenance.node_ids(engine.nodes())
     differences: dict[str, dict[str, Any]] = {}
     for item in mutations:
         kind = item.kind[:-1]
@@ -161,7 +165,7 @@ def planned(mutations: list[Mutation], engine: Engine) -> dict[str, dict[str, An
         elif item.verb == "remove":
             differences[name] = {"old": _image(before), "new": None}
         elif kind == "service":
-            changes = service_differences(before, item.body, networks, resting)
+            changes = service_differences(before, item.body, networks, in_maintenance)
             if changes:
                 differences[name] = changes
         else:

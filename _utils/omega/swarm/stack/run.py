@@ -167,10 +167,10 @@ class StackDeployment(StackOperation):
         :raises SwarmError: "refused" if a service waits for a node in maintenance, which may take days
         """
         blocked, nodes = [], {node.id: node for node in self.engine.nodes()}
-        resting = maintenance.node_ids(nodes.values())
+        in_maintenance = maintenance.node_ids(nodes.values())
         for service in self.engine.listed("services", {"label": f"{STACK_NAME}={self.name}"}):
             name, reason = service["Spec"]["Name"], diff.hold_reason(service["Spec"])
-            node_id = maintenance.awaited_node(constraints_of(service["Spec"]), resting)
+            node_id = maintenance.awaited_node(constraints_of(service["Spec"]), in_maintenance)
             if node_id:
                 node = nodes[node_id].hostname or node_id
                 raise SwarmError(

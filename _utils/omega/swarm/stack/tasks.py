@@ -224,8 +224,8 @@ class Service:
 
     def awaited_node(self) -> str:
         """Return the node in maintenance for which this service waits, by its hostname; "" if it does not wait."""
-        resting = maintenance.node_ids(self._nodes.values())
-        node_id = maintenance.awaited_node(self.constraints, resting)
+        in_maintenance = maintenance.node_ids(self._nodes.values())
+        node_id = maintenance.awaited_node(self.constraints, in_maintenance)
         return self._nodes[node_id].hostname or node_id if node_id else ""
 
     def node_ready(self, node_id: str) -> bool:

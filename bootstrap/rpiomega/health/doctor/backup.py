@@ -164,7 +164,7 @@ def _last_drill(name: str, facts: BackupState, site: Site) -> Iterator[Finding]:
 
 def _retention(name: str, facts: BackupState) -> Iterator[Finding]:
     """Yield a finding for each node whose old snapshots the master's weekly job could not delete."""
-    for node, result in (facts.upkeep.get("nodes") or {}).items():
+    for node, result in (facts.retention.get("nodes") or {}).items():
         if not result.get("ok"):
             message = f"cannot delete old snapshots of {node}: {result.get('cause') or 'unknown cause'}"
             hint = result.get("hint") or f"on {name}: sudo journalctl -u rpiomega-backup-forget"

@@ -62,7 +62,9 @@ def _caused_by_maintenance(cluster: ClusterView, finding: Finding) -> bool:
 def _maintenance(cluster: ClusterView) -> Iterator[Finding]:
     for name, record in cluster.maintenance.items():
         stopped = [
-            service_name for service_name, service in cluster.services.items() if services.awaits(service, record)
+            service_name
+            for service_name, service in cluster.services.items()
+            if services.waits_for_maintenance(service, record)
         ]
         waiting = f"; services waiting for this node: {', '.join(stopped)}" if stopped else ""
         if record.get("state") == "ending" and name in cluster.unreachable:

@@ -14,7 +14,7 @@ from rpiomega.node.steps.services import ENDED, Service
 def check(cluster: ClusterView) -> Iterator[Finding]:
     """Yield the findings of all services."""
     for name, service in cluster.services.items():
-        if not any(awaits(service, record) for record in cluster.maintenance.values()):
+        if not any(waits_for_maintenance(service, record) for record in cluster.maintenance.values()):
             yield from _missing_tasks(cluster, name, service)
         yield from _unpinned_data(cluster, name, service)
     yield from _volume_copies(cluster)
@@ -22,9 +22,9 @@ def check(cluster: ClusterView) -> Iterator[Finding]:
     yield from _anonymous_volumes(cluster)
 
 
-def awaits(service: Service, record: dict[str, str]) -> bool:
+def waits_for_maintenance(service: Service, record: dict[str, str]) -> bool:
     """Return whether a service is stopped until the maintenance with this record ends."""
-    return bool(service.awaits) and service.awaits == record.get("node_id")
+    return bool(service.awaited_node) and service.awaited_node == record.get("node_id")
 
 
 def _missing_tasks(cluster: ClusterView, name: str, service: Service) -> Iterator[Finding]:
@@ -94,10 +94,10 @@ def _not_backed_up(cluster: ClusterView) -> Iterator[Finding]:
 def _unpinned_data(cluster: ClusterView, name: str, service: Service) -> Iterator[Finding]:
     """Yield a finding if Swarm may start a service on a node that does not have its data."""
     local_data = [data for data in service.data if data.kind != ANONYMOUS]
-    if not (local_data and service.mobile):
+    if not (local_data and service.movable):
         return
     nodes = _entries(cluster, service.nodes)
-    if cluster.site.swarm.stacks.get(service.of_stack):
+    if cluster.site.swarm.stacks.get(service.stack):
         hint = apply_hint()
     else:
         node = nodes[0].name if len(nodes) == 1 else "NODE"
@@ -127,9 +127,9 @@ def _volume_copies(cluster: ClusterView) -> Iterator[Finding]:
         if holder:
             in_use.add(holder.name)
         extra = sorted(with_data - in_use)
-        if not extra and len(in_use) > 1 and any(service.mobile for service in services):
+        if not extra and len(in_use) > 1 and any(service.movable for service in services):
             extra = sorted(with_data)[1:]  # unpinned tasks write to separate copies
-        if extra and in_use and not any(service.everywhere for service in services):
+        if extra and in_use and not any(service.is_global for service in services):
             message = (
                 f"volume {volume} has data on {' and '.join(sorted(with_data | in_use))}; "
                 f"it is in use on {' and '.join(sorted(in_use))}"

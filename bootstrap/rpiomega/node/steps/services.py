@@ -17,7 +17,7 @@ ENDED = "its last task ended with exit code 0"  # `Service.error` of a service t
 FAILED = ("failed", "rejected")
 NO_IMAGE = "No such image"
 # The placement constraint of a service that waits for a node in maintenance (omega.swarm.maintenance: here).
-AWAITS = "node.labels.rpiomega.maintenance=="
+MAINTENANCE_CONSTRAINT = "node.labels.rpiomega.maintenance=="
 
 
 @dataclass(frozen=True)
@@ -28,24 +28,24 @@ class Service:
     :param desired: the number of tasks that should run
     :param nodes: the NodeIDs of the running tasks
     :param error: the most recent task error
-    :param awaits: the NodeID of the node in maintenance that the service waits for
+    :param awaited_node: the NodeID of the node in maintenance that the service waits for
     :param data: the service's node-local data
     :param pins: the data labels in its placement constraints
-    :param mobile: whether Swarm may schedule it on more than one node
-    :param everywhere: whether it is a global service
-    :param of_stack: the name of its stack
+    :param movable: whether Swarm may schedule it on more than one node
+    :param is_global: whether it is a global service
+    :param stack: the name of its stack
     """
 
     running: int
     desired: int
     nodes: list[str] = field(default_factory=list)
     error: str = ""
-    awaits: str = ""
+    awaited_node: str = ""
     data: list[Data] = field(default_factory=list)
     pins: list[str] = field(default_factory=list)
-    mobile: bool = False
-    everywhere: bool = False
-    of_stack: str = ""
+    movable: bool = False
+    is_global: bool = False
+    stack: str = ""
 
 
 @dataclass(frozen=True)
@@ -110,19 +110,19 @@ def service(entry: dict[str, Any], tasks: list[dict[str, Any]], nodes: list[dict
     errors = [task["Status"]["Err"] for task in own if task["Status"].get("Err")]
     if own and own[-1]["Status"]["State"] == "complete" and own[-1]["DesiredState"] != "running":
         errors.append(ENDED)
-    awaits = (constraint[len(AWAITS) :] for constraint in constraints_of(spec) if constraint.startswith(AWAITS))
-    pins, everywhere = service_data.pinned_labels(spec), service_data.is_global(spec)
+    waits = [constraint for constraint in constraints_of(spec) if constraint.startswith(MAINTENANCE_CONSTRAINT)]
+    pins, is_global = service_data.pinned_labels(spec), service_data.is_global(spec)
     return Service(
         running=len([node for node in running if node not in down]),
         desired=_desired(entry, own),
         nodes=sorted({*running} - down),
         error=errors[-1] if errors else "",
-        awaits=next(awaits, ""),
+        awaited_node=waits[0].removeprefix(MAINTENANCE_CONSTRAINT) if waits else "",
         data=service_data.of_service(spec),
         pins=pins,
-        mobile=not (pins or everywhere or constraints.owners_pin(spec, nodes)),
-        everywhere=everywhere,
-        of_stack=(spec.get("Labels") or {}).get(dockerd.STACK_NAME, ""),
+        movable=not (pins or is_global or constraints.owners_pin(spec, nodes)),
+        is_global=is_global,
+        stack=(spec.get("Labels") or {}).get(dockerd.STACK_NAME, ""),
     )
 
 
