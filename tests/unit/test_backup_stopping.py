@@ -1,5 +1,6 @@
 """What the managers do for a node that wants services stopped: decisions from facts, without Consul or an engine."""
 
+import base64
 from dataclasses import replace
 
 import pytest
@@ -207,9 +208,9 @@ def test_a_request_counts_while_its_lock_is_held():
         assert managers.active_requests([*lock, wanted]) == {}
 
 
-def test_a_value_that_is_no_json_is_text():
-    assert clients._decode(b"[" * 100_000).startswith("[[")
-    assert clients._decode(b"\xff{") == "\ufffd{"
+@pytest.mark.parametrize("content", [b"[" * 100_000, b"\xff{", b""], ids=["nested", "binary", "empty"])
+def test_a_value_that_is_not_json_is_none(content):
+    assert clients._value({"Value": base64.b64encode(content)}) is None
 
 
 @pytest.mark.parametrize("value", [None, "x", [], {}, {"fence": "x"}, {"fence": 7, "volumes": 5}, {"fence": 1e999}])

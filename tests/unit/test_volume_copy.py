@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 
+from omega.core import local_api
 from omega.core.polling import until
 from rpiomega.node.errors import StepError
 from rpiomega.node.volume import local, pipe, tree, wire
@@ -232,8 +233,8 @@ def test_the_containers_that_still_use_a_volume_are_named_with_the_command_that_
 
 def test_a_volume_is_missing_too_where_the_swarms_leader_has_an_older_engine(monkeypatch):
     said = "rpc error: code = Unimplemented desc = unknown method ListVolumes for service docker.swarmkit.v1.Control"
-    monkeypatch.setattr(local.dockerd, "ask", lambda *arguments: (500, {"message": said}))
+    monkeypatch.setattr(local_api, "request", lambda *_: local_api.Response(500, {}, "", {"message": said}))
     assert local.inspect("books") is None
-    monkeypatch.setattr(local.dockerd, "ask", lambda *arguments: (500, {"message": "no space left"}))
+    said = "no space left"
     with pytest.raises(StepError, match="no space left"):
         local.inspect("books")

@@ -1,35 +1,18 @@
-"""A minimal Docker Engine API client that uses only the standard library."""
+"""Names of the Docker Engine API, and functions that interpret its responses. Standard library only."""
 
 from __future__ import annotations
 
-import http.client
-import json
-import socket
 from collections.abc import Iterable, Mapping
 from typing import Any
 
 from omega.core import rfc3339
 
 SOCKET = "/run/docker.sock"
-SECONDS = 4.0
 # A manager looks up an unknown volume in the swarm. With a leader older than Docker 23, the error contains this text.
 NO_VOLUME = "ListVolumes"
 SERVICE_NAME = "com.docker.swarm.service.name"  # the engine's label of a service's container
 STACK_NAME = "com.docker.stack.namespace"  # the label of everything that `docker stack deploy` creates
 ONE_SHOT = 5.0  # seconds; a task that exits with code 0 sooner is considered a one-shot task
-
-
-class Connection(http.client.HTTPConnection):
-    """An HTTP connection to the engine's Unix socket at `path`."""
-
-    def __init__(self, path: str = SOCKET, timeout: float = SECONDS):
-        super().__init__("docker", timeout=timeout)
-        self._path = path
-
-    def connect(self) -> None:
-        self.sock = socket.socket(socket.AF_UNIX)
-        self.sock.settimeout(self.timeout)
-        self.sock.connect(self._path)
 
 
 def swarm_state(swarm: dict[str, Any]) -> str:
@@ -69,25 +52,3 @@ def ends_at_once(service: Mapping[str, Any], tasks: Iterable[Mapping[str, Any]])
     return "paused" in message and any(
         task["Status"]["State"] == "complete" and task["ID"] in message for task in tasks
     )
-
-
-def ask(method: str, path: str, timeout: float = SECONDS, engine: str = SOCKET, body: Any = None) -> tuple[int, Any]:
-    """
-    Send a request, and return (HTTP status, decoded body). The body is None if it is not JSON.
-
-    :param timeout: seconds
-    :param body: sent as JSON
-    :raises OSError, http.client.HTTPException: the engine does not answer
-    """
-    connection = Connection(engine, timeout)
-    try:
-        headers = {} if body is None else {"Content-Type": "application/json"}
-        connection.request(method, path, None if body is None else json.dumps(body), headers)
-        response = connection.getresponse()
-        text = response.read().decode(errors="replace")
-    finally:
-        connection.close()
-    try:
-        return response.status, json.loads(text) if text.strip() else None
-    except ValueError:
-        return response.status, None

@@ -7,7 +7,7 @@ import http.client
 from collections.abc import Callable, Iterator
 from typing import TYPE_CHECKING, Any
 
-from omega.core import dockerd
+from omega.core import local_api
 from omega.core.errors import Failure
 from omega.core.polling import until_clear
 
@@ -75,21 +75,20 @@ def info(base_url: str = SOCKET, timeout: float = 60) -> dict[str, Any]:
     :raises AbsentError: the engine is unreachable
     :raises EngineError: the engine responds to a ping, but not to this request
     """
-    path = base_url.partition("://")[2]
     try:
-        dockerd.ask("GET", "/_ping", timeout, path)
-    except (OSError, http.client.HTTPException) as error:
+        local_api.request(base_url, "GET", "/_ping", timeout)
+    except ConnectionError as error:
         raise AbsentError(f"no Docker Engine answers at {base_url}: see `journalctl -u docker` ({error})") from error
     try:
-        status, answer = dockerd.ask("GET", "/info", timeout, path)
-        message = "" if status == http.client.OK and answer else (answer or {}).get("message", f"status {status}")
-    except (OSError, http.client.HTTPException) as error:
-        message = str(error) or type(error).__name__
+        response = local_api.request(base_url, "GET", "/info", timeout)
+        message = "" if response.status == http.client.OK and response.data else response.message
+    except ConnectionError as error:
+        message = str(error)
     if message:
         raise EngineError(
             f"the Docker Engine at {base_url} does not answer /info: {message}; see `journalctl -u docker`"
         )
-    return answer
+    return response.data
 
 
 @contextlib.contextmanager

@@ -2,16 +2,14 @@
 
 from __future__ import annotations
 
-import http.client
-import json
 from typing import Any
 
-from omega.core import consul_agent, dockerd
+from omega.core import consul_agent, dockerd, local_api
 from rpiomega.node.board import Board
 
 DOCKER = dockerd.SOCKET
-CONSUL_PORT = 8500
-TIMEOUT = dockerd.SECONDS
+CONSUL = "http://127.0.0.1:8500"
+TIMEOUT = 4.0  # seconds
 ELECTION_TIMEOUT = 25.0  # seconds: managers elect 10 to 20 s after the last heartbeat (ElectionTick of `docker info`)
 
 
@@ -19,7 +17,7 @@ def docker(board: Board, path: str, timeout: float = TIMEOUT) -> tuple[Any, str]
     """Query the Docker Engine; return (decoded response, "") or (None, error message)."""
     if not board.exists(DOCKER):
         return None, "the Docker Engine is not running"
-    return _get(dockerd.Connection(board.path(DOCKER), timeout), path, {})
+    return _get(board.path(DOCKER), path, timeout)
 
 
 def docker_info(board: Board) -> tuple[Any, str]:
@@ -36,28 +34,16 @@ def consul(board: Board, path: str) -> tuple[Any, str]:
     token = consul_agent.own_token(board.path(consul_agent.CONFIG))
     if not token:
         return None, "Consul is not configured"
-    return _get(http.client.HTTPConnection("127.0.0.1", CONSUL_PORT, timeout=TIMEOUT), path, {"X-Consul-Token": token})
+    return _get(CONSUL, path, TIMEOUT, token)
 
 
-def _get(connection: http.client.HTTPConnection, path: str, headers: dict[str, str]) -> tuple[Any, str]:
+def _get(address: str, path: str, timeout: float, token: str = "") -> tuple[Any, str]:
     try:
-        connection.request("GET", path, headers=headers)
-        response = connection.getresponse()
-        text = response.read().decode(errors="replace")
-    except (OSError, http.client.HTTPException) as error:
+        response = local_api.request(address, "GET", path, timeout, token=token)
+    except ConnectionError as error:
         return None, f"no answer: {error}"
-    finally:
-        connection.close()
     if response.status >= 300:
-        return None, f"{response.status}: {_message(text)}"
-    try:
-        return json.loads(text), ""
-    except ValueError:
-        return None, f"the response is not JSON: {text[:80]}"
-
-
-def _message(text: str) -> str:
-    try:
-        return json.loads(text)["message"]
-    except (ValueError, KeyError, TypeError):
-        return text.strip()[:200]
+        return None, f"{response.status}: {response.message}"
+    if response.data is None:
+        return None, f"the response is not JSON: {response.text[:80]}"
+    return response.data, ""

@@ -3,14 +3,13 @@
 from __future__ import annotations
 
 import base64
-import contextlib
 import http.client
 import json
 from collections.abc import Callable
 from typing import Any
-from urllib.parse import quote, urlencode, urlsplit
+from urllib.parse import quote, urlencode
 
-from omega.core import dockerd
+from omega.core import local_api
 from omega.core.errors import Failure
 from omega.docker.engine import SOCKET
 
@@ -25,31 +24,6 @@ class ConflictError(ApiError):
     """The object was modified after it was read. Read it again and retry."""
 
 
-def _call(
-    connection: http.client.HTTPConnection, peer: str, method: str, path: str, body: Any = None, token: str = ""
-) -> tuple[int, Any, http.client.HTTPMessage]:
-    """Send a request and return (status, decoded body, headers).
-
-    :raises ApiError: there was no response
-    """
-    headers = {"Content-Type": "application/json", **({"X-Consul-Token": token} if token else {})}
-    with contextlib.closing(connection):
-        try:
-            connection.request(method, path, None if body is None else json.dumps(body), headers)
-            response = connection.getresponse()
-            text = response.read()
-            return response.status, _decode(text), response.headers
-        except (OSError, http.client.HTTPException) as error:
-            raise ApiError(f"no response ({error or type(error).__name__})", subject=peer) from error
-
-
-def _decode(text: bytes) -> Any:
-    try:
-        return json.loads(text or b"null")
-    except (ValueError, RecursionError):  # untrusted input may be nested arbitrarily deep
-        return text.decode("utf-8", "replace").strip()
-
-
 class ConsulKV:
     """Consul's KV store, accessed through this node's agent.
 
@@ -58,17 +32,16 @@ class ConsulKV:
     """
 
     def __init__(self, url: str, token: Callable[[], str]) -> None:
-        parts = urlsplit(url)
-        self.host, self.port, self.token = parts.hostname or "127.0.0.1", parts.port or 8500, token
+        self.url, self.token = url, token
 
-    def _request(
-        self, method: str, path: str, timeout: float, body: Any = None
-    ) -> tuple[int, Any, http.client.HTTPMessage]:
-        connection = http.client.HTTPConnection(self.host, self.port, timeout=timeout)
-        status, data, headers = _call(connection, "Consul", method, path, body, self.token())
-        if status not in (http.client.OK, http.client.NOT_FOUND):
-            raise ApiError(f"HTTP {status}: {data}", "see `docker logs rpiomega-consul`", "Consul")
-        return status, data, headers
+    def _request(self, method: str, path: str, timeout: float, body: Any = None) -> local_api.Response:
+        try:
+            response = local_api.request(self.url, method, path, timeout, body, self.token())
+        except ConnectionError as error:
+            raise ApiError(f"no response ({error})", subject="Consul") from error
+        if response.status not in (http.client.OK, http.client.NOT_FOUND):
+            raise ApiError(f"HTTP {response.status}: {response.message}", "see `docker logs rpiomega-consul`", "Consul")
+        return response
 
     def below(self, prefix: str, index: int = 0, wait: float = 0) -> tuple[int, list[dict[str, Any]]]:
         """Return (index, entries) for the keys below `prefix`. An entry has Key, Value (decoded), ModifyIndex, Session.
@@ -80,9 +53,9 @@ class ConsulKV:
         blocking = {"index": index, "wait": f"{wait:.0f}s"} if index and wait >= 1 else {"consistent": ""}
         query = {"recurse": "", **blocking}
         path = f"/v1/kv/{quote(prefix)}?{urlencode(query)}"
-        status, data, headers = self._request("GET", path, wait * 17 / 16 + TIMEOUT)
-        new_index = int(headers.get("X-Consul-Index") or 0)
-        entries = data if status == http.client.OK and isinstance(data, list) else []
+        response = self._request("GET", path, wait * 17 / 16 + TIMEOUT)
+        new_index = int(response.headers.get("X-Consul-Index") or 0)
+        entries = response.data if response.status == http.client.OK and isinstance(response.data, list) else []
         # The index can decrease after a snapshot restore, and must then be reset
         # (developer.hashicorp.com/consul/api-docs/features/blocking).
         return (new_index if new_index >= index else 0), [{**item, "Value": _value(item)} for item in entries]
@@ -92,30 +65,31 @@ class ConsulKV:
 
         :raises ConflictError: the index does not match
         """
-        if self._request("PUT", f"/v1/kv/{quote(key)}?cas={index}", TIMEOUT, value)[1] is not True:
+        if self._request("PUT", f"/v1/kv/{quote(key)}?cas={index}", TIMEOUT, value).data is not True:
             raise ConflictError("was written by another manager", subject=f"key {key}")
 
 
 def _value(item: dict[str, Any]) -> Any:
-    return _decode(base64.b64decode(item.get("Value") or b""))
+    return local_api.decode(base64.b64decode(item.get("Value") or b""))
 
 
 class SwarmClient:
     """The swarm's services, accessed through this manager's Docker socket."""
 
     def __init__(self, url: str = SOCKET) -> None:
-        self.path = url.partition("://")[2]
+        self.url = url
 
     def _request(self, method: str, path: str, body: Any = None) -> Any:
-        # A manager may take 20 s to report that there is no leader (see omega.swarm.api).
-        connection = dockerd.Connection(self.path, 3 * TIMEOUT)
-        status, data, _ = _call(connection, "Docker", method, path, body)
-        if status == http.client.OK:
-            return data
-        message = data.get("message") if isinstance(data, dict) else data
-        if "update out of sequence" in str(message) or status == http.client.NOT_FOUND:
-            raise ConflictError(str(message), subject="Docker")
-        raise ApiError(f"HTTP {status}: {message}", "see `docker node ls`", "Docker")
+        try:
+            # A manager may take 20 s to report that there is no leader (see omega.swarm.api).
+            response = local_api.request(self.url, method, path, 3 * TIMEOUT, body)
+        except ConnectionError as error:
+            raise ApiError(f"no response ({error})", subject="Docker") from error
+        if response.status == http.client.OK:
+            return response.data
+        if "update out of sequence" in response.message or response.status == http.client.NOT_FOUND:
+            raise ConflictError(response.message, subject="Docker")
+        raise ApiError(f"HTTP {response.status}: {response.message}", "see `docker node ls`", "Docker")
 
     def listed(self, kind: str, **filters: str) -> list[dict[str, Any]]:
         """List the swarm's `services`, `tasks` or `nodes`."""
@@ -130,5 +104,5 @@ class SwarmClient:
         """
         data = self._request("GET", f"/services/{service}")
         if data["Version"]["Index"] != version:
-            raise ConflictError("was changed by somebody else", subject="was modified concurrently")
+            raise ConflictError("was modified concurrently", subject=f"service {service}")
         self._request("POST", f"/services/{service}/update?version={version}", change(data["Spec"]))

@@ -23,7 +23,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any
 
-from omega.core import dockerd
+from omega.core import local_api
 from omega.swarm.api import Change, SwarmError
 
 if TYPE_CHECKING:
@@ -73,7 +73,7 @@ class _Handler(http.server.BaseHTTPRequestHandler):
         self._mutate("PUT")
 
     def _forward(self, sent: bytes | None = None) -> None:
-        upstream = dockerd.Connection(self.server.engine_path, self.server.upstream_timeout)
+        upstream = local_api.UnixConnection(self.server.engine_path, self.server.upstream_timeout)
         try:
             headers = {key: value for key, value in self.headers.items() if key.lower() not in _HOP_BY_HOP_HEADERS}
             upstream.request(self.command, self.path, sent, headers)

@@ -18,7 +18,7 @@ from dataclasses import dataclass, field
 from typing import IO, Any
 from urllib.parse import quote
 
-from omega.core import dockerd, files
+from omega.core import dockerd, files, local_api
 from rpiomega.node import api
 from rpiomega.node.errors import StepError
 from rpiomega.node.volume import tree
@@ -199,13 +199,12 @@ def delete(name: str) -> None:
 def _request(method: str, path: str, body: Any = None, expected: tuple[int, ...] = ()) -> tuple[int, Any]:
     """Return the engine's (status, body). Raise StepError for an error status that is not `expected`."""
     try:
-        status, response = dockerd.ask(method, path, ENGINE_TIMEOUT, api.DOCKER, body)
-    except (OSError, http.client.HTTPException) as error:
+        response = local_api.request(api.DOCKER, method, path, ENGINE_TIMEOUT, body)
+    except ConnectionError as error:
         raise StepError(f"the Docker Engine is unreachable: {error}", "see `journalctl -u docker`") from None
-    if status >= http.client.BAD_REQUEST and status not in expected:
-        message = response.get("message") if isinstance(response, dict) else response
-        raise StepError(f"the Docker Engine refused {method} {path}: {message}", "see `journalctl -u docker`")
-    return status, response
+    if response.status >= http.client.BAD_REQUEST and response.status not in expected:
+        raise StepError(f"the Docker Engine refused {method} {path}: {response.message}", "see `journalctl -u docker`")
+    return response.status, response.data
 
 
 def _create(name: str, labels: dict[str, str]) -> str:
