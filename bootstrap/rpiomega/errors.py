@@ -7,7 +7,7 @@ import re
 from collections.abc import Iterator
 from pathlib import Path
 
-from omega.core.errors import Failure, KindOfFailure
+from omega.core.errors import ClassifiedFailure, Failure
 
 
 class NodeError(Failure):
@@ -22,7 +22,7 @@ class BadInput(NodeError):
     """An argument or option is invalid. Exit code 2."""
 
 
-class Refused(KindOfFailure, NodeError):
+class Refused(ClassifiedFailure, NodeError):
     """A preflight check failed; `kind` names the check."""
 
 
@@ -42,7 +42,7 @@ class ChecksFailed(Failure):
         super().__init__("checks failed")
 
 
-class CallError(KindOfFailure, NodeError):
+class CallError(ClassifiedFailure, NodeError):
     """A Salt function that `Node.call` started did not return. Has `kind`, `message` and `hint`.
 
     `kind` is that of the Failure which the function raised (``failed`` if it has none), or ``unknown_function``,
@@ -84,9 +84,3 @@ def about_node(name: str) -> Iterator[None]:
             else:
                 error.subject = name
         raise
-
-
-def last_line(said: str | bytes) -> str:
-    """Return the last line that a program has written to standard error: as a rule it has the cause."""
-    text = said.decode(errors="replace") if isinstance(said, bytes) else said
-    return (text.strip().splitlines() or ["no reason given"])[-1]

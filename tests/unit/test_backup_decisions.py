@@ -7,6 +7,7 @@ import urllib.request
 import pytest
 
 from omega.backup import install, restored, retention, run, state
+from omega.backup.errors import ResticError
 from omega.backup.restic import Repository
 from omega.backup.settings import BackupDirs, BackupSettings
 from omega.core import restic_release
@@ -150,7 +151,7 @@ def test_a_snapshot_is_late_from_an_hour_after_now_on(time, late):
     if not late:
         assert len(retention.plan(snapshots, KEEP, NOW)) == 1
         return
-    with pytest.raises(retention.RetentionError) as caught:
+    with pytest.raises(ResticError) as caught:
         retention.plan(snapshots, KEEP, NOW)
     assert caught.value.kind == "future"
     assert "forget 00000002" in caught.value.hint
@@ -158,7 +159,7 @@ def test_a_snapshot_is_late_from_an_hour_after_now_on(time, late):
 
 def test_a_clock_that_is_behind_is_named_with_how_many_snapshots():
     snapshots = [snapshot(f"2027-01-1{day}T02:00:00Z", number=day) for day in (2, 3, 4)]
-    with pytest.raises(retention.RetentionError, match="2 more.*1970-01-01"):
+    with pytest.raises(ResticError, match="2 more.*1970-01-01"):
         retention.plan(snapshots, KEEP, 0)
 
 

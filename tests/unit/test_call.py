@@ -19,7 +19,7 @@ pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="namespaces are made b
 MODULE = """
 import os, pathlib, signal
 from omega.core import execution, job
-from omega.core.errors import KindOfFailure
+from omega.core.errors import ClassifiedFailure
 from omega.core.polling import until
 
 def echo(value, timeout):
@@ -31,7 +31,7 @@ def echo(value, timeout):
 
 @execution.errors_of_node
 def refuse():
-    raise KindOfFailure("in_use", "it is in use", "stop it", "volume db")
+    raise ClassifiedFailure("in_use", "it is in use", "stop it", "volume db")
 
 def crash():
     return len(None)

@@ -7,7 +7,7 @@ import sys
 
 import pytest
 
-from omega.core.errors import Failure, KindOfFailure
+from omega.core.errors import ClassifiedFailure, Failure
 from omega.core.polling import NotYet, TimedOut, until, until_clear, with_status
 from rpiomega.remote import agent
 
@@ -28,7 +28,7 @@ class Clock:
         self.now += seconds
 
 
-class Busy(KindOfFailure):
+class Busy(ClassifiedFailure):
     """Passes when it is busy."""
 
     TRANSIENT = frozenset({"busy"})

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any
 
 from omega.core import pillar as salt_pillar
 from omega.core import process
-from omega.core.errors import KindOfFailure
+from omega.core.errors import ClassifiedFailure
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -38,7 +38,7 @@ HINTS = {
 }
 
 
-class B2Error(KindOfFailure):
+class B2Error(ClassifiedFailure):
     """A failed call. ``kind`` is a key of HINTS. The message never contains an application key."""
 
     def __init__(self, kind: str, cause: str, subject: str = "B2") -> None:

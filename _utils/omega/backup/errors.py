@@ -12,21 +12,22 @@ from collections.abc import Collection
 from dataclasses import dataclass, field
 from typing import Any
 
-from omega.core.errors import KindOfFailure
+from omega.core.errors import ClassifiedFailure
 
 
-class RestoreError(KindOfFailure):
+class RestoreError(ClassifiedFailure):
     """A restore or a drill failed.
 
     `kind` is one of: bad_request, not_found, in_use, no_space, damaged, busy, mounted, not_restored, link.
     """
 
 
-class ResticError(KindOfFailure):
+class ResticError(ClassifiedFailure):
     """A backup operation failed.
 
     `kind` is one of: missing, version, no_repository, locked, wrong_password, denied, unreachable, busy, capped, clock,
-    no_space, unreadable, missing_path, dump_failed, damaged, killed, bad_request.
+    no_space, unreadable, missing_path, dump_failed, damaged, killed, bad_request, future (a snapshot is dated in the
+    future).
 
     `events` holds restic's output, including a summary with a `snapshot_id` if it created an incomplete snapshot.
     """

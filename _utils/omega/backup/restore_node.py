@@ -320,12 +320,12 @@ class NodeRestore:
         try:
             yield
         except Failure as error:
-            if getattr(error, "kind", "") in ("unreachable", "denied", "wrong_password", "busy"):
+            if error.kind in ("unreachable", "denied", "wrong_password", "busy"):
                 raise  # every other item would fail for the same reason
             if not self._is_selected(name, *aliases):  # restored by an earlier attempt, so it must not count as failed
                 self._read_error = error
                 return
-            force = " --force" if getattr(error, "kind", "") == "in_use" else ""
+            force = " --force" if error.kind == "in_use" else ""
             self._not_restored(name, error.cause, hint + force, failed=True)
 
 

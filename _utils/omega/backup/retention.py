@@ -20,16 +20,11 @@ from omega.backup.errors import ResticError
 from omega.backup.restic import Repository
 from omega.backup.save import PRECOPY_TAG
 from omega.core import files, rfc3339
-from omega.core.errors import KindOfFailure
 from omega.core.service_data import is_anonymous
 
 MAX_CLOCK_SKEW = 3600  # seconds
 PRECOPY_MAX_AGE = 86400  # seconds after which a pre-copy snapshot is considered abandoned
 RECORD = "/var/lib/rpiomega/backup/forget.json"
-
-
-class RetentionError(KindOfFailure):
-    """The retention policy cannot be applied safely. `kind` is "future": a snapshot is dated in the future."""
 
 
 def plan(
@@ -43,7 +38,7 @@ def plan(
     :param keep: ``daily``, ``weekly`` and ``monthly``: for how many days, weeks and months to keep one snapshot each
     :param now: Unix time
     :param command: shell command prefix for this repository, used in hints
-    :raises RetentionError: future: a snapshot is more than MAX_CLOCK_SKEW ahead of `now`
+    :raises ResticError: future: a snapshot is more than MAX_CLOCK_SKEW ahead of `now`
     """
     future = [snapshot for snapshot in snapshots if rfc3339.seconds(str(snapshot["time"])) > now + MAX_CLOCK_SKEW]
     if future:
@@ -58,7 +53,7 @@ def plan(
             "check `timedatectl` on the master and on that node; if the node's clock was wrong, remove the snapshot "
             f"by running this on the master: `{command} forget {name}`"
         )
-        raise RetentionError("future", cause, hint)
+        raise ResticError("future", cause, hint)
     policy = ["--keep-within-daily", f"{keep['daily']}d"]
     # restic durations have no unit for weeks.
     policy += ["--keep-within-weekly", f"{keep['weekly'] * 7}d"] if keep.get("weekly") else []
@@ -116,7 +111,7 @@ def _only_anonymous(snapshot: Mapping[str, Any]) -> bool:
 def forget(repository: Repository, keep: Mapping[str, int], now: float | None = None) -> dict[str, int]:
     """Forget and prune in one repository. Return the snapshot counts {"kept", "removed"}.
 
-    :raises RetentionError: see `plan`
+    :raises ResticError: see `plan`
     :raises ResticError: restic failed
     """
     restic.unlock(repository)
@@ -149,7 +144,7 @@ def forget_all(folder: str = restic.FOLDER, record: str = RECORD, program: str =
         result: dict[str, Any]
         try:
             result = {"ok": True, **forget(nodes[name], keep)}
-        except (ResticError, RetentionError) as error:
+        except ResticError as error:
             result = {"ok": False, "kind": error.kind, "cause": error.cause, "hint": error.hint}
         now = int(time.time())
         results[name] = {**result, "at": now if result["ok"] else previous.get(name, {}).get("at", 0)}

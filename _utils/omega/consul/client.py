@@ -28,7 +28,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple, cast
 from urllib.parse import unquote, urlsplit
 
 from omega.core import pillar as salt_pillar
-from omega.core.errors import KindOfFailure
+from omega.core.errors import ClassifiedFailure
 from omega.core.polling import TimedOut, transient, until
 
 if TYPE_CHECKING:
@@ -67,7 +67,7 @@ HINTS = {
 }
 
 
-class ConsulError(KindOfFailure):
+class ConsulError(ClassifiedFailure):
     """
     A Consul request failed. The message is one line with the agent, action, cause and hint, and never has a token.
 

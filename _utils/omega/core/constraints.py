@@ -65,7 +65,7 @@ def constraints_of(spec: Mapping[str, Any]) -> list[str]:
     return list((spec["TaskTemplate"].get("Placement") or {}).get("Constraints") or [])
 
 
-def owners_pin(spec: Mapping[str, Any], nodes: Iterable[Mapping[str, Any]]) -> bool:
+def pinned_by_user(spec: Mapping[str, Any], nodes: Iterable[Mapping[str, Any]]) -> bool:
     """
     Return whether the owner has pinned a service to one node.
 

@@ -35,7 +35,8 @@ def steps(hints: Iterable[str], rest: str) -> str:
 class Failure(Exception):
     """An error that a user can do something about. str() returns the `line` of its `cause`, `hint` and `subject`."""
 
-    transient: bool = False  # True if the same call may succeed later without anybody changing anything
+    kind = "failed"  # a short identifier for callers and for JSON output
+    TRANSIENT: frozenset[str] = frozenset()  # the kinds that are `transient`
 
     def __init__(self, cause: str, hint: str = "", subject: str = "") -> None:
         # BaseException.__new__ keeps the arguments: copies and pickles of a subclass are made with the subclass's own.
@@ -44,17 +45,15 @@ class Failure(Exception):
     def __str__(self) -> str:
         return line(self.cause, self.hint, self.subject)
 
+    @property
+    def transient(self) -> bool:
+        """Return whether the same call may succeed later without intervention."""
+        return self.kind in self.TRANSIENT
 
-class KindOfFailure(Failure):
-    """A failure that callers tell apart by its `kind`, a short text; `TRANSIENT` has the kinds that are transient."""
 
-    TRANSIENT: frozenset[str] | tuple[str, ...] = frozenset()
+class ClassifiedFailure(Failure):
+    """A Failure whose `kind` is required, as the first argument."""
 
     def __init__(self, kind: str, cause: str, hint: str = "", subject: str = "") -> None:
         super().__init__(cause, hint, subject=subject)
         self.kind = kind
-
-    @property
-    def transient(self) -> bool:  # type: ignore[override]  # nobody sets it
-        """True if the same call may succeed later without anybody changing anything."""
-        return self.kind in self.TRANSIENT

@@ -154,7 +154,9 @@ class Drain:
         started = service.id in self._updating
         failed = service.update in STOPPED or service.update.startswith("rollback")
         if started and failed and service.update_started_at != self._updating[service.id]:
-            raise SwarmError("refused", f"service {service.name} does not start on another node{service.why()}")
+            raise SwarmError(
+                "refused", f"service {service.name} does not start on another node{service.error_suffix()}"
+            )
         has_left = not service.tasks_on(node.id)
         # Once all tasks run, our own update only waits for the service's `delay` and `monitor`.
         converged = started and has_left and len(service.running_tasks()) == len(service.desired_tasks)
@@ -215,7 +217,7 @@ class Drain:
                 task.get("NodeID") and task["Status"]["State"] != "running" for task in service.desired_tasks
             )
             if starting or not service.running_tasks():
-                late[name] = f"not running yet{service.why()}"
+                late[name] = f"not running yet{service.error_suffix()}"
         return late
 
     # -- helpers -------------------------------------------------------------------------------------------

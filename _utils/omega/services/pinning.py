@@ -251,7 +251,7 @@ def pin_in_place(engine: Engine) -> list[str]:
         constrained = (
             service.pinned
             or service_data.is_global(service.spec)
-            or constraints.owners_pin(service.spec, view.raw_nodes.values())
+            or constraints.pinned_by_user(service.spec, view.raw_nodes.values())
         )
         if len(nodes) == 1 and service.has_placement and not (constrained or labelled_elsewhere):
             set_labels(engine, min(nodes), {item.label: HERE for item in data})

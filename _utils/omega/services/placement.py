@@ -144,7 +144,7 @@ def groups(specs: Sequence[Spec], view: SwarmView) -> list[ServiceGroup]:
         spec["Name"]: [item for item in service_data.local_mounts(spec) if any(map(item.overlaps, writable))]
         for spec in specs
     }
-    user_pinned = [spec for spec in specs if constraints.owners_pin(spec, view.raw_nodes.values())]
+    user_pinned = [spec for spec in specs if constraints.pinned_by_user(spec, view.raw_nodes.values())]
     result: list[ServiceGroup] = []
     for spec in sorted(specs, key=lambda spec: spec["Name"]):
         name = spec["Name"]

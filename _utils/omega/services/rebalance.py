@@ -153,7 +153,7 @@ class Rebalance:
         service = self._service(service_id)
         running = len(service.running_tasks())
         if running < service.replicas:
-            raise NotYet(f"{running} of {service.replicas} tasks are running{service.why()}")
+            raise NotYet(f"{running} of {service.replicas} tasks are running{service.error_suffix()}")
         return True
 
     def _scaled_down(self, service_id: str) -> bool:

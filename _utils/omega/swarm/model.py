@@ -8,13 +8,13 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from omega.core import dockerd, engine_fit, quorum
-from omega.core.errors import KindOfFailure
+from omega.core.errors import ClassifiedFailure
 from omega.docker import store
 
 WORKER, MANAGER = "worker", "manager"
 
 
-class SwarmError(KindOfFailure):
+class SwarmError(ClassifiedFailure):
     """
     A swarm operation failed. The message is one line with the cause and a hint, and never contains a token.
 

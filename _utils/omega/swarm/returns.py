@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import Any
 
-from omega.core.errors import KindOfFailure
+from omega.core.errors import ClassifiedFailure
 from omega.swarm import waits
 
 
@@ -31,14 +31,14 @@ def run_state(
             ret["result"], ret["comment"] = execute(run) if execute else run.run(opts["test"])
         finally:
             ret["changes"] = run.changes
-    except KindOfFailure as error:
+    except ClassifiedFailure as error:
         return failed(opts, ret, node or opts["id"], error)
     if run.warnings:
         ret["warnings"] = run.warnings
     return ret
 
 
-def failed(opts: Mapping[str, Any], ret: dict[str, Any], node: str, error: KindOfFailure) -> dict[str, Any]:
+def failed(opts: Mapping[str, Any], ret: dict[str, Any], node: str, error: ClassifiedFailure) -> dict[str, Any]:
     """Return `ret` with the error. With test=True a missing Docker or Consul is no failure: earlier states add it."""
     missing = opts["test"] and waits.missing_service(error)
     if missing:

@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterator
 from typing import TypeVar
 
 from omega.consul.client import ConsulError
-from omega.core.errors import Failure, KindOfFailure
+from omega.core.errors import ClassifiedFailure, Failure
 from omega.core.polling import NotYet, TimedOut, until, until_clear
 from omega.swarm.api import Engine, LocalNode, SwarmError, describe
 
@@ -25,7 +25,7 @@ class StepFailed(Failure):
     """A step of `swarm.member` failed or timed out, and retrying in this run would not help."""
 
 
-def missing_service(error: KindOfFailure) -> str:
+def missing_service(error: ClassifiedFailure) -> str:
     """Return "Docker" or "Consul" if the error means that this service is not running here, otherwise ""."""
     return {"no_daemon": "Docker", "unreachable": "Consul"}.get(error.kind, "")
 

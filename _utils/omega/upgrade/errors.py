@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from omega.core.errors import KindOfFailure
+from omega.core.errors import ClassifiedFailure
 
 RETRY = "run the same command again"
 
 
-class UpgradeError(KindOfFailure):
+class UpgradeError(ClassifiedFailure):
     """The upgrade was refused or has failed. Nodes that it had not reached are unchanged.
 
     The values of `kind`:

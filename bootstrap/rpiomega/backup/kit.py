@@ -14,9 +14,10 @@ from typing import Any
 import segno
 
 from omega.core.git import GitFailed, run
+from omega.core.process import last_line
 from rpiomega import __version__
 from rpiomega.backup import phrase
-from rpiomega.errors import Refused, last_line
+from rpiomega.errors import Refused
 from rpiomega.node import backup_kit
 from rpiomega.remote.ssh import Remote
 

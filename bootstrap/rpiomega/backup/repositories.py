@@ -9,10 +9,11 @@ import subprocess
 from dataclasses import dataclass, field
 from typing import Any
 
-from omega.core.errors import KindOfFailure
+from omega.core.errors import ClassifiedFailure
+from omega.core.process import last_line
 from omega.core.service_data import within
 from rpiomega.backup.kit import Kit
-from rpiomega.errors import NodeError, last_line
+from rpiomega.errors import NodeError
 from rpiomega.remote.report import printable
 
 TIMEOUT = 1800.0  # seconds, for one run of restic
@@ -33,7 +34,7 @@ export RESTIC_CACHE_DIR="$folder/cache"
 """
 
 
-class RepositoryError(KindOfFailure, NodeError):
+class RepositoryError(ClassifiedFailure, NodeError):
     """A repository cannot be read. `kind`: ``no_repository``, ``wrong_phrase``, ``denied``, ``timeout``, ``failed``."""
 
 

@@ -13,9 +13,10 @@ from pathlib import Path
 
 from omega.core import restic_release
 from omega.core.errors import Failure
+from omega.core.process import last_line
 from omega.core.restic_release import NEWEST_TESTED, OLDEST
 from rpiomega import paths
-from rpiomega.errors import NodeError, last_line
+from rpiomega.errors import NodeError
 
 DEBIAN_RELEASE = "trixie"  # the first release with a recent enough restic
 DEBIAN_MIRROR = "http://deb.debian.org/debian"

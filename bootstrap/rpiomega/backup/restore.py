@@ -7,7 +7,8 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from omega.core import rfc3339
-from rpiomega.errors import BadInput, CallError, NodeError, last_line
+from omega.core.process import last_line
+from rpiomega.errors import BadInput, CallError, NodeError
 from rpiomega.remote import reach
 from rpiomega.remote.bulk import Row
 from rpiomega.remote.node import Node

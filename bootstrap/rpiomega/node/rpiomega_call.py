@@ -70,7 +70,7 @@ def _describe(error: Exception) -> dict[str, Any]:
         failure = error.__cause__ or error.__context__
     if any(base.__module__ == "omega.core.errors" for base in type(failure).__mro__):
         message = f"{failure.subject}: {failure.cause}" if failure.subject else failure.cause
-        return _failed(getattr(failure, "kind", "failed"), message, failure.hint)
+        return _failed(failure.kind, message, failure.hint)
     if isinstance(error, SaltInvocationError):
         return _failed("invalid_arguments", str(error), SYNC_HINT)
     if isinstance(error, CommandExecutionError):

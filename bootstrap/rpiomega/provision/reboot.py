@@ -5,7 +5,8 @@ from __future__ import annotations
 import time
 
 from omega.core.polling import NotYet, until
-from rpiomega.errors import NodeError, last_line
+from omega.core.process import last_line
+from rpiomega.errors import NodeError
 from rpiomega.node.steps.network import ReadNetworkStatus
 from rpiomega.remote.node import Node
 from rpiomega.remote.ssh import Remote, SshError

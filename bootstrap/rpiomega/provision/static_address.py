@@ -14,7 +14,8 @@ from pathlib import Path
 from typing import Any
 
 from omega.core.polling import TimedOut, until
-from rpiomega.errors import NodeError, Stopped, last_line
+from omega.core.process import last_line
+from rpiomega.errors import NodeError, Stopped
 from rpiomega.node.network.stack import Wifi
 from rpiomega.node.network.wifi import derive_psk
 from rpiomega.node.steps.network import Network, NetworkConfirm, NetworkResult, ReadNetworkStatus

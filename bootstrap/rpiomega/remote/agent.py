@@ -18,7 +18,8 @@ from typing import Any
 import omega
 import rpiomega
 from omega.core import apt_rules
-from rpiomega.errors import NodeError, Stopped, last_line
+from omega.core.process import last_line
+from rpiomega.errors import NodeError, Stopped
 from rpiomega.node.step import Step
 from rpiomega.remote.ssh import Remote, SshError, classify
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 import shlex
 
-from omega.core.errors import KindOfFailure
+from omega.core.errors import ClassifiedFailure
 from rpiomega.errors import NodeError
 from rpiomega.remote.ssh_config import Settings
 
@@ -70,7 +70,7 @@ _CAUSES = [
 ]
 
 
-class SshError(KindOfFailure, NodeError):
+class SshError(ClassifiedFailure, NodeError):
     """A connection, a login or a command over SSH failed.
 
     `kind`: unreachable, silent (a ProxyCommand exited without a message), refused, host key, auth, sudo, python, space,

@@ -223,7 +223,7 @@ class VolumeMove:
             running = [task for task in service.running_tasks() if task["NodeID"] == self.target.id]
             if len(running) >= service.replicas:
                 continue
-            problem = f"service {service.name} is not running on {self.target.hostname}{service.why()}"
+            problem = f"service {service.name} is not running on {self.target.hostname}{service.error_suffix()}"
             if self._target_task_states(service.id).count("rejected") >= MAX_REJECTED:
                 raise SwarmError("refused", problem)
             raise NotYet(problem)

@@ -68,7 +68,7 @@ class Convergence:
             raise SwarmError(
                 "refused",
                 f"service {service.name}: the engine reports its update as {state}: {service.update_message or '?'}"
-                f"{service.why()}",
+                f"{service.error_suffix()}",
             )
         count = {
             "replicated": self._replicated,
@@ -78,7 +78,7 @@ class Convergence:
         }[service.mode]
         running, desired, starting = count(service)
         if running < desired or state in UPDATING or starting:
-            yield f"{service.name}: {running} of {desired} tasks run{service.data_problem() or service.why()}"
+            yield f"{service.name}: {running} of {desired} tasks run{service.data_problem() or service.error_suffix()}"
         elif service.ended():
             self.idle.append(f"{service.name} (ended with exit code 0)")
 
@@ -284,7 +284,7 @@ class Service:
         """Seconds since the service was changed."""
         return _seconds_since(self._attrs.get("UpdatedAt") or self._attrs["CreatedAt"])
 
-    def why(self) -> str:
+    def error_suffix(self) -> str:
         """Return a message suffix with the last task error and a hint; "" if there is no error."""
         ended = [task for task in self.tasks if task["Status"].get("Err") or self.failed(task)]
         relevant = [task for task in ended if self.current(task)] or ended

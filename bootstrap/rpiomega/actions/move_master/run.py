@@ -13,13 +13,14 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from omega.core.errors import Failure
+from omega.core.process import last_line
 from omega.core.service_data import within
 from rpiomega.actions.apply import apply
 from rpiomega.actions.move_master.lock import move_lock
 from rpiomega.actions.move_master.plan import MovePlan, check_site_change, plan_move
 from rpiomega.backup.archive import content, live
 from rpiomega.backup.archive.content import MINION_KEYS, SECRETS, SITE_FILE
-from rpiomega.errors import BadInput, NodeError, Refused, Stopped, last_line
+from rpiomega.errors import BadInput, NodeError, Refused, Stopped
 from rpiomega.node import mark
 from rpiomega.node.steps.formula import STACKS
 from rpiomega.node.steps.master_restore import MasterRestore

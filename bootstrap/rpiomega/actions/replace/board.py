@@ -7,7 +7,8 @@ import json
 from dataclasses import dataclass
 from pathlib import Path
 
-from rpiomega.errors import BadInput, NodeError, Refused, last_line
+from omega.core.process import last_line
+from rpiomega.errors import BadInput, NodeError, Refused
 from rpiomega.node.mark import Mark
 from rpiomega.node.steps.membership import Membership
 from rpiomega.provision import preflight

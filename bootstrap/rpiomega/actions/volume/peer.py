@@ -9,7 +9,8 @@ import threading
 from collections import deque
 from typing import IO, Any, cast
 
-from rpiomega.errors import NodeError, Stopped, last_line
+from omega.core.process import last_line
+from rpiomega.errors import NodeError, Stopped
 from rpiomega.node.steps.call import RETRY_HINT
 from rpiomega.node.volume import wire
 from rpiomega.remote import agent

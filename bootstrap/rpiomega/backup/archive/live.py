@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import time
 
+from omega.core.process import last_line
 from rpiomega.backup.archive import content
 from rpiomega.backup.archive.content import CONSUL_CA, FOLDERS, MAX_STACK_FILE, SECRETS, MasterArchive
-from rpiomega.errors import NodeError, Refused, last_line
+from rpiomega.errors import NodeError, Refused
 from rpiomega.node.steps.formula import STACKS
 from rpiomega.node.steps.master_restore import MasterFile, MasterRestore
 from rpiomega.remote.node import Node

@@ -120,7 +120,7 @@ def service(entry: dict[str, Any], tasks: list[dict[str, Any]], nodes: list[dict
         awaited_node=waits[0].removeprefix(MAINTENANCE_CONSTRAINT) if waits else "",
         data=service_data.of_service(spec),
         pins=pins,
-        movable=not (pins or is_global or constraints.owners_pin(spec, nodes)),
+        movable=not (pins or is_global or constraints.pinned_by_user(spec, nodes)),
         is_global=is_global,
         stack=(spec.get("Labels") or {}).get(dockerd.STACK_NAME, ""),
     )
