@@ -89,14 +89,13 @@ def up(
 @B2
 def demo(name: str, nodes: int | None, release: str | None, b2: bool | None, **sources: str | None) -> None:
     """Turn virtual Pis into a verified cluster, with the commands a person would type."""
-    phases = Phases()
-    try:
-        made = run_demo(lambda: lifecycle.bring_up(_report, name, nodes, release, b2=b2, **sources), phases)
-    finally:
-        click.echo(f"\n{phases.summary()}")
+    phases = Phases(Lab(state.check_name(name)).results / "demo.log")
+    click.echo(f"Full log: {phases.log}\n")
+    cluster = run_demo(lambda: lifecycle.bring_up(phases.write, name, nodes, release, b2=b2, **sources), phases)
     option = "" if name == "demo" else f" --name {name}"
-    click.echo(f"look around: rpiomega lab ssh{option} {made.node_names()[0]}    (in .venv/bin)")
-    click.echo(f"remove it all: {'make demo-down' if name == 'demo' else f'rpiomega lab down{option}'}")
+    click.echo(f"Log in:         .venv/bin/rpiomega lab ssh{option} {cluster.node_names()[0]}")
+    click.echo(f"Apply an edit:  .venv/bin/rpiomega apply --site {os.path.relpath(cluster.site_file)}")
+    click.echo(f"Remove the lab: {'make demo-down' if name == 'demo' else f'.venv/bin/rpiomega lab down{option}'}")
 
 
 @lab.command()

@@ -1,4 +1,4 @@
-"""The household stack (examples/household) in a lab: its deployment, and the check that it has kept its data."""
+"""The household stack (examples/household) in a lab: its deployment, and a check for data loss."""
 
 from __future__ import annotations
 
@@ -19,50 +19,50 @@ from rpiomega_lab.state import Lab
 STACK = "household"
 EXAMPLE = Path(__file__).resolve().parents[2] / "examples" / STACK
 PORT = 8080
-# The services that keep entries: in PostgreSQL, and in SQLite on a volume, in a bind mount, on an anonymous volume.
+# The services that store entries: in PostgreSQL, and in SQLite on a volume, in a bind mount, on an anonymous volume.
 STORES = ("orders", "notes", "sensors", "inbox")
 _SECRET = "household_db_password"
 
 
-class _NoAnswer(LabError):
-    """A request has failed."""
+class _RequestFailed(LabError):
+    """An HTTP request has failed."""
 
 
 def add(lab: Lab, manager: str | None = None) -> None:
-    """Put the stack's files on the master, its secret into the swarm, and the stack into the site file.
+    """Add the stack to the lab's site file, copy its files beside the site file, and create its secret in the swarm.
 
-    The swarm has to exist. `rpiomega bootstrap` and the state `swarm` then deploy the stack.
+    The swarm must exist. `rpiomega apply` then deploys the stack.
 
-    :param manager: the node that creates the secret, if the master is no manager
+    :param manager: the node that creates the secret, if the master is not a manager
     """
-    master, folder = lab.node_names()[0], f"/srv/rpiomega/files/{STACK}"
+    master, folder = lab.node_names()[0], lab.site_file.parent / "files" / STACK
     files = {name: (EXAMPLE / name).read_text() for name in ("compose.yml", "app.py")}
     stack: dict[str, Any] = {"compose": f"{STACK}/compose.yml"}
     if "ipvs" in lab.limits:
         files["without-ipvs.yml"] = yaml.safe_dump(_without_ipvs(lab))
         stack["overrides"] = [f"{STACK}/without-ipvs.yml"]
+    folder.mkdir(parents=True, exist_ok=True)
     for name, text in files.items():
-        install = f"sudo install -D -m 644 /dev/stdin {folder}/{name}"
-        remote.run(lab, master, f"{remote.quote('printf', '%s', text)} | {install}")
+        (folder / name).write_text(text)
     create = f"head -c 18 /dev/urandom | base64 | sudo docker secret create {_SECRET} -"
     remote.run(lab, manager or master, f"sudo docker secret inspect {_SECRET} || {create}")
     sitefile.update(lab, {"swarm": {"stacks": {STACK: stack}}})
 
 
 def check(lab: Lab, timeout: float = 120) -> str:
-    """Check that each service answers, that each writer makes progress, and that every acknowledged write is there.
+    """Check that each service responds, that each writer makes progress, and that every acknowledged write exists.
 
     The acknowledged writes are in a ledger in the lab's folder. Their values are random, so a database that has started
     empty never catches up. Each check adds an entry to each store: do not call it between a backup and its restore.
 
     :param timeout: seconds to wait for the services; missing data is an error at once
     :return: the URL of a web replica
-    :raises LabError: naming the service that does not answer, or the entries that a store has lost
+    :raises LabError: naming the service that does not respond, or the entries that a store has lost
     """
     path = lab.folder / f"{STACK}-ledger.json"
     ledger = json.loads(path.read_text()) if path.exists() else {store: {} for store in STORES}
     replicas: dict[str, str] = {}
-    first: dict[str, int] = {}
+    initial_ticks: dict[str, int] = {}
 
     def healthy() -> str:
         errors = []
@@ -70,22 +70,26 @@ def check(lab: Lab, timeout: float = 120) -> str:
             url = f"http://{lab.node_address(node)}:{PORT}"
             try:
                 replicas[request("GET", url)["web"]] = url
-            except _NoAnswer as error:
+            except _RequestFailed as error:
                 errors.append(str(error))
         if len(replicas) < _replicas(lab):
-            raise NotYet(f"{len(replicas)} of {_replicas(lab)} web replicas answer: {'; '.join(errors)}")
+            raise NotYet(f"{len(replicas)} of {_replicas(lab)} web replicas respond: {'; '.join(errors)}")
         url = list(replicas.values())[-1]
-        found = {store: request("GET", f"{url}/{store}") for store in STORES}
-        lost = {store: sorted(dict(ledger[store].items() - found[store]["entries"].items())) for store in STORES}
+        contents = {store: request("GET", f"{url}/{store}") for store in STORES}
+        lost = {store: sorted(dict(ledger[store].items() - contents[store]["entries"].items())) for store in STORES}
         if any(lost.values()):
             names = "; ".join(f"{store} lacks {', '.join(keys)}" for store, keys in lost.items() if keys)
             raise LabError(f"{STACK}: acknowledged writes are lost: {names}")
-        idle = [store for store in STORES if first.setdefault(store, found[store]["ticks"]) == found[store]["ticks"]]
+        idle = [
+            store
+            for store in STORES
+            if initial_ticks.setdefault(store, contents[store]["ticks"]) == contents[store]["ticks"]
+        ]
         if idle:
             raise NotYet(f"no new writes in {', '.join(idle)}")
         return url
 
-    url = until(healthy, timeout, f"the {STACK} stack", _NoAnswer, failure=lambda late: LabError(late.cause))
+    url = until(healthy, timeout, f"the {STACK} stack", _RequestFailed, failure=lambda error: LabError(error.cause))
     for store in STORES:
         key, value = f"entry{len(ledger[store]) + 1}_{secrets.token_hex(2)}", secrets.token_hex(8)
         request("POST", f"{url}/{store}/{key}/{value}")
@@ -95,7 +99,7 @@ def check(lab: Lab, timeout: float = 120) -> str:
 
 
 def _replicas(lab: Lab) -> int:
-    """Return the number of web replicas: a port of the node is free for only one of them."""
+    """Return the number of web replicas: a node's host port can serve only one replica."""
     return 1 if lab.nodes == 1 and "ipvs" in lab.limits else 2
 
 
@@ -109,12 +113,12 @@ def _without_ipvs(lab: Lab) -> dict[str, Any]:
 
 
 def request(method: str, url: str) -> Any:
-    """Return the JSON of an answer; raise _NoAnswer with the error if there is none."""
+    """Return the decoded JSON of an HTTP response. Raise _RequestFailed if the request fails."""
     opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))  # the lab's addresses are local
     try:
-        with opener.open(urllib.request.Request(url, method=method), timeout=10) as answer:
-            return json.load(answer)
+        with opener.open(urllib.request.Request(url, method=method), timeout=10) as response:
+            return json.load(response)
     except urllib.error.HTTPError as error:
-        raise _NoAnswer(f"{url}: {error.read().decode(errors='replace').strip()}") from None
+        raise _RequestFailed(f"{url}: {error.read().decode(errors='replace').strip()}") from None
     except (OSError, ValueError) as error:
-        raise _NoAnswer(f"{url}: {getattr(error, 'reason', error)}") from None
+        raise _RequestFailed(f"{url}: {getattr(error, 'reason', error)}") from None

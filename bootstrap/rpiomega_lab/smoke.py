@@ -1,6 +1,6 @@
-"""The smoke service: one task per node behind a host-mode port, on an overlay network of its own.
+"""The smoke service: one task per node behind a host-mode port, on a dedicated overlay network.
 
-Every node must answer with its own name, and every task must reach every other through the overlay. Neither
+Every node must respond with its own name, and every task must reach every other through the overlay. Neither
 needs IPVS in the kernel: the port is the host's, and names resolve to tasks (dnsrr).
 """
 
@@ -25,7 +25,7 @@ _SERVE = "hostname > /www/index.html; exec httpd -f -p 8080 -h /www"
 
 
 def load(lab: Lab) -> None:
-    """Bring the service's image to all nodes."""
+    """Load the service's image on all nodes."""
     archive = lab.folder / archives.path_of(archives.SMOKE).name
     if not archive.exists():
         raise LabError(f"{lab.folder} has no archive of {archives.SMOKE}: `rpiomega lab up --name {lab.name}`")
@@ -36,7 +36,7 @@ def load(lab: Lab) -> None:
 
 @contextmanager
 def service(lab: Lab) -> Iterator[None]:
-    """Run the smoke service while the body runs; nothing of it stays in the swarm."""
+    """Run the smoke service for the duration of the block, then remove the service and its network."""
     master = lab.node_names()[0]
     load(lab)
     _remove(lab, master)
@@ -55,23 +55,24 @@ def service(lab: Lab) -> Iterator[None]:
 
 
 def answers(lab: Lab, timeout: float = 90) -> dict[str, str]:
-    """Return node -> what its host-mode port says; wait until each says its own name.
+    """Wait until each node's host-mode port serves the node's name; return node -> page.
 
-    Raises LabError naming the node that does not.
+    :raises LabError: a node did not respond within `timeout` seconds
     """
     deadline = time.monotonic() + timeout
-    found: dict[str, str] = {}
+    pages: dict[str, str] = {}
     for node in lab.node_names():
         url = f"http://{lab.node_address(node)}:{PORT}/"
-        what = f"{node}: the smoke service's answer at {url}"
-        found[node] = _page(deadline, node, functools.partial(_get, url), what)
-    return found
+        description = f"{node}: the smoke service's response at {url}"
+        pages[node] = _wait_for_page(deadline, node, functools.partial(_get, url), description)
+    return pages
 
 
 def overlay_traffic(lab: Lab, timeout: float = 90) -> dict[tuple[str, str], str]:
     """Fetch the page of each node's task from each other node's task, over the overlay network.
 
-    Returns (from node, to node) -> the page; raises LabError naming the pair that fails.
+    :return: (source node, target node) -> page
+    :raises LabError: a pair of nodes could not connect within `timeout` seconds
     """
     deadline = time.monotonic() + timeout
     tasks = {node: _task(lab, node) for node in lab.node_names()}
@@ -82,26 +83,28 @@ def overlay_traffic(lab: Lab, timeout: float = 90) -> dict[tuple[str, str], str]
                 continue
             command = f"sudo docker exec {container} wget -q -T 5 -O - http://{address}:8080/"
             fetch = functools.partial(remote.run, lab, source, command, check=False)
-            what = f"traffic of the overlay network from {source} to {target} ({address})"
-            pages[source, target] = _page(deadline, target, fetch, what)
+            description = f"traffic of the overlay network from {source} to {target} ({address})"
+            pages[source, target] = _wait_for_page(deadline, target, fetch, description)
     return pages
 
 
-def _page(deadline: float, name: str, fetch: Callable[[], str], what: str) -> str:
-    """Return what `fetch` returns once it is the name of a node; LabError with the last page if it never is."""
+def _wait_for_page(deadline: float, name: str, fetch: Callable[[], str], description: str) -> str:
+    """Poll `fetch` until it returns `name`. Raise LabError with the last page at the deadline."""
 
     def probe() -> tuple[str, str]:
         page = fetch()
         return page if page == name else "", page
 
-    return until(with_status(probe), deadline - time.monotonic(), what, failure=lambda late: LabError(late.cause))
+    return until(
+        with_status(probe), deadline - time.monotonic(), description, failure=lambda error: LabError(error.cause)
+    )
 
 
 def _task(lab: Lab, node: str) -> tuple[str, str]:
     """Return the container ID and the overlay address of the node's task."""
     container = remote.run(lab, node, f"sudo docker ps -q --filter label=com.docker.swarm.service.name={NAME}")
     if not container:
-        raise LabError(f"{node}: no task of the smoke service runs")
+        raise LabError(f"{node}: the smoke service has no running task")
     networks = json.loads(remote.run(lab, node, f"sudo docker inspect {container.split()[0]}"))[0]["NetworkSettings"]
     return container.split()[0], networks["Networks"][NAME]["IPAddress"]
 
@@ -110,13 +113,13 @@ def _remove(lab: Lab, master: str) -> None:
     remote.run(lab, master, f"sudo docker service rm {NAME}", check=False)
     command = f"sudo docker network rm {NAME} >/dev/null; sudo docker network ls -q --filter name={NAME}"
     if until_clear(lambda: remote.run(lab, master, command, check=False), 60):
-        raise LabError(f"{master}: network {NAME} cannot be removed: `docker network inspect {NAME}` says who uses it")
+        raise LabError(f"{master}: network {NAME} cannot be removed: `docker network inspect {NAME}` lists its users")
 
 
 def _get(url: str) -> str:
     opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))  # the lab's addresses are local
     try:
-        with opener.open(url, timeout=5) as answer:
-            return answer.read().decode(errors="replace").strip()
+        with opener.open(url, timeout=5) as response:
+            return response.read().decode(errors="replace").strip()
     except (urllib.error.URLError, OSError) as err:
         return str(getattr(err, "reason", err))

@@ -3,7 +3,7 @@
 import pytest
 from fake_node import FakeNode
 
-from rpiomega.node.steps.keys import Answering, Finger, Keys, Synced
+from rpiomega.node.steps.keys import ReadFingerprint, ReadKeys, Synced, WaitForMinions
 from rpiomega.provision import accept
 from rpiomega.remote import reach
 from rpiomega.remote.session import Session
@@ -20,9 +20,9 @@ SITE = """rpiomega:
 def test_a_minion_that_does_not_answer_its_master_is_a_failure(tmp_path, monkeypatch, state):
     """Else `salt '*' state.apply` would leave out its node."""
     answers = {
-        Finger: "aa",
-        Keys: lambda node, step: {name: {state: "aa"} for name in step.fingers},
-        Answering: ["pi-2"],
+        ReadFingerprint: "aa",
+        ReadKeys: lambda node, step: {name: {state: "aa"} for name in step.fingerprints},
+        WaitForMinions: ["pi-2"],
         Synced: [],
     }
     monkeypatch.setattr(reach, "connected", lambda *_: None)

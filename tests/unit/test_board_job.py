@@ -25,7 +25,7 @@ from rpiomega.node.steps.clock import Clock
 from rpiomega.node.steps.cluster import ClusterStatus, ReadClusterStatus
 from rpiomega.node.steps.doctor import Connect, Target
 from rpiomega.node.steps.inventory import Inventory, ReadInventory, SaltSpec, ServedFile
-from rpiomega.node.steps.keys import Finger
+from rpiomega.node.steps.keys import ReadFingerprint
 from rpiomega.node.steps.machineid import Identity, ReadIdentity
 from rpiomega.node.steps.master import Master
 from rpiomega.node.steps.membership import Membership, ReadMembership
@@ -251,7 +251,7 @@ def test_a_workstation_that_is_gone_ends_the_job_between_two_steps(board, tmp_pa
         ({"step": "hostname.Hostname", "args": {}}, "Hostname: missing: name"),
         ({"step": "swap.Swap", "args": {"swpa": "off"}}, "Swap: unknown: swpa"),
         ({"step": "hostname.Hostname", "args": {"name": "pi1", "nodes": {"pi2": 2}}}, "Hostname.nodes.pi2"),
-        ({"step": "keys.Keys", "args": {"fingers": {}, "timeout": "60"}}, "Keys.timeout"),
+        ({"step": "keys.ReadKeys", "args": {"fingerprints": {}, "timeout": "60"}}, "ReadKeys.timeout"),
         (
             {"step": "network.Network", "args": {"address": "10.0.0.1", "prefix": 24, "wifi": {"ssid": "a"}}},
             "wifi: missing: psk",
@@ -313,7 +313,7 @@ def test_what_the_board_answers_is_what_the_workstation_reads(board, run):
         (ReadInventory(wanted, [ServedFile("a", "b", 1)]), Inventory),
         (Master("onedir"), str),
         (Minion("pi1", "10.0.0.1", "onedir"), str),
-        (Finger(), str),
+        (ReadFingerprint(), str),
         (ReadClusterStatus(), ClusterStatus),
         (ReadBackupState(), BackupState),
     ]

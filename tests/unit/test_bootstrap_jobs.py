@@ -111,7 +111,7 @@ def test_the_steps_of_a_master_and_of_another_node(sent, kind, monkeypatch, tmp_
     (salt,) = [step for step in sent.steps if step.step_name == "salt"]
     assert (salt.kind, salt.master, salt.repository.uri) == (kind, False, site.salt.repository.uri)
     assert [salt.archive] == (built or [""])
-    assert run.fingers == {site.master.name: "cc:dd", other.name: "cc:dd"}
+    assert run.fingerprints == {site.master.name: "cc:dd", other.name: "cc:dd"}
 
 
 def test_a_user_who_stops_while_the_master_is_asked_sees_no_traceback(monkeypatch):

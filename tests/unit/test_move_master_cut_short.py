@@ -163,7 +163,7 @@ def boards(tmp_path, monkeypatch):
     def silent(_pool, site, names):
         return [] if made.running() == site.master.name else names
 
-    monkeypatch.setattr(run, "silent", silent)
+    monkeypatch.setattr(run, "unresponsive_minions", silent)
     monkeypatch.setattr(Session, "fork", lambda session: contextlib.nullcontext(session))
     made = Boards(tmp_path)
     return made

@@ -10,7 +10,7 @@ from rpiomega.actions.remove import RemovalFacts, RemovalRequest, check_removal
 from rpiomega.commands import cli
 from rpiomega.errors import CallError, Refused
 from rpiomega.node.steps.formula import SiteFile
-from rpiomega.node.steps.keys import Answering, DeleteKey, Keys
+from rpiomega.node.steps.keys import DeleteKey, ReadKeys, WaitForMinions
 from rpiomega.node.steps.membership import Membership, ReadMembership
 from rpiomega.remote import reach
 
@@ -91,8 +91,8 @@ def cluster(tmp_path, monkeypatch):
     fake = FakeNode(
         {
             ReadMembership: Membership(["m"]),
-            Keys: {"old": {"accepted": "aa:bb"}},
-            Answering: [],
+            ReadKeys: {"old": {"accepted": "aa:bb"}},
+            WaitForMinions: [],
             "rpiomega.removal": {**GONE, "address": "192.168.1.12", "consul": "alive", "token": True},
             "swarm.is_manager": True,
             "swarm.removal": {"published": "x", "entries": [READY], "data": {}},
@@ -145,7 +145,7 @@ def test_the_node_leaves_before_its_credentials_are_revoked(cluster, site_file):
 
 
 def test_a_dead_node_is_not_contacted(cluster, site_file):
-    cluster.answers[Answering] = ["old"]
+    cluster.answers[WaitForMinions] = ["old"]
     cluster.answers["rpiomega.removal"]["consul"] = "failed"
     cluster.answers["swarm.removal"]["entries"] = [DOWN]
     del cluster.marks["192.168.1.12"]
@@ -175,7 +175,7 @@ def test_a_dry_run_changes_nothing(cluster, site_file):
 
 def test_a_node_that_is_already_removed_changes_nothing(cluster, site_file):
     cluster.answers |= {
-        Keys: {"old": {}},
+        ReadKeys: {"old": {}},
         "rpiomega.removal": GONE,
         "swarm.removal": {"published": None, "entries": []},
     }

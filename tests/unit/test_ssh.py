@@ -17,7 +17,7 @@ import pytest
 from omega.core import apt_rules
 from rpiomega.errors import NodeError, Stopped
 from rpiomega.node.steps.clock import Clock
-from rpiomega.node.steps.keys import Finger, Keys
+from rpiomega.node.steps.keys import ReadFingerprint, ReadKeys
 from rpiomega.node.steps.sources import Sources
 from rpiomega.provision import prepare
 from rpiomega.remote import agent
@@ -295,8 +295,8 @@ def test_agent_runs_and_reports_events(sshd, pool):
     remote = pool(sshd.settings()).remote([HERE])
     remote.connect(0)
     events = []
-    done = Node(remote, events.append).steps([Finger()])
-    assert done[Finger].status == "ok"
+    done = Node(remote, events.append).steps([ReadFingerprint()])
+    assert done[ReadFingerprint].status == "ok"
     assert events[0]["python"].startswith("3.")
     assert [event["event"] for event in events][-2:] == ["start", "done"]
 
@@ -309,7 +309,7 @@ def test_login_script_output_is_ignored(sshd, pool, monkeypatch):
     timeout = threading.Timer(20, connections.cancel)
     timeout.start()
     monkeypatch.setattr(agent, "LAUNCHER", agent.LAUNCHER.replace("\nfolder=", "\nprintf '\\033]0;pi\\007'\nfolder="))
-    assert Node(remote).steps([Finger()])[Finger].status == "ok"
+    assert Node(remote).steps([ReadFingerprint()])[ReadFingerprint].status == "ok"
     timeout.cancel()
 
 
@@ -330,7 +330,7 @@ def test_cancel_before_the_agent_starts(sshd, pool, monkeypatch):
     monkeypatch.setattr(agent, "LAUNCHER", agent.LAUNCHER.replace("\nfolder=", "\nsleep 2\nfolder="))
     threading.Timer(1, connections.cancel).start()
     with pytest.raises(Stopped):
-        Node(remote).steps([Finger()])
+        Node(remote).steps([ReadFingerprint()])
 
 
 def test_a_failing_step_is_an_error_with_step_cause_and_hint(sshd, pool):
@@ -357,7 +357,7 @@ def test_cancel_stops_the_agent_and_leaves_no_file(sshd, pool, tmp_path):
 
     def work():
         try:
-            steps = [Keys({"nobody": "aa"}, 60)]
+            steps = [ReadKeys({"nobody": "aa"}, 60)]
             Node(remote, on_event).steps(steps, dry_run=True)
         except Stopped as error:
             failures.append(error)

@@ -1,85 +1,210 @@
-"""Applies the states from the workstation, on several nodes at once; each is reported as it ends."""
+"""`rpiomega apply` and `rpiomega up`: bring the cluster to the state that the site file describes."""
 
 from __future__ import annotations
 
-import json
-from collections.abc import Callable, Iterable, Iterator
+import fnmatch
+from collections.abc import Sequence
 from typing import Any
 
-from rpiomega.errors import NodeError
-from rpiomega.remote.ssh import Remote, shell
+from rpiomega.actions import states
+from rpiomega.errors import Refused, about_node
+from rpiomega.node.steps.formula import Formula
+from rpiomega.node.steps.master import Master
+from rpiomega.node.steps.membership import Membership
+from rpiomega.node.steps.stack_files import StackFiles
+from rpiomega.provision import keys, upload
+from rpiomega.provision.accept import accept
+from rpiomega.provision.bootstrap import Bootstrap, Options
+from rpiomega.provision.preflight import Preflight
+from rpiomega.remote import report
+from rpiomega.remote.bulk import Log, Row
+from rpiomega.remote.node import Node
+from rpiomega.remote.phases import Phase, run_phases
+from rpiomega.remote.session import Session
+from rpiomega.site.document import TOP, Document
+
+# The keys of the site file that only the bootstrap implements.
+BOOTSTRAP_KEYS = ("nodes.*.address", "nodes.*.interface", "network.*", "system.*", "salt.*", "sources.*")
+# The keys from which the master derives the nodes' secrets.
+SECRET_KEYS = ("nodes.*.roles", "b2.*", "backup.bucket")
 
 
-def apply(master: Remote, names: list[str], say: Callable[[str], None]) -> dict[str, list[str]]:
-    """Apply all states on nodes; return node -> one line for each state that failed there.
+def apply(session: Session, names: Sequence[str]) -> dict[str, states.StateRun]:
+    """Send the site to the master and apply the highstate; return node -> result, which may contain failures.
 
-    A run of states that is under way on a node is waited for.
+    A dry run changes neither the master nor the nodes' configuration, and prints what its prediction omits.
 
-    :param master: a connection to the Salt master
-    :param say: gets a line for each node, once it has ended
-    :raises NodeError: the master could not ask them
+    :raises Refused: ``needs_bootstrap``, see `require_bootstrapped`
+    :raises NodeError: the preflight refused the site file, or the master is unreachable
     """
-    command = shell("salt", "--out=json", "--list", ",".join(names), "state.apply", "queue=True")
-    process = master.start(master.as_root(f"exec {command} </dev/null 2>&1"))
-    found: dict[str, list[str]] = {}
-    other: list[str] = []
-    try:
-        for name, result in returns(process.stdout or (), other):
-            found[name] = failures(result)
-            say(f"{name}: {described(result, found[name])}")
-    except BaseException:
-        process.terminate()  # `salt` would wait for the last node; the states go on without it
-        raise
-    finally:
-        if process.stdin:
-            process.stdin.close()
-        process.wait()
-        master.ended(process)
-    if not found:
-        said = next((line for line in reversed(other) if line.strip()), "no answer")
-        raise NodeError(f"no states were applied ({said.strip()})", "run the same command again")
-    return found | {name: ["it gave no answer"] for name in names if name not in found}
+    run = Apply(session, names)
+    run_phases(session, run.phases())
+    return run.results
 
 
-def returns(lines: Iterable[bytes], other: list[str]) -> Iterator[tuple[str, Any]]:
-    """Yield (node, what it returned) from the documents that `salt --out=json` prints one by one.
+def up(session: Session, names: Sequence[str], reboot: bool) -> dict[str, states.StateRun]:
+    """Bootstrap nodes, accept their keys and apply the highstate; return the result of `apply`.
 
-    :param other: gets the lines that belong to no document
+    The master is always included, because it serves the site file. The managers admit new nodes, so they get the
+    highstate too.
+
+    :param reboot: reboot the boards that need it
     """
-    document: list[str] = []
-    for line in lines:
-        text = line.decode(errors="replace").rstrip("\r\n")
-        if document and text.startswith("}"):
-            # `salt` goes on in the same line: "}ERROR: Minions returned with non-zero exit code".
-            other += [text[1:]] * (len(text) > 1)
-            text = "}"
-        if document or text == "{":
-            document.append(text)
+    boards = session.select([session.site.master.name, *names])
+    run = Apply(session, session.select([*boards, *(node.name for node in session.site.managers)]))
+    phases = [bootstrap_phase(session, boards, reboot), accept_phase(session, boards), *run.phases()]
+    run_phases(session, phases)
+    return run.results
+
+
+def bootstrap_phase(session: Session, names: Sequence[str], reboot: bool) -> Phase:
+    """Return the phase that bootstraps nodes. `reboot`: reboot the boards that need it."""
+
+    def run() -> None:
+        bulk = session.bulk(names)
+        Bootstrap(session, Options(reboot=reboot)).run(bulk)
+        session.say(*report.notes(bulk))
+        bulk.check()
+
+    return Phase("Bootstrap: hostname, address, boot flags, Salt", run)
+
+
+def accept_phase(session: Session, names: Sequence[str]) -> Phase:
+    """Return the phase that verifies and accepts the nodes' Salt keys."""
+
+    def run() -> None:
+        bulk = session.bulk(names, quiet=True)
+        accept(session, bulk)
+        bulk.check()
+
+    return Phase("Accept the Salt keys", run)
+
+
+def settings(text: str) -> dict[str, Any]:
+    """Return the mapping below the top-level key of a site file; {} if the text has none."""
+    data = Document(text).data
+    body = data.get(TOP) if isinstance(data, dict) else None
+    return body if isinstance(body, dict) else {}
+
+
+def flatten(mapping: dict[str, Any], prefix: str = "") -> dict[str, Any]:
+    """Return dotted key -> value for the scalars and lists in a nested mapping."""
+    flat = {}
+    for key, value in mapping.items():
+        flat.update(flatten(value, f"{prefix}{key}.") if isinstance(value, dict) else {f"{prefix}{key}": value})
+    return flat
+
+
+def changed_keys(old: dict[str, Any], new: dict[str, Any], patterns: Sequence[str]) -> list[str]:
+    """Return the dotted keys that match a pattern and were added, changed or removed; not those of removed nodes."""
+    remaining = {name: node for name, node in (old.get("nodes") or {}).items() if name in new["nodes"]}
+    before, after = flatten({**old, "nodes": remaining}), flatten(new)
+    changed = [key for key in after | before if before.get(key) != after.get(key)]
+    return [key for key in changed if any(fnmatch.fnmatchcase(key, pattern) for pattern in patterns)]
+
+
+def require_bootstrapped(session: Session, names: Sequence[str], master: Membership) -> None:
+    """Raise Refused (``needs_bootstrap``) if a node is new, or if the site file has an edit that no state implements.
+
+    :param master: the facts of the master, with the site file that it currently serves
+    """
+    new_nodes = [name for name in names if name not in master.accepted]
+    if new_nodes:
+        cause = f"not in the cluster yet: {', '.join(new_nodes)}"
+        raise Refused("needs_bootstrap", cause, f"rpiomega up {' '.join(new_nodes)}{session.site_option}")
+    served = settings(master.site)
+    # An unreadable site file on the master must not block its own replacement.
+    edits = changed_keys(served, _local_settings(session), BOOTSTRAP_KEYS) if served else []
+    if edits:
+        cause = f"these changes need a bootstrap: {', '.join(edits)}"
+        raise Refused("needs_bootstrap", cause, f"rpiomega up{session.site_option}")
+
+
+def _local_settings(session: Session) -> dict[str, Any]:
+    return settings(session.site_file.read_text(encoding="utf-8"))
+
+
+class Apply:
+    """The phases of one apply. `results`: node -> result, after the last phase."""
+
+    def __init__(self, session: Session, names: Sequence[str]):
+        self.session, self.site, self.names = session, session.site, list(names)
+        self.results: dict[str, states.StateRun] = {}
+        self._preflight = Preflight(self.site, session.pool, session.wait)
+        self._served: dict[str, Any] = {}  # the master's site file before this run
+        self._unsent_files: list[str] = []  # in a dry run: the stack files that differ on the master
+        self._unsent_formula = False
+
+    def phases(self) -> list[Phase]:
+        """Return the phases. All of them also run in a dry run, where they only compare."""
+        if self.session.dry_run:
+            send = Phase("Compare with the master's files", self._send, read_only=True)
+            run = Phase("Predict the changes", self._predict, read_only=True)
         else:
-            other.append(text)
-        if text == "}" and document:
-            try:
-                yield from json.loads("\n".join(document)).items()
-            except ValueError:
-                other += document
-            document = []
+            send = Phase("Send the site file and the formula to the master", self._send)
+            run = Phase("Apply the states", self._apply)
+        return [Phase("Check the site file against the cluster", self._check, read_only=True), send, run]
 
+    def _check(self) -> None:
+        master = self.site.master.name
+        self._preflight.open(
+            {name: Log(self.session.log_folder / f"{name}.log").write for name in [master, *self.names]}
+        )
+        with about_node(master):
+            self._preflight.passed(master)
+        membership = self._preflight.memberships[master]
+        require_bootstrapped(self.session, self.names, membership)
+        self._served = settings(membership.site)
 
-def failures(result: Any) -> list[str]:
-    """Return a line for each state that failed, of what `state.apply` returned on a node."""
-    if not isinstance(result, dict):
-        lines = result if isinstance(result, list) else [result]
-        return [" ".join(str(line).split()) for line in lines] or ["it returned nothing"]
-    return [
-        f"{state.get('__id__') or key}: {' '.join(str(state.get('comment')).split())}"
-        for key, state in result.items()
-        if state.get("result") is False
-    ]
+    def _connect(self, row: Row) -> Node:
+        row.start("ssh")
+        return Node(self._preflight.passed(row.name), row.event, self.session.wait)
 
+    def _send(self) -> None:
+        bulk = self.session.run([self.site.master.name], self._update_master, quiet=True)
+        self.session.say(*report.notes(bulk))
+        bulk.check()
 
-def described(result: Any, failed: list[str]) -> str:
-    """Return how an apply went on a node, in one line."""
-    if not isinstance(result, dict):
-        return failed[0]
-    changed = sum(bool(state.get("changes")) for state in result.values())
-    return f"{len(result) - len(failed)} states applied, {changed} changed" + f", {len(failed)} failed" * bool(failed)
+    def _update_master(self, row: Row) -> None:
+        session, master = self.session, self._connect(row)
+        inventory = master.step(upload.inventory_step(session), dry_run=True)
+        steps = [
+            *upload.content_steps(session, master.remote, row, inventory),
+            upload.master_step(self.site, inventory),
+        ]
+        outcomes = master.steps(steps, session.dry_run)
+        if session.dry_run:
+            for step in steps:
+                if isinstance(step, StackFiles):
+                    self._unsent_files = outcomes[StackFiles].result
+                elif isinstance(step, Formula):
+                    self._unsent_formula = step.commit not in ("", inventory.formula)
+        elif outcomes[Master].status == "changed":
+            # The master has restarted. The managers' peer calls need the minions' connections.
+            row.start("waiting for the minions to reconnect")
+            reachable = [name for name in self.names if name in self._preflight.memberships]
+            for name in keys.unresponsive_minions(session.pool, self.site, reachable):
+                row.notes.append(f"{name}: {keys.NO_RESPONSE}; {keys.NO_RESPONSE_HINT}")
+
+    def _apply(self) -> None:
+        self.results = states.apply_highstate(self.session, self.names, self._connect)
+
+    def _predict(self) -> None:
+        """Run the highstate in test mode, with the edited site file merged over the master's pillar."""
+        edited = _local_settings(self.session)
+        stacks = [
+            name for name, paths in upload.compose_files(self.site).items() if set(paths) & set(self._unsent_files)
+        ]
+        # These states would read an outdated or missing Compose file from the master.
+        exclude = [{"id": f"swarm.stack.{name}"} for name in stacks]
+        self.results = states.apply_highstate(
+            self.session, self.names, self._connect, test=True, pillar={TOP: edited}, exclude=exclude
+        )
+        omitted = {
+            # Salt's pillar override can add and change keys, but cannot remove them.
+            "removed keys": [key for key in flatten(self._served) if key not in flatten(edited)],
+            "new secrets for": changed_keys(self._served, edited, SECRET_KEYS),
+            "changed stack files": self._unsent_files,
+            "the new revision of": ["the formula"] if self._unsent_formula else [],
+        }
+        self.session.say(*(f"not predicted: {what} {', '.join(items)}" for what, items in omitted.items() if items))

@@ -14,7 +14,7 @@ from typing import Any
 from rpiomega.actions.managers import connect_manager
 from rpiomega.errors import NodeError, Refused
 from rpiomega.node.steps.formula import SiteFile
-from rpiomega.node.steps.keys import Answering, DeleteKey, Keys
+from rpiomega.node.steps.keys import DeleteKey, ReadKeys, WaitForMinions
 from rpiomega.provision import preflight
 from rpiomega.remote import reach
 from rpiomega.remote.node import Node
@@ -165,12 +165,12 @@ class Removal:
     def gather(self) -> RemovalFacts:
         """Query the master, Consul and a manager about the node; set and return `facts`. Changes nothing."""
         name, self._master = self.name, self.session.master()
-        has_key = bool(self._master.step(Keys({name: ""}), dry_run=True)[name])
+        has_key = bool(self._master.step(ReadKeys({name: ""}), dry_run=True)[name])
         consul = self._master.call("rpiomega.removal", node=name)
         responds = False
         if has_key:
             addresses = {name: consul["address"]} | {node.name: node.address for node in self.site.nodes.values()}
-            responds = name not in self._master.step(Answering(addresses, [name], 0), dry_run=True)
+            responds = name not in self._master.step(WaitForMinions(addresses, [name], 0), dry_run=True)
         swarm = {}
         if self.site.swarm.enabled:
             # After the node has left, it has no Consul agent, which the later calls need.

@@ -1,32 +1,163 @@
-"""Apply Salt states on one node, with that node's own `salt-call`."""
+"""Apply Salt states with each node's own `salt-call`, and summarize the results."""
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+import json
+import textwrap
+import uuid
+from collections.abc import Callable, Iterable, Sequence
+from dataclasses import dataclass, field
+from typing import Any
 
-from rpiomega.errors import NodeError
+from omega.core import mask
+from rpiomega.errors import NodeError, on_interrupt
+from rpiomega.remote import report
+from rpiomega.remote.bulk import Row
 from rpiomega.remote.node import Node
 from rpiomega.remote.report import printable
+from rpiomega.remote.session import Session
 
 TIMEOUT = 3600.0
 # A number makes Salt wait for up to that many other state runs. With True, Salt 3008 queues the job and returns.
 QUEUE = 10
+# Syncs outdated modules. The highstate begins with this SLS; a run of named states has to include it.
+SYNC_MODULES = "rpiomega.modules"
+# The comment of a state that did not run (salt/state.py, call_chunk).
+REQUISITE_FAILED = "One or more requisite failed"
+MAX_FAILURE_LINES = 12
+MAX_CHANGE_WIDTH = 100
+
+
+@dataclass(frozen=True)
+class Entry:
+    """A change, warning or failure: the state's ID and its message, with passwords masked."""
+
+    state: str
+    message: str
+
+
+@dataclass
+class StateRun:
+    """The result of `state.apply` on one node. `skipped`: the number of states whose requisite failed."""
+
+    total: int = 0
+    skipped: int = 0
+    changes: list[Entry] = field(default_factory=list)
+    warnings: list[Entry] = field(default_factory=list)
+    failures: list[Entry] = field(default_factory=list)
+
+
+def parse(returned: Any) -> StateRun:
+    """Return the StateRun for the return value of `state.apply`. Anything but a mapping of states is a failure."""
+    if not (returned and isinstance(returned, dict) and all(isinstance(state, dict) for state in returned.values())):
+        # Salt returns a list of messages if the pillar or an SLS file cannot be rendered.
+        message = _text(returned) if returned else "Salt returned no states"
+        return StateRun(failures=[Entry("state.apply", message)])
+    run = StateRun(total=len(returned))
+    for key, state in sorted(returned.items(), key=lambda item: item[1].get("__run_num__", 0)):
+        name, comment = str(state.get("__id__") or key), _text(state.get("comment", ""))
+        result = state.get("result", False)  # None: the state would make changes
+        run.warnings += [Entry(name, _text(warning)) for warning in state.get("warnings") or ()]
+        if result is False and comment.startswith(REQUISITE_FAILED):
+            run.skipped += 1
+        elif result is False:
+            run.failures.append(Entry(name, comment))
+        elif result is None or state.get("changes"):
+            run.changes.append(Entry(name, textwrap.shorten(comment, MAX_CHANGE_WIDTH, placeholder=" ...")))
+    if run.skipped and not run.failures:
+        run.failures.append(Entry("state.apply", f"{report.count(run.skipped, 'state')} did not run"))
+    return run
+
+
+def _text(value: Any) -> str:
+    return "\n".join(mask.masked(str(item)) for item in (value if isinstance(value, list) else [value])).strip()
+
+
+def _call(node: Node, **arguments: Any) -> StateRun:
+    """Call `state.apply`, and write its complete result to the node's log."""
+    returned = node.call("state.apply", queue=QUEUE, detach=True, timeout=TIMEOUT, **arguments)
+    node.on_event({"event": "log", "text": json.dumps(mask.masked(returned), indent=2)})
+    return parse(returned)
 
 
 def apply_states(node: Node, names: Sequence[str] = ()) -> None:
-    """Apply the named states, by default the highstate. Raise NodeError if one fails or Salt cannot compile them."""
-    mods = ",".join(names)
-    states = node.call("state.apply", mods=mods or None, queue=QUEUE, detach=True, timeout=TIMEOUT)
-    if isinstance(states, dict) and states:
-        failed = [state for state in states.values() if state["result"] is False]
-        errors = [f"{state.get('__id__', state.get('name'))}: {state['comment']}" for state in failed]
-    elif isinstance(states, list) and states:  # errors of rendering
-        errors = [str(error) for error in states]
-    else:
-        errors = [f"state.apply returned {states!r}"]
-    for error in errors:
-        node.on_event({"event": "log", "text": error})
-    if errors:
-        more = f" (and {len(errors) - 1} more)" if len(errors) > 1 else ""
-        hint = f"on the node: sudo salt-call state.apply {mods}".strip()
-        raise NodeError(printable(" ".join(errors[0].split())) + more, hint)
+    """Apply the named states on one node, by default the highstate. Raise NodeError if a state fails."""
+    failures = _call(node, mods=",".join([SYNC_MODULES, *names]) if names else None).failures
+    if failures:
+        first = failures[0]
+        more = f" (and {len(failures) - 1} more)" if len(failures) > 1 else ""
+        hint = f"on the node: sudo salt-call state.apply {','.join(names)}".strip()
+        raise NodeError(printable(f"{first.state}: {' '.join(first.message.split())}") + more, hint)
+
+
+def apply_highstate(
+    session: Session, names: Iterable[str], connect: Callable[[Row], Node] | None = None, **arguments: Any
+) -> dict[str, StateRun]:
+    """Apply the highstate on nodes at the same time, with live progress; return node -> result.
+
+    An error on one node, such as a failed SSH connection, is a failure in that node's result.
+
+    :param connect: returns the connection for a row, in place of `Session.node`
+    :param arguments: for `state.apply`, such as ``test=True``
+    :raises Stopped: the user interrupted the run
+    """
+    runs: dict[str, StateRun] = {}
+    # `state.apply` ignores this argument. It keeps the call from reattaching to a run for an older site file.
+    run_id = uuid.uuid4().hex
+
+    def apply(row: Row) -> None:
+        node = connect(row) if connect else session.node(row.name, row)
+        runs[row.name] = _call(node, run_id=run_id, **arguments)
+
+    with on_interrupt("The states that have started continue on the nodes."):
+        bulk = session.run(names, apply, quiet=True, all_at_once=True)
+    for name, error in bulk.errors.items():
+        message = f"{error.cause}\nnext: {error.hint}" if error.hint else error.cause
+        runs[name] = StateRun(failures=[Entry(error.step, message)])
+    return {name: runs[name] for name in bulk.rows}
+
+
+def failed_nodes(runs: dict[str, StateRun]) -> list[str]:
+    """Return the nodes that have a failure."""
+    return [name for name, run in runs.items() if run.failures]
+
+
+def group(runs: dict[str, StateRun], entries: Callable[[StateRun], list[Entry]]) -> dict[Entry, list[str]]:
+    """Return each distinct entry with the nodes that have it. `entries` selects the list of a run."""
+    nodes: dict[Entry, list[str]] = {}
+    for name, run in runs.items():
+        for entry in dict.fromkeys(entries(run)):
+            nodes.setdefault(entry, []).append(name)
+    return nodes
+
+
+def lines(runs: dict[str, StateRun], dry_run: bool = False) -> list[str]:
+    """Return the lines that list the changes, warnings and failures, each once."""
+
+    def heading(label: str, entry: Entry, names: list[str]) -> str:
+        return f"{label} {entry.state} ({'all nodes' if len(names) == len(runs) > 1 else ', '.join(names)})"
+
+    output = []
+    for entry, names in group(runs, lambda run: run.changes).items():
+        output.append(f"{heading('would change' if dry_run else 'changed', entry, names)}: {entry.message}")
+    for entry, names in group(runs, lambda run: run.warnings).items():
+        output.append(f"{heading('warning', entry, names)}: {' '.join(entry.message.split())}")
+    for entry, names in group(runs, lambda run: run.failures).items():
+        message = entry.message.splitlines()
+        if len(message) > MAX_FAILURE_LINES:
+            message[MAX_FAILURE_LINES // 2 : -MAX_FAILURE_LINES // 2] = ["... (see the log)"]
+        output += [f"{heading('FAILED', entry, names)}:", *(f"  {line}" for line in message)]
+    return [printable(line) for line in output]
+
+
+def summary(runs: dict[str, StateRun], dry_run: bool = False) -> str:
+    """Return the totals of all nodes: ``3 nodes, 160 states: 2 changed, 0 failed``."""
+    results = runs.values()
+    counts = [
+        f"{sum(len(run.changes) for run in results)} {'would change' if dry_run else 'changed'}",
+        f"{sum(len(run.failures) for run in results)} failed",
+    ]
+    if skipped := sum(run.skipped for run in results):
+        counts.append(f"{skipped} skipped")
+    total = report.count(sum(run.total for run in results), "state")
+    return f"{report.count(len(runs), 'node')}, {total}: {', '.join(counts)}"

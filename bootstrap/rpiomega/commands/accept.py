@@ -24,4 +24,4 @@ def accept(session: Session, nodes: tuple[str, ...]) -> None:
     session.say(*report.notes(bulk))
     report.keys(session.console, keys)
     bulk.check()
-    session.say("next: on the master: sudo salt '*' state.apply")
+    session.say(f"next: rpiomega apply{session.site_option}")

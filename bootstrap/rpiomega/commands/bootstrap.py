@@ -61,7 +61,7 @@ def _print_result(session: Session, run: Bootstrap, bulk: Bulk) -> None:
     report.keys(session.console, run.keys)
     if session.as_json:
         for key in run.keys:
-            _print_event({"event": "key", "node": key.name, "state": key.state, "minion": key.own})
+            _print_event({"event": "key", "node": key.name, "state": key.state, "minion": key.fingerprint})
 
 
 def _print_summary(session: Session, run: Bootstrap, bulk: Bulk) -> None:
@@ -72,6 +72,4 @@ def _print_summary(session: Session, run: Bootstrap, bulk: Bulk) -> None:
     if any(key.state == "waiting" for key in run.keys):
         session.say("next: `rpiomega accept` here, or `sudo salt-key -A` on the master once the fingerprints match")
     elif not session.dry_run:
-        # Even without changes now, an interrupted run may have delivered some.
-        condition = "" if changed else ", if that has not been done since your last change"
-        session.say(f"next: on the master: sudo salt '*' state.apply{condition}")
+        session.say(f"next: rpiomega apply{session.site_option}")

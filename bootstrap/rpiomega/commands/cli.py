@@ -24,6 +24,7 @@ SECTIONS = {
         "scan": "List the boards on the local network.",
         "firstboot": "Write the first-boot files for a node's SD card.",
         "check": "Validate the site file.",
+        "up": "Set up new boards: bootstrap, accept and apply.",
         "bootstrap": "Prepare the boards and install Salt.",
         "accept": "Verify the minions' keys and accept them on the master.",
         "roster": "Print a roster for salt-ssh.",
@@ -34,6 +35,7 @@ SECTIONS = {
         "verify": "Check that the nodes match the site file.",
     },
     "Operate": {
+        "apply": "Apply the site file to the cluster.",
         "upgrade": "Upgrade the nodes, one at a time.",
         "maintenance": "Drain a node for maintenance, or return it to service.",
         "rebalance": "Spread the tasks of services evenly over the nodes.",
@@ -53,6 +55,7 @@ SECTIONS = {
     },
 }
 LOCATIONS = {
+    "up": "rpiomega.commands.apply:up",
     "lab": "rpiomega_lab.command:lab",
 }
 

@@ -7,6 +7,7 @@ The option overrides `module_dirs` of the minion's configuration, which the boot
 
 from __future__ import annotations
 
+import contextlib
 import inspect
 import json
 import logging
@@ -20,7 +21,7 @@ log = logging.getLogger(__name__)
 __salt__: Any
 __opts__: Any
 
-SYNC_HINT = "run `rpiomega bootstrap`, then on the master: sudo salt '*' saltutil.sync_all"
+SYNC_HINT = "run `rpiomega apply`"
 LOG_HINT = "see /var/log/salt/minion on the node"
 
 
@@ -37,9 +38,24 @@ def serve(**published: Any) -> bool:
         line = json.dumps(_call(request["function"], request["arguments"], published), default=str)
     except Exception as error:  # noqa: BLE001 - every error is reported to the workstation
         line = json.dumps(_describe(error))
-    with open(os.path.join(folder, "events"), "a", encoding="utf-8") as file:
-        file.write(f"{line}\n")
+    _append(line)
     return True
+
+
+def _append(line: str) -> None:
+    with open(os.path.join(os.environ["RPIOMEGA_JOB"], "events"), "a", encoding="utf-8") as file:
+        file.write(f"{line}\n")
+
+
+class _StateProgress(logging.Handler):
+    """Reports each state when it starts. Salt's own `state_events` fire only after a state, and go to the master."""
+
+    def emit(self, record: logging.LogRecord) -> None:
+        # The message is "Executing state %s.%s for [%s]" (salt/state.py, State.call).
+        if str(record.msg).startswith("Executing state ") and isinstance(record.args, tuple):
+            module, function, name = record.args
+            with contextlib.suppress(OSError):  # a full /run must not fail the state
+                _append(json.dumps({"event": "progress", "what": "", "detail": f"{module}.{function} {name!s:.60}"}))
 
 
 def _call(name: str, arguments: dict[str, Any], published: dict[str, Any]) -> dict[str, Any]:
@@ -52,6 +68,10 @@ def _call(name: str, arguments: dict[str, Any], published: dict[str, Any]) -> di
     except TypeError as error:
         return _failed("invalid_arguments", f"{name}: {error}", SYNC_HINT)
     _register(name, published["__pub_jid"])
+    if name.startswith("state."):
+        state_log = logging.getLogger("salt.state")
+        state_log.setLevel(min(logging.INFO, state_log.getEffectiveLevel()))
+        state_log.addHandler(_StateProgress())
     if any(parameter.kind is parameter.VAR_KEYWORD for parameter in signature.parameters.values()):
         arguments = {**arguments, **published, "__pub_fun": name}  # as salt.minion.load_args_and_kwargs does
     return {"event": "result", "value": function(**arguments)}

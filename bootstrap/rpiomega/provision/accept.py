@@ -1,43 +1,41 @@
-"""Accepts minions' keys whose fingerprint on the board, read over SSH, is the one that the master has."""
+"""Accept the minions' keys whose fingerprint on the master equals the fingerprint read on the node over SSH."""
 
 from __future__ import annotations
 
-from rpiomega.errors import NodeError
-from rpiomega.node.steps.keys import Accept, Finger
-from rpiomega.provision.keys import SILENT, UNSYNCED, Key, blame, compare, fail, silent, unsynced
+from rpiomega.errors import NodeError, Refused
+from rpiomega.node.steps.keys import AcceptKeys, ReadFingerprint
+from rpiomega.provision import keys as minion_keys
 from rpiomega.remote.bulk import Bulk, Row
 from rpiomega.remote.session import Session
 
 KEYS_TIMEOUT = 15.0
 
 
-def accept(session: Session, bulk: Bulk) -> list[Key]:
-    """Compare and accept the keys of the nodes of `bulk`; return them as they are afterwards.
+def accept(session: Session, bulk: Bulk) -> list[minion_keys.Key]:
+    """Verify and accept the keys of the nodes of `bulk`; return the keys in their new state.
 
-    A node that does not answer or has no key fails in its row; so does one whose key is not the master's, and one whose
-    minion does not answer the master within ANSWER_TIMEOUT: `salt '*'` would leave it out.
+    A node's row fails if the node is unreachable, if its key is missing or differs from the master's copy, or if its
+    minion does not respond afterwards (kind ``unresponsive``), because `salt '*'` would skip the node.
     """
     site, pool = session.site, session.pool
-    fingers: dict[str, str] = {}
+    fingerprints: dict[str, str] = {}
 
-    def ask(row: Row) -> None:
-        finger = session.node(row.name, row).step(Finger())
-        if not finger:
-            raise NodeError("its Salt minion has no key yet", f"run `rpiomega bootstrap {row.name}` first")
-        fingers[row.name] = finger
+    def read_fingerprint(row: Row) -> None:
+        fingerprint = session.node(row.name, row).step(ReadFingerprint())
+        if not fingerprint:
+            raise NodeError("the Salt minion has no key yet", f"run `rpiomega bootstrap {row.name}` first")
+        fingerprints[row.name] = fingerprint
 
-    if not bulk.run(ask, pool.cancel) or not fingers:
+    if not bulk.run(read_fingerprint, pool.cancel) or not fingerprints:
         return []
-    keys = compare(pool, site, fingers, KEYS_TIMEOUT)
-    good = {key.name: key.own for key in keys if key.state == "waiting"}
-    if good:
-        session.master().step(Accept(good))
-    for name in silent(pool, site, sorted(key.name for key in keys if key.state in ("waiting", "accepted"))):
-        fail(bulk.rows[name], NodeError(*SILENT, "keys"))
-    if good:
-        # A first `state.apply NAME` would not sync our modules.
-        for name in unsynced(pool, site, sorted(good)):
-            bulk.rows[name].notes.append(UNSYNCED.format(name))
-        keys = compare(pool, site, fingers, 0)
-    blame(bulk, keys, site.master, KEYS_TIMEOUT)
+    keys = minion_keys.compare(pool, site, fingerprints, KEYS_TIMEOUT)
+    pending = {key.name: key.fingerprint for key in keys if key.state == "waiting"}
+    if pending:
+        session.master().step(AcceptKeys(pending))
+        keys = minion_keys.compare(pool, site, fingerprints, 0)
+    accepted = sorted(key.name for key in keys if key.state in ("waiting", "accepted"))
+    for name in minion_keys.unresponsive_minions(pool, site, accepted):
+        error = Refused("unresponsive", minion_keys.NO_RESPONSE, minion_keys.NO_RESPONSE_HINT)
+        minion_keys.fail(bulk.rows[name], error)
+    minion_keys.fail_unusable(bulk, keys, site.master, KEYS_TIMEOUT)
     return keys

@@ -39,7 +39,7 @@ class Preflight:
     def __init__(self, site: Site, pool: Pool, wait: float, new_master: bool = False, renew: bool = False):
         self.site, self.pool, self.wait = site, pool, wait
         self.new_master, self.renew = new_master, renew
-        self._found: dict[str, Membership] = {}
+        self.memberships: dict[str, Membership] = {}
         self._remotes: dict[str, Remote] = {}
         self._errors: dict[str, BaseException] = {}
         self._expected: set[str] = set()
@@ -63,7 +63,7 @@ class Preflight:
                 self._changed.notify_all()
             return
         with self._changed:
-            self._found[name], self._remotes[name] = data, remote
+            self.memberships[name], self._remotes[name] = data, remote
             self._changed.notify_all()
 
     def passed(self, name: str) -> Remote:
@@ -79,7 +79,7 @@ class Preflight:
             self._until(lambda: master not in self._expected or master in self._known(), None)
             left = max(self._began + PROBE_TIMEOUT - time.monotonic(), 0.0)
             self._until(lambda: self._expected <= self._known(), left)
-            found = refusals(self.site, self._found, self.new_master, self.renew)
+            found = refusals(self.site, self.memberships, self.new_master, self.renew)
         if name in found:
             raise found[name].error
         for node, conflict in found.items():
@@ -89,7 +89,7 @@ class Preflight:
         return self._remotes[name]
 
     def _known(self) -> set[str]:
-        return set(self._found) | set(self._errors)
+        return set(self.memberships) | set(self._errors)
 
     def _until(self, done: Callable[[], bool], timeout: float | None) -> None:
         deadline = None if timeout is None else time.monotonic() + timeout

@@ -17,6 +17,7 @@ from typing import Any
 from rich.console import Console
 from rich.live import Live
 from rich.table import Table
+from rich.text import Text
 
 from rpiomega.errors import NodeError, NodesFailed, Stopped
 
@@ -113,7 +114,7 @@ class Row:
             self._note(note)
 
     def _progress(self, event: dict[str, Any]) -> None:
-        """Handle the progress of a step: the live table shows each percent, plain lines only each new group."""
+        """Handle the progress of a step: the live table shows each percent or detail, plain lines only new groups."""
         group = " ".join(str(event[key]) for key in ("what", "group") if event.get(key))
         if group != self._group:
             self._group = group
@@ -121,6 +122,9 @@ class Row:
             self._say(f"{self.name}: {group}")
         percent = event.get("percent")
         self.detail = f"{group} {percent:.0f} %" if percent else group
+        if detail := event.get("detail"):
+            self.detail = "".join(char if char.isprintable() else " " for char in str(detail))
+            self.log(self.detail)
 
     @property
     def seconds(self) -> float:
@@ -276,6 +280,6 @@ class Bulk:
         table = Table("node", "step", "state", "changed", "s", box=None)
         for row in self.rows.values():
             state = f"[{STYLES[row.state]}]{row.state}[/]" if row.state in STYLES else row.state
-            step = f"{row.step} {row.detail}".strip()
+            step = Text(f"{row.step} {row.detail}".strip())  # not markup: the node sends the detail
             table.add_row(row.name, step, state, " ".join(row.changed), f"{row.seconds:.0f}")
         return table

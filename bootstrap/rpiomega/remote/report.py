@@ -39,12 +39,12 @@ def keys(out: Console, minion_keys: list[Any]) -> None:
         return
     if not out.is_terminal:
         for key in minion_keys:
-            on_master = " ".join(key.seen.values()) or "none"
-            out.out(f"{key.name}: key {key.state}: minion {key.own} master {on_master}", highlight=False)
+            on_master = " ".join(key.on_master.values()) or "none"
+            out.out(f"{key.name}: key {key.state}: minion {key.fingerprint} master {on_master}", highlight=False)
         return
     table = Table("node", "key", "on the minion / on the master", box=None)
     for key in minion_keys:
-        table.add_row(key.name, key.state, f"{key.own}\n" + ("\n".join(key.seen.values()) or "none"))
+        table.add_row(key.name, key.state, f"{key.fingerprint}\n" + ("\n".join(key.on_master.values()) or "none"))
     out.print(table)
 
 

@@ -15,7 +15,7 @@ from pathlib import Path
 from omega.core.errors import Failure
 from omega.core.process import last_line
 from omega.core.service_data import within
-from rpiomega.actions.apply import apply
+from rpiomega.actions import states
 from rpiomega.actions.move_master.lock import move_lock
 from rpiomega.actions.move_master.plan import MovePlan, check_site_change, plan_move
 from rpiomega.backup.archive import content, live
@@ -29,7 +29,7 @@ from rpiomega.node.steps.master_saved import MasterSaved
 from rpiomega.node.steps.membership import HELD, KEPT, TAKEOVER, Membership
 from rpiomega.provision import preflight
 from rpiomega.provision.bootstrap import Bootstrap, Options
-from rpiomega.provision.keys import silent
+from rpiomega.provision.keys import unresponsive_minions
 from rpiomega.remote import report
 from rpiomega.remote.bulk import Row
 from rpiomega.remote.node import Node
@@ -196,7 +196,7 @@ class MasterMove:
         """Start the new master, and commit to it once its own minion has responded."""
         self._run_as_root(self.new, f"touch {START_ALLOWED}")
         self._bootstrap([self.new])
-        if silent(self.session.pool, self.site, [self.new]):
+        if unresponsive_minions(self.session.pool, self.site, [self.new]):
             hint = f"on {self.new}: journalctl -u salt-master -u salt-minion"
             raise NodeError(f"the minion on {self.new} does not respond to the new master", hint)
         self._run_as_root(self.new, f"{self._record_stage('done')} && {ENABLE}")
@@ -213,17 +213,16 @@ class MasterMove:
         self._bootstrap([self.new, *(name for name in self.members if name != self.new)])
 
     def _apply(self) -> None:
-        unresponsive = silent(self.session.pool, self.site, list(self.members))
+        unresponsive = unresponsive_minions(self.session.pool, self.site, list(self.members))
         for name in unresponsive:
             self.session.say(f"{name}: skipped: does not respond to the new master: rpiomega doctor {name}")
         targets = [name for name in self.members if name not in unresponsive]
         for name in targets:
             if name != self.new:  # a former master still has the schedule of the state `repo`
                 Node(self._remote(name)).call("schedule.delete", name="rpiomega-formula")
-        results = apply(self._remote(self.new), targets, self.session.say)
-        failed = [name for name, problems in results.items() if problems]
-        for name in failed:
-            self.session.warn(*(f"{name}: FAILED: {problem}" for problem in results[name]))
+        runs = states.apply_highstate(self.session, targets)
+        self.session.say(*states.lines(runs), states.summary(runs))
+        failed = states.failed_nodes(runs)
         if failed or unresponsive:
             raise NodeError(f"the states were not applied on {', '.join([*failed, *unresponsive])}")
 

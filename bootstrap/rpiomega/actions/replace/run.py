@@ -10,8 +10,7 @@ from pathlib import Path
 
 from omega.core import files as core_files
 from omega.core.polling import until
-from rpiomega.actions import master_archive
-from rpiomega.actions.apply import apply
+from rpiomega.actions import master_archive, states
 from rpiomega.actions.managers import connect_manager
 from rpiomega.actions.recovery import Recovery
 from rpiomega.actions.remove import Removal, RemovalRequest
@@ -22,7 +21,7 @@ from rpiomega.backup.restore import BackupNotFound
 from rpiomega.errors import BadInput, NodeError, Refused
 from rpiomega.node.steps.master_restore import MasterFile
 from rpiomega.provision.accept import accept
-from rpiomega.provision.keys import silent
+from rpiomega.provision.keys import unresponsive_minions
 from rpiomega.remote import reach, report
 from rpiomega.remote.bulk import Row
 from rpiomega.remote.phases import AnyPhase, NodePhase, Phase, run_phases
@@ -220,7 +219,7 @@ class Replacement:
                 self.session.say(f"{name}: skipped: {error.cause}")
         if reachable:
             self._accept_changed_keys(reachable)
-        for name in silent(self.session.pool, self.site, reachable):
+        for name in unresponsive_minions(self.session.pool, self.site, reachable):
             self.session.say(f"{name}: does not respond to the master yet: rpiomega doctor {name}")
 
     def _accept_changed_keys(self, names: list[str]) -> None:
@@ -250,15 +249,14 @@ class Replacement:
     def _apply(self) -> None:
         session, site = self.session, self.site
         targets = list(dict.fromkeys([self.name, site.master.name, *(node.name for node in site.managers)]))
-        unresponsive = silent(session.pool, site, targets)
+        unresponsive = unresponsive_minions(session.pool, site, targets)
         if self.name in unresponsive:
             raise NodeError(f"{self.name} does not respond to the master", f"rpiomega doctor {self.name}")
         session.say(*(f"{name}: skipped: does not respond to the master" for name in unresponsive))
-        failures = apply(session.master().remote, [name for name in targets if name not in unresponsive], session.say)
-        for name, problems in failures.items():
-            session.warn(*(f"{name}: FAILED: {problem}" for problem in problems))
-        if failures[self.name]:
-            raise NodeError(f"{report.count(len(failures[self.name]), 'state')} failed", subject=self.name)
+        runs = states.apply_highstate(session, [name for name in targets if name not in unresponsive])
+        session.say(*states.lines(runs), states.summary(runs))
+        if failures := runs[self.name].failures:
+            raise NodeError(f"{report.count(len(failures), 'state')} failed", subject=self.name)
 
     def _end_maintenance(self) -> None:
         _, manager = connect_manager(self.session, avoid=self.name)

@@ -1,79 +1,85 @@
-"""The minions' keys as the master sees them. Runs on the master."""
+"""The minions' keys and connections. All steps except `ReadFingerprint` run on the master."""
 
 from __future__ import annotations
 
 import contextlib
-import json
 import os
-from collections.abc import Iterable
 from dataclasses import dataclass
-from typing import Any
 
 from rpiomega.node import saltkeys
-from rpiomega.node.board import Board
 from rpiomega.node.errors import StepError
 from rpiomega.node.step import Diff, Step
 
 PUBLISH_PORT = 4505
-ATTEMPTS = 3  # at accepting keys
+ACCEPT_ATTEMPTS = 3
 
 
 @dataclass
-class Keys(Step[dict[str, dict[str, str]]]):
-    """Waits until the master has a key of every minion; returns minion -> state -> fingerprint.
+class ReadFingerprint(Step[str]):
+    """Returns the fingerprint of the minion's key, or "" if it has none."""
 
-    :param fingers: minion -> fingerprint on the minion, which may be empty
+    step_name = "fingerprint"
+
+    def result(self) -> str:
+        return saltkeys.fingerprint(self.board.read(saltkeys.MINION_PUB))
+
+
+@dataclass
+class ReadKeys(Step[dict[str, dict[str, str]]]):
+    """Waits until the master has the key of every minion; returns minion -> key state -> fingerprint.
+
+    :param fingerprints: minion -> fingerprint as read on the minion, which may be empty
     :param timeout: seconds to wait
     """
 
     step_name = "keys"
 
-    fingers: dict[str, str]
+    fingerprints: dict[str, str]
     timeout: float = 0.0
 
     def result(self) -> dict[str, dict[str, str]]:
-        seen: dict[str, dict[str, str]] = {}
+        keys: dict[str, dict[str, str]] = {}
 
-        def all_there() -> tuple[bool, list[str]]:
-            seen.update({name: saltkeys.seen_by_master(self.board, name) for name in self.fingers})
-            missing = [name for name, finger in self.fingers.items() if finger and finger not in seen[name].values()]
+        def probe() -> tuple[bool, list[str]]:
+            keys.update({name: saltkeys.seen_by_master(self.board, name) for name in self.fingerprints})
+            missing = [name for name, own in self.fingerprints.items() if own and own not in keys[name].values()]
             return not missing, missing
 
-        with contextlib.suppress(StepError):  # the workstation reports it per node
-            self.board.wait("the minions' keys", all_there, self.timeout, "")
-        return seen
+        with contextlib.suppress(StepError):  # the workstation reports a timeout for each node
+            self.board.wait("the minions' keys", probe, self.timeout, "")
+        return keys
 
 
 @dataclass
-class Accept(Step[None]):
-    """Accepts the minions that wait with exactly these keys.
+class AcceptKeys(Step[None]):
+    """Accepts the pending keys that have exactly these fingerprints.
 
-    :param fingers: minion -> fingerprint, as read on the minion
+    :param fingerprints: minion -> fingerprint as read on the minion
     """
 
     step_name = "accept"
 
-    fingers: dict[str, str]
+    fingerprints: dict[str, str]
 
     def check(self) -> Diff:
-        diff = Diff()
-        for name in self._waiting():
-            diff.add(f"accept the key of {name} ({self.fingers[name]})")
-        return diff
+        return Diff([f"accept the key of {name} ({self.fingerprints[name]})" for name in self._pending()])
 
     def apply(self) -> None:
-        # If the master authenticates the minion at this moment, it stores the key as waiting once more (salt/master.py,
-        # _auth): then the key has to be accepted again.
-        for _ in range(ATTEMPTS):
-            # One call for all: each start of salt-key takes seconds on a board.
-            if waiting := self._waiting():
-                command = ["salt-key", "--yes", "--accept", ",".join(waiting)]
+        # If the master authenticates a minion at the same moment, it stores the key as pending again (salt/master.py,
+        # _auth).
+        for _ in range(ACCEPT_ATTEMPTS):
+            # A single call for all keys: salt-key takes seconds to start on a board.
+            if pending := self._pending():
+                command = ["salt-key", "--yes", "--accept", ",".join(pending)]
                 self.board.shell.must(command, "see `salt-key -L` on the master", timeout=180)
-                os.sync()  # Salt does not: after a power cut the master would refuse a minion with an empty key
+                os.sync()  # Salt does not sync, and a power cut would leave an empty key file
 
-    def _waiting(self) -> list[str]:
-        fingers = self.fingers
-        return [n for n, finger in fingers.items() if saltkeys.seen_by_master(self.board, n).get("waiting") == finger]
+    def _pending(self) -> list[str]:
+        return [
+            name
+            for name, fingerprint in self.fingerprints.items()
+            if saltkeys.seen_by_master(self.board, name).get("waiting") == fingerprint
+        ]
 
 
 @dataclass
@@ -95,99 +101,44 @@ class DeleteKey(Step[None]):
 
 
 @dataclass
-class Answering(Step[list[str]]):
-    """Waits until minions answer their master; returns the names of those that do not.
+class WaitForMinions(Step[list[str]]):
+    """Waits until minions respond to the master; returns the names of those that do not.
 
-    A minion asks every few seconds whether its key was accepted, and `salt '*'` skips one that is not connected.
+    A minion connects some seconds after its key was accepted or the master restarted. Until then it misses all jobs.
 
-    :param minions: name -> address of all nodes
+    :param addresses: name -> address, for all nodes of the site
     :param names: the minions to wait for
     :param timeout: seconds to wait
     """
 
-    step_name = "answering"
+    step_name = "minions"
 
-    minions: dict[str, str]
+    addresses: dict[str, str]
     names: list[str]
     timeout: float
 
     def result(self) -> list[str]:
-        names, silent = self.names, list(self.names)
+        unresponsive = list(self.names)
 
-        def all_answer() -> tuple[bool, list[str]]:
-            # Asking a minion that is not connected would only cost Salt's time-outs.
-            there = connected(self.board, self.minions, names)
-            silent[:] = [name for name in names if name not in there]
-            if not silent:
-                answers = ask(self.board, names, "test.ping", 3)
-                silent[:] = [name for name in names if answers.get(name) is not True]
-            return not silent, silent
+        def probe() -> tuple[bool, list[str]]:
+            # A ping to a disconnected minion would block until Salt's timeouts expire.
+            unresponsive[:] = self._disconnected() or self._ping_failures()
+            return not unresponsive, unresponsive
 
-        with contextlib.suppress(StepError):  # the workstation reports it per node
-            self.board.wait("the minions' answers", all_answer, self.timeout, "")
-        return silent
+        with contextlib.suppress(StepError):  # the workstation reports a timeout for each node
+            self.board.wait("the minions to respond", probe, self.timeout, "")
+        return unresponsive
 
+    def _disconnected(self) -> list[str]:
+        """Return the minions that certainly have no connection to the master's publisher."""
+        command = ["ss", "-Htn", "state", "established", f"( sport = :{PUBLISH_PORT} )"]
+        lines = self.board.shell.run(command).output.replace("[::ffff:", "").replace("]", "").splitlines()
+        peers = {line.split()[-1].rpartition(":")[0] for line in lines if line.strip()}
+        if not peers <= set(self.addresses.values()):
+            return []  # a node with Ethernet and Wi-Fi may connect from its other address
+        return [name for name in self.names if self.addresses[name] not in peers]
 
-@dataclass
-class Synced(Step[list[str]]):
-    """Has connected minions sync their modules; returns the names of those that did not.
-
-    `state.apply NAME` does not sync, and would run old modules with new states.
-
-    :param minions: name -> address of all nodes
-    :param names: the minions to sync
-    """
-
-    step_name = "synced"
-
-    minions: dict[str, str]
-    names: list[str]
-
-    def result(self) -> list[str]:
-        there, synced = connected(self.board, self.minions, self.names), {}
-        with contextlib.suppress(StepError):  # too slow: they go on, and the next apply works
-            synced = ask(self.board, there, "saltutil.sync_all", 60, deadline=300)
-        return [name for name in there if not isinstance(synced.get(name), dict)]
-
-
-def connected(board: Board, minions: dict[str, str], names: list[str]) -> list[str]:
-    """Return which of the minions `names` are connected to this master; `minions`: name -> address of all nodes."""
-    command = ["ss", "-Htn", "state", "established", f"( sport = :{PUBLISH_PORT} )"]
-    lines = board.shell.run(command).output.replace("[::ffff:", "").replace("]", "").splitlines()
-    peers = {line.split()[-1].rpartition(":")[0] for line in lines if line.strip()}
-    present = [name for name in names if minions[name] in peers]
-    if len(present) == len(names) or peers <= set(minions.values()):
-        return present
-    # A node with cable and Wi-Fi may use its other address. Salt knows all addresses, but needs seconds to start.
-    command = ["salt-run", "--out=json", "manage.present", "show_ip=True"]
-    present += answers(board.shell.run(command, timeout=120).output)
-    return [name for name in names if name in present]
-
-
-def ask(board: Board, names: Iterable[str], function: str, timeout: int, deadline: float = 120) -> dict[str, Any]:
-    """Return minion -> what a function of Salt returned there, without the minions that did not answer.
-
-    After `timeout` seconds Salt goes on to wait for those that still work; raise StepError after `deadline` seconds.
-    """
-    if not names:
-        return {}
-    command = ["salt", "--out=json", "--static", f"--timeout={timeout}", "--list", ",".join(names), function]
-    return answers(board.shell.run(command, timeout=deadline).output)
-
-
-def answers(output: str) -> dict[str, Any]:
-    """Return the JSON object in the output of `salt --out=json --static`, which may have other lines; {} if none."""
-    try:
-        return json.loads(output[output.index("{") : output.rindex("}") + 1])
-    except ValueError:
-        return {}
-
-
-@dataclass
-class Finger(Step[str]):
-    """Returns the fingerprint of the minion's key, empty if it has none."""
-
-    step_name = "finger"
-
-    def result(self) -> str:
-        return saltkeys.fingerprint(self.board.read(saltkeys.MINION_PUB))
+    def _ping_failures(self) -> list[str]:
+        command = ["salt", "--out=txt", "--timeout=3", "--list", ",".join(self.names), "test.ping"]
+        lines = self.board.shell.run(command, timeout=120).output.splitlines()
+        return [name for name in self.names if f"{name}: True" not in lines]

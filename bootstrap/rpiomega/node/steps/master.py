@@ -58,6 +58,9 @@ publish_port: 4505
 ret_port: 4506
 # Keys are deleted by `rpiomega remove` or salt-key; a minion may not revoke its own.
 allow_minion_key_revoke: False
+# One line for each changed state, and details only for failures. `--state-output=full` shows the changes.
+state_verbose: False
+state_output: mixed_id
 # Small boards reply late under load.
 timeout: 30
 gather_job_timeout: 30

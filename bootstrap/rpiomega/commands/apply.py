@@ -1,0 +1,50 @@
+"""`rpiomega apply` and `rpiomega up`."""
+
+from __future__ import annotations
+
+import time
+
+import click
+
+from rpiomega.actions import apply as action
+from rpiomega.actions import states
+from rpiomega.commands import options
+from rpiomega.errors import ChecksFailed
+from rpiomega.remote.session import Session
+
+
+@click.command()
+@options.nodes
+@options.connection(wait=10)
+@options.dry_run
+@options.pass_session
+def apply(session: Session, nodes: tuple[str, ...]) -> None:
+    """Apply the site file to the cluster.
+
+    Checks the site file, sends it to the master with the formula and the folder files/ beside it, and applies the Salt
+    states on all nodes, or on those named. Prints only changes and failures; the nodes' logs have the full result.
+    """
+    started = time.monotonic()
+    _print_result(session, action.apply(session, session.select(nodes)), started)
+
+
+@click.command()
+@options.nodes
+@options.connection()
+@click.option("--reboot", is_flag=True, help="Reboot the boards that need it, and wait for them.")
+@options.pass_session
+def up(session: Session, nodes: tuple[str, ...], reboot: bool) -> None:
+    """Set up new boards: bootstrap, accept and apply.
+
+    Works on all nodes, or on those named; the master and the managers, which admit new nodes, are updated too. Run the
+    command again to resume after an interruption.
+    """
+    started = time.monotonic()
+    _print_result(session, action.up(session, session.select(nodes), reboot), started)
+
+
+def _print_result(session: Session, runs: dict[str, states.StateRun], started: float) -> None:
+    summary = f"{states.summary(runs, session.dry_run)} in {time.monotonic() - started:.0f} s"
+    session.say(*states.lines(runs, session.dry_run), f"{summary}; logs: {session.log_folder}")
+    if states.failed_nodes(runs):
+        raise ChecksFailed

@@ -1,0 +1,132 @@
+"""What the master gets from the workstation: the site file, the files that it names, the formula and its settings."""
+
+from __future__ import annotations
+
+import base64
+import hashlib
+import tempfile
+from dataclasses import replace
+from pathlib import Path
+from typing import Any
+
+from rpiomega.errors import BadInput
+from rpiomega.node.salt_onedir import Repository
+from rpiomega.node.step import Step
+from rpiomega.node.steps.formula import CA_BUNDLE, WIFI_SECRET, Formula
+from rpiomega.node.steps.inventory import Inventory, ReadInventory, SaltSpec, ServedFile
+from rpiomega.node.steps.master import Master
+from rpiomega.node.steps.stack_files import StackFiles
+from rpiomega.provision import formula, static_address
+from rpiomega.remote.bulk import Row
+from rpiomega.remote.session import Session
+from rpiomega.remote.ssh import Remote
+from rpiomega.site import Site
+
+INCOMING = "/srv/rpiomega/incoming"
+STACK_FOLDER = "files"  # beside the site file
+MAX_STACK_FILE_SIZE = 1 << 20  # bytes; a master cannot be restored with larger files
+
+
+def salt_spec(site: Site) -> SaltSpec:
+    """Return the Salt release and source that the site selects."""
+    return SaltSpec(site.salt.version, site.salt.source, Repository(**site.salt.repository.model_dump()))
+
+
+def inventory_step(session: Session) -> ReadInventory:
+    """Return the step that reads which uploads the master already has."""
+    site = session.site
+    return ReadInventory(salt_spec(site), list(served_files(session).values()), site.formula.branch)
+
+
+def master_step(site: Site, inventory: Inventory) -> Master:
+    """Return the step that configures the Salt master, including the managers' peer permissions."""
+    return Master(inventory.salt.kind, [node.name for node in site.managers])
+
+
+def content_steps(session: Session, remote: Remote, row: Row, inventory: Inventory) -> list[Step[Any]]:
+    """Upload the large files that the master lacks, unless this is a dry run; return the steps that install everything.
+
+    :param inventory: the result of `inventory_step` on the master
+    """
+    files = stack_files(session)
+    steps: list[Step[Any]] = [StackFiles(files)] if files else []
+    return [*steps, _formula_step(session, remote, row, inventory)]
+
+
+def compose_files(site: Site) -> dict[str, list[str]]:
+    """Return stack -> its Compose files, relative to the master's folder of stack files."""
+    return {
+        name: [path.removeprefix("salt://") for path in (stack.compose, *stack.overrides)]
+        for name, stack in site.swarm.stacks.items()
+    }
+
+
+def stack_files(session: Session) -> dict[str, str]:
+    """Return relative path -> base64 content for the files in STACK_FOLDER; {} unless it has a stack's Compose file.
+
+    The entire folder is sent, because only the Docker CLI knows which files a Compose file references. Hidden files,
+    such as `.env` and `.git`, are excluded: every node can read what the master serves.
+
+    :raises BadInput: a file is larger than MAX_STACK_FILE_SIZE
+    """
+    folder = session.site_file.parent / STACK_FOLDER
+    if not any((folder / path).is_file() for paths in compose_files(session.site).values() for path in paths):
+        return {}
+    files = {}
+    for path in sorted(folder.rglob("*")):
+        relative = path.relative_to(folder)
+        if not path.is_file() or any(part.startswith(".") for part in relative.parts):
+            continue
+        if path.stat().st_size > MAX_STACK_FILE_SIZE:
+            raise BadInput(f"{path} is larger than 1 MiB", f"move it out of {folder}, into an image or a volume")
+        files[relative.as_posix()] = base64.b64encode(path.read_bytes()).decode()
+    return files
+
+
+def served_files(session: Session) -> dict[Path, ServedFile]:
+    """Return the large files that the master serves to all nodes, by their path on the workstation."""
+    if not session.site.consul.archive:
+        return {}
+    path = session.site_file.parent / Path(session.site.consul.archive).expanduser()
+    with path.open("rb") as stream:
+        digest = hashlib.file_digest(stream, "sha256").hexdigest()
+    return {path: ServedFile(path.name, digest, path.stat().st_size)}
+
+
+def ca_bundle(session: Session) -> str:
+    """Return the content of the site's `sources.ca_bundle`, or ""."""
+    name = session.site.sources.ca_bundle
+    path = session.site_file.parent / Path(name).expanduser()
+    return path.read_text(encoding="utf-8", errors="replace") if name else ""  # its comments may not be UTF-8
+
+
+def _backup_copies(session: Session) -> dict[str, str]:
+    """Return the small files that the site file names, for the master's backup. For Wi-Fi, only the derived key."""
+    site = session.site
+    wifi = static_address.wifi_settings(site, session.site_file.parent) if site.network.manage else None
+    texts = {CA_BUNDLE: ca_bundle(session), WIFI_SECRET: wifi.psk if wifi else ""}
+    return {key: text for key, text in texts.items() if text}
+
+
+def _formula_step(session: Session, remote: Remote, row: Row, inventory: Inventory) -> Formula:
+    source, files = session.site.formula, []
+    for path, file in served_files(session).items():
+        if file.name in inventory.files and not session.dry_run:
+            row.start(f"sending {file.name}")
+            file = replace(file, incoming=f"{INCOMING}/{file.name}")
+            remote.upload(path, file.incoming)
+        files.append(file)
+    text = session.site_file.read_text(encoding="utf-8")
+    signers = list(source.signers) if source.remote else []
+    step = Formula(source.branch, text, source.remote, signers, files=files, named=_backup_copies(session))
+    if source.remote:
+        return step
+    checkout = formula.find(Path(__file__).parent)
+    if checkout.dirty:
+        row.notes.append("the formula has uncommitted changes: the master gets the last commit")
+    step = replace(step, commit=checkout.commit)
+    if inventory.formula != checkout.commit and not session.dry_run:
+        step = replace(step, bundle=f"{INCOMING}/formula.bundle")
+        with tempfile.TemporaryDirectory(prefix="rpiomega-") as folder:
+            remote.upload(checkout.bundle(Path(folder), source.branch), step.bundle)
+    return step
