@@ -1,10 +1,10 @@
 # What a household runs, written as people write it: nothing here says on which node a service runs.
 # The lab deploys this stack, and its tests check that no acknowledged write is lost (docs/lab.md).
 #
-#   on the master:      copy this folder to /srv/rpiomega/files/household
-#                       openssl rand -hex 16 | sudo docker secret create household_db_password -
+#   on the workstation: cp -r examples/household pillar/files/    (after mkdir -p pillar/files)
+#   on a manager:       openssl rand -hex 16 | sudo docker secret create household_db_password -
 #   in the site file:   swarm: {stacks: {household: {compose: household/compose.yml}}}
-#   then:               rpiomega bootstrap; on the master: sudo salt '*' state.apply swarm; open http://NODE:8080/
+#   then:               rpiomega apply; open http://NODE:8080/
 version: "3.8"
 
 x-app: &app

@@ -65,23 +65,22 @@ class Cluster:
 
     def set_up(self):
         """Turn the blank boards into a cluster; with backups if the lab has a stand-in for B2."""
-        if self.lab.b2:
-            self.edit_site(backup={"bucket": BUCKET})
+        if not self.lab.b2:
+            self.must("up", timeout=3000)
+            return self
+        self.edit_site(backup={"bucket": BUCKET})
         self.must("bootstrap")
         self.must("accept")
-        if self.lab.b2:
-            self.must("backup", "init", "--admin-key-file", str(self.lab.folder / "b2-admin"))
-        assert not (failures := failed(self.apply())), failures
+        self.must("backup", "init", "--admin-key-file", str(self.lab.folder / "b2-admin"))
+        self.must("apply")
         return self
 
-    def deploy(self, states="swarm", manager=None):
-        """Deploy the household stack and check it; return the results of the apply."""
+    def deploy(self, manager=None):
+        """Deploy the household stack and check it; return the output of `rpiomega apply`."""
         household.add(self.lab, manager)
-        self.must("bootstrap", self.master)
-        results = self.apply(states)
-        assert not (failures := failed(results)), failures
+        output = self.must("apply")
         household.check(self.lab)
-        return results
+        return output
 
     def running(self, service, nodes=None):
         """Return those of `nodes`, by default of all, whose own engine runs a service of the household stack."""

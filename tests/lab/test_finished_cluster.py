@@ -10,6 +10,7 @@ import sys
 
 import pytest
 import yaml
+from lab_cluster import Cluster
 from salt.utils.dictupdate import update
 from verify_breaks import BREAKS, FIRST, GIVEN, KEPT, LAST, OWNERS_ACCOUNT
 
@@ -270,8 +271,8 @@ def test_what_is_broken_rewritten_or_unsigned_stays_out(master):
     assert master.apply()["repo.formula"]["result"] is True
 
 
-def test_a_bootstrap_that_brings_another_formula_leaves_no_old_modules(master):
+def test_an_apply_that_brings_another_formula_leaves_no_old_modules(master):
     nodes = ",".join(master.lab.node_names())
-    demo.bootstrap(master.lab)
+    Cluster(master.lab).must("apply")
     answers = json.loads(master.run(f"salt --out=json --static -L {nodes} sys.list_functions probe"))
     assert answers == dict.fromkeys(master.lab.node_names(), [])

@@ -15,7 +15,7 @@ import time
 
 import commands
 import pytest
-from lab_cluster import BUCKET, NEWER, OLDER, Cluster, changed, failed, poll, run
+from lab_cluster import BUCKET, NEWER, OLDER, Cluster, failed, poll, run
 
 from rpiomega import site as sites
 from rpiomega.provision import salt_builds
@@ -62,9 +62,10 @@ def test_set_up(cluster):
 
 
 def test_deploy(cluster):
-    """This is the second bootstrap and the second apply: they change nothing but the stack."""
-    changes = changed(cluster.deploy(states=""))
-    assert [name for name in changes if household.STACK not in name] == [], changes
+    """This is the second apply: it changes nothing but the stack."""
+    output = cluster.deploy()
+    changed = {line.split()[1] for line in output.splitlines() if line.startswith("changed ")}
+    assert changed == {f"swarm.stack.{household.STACK}"}, output
 
     # Managers ask for a stack's data at the same moment; a master whose workers wait for each other answers none.
     peer_call = f"publish.publish {cluster.names[1]} swarm.find_data '[[]]' timeout=30"

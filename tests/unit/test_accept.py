@@ -3,7 +3,7 @@
 import pytest
 from fake_node import FakeNode
 
-from rpiomega.node.steps.keys import ReadFingerprint, ReadKeys, Synced, WaitForMinions
+from rpiomega.node.steps.keys import ReadFingerprint, ReadKeys, WaitForMinions
 from rpiomega.provision import accept
 from rpiomega.remote import reach
 from rpiomega.remote.session import Session
@@ -23,7 +23,6 @@ def test_a_minion_that_does_not_answer_its_master_is_a_failure(tmp_path, monkeyp
         ReadFingerprint: "aa",
         ReadKeys: lambda node, step: {name: {state: "aa"} for name in step.fingerprints},
         WaitForMinions: ["pi-2"],
-        Synced: [],
     }
     monkeypatch.setattr(reach, "connected", lambda *_: None)
     FakeNode(answers).install(monkeypatch)
@@ -31,7 +30,7 @@ def test_a_minion_that_does_not_answer_its_master_is_a_failure(tmp_path, monkeyp
     with Session(tmp_path / "site.sls", log_dir=tmp_path) as session:
         bulk = session.bulk(session.select())
         accept.accept(session, bulk)
-    assert {row.name: row.error and row.error.cause for row in bulk.rows.values()} == {
+    assert {row.name: row.error and row.error.kind for row in bulk.rows.values()} == {
         "pi-1": None,
-        "pi-2": "no answer to the master within 60 s",
+        "pi-2": "unresponsive",
     }

@@ -174,7 +174,10 @@ def test_a_proof_that_is_missing_old_or_failed_is_named(board, every, proven, dr
 )
 def test_timers_that_a_node_needs_are_missed(board, timer, name, every, reported):
     state(board)
-    for unit, hint in (({"active": "inactive"}, f"enable --now {timer}"), ({"load": "not-found"}, "state.apply")):
+    for unit, hint in (
+        ({"active": "inactive"}, f"enable --now {timer}"),
+        ({"load": "not-found"}, f"rpiomega apply {name}"),
+    ):
         units = {**TIMERS, timer: {**UNIT, "active": "inactive", **unit}}
         seen = found(board, name, site(drill={"every": every}), units=units)
         assert [one.hint.endswith(hint) for one in seen.values()] == ([True] if reported else [])
@@ -197,7 +200,7 @@ def test_the_doctor_gets_the_same_facts_or_why_there_are_none(board):
 
 def test_a_node_without_settings_is_not_set_up_and_a_site_without_a_bucket_is_silent(board):
     os.unlink(board.path(backup.SETTINGS))
-    assert found(board)["backup"].hint == "on the master: sudo salt 'w' state.apply"
+    assert found(board)["backup"].hint == "rpiomega apply w"
     assert found(board, made=site(bucket="")) == {}
 
 

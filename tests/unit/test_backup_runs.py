@@ -171,7 +171,7 @@ def test_a_node_without_the_state_and_a_site_without_a_bucket_are_named_in_one_l
     (node.folder / "etc/rpiomega/node.json").write_text(mark.text("home", "pi-1"))
     done = backup("now")
     assert done.returncode == 1
-    assert "next: on the master: sudo salt 'pi-1' state.apply" in done.stderr
+    assert "next: rpiomega apply pi-1" in done.stderr
     for command in ("now", "drill", "status", "list"):
         done = backup(command, bucket='""')
         assert (done.returncode, len(done.stderr.strip().splitlines()[-1:])) == (2, 1)

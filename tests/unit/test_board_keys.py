@@ -1,7 +1,5 @@
 """Keys the board's part compares: Salt's fingerprints, and who answered."""
 
-import json
-
 import pytest
 import salt.utils.crypt
 from cryptography.hazmat.primitives import serialization
@@ -9,7 +7,6 @@ from cryptography.hazmat.primitives.asymmetric import rsa
 
 from rpiomega.node import saltkeys
 from rpiomega.node.board import Board
-from rpiomega.node.errors import StepError
 from rpiomega.node.shell import Result
 from rpiomega.node.steps import keys
 
@@ -40,7 +37,7 @@ def test_a_key_that_the_master_notes_as_waiting_again_is_accepted_again(tmp_path
             waiting.write_text(pem)
 
     monkeypatch.setattr(board.shell, "must", salt_key)
-    step = keys.Accept(fingers={"pi2": saltkeys.fingerprint(pem)}).on(board)
+    step = keys.AcceptKeys(fingerprints={"pi2": saltkeys.fingerprint(pem)}).on(board)
     assert step.check()
     step.apply()
     step.verify()
@@ -52,20 +49,6 @@ def test_a_key_half_written_has_no_fingerprint(text):
     assert saltkeys.fingerprint(text) == ""
 
 
-@pytest.mark.parametrize(
-    ("output", "expected"),
-    [
-        ('{"pi1": true, "pi2": false}', [True, False]),
-        ('[WARNING ] something unclosed {1}\n{\n    "pi1": true\n}\nERROR: one did not return\n', [False, False]),
-        ('[WARNING ] something unclosed\n{\n    "pi1": true\n}\nERROR: pi2 did not return\n', [True, False]),
-        ("No minions matched the target.\n", [False, False]),
-        ("", [False, False]),
-    ],
-)
-def test_who_answered_is_read_among_warnings(output, expected):
-    assert [keys.answers(output).get(name, False) for name in ("pi1", "pi2")] == expected
-
-
 SITE = {"pi1": "10.0.0.1", "pi2": "10.0.0.2", "pi3": "10.0.0.3"}
 
 
@@ -75,36 +58,18 @@ def connections(peers):
 
 
 @pytest.mark.parametrize(
-    ("peers", "there"),
+    ("peers", "pings", "unresponsive"),
     [
-        (["10.0.0.1", "10.0.0.2", "10.0.0.3"], ["pi1", "pi2", "pi3"]),
-        (["10.0.0.1", "[::ffff:10.0.0.2]"], ["pi1", "pi2"]),
-        (["10.0.0.1", "10.0.0.92"], ["pi1", "pi2"]),  # the cable of pi2, whose address in the site file is the Wi-Fi's
-        ([], []),
+        (list(SITE.values()), "[WARNING ] slow\npi1: True\npi2: True\npi3: True\n", []),
+        (list(SITE.values()), "pi1: True\npi2: Minion did not return. [No response]\npi3: True\n", ["pi2"]),
+        (["10.0.0.1", "[::ffff:10.0.0.2]"], None, ["pi3"]),
+        (["10.0.0.1", "10.0.0.92"], "pi1: True\npi2: True\n", ["pi3"]),  # pi2 connects from its second address
+        ([], None, list(SITE)),
     ],
 )
-def test_a_minion_is_connected_from_any_of_its_addresses(monkeypatch, peers, there):
-    def run(argv, **_):
-        if argv[0] == "ss":
-            return connections(peers)
-        if argv[0] == "salt-run":  # manage.present show_ip=True: what Salt 3008 prints
-            return Result(0, '{\n    "pi1": "10.0.0.1",\n    "pi2": "10.0.0.92"\n}\n')
-        names = argv[argv.index("--list") + 1].split(",")
-        return Result(0, json.dumps(dict.fromkeys(names, {"modules": []})))
-
+def test_a_minion_responds_if_it_is_connected_and_answers_a_ping(monkeypatch, peers, pings, unresponsive):
     board = Board()
-    monkeypatch.setattr(board.shell, "run", run)
-    assert keys.connected(board, SITE, list(SITE)) == there
-    step = keys.Synced(minions=SITE, names=list(SITE)).on(board)
-    assert step.result() == []
-
-
-def test_minions_that_sync_too_slowly_are_named_and_fail_nothing(monkeypatch):
-    def run(argv, **_):
-        if argv[0] == "salt":
-            raise StepError("`salt` did not end within 300 s", "see this node's log")
-        return connections(SITE.values())
-
-    step = keys.Synced(minions=SITE, names=list(SITE)).on(Board())
-    monkeypatch.setattr(step.board.shell, "run", run)
-    assert step.result() == list(SITE)
+    monkeypatch.setattr(
+        board.shell, "run", lambda argv, **_: connections(peers) if argv[0] == "ss" else Result(0, pings)
+    )
+    assert keys.WaitForMinions(SITE, list(SITE), 0).on(board).result() == unresponsive

@@ -18,8 +18,9 @@ from rpiomega.node.steps.minion import Minion
 from rpiomega.node.steps.network import Network, NetworkResult
 from rpiomega.node.steps.salt import Salt
 from rpiomega.node.steps.sshd import Sshd
-from rpiomega.provision import formula, prepare, static_address
-from rpiomega.provision.bootstrap import INCOMING, SALT_INCOMING, Bootstrap
+from rpiomega.provision import formula, prepare, static_address, upload
+from rpiomega.provision.bootstrap import SALT_INCOMING, Bootstrap
+from rpiomega.provision.upload import INCOMING
 from rpiomega.remote import reach
 from rpiomega.remote.node import Outcome
 from rpiomega.remote.session import Session
@@ -92,7 +93,7 @@ def test_the_steps_of_a_master_and_of_another_node(sent, kind, monkeypatch, tmp_
     sent.salt.update(kind=kind, key="build" if kind == "pip" else "")
     run = Bootstrap(session(site, SimpleNamespace(stop=threading.Event())), cache=CACHE)
     monkeypatch.setattr(run.preflight, "passed", lambda name: remote)
-    monkeypatch.setattr(run, "_files", lambda: [(tmp_path / "consul.tar", ServedFile("consul.tar", "sum", 1))])
+    monkeypatch.setattr(upload, "served_files", lambda _: {tmp_path / "consul.tar": ServedFile("consul.tar", "sum", 1)})
     run._steps(Row(site.master.name), site.master)
     names = [step.step_name for step in sent.steps]
     assert names[0] == "hostname"
@@ -121,8 +122,8 @@ def test_a_user_who_stops_while_the_master_is_asked_sees_no_traceback(monkeypatc
 
     monkeypatch.setattr(reach, "connected", connected)
     run = Bootstrap(session(load(SITE), SimpleNamespace(cancel=lambda: None)), cache=CACHE)
-    run._ask_master()
-    assert isinstance(run.master_finger.exception(), Stopped)
+    run._read_master_fingerprint()
+    assert isinstance(run.master_fingerprint.exception(), Stopped)
 
 
 def test_the_doctor_runs_only_the_steps_that_its_findings_name(sent, monkeypatch):

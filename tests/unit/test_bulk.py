@@ -13,7 +13,7 @@ from rich.console import Console
 
 from omega.core.polling import until
 from rpiomega.errors import NodeError, NodesFailed, Stopped
-from rpiomega.provision.keys import Key, blame
+from rpiomega.provision.keys import Key, fail_unusable
 from rpiomega.remote import bulk as bulks
 from rpiomega.remote import report
 from rpiomega.remote.bulk import Bulk
@@ -112,22 +112,22 @@ def test_a_signal_that_does_not_wake_the_main_thread_still_ends_the_run(tmp_path
 
 
 @pytest.mark.parametrize(
-    ("seen", "cause", "hint"),
+    ("seen", "kind", "hint"),
     [
-        ({}, "the master has not seen this minion's key within 15 s", "192.168.1.10:4505"),
-        ({"accepted": "ff"}, "has another key under this name (accepted ff; the board's is aa)", "salt-key -d a"),
-        ({"rejected": "aa"}, "its key was rejected on the master", "salt-key -d a"),
+        ({}, "unknown", "192.168.1.10:4505"),
+        ({"accepted": "ff"}, "mismatch", "salt-key -d a"),
+        ({"rejected": "aa"}, "rejected", "salt-key -d a"),
         ({"accepted": "aa"}, "", ""),
     ],
 )
-def test_a_key_that_cannot_be_accepted_is_its_nodes_failure_with_cause_and_hint(tmp_path, seen, cause, hint):
+def test_a_key_that_cannot_be_accepted_is_its_nodes_failure_with_cause_and_hint(tmp_path, seen, kind, hint):
     with open(os.devnull, "w", encoding="utf-8") as nowhere:
         bulk = Bulk(["a"], tmp_path, 1, Console(file=nowhere))
         bulk.run(lambda row: None, lambda: None)
-        blame(bulk, [Key("a", "aa", seen)], Node(name="m", address="192.168.1.10"), 15)
-    assert bool(bulk.failed()) is bool(cause)
+        fail_unusable(bulk, [Key("a", "aa", seen)], Node(name="m", address="192.168.1.10"), 15)
+    assert bool(bulk.failed()) is bool(kind)
     said = bulk.rows["a"].error
-    assert (cause in said.cause and hint in said.hint) if cause else said is None
+    assert (said.kind == kind and hint in said.hint) if kind else said is None
 
 
 def test_a_nodes_log_is_rotated_when_it_is_large_and_one_former_is_kept(tmp_path, monkeypatch):

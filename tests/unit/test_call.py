@@ -171,13 +171,17 @@ def test_a_minion_without_the_formulas_modules_applies_states_as_a_state_job(mac
     registered = f"grep -rqa state.apply {machine.folder}/salt/var/cache/salt/minion/proc"
     states = {"registered": {"cmd.run": [{"name": registered}]}, "broken": {"test.fail_without_changes": []}}
     (machine.folder / "states/sample.sls").write_text(json.dumps(states))
+    (machine.folder / "states/rpiomega").mkdir()
+    (machine.folder / "states/rpiomega/modules.sls").write_text("{}")
+    node, events = connect()
     unsynced = machine.modules.rename(machine.folder / "unsynced")
     try:
         with pytest.raises(NodeError) as caught:
-            apply_states(connect()[0], ["sample"])
+            apply_states(node, ["sample"])
     finally:
         unsynced.replace(machine.modules)
     assert caught.value.cause == "broken: Failure!"
+    assert next_event(events, "progress")["detail"].startswith("cmd.run ")
 
 
 def test_reporting_does_nothing_outside_a_job():

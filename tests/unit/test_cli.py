@@ -90,7 +90,7 @@ def test_accept_says_what_comes_next_unless_it_failed(tmp_path, monkeypatch, err
     (tmp_path / "site.sls").write_text(SITE)
     result = CliRunner().invoke(cli.main, ["accept", "--site", str(tmp_path / "site.sls"), "--log-dir", str(tmp_path)])
     assert result.exit_code == int(bool(error)), result.output
-    assert ("next: on the master: sudo salt '*' state.apply" in result.stdout) is not bool(error)
+    assert ("next: rpiomega apply" in result.stdout) is not bool(error)
 
 
 def test_help_lists_each_command_once():

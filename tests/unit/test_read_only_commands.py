@@ -105,5 +105,5 @@ def test_an_interrupted_check_reports_no_findings(start, tmp_path, command, summ
 
 def test_a_board_without_python_was_never_bootstrapped(start):
     stdout, stderr = start("status", CODE="92").communicate(timeout=120)
-    assert "hint: rpiomega bootstrap\n" in stdout, stderr
+    assert "hint: rpiomega up\n" in stdout, stderr
     assert stdout.count("hint: ") == 1

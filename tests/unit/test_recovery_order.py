@@ -6,7 +6,7 @@ from types import SimpleNamespace
 import pytest
 from fake_node import FakeNode
 
-from rpiomega.actions import recovery, restore_cluster
+from rpiomega.actions import apply, recovery, restore_cluster
 from rpiomega.actions.replace import board, run
 from rpiomega.backup import restore
 from rpiomega.backup.archive import live
@@ -21,7 +21,7 @@ from rpiomega.remote.phases import run_phases
 from rpiomega.remote.session import Session
 from rpiomega.site import Site
 
-PREPARE, CONSUL = "docker,backup", "docker,backup,consul"
+PREPARE, CONSUL = "rpiomega.modules,docker,backup", "rpiomega.modules,docker,backup,consul"
 
 
 class Cluster:
@@ -75,8 +75,8 @@ def cluster(monkeypatch):
     monkeypatch.setattr(board, "probe", lambda *_: board.NewBoard("", [], "", blank, cluster.marker))
     monkeypatch.setattr(restore, "run", cluster.restore)
     monkeypatch.setattr(live, "write", cluster.record("secrets", 0))
-    monkeypatch.setattr(recovery.Bootstrap, "run", bootstrap)
-    monkeypatch.setattr(recovery, "accept", lambda _session, bulk: bulk.run(lambda row: None, None))
+    monkeypatch.setattr(apply.Bootstrap, "run", bootstrap)
+    monkeypatch.setattr(apply, "accept", lambda _session, bulk: bulk.run(lambda row: None, None))
     monkeypatch.setattr(run, "connect_manager", lambda _session, avoid: (avoid, FakeNode({"swarm.maintenance": {}})))
     for method in ("wait_offline", "revoke", "trust", "reconnect_minions", "apply", "finish"):
         monkeypatch.setattr(run.Replacement, f"_{method}", cluster.record(method))

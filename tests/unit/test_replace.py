@@ -3,13 +3,11 @@
 import contextlib
 import fcntl
 import json
-import subprocess
 import types
 
 import pytest
 from click.testing import CliRunner
 
-from rpiomega.actions.apply import apply, described, failures, returns
 from rpiomega.actions.replace import board, run
 from rpiomega.actions.replace.run import Replacement, ReplaceRequest
 from rpiomega.backup import phrase
@@ -100,32 +98,6 @@ def test_the_new_boards_own_address_is_checked_and_stays_out_of_the_site():
     assert own.nodes["w"].host == "192.168.1.60"
     with pytest.raises(BadInput):
         board.with_host(own, "w", "-oProxyCommand=x")
-
-
-def test_returns_are_read_as_they_come_with_whatever_salt_says_between():
-    lines = b'[WARNING ] slow\n{\n    "a": {}\n}\n{\n    "b": "no {\\n}"\n}\nlast words\n{\n  "c": 1,,\n}\n'.splitlines(
-        True
-    )
-    other = []
-    assert list(returns(lines, other)) == [("a", {}), ("b", "no {\n}")]
-    assert other[:2] == ["[WARNING ] slow", "last words"]
-
-
-def test_a_node_whose_states_failed_has_answered():
-    """`salt` prints its own error behind the last document, without a new line."""
-    other = []
-    lines = [b"{\n", b'    "a": {}\n', b"}ERROR: Minions returned with non-zero exit code\n"]
-    assert list(returns(lines, other)) == [("a", {})]
-    assert other == ["ERROR: Minions returned with non-zero exit code"]
-
-
-def test_a_state_that_failed_is_named_with_its_reason_in_one_line():
-    good = {"__id__": "x", "result": True, "changes": {"a": 1}, "comment": ""}
-    bad = {"__id__": "engine", "result": False, "changes": {}, "comment": "no\n  way"}
-    assert failures({"1": good, "2": bad}) == ["engine: no way"]
-    assert described({"1": good, "2": bad}, ["engine: no way"]) == "1 states applied, 1 changed, 1 failed"
-    assert failures(["Rendering SLS failed:\n x"]) == ["Rendering SLS failed: x"]
-    assert failures("Minion did not return. [No response]") == ["Minion did not return. [No response]"]
 
 
 @pytest.mark.parametrize(
@@ -224,17 +196,3 @@ def test_a_second_run_for_the_same_node_is_refused_before_it_looks_at_anything(m
         command = ["replace", "w", "--yes", "--site", f"{tmp_path}/site.sls", "--log-dir", str(lock.parent)]
         done = CliRunner().invoke(cli.main, command)
     assert (done.exit_code, done.exception.__cause__.kind) == (1, "locked"), done.output
-
-
-def test_an_interrupted_apply_does_not_wait_for_the_other_nodes():
-    """A signal to the command alone does not reach ssh, which went on until the last state had run."""
-    script = """echo '{'; echo '"w": {}'; echo '}'; exec sleep 60"""
-    process = subprocess.Popen(["sh", "-c", script], stdin=subprocess.PIPE, stdout=subprocess.PIPE)
-    master = types.SimpleNamespace(as_root=str, start=lambda _: process, ended=lambda _: None)
-
-    def interrupted(_line):
-        raise KeyboardInterrupt
-
-    with pytest.raises(KeyboardInterrupt):
-        apply(master, ["w", "x"], interrupted)
-    assert process.returncode < 0

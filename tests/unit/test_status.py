@@ -233,7 +233,7 @@ def test_an_unfinished_swarm_init_is_reported_for_its_node(site, facts):
         fact["consul"]["record"] = {"state": "initializing", "by": "b", "cluster_id": None}
     _, findings = evaluate_facts(site, facts)
     assert set(findings) == {("b", "swarm-init")}
-    assert "sudo salt 'b' state.apply" in findings["b", "swarm-init"].hint
+    assert "rpiomega apply b" in findings["b", "swarm-init"].hint
 
 
 def test_a_swarm_node_that_is_not_in_the_site_file_is_reported(site, facts):
@@ -252,7 +252,7 @@ def test_a_node_that_the_managers_do_not_list_is_an_error_with_its_cause(site, f
     assert set(findings) == {("w", "unlisted")}
     assert findings["w", "unlisted"].severity == "error"
     assert "id-w" in findings["w", "unlisted"].message
-    assert findings["w", "unlisted"].hint.endswith("sudo salt 'w' state.apply")
+    assert findings["w", "unlisted"].hint.endswith("rpiomega apply w")
     assert {row["name"]: row["swarm"] for row in render.rows(cluster)}["w"] in ("not in the node list", "pending")
 
 
@@ -369,7 +369,7 @@ def test_unreachable_nodes_cause_no_further_findings(site):
     assert not cluster.swarm.is_met
 
 
-@pytest.mark.parametrize(("new", "target"), [(NAMES, "'*'"), (["b", "w"], "-L 'b,w'")])
+@pytest.mark.parametrize(("new", "target"), [(NAMES, ""), (["b", "w"], " b w")])
 def test_boards_to_which_no_state_was_applied_are_one_finding(site, facts, new, target):
     for name in new:
         nothing = {"error": "no answer", "members": {}, "leader": "", "peers": [], "record": {}}
@@ -379,7 +379,7 @@ def test_boards_to_which_no_state_was_applied_are_one_finding(site, facts, new, 
     ((_, check),) = findings
     (finding,) = findings.values()
     assert check == "states" and ", ".join(new) in finding.message
-    assert f"rpiomega accept, then on the master: sudo salt {target} state.apply;" in finding.hint
+    assert f"rpiomega accept, then rpiomega apply{target};" in finding.hint
 
 
 def test_a_master_with_another_site_file_is_a_warning(site, facts, tmp_path, monkeypatch):
@@ -408,7 +408,7 @@ def test_without_engines_and_consul_there_is_no_quorum_to_miss(site, facts):
     assert {check for _, check in findings} == {"swarm", "consul"}
 
 
-@pytest.mark.parametrize(("blank", "hint"), [(NAMES, "rpiomega bootstrap"), (["b", "w"], "rpiomega bootstrap b w")])
+@pytest.mark.parametrize(("blank", "hint"), [(NAMES, "rpiomega up"), (["b", "w"], "rpiomega up b w")])
 def test_boards_that_were_never_bootstrapped_are_one_finding(site, facts, blank, hint):
     for name in blank:
         nothing = {"error": "no answer", "members": {}, "leader": "", "peers": [], "record": {}}

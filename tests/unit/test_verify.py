@@ -95,7 +95,6 @@ def test_the_report_says_what_is_broken_why_and_what_to_do(results):
     assert [line.split(": ")[:2] for line in lines if line[1] == ":"] == [["a", "FAILED"], ["b", "ok"], ["c", "FAILED"]]
     for detail in ("docker is not running", "sudo salt a state.apply docker", "c does not answer", "check its power"):
         assert any(line.endswith(detail) for line in lines), detail
-    assert "rpiomega bootstrap" in lines[-1]
 
 
 def test_json_calls_a_silent_or_broken_node_not_ok(results):

@@ -164,7 +164,7 @@ class Pinning:
             if name in results:
                 continue
             if name in members and members[name].ready:
-                hint = f"run `rpiomega doctor {name}`; after a change of roles, `rpiomega bootstrap`"
+                hint = f"run `rpiomega doctor {name}`; after a change of roles, `rpiomega apply`"
                 raise SwarmError("refused", f"{name} does not respond to {FIND}, and may have data of this stack", hint)
             self.warnings.append(f"{name} does not respond: any data of this stack on that node is ignored")
         labels = {item.label for group in groups for item in group.data}

@@ -11,7 +11,7 @@ from omega.core import mask, plain_yaml
 from omega.site.check import TOP
 
 NAME = "site.sls"
-UPLOAD_HINT = "run `rpiomega bootstrap` on the workstation to upload its site file"
+UPLOAD_HINT = "run `rpiomega apply` on the workstation to upload its site file"
 KEY_TAGS = ("tag:yaml.org,2002:str", plain_yaml.MERGE)
 CONVERTED_TYPES = ("int", "float", "timestamp")
 

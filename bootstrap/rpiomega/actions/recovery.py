@@ -10,14 +10,12 @@ from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
+from rpiomega.actions.apply import accept_phase, bootstrap_phase
 from rpiomega.actions.backup import read_state
 from rpiomega.actions.states import apply_states
 from rpiomega.backup import restore
 from rpiomega.errors import NodeError
 from rpiomega.node.steps.services import Services
-from rpiomega.provision.accept import accept
-from rpiomega.provision.bootstrap import Bootstrap, Options
-from rpiomega.remote import report
 from rpiomega.remote.bulk import Row
 from rpiomega.remote.phases import NodePhase, Phase
 from rpiomega.remote.session import Session
@@ -48,25 +46,11 @@ class Recovery:
 
     def bootstrap(self, names: Sequence[str]) -> Phase:
         """Return the phase that bootstraps nodes, and reboots those that need it."""
-
-        def run() -> None:
-            bulk = self.session.bulk(names)
-            Bootstrap(self.session, Options(reboot=True)).run(bulk)
-            self.session.say(*report.notes(bulk))
-            bulk.check()
-
-        return Phase("Bootstrap: hostname, address, boot flags, Salt", run)
+        return bootstrap_phase(self.session, names, reboot=True)
 
     def accept(self, names: Sequence[str]) -> Phase:
         """Return the phase that accepts the nodes' Salt keys by their fingerprints."""
-
-        def run() -> None:
-            bulk = self.session.bulk(names)
-            accept(self.session, bulk)
-            self.session.say(*report.notes(bulk))
-            bulk.check()
-
-        return Phase("Accept the Salt keys", run)
+        return accept_phase(self.session, names)
 
     def install(self, names: Sequence[str], with_consul: Collection[str] = ()) -> NodePhase:
         """Return the phase that installs what a restore needs; on the nodes `with_consul`, Consul too."""

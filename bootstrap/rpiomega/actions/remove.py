@@ -25,7 +25,6 @@ from rpiomega.site import Node as SiteNode
 from rpiomega.site import Site
 from rpiomega.site.document import TOP, Document
 
-APPLY_HINT = "on the master: sudo salt '*' state.apply"
 QUORUM_HINT = "`rpiomega status` shows both quorums"
 CREDENTIALS = ("token", "policy", "secrets")  # keys in the result of `rpiomega.removal`
 
@@ -208,10 +207,9 @@ class Removal:
             hosts = [at if users.port == 22 else f"'[{at}]:{users.port}'" for at in self.site.nodes[name].destinations]
             return [
                 *(f"ssh-keygen -R {host}{option}   # forget the dead board's host key" for host in hosts),
-                f"rpiomega bootstrap {name} && rpiomega accept {name}",
-                f"{APPLY_HINT}   # restores its labels and removes its old swarm entry",
+                f"rpiomega up {name}   # restores its labels and removes its old swarm entry",
             ]
-        steps = ["rpiomega bootstrap   # removes its name from the other nodes", APPLY_HINT]
+        steps = ["rpiomega up   # removes its name from the other nodes"]
         if self.facts.responds:
             address = self._node.remote.at if self._node else "ADDRESS"
             steps.append(f"rpiomega reset {name} --at {address}   # or wipe its card: it has the cluster's gossip key")

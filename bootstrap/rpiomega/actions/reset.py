@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Any
 
 from rpiomega.actions import states
-from rpiomega.actions.remove import APPLY_HINT, Removal, RemovalRequest, site_entry
+from rpiomega.actions.remove import Removal, RemovalRequest, site_entry
 from rpiomega.errors import NodeError, Refused
 from rpiomega.node.mark import Mark
 from rpiomega.node.step import Step
@@ -124,7 +124,7 @@ class Reset:
             steps.append(f"delete its entry at {site_entry(self.site, self.session.site_file, name)}")
         if self.request.force:
             steps.append(f"rpiomega remove {name} --force-dead   # if the other nodes still exist")
-        return [*steps, "rpiomega bootstrap   # removes its name from the other nodes", APPLY_HINT]
+        return [*steps, "rpiomega up   # removes its name from the other nodes"]
 
     def _step_phase(self, title: str, names: list[str], *steps: Step[Any]) -> NodePhase:
         def run(row: Row) -> None:

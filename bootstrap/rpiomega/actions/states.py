@@ -123,10 +123,14 @@ def failed_nodes(runs: dict[str, StateRun]) -> list[str]:
 
 
 def group(runs: dict[str, StateRun], entries: Callable[[StateRun], list[Entry]]) -> dict[Entry, list[str]]:
-    """Return each distinct entry with the nodes that have it. `entries` selects the list of a run."""
+    """Return each distinct entry with the nodes that have it. `entries` selects the list of a run.
+
+    Many states begin their message with the node's name. That prefix is removed, so that equal messages match.
+    """
     nodes: dict[Entry, list[str]] = {}
     for name, run in runs.items():
-        for entry in dict.fromkeys(entries(run)):
+        distinct = {Entry(entry.state, entry.message.removeprefix(f"{name}: ")): None for entry in entries(run)}
+        for entry in distinct:
             nodes.setdefault(entry, []).append(name)
     return nodes
 

@@ -169,7 +169,7 @@ class ClusterUpgrade:
         try:
             return schema.decode(UpgradeResult, value, "upgrade.run")
         except ValueError as error:
-            hint = "run `rpiomega bootstrap`, then on the master: sudo salt '*' saltutil.sync_all"
+            hint = "run `rpiomega apply`"
             raise NodeError(f"the master sent an invalid result: {error}", hint) from None
 
 

@@ -139,7 +139,7 @@ def init(session: Session, admin_key_file: Path | None, rotate: bool, change_buc
     if not changed:
         session.say("the bucket, its keys and the master's files match the site file: nothing to do")
     elif not session.dry_run:
-        session.say("next: rpiomega bootstrap, to send the site file; on the master: sudo salt '*' state.apply")
+        session.say(f"next: rpiomega apply{session.site_option}")
         session.say(f"      then here: rpiomega backup kit{session.site_option}")
 
 

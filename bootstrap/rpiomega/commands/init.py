@@ -137,4 +137,4 @@ def _print_summary(session: Session, site: Site) -> None:
         click.echo(f"  {node.name:15}  {address}  {', '.join(node.roles)}")
     if not site.network.manage:
         click.echo("Reserve these addresses in your router's DHCP settings: they must not change.")
-    click.echo(f"Next: review {site_file}, then run `rpiomega bootstrap{session.site_option}`")
+    click.echo(f"Next: review {site_file}, then run `rpiomega up{session.site_option}`")

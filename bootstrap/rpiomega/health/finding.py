@@ -57,5 +57,4 @@ def print_findings(out: Console, findings: Iterable[Finding]) -> None:
 
 def apply_hint(*nodes: str) -> str:
     """Return the command that applies the states to `nodes`, or to all nodes if none is given."""
-    target = f"-L '{','.join(nodes)}'" if len(nodes) > 1 else f"'{nodes[0] if nodes else '*'}'"
-    return f"on the master: sudo salt {target} state.apply"
+    return " ".join(["rpiomega apply", *nodes])

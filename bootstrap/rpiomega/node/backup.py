@@ -159,10 +159,10 @@ def locked(board: Board) -> bool:
 def unconfigured(board: Board) -> StepError:
     """Return the error for a node without the `backup` state, or a board that is not a node."""
     if not mark.of_board(board).node:
-        hint = "run `rpiomega bootstrap`, then `state.apply` on the master"
+        hint = "run `rpiomega up`"
         return StepError("this board is not a node of a cluster: it was reset, or is new", hint)
     name = (board.read("/etc/hostname") or "").strip() or "NODE"
-    hint = f"on the master: sudo salt '{name}' state.apply; then run this again"
+    hint = f"rpiomega apply {name}, then run this again"
     return StepError("the node has no backups yet: the state `backup` is not applied", hint)
 
 

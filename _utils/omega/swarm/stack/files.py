@@ -92,7 +92,8 @@ class Files:
         fetched = self._fetch(source + environment, path)
         if not fetched:
             raise SwarmError(
-                "refused", f"{source} ({role}): the master has no such file; put it into /srv/rpiomega/files"
+                "refused",
+                f"{source} ({role}): the master has no such file; put it into files/ beside the site file (not hidden)",
             )
         if os.path.realpath(fetched) != path:  # masterless Salt before 3007 returns the source path
             shutil.copyfile(fetched, path)

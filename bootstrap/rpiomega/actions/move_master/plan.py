@@ -43,7 +43,7 @@ def plan_move(site: Site, members: dict[str, Membership]) -> MovePlan:
     retired = [name for name in members if name != new.name and (name in masters or members[name].takeover)]
     if old != new.name:
         if new.name not in members[old].accepted:
-            hint = f"with the old site file: `rpiomega bootstrap {new.name}`, `rpiomega accept {new.name}`, then apply"
+            hint = f"with the old site file: `rpiomega up {new.name}`"
             raise Refused("not_a_minion", f"{new.name} is not yet a minion of the master {old}", hint)
         return MovePlan(old, ["copy", "switch", "retire", "reconnect", "apply", "clean_up"], retired)
     phases = ["retire"] if retired else []

@@ -32,10 +32,7 @@ from rpiomega.site.load import unknown_node
 
 # Seconds until the swarm and Consul report a node as down, with a margin.
 OFFLINE_TIMEOUT = 180.0
-FAILURE_HINT = (
-    "fix the cause; the next run restores only these. To let the node join without them, on the master: "
-    "sudo salt '*' state.apply"
-)
+FAILURE_HINT = "fix the cause; the next run restores only these. To let the node join without them: rpiomega apply"
 
 
 @dataclass(frozen=True)

@@ -104,7 +104,7 @@ def _not_bootstrapped(cluster: ClusterView) -> Iterator[Finding]:
         else:
             new.append(name)
     if new:
-        hint = "rpiomega bootstrap" if len(new) == len(cluster.site.nodes) else f"rpiomega bootstrap {' '.join(new)}"
+        hint = "rpiomega up" if len(new) == len(cluster.site.nodes) else f"rpiomega up {' '.join(new)}"
         yield Finding(new[0], "bootstrap", "error", f"not bootstrapped yet: {', '.join(new)}", hint)
 
 
@@ -125,7 +125,7 @@ def _not_applied(cluster: ClusterView) -> Iterator[Finding]:
 def _site_file(cluster: ClusterView) -> Iterator[Finding]:
     if cluster.site_file_differs:
         message = "the master's site file differs from yours; the states use the master's"
-        hint = f"rpiomega bootstrap, then {apply_hint()}"
+        hint = apply_hint()
         yield Finding(cluster.site.master.name, "site-file", "warning", message, hint)
 
 
@@ -274,9 +274,9 @@ def _swarm_membership(cluster: ClusterView, name: str) -> Iterator[Finding]:
     swarm, desired = cluster.facts[name].swarm, cluster.site.nodes[name]
     if cluster.is_unlisted(name):
         if swarm.manager:  # a manager leaves only with --force, which the owner has to type
-            hint = f"on {name}: sudo docker swarm leave --force; {apply_hint(name)}"
+            hint = f"on {name}: sudo docker swarm leave --force; then here: {apply_hint(name)}"
         else:
-            hint = f"on the master: sudo salt '*' swarm.reconcile_nodes, then sudo salt '{name}' state.apply"
+            hint = f"on the master: sudo salt '*' swarm.reconcile_nodes; then here: {apply_hint(name)}"
         message = f"removed from the swarm's node list ({swarm.node_id}), so it gets no tasks"
         yield Finding(name, "unlisted", "error", message, hint)
         return

@@ -34,8 +34,6 @@ def text(out: Console, results: dict[str, NodeResult], verbose: bool = False) ->
             if check.result != "failed":
                 reason = f" ({check.cause})" if check.cause else ""
                 line(f"  {check.result}: {check.state}: {check.description}{reason}")
-    if any("state.apply" in check.hint for node in results.values() for check in node.failed):
-        line("if you changed the site file, run `rpiomega bootstrap` first: it sends the file to the master")
 
 
 def as_json(results: dict[str, NodeResult]) -> str:

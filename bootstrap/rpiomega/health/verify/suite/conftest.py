@@ -23,7 +23,7 @@ FAILED = re.compile(
     r"_stdout=b(['\"])(?P<stdout>.*?)\4, _stderr=b(['\"])(?P<stderr>.*?)\6\)",
     re.DOTALL,
 )
-APPLY = "on the master: sudo salt {node} state.apply {state}"
+APPLY = "rpiomega apply {node}"
 
 
 def pytest_addoption(parser):
@@ -39,7 +39,7 @@ def describe(item):
     """Return a check's row for the report: state, check, description and hint."""
     state = item.path.stem.removeprefix("test_")
     marker = item.get_closest_marker("hint")
-    hint = marker.args[0] if marker else NOT_A_STATE.get(state, APPLY.replace("{state}", state))
+    hint = marker.args[0] if marker else NOT_A_STATE.get(state, APPLY)
     check = item.originalname.removeprefix("test_")
     return {"state": state, "check": check, "description": check.replace("_", " "), "hint": hint}
 

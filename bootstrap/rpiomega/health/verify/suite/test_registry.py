@@ -13,7 +13,6 @@ def registry(site):
     return registry_url(site)
 
 
-@pytest.mark.hint("on the master: sudo salt {node} state.apply docker")
 def test_the_registry_is_the_first_mirror(docker_info, registry):
     mirrors = docker_info["RegistryConfig"]["Mirrors"] or ["none"]
     assert mirrors[0].rstrip("/") == registry, f"the first mirror is {mirrors[0]}"

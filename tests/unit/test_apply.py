@@ -1,0 +1,208 @@
+"""`rpiomega apply` and `rpiomega up` against nodes that answer from a table."""
+
+import base64
+import json
+from types import SimpleNamespace
+
+import pytest
+import yaml
+from click.testing import CliRunner
+from fake_node import FakeNode
+
+from rpiomega.actions import apply, states
+from rpiomega.commands import cli
+from rpiomega.errors import BadInput, CallError, NodeError, Refused
+from rpiomega.node.board import Board
+from rpiomega.node.steps.formula import Formula
+from rpiomega.node.steps.inventory import Inventory, ReadInventory, SaltKind
+from rpiomega.node.steps.keys import WaitForMinions
+from rpiomega.node.steps.master import Master
+from rpiomega.node.steps.membership import Membership, ReadMembership
+from rpiomega.node.steps.stack_files import FOLDER, StackFiles
+from rpiomega.provision import formula, upload
+from rpiomega.remote import reach
+from rpiomega.remote.node import Outcome
+from rpiomega.remote.phases import Phase
+from rpiomega.remote.session import Session
+
+NODES = {
+    "pi1": {"address": "10.0.0.1", "roles": ["master", "manager"]},
+    "pi2": {"address": "10.0.0.2"},
+    "pi3": {"address": "10.0.0.3"},
+}
+COMMIT = "c" * 40
+STACK = {"stacks": {"web": {"compose": "web/compose.yml"}}}
+
+
+def site_text(**sections):
+    return yaml.safe_dump({"rpiomega": {"cluster": "home", "nodes": NODES, **sections}})
+
+
+def state(name, result=True, comment="", **fields):
+    return {name: {"__id__": name, "result": result, "comment": comment, "changes": {}, **fields}}
+
+
+class Cluster:
+    """Three bootstrapped nodes. `served`: the master's site file."""
+
+    def __init__(self, folder, monkeypatch):
+        self.folder, self.site_file, self.served = folder, folder / "site.sls", site_text()
+        self.edit()
+        answers = {
+            ReadMembership: self._membership,
+            ReadInventory: Inventory(SaltKind("onedir", "", False), [], COMMIT, "aa"),
+            StackFiles: lambda node, step: list(step.contents),
+            Master: "aa",
+            WaitForMinions: [],
+            "state.apply": state("docker"),
+        }
+        self.node = FakeNode(answers).install(monkeypatch)
+        monkeypatch.setattr(formula, "find", lambda start: SimpleNamespace(commit=COMMIT, dirty=False))
+        monkeypatch.setattr(
+            reach, "board", lambda pool, site, node, *_, **__: SimpleNamespace(name=node.name, connect=lambda wait: "")
+        )
+
+    def _membership(self, node, _step):
+        name = node.remote.name
+        return Membership([name], name, "home", site=self.served if name == "pi1" else "", accepted=list(NODES))
+
+    def edit(self, **sections):
+        self.site_file.write_text(site_text(**sections))
+
+    def write(self, name, text):
+        path = self.folder / "files" / name
+        path.parent.mkdir(parents=True, exist_ok=True)
+        path.write_text(text)
+
+    def session(self, **options):
+        return Session(self.site_file, log_dir=self.folder, **options)
+
+    def apply(self, *names, **options):
+        with self.session(**options) as session:
+            return apply.apply(session, session.select(names))
+
+    def steps(self, kind):
+        return [step for step in self.node.sent if isinstance(step, kind)]
+
+    def calls(self):
+        return [call[1] for call in self.steps(tuple)]
+
+
+@pytest.fixture
+def cluster(tmp_path, monkeypatch):
+    return Cluster(tmp_path, monkeypatch)
+
+
+def test_the_master_gets_the_edit_before_the_named_nodes_apply_it(cluster):
+    cluster.edit(swarm=STACK)
+    for name in ("web/compose.yml", "web/app.conf", "web/.env", ".git/config"):
+        cluster.write(name, "content")
+    assert list(cluster.apply("pi2")) == ["pi2"]
+    files, site, master, (function, _) = cluster.node.sent[-4:]
+    assert sorted(files.contents) == ["web/app.conf", "web/compose.yml"]
+    assert (site.site, master.managers, function) == (cluster.site_file.read_text(), ["pi1"], "state.apply")
+
+
+def test_a_second_apply_does_not_reattach_to_the_first(cluster):
+    cluster.apply("pi2")
+    cluster.apply("pi2")
+    first, second = cluster.calls()
+    assert first != second
+
+
+def test_the_minions_are_awaited_after_a_restart_of_the_master(cluster):
+    cluster.node.answers[Master] = Outcome("changed", [], "", "aa")
+    cluster.apply()
+    assert [step.names for step in cluster.steps(WaitForMinions)] == [list(NODES)]
+
+
+@pytest.mark.parametrize(
+    "edit",
+    [
+        {"nodes": {**NODES, "pi4": {"address": "10.0.0.4"}}},
+        {"nodes": {**NODES, "pi3": {"address": "10.0.0.33"}}},
+        {"system": {"timezone": "Europe/Berlin"}},
+    ],
+)
+@pytest.mark.parametrize("names", [[], ["pi2"]])
+def test_an_edit_that_needs_a_bootstrap_is_not_sent(cluster, edit, names):
+    cluster.edit(**edit)
+    with pytest.raises(Refused) as caught:
+        cluster.apply(*names)
+    assert (caught.value.kind, cluster.steps(Formula)) == ("needs_bootstrap", [])
+    assert caught.value.hint.startswith("rpiomega up")
+
+
+def test_a_site_file_that_drops_a_member_is_not_sent(cluster):
+    cluster.edit(nodes={name: NODES[name] for name in ("pi1", "pi2")})
+    with pytest.raises(NodeError) as caught:
+        cluster.apply()
+    assert "rpiomega remove pi3" in caught.value.hint
+    assert cluster.steps(Formula) == []
+
+
+def test_a_dry_run_predicts_the_edited_site_and_names_what_it_omits(cluster, capsys):
+    cluster.served = site_text(packages={"extra": ["sl"]})
+    cluster.edit(swarm=STACK)
+    cluster.write("web/compose.yml", "content")
+    cluster.apply("pi1", dry_run=True)
+    (call,) = cluster.calls()
+    assert all(cluster.node.dry_runs)
+    assert (call["test"], call["exclude"]) == (True, [{"id": "swarm.stack.web"}])
+    assert call["pillar"] == yaml.safe_load(cluster.site_file.read_text())
+    output = capsys.readouterr().out
+    assert "packages.extra" in output and "web/compose.yml" in output
+
+
+def test_up_includes_the_master(cluster, monkeypatch):
+    boards = []
+    for phase in ("bootstrap_phase", "accept_phase"):
+        monkeypatch.setattr(apply, phase, lambda session, names, *_: Phase("", lambda: boards.append(names)))
+    with cluster.session() as session:
+        assert list(apply.up(session, ["pi3"], reboot=False)) == ["pi1", "pi3"]
+    assert boards == [["pi1", "pi3"]] * 2
+
+
+def test_the_same_failure_on_several_nodes_is_one_entry_without_its_dependents(cluster):
+    def fail(node, _arguments):
+        if node.remote.name == "pi3":
+            return CallError("killed", "out of memory")
+        dependent = state("swarm", False, f"{states.REQUISITE_FAILED}: docker")
+        return state("time") | state("docker", False, f"{node.remote.name}: no space") | dependent
+
+    cluster.node.answers["state.apply"] = fail
+    runs = cluster.apply()
+    failures = states.group(runs, lambda run: run.failures)
+    assert {entry.message: names for entry, names in failures.items()} == {
+        "no space": ["pi1", "pi2"],
+        "out of memory": ["pi3"],
+    }
+    assert runs["pi1"].skipped == 1
+
+
+@pytest.mark.parametrize(("result", "exit_code"), [(True, 0), (False, 1)])
+def test_unchanged_states_are_only_in_the_log_and_passwords_are_nowhere(cluster, result, exit_code):
+    leaky = state("leaky", result, "--password=hunter2", changes={"url": "https://me:hunter2@example.org"})
+    cluster.node.answers["state.apply"] = state("unchanged") | leaky
+    done = CliRunner().invoke(cli.main, ["apply", "--site", str(cluster.site_file), "--log-dir", str(cluster.folder)])
+    log = (cluster.folder / "pi2.log").read_text()
+    assert (done.exit_code, done.output.count("leaky")) == (exit_code, 1)
+    assert json.dumps("unchanged") in log and "unchanged " not in done.output
+    assert "hunter2" not in done.output + log
+
+
+def test_an_unrelated_folder_is_not_sent_and_a_large_file_is_refused(cluster):
+    cluster.write("film", "x" * (upload.MAX_STACK_FILE_SIZE + 1))
+    cluster.edit(swarm=STACK)
+    assert upload.stack_files(cluster.session()) == {}
+    cluster.write("web/compose.yml", "content")
+    with pytest.raises(BadInput):
+        upload.stack_files(cluster.session())
+
+
+def test_stack_files_are_written_once(tmp_path):
+    step = StackFiles({"web/logo": base64.b64encode(b"\xff").decode()}).on(Board(str(tmp_path)))
+    assert step.result() == ["web/logo"]
+    step.apply()
+    assert not step.check()
+    assert (tmp_path / FOLDER.lstrip("/") / "web/logo").read_bytes() == b"\xff"
