@@ -15,7 +15,7 @@ from rpiomega.node import mark
 from rpiomega.node.board import Board
 from rpiomega.node.errors import StepError
 from rpiomega.node.steps.hostname import edit_hosts
-from rpiomega.node.steps.keys import Answering, DeleteKey, Keys
+from rpiomega.node.steps.keys import DeleteKey, ReadKeys, WaitForMinions
 from rpiomega.node.steps.membership import Membership, ReadMembership
 from rpiomega.node.steps.reset import DeleteData, Disconnect, ReadRemains, Remains, RemoveSalt, SnapshotConsul
 from rpiomega.remote import reach
@@ -45,8 +45,8 @@ def cluster(tmp_path, monkeypatch):
         {
             ReadMembership: lambda node, _: fake.boards[node.remote.name],
             ReadRemains: Remains({"/var/lib/docker": "volumes"}),
-            Keys: {"w": {"accepted": "aa:bb"}},
-            Answering: [],
+            ReadKeys: {"w": {"accepted": "aa:bb"}},
+            WaitForMinions: [],
             "rpiomega.removal": {**FORGOTTEN, "consul": "alive"},
             "swarm.is_manager": True,
             "swarm.removal": {"published": "x", "entries": [entry], "data": {}},
@@ -117,7 +117,7 @@ def test_an_interrupted_reset_resumes(cluster):
 
 
 def test_a_node_that_was_removed_is_reset_by_its_address(cluster):
-    cluster.answers.update({Keys: {"old": {}}, "rpiomega.removal": FORGOTTEN, "swarm.removal": {"entries": []}})
+    cluster.answers.update({ReadKeys: {"old": {}}, "rpiomega.removal": FORGOTTEN, "swarm.removal": {"entries": []}})
     done = cluster.reset("old", "--at", "192.168.1.12", "--yes")
     assert done.exit_code == 0, done.output
     assert cluster.changes == [("old", key) for key in LOCAL_RESET]

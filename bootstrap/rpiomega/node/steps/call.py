@@ -165,7 +165,7 @@ class Call(Step[None]):
             self._process = subprocess.Popen(script, stdin=null, stdout=null, stderr=null, start_new_session=True)
 
     def _script(self, folder: Path) -> str:
-        salt_call = ["salt-call", "--log-level=quiet", "--out=quiet", f"--module-dirs={folder}"]
+        salt_call = ["salt-call", "--log-level=quiet", "--out=txt", f"--module-dirs={folder}"]
         if self.request.local:
             salt_call.append("--local")
         environment = {**ENVIRONMENT, "RPIOMEGA_JOB": folder}
