@@ -13,12 +13,12 @@ from rpiomega.actions import apply, states
 from rpiomega.commands import cli
 from rpiomega.errors import BadInput, CallError, NodeError, Refused
 from rpiomega.node.board import Board
-from rpiomega.node.steps.formula import Formula
+from rpiomega.node.steps.formula import STACKS, Formula
 from rpiomega.node.steps.inventory import Inventory, ReadInventory, SaltKind
 from rpiomega.node.steps.keys import WaitForMinions
 from rpiomega.node.steps.master import Master
 from rpiomega.node.steps.membership import Membership, ReadMembership
-from rpiomega.node.steps.stack_files import FOLDER, StackFiles
+from rpiomega.node.steps.stack_files import StackFiles
 from rpiomega.provision import formula, upload
 from rpiomega.remote import reach
 from rpiomega.remote.node import Outcome
@@ -205,4 +205,4 @@ def test_stack_files_are_written_once(tmp_path):
     assert step.result() == ["web/logo"]
     step.apply()
     assert not step.check()
-    assert (tmp_path / FOLDER.lstrip("/") / "web/logo").read_bytes() == b"\xff"
+    assert (tmp_path / STACKS.lstrip("/") / "web/logo").read_bytes() == b"\xff"
