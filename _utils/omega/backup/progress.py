@@ -1,4 +1,4 @@
-"""What a run does now, in a file of /run that others follow: written whole, at most twice a second."""
+"""The progress of a backup, drill or restore, in a file below /run that is replaced at most twice a second."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from typing import Any
 
 from omega.core import files, job
 
-_PAUSE = 0.5
+WRITE_INTERVAL = 0.5  # seconds
 
 
 class Progress:
@@ -24,16 +24,16 @@ class Progress:
         self._reported: tuple[str, str, int] | None = None
 
     def at(self, what: str, group: str = "", total: int = 0) -> None:
-        """Begin another part of the run.
+        """Begin the next stage of the run.
 
         :param what: clock, repository, plan, survey, dump, prepare, save, restore or drill
-        :param total: bytes that it reads or restores; 0: not known
+        :param total: bytes that the stage reads or restores; 0 if unknown
         """
         self.content.update(what=what, group=group, percent=0, bytes_done=0, files_done=0, bytes_total=total)
         self._write(force=True)
 
     def event(self, status: dict[str, Any]) -> None:
-        """Take a status line of restic. Its total may be missing or too low, because restic runs without a scan."""
+        """Record a status line of restic. Its total may be missing or too low, because restic runs without a scan."""
         done = int(status.get("bytes_done") or 0)
         total = max(int(self.content["bytes_total"]), int(status.get("total_bytes") or 0))
         share = min(100, 100 * done // total) if total else 0
@@ -47,7 +47,7 @@ class Progress:
             self._reported = what, group, percent
             job.progress(what, group=ascii(group)[1:-1], percent=percent)  # a path may have bytes that are no text
         now = time.monotonic()
-        if force or now - self._written >= _PAUSE:
+        if force or now - self._written >= WRITE_INTERVAL:
             self._written = now
             with contextlib.suppress(OSError):  # it is only for display: a full /run does not end the run
                 files.write(self.path, json.dumps(self.content), 0o600)
@@ -58,7 +58,7 @@ class Progress:
 
 
 def read(path: str) -> dict[str, Any] | None:
-    """Return what a run does now, None if there is no such file."""
+    """Return the progress of the current run, or None if the file is missing or damaged."""
     if not os.path.exists(path):
         return None
     try:

@@ -16,7 +16,7 @@ from omega.backup.facts import mount_name
 from omega.backup.progress import Progress
 from omega.backup.restic import Repository
 from omega.backup.settings import BackupDirs
-from omega.core import files
+from omega.core import files, job
 from omega.core.service_data import is_system_path, within
 from omega.docker.engine import api_errors
 
@@ -216,6 +216,8 @@ def run_lock(dirs: BackupDirs, timeout: float = LOCK_TIMEOUT) -> Iterator[None]:
     """
     dirs.create()
     busy = RestoreError("busy", "another backup, restore or drill is running", "see `rpiomega backup status`")
+    if files.locked(dirs.lock):
+        job.progress("waiting for the running backup, drill or restore")
     with open(dirs.lock, "a", encoding="utf-8") as handle:
         files.lock(handle, timeout, lambda seen: busy)
         try:
@@ -242,12 +244,11 @@ def progress_callback(
 
     :param total: bytes that are restored
     """
-    shown = Progress(dirs.progress, str(int(time.time())))
-    shown.at(what, group, total)
+    progress = Progress(dirs.progress, str(int(time.time())))
+    progress.at(what, group, total)
 
     def event(status: dict[str, Any]) -> None:
-        with contextlib.suppress(OSError):  # it is only for display: the restore goes on without it
-            done = {"bytes_done": status.get("bytes_restored"), "files_done": status.get("files_restored")}
-            shown.event({**done, "total_bytes": status.get("total_bytes")})
+        done = {"bytes_done": status.get("bytes_restored"), "files_done": status.get("files_restored")}
+        progress.event({**done, "total_bytes": status.get("total_bytes")})
 
     return event
