@@ -186,9 +186,9 @@ def force_new_cluster(confirm, base_url=None):
     """
     Restart the swarm with this node as its only manager, after all other managers are permanently lost.
 
-    This is the last resort (see docs/operations.md). The swarm keeps its ClusterID, workers and services. Refused while
-    Consul has no leader, while the swarm has a leader, while another manager is alive in Consul or listens on its swarm
-    port, and with autolock on.
+    This is the last resort (see docs/how-to/troubleshooting.md). The swarm keeps its ClusterID, workers and services.
+    Refused while Consul has no leader, while the swarm has a leader, while another manager is alive in Consul or
+    listens on its swarm port, and with autolock on.
 
     The lost managers are recorded in Consul and removed from the node list, and `swarm.member` rejects a board that
     returns with its old state. Services with data on a lost node are pinned to that node, so that none starts with an

@@ -30,7 +30,7 @@ def stack(
     A lock in Consul lets one manager deploy, and only if something would change. Manual changes to settings that the
     files define are reverted.
 
-    A service with a local volume or a writable bind mount is pinned to the node that has its data (docs/data.md). A
+    A service with a local volume or a writable bind mount is pinned to the node that has its data. A
     stopped service with `restart_policy: on-failure` is restarted.
 
     :param name: the stack's name: lower-case letters, digits, - and _

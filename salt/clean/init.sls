@@ -1,5 +1,6 @@
 {#- Reverts all states. The order matters: the node leaves the swarm while it has Consul, and Consul while it has Docker.
-    No clean state deletes the owner's data. `rpiomega reset` applies this SLS without a master: see docs/reset.md. -#}
+    No clean state deletes the owner's data. `rpiomega reset` applies this SLS without a master.
+    See docs/how-to/reset.md. -#}
 include:
   - swarm.clean
   - backup.clean

@@ -1,6 +1,6 @@
 """The master's card is lost, in one way after the other, and the same cluster goes on; at last the master moves.
 
-One lab with the household stack, whose data is on the other nodes (docs/operations.md, docs/backup.md).
+One lab with the household stack, whose data is on the other nodes (docs/how-to/restore.md).
 """
 
 import json
@@ -16,7 +16,7 @@ from lab_cluster import Cluster, failed
 from rpiomega_lab import household, remote
 
 pytestmark = [pytest.mark.long, pytest.mark.usefixtures("restic")]
-DOCUMENT = Path(__file__).parents[2] / "docs" / "backup.md"
+DOCUMENT = Path(__file__).parents[2] / "docs" / "how-to" / "restore.md"
 COPIED = "etc/rpiomega/secrets srv/rpiomega/files"
 OWN = "/srv/rpiomega/files/own.txt"
 SUMS = "sudo sh -c 'cd /etc && sha256sum rpiomega/secrets/consul/ca.pem salt/pki/master/master.pub'"
@@ -151,10 +151,9 @@ def test_a_blank_board_and_the_kit_make_the_same_cluster_again(cluster):
 
 
 def documented():
-    """Return the commands of the section "All cards died", without their comments."""
-    section = re.search(r"^### All cards died\n(.*?)^##", DOCUMENT.read_text(), re.DOTALL | re.MULTILINE)[1]
-    lines = re.findall(r"^    (\S.*)$", section, re.MULTILINE)
-    return [re.sub(r"\s+#.*", "", line) for line in lines]
+    """Return the commands of the section "Restore the cluster", without their comments."""
+    block = re.search(r"## Restore the cluster\n.*?```sh\n(.*?)```", DOCUMENT.read_text(), re.DOTALL)[1]
+    return [re.sub(r"\s+#.*", "", line) for line in block.splitlines()]
 
 
 def typed(cluster, line):

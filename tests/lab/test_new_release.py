@@ -1,4 +1,4 @@
-"""Upgrade from Debian 12 to 13: each node gets a new SD card and its data from the backup (docs/life.md)."""
+"""Upgrade from Debian 12 to 13: each node gets a new SD card and its data from the backup (docs/how-to/upgrade.md)."""
 
 import bz2
 import functools

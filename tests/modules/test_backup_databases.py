@@ -1,4 +1,4 @@
-"""The recipes of docs/backup.md with the real databases: dumped, destroyed, restored, and checked by a drill."""
+"""The recipes of docs/how-to/backup.md with the real databases: dumped, destroyed, restored, and checked by a drill."""
 
 import pathlib
 import re
@@ -18,7 +18,7 @@ pytestmark = [pytest.mark.long, pytest.mark.skipif(bool(missing()), reason=missi
 
 daemon, node = backup_site.daemon, backup_site.node
 
-DOCS = pathlib.Path(__file__).resolve().parents[2] / "docs/backup.md"
+DOCS = pathlib.Path(__file__).resolve().parents[2] / "docs/how-to/backup.md"
 ROWS = 900
 FILL = "create table notes (id int primary key, text varchar(40)); insert into notes {}"
 NUMBERS = f"with recursive n (i) as (select 1 union all select i + 1 from n where i < {ROWS}) select i, 'note' from n"
@@ -52,10 +52,9 @@ MADE = {
 def recipes():
     """Return {database: its service} of the stack files in the document, as `docker stack deploy` reads them."""
     found = {}
-    for block in re.findall(r"\n((?:    .*\n|\n)+)", DOCS.read_text()):
+    for block in re.findall(r"```yaml\n(.*?)```", DOCS.read_text(), re.DOTALL):
         if "rpiomega.backup.dump:" in block:
-            text = "\n".join(line[4:] for line in block.splitlines()).replace("$$", "$")
-            for service in yaml.safe_load(text)["services"].values():
+            for service in yaml.safe_load(block.replace("$$", "$"))["services"].values():
                 found[next(name for name in STARTS if name in service["image"])] = service
     return found
 

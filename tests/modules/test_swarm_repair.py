@@ -246,7 +246,7 @@ def test_f31_the_only_manager_is_left_to_the_operator(site):
     assert site.apply("pi1", timeouts={"gather": 0})["pi1"]["result"] is True
     old = site.dockerds["pi1"].address
     site.set_node("pi1", address=move(site, "pi1", 41))
-    refused(site, "pi1", "only manager", old, "docs/operations.md", readdress=True)
+    refused(site, "pi1", "only manager", old, "docs/how-to/troubleshooting.md", readdress=True)
 
 
 def test_f31_a_manager_keeps_its_place_while_another_is_down(formed):

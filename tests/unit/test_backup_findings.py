@@ -120,7 +120,8 @@ def test_each_next_step_of_groups_that_failed_is_named_once_and_their_number_is_
 def test_a_drill_names_the_next_step_of_each_check_that_failed(board):
     checks = [{"name": "files", "ok": False, "cause": "x"}, {"name": "kit", "ok": False, "hint": "rpiomega backup kit"}]
     state(board, drill={"ok": False, "checks": [*checks, {**checks[0], "name": "salt"}]})
-    again = "rpiomega backup now w, then rpiomega backup drill w; if it fails again: docs/backup.md, When a drill fails"
+    again = "rpiomega backup now w, then rpiomega backup drill w"
+    again += "; if it fails again: docs/how-to/backup.md, When a drill fails"
     assert found(board)["drill-failed"].hint == f"{again}; rpiomega backup kit"
 
 

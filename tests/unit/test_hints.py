@@ -45,7 +45,7 @@ def texts():
             elif isinstance(node, ast.JoinedStr):
                 parts = [part.value if isinstance(part, ast.Constant) else VALUE for part in node.values]
                 yield path.relative_to(ROOT), "".join(parts)
-    for path in [ROOT / "README.md", *sorted((ROOT / "docs").glob("*.md"))]:
+    for path in [ROOT / "README.md", *sorted((ROOT / "docs").rglob("*.md"))]:
         yield path.relative_to(ROOT), path.read_text(encoding="utf-8")
 
 

@@ -53,7 +53,9 @@ def restore_command(manifest: dict[str, Any], container: Container | None) -> st
     command = (container.labels.get(LABEL) if container else "") or _saved_container(manifest)["labels"].get(LABEL)
     if not command:
         path = manifest["dump"]["path"]
-        hint = f"add the label (see docs/backup.md), or extract the dump with `rpiomega restore file NODE:{path}`"
+        hint = (
+            f"add the label (see docs/how-to/backup.md), or extract the dump with `rpiomega restore file NODE:{path}`"
+        )
         raise RestoreError("not_restored", f"the backup is a dump, but the service has no {LABEL} label", hint)
     return str(command)
 

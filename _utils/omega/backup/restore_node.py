@@ -283,8 +283,8 @@ class NodeRestore:
 
     def _list_unrestored(self, groups: dict[str, dict[str, Any]], snapshots: list[dict[str, Any]]) -> None:
         not_restored = {
-            "swarm": ("replicated by the other managers", "docs/operations.md, Quorum lost for ever"),
-            "consul": ("replicated by the other Consul servers", "docs/consul.md, All servers lost their data"),
+            "swarm": ("replicated by the other managers", "docs/how-to/troubleshooting.md, Quorum lost"),
+            "consul": ("replicated by the other Consul servers", "docs/how-to/restore.md, Restore a Consul snapshot"),
             "salt": ("restored with the master", "rpiomega replace NODE --from FILE"),
         }
         for group, (cause, hint) in not_restored.items():

@@ -34,7 +34,7 @@ TIMEOUT = 15.0  # seconds to retry a server that accepts connections but does no
 RPC_TLS, RPC_CONSUL = b"\x03", b"\x00"
 RESTORE_HINT = (
     "restore /etc/rpiomega/secrets on the master, run `sudo salt '*' saltutil.refresh_pillar` there, then apply again "
-    "(docs/operations.md, The master's card died)"
+    "(docs/how-to/restore.md, Restore the master)"
 )
 
 

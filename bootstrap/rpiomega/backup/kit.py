@@ -65,7 +65,7 @@ As a last resort, restore by hand on any machine with restic 0.17 or newer (http
     restic --no-lock restore latest --tag group=volume:NAME --target ./restored    # a volume's files, or its dump
     restic --no-lock restore latest --tag group=salt --target ./restored           # the master's secrets and site file
 
-If an attacker deleted or overwrote backups, download an earlier state of the repository (docs/backup.md):
+If an attacker deleted or overwrote backups, download an earlier state (docs/how-to/restore.md):
     rpiomega backup past {first} --kit kit.txt --at '2026-05-01 03:00' --into ./repository
 """
 

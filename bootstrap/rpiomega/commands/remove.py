@@ -47,5 +47,5 @@ def _validate(session: Session, name: str, replace: bool) -> None:
     if replace and not line:
         raise BadInput(f"{name} is not in {session.site_file}", "omit --replace to remove it permanently")
     if name == session.site.master.name:
-        hint = "first run `rpiomega move-master NODE`; if its card died, see docs/operations.md"
+        hint = "first run `rpiomega move-master NODE`; if its card died, see docs/how-to/restore.md"
         raise BadInput(f"{name} is the master", hint)

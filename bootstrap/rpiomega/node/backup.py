@@ -1,6 +1,6 @@
 """Reads a node's backup state: its files, its units, and whether a run is in progress.
 
-The formula (`omega.backup`) writes the files; docs/backup.md lists them. No secret leaves the node.
+The formula (`omega.backup`) writes the files. No secret leaves the node.
 """
 
 from __future__ import annotations

@@ -107,7 +107,7 @@ class Session:
     def require_backups(self) -> None:
         """Raise BadInput unless the site has a backup bucket."""
         if not self.site.backup.bucket:
-            raise BadInput(f"{self.site_file} has no backups: backup.bucket is empty", "see docs/backup.md")
+            raise BadInput(f"{self.site_file} has no backups: backup.bucket is empty", "see docs/how-to/backup.md")
 
     def require_swarm(self) -> None:
         """Raise BadInput unless the site runs a swarm."""

@@ -112,7 +112,7 @@ Remote = _string(
     r"(?!-)(?!.*(?i:https?)://[^/]*@)(?!.*://[^/@\[\]]*:(?!\d*(?:/|$)))(?!.*://[^/@]*%3[aA][^/@]*@)"
     r"(?![^/@:]+:[^/@:]+@[^/@:]+[:/].*[^/]).*",
     "a git remote without credentials",
-    "give root on the master a deploy key or a credential helper (docs/updates.md)",
+    "give root on the master a deploy key or a credential helper (docs/how-to/upgrade.md)",
     sensitive=True,
 )
 Signer = _string(

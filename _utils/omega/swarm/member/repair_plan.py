@@ -26,7 +26,7 @@ from omega.swarm.member.facts import MemberFacts, MemberStep
 from omega.swarm.record import READY
 
 DEMOTION = "demotion"  # value of Membership.request
-MANUAL = "docs/operations.md"
+MANUAL = "docs/how-to/troubleshooting.md"
 
 
 # -- locked -------------------------------------------------------------------------------------------------
@@ -294,7 +294,7 @@ def without_leader(facts: MemberFacts) -> MemberStep:
         return MemberStep("settle", f"waiting for the swarm to elect a leader; {count} ({facts.local.error})")
     text = f"{describe(facts.local)}; {count}"
     if closed:
-        text += f": {'; '.join(closed)}; if they are permanently lost, see {MANUAL} on quorum loss"
+        text += f": {'; '.join(closed)}; if they are permanently lost, see {MANUAL}, Quorum lost"
     return MemberStep("refuse", text)
 
 

@@ -72,7 +72,7 @@ def check_site_change(before: Site, site: Site) -> None:
         return
     if len(site.managers) < 3:
         cause = f"with fewer than three managers {old} is the only Consul server, and its data would be lost"
-        raise Refused("single_consul_server", cause, "promote three managers first (docs/operations.md, Change a role)")
+        raise Refused("single_consul_server", cause, "promote three managers first (docs/how-to/nodes.md)")
     suitable = sorted(name for name in servers - {old} if set(_with_master(site, name).consul_servers) == servers)
     cause = f"with the master on {new} Consul's servers would be {', '.join(sorted(new_servers))}"
     hint = f"choose {' or '.join(suitable) or 'a Consul server'}, so that the servers stay the same"

@@ -50,7 +50,7 @@ def _diagnose(cluster: ClusterView, name: str, service: Service) -> tuple[str, s
             continue
         holder = _holder(cluster, data)
         if holder is None:
-            return manager, f"no node has its {data}", f"restore it (docs/backup.md), then {apply_hint()}"
+            return manager, f"no node has its {data}", f"restore it (docs/how-to/restore.md), then {apply_hint()}"
         node = holder.name
         if holder.state != "ready":
             hint = f"switch {node} on; if the board is lost: rpiomega replace {node}"
@@ -70,7 +70,7 @@ def _other_copy_hint(cluster: ClusterView, data: Data, holder: str) -> str:
         if node != holder and (copies := {data.source, f"{data.source}.moved"} & {*facts.volumes}):
             return (
                 f"`rpiomega restore volume {data.source} --node {holder}`; if {holder} has no backup of it, {node} has "
-                f"the volume {min(copies)}: docs/data.md, A node died after a move"
+                f"the volume {min(copies)}: docs/how-to/maintenance.md, A node died after a move"
             )
     return ""
 
@@ -135,7 +135,7 @@ def _volume_copies(cluster: ClusterView) -> Iterator[Finding]:
                 f"it is in use on {' and '.join(sorted(in_use))}"
             )
             hint = (
-                f"compare the copies (docs/data.md, A volume on two nodes); to delete this one, on {extra[0]}: "
+                f"compare the copies (docs/how-to/stacks.md); to delete this one, on {extra[0]}: "
                 f"docker ps -aq --filter volume={volume} | xargs -r docker rm; docker volume rm {volume}"
             )
             yield Finding(extra[0], "volume-copies", "error", message, hint)
