@@ -14,13 +14,13 @@ from omega.backup import run as backup_run
 from omega.backup import settings as backup_settings
 from omega.backup import state as backup_state
 from omega.consul import client as consul_client
-from omega.core import consul_agent
+from omega.core import consul_agent, layout
 from omega.core.errors import Failure
 
 __virtualname__ = "backup"
 __func_alias__ = {"list_": "list"}
 
-_MANAGEMENT_TOKEN = "/etc/rpiomega/secrets/consul/management.token"
+_MANAGEMENT_TOKEN = f"{layout.SECRETS}/consul/management.token"
 
 
 def __virtual__():

@@ -5,8 +5,8 @@
 
 from salt.exceptions import CommandExecutionError
 
-from omega.backup import restic, retention
-from omega.core import execution
+from omega.backup import retention
+from omega.core import execution, layout
 
 
 def __virtual__():
@@ -14,7 +14,7 @@ def __virtual__():
 
 
 @execution.errors_of_node
-def forget(folder=restic.FOLDER, record=retention.RECORD, program="restic"):
+def forget(folder=layout.BACKUP_CONFIG, record=layout.RETENTION_RECORD, program="restic"):
     """Forget the snapshots that ``backup.keep`` does not retain, and prune the repository of each node.
 
     A repository with a snapshot dated in the future is skipped and reported, because restic counts back from the latest

@@ -11,6 +11,7 @@ from omega.consul import diagnose, execution, recover, snapshot, tokens
 from omega.consul import servers as consul_servers
 from omega.consul.client import ConsulError
 from omega.consul.execution import as_int, as_seconds, as_strings, failure, require, result, salt_function, success
+from omega.core import layout
 from omega.core import pillar as salt_pillar
 from omega.docker import containers, engine
 from omega.secrets import store
@@ -172,7 +173,7 @@ def snapshot_list(path):
 
 
 @salt_function
-def rotate_node_token(node, secrets="/etc/rpiomega/secrets"):
+def rotate_node_token(node, secrets=layout.SECRETS):
     """
     Generate a new Consul token for a node and revoke the old one immediately. Run it on the master.
 

@@ -26,7 +26,7 @@ sys.path.insert(0, os.path.join(os.path.dirname(os.path.dirname(os.path.abspath(
 
 from salt.exceptions import SaltRenderError
 
-from omega.core import modules
+from omega.core import layout, modules
 from omega.secrets import store as secrets_store
 from omega.site import check, file
 from omega.site import nodes as site_nodes
@@ -34,7 +34,7 @@ from omega.site import nodes as site_nodes
 SCHEMA_FILE = os.path.join(os.path.dirname(os.path.abspath(__file__)), "site_schema.json")
 
 
-def ext_pillar(minion_id, pillar, secrets="/etc/rpiomega/secrets", masters_site=""):
+def ext_pillar(minion_id, pillar, secrets=layout.SECRETS, masters_site=""):
     """Return the secrets of ``minion_id``, generating them on first use.
 
     :param minion_id: the minion's ID, authenticated by its accepted key

@@ -9,11 +9,11 @@ import os
 
 from omega.backup import config_files, install, repositories, restic
 from omega.backup.stopping import clients, managers
-from omega.core import apt, pillar, restic_release
+from omega.core import apt, layout, pillar, restic_release
 from omega.core import files as core_files
 from omega.core.errors import Failure
 
-FOLDER = restic.FOLDER
+FOLDER = layout.BACKUP_CONFIG
 
 
 def _ret(name, comment):

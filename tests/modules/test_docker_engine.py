@@ -13,6 +13,7 @@ import pytest
 import tiny_image
 from dockerds import Dockerds, Unsupported, missing
 
+from omega.core import layout
 from omega.docker import data, logs, service
 from omega.docker import settings as docker_settings
 from omega.docker import store as docker_store
@@ -62,7 +63,7 @@ def configured(daemon, states, tmp_path, monkeypatch):
     """Run the state; what others wrote into the file is one key."""
     monkeypatch.setattr(Service, "daemon", daemon)
     monkeypatch.setattr(service, "Service", Service)
-    monkeypatch.setattr(docker_settings, "RECORD", str(tmp_path / "record"))
+    monkeypatch.setattr(layout, "DOCKER_RECORD", str(tmp_path / "record"))
     path = daemon.root / "daemon.json"
     path.write_text(json.dumps({"shutdown-timeout": 20}))
 

@@ -12,8 +12,7 @@ import flat_repository
 import pytest
 from flat_repository import PACKAGES
 
-from omega.core import apt
-from omega.docker import data
+from omega.core import apt, layout
 
 OLD, NEW = "5:28.4.0-1", "5:28.5.2-1"
 
@@ -26,7 +25,7 @@ pytestmark = [
 @pytest.fixture
 def repository(tmp_path, monkeypatch):
     """The one source of an apt and a dpkg with a root of their own."""
-    monkeypatch.setattr(data, "DEFAULT", str(tmp_path / "data"))
+    monkeypatch.setattr(layout, "DEFAULT_DOCKER_ROOT", str(tmp_path / "data"))
     return flat_repository.made(tmp_path, monkeypatch)
 
 

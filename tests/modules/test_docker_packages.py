@@ -4,9 +4,9 @@ import os
 
 import pytest
 
-from omega.core import apt
+from omega.core import apt, layout
 from omega.core.apt import AptError
-from omega.docker import data, packages
+from omega.docker import packages
 from omega.docker import service as docker_service
 from omega.docker.packages import PackagePlan, choose_version, matches, plan
 
@@ -119,7 +119,7 @@ def hanging(tmp_path, monkeypatch):
         (tmp_path / name).write_text("#!/bin/sh\nexec sleep 60\n")
         (tmp_path / name).chmod(0o755)
     monkeypatch.setenv("PATH", f"{tmp_path}:{os.environ['PATH']}")
-    monkeypatch.setattr(data, "DEFAULT", str(tmp_path))
+    monkeypatch.setattr(layout, "DEFAULT_DOCKER_ROOT", str(tmp_path))
     for module in (apt, docker_service):
         monkeypatch.setattr(module, "TIMEOUT", 0.2)
 

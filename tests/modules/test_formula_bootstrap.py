@@ -8,6 +8,8 @@ import sys
 import pytest
 from test_formula_followed import FILES, NODES, Remote, head
 
+from omega.core import layout
+
 pytestmark = pytest.mark.cluster
 
 sys.path.insert(0, str(pathlib.Path(__file__).resolve().parents[2] / "bootstrap"))
@@ -37,8 +39,8 @@ def bootstrap(srv, person, tmp_path, monkeypatch):
 
     for module in (formula_tree, step):
         monkeypatch.setattr(module, "BARE", str(srv / "formula.git"))
-    monkeypatch.setattr(step, "TREE", str(srv / "formula"))
-    monkeypatch.setattr(step, "SITE", str(srv / "pillar/site.sls"))
+    monkeypatch.setattr(layout, "FORMULA", str(srv / "formula"))
+    monkeypatch.setattr(layout, "SITE_FILE", str(srv / "pillar/site.sls"))
     monkeypatch.setattr(step, "SITE_FILES", str(srv / "pillar/site-files"))
     monkeypatch.setattr(step, "MASTER_CACHE", str(tmp_path / "cache"))
     monkeypatch.setattr(service, "PENDING", str(tmp_path / "pending-{}"))

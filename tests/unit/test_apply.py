@@ -9,11 +9,12 @@ import yaml
 from click.testing import CliRunner
 from fake_node import FakeNode
 
+from omega.core import layout
 from rpiomega.actions import apply, states
 from rpiomega.commands import cli
 from rpiomega.errors import BadInput, CallError, NodeError, Refused
 from rpiomega.node.board import Board
-from rpiomega.node.steps.formula import STACKS, Formula
+from rpiomega.node.steps.formula import Formula
 from rpiomega.node.steps.inventory import Inventory, ReadInventory, SaltKind
 from rpiomega.node.steps.keys import WaitForMinions
 from rpiomega.node.steps.master import Master
@@ -205,4 +206,4 @@ def test_stack_files_are_written_once(tmp_path):
     assert step.result() == ["web/logo"]
     step.apply()
     assert not step.check()
-    assert (tmp_path / STACKS.lstrip("/") / "web/logo").read_bytes() == b"\xff"
+    assert (tmp_path / layout.STACK_FILES.lstrip("/") / "web/logo").read_bytes() == b"\xff"

@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 from rich.console import Console
 
-from omega.core import rfc3339
+from omega.core import layout, rfc3339
 from rpiomega.backup import render, snapshots
 from rpiomega.health.doctor import backup as findings
 from rpiomega.health.status.render import backup_cells
@@ -43,9 +43,9 @@ def site(**backups):
 @pytest.fixture
 def board(tmp_path):
     """Give a node's files: settings are there, nothing was saved yet."""
-    for path in (backup.SETTINGS, backup.STATE, backup.PROGRESS):
+    for path in (layout.BACKUP_SETTINGS, backup.STATE, backup.PROGRESS):
         (tmp_path / path.lstrip("/")).parent.mkdir(parents=True, exist_ok=True)
-    (tmp_path / backup.SETTINGS.lstrip("/")).write_text("{}")
+    (tmp_path / layout.BACKUP_SETTINGS.lstrip("/")).write_text("{}")
     return Board(str(tmp_path))
 
 
@@ -200,7 +200,7 @@ def test_the_doctor_gets_the_same_facts_or_why_there_are_none(board):
 
 
 def test_a_node_without_settings_is_not_set_up_and_a_site_without_a_bucket_is_silent(board):
-    os.unlink(board.path(backup.SETTINGS))
+    os.unlink(board.path(layout.BACKUP_SETTINGS))
     assert found(board)["backup"].hint == "rpiomega apply w"
     assert found(board, made=site(bucket="")) == {}
 

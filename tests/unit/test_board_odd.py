@@ -5,6 +5,7 @@ import os
 import pytest
 import yaml
 
+from omega.core import layout
 from rpiomega.node import api, salt_pip, saltkeys, service
 from rpiomega.node.board import Board
 from rpiomega.node.steps.cluster import ReadClusterStatus, _node
@@ -75,8 +76,9 @@ def test_salt_build_is_synced_before_it_is_marked_complete(board, tmp_path, monk
 
 def test_only_the_current_and_previous_environments_are_kept(board, tmp_path, monkeypatch):
     home, link = tmp_path / "salt.d", tmp_path / "salt"
-    for name, value in {"HOME": home, "LINK": link, "PACKED": tmp_path / "{}.tar.gz"}.items():
+    for name, value in {"HOME": home, "PACKED": tmp_path / "{}.tar.gz"}.items():
         monkeypatch.setattr(salt_pip, name, str(value))
+    monkeypatch.setattr(layout, "SALT_VENV", str(link))
     monkeypatch.setattr(salt_pip, "COMMANDS", ())
     for name in ("older", "former", "new"):
         (home / name).mkdir(parents=True)
@@ -90,7 +92,7 @@ def test_only_the_current_and_previous_environments_are_kept(board, tmp_path, mo
 
 
 def test_diff_shows_the_installed_and_desired_salt_versions(board, tmp_path):
-    mark = tmp_path / salt_pip.LINK[1:] / salt_pip.MARK
+    mark = tmp_path / layout.SALT_VENV[1:] / salt_pip.MARK
     mark.parent.mkdir(parents=True)
     mark.write_text('{"key": "salt3007-py3.13", "salt": "3007.1"}')
     assert salt_pip.Pip(board, "3008", key="salt3008-py3.13").check().lines[0] == "salt 3007.1 -> 3008"

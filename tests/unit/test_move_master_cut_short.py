@@ -13,10 +13,10 @@ from types import SimpleNamespace
 import pytest
 from test_move_master import ADDRESS, site
 
+from omega.core import layout
 from rpiomega.actions.move_master import run
 from rpiomega.errors import NodeError
 from rpiomega.node.board import Board
-from rpiomega.node.steps.master import CONF
 from rpiomega.node.steps.master_retire import MasterRetire
 from rpiomega.node.steps.membership import HELD, ReadMembership
 from rpiomega.remote.phases import run_phases
@@ -49,7 +49,7 @@ class Boards:
         for name in "abc":
             self.write(name, MINION, f"id: {name}\nmaster: {ADDRESS['a']}\n")
             (folder / name / "run").mkdir()
-        self.write("a", CONF[1:], "")
+        self.write("a", layout.MASTER_CONFIG[1:], "")
         self.write("a", SECRET, "secret")
         self.write("a", "srv/rpiomega/pillar/site.sls", json.dumps({"rpiomega": {"cluster": "omega"}}))
         self.write("a", UNIT, "")
@@ -76,7 +76,7 @@ class Boards:
     def reboot(self, name):
         shutil.rmtree(self.folder / name / "run", ignore_errors=True)
         (self.folder / name / "run").mkdir()
-        if (self.folder / name / CONF[1:]).exists():
+        if (self.folder / name / layout.MASTER_CONFIG[1:]).exists():
             self.shell(name, f"{SYSTEMCTL} systemctl start salt-master")
 
     def act(self, *names):
@@ -140,7 +140,7 @@ class Simulated(run.MasterMove):
                 text = json.dumps({"rpiomega": {"cluster": "omega"}})
                 self.boards.write(name, "srv/rpiomega/pillar/site.sls", text)
                 if not standby:
-                    self.boards.write(name, CONF[1:], "")
+                    self.boards.write(name, layout.MASTER_CONFIG[1:], "")
                 self.boards.shell(name, f"{SYSTEMCTL} systemctl start salt-master")  # so does Salt's package
             if not standby:
                 self.boards.write(name, MINION, f"id: {name}\nmaster: {ADDRESS[self.new]}\n")

@@ -10,7 +10,7 @@ from omega.backup import catalog, manifest, swap
 from omega.backup.facts import BackupFacts, Container, PathInfo, Volume, is_bind, is_remote, mount_point, volume_path
 from omega.backup.restic import escape_pattern
 from omega.backup.settings import BackupSettings
-from omega.core import dockerd, service_data
+from omega.core import dockerd, layout, service_data
 from omega.core.service_data import MEMORY_FILE_SYSTEMS, bound_folder, is_anonymous, within
 from omega.docker.containers import LABEL as MANAGED_LABEL
 
@@ -19,9 +19,9 @@ MODES = ("stop", "dump", "pause", "hot")  # in order of precedence, if the conta
 DEFAULT_MODE = "pause"
 
 # Backed up on the master as the group `salt`.
-MASTER_PATHS = ("/etc/salt", "/var/lib/salt", "/etc/rpiomega/secrets", "/srv/rpiomega")
+MASTER_PATHS = ("/etc/salt", "/var/lib/salt", layout.SECRETS, "/srv/rpiomega")
 # The repository's own credentials, caches and temporary dumps.
-ALWAYS_EXCLUDED = ("/etc/rpiomega/backup", "/var/cache/rpiomega", "/var/lib/rpiomega/backup")
+ALWAYS_EXCLUDED = (layout.BACKUP_CONFIG, "/var/cache/rpiomega", layout.BACKUP_STATE)
 # Never treated as service data, even if a container mounts them: restoring them on another board could lock the owner
 # out.
 _NODE_PATHS = (

@@ -16,10 +16,9 @@ from dataclasses import dataclass
 from typing import Any
 
 from omega.backup.errors import ResticError, RetryLimit, classify, lock_refused, timeout_error
+from omega.core import layout
 from omega.core.process import run as run_program
 from omega.core.restic_release import OLDEST
-
-FOLDER = "/etc/rpiomega/backup"
 
 # With these settings, a backup of 922 MB in 8,153 files used 94 MB of memory instead of 168 MB.
 _ENVIRONMENT = {"GOGC": "20", "GOMAXPROCS": "1", "RESTIC_PROGRESS_FPS": "2", "LC_ALL": "C.UTF-8"}
@@ -65,10 +64,10 @@ def shell_command(repository: Repository) -> str:
 def node_repository(folder: str | None = None) -> Repository:
     """Return this node's repository.
 
-    :param folder: directory with `repository`, `password`, `aws` and `settings.json`; defaults to FOLDER
+    :param folder: directory with `repository`, `password`, `aws` and `settings.json`; defaults to layout.BACKUP_CONFIG
     :raises ResticError: bad_request: a file is missing or unreadable
     """
-    directory = folder or FOLDER
+    directory = folder or layout.BACKUP_CONFIG
     url = _read(os.path.join(directory, "repository")).strip()
     settings = json.loads(_read(os.path.join(directory, "settings.json"), "{}") or "{}")
     aws = os.path.join(directory, "aws")

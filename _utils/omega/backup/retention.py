@@ -19,12 +19,11 @@ from omega.backup.catalog import TAG
 from omega.backup.errors import ResticError
 from omega.backup.restic import Repository
 from omega.backup.save import PRECOPY_TAG
-from omega.core import files, rfc3339
+from omega.core import files, layout, rfc3339
 from omega.core.service_data import is_anonymous
 
 MAX_CLOCK_SKEW = 3600  # seconds
 PRECOPY_MAX_AGE = 86400  # seconds after which a pre-copy snapshot is considered abandoned
-RECORD = "/var/lib/rpiomega/backup/forget.json"
 
 
 def plan(
@@ -125,7 +124,9 @@ def forget(repository: Repository, keep: Mapping[str, int], now: float | None = 
     return {"kept": after, "removed": len(before) - after}
 
 
-def forget_all(folder: str = restic.FOLDER, record: str = RECORD, program: str = "restic") -> dict[str, dict[str, Any]]:
+def forget_all(
+    folder: str = layout.BACKUP_CONFIG, record: str = layout.RETENTION_RECORD, program: str = "restic"
+) -> dict[str, dict[str, Any]]:
     """Forget and prune in the repositories of all nodes. A failed repository does not stop the others.
 
     :param folder: the master's /etc/rpiomega/backup

@@ -6,9 +6,9 @@ import json
 import os
 from dataclasses import dataclass, field
 
-from omega.backup import restic
 from omega.backup.errors import ResticError
-from omega.core import files
+from omega.core import files, layout
+from omega.docker.engine import SOCKET
 
 _HINT = "apply the state `backup` on this node"
 
@@ -17,9 +17,9 @@ _HINT = "apply the state `backup` on this node"
 class BackupDirs:
     """The directories for configuration (`settings`), persistent state (`state`) and runtime files (`run`)."""
 
-    settings: str = field(default_factory=lambda: restic.FOLDER)
-    state: str = "/var/lib/rpiomega/backup"
-    run: str = "/run/rpiomega/backup"
+    settings: str = field(default_factory=lambda: layout.BACKUP_CONFIG)
+    state: str = layout.BACKUP_STATE
+    run: str = layout.BACKUP_RUNTIME
 
     def create(self) -> None:
         """Create the state and runtime directories with mode 0700."""
@@ -62,16 +62,16 @@ class BackupSettings:
     upload: int = 0  # bandwidth limit in KiB/s; 0 is unlimited
     download: int = 0
     ping: str = ""
-    docker_url: str = "unix:///var/run/docker.sock"
+    docker_url: str = SOCKET
 
 
 def load(folder: str | None = None) -> BackupSettings:
     """Return this node's settings.
 
-    :param folder: directory of `settings.json`; defaults to `omega.backup.restic.FOLDER`
+    :param folder: directory of `settings.json`; defaults to `layout.BACKUP_CONFIG`
     :raises ResticError: bad_request: the file is missing or invalid
     """
-    path = os.path.join(folder or restic.FOLDER, "settings.json")
+    path = os.path.join(folder or layout.BACKUP_CONFIG, "settings.json")
     try:
         text = files.read(path)
         content = json.loads(text or "null")

@@ -13,9 +13,10 @@ import os
 import re
 from typing import Any
 
+from omega.core import layout
 from omega.core.errors import Failure
 
-FOLDER = "/etc/rpiomega/secrets/backup"
+FOLDER = f"{layout.SECRETS}/backup"
 MARK = "kit.json"
 FIELDS = ("cluster", "bucket", "endpoint", "region", "key_id", "key", "recovery", "nodes")
 

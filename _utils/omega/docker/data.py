@@ -5,10 +5,9 @@ from __future__ import annotations
 import os
 import shutil
 
-from omega.core import files, process
+from omega.core import files, layout, process
 from omega.core.errors import Failure
 
-DEFAULT = "/var/lib/docker"
 # {kind of content: directories below the data root that are empty in an unused engine}
 _CONTENT_DIRECTORIES = {
     "containers": ("containers",),
@@ -43,7 +42,7 @@ def mount_dropin(path: str) -> str | None:
     AssertPathIsMountPoint covers a disk that was mounted by hand: after a reboot RequiresMountsFor finds no unit for
     it.
     """
-    if path == DEFAULT:
+    if path == layout.DEFAULT_DOCKER_ROOT:
         return None
     return (
         "# Written by rpiomega from docker.data_root of the site file.\n"
@@ -57,7 +56,7 @@ def check_mounted(path: str) -> None:
 
     :raises DataError: `path` is on the root file system, where Docker would fill the SD card
     """
-    if path != DEFAULT and mount_of(path) == "/":
+    if path != layout.DEFAULT_DOCKER_ROOT and mount_of(path) == "/":
         raise DataError(
             f"docker.data_root {path}: no disk is mounted there, and Docker would fill the card. "
             "Mount it (`lsblk -f`, /etc/fstab), then apply again"

@@ -8,9 +8,8 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
-from omega.core import apt, files
+from omega.core import apt, files, layout
 from omega.core.apt import AptError
-from omega.docker import data
 
 ENGINES = ("docker-ce", "docker.io")
 # Removing Debian's docker.io leaves this script in the data root. A later purge runs it and deletes all data.
@@ -253,7 +252,7 @@ def execute(changeset: PackagePlan) -> str | None:
     except AptError as error:
         return f"apt failed, and Docker may be stopped: {error}, then `dpkg --configure -a`"
     finally:
-        files.remove(os.path.join(data.DEFAULT, NUKE))
+        files.remove(os.path.join(layout.DEFAULT_DOCKER_ROOT, NUKE))
     if result.returncode:
         problem = apt.problem(result)
         return f"apt failed, and Docker may be stopped: {problem}; see `dpkg --audit`, /var/log/apt/term.log"

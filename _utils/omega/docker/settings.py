@@ -8,7 +8,7 @@ import os
 from collections.abc import Callable, Iterator
 from typing import TYPE_CHECKING, Any
 
-from omega.core import engine_fit, files, mask
+from omega.core import engine_fit, files, layout, mask
 from omega.core.files import BACKUP_SUFFIX
 from omega.docker import choice, config, data, engine, flags, logs, store
 
@@ -16,7 +16,6 @@ if TYPE_CHECKING:
     from omega.docker.service import Service
 
 # The managed settings of the last run ("managed", "shared"), and the "pending" restart or reload.
-RECORD = "/var/lib/rpiomega/docker.json"
 RELOAD_TIMEOUT = 15
 # {reloadable key: function that extracts its values from the engine's /info}
 _REPORTED: dict[str, Callable[[dict[str, Any]], list[str]]] = {
@@ -37,7 +36,7 @@ class Settings:
     :param path: of daemon.json
     :param site: the site file's settings
     :param move_data: allow copying data to a changed data root
-    :param record: replaces RECORD
+    :param record: replaces layout.DOCKER_RECORD
     :param defaults: settings that apply unless the site or the owner sets them
     :param swarm: whether the node joins a swarm, for the compatibility check; None skips that check
     :param info: the engine's /info; None if it is unreachable
@@ -55,7 +54,7 @@ class Settings:
         swarm: bool | None = None,
         info: dict[str, Any] | None = None,
     ) -> None:
-        self.path, self.service, self.move_data, self.record = path, service, move_data, record or RECORD
+        self.path, self.service, self.move_data, self.record = path, service, move_data, record or layout.DOCKER_RECORD
         self.swarm = swarm
         self.program: str | None
         self.arguments: list[str]
@@ -67,7 +66,7 @@ class Settings:
         last_managed, shared = self.saved.get("managed") or {}, self.saved.get("shared") or {}
         self.previous = choice.without(last_managed, shared)
         self.unmanaged = choice.merge(self.current, {}, self.previous)
-        if site.get("data-root") == data.DEFAULT and "data-root" not in self.unmanaged:
+        if site.get("data-root") == layout.DEFAULT_DOCKER_ROOT and "data-root" not in self.unmanaged:
             site = {key: value for key, value in site.items() if key != "data-root"}
         if "data-root" in site:
             in_use = store.used(info) if info is not None else True
@@ -77,9 +76,9 @@ class Settings:
         self.shared = choice.preexisting(self.managed, self.current, last_managed, shared)
         self.changes = mask.masked(config.difference(self.current, self.desired))
         # Only a data root from the site file must be on a separate disk; the owner's choice is not checked.
-        self.root = self.managed.get("data-root", data.DEFAULT)
+        self.root = self.managed.get("data-root", layout.DEFAULT_DOCKER_ROOT)
         self.moves_data, self.backup_path = False, ""
-        self.old_root = self.current.get("data-root") or self.current.get("graph") or data.DEFAULT
+        self.old_root = self.current.get("data-root") or self.current.get("graph") or layout.DEFAULT_DOCKER_ROOT
         self.images: store.ImageMove | None = None
         self.info = info
 
@@ -101,10 +100,12 @@ class Settings:
         if self.swarm is not None:
             self._check_compatibility(self.swarm)
         if self.service.mount_dropin() != data.mount_dropin(self.root):
-            self.changes["required mount"] = data.mount_of(self.root) if self.root != data.DEFAULT else None
+            self.changes["required mount"] = (
+                data.mount_of(self.root) if self.root != layout.DEFAULT_DOCKER_ROOT else None
+            )
         if self.changes:
             self._validate(self.program)
-        new_root = self.desired.get("data-root", data.DEFAULT)
+        new_root = self.desired.get("data-root", layout.DEFAULT_DOCKER_ROOT)
         if "data-root" in self.changes:
             self.moves_data = data.needs_copy(self.old_root, new_root, self.move_data)
         self._plan_images(new_root)
@@ -120,7 +121,7 @@ class Settings:
         features = self.desired.get("features")
         if isinstance(features, dict) and features.get(config.IMAGE_STORE) is False:
             return
-        self.images = store.plan_move(self.old_root, new_root, self.root != data.DEFAULT, self.info)
+        self.images = store.plan_move(self.old_root, new_root, self.root != layout.DEFAULT_DOCKER_ROOT, self.info)
         if self.images:
             self.images.check(self.move_data, data.megabytes(self.old_root) if self.moves_data else 0)
             self.changes["images"] = {"old": self.images.old, "new": self.images.new}
@@ -191,7 +192,7 @@ class Settings:
             if self.desired != self.current:
                 self._back_up()
                 self._write_daemon_json(json.dumps(self.desired, indent=2) + "\n")
-            for folder in (self.desired.get("data-root", data.DEFAULT), self.images and self.images.new):
+            for folder in (self.desired.get("data-root", layout.DEFAULT_DOCKER_ROOT), self.images and self.images.new):
                 data.complete(folder or self.root)
         except OSError as error:
             return f"{self.path} cannot be written: {error.strerror or error}"
@@ -255,7 +256,7 @@ class Settings:
     def _copy(self) -> str | None:
         try:
             if self.moves_data:
-                data.copy(self.old_root, self.desired.get("data-root", data.DEFAULT))
+                data.copy(self.old_root, self.desired.get("data-root", layout.DEFAULT_DOCKER_ROOT))
             if self.images:
                 self.images.copy()
         except (data.DataError, OSError) as error:
@@ -280,7 +281,7 @@ class Settings:
         return f"the new settings could not be applied ({problem}); {outcome}"
 
     def _previous_dropin(self) -> str | None:
-        return data.mount_dropin((self.saved.get("managed") or {}).get("data-root", data.DEFAULT))
+        return data.mount_dropin((self.saved.get("managed") or {}).get("data-root", layout.DEFAULT_DOCKER_ROOT))
 
     @property
     def copies(self) -> bool:

@@ -13,11 +13,10 @@ import re
 import tempfile
 from typing import Any
 
-from omega.core import files, process
+from omega.core import files, layout, process
 from omega.docker import data
 
 CONFIG = "/etc/containerd/config.toml"
-DEFAULT = "/var/lib/containerd"
 SUBDIRECTORY = "containerd-images"  # of the data root; dockerd itself uses the name `containerd` there
 _BLOBS = "io.containerd.content.v1.content/blobs/sha256"
 TIMEOUT = 30
@@ -50,7 +49,7 @@ def _configured_root(config: str, _mtime: int) -> str:
     command = ["containerd", *(["--config", config] if config else []), "config", "dump"]
     output = process.run(command, TIMEOUT).stdout
     match = re.search(r"""^root = (["'])(.+)\1$""", output.partition("\n[")[0], re.MULTILINE)
-    return match[2] if match else DEFAULT
+    return match[2] if match else layout.DEFAULT_CONTAINERD_ROOT
 
 
 def holds_images(folder: str) -> bool:

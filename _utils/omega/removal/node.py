@@ -9,11 +9,11 @@ import re
 import shutil
 from typing import TYPE_CHECKING, Any
 
-from omega.backup import config_files, restic
+from omega.backup import config_files
 from omega.consul import acl, policies, servers
 from omega.consul import client as consul_client
 from omega.consul.client import Client, ConsulError
-from omega.core import consul_agent, files, quorum
+from omega.core import consul_agent, files, layout, quorum
 from omega.core import pillar as salt_pillar
 from omega.core.polling import until_clear
 from omega.docker import containers, engine
@@ -22,7 +22,6 @@ from omega.site import nodes as site_nodes
 if TYPE_CHECKING:
     from docker.models.containers import Container
 
-SECRETS = "/etc/rpiomega/secrets"
 UNITS = "/etc/systemd/system"
 # Patterns below UNITS, from salt/time and salt/backup. Timers come first, so that none starts a stopped service again.
 CLOCK_DROP_INS = ("systemd-time-wait-sync.service.d/rpiomega.conf", "chrony-wait.service.d/rpiomega.conf")
@@ -47,7 +46,7 @@ def own_token(pillar: dict[str, Any], path: str = consul_agent.CONFIG) -> str | 
 # -- on the master ------------------------------------------------------------------------------------------
 
 
-def gather_facts(client: Client, site: dict[str, Any], name: str, secrets: str = SECRETS) -> dict[str, Any]:
+def gather_facts(client: Client, site: dict[str, Any], name: str, secrets: str = layout.SECRETS) -> dict[str, Any]:
     """
     Return what the master and Consul know of a node: the result of `rpiomega.removal`.
 
@@ -65,7 +64,7 @@ def gather_facts(client: Client, site: dict[str, Any], name: str, secrets: str =
     }
 
 
-def secrets_folder(name: str, secrets: str = SECRETS) -> str:
+def secrets_folder(name: str, secrets: str = layout.SECRETS) -> str:
     """Return the folder of a node's secrets on the master."""
     return os.path.join(secrets, "consul", "nodes", _validated(name))
 
@@ -113,7 +112,7 @@ def tokens(client: Client, name: str) -> list[str]:
     return [token["accessor"] for token in acl.list_tokens(client) if policy in token["policies"]]
 
 
-def forget(client: Client, name: str, secrets: str = SECRETS) -> list[str]:
+def forget(client: Client, name: str, secrets: str = layout.SECRETS) -> list[str]:
     """
     Remove an unreachable node from Consul, revoke its token, and delete its secrets on the master.
 
@@ -147,7 +146,7 @@ def forget(client: Client, name: str, secrets: str = SECRETS) -> list[str]:
     return [*done, kept] if kept else done
 
 
-def _kept_backups(name: str, secrets: str = SECRETS) -> str:
+def _kept_backups(name: str, secrets: str = layout.SECRETS) -> str:
     """Describe where a node's backups and their password remain; "" if the node has no backups."""
     password = os.path.join(secrets, "backup", "nodes", _validated(name), "password")
     if not os.path.exists(password):
@@ -200,7 +199,7 @@ def backup_units(units: str = UNITS) -> list[str]:
     return [os.path.basename(path) for path in _unit_files(units, *BACKUP_UNITS)]
 
 
-def leave_backup(units: str = UNITS, folder: str = restic.FOLDER) -> list[str]:
+def leave_backup(units: str = UNITS, folder: str = layout.BACKUP_CONFIG) -> list[str]:
     """
     Remove the units of this node's backups, which must be off, and the files with its key; its repository and
     what the node recorded of its runs stay. Returns the paths.

@@ -14,14 +14,13 @@ from collections.abc import Collection, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from typing import TYPE_CHECKING, Any
 
-from omega.core import engine_fit, files
+from omega.core import engine_fit, files, layout
 from omega.core.polling import until_clear
 from omega.docker import config
 
 if TYPE_CHECKING:
     from omega.swarm.api import LocalNode
 
-SETTINGS = "/etc/docker/daemon.json"
 CONTROL, GOSSIP = 2377, 7946
 GOSSIP_TIMEOUT = 15.0  # seconds; an engine listens within a second of its election (measured on 26.1.5)
 CONNECT_TIMEOUT = 3.0  # seconds; a Wi-Fi link with loss needs more than one SYN
@@ -138,7 +137,7 @@ def host_problems(local: LocalNode, min_free_mb: int = 0, root: str = "/") -> tu
     problems, warnings = [], []
     settings = _settings(root)
     for key, why, hint in engine_fit.problems(settings, local.engine):
-        where = f"{key} in {SETTINGS}" if key in settings else f"{key} of the engine (`docker info`)"
+        where = f"{key} in {layout.DOCKER_CONFIG}" if key in settings else f"{key} of the engine (`docker info`)"
         problems.append(f"{where}: {why}; {hint}, and restart Docker")
     folders = [local.data_root, *([local.image_root] if local.image_root else [])]
     problems += filter(None, [space_problem(folder, min_free_mb) for folder in folders])
@@ -173,7 +172,7 @@ def space_problem(folder: str, min_free_mb: int) -> str:
 def _settings(root: str) -> dict[str, Any]:
     """Return the settings in daemon.json, which the running engine may not have loaded yet."""
     try:
-        return config.parse(SETTINGS, files.read(os.path.join(root, SETTINGS.lstrip("/"))))
+        return config.parse(layout.DOCKER_CONFIG, files.read(os.path.join(root, layout.DOCKER_CONFIG.lstrip("/"))))
     except (OSError, config.ConfigError):
         return {}
 

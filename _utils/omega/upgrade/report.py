@@ -6,17 +6,16 @@ import os
 import time
 from dataclasses import asdict
 
-from omega.core import job
+from omega.core import job, layout
 from omega.upgrade.plan import UpgradeStep
 
-LOG_FILE = "/var/log/rpiomega/upgrade.log"
 MAX_LOG_SIZE = 1_000_000  # bytes; a larger log is rotated to upgrade.log.1
 
 
 class Reporter:
     """Writes each event to the log, and sends it through `omega.core.job`; `rpiomega.actions.upgrade` reads it."""
 
-    def __init__(self, log_file: str = LOG_FILE):
+    def __init__(self, log_file: str = layout.UPGRADE_LOG):
         self._log_file = log_file
 
     def planned(self, steps: list[UpgradeStep]) -> None:

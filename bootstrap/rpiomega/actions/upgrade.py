@@ -14,6 +14,7 @@ from concurrent.futures import Future
 from dataclasses import asdict, dataclass
 from typing import Any
 
+from omega.core import layout
 from rpiomega.errors import BadInput, CallError, ChecksFailed, NodeError, Stopped, about_node
 from rpiomega.node import schema
 from rpiomega.node.steps.formula import SiteFile
@@ -27,7 +28,6 @@ from rpiomega.remote.phases import Phase, run_phases
 from rpiomega.remote.session import Session
 from rpiomega.site.load import unknown_node
 
-LOG_FILE = "/var/log/rpiomega/upgrade.log"  # on the master, see omega.upgrade.report
 # A dry run does not send the site file. If the master's differs, these sections override it.
 VERSION_SECTIONS = {"docker", "consul", "b2"}
 
@@ -146,7 +146,7 @@ class ClusterUpgrade:
         bulk.run(work, session.pool.cancel)
         session.say(*(f"note: {note}" for note in bulk.rows[self._master].notes))
         bulk.check()
-        session.say(f"log: {LOG_FILE} on {self._master}")
+        session.say(f"log: {layout.UPGRADE_LOG} on {self._master}")
 
     def _run_to_completion(self, row: Row, progress: _Progress) -> None:
         """Call `upgrade.run`, and call it again after the reboot of the master that it asks for."""

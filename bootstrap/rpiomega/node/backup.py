@@ -12,17 +12,15 @@ import time
 from dataclasses import dataclass, field
 from typing import Any, Optional
 
-from omega.core import files
+from omega.core import files, layout
 from omega.core.backup_state import invalid_keys
 from rpiomega.node import backup_kit, mark
 from rpiomega.node.board import Board
 from rpiomega.node.errors import StepError
 
-SETTINGS = "/etc/rpiomega/backup/settings.json"
-STATE = "/var/lib/rpiomega/backup/state.json"
-PROGRESS = "/run/rpiomega/backup/progress.json"
-RETENTION_RECORD = "/var/lib/rpiomega/backup/forget.json"  # on the master
-LOCK = "/run/rpiomega/backup/lock"
+STATE = f"{layout.BACKUP_STATE}/state.json"
+PROGRESS = f"{layout.BACKUP_RUNTIME}/progress.json"
+LOCK = f"{layout.BACKUP_RUNTIME}/lock"
 UNITS = {"backup": "rpiomega-backup", "drill": "rpiomega-backup-drill", "forget": "rpiomega-backup-forget"}
 KINDS = ("timer", "service")
 # Routine lines that systemd logs for every unit, whether or not it fails.
@@ -79,13 +77,13 @@ def read(board: Board) -> BackupState:
     units = {f"{unit}.{kind}": show(board, f"{unit}.{kind}") for unit in UNITS.values() for kind in KINDS}
     return BackupState(
         now=time.time(),
-        configured=board.exists(SETTINGS),
+        configured=board.exists(layout.BACKUP_SETTINGS),
         problem=problem,
         state=state,
         progress=progress,
         units=units,
         running=running(board, units, progress),
-        retention=document(board, RETENTION_RECORD)[0],
+        retention=document(board, layout.RETENTION_RECORD)[0],
         kit=kit(board),
     )
 

@@ -6,10 +6,10 @@ import json
 import os
 from typing import Any
 
-from omega.core import files
+from omega.core import files, layout
 from omega.core.dropin import Override
 from omega.core.files import BACKUP_SUFFIX
-from rpiomega.node import salt_onedir, salt_pip
+from rpiomega.node import salt_onedir
 from rpiomega.node.board import Board
 from rpiomega.node.errors import StepError
 
@@ -74,7 +74,7 @@ print(json.dumps({"files": files, "errors": errors, "values": {key: opts.get(key
 
 def python(board: Board, kind: str) -> str:
     """Return the path of the Python that runs Salt, an empty string if Salt is not installed yet."""
-    path = salt_onedir.PYTHON if kind == "onedir" else f"{salt_pip.LINK}/bin/python"
+    path = salt_onedir.PYTHON if kind == "onedir" else f"{layout.SALT_VENV}/bin/python"
     return board.path(path) if board.exists(path) else ""
 
 

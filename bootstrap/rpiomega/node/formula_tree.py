@@ -1,11 +1,10 @@
-"""The location of the formula on the master."""
+"""The formula's bare repository on the master."""
 
 from __future__ import annotations
 
 from rpiomega.node.board import Board
 
 BARE = "/srv/rpiomega/formula.git"
-TREE = "/srv/rpiomega/formula"
 
 
 def commit(board: Board, branch: str) -> str:

@@ -14,13 +14,13 @@ from dataclasses import dataclass
 from typing import Any
 
 from omega.core import files as core_files
+from omega.core import layout
 from rpiomega.node import apt, files
 from rpiomega.node.board import Board
 from rpiomega.node.errors import StepError
 from rpiomega.node.shell import Result
 from rpiomega.node.step import Diff
 
-LINK = "/opt/rpiomega/salt"
 HOME = "/opt/rpiomega/salt.d"
 SCRATCH = "/opt/rpiomega/tmp"
 PACKED = "/opt/rpiomega/{}.tar.gz"
@@ -54,7 +54,7 @@ def key(board: Board, version: str) -> str:
 def installed(board: Board) -> dict[str, Any]:
     """Return the marker of the finished build that is in use ({"key", "salt", ...}), an empty dict if there is none."""
     try:
-        return json.loads(board.read(f"{LINK}/{MARK}") or "{}")
+        return json.loads(board.read(f"{layout.SALT_VENV}/{MARK}") or "{}")
     except ValueError:
         return {}
 
@@ -81,11 +81,11 @@ class Pip:
         if found.get("key") != self.name:
             how = "unpack a build of it" if self.archive else "build it"
             diff.add(f"install Salt {self.version} with {' and '.join(LIBRARIES)} to {self.home} ({how})")
-        if self._linked(LINK) != self.home:
-            diff.add(f"link {LINK} -> {self.home}")
+        if self._linked(layout.SALT_VENV) != self.home:
+            diff.add(f"link {layout.SALT_VENV} -> {self.home}")
         for command in COMMANDS:
-            if self._linked(f"/usr/local/bin/{command}") != f"{LINK}/bin/{command}":
-                diff.add(f"link /usr/local/bin/{command} -> {LINK}/bin/{command}")
+            if self._linked(f"/usr/local/bin/{command}") != f"{layout.SALT_VENV}/bin/{command}":
+                diff.add(f"link /usr/local/bin/{command} -> {layout.SALT_VENV}/bin/{command}")
         return diff
 
     def apply(self) -> None:
@@ -98,10 +98,10 @@ class Pip:
             else:
                 self._build()
             self._verify_build()
-        former = self._linked(LINK)
-        self._link(LINK, self.home)
+        former = self._linked(layout.SALT_VENV)
+        self._link(layout.SALT_VENV, self.home)
         for command in COMMANDS:
-            self._link(f"/usr/local/bin/{command}", f"{LINK}/bin/{command}")
+            self._link(f"/usr/local/bin/{command}", f"{layout.SALT_VENV}/bin/{command}")
         if former != self.home:
             self._clean(former)
         if self.pack and not self.archive:
@@ -195,7 +195,7 @@ def links(board: Board) -> list[str]:
     """Return our commands in /usr/local/bin, which are found before those of Salt's packages."""
     paths = [f"/usr/local/bin/{command}" for command in COMMANDS]
     real = [path for path in paths if os.path.islink(board.path(path))]
-    return [path for path in real if os.readlink(board.path(path)).startswith(f"{LINK}/bin/")]
+    return [path for path in real if os.readlink(board.path(path)).startswith(f"{layout.SALT_VENV}/bin/")]
 
 
 def _error(result: Result) -> StepError:

@@ -7,16 +7,18 @@ import json
 import os
 from typing import TYPE_CHECKING, Any
 
+from omega.core import layout
+
 if TYPE_CHECKING:
     from rpiomega.node.board import Board
 
 MARK = "/var/lib/rpiomega/saved-master.json"
 # The secrets that a new master needs. Node certificates are excluded, because the states renew them.
 SECRETS = (
-    "/etc/rpiomega/secrets/consul/*",
-    "/etc/rpiomega/secrets/consul/nodes/*/token",
-    "/etc/rpiomega/secrets/b2/*",
-    "/etc/rpiomega/secrets/backup/nodes/*/key",
+    f"{layout.SECRETS}/consul/*",
+    f"{layout.SECRETS}/consul/nodes/*/token",
+    f"{layout.SECRETS}/b2/*",
+    f"{layout.SECRETS}/backup/nodes/*/key",
     "/etc/salt/pki/master/master.pub",
     "/etc/salt/pki/master/minions/*",
 )

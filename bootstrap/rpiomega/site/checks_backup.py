@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
+from omega.core import layout
 from omega.core.service_data import within
 from rpiomega.site.backup import Restic
 from rpiomega.site.errors import KeyPath, Problem
 from rpiomega.site.schema import Site
 
-DEFAULT_DATA_ROOT = "/var/lib/docker"
 VIRTUAL_FILESYSTEMS = ("/proc", "/sys", "/dev", "/run")
 # B2 capabilities that allow deleting snapshots, directly or through another key or bucket setting:
 # backblaze.com/docs/cloud-storage-application-key-capabilities
@@ -77,7 +77,7 @@ def _backup_paths(site: Site) -> Iterator[tuple[KeyPath, str]]:
 
 def _paths(site: Site) -> Iterator[Problem]:
     configured = [site.docker.data_root, *(node.docker.data_root for node in site.nodes.values())]
-    data_roots = sorted({root or DEFAULT_DATA_ROOT for root in configured})
+    data_roots = sorted({root or layout.DEFAULT_DOCKER_ROOT for root in configured})
     excluded = {pattern.rstrip("/") for pattern in site.backup.exclude}
     for key, path in _backup_paths(site):
         for root in data_roots:

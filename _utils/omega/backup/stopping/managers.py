@@ -20,7 +20,8 @@ from typing import Any
 from omega.backup.stopping import plan, services
 from omega.backup.stopping.clients import ApiError, ConflictError, ConsulKV, SwarmClient
 from omega.consul.policies import STOP, STOPPED, STOPPING
-from omega.core import consul_agent, files
+from omega.core import consul_agent, files, layout
+from omega.docker.engine import SOCKET
 
 IDLE_INTERVAL = 30.0  # seconds between polls while nothing changes in Consul
 BUSY_INTERVAL = 1.0  # while tasks are stopping or a request is waiting
@@ -193,8 +194,8 @@ def main(arguments: list[str] | None = None) -> None:
     parser = argparse.ArgumentParser(description=__doc__.partition("\n")[0])
     parser.add_argument("--consul", default="http://127.0.0.1:8500", help="address of this node's agent")
     parser.add_argument("--config", default=consul_agent.CONFIG, help="agent configuration with the node's token")
-    parser.add_argument("--docker", default="unix:///var/run/docker.sock", help="Docker socket")
-    parser.add_argument("--settings", default="/etc/rpiomega/backup/settings.json", help="backup settings")
+    parser.add_argument("--docker", default=SOCKET, help="Docker socket")
+    parser.add_argument("--settings", default=layout.BACKUP_SETTINGS, help="backup settings")
     options = parser.parse_args(arguments)
     keys = ConsulKV(options.consul, lambda: consul_agent.own_token(options.config))
     # Exit after an update, so that systemd starts the new version.

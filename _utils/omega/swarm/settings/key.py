@@ -12,11 +12,11 @@ import contextlib
 import os
 from typing import Any
 
-from omega.core import files
+from omega.core import files, layout
 from omega.core import pillar as salt_pillar
 from omega.swarm.api import MANAGER, Engine, SwarmError
 
-KEY_FILE = "/etc/rpiomega/secrets/swarm/unlock-key"
+KEY_FILE = f"{layout.SECRETS}/swarm/unlock-key"
 PREVIOUS = ".previous"
 
 

@@ -7,6 +7,7 @@ from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
+from omega.core import layout
 from omega.core.dockerd import STACK_NAME
 from omega.swarm.stack.command import Command
 
@@ -14,7 +15,7 @@ if TYPE_CHECKING:
     from omega.swarm.api import Engine
     from omega.swarm.stack.files import Files
 
-FILES = "/srv/rpiomega/files/"  # the file_roots directory for the owner's files
+FILES = f"{layout.STACK_FILES}/"  # the file_roots directory for the owner's files
 
 
 @dataclass(frozen=True)

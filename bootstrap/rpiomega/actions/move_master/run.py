@@ -12,6 +12,7 @@ import json
 from dataclasses import dataclass, field
 from pathlib import Path
 
+from omega.core import layout
 from omega.core.errors import Failure
 from omega.core.process import last_line
 from omega.core.service_data import within
@@ -19,10 +20,9 @@ from rpiomega.actions import states
 from rpiomega.actions.move_master.lock import move_lock
 from rpiomega.actions.move_master.plan import MovePlan, check_site_change, plan_move
 from rpiomega.backup.archive import content, live
-from rpiomega.backup.archive.content import MINION_KEYS, SECRETS, SITE_FILE
+from rpiomega.backup.archive.content import MINION_KEYS, SITE_FILE
 from rpiomega.errors import BadInput, NodeError, Refused, Stopped
 from rpiomega.node import mark
-from rpiomega.node.steps.formula import STACKS
 from rpiomega.node.steps.master_restore import MasterRestore
 from rpiomega.node.steps.master_retire import MasterRetire
 from rpiomega.node.steps.master_saved import MasterSaved
@@ -57,10 +57,10 @@ ENABLE = f"rm -f {HELD} && systemctl daemon-reload && systemctl start salt-maste
 NO_UPGRADE_RUNNING = "f=/run/rpiomega/upgrade/lock; [ ! -e $f ] || flock --nonblock --shared $f true"  # omega.upgrade
 
 # The files of the archive that are not copied: the node has its own, and the bootstrap writes the new site file.
-NOT_COPIED = ("/etc/salt/pki/minion", "/etc/salt/minion.d", f"{SECRETS}/swarm", SITE_FILE)
+NOT_COPIED = ("/etc/salt/pki/minion", "/etc/salt/minion.d", f"{layout.SECRETS}/swarm", SITE_FILE)
 # Copied in addition to the archive, without a size limit. Relative to /.
 DATA_PATHS = (
-    STACKS.lstrip("/"),
+    layout.STACK_FILES.lstrip("/"),
     "var/lib/rpiomega/consul-snapshots",
     "var/lib/rpiomega/upgrade",
     "var/log/rpiomega/upgrade.log",
@@ -283,7 +283,7 @@ class MasterMove:
         remote = self._remote(self.new)
         written = Node(remote).step(MasterRestore(files, force=True)).written
         # An earlier run may have copied files that the old master has deleted since, such as the key of a removed node.
-        find = f"find {SECRETS} {MINION_KEYS} -path {SECRETS}/swarm -prune -o -type f -print0"
+        find = f"find {layout.SECRETS} {MINION_KEYS} -path {layout.SECRETS}/swarm -prune -o -type f -print0"
         present = remote.run(remote.as_root(find)).stdout.decode(errors="surrogateescape").split("\0")
         obsolete = sorted({*filter(None, present)} - {item.path for item in files})
         if obsolete:

@@ -13,32 +13,33 @@ import time
 from dataclasses import dataclass, field, replace
 from pathlib import Path, PurePosixPath
 
+from omega.core import layout
 from omega.core.service_data import within
 from rpiomega.errors import Refused
-from rpiomega.node.steps.formula import STACKS
 from rpiomega.node.steps.master_restore import MasterFile
 from rpiomega.remote.report import count, printable
 from rpiomega.site import Site, SiteError, load
 
-SECRETS = "/etc/rpiomega/secrets"
 SALT = "/etc/salt"
-PILLAR = "/srv/rpiomega/pillar"
 # The rest of /etc/salt comes from Salt's packages.
-FOLDERS = (SECRETS, f"{SALT}/pki", f"{SALT}/master.d", f"{SALT}/minion.d", PILLAR, STACKS)
+FOLDERS = (layout.SECRETS, f"{SALT}/pki", f"{SALT}/master.d", f"{SALT}/minion.d", layout.PILLAR, layout.STACK_FILES)
 
-SITE_FILE = f"{PILLAR}/site.sls"
+SITE_FILE = f"{layout.PILLAR}/site.sls"
 PRIVATE_KEY = f"{SALT}/pki/master/master.pem"
 PUBLIC_KEY = f"{SALT}/pki/master/master.pub"
 MINION_KEYS = f"{SALT}/pki/master/minions"
-BUCKET_FILE = f"{SECRETS}/backup/bucket.json"
-CONSUL_CA = f"{SECRETS}/consul/ca.pem"
-CONSUL_FIRST_CA = f"{SECRETS}/consul/ca-first.pem"  # exists once the certificate has been renewed
-CONSUL_MARKER = f"{SECRETS}/consul/bootstrapped"  # makes the master wait for a Consul cluster instead of creating it
+BUCKET_FILE = f"{layout.SECRETS}/backup/bucket.json"
+CONSUL_CA = f"{layout.SECRETS}/consul/ca.pem"
+CONSUL_FIRST_CA = f"{layout.SECRETS}/consul/ca-first.pem"  # exists once the certificate has been renewed
+CONSUL_MARKER = (
+    f"{layout.SECRETS}/consul/bootstrapped"  # makes the master wait for a Consul cluster instead of creating it
+)
 
 MANIFEST = "/rpiomega-master.json"
 VERSION = 1
 MAX_SIZE = 32 << 20  # bytes, of all files
-# Bytes. Larger files in STACKS are left out; a swarm's configs must be smaller anyway (omega.swarm.stack.check).
+# Bytes. Larger files in layout.STACK_FILES are left out; a swarm's configs must be smaller anyway
+# (omega.swarm.stack.check).
 MAX_STACK_FILE = 1 << 20
 DAMAGED_HINT = "use another copy of the archive, or another backup"
 
@@ -166,7 +167,7 @@ def read_tar(data: bytes, origin: str) -> list[MasterFile]:
                     files.append(MasterFile(path, "folder", member.mode & 0o7777, *owner))
                 elif member.issym():
                     files.append(MasterFile(path, "link", target=member.linkname))
-                elif within(path, STACKS) and member.size > min(MAX_STACK_FILE, remaining):
+                elif within(path, layout.STACK_FILES) and member.size > min(MAX_STACK_FILE, remaining):
                     continue
                 elif member.isreg() and (stream := tar.extractfile(member)):
                     remaining -= member.size

@@ -4,17 +4,17 @@ from __future__ import annotations
 
 import time
 
+from omega.core import layout
 from omega.core.process import last_line
 from rpiomega.backup.archive import content
-from rpiomega.backup.archive.content import CONSUL_CA, FOLDERS, MAX_STACK_FILE, SECRETS, MasterArchive
+from rpiomega.backup.archive.content import CONSUL_CA, FOLDERS, MAX_STACK_FILE, MasterArchive
 from rpiomega.errors import NodeError, Refused
-from rpiomega.node.steps.formula import STACKS
 from rpiomega.node.steps.master_restore import MasterFile, MasterRestore
 from rpiomega.remote.node import Node
 from rpiomega.remote.ssh import Remote, SshError, shell
 from rpiomega.site import Site
 
-CONSUL_SECRETS = (CONSUL_CA, f"{SECRETS}/consul/ca-key.pem", f"{SECRETS}/consul/gossip.key")
+CONSUL_SECRETS = (CONSUL_CA, f"{layout.SECRETS}/consul/ca-key.pem", f"{layout.SECRETS}/consul/gossip.key")
 READ_TIMEOUT = 300  # seconds
 READ_ATTEMPTS = 3
 TAR_FILE_CHANGED = 1  # exit code of GNU tar if a file changed while it was read (tar(1), RETURN VALUE)
@@ -33,7 +33,7 @@ def read(remote: Remote, site: Site) -> MasterArchive:
     :raises NodeError: the files cannot be read
     """
     name, created = site.master.name, time.time()
-    large_files = f"find {STACKS} -type f -size +{MAX_STACK_FILE}c 2>/dev/null"
+    large_files = f"find {layout.STACK_FILES} -type f -size +{MAX_STACK_FILE}c 2>/dev/null"
     tar = 'tar --anchored --no-wildcards --exclude-from=- --hard-dereference -cf - "$@"'
     script = f"{select_existing(*FOLDERS)}; {large_files} | {tar}"
     for _ in range(READ_ATTEMPTS):

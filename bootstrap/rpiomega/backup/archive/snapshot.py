@@ -9,19 +9,19 @@ import posixpath
 from dataclasses import dataclass
 from typing import Any
 
+from omega.core import layout
 from omega.core.rfc3339 import seconds
 from rpiomega.backup.archive import content
-from rpiomega.backup.archive.content import BUCKET_FILE, PILLAR, SALT, SECRETS, MasterArchive
+from rpiomega.backup.archive.content import BUCKET_FILE, SALT, MasterArchive
 from rpiomega.backup.repositories import Repositories
 from rpiomega.errors import Refused
-from rpiomega.node.steps.formula import STACKS
 from rpiomega.node.steps.master_restore import MasterFile
 from rpiomega.remote.report import printable
 
 BACKUP_MANIFEST = "/rpiomega-manifest.json"
-RECOVERY_PHRASE = f"{SECRETS}/backup/recovery"
-# `restic dump` omits the folder itself. The mode and owner of SECRETS are needed, so its parent is dumped.
-DUMPED_FOLDERS = (posixpath.dirname(SECRETS), SALT, PILLAR)
+RECOVERY_PHRASE = f"{layout.SECRETS}/backup/recovery"
+# `restic dump` omits the folder itself. The mode and owner of layout.SECRETS are needed, so its parent is dumped.
+DUMPED_FOLDERS = (posixpath.dirname(layout.SECRETS), SALT, layout.PILLAR)
 MAX_SINGLE_FILES = 100  # each costs a run of restic
 OTHER_BACKUP = "choose an older backup with `rpiomega restore cluster --at`, or use a master archive"
 
@@ -103,10 +103,12 @@ def _read_folder(repositories: Repositories, snapshot: Snapshot, folder: str) ->
 
 
 def _read_stack_files(repositories: Repositories, snapshot: Snapshot) -> list[MasterFile]:
-    """Return the files in STACKS. If the folder is too large, return its smallest files, compose files first."""
-    entries = repositories.list_files(snapshot.node, snapshot.id, STACKS)
+    """
+    Return the files in layout.STACK_FILES. If the folder is too large, return its smallest files, compose files first.
+    """
+    entries = repositories.list_files(snapshot.node, snapshot.id, layout.STACK_FILES)
     if sum(entry.get("size") or 0 for entry in entries) <= content.MAX_SIZE:
-        return _read_folder(repositories, snapshot, STACKS) if entries else []
+        return _read_folder(repositories, snapshot, layout.STACK_FILES) if entries else []
     files = [MasterFile(entry["path"], "folder", entry["mode"] & 0o777) for entry in entries if entry["type"] == "dir"]
     small = [entry for entry in entries if entry["type"] == "file" and entry.get("size", 0) <= content.MAX_STACK_FILE]
     small.sort(key=lambda entry: (not entry["path"].endswith((".yml", ".yaml")), entry.get("size", 0)))
@@ -140,7 +142,9 @@ def _verify_checksums(manifest: dict[str, Any], files: list[MasterFile], origin:
     mismatches = [entry for entry in sample if hashlib.sha256(contents[entry["path"]]).hexdigest() != entry["sha256"]]
     for entry in mismatches:
         # A file may be written during the backup. Then its size differs, or it is a file that the owner edits.
-        if len(contents[entry["path"]]) == entry["size"] and not entry["path"].startswith((PILLAR, STACKS)):
+        if len(contents[entry["path"]]) == entry["size"] and not entry["path"].startswith(
+            (layout.PILLAR, layout.STACK_FILES)
+        ):
             raise Refused("damaged", printable(f"{entry['path']} does not match its checksum"), OTHER_BACKUP, origin)
     if sample and mismatches == sample:
         raise Refused("damaged", "no file matches its checksum", OTHER_BACKUP, origin)

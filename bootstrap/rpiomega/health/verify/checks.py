@@ -11,6 +11,7 @@ import tempfile
 from dataclasses import dataclass, field
 from pathlib import Path
 
+from omega.core import layout
 from rpiomega.errors import NodeError
 from rpiomega.remote.ssh import Remote
 from rpiomega.remote.ssh_config import known_as, path_value, plain, value
@@ -20,8 +21,7 @@ FOLDER = Path(__file__).parent / "suite"
 TIMEOUT = 900.0
 # On the master. Salt's Python runs the checks; pytest has its own folder, so that it survives an upgrade of Salt.
 TOOLS = "/opt/rpiomega/verify"
-PYTHONS = ("/opt/rpiomega/salt/bin/python", "/opt/saltstack/salt/bin/python3")
-FORMULA, SITE = "/srv/rpiomega/formula", "/srv/rpiomega/pillar/site.sls"
+PYTHONS = (f"{layout.SALT_VENV}/bin/python", "/opt/saltstack/salt/bin/python3")
 THROUGH_SALT = """
 for python in {pythons}; do [ -x "$python" ] && break; done
 export PYTHONPATH={tools}:{formula}/bootstrap:{formula}/_utils SALT_MASTER_CONFIG=/etc/salt/master
@@ -139,9 +139,9 @@ def through_salt(site: Site, remote: Remote, names: list[str], only: str = "", i
         pythons=" ".join(PYTHONS),
         tools=TOOLS,
         install="yes" if install else "no",
-        formula=FORMULA,
+        formula=layout.FORMULA,
         hosts="'salt://*'" if all_nodes else ",".join(f"salt://{name}" for name in names),
-        site=SITE,
+        site=layout.SITE_FILE,
         options=" ".join(options),
     )
     process = remote.run(remote.as_root(script), timeout=TIMEOUT)

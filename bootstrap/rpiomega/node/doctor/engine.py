@@ -5,11 +5,10 @@ from __future__ import annotations
 import json
 from typing import Any
 
-from omega.core import dockerd, engine_fit
+from omega.core import dockerd, engine_fit, layout
 from rpiomega.node import api
 from rpiomega.node.board import Board
 
-DAEMON = "/etc/docker/daemon.json"
 INFO_KEYS = (
     *engine_fit.INFO,
     "Driver",
@@ -45,7 +44,7 @@ def read(board: Board, args: dict[str, Any]) -> dict[str, Any]:
 
 def _daemon(board: Board) -> dict[str, Any]:
     """Return daemon.json, or ``{"error": ...}`` if it is not JSON: then Docker does not start."""
-    text = board.read(DAEMON)
+    text = board.read(layout.DOCKER_CONFIG)
     try:
         found = json.loads(text) if text and text.strip() else {}
     except ValueError as error:

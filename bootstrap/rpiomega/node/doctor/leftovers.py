@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 from typing import Any
 
+from omega.core import layout
 from rpiomega.node.board import Board
 
 # Path -> software that would compete for ports, iptables rules or containers.
@@ -31,7 +32,7 @@ def read(board: Board, args: dict[str, Any]) -> dict[str, Any]:
     return {
         "software": software,
         "packages": _packages(board),
-        "pip_salt": board.exists("/opt/rpiomega/salt/bin/salt-minion"),
+        "pip_salt": board.exists(f"{layout.SALT_VENV}/bin/salt-minion"),
         "services": services,
     }
 

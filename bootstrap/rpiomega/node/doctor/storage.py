@@ -7,9 +7,10 @@ import tempfile
 import time
 from typing import Any
 
+from omega.core import layout
 from rpiomega.node.board import Board
 
-FOLDERS = ("/", "/etc", "/var", "/var/lib/docker", "/var/lib/containerd", "/boot", "/boot/firmware")
+FOLDERS = ("/", "/etc", "/var", layout.DEFAULT_DOCKER_ROOT, layout.DEFAULT_CONTAINERD_ROOT, "/boot", "/boot/firmware")
 # Options of a mount that refuses writes without being `ro`: ext4 after an error (fs/ext4/super.c, since Linux 6.15).
 REFUSING = {"emergency_ro", "shutdown"}
 BLOCK = b"\0" * 4096

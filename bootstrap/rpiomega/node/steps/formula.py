@@ -8,19 +8,17 @@ import shutil
 from dataclasses import dataclass, field
 
 from omega.core import files as core_files
-from omega.core import releases, served
+from omega.core import layout, releases, served
 from omega.core.git import PGP, FormulaError, check_signature
 from rpiomega.node import apt, files, service
 from rpiomega.node.errors import StepError
 from rpiomega.node.files import File
-from rpiomega.node.formula_tree import BARE, TREE, commit
+from rpiomega.node.formula_tree import BARE, commit
 from rpiomega.node.step import Diff, Step
 from rpiomega.node.steps.inventory import SERVED, SUMS, ServedFile, known_sums, missing_files, sum_entry
 
-SITE = "/srv/rpiomega/pillar/site.sls"
 # The master's copies of the small files that the site file names, by their key in the site file.
-SITE_FILES = "/srv/rpiomega/pillar/site-files"
-STACKS = "/srv/rpiomega/files"  # the owner's compose files, and the files that they refer to
+SITE_FILES = f"{layout.PILLAR}/site-files"
 CA_BUNDLE, WIFI_SECRET = "sources.ca_bundle", "network.wifi.secret_file"
 MASTER_CACHE = "/var/cache/salt/master"
 LOG = "see this node's log"
@@ -57,9 +55,9 @@ class Formula(Step[None]):
             diff.add(f"{BARE}: {self.branch} -> {self.commit[:12]}")
         head = self._head()
         if not head:
-            diff.add(f"check {self._origin()} out to {TREE}")
+            diff.add(f"check {self._origin()} out to {layout.FORMULA}")
         elif head != self._desired_commit(head):
-            diff.add(f"{TREE}: {head[:12]} -> {self._desired_commit(head)[:12]}")
+            diff.add(f"{layout.FORMULA}: {head[:12]} -> {self._desired_commit(head)[:12]}")
         return diff
 
     def apply(self) -> None:
@@ -72,7 +70,7 @@ class Formula(Step[None]):
             self._check_no_local_work(head)
             self._switch()
             served.clear_cache(MASTER_CACHE)
-        os.makedirs(os.path.dirname(SITE), exist_ok=True)
+        os.makedirs(os.path.dirname(layout.SITE_FILE), exist_ok=True)
         _site_file(self.site).apply(self.board)
         for path, text in self._stale_copies().items():
             if text is None:
@@ -98,7 +96,7 @@ class Formula(Step[None]):
 
     def _head(self) -> str:
         """Return the checked-out commit, or "" if the tree is missing or not a checkout."""
-        return self._commit(TREE, "HEAD") if self.board.has("git") else ""
+        return self._commit(layout.FORMULA, "HEAD") if self.board.has("git") else ""
 
     def _commit(self, folder: str, name: str) -> str:
         result = self.board.shell.run(["git", "-C", folder, "rev-parse", "--verify", "--quiet", f"{name}^{{commit}}"])
@@ -120,22 +118,25 @@ class Formula(Step[None]):
     def _check_no_local_work(self, head: str) -> None:
         """Raise StepError if a checkout would discard local changes, unpushed commits or an unversioned directory."""
         if not head:
-            if os.path.isdir(TREE) and not os.path.islink(TREE) and os.listdir(TREE):
-                raise StepError(f"{TREE} exists but is not a git checkout", f"move {TREE} away")
+            if os.path.isdir(layout.FORMULA) and not os.path.islink(layout.FORMULA) and os.listdir(layout.FORMULA):
+                raise StepError(f"{layout.FORMULA} exists but is not a git checkout", f"move {layout.FORMULA} away")
             return
-        git = ["git", "-C", TREE]
+        git = ["git", "-C", layout.FORMULA]
         if self.board.shell.run([*git, "status", "--porcelain", "--untracked-files=no"]).output.strip():
-            raise StepError(f"{TREE} has uncommitted changes", f"commit or discard them (`git -C {TREE} status`)")
+            raise StepError(
+                f"{layout.FORMULA} has uncommitted changes",
+                f"commit or discard them (`git -C {layout.FORMULA} status`)",
+            )
         only_here = self.board.shell.run([*git, "rev-list", "--count", "HEAD", "--not", "--remotes"]).output.strip()
         # The revision that was checked out here last came from a branch, even if that branch no longer contains it.
-        if only_here != "0" and head != self._commit(releases.store(releases.folder(TREE)), releases.REF):
-            raise StepError(f"{TREE} has {only_here} unpushed commits", "push them, then reset the checkout")
+        if only_here != "0" and head != self._commit(releases.store(releases.folder(layout.FORMULA)), releases.REF):
+            raise StepError(f"{layout.FORMULA} has {only_here} unpushed commits", "push them, then reset the checkout")
         # A running master keeps using the modules that it has imported from _pillar and _utils.
         service.restart_later(self.board, "salt-master.service")
 
     def _switch(self) -> None:
         """Replace the tree by a link to a new worktree, as the state `formula.followed` does later."""
-        home, branch = releases.folder(TREE), self.branch
+        home, branch = releases.folder(layout.FORMULA), self.branch
         store = releases.store(home)
         if not self._head():
             shutil.rmtree(store, ignore_errors=True)  # incomplete or damaged, and no revision in use depends on it
@@ -155,18 +156,18 @@ class Formula(Step[None]):
                 check_signature(store, desired, self.signers)
             except FormulaError as error:
                 raise StepError(error.cause, error.hint) from None
-        path = releases.worktree_path(TREE, home, desired)
+        path = releases.worktree_path(layout.FORMULA, home, desired)
         shutil.rmtree(path, ignore_errors=True)
         self._git("worktree", "prune")
         self._git("worktree", "add", "--quiet", "--detach", path, desired)
         self._git("update-ref", releases.REF, desired)
         self._git("config", releases.CONFIG, branch)
-        kept = releases.switch(TREE, path)
+        kept = releases.switch(layout.FORMULA, path)
         if kept:
             self.notes.append(f"the formula's first checkout is kept as {kept}")
 
     def _git(self, *arguments: str, hint: str = LOG) -> None:
-        command = ["git", "-C", releases.store(releases.folder(TREE)), *arguments]
+        command = ["git", "-C", releases.store(releases.folder(layout.FORMULA)), *arguments]
         self.board.shell.must(command, hint, timeout=600, env={"GIT_TERMINAL_PROMPT": "0"})
 
     def _place(self, item: ServedFile) -> None:
@@ -201,7 +202,7 @@ class SiteFile(Step[None]):
 
 def _site_file(text: str) -> File:
     # Salt's packages run the master as user salt.
-    return File(SITE, text, 0o640, f"root:{'salt' if _has_group('salt') else 'root'}")
+    return File(layout.SITE_FILE, text, 0o640, f"root:{'salt' if _has_group('salt') else 'root'}")
 
 
 def _has_group(name: str) -> bool:

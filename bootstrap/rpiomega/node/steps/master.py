@@ -6,13 +6,13 @@ import os
 import re
 from dataclasses import dataclass, field
 
-from rpiomega.node import dropin_salt, salt_pip, saltkeys, service
+from omega.core import layout
+from rpiomega.node import dropin_salt, saltkeys, service
 from rpiomega.node.errors import StepError
 from rpiomega.node.files import File, apply_all
 from rpiomega.node.step import Diff, Step
 
 UNIT = "salt-master.service"
-CONF = "/etc/salt/master.d/rpiomega.conf"
 # Settings that the formula requires; the user may override the others in our file.
 ESSENTIAL = [
     "file_roots",
@@ -27,9 +27,8 @@ ESSENTIAL = [
     "allow_minion_key_revoke",
     "minimum_auth_version",
 ]
-SECRETS = "/etc/rpiomega/secrets"
 PEER_FUNCTIONS = "[swarm.find_data$, swarm.create_data$]"  # omega.services.pinning
-PREFIXES = {"onedir": "/opt/saltstack/salt", "pip": salt_pip.LINK}
+PREFIXES = {"onedir": "/opt/saltstack/salt", "pip": layout.SALT_VENV}
 KEY_TIMEOUT = 90.0
 CONFIG = """# Written by rpiomega's bootstrap.
 file_roots:
@@ -92,9 +91,9 @@ class Master(Step[str]):
         diff = Diff()
         for file in self._files():
             diff += file.diff(self.board)
-        path = self.board.path(SECRETS)
+        path = self.board.path(layout.SECRETS)
         if not os.path.isdir(path):
-            diff.add(f"create {SECRETS}, readable only by the master")
+            diff.add(f"create {layout.SECRETS}, readable only by the master")
         self._check_overrides()
         diff += service.check(self.board, UNIT)
         if not diff:
@@ -116,7 +115,9 @@ class Master(Step[str]):
         os.sync()  # Salt does not sync, and the master cannot start with a key that a power loss left empty
 
     def _files(self) -> list[File]:
-        text = CONFIG.format(secrets=SECRETS) + (WORKER_POOLS if self._supports("worker_pools") else WORKER_THREADS)
+        text = CONFIG.format(secrets=layout.SECRETS) + (
+            WORKER_POOLS if self._supports("worker_pools") else WORKER_THREADS
+        )
         if self._supports("minimum_auth_version"):
             # Without it the master still takes the old, replayable handshake.
             text += "minimum_auth_version: 3\n"
@@ -124,7 +125,7 @@ class Master(Step[str]):
             # Salt matches these patterns with re.match, which is not anchored at the end.
             text += "# Managers ask the nodes where the data of a stack is.\npeer:\n"
             text += "".join(f"  '{re.escape(name)}$': {PEER_FUNCTIONS}\n" for name in self.managers)
-        desired = [File(CONF, text)]
+        desired = [File(layout.MASTER_CONFIG, text)]
         return desired + service.unit_files(self.board, self.kind, UNIT, "Salt master", "salt-master")
 
     def _check_overrides(self) -> str:
@@ -136,9 +137,9 @@ class Master(Step[str]):
         if not program:
             return "root"
         keys = [*ESSENTIAL, "fileserver_backend", "user"]
-        found = dropin_salt.read(self.board, program, "master", CONF, self._files()[0].text, keys)
-        for item in dropin_salt.overrides(found, ESSENTIAL, CONF):
-            raise dropin_salt.override_error(item, CONF)
+        found = dropin_salt.read(self.board, program, "master", layout.MASTER_CONFIG, self._files()[0].text, keys)
+        for item in dropin_salt.overrides(found, ESSENTIAL, layout.MASTER_CONFIG):
+            raise dropin_salt.override_error(item, layout.MASTER_CONFIG)
         if "roots" not in found["values"]["fileserver_backend"]:
             by = [path for path, names, _ in found["files"] if "fileserver_backend" in names]
             cause = f"the master cannot serve the formula: fileserver_backend of {by[-1]} lacks roots"
@@ -151,14 +152,14 @@ class Master(Step[str]):
         return any(f'"{option}"' in (self.board.read(path) or "") for path in paths)
 
     def _secrets(self) -> None:
-        os.makedirs(SECRETS, mode=0o700, exist_ok=True)
-        os.chmod(SECRETS, 0o700)
+        os.makedirs(layout.SECRETS, mode=0o700, exist_ok=True)
+        os.chmod(layout.SECRETS, 0o700)
         user = self._check_overrides()
         if user != "root":
             # Salt's packages run the master as an unprivileged user, who has to write the secrets.
             hint = f"check that the user {user} (Salt's `user` option) exists"
             # With -R: files from a backup were written before Salt's package created that user.
-            self.board.shell.must(["chown", "-R", f"{user}:", SECRETS], hint)
+            self.board.shell.must(["chown", "-R", f"{user}:", layout.SECRETS], hint)
 
     def verify(self) -> None:
         super().verify()

@@ -10,12 +10,13 @@ import stat
 import time
 from dataclasses import dataclass, field, replace
 
+from omega.core import layout
 from omega.core.service_data import within
 from rpiomega.node import files
 from rpiomega.node.errors import StepError
 from rpiomega.node.step import Diff, Step
 
-ALLOWED_FOLDERS = ("/etc/rpiomega/secrets", "/etc/salt", "/srv/rpiomega/pillar", "/srv/rpiomega/files")
+ALLOWED_FOLDERS = (layout.SECRETS, "/etc/salt", layout.PILLAR, layout.STACK_FILES)
 REPLACED_FILES = "/root/rpiomega-before-restore-{}"
 UNITS = ("salt-master.service", "salt-minion.service")
 

@@ -6,31 +6,31 @@ import os
 import time
 from dataclasses import dataclass
 
+from omega.core import layout
 from rpiomega.node.errors import StepError
 from rpiomega.node.step import Diff, Step
-from rpiomega.node.steps.formula import SITE
-from rpiomega.node.steps.master import CONF, SECRETS
 from rpiomega.node.steps.membership import HELD, KEPT, TAKEOVER
 
 # Unit -> the file that shows that rpiomega set it up. The owner's own services keep running.
 UNITS = {
-    "salt-master.service": CONF,
+    "salt-master.service": layout.MASTER_CONFIG,
     "rpiomega-consul-snapshot.timer": "/etc/systemd/system/rpiomega-consul-snapshot.timer",
     "apt-cacher-ng.service": "/etc/apt-cacher-ng/zz_rpiomega.conf",
     "docker-registry.service": "/etc/systemd/system/docker-registry.service.d/rpiomega.conf",
 }
 REGISTRY = ("rpiomega-registry", "/etc/docker/registry/rpiomega.yml")
-# Folders in SECRETS that stay: every manager may store the swarm's unlock key.
+# Folders in layout.SECRETS that stay: every manager may store the swarm's unlock key.
 NODE_SECRETS = ("swarm",)
 # The pillars that Salt has rendered for all nodes, and Consul's snapshots, which contain its tokens.
-CLUSTER_SECRETS = ["/var/cache/salt/master", "/var/lib/rpiomega/consul-snapshots"]
+CLUSTER_SECRETS = ["/var/cache/salt/master", layout.CONSUL_SNAPSHOTS]
 
 
 @dataclass
 class MasterRetire(Step[None]):
     """Disables the master's services, and moves its files to KEPT, which only root can read. Deletes nothing.
 
-    The files that identify a master (TAKEOVER, CONF) are moved last, so that an interrupted run can resume.
+    The files that identify a master (TAKEOVER, layout.MASTER_CONFIG) are moved last, so that an interrupted run can
+    resume.
     """
 
     step_name = "master_retire"
@@ -59,19 +59,27 @@ class MasterRetire(Step[None]):
             self.board.shell.run(["systemctl", "daemon-reload"])
 
     def _units(self) -> list[str]:
-        """Return the master's units. After an interrupted move, salt-master may exist without CONF."""
+        """Return the master's units. After an interrupted move, salt-master may exist without layout.MASTER_CONFIG."""
         interrupted = self.board.exists(HELD) or self.board.exists(TAKEOVER)
-        return [unit for unit, marker in UNITS.items() if self.board.exists(marker) or (interrupted and marker == CONF)]
+        return [
+            unit
+            for unit, marker in UNITS.items()
+            if self.board.exists(marker) or (interrupted and marker == layout.MASTER_CONFIG)
+        ]
 
     def _paths(self) -> list[str]:
         """Return the existing paths that only a master has, in the order in which they are moved."""
-        names = sorted(os.listdir(self.board.path(SECRETS))) if os.path.isdir(self.board.path(SECRETS)) else []
-        paths = [f"{SECRETS}/{name}" for name in names if name not in NODE_SECRETS]
-        paths += ["/etc/salt/pki/master", os.path.dirname(SITE), REGISTRY[1]]
+        names = (
+            sorted(os.listdir(self.board.path(layout.SECRETS)))
+            if os.path.isdir(self.board.path(layout.SECRETS))
+            else []
+        )
+        paths = [f"{layout.SECRETS}/{name}" for name in names if name not in NODE_SECRETS]
+        paths += ["/etc/salt/pki/master", os.path.dirname(layout.SITE_FILE), REGISTRY[1]]
         paths += CLUSTER_SECRETS
         paths += ["/etc/systemd/system/rpiomega-consul-snapshot.service"]
-        paths += [marker for marker in UNITS.values() if marker != CONF]
-        return [path for path in [*paths, HELD, TAKEOVER, CONF] if self.board.exists(path)]
+        paths += [marker for marker in UNITS.values() if marker != layout.MASTER_CONFIG]
+        return [path for path in [*paths, HELD, TAKEOVER, layout.MASTER_CONFIG] if self.board.exists(path)]
 
     def _require_stopped(self, unit: str) -> None:
         if self.board.shell.run(["systemctl", "is-active", "--quiet", unit]).code == 0:

@@ -7,13 +7,12 @@ import os
 from dataclasses import dataclass, field
 from typing import Any
 
+from omega.core import layout
 from rpiomega.node import mark, saltkeys
 from rpiomega.node.board import Board
 from rpiomega.node.doctor import identity
 from rpiomega.node.step import Step
-from rpiomega.node.steps.formula import SITE
 from rpiomega.node.steps.machineid import in_swarm
-from rpiomega.node.steps.master import CONF
 
 ACCEPTED = "/etc/salt/pki/master/minions"
 # `rpiomega move-master` writes these files and removes them at its end: TAKEOVER on the new master, HELD on both nodes,
@@ -54,7 +53,7 @@ class Membership:
 
 def served_site(board: Board) -> str:
     """Return the text of the site file that a board serves as a Salt master, "" if it is none."""
-    return (board.read(SITE) or "") if board.exists(CONF) else ""
+    return (board.read(layout.SITE_FILE) or "") if board.exists(layout.MASTER_CONFIG) else ""
 
 
 @dataclass
@@ -65,7 +64,7 @@ class ReadMembership(Step[Membership]):
 
     def result(self) -> Membership:
         found = mark.of_board(self.board)
-        serves, folder = self.board.exists(CONF), self.board.path(ACCEPTED)
+        serves, folder = self.board.exists(layout.MASTER_CONFIG), self.board.path(ACCEPTED)
         return Membership(
             start=self._start(),
             node=found.node,

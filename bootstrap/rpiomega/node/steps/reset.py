@@ -7,15 +7,14 @@ import os
 import re
 from dataclasses import dataclass, field
 
-from omega.core import consul_agent, mounts
+from omega.core import consul_agent, layout, mounts
 from omega.core import files as core_files
 from rpiomega.node import apt, mark, salt_onedir, salt_pip, service
 from rpiomega.node.board import Board
 from rpiomega.node.errors import StepError
 from rpiomega.node.files import File, apply_all
-from rpiomega.node.formula_tree import BARE, TREE
+from rpiomega.node.formula_tree import BARE
 from rpiomega.node.step import Diff, Step
-from rpiomega.node.steps.formula import STACKS
 from rpiomega.node.steps.hostname import without_block
 from rpiomega.node.steps.machineid import in_swarm
 
@@ -29,10 +28,10 @@ DOCKER_HINT = "repair Docker (`journalctl -u docker`) or uninstall it"
 
 # Pattern -> description of the owner's data outside Docker.
 DATA = {
-    STACKS: "compose files of the stacks",
-    "/etc/rpiomega/secrets/backup": "keys and passwords of the backups",
-    "/etc/rpiomega/secrets/b2": "B2 application keys",
-    "/var/lib/rpiomega/consul-snapshots": "Consul snapshots",
+    layout.STACK_FILES: "compose files of the stacks",
+    f"{layout.SECRETS}/backup": "keys and passwords of the backups",
+    f"{layout.SECRETS}/b2": "B2 application keys",
+    layout.CONSUL_SNAPSHOTS: "Consul snapshots",
     "/root/rpiomega-master-until-*": "secrets of a former master",
     "/root/rpiomega-before-restore-*": "files that a restore has replaced",
 }
@@ -52,8 +51,8 @@ KEPT = {
     "/usr/*bin/dockerd": "the Docker Engine, which has containers or was not installed by rpiomega",
     "/etc/apt/sources.list.d/docker.sources": "the source of Docker's updates",
     "/etc/systemd/system/*.service.d/rpiomega-data-root.conf": "keeps Docker from starting without its disk",
-    "/etc/docker/daemon.json": "Docker's settings, including the site's mirrors",
-    "/var/lib/rpiomega/docker.json": "records which settings in daemon.json are rpiomega's",
+    layout.DOCKER_CONFIG: "Docker's settings, including the site's mirrors",
+    layout.DOCKER_RECORD: "records which settings in daemon.json are rpiomega's",
     "/var/cache/apt-cacher-ng": "cached packages",
     "/var/lib/docker-registry": "cached images",
     "/etc/salt": "Salt configuration that rpiomega did not write",
@@ -64,14 +63,14 @@ KEPT = {
 }
 # rpiomega's own files, except for those in DATA and KEPT.
 BOOTSTRAP_FILES = (
-    "/etc/salt/master.d/rpiomega.conf",
+    layout.MASTER_CONFIG,
     "/etc/salt/minion.d/_schedule.conf",
     "/etc/salt/minion_id",
     "/etc/salt/pki",
     "/etc/systemd/system/salt-master.service.d/rpiomega-*.conf",
     "/var/cache/salt",
     "/run/salt",
-    "/etc/rpiomega/secrets/*",
+    f"{layout.SECRETS}/*",
     "/etc/rpiomega/*",
     "/srv/rpiomega/*",
     "/var/lib/rpiomega/*",
@@ -84,7 +83,7 @@ BOOTSTRAP_FILES = (
 BOOTSTRAP_FOLDERS = (
     "/etc/salt/*.d",
     "/etc/salt",
-    "/etc/rpiomega/secrets",
+    layout.SECRETS,
     "/etc/rpiomega",
     "/srv/rpiomega",
     "/var/lib/rpiomega",
@@ -264,7 +263,7 @@ class RemoveSalt(Step[None]):
 
     def _paths(self) -> list[str]:
         board = self.board
-        kept = {*_owner_files(board), *_existing(board, KEPT), "/etc/rpiomega/secrets", mark.PATH}
+        kept = {*_owner_files(board), *_existing(board, KEPT), layout.SECRETS, mark.PATH}
         paths = [mark.MINION, *salt_pip.links(board)]
         paths += [path for pattern in BOOTSTRAP_FILES for path in board.glob(pattern) if path not in kept]
         units = [f"/etc/systemd/system/{unit}" for unit in SALT_UNITS]
@@ -285,15 +284,17 @@ def _owner_files(board: Board) -> dict[str, str]:
     """Return path -> description of the owner's data outside Docker. Empty directories do not count."""
     found = {path: description for path, description in _existing(board, DATA).items() if board.glob(f"{path}/*")}
     if _has_local_changes(board):
-        found.update(_existing(board, dict.fromkeys([TREE, BARE], "the formula, with changes made on this board")))
+        found.update(
+            _existing(board, dict.fromkeys([layout.FORMULA, BARE], "the formula, with changes made on this board"))
+        )
     return found
 
 
 def _has_local_changes(board: Board) -> bool:
     """Return whether the master's checkout of the formula has edits, stashes or commits that were never pushed."""
-    if not board.exists(f"{TREE}/.git"):
+    if not board.exists(f"{layout.FORMULA}/.git"):
         return False
-    git = ["git", "-c", "safe.directory=*", "-C", board.path(TREE)]
+    git = ["git", "-c", "safe.directory=*", "-C", board.path(layout.FORMULA)]
     unpushed = ["rev-list", "HEAD", "--branches", "--not", "--remotes", "--tags"]
     queries = (["status", "--porcelain"], ["stash", "list"], unpushed)
     return any(board.shell.run([*git, *query]).output.strip() for query in queries)
@@ -301,10 +302,11 @@ def _has_local_changes(board: Board) -> bool:
 
 def _docker_roots(board: Board) -> tuple[str, str]:
     """Return the data roots of Docker and of containerd."""
-    docker = re.search(r'"data-root"\s*:\s*"(/.+?)"', board.read("/etc/docker/daemon.json") or "")
+    docker = re.search(r'"data-root"\s*:\s*"(/.+?)"', board.read(layout.DOCKER_CONFIG) or "")
     top_level = (board.read("/etc/containerd/config.toml") or "").partition("\n[")[0]
     containerd = re.search(r"""^\s*root\s*=\s*["'](/.+?)["']""", top_level, re.MULTILINE)
-    return docker[1] if docker else "/var/lib/docker", containerd[1] if containerd else "/var/lib/containerd"
+    docker_root = docker[1] if docker else layout.DEFAULT_DOCKER_ROOT
+    return docker_root, containerd[1] if containerd else layout.DEFAULT_CONTAINERD_ROOT
 
 
 def _content(board: Board, root: str, patterns: tuple[str, ...]) -> list[str]:

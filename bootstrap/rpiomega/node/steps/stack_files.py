@@ -6,15 +6,16 @@ import base64
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from omega.core import served
+from omega.core import layout, served
 from rpiomega.node import files
 from rpiomega.node.step import Diff, Step
-from rpiomega.node.steps.formula import MASTER_CACHE, STACKS
+from rpiomega.node.steps.formula import MASTER_CACHE
 
 
 @dataclass
 class StackFiles(Step[list[str]]):
-    """Writes files below STACKS, and keeps all others. Returns the paths that still differ, as in a dry run.
+    """Writes files below layout.STACK_FILES, and keeps all others. Returns the paths that still differ, as in a dry
+    run.
 
     :param contents: relative path -> content in base64
     """
@@ -24,7 +25,7 @@ class StackFiles(Step[list[str]]):
     contents: dict[str, str] = field(repr=False)
 
     def check(self) -> Diff:
-        return Diff([f"write {STACKS}/{name}" for name in self.result()])
+        return Diff([f"write {layout.STACK_FILES}/{name}" for name in self.result()])
 
     def apply(self) -> None:
         for name in self.result():
@@ -39,4 +40,4 @@ class StackFiles(Step[list[str]]):
         ]
 
     def _path(self, name: str) -> Path:
-        return Path(self.board.path(f"{STACKS}/{name}"))
+        return Path(self.board.path(f"{layout.STACK_FILES}/{name}"))

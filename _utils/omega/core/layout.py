@@ -1,0 +1,25 @@
+"""The paths on a node that several modules use. A path that only one module uses is defined in that module."""
+
+# On the master.
+SECRETS = "/etc/rpiomega/secrets"
+FORMULA = "/srv/rpiomega/formula"
+PILLAR = "/srv/rpiomega/pillar"
+SITE_FILE = f"{PILLAR}/site.sls"
+STACK_FILES = "/srv/rpiomega/files"  # the owner's compose files, and the files that they refer to
+MASTER_CONFIG = "/etc/salt/master.d/rpiomega.conf"
+CONSUL_SNAPSHOTS = "/var/lib/rpiomega/consul-snapshots"
+UPGRADE_LOG = "/var/log/rpiomega/upgrade.log"
+
+# On every node.
+SALT_VENV = "/opt/rpiomega/salt"  # if Salt was installed with pip
+
+BACKUP_CONFIG = "/etc/rpiomega/backup"
+BACKUP_SETTINGS = f"{BACKUP_CONFIG}/settings.json"
+BACKUP_STATE = "/var/lib/rpiomega/backup"
+BACKUP_RUNTIME = "/run/rpiomega/backup"
+RETENTION_RECORD = f"{BACKUP_STATE}/forget.json"  # the result of the last retention run; on the master only
+
+DOCKER_CONFIG = "/etc/docker/daemon.json"
+DOCKER_RECORD = "/var/lib/rpiomega/docker.json"  # which settings of DOCKER_CONFIG are rpiomega's
+DEFAULT_DOCKER_ROOT = "/var/lib/docker"
+DEFAULT_CONTAINERD_ROOT = "/var/lib/containerd"
