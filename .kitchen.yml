@@ -1,4 +1,5 @@
-# The states in test-kitchen (Ruby), one container per suite, masterless: docs/kitchen.md. `make kitchen` runs it.
+# The states in test-kitchen (Ruby), one container per suite, masterless: docs/reference/lab.md.
+# `make kitchen` runs it.
 driver:
   name: docker
   use_sudo: false

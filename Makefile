@@ -85,6 +85,7 @@ lint:
 	.venv/bin/mypy
 	.venv/bin/yamllint --strict .
 	.venv/bin/salt-lint $$(git ls-files '*.sls' ':!pillar/site.example.sls')
+	.venv/bin/mkdocs build --strict
 
 lab-stacks:
 	@sh bootstrap/workstation.sh test
@@ -98,7 +99,7 @@ bench:
 kitchen:
 	@sh bootstrap/workstation.sh lab
 	@if command -v kitchen >/dev/null; then kitchen test; else \
-	  echo "test-kitchen is not installed (docs/kitchen.md): virtual Pis instead"; \
+	  echo "test-kitchen is not installed (docs/reference/lab.md): virtual Pis instead"; \
 	  for nodes in 1 4; do \
 	    .venv/bin/rpiomega lab demo --name kitchen --nodes $$nodes && .venv/bin/rpiomega lab down --name kitchen || exit 1; \
 	  done; fi

@@ -1,7 +1,7 @@
 #!yaml
 # Example site file. `rpiomega init` generates your own pillar/site.sls; alternatively, copy this file there.
 # It is plain YAML without Jinja. Only `cluster` and `nodes` are required. Apart from these and `network`, all values
-# below are the defaults. Reference: docs/site.md. Validate with `rpiomega check`.
+# below are the defaults. Reference: docs/reference/site.md. Validate with `rpiomega check`.
 rpiomega:
   cluster: omega
 
@@ -49,7 +49,7 @@ rpiomega:
     image: hashicorp/consul:1.22.7
     archive: ""
 
-  # The Backblaze B2 command on every node; accounts, buckets and keys: docs/b2.md
+  # The Backblaze B2 command on every node; accounts, buckets and keys: docs/reference/states.md
   b2:
     enabled: true
     version: "5.0.2"

@@ -1,5 +1,5 @@
 # What a household runs, written as people write it: nothing here says on which node a service runs.
-# The lab deploys this stack, and its tests check that no acknowledged write is lost (docs/lab.md).
+# The lab deploys this stack, and its tests check that no acknowledged write is lost (docs/reference/lab.md).
 #
 #   on the workstation: cp -r examples/household pillar/files/    (after mkdir -p pillar/files)
 #   on a manager:       openssl rand -hex 16 | sudo docker secret create household_db_password -

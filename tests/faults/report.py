@@ -1,4 +1,4 @@
-"""Put the measured table into docs/reliability.md: `python -m tests.faults.report [results.json ...]`.
+"""Put the measured table into docs/explanation/reliability.md: `python -m tests.faults.report [results.json ...]`.
 
 Takes what `make faults` has recorded (default: .lab/faults-results/results.json) and writes the lines between two
 marks.
@@ -15,7 +15,7 @@ sys.path.insert(0, str(Path(__file__).parent))
 
 import results  # beside this file
 
-PAGE = results.ROOT / "docs" / "reliability.md"
+PAGE = results.ROOT / "docs/explanation/reliability.md"
 BEGIN, END = "<!-- begin of the table: python -m tests.faults.report -->", "<!-- end of the table -->"
 # What invariants.check_group looks at.
 GROUP = "no secret found by its value, nothing changed by a second apply, nothing written by test=True"

@@ -1,6 +1,6 @@
 """The table of faults and what came of each: `.lab/<lab>-results/results.json`, one entry per test, written as it ends.
 
-`rpiomega lab down` keeps that folder. `tests.faults.report` makes the table of docs/reliability.md from it.
+`rpiomega lab down` keeps that folder. `tests.faults.report` makes the table of docs/explanation/reliability.md from it.
 """
 
 from __future__ import annotations

@@ -236,7 +236,7 @@ def test_salt_call_upgrades_without_the_workstation(pinned):
 
 
 def test_a_manual_upgrade_causes_downtime(pinned, wait):
-    """Drain, install, reboot and activate each node by hand. The measurements are for docs/benchmarks.md.
+    """Drain, install, reboot and activate each node by hand. The measurements are for docs/explanation/benchmarks.md.
 
     The test installs the older engine, because the nodes already have the newer one.
     """

@@ -218,7 +218,7 @@ def test_everything_lost_but_a_snapshot_and_record_and_tokens_are_back():
         for agent in site:
             agent.stop(kill=True)
             agent.wipe()
-        (site.root / "marker").unlink()  # docs/consul.md: the operator says that there is no cluster any more
+        (site.root / "marker").unlink()  # as in docs/how-to/restore.md, "Restore a Consul snapshot"
         site["pi1"].write()
         site["pi1"].start()
         site["pi2"].start()

@@ -30,7 +30,7 @@ def leaves(tree, path=()):
         yield ".".join(path)
 
 
-@pytest.mark.parametrize("name", ["docs/site.md", "salt/rpiomega/site.yaml", "_pillar/site_schema.json"])
+@pytest.mark.parametrize("name", ["docs/reference/site.md", "salt/rpiomega/site.yaml", "_pillar/site_schema.json"])
 def test_generated_files_are_up_to_date(name):
     assert (ROOT / name).read_text() == reference.files()[name], f"{name} is out of date: {reference.COMMAND}"
 
@@ -68,7 +68,7 @@ def test_each_example_is_valid_on_both_sides(path):
     site = load(path)
     assert checks.warnings(site) == []
     assert on_master(yaml.safe_load(path.read_text())["rpiomega"]) == []
-    assert f"../examples/{path.name}" in (ROOT / "docs/site.md").read_text()
+    assert f"`examples/{path.name}`" in (ROOT / "docs/reference/site.md").read_text()
 
 
 def test_a_node_without_roles_is_a_worker_on_both_sides(tmp_path):

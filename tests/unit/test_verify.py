@@ -23,7 +23,7 @@ from rpiomega.health.verify.suite import desired
 from rpiomega.health.verify.suite import test_docker as engine
 
 ROOT = pathlib.Path(__file__).resolve().parents[2]
-DOCS = ROOT / "docs/verify.md"
+DOCS = ROOT / "docs/reference/verify.md"
 EXAMPLES = sorted((ROOT / "examples").glob("site-*.sls"))
 PARTIAL = {
     "consul": {"snapshots": {"keep": 3}},
@@ -114,7 +114,7 @@ def test_the_docs_have_the_table_of_all_checks():
     assert len(set(rows)) == len(rows)
     begin, _, rest = DOCS.read_text().partition("<!-- rpiomega verify --list -->\n")
     assert rest.partition("<!-- end -->")[0].strip() == table, (
-        "put what `rpiomega verify --list` prints in docs/verify.md"
+        "put what `rpiomega verify --list` prints in docs/reference/verify.md"
     )
 
 

@@ -70,7 +70,7 @@ def test_every_module_is_packed(python, folder):
 def test_an_installed_rpiomega_lists_the_same_checks_as_a_checkout(python, folder):
     assert "--only" in run(python, "-m", "rpiomega", "verify", "--help", cwd=folder)
     listed = run(python, "-m", "rpiomega", "verify", "--list", cwd=folder)
-    assert listed.strip() in (ROOT / "docs/verify.md").read_text()
+    assert listed.strip() in (ROOT / "docs/reference/verify.md").read_text()
 
 
 def test_an_installed_rpiomega_reads_the_site_over_the_formulas_defaults(python, folder):

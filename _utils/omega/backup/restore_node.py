@@ -248,7 +248,7 @@ class NodeRestore:
                     continue
                 if name == CONSUL_VOLUME:
                     self._not_restored(
-                        f"volume {name}", "Consul replicates its data from the other servers", "docs/consul.md"
+                        f"volume {name}", "Consul replicates its data from the other servers", "docs/how-to/restore.md"
                     )
                     continue
                 hint = f"rpiomega restore volume {name} --node {self.node}"

@@ -547,7 +547,7 @@ class Client:
         """
         Return the names of the nodes whose serfHealth check passes or that gossip reports as alive.
 
-        Either is sufficient: a node can remove another node from the catalog (docs/consul.md), and must not be able to
+        Either is sufficient: a node can remove another node from the catalog, and must not be able to
         trigger a takeover that way. Only nodes that the token may read are listed.
         """
         action = "listing the live nodes"

@@ -109,7 +109,7 @@ class Docker(Section):
 
 
 class Snapshots(Section):
-    """Local Consul snapshots on the master (docs/consul.md)."""
+    """Local Consul snapshots on the master."""
 
     every: int = Field(24, ge=0, le=720, description="Interval in hours; 0: disabled.")
     keep: int = Field(14, ge=1, le=1000, description="Number of snapshots to keep.")

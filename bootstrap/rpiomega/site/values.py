@@ -151,7 +151,7 @@ Mirror = _string(
 # Every node can read the pillar, and every Docker user can read the labels and environment of services.
 _NO_PASSWORD = r"(?![\s\S]*://[^\s/@:]*:[^\s/@]*@)[\s\S]*"
 NoPassword = _string(
-    _NO_PASSWORD, "a string without URL passwords", "use a Docker secret (docs/swarm.md)", sensitive=True
+    _NO_PASSWORD, "a string without URL passwords", "use a Docker secret (docs/how-to/stacks.md)", sensitive=True
 )
 DaemonValue = Annotated[
     Any,
@@ -177,7 +177,7 @@ LocalFile = _string(
 AccountFile = _string(
     _FILE_NAME,
     "a file name",
-    "name a file in the master's /etc/rpiomega/secrets/b2; never put the key itself here (docs/b2.md)",
+    "name a file in the master's /etc/rpiomega/secrets/b2; never put the key itself here (docs/reference/states.md)",
     sensitive=True,
 )
 # backblaze.com/docs/cloud-storage-buckets and -application-keys

@@ -29,7 +29,7 @@ def docker(node: str, facts: dict[str, Any], swarm: bool) -> Iterator[Finding]:
         yield Finding(node, CHECK_IDS.get(key, f"docker-{key}"), "error", f"{setting}: {impact}", f"{hint}; {where}")
     if ["driver-type", "io.containerd.snapshotter.v1"] in (info.get("DriverStatus") or []):
         message = "Docker stores its images in /var/lib/containerd, outside its data root"
-        hint = "docker.data_root with move_data moves them, too (docs/docker.md)"
+        hint = "docker.data_root with move_data moves them, too (docs/reference/states.md)"
         yield Finding(node, "docker-images", "note", message, hint)
     yield from _swarm(node, engine["swarm"])
 

@@ -105,7 +105,9 @@ def over_ssh(site_file: Path, node: Node, remote: Remote, only: str = "") -> lis
     arguments += [] if remote.pool.settings.user == "root" else ["--sudo"]
     process, rows = _pytest(arguments + (["-k", only] if only else []))
     if process.returncode not in COMPLETED:
-        raise NodeError(f"the checks did not run: {_last_line(process)}", "run them by hand: docs/verify.md", "verify")
+        raise NodeError(
+            f"the checks did not run: {_last_line(process)}", "run them by hand: docs/reference/verify.md", "verify"
+        )
     return rows
 
 
@@ -151,7 +153,9 @@ def through_salt(site: Site, remote: Remote, names: list[str], only: str = "", i
     text = process.stdout.decode(errors="replace")
     if process.returncode not in COMPLETED:
         last = (process.stderr.decode(errors="replace").strip().splitlines() or ["no output"])[-1]
-        raise NodeError(f"the checks did not run on the master: {last}", "docs/verify.md has the command", "verify")
+        raise NodeError(
+            f"the checks did not run on the master: {last}", "docs/reference/verify.md has the command", "verify"
+        )
     return _parse_report(text)
 
 

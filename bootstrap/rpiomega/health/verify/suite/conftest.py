@@ -1,7 +1,8 @@
 """The options and fixtures of `pytest tests/verify --hosts=…`: the site file, each host's node, the report.
 
     pytest tests/verify --site pillar/site.sls --hosts=ssh://pi@192.168.1.10,ssh://pi@192.168.1.11 --sudo
-    pytest tests/verify --site /srv/rpiomega/pillar/site.sls --hosts='salt://*'      # on the master: docs/verify.md
+    pytest tests/verify --site /srv/rpiomega/pillar/site.sls --hosts='salt://*'      # on the master:
+    docs/reference/verify.md
 
 Each file has the checks of one state (`test_docker.py`: `docker`). A check's name is its description in the report.
 The marker `hint`, on a function or a file, says what to do if the check fails. `--report FILE` receives one JSON line

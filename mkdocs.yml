@@ -1,0 +1,45 @@
+# `make lint` builds the documentation; `.venv/bin/mkdocs serve` previews it.
+site_name: rpiomega
+site_description: Turns a handful of Raspberry Pis into one cluster
+site_dir: build/docs
+theme: readthedocs
+
+# With --strict, each warning fails the build.
+validation:
+  nav:
+    omitted_files: warn
+    not_found: warn
+    absolute_links: warn
+  links:
+    not_found: warn
+    anchors: warn
+    absolute_links: warn
+    unrecognized_links: warn
+
+nav:
+  - Home: index.md
+  - Tutorial: tutorial.md
+  - How-to guides:
+      - how-to/boards.md
+      - how-to/network.md
+      - how-to/stacks.md
+      - how-to/backup.md
+      - how-to/restore.md
+      - how-to/nodes.md
+      - how-to/maintenance.md
+      - how-to/upgrade.md
+      - how-to/reset.md
+      - how-to/masterless.md
+      - how-to/troubleshooting.md
+  - Reference:
+      - reference/commands.md
+      - reference/site.md
+      - reference/states.md
+      - reference/salt-functions.md
+      - reference/verify.md
+      - reference/lab.md
+  - Explanation:
+      - explanation/architecture.md
+      - explanation/data.md
+      - explanation/reliability.md
+      - explanation/benchmarks.md
