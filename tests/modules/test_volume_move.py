@@ -177,9 +177,7 @@ def test_a_stack_of_the_site_moves_once_its_file_says_so(moving, monkeypatch):
     write("pi2")
     assert deploy()["result"] is True
     plan = swarm.minion.call("swarm.volume_plan", ["web_data"], "pi2", "pi3")
-    said = (
-        "for service web_db in /srv/rpiomega/files/db.yml:12, change `node.hostname == pi2` to `node.hostname == pi3`"
-    )
+    said = "for service web_db in pillar/files/db.yml:12, change `node.hostname == pi2` to `node.hostname == pi3`"
     assert said in plan["refused"]["web_db"]
     write("pi3")
     plan = swarm.minion.call("swarm.volume_plan", ["web_data"], "pi2", "pi3")

@@ -201,11 +201,7 @@ class Reset:
         pillar = {"rpiomega": {"cluster": self.site.cluster, "users": {"admin": self.site.users.admin}}}
         arguments = {"mods": "clean", "localconfig": LOCAL_CONFIG, "pillar": pillar, "queue": states.QUEUE}
         results = node.call("state.apply", arguments, local=True, detach=True, timeout=states.TIMEOUT)
-        if isinstance(results, dict) and results:
-            ordered = sorted(results.values(), key=lambda state: state.get("__run_num__", 0))
-            failures = [f"{state.get('__id__')}: {state['comment']}" for state in ordered if not state["result"]]
-        else:  # Salt returns a list of messages if it cannot render the SLS
-            failures = [f"state.apply: {results}"]
+        failures = [f"{entry.state}: {entry.message}" for entry in states.parse(results).failures]
         for failure in failures:
             row.log(failure)
         if failures:

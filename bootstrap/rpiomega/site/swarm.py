@@ -67,7 +67,7 @@ class Stack(Section):
     """A stack that a manager deploys from Compose files."""
 
     state: Literal["present", "absent"] = Field("present", description="`absent` removes the stack.")
-    compose: SaltFile = Field(description="Compose file, relative to the master's /srv/rpiomega/files.")
+    compose: SaltFile = Field(description="Compose file, relative to the folder `files` beside the site file.")
     overrides: list[SaltFile] = Field([], description="Additional Compose files; later files take precedence.")
     env: dict[str, NoPassword] = Field(
         {}, description="Values for `${NAME}` in the files. No secrets: every node can read them."

@@ -193,7 +193,7 @@ Duration = _string(r"(?=.)(\d+d)?(\d+h)?(\d+m)?(\d+s)?", "a duration", 'examples
 SaltFile = _string(
     r"(salt://)?[A-Za-z0-9_][\w.-]*(/[A-Za-z0-9_][\w.-]*)*",
     "a relative file path",
-    "use a path below the master's /srv/rpiomega/files",
+    "use a path relative to the folder `files` beside the site file",
 )
 # Characters: docs.docker.com/reference/cli/docker/stack/deploy. The name prefixes the services' DNS names, so it is
 # limited to the 63 characters of a DNS label.

@@ -7,7 +7,6 @@ from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
-from omega.core import layout
 from omega.core.dockerd import STACK_NAME
 from omega.swarm.stack.command import Command
 
@@ -15,7 +14,7 @@ if TYPE_CHECKING:
     from omega.swarm.api import Engine
     from omega.swarm.stack.files import Files
 
-FILES = f"{layout.STACK_FILES}/"  # the file_roots directory for the owner's files
+FILES = "pillar/files/"  # where the owner edits them; `rpiomega apply` overwrites the master's copies
 
 
 @dataclass(frozen=True)
@@ -49,7 +48,7 @@ def declared(
         for item in mutations:
             if item.kind == "services" and item.verb != "remove":
                 placement = item.body["TaskTemplate"].get("Placement") or {}
-                file = _path_on_master(command.files.shown[0])
+                file = _workstation_path(command.files.shown[0])
                 result[item.body["Name"]] = Declared(file, tuple(placement.get("Constraints") or ()), lines)
     return result
 
@@ -59,8 +58,8 @@ def _node_lines(files: Files) -> Iterable[tuple[str, str]]:
         with open(path, encoding="utf-8", errors="replace") as file:
             for number, text in enumerate(file, 1):
                 if "node.hostname" in text or "node.id" in text:
-                    yield f"{_path_on_master(shown)}:{number}", text
+                    yield f"{_workstation_path(shown)}:{number}", text
 
 
-def _path_on_master(name: str) -> str:
+def _workstation_path(name: str) -> str:
     return name.replace("salt://", FILES)
