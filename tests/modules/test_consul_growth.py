@@ -4,7 +4,7 @@ import functools
 import json
 from pathlib import Path
 
-import ailing_engine
+import failing_engine
 import pytest
 import tiny_image
 from consul_server import ConsulServer
@@ -178,7 +178,7 @@ def test_an_engine_that_fails_a_recovery_is_one_line_and_nothing_is_written(surv
     places = (consul_agent.CONFIG_DIR, consul_agent.DATA_DIR)
     mounts = [{"Destination": place, "Source": str(tmp_path)} for place in places]
     answers = {"/containers/rpiomega-consul/json": {"Id": "a1", "Mounts": mounts}} if known else {}
-    with ailing_engine.serve(known=answers) as url:
+    with failing_engine.serve(known=answers) as url:
         monkeypatch.setattr(docker_engine, "connect", functools.partial(docker_engine.connect, url))
         answer = survivor()
     assert (answer["res"], answer["success"]) == (False, False)

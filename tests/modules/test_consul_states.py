@@ -5,7 +5,7 @@ import json
 import os
 import sys
 
-import ailing_engine
+import failing_engine
 import pytest
 
 from omega.consul import client
@@ -105,7 +105,7 @@ def test_an_agent_that_would_be_replaced_goes_on(node, tmp_path, monkeypatch):
     config = {"Image": IMAGE, "Labels": {containers.LABEL: "another"}}
     running = {"Id": "a1", "State": {"Status": "running"}, "Config": config}
     known = {f"/images/{IMAGE}/json": {"Id": "i1"}, "/containers/rpiomega-consul/json": running}
-    with ailing_engine.serve(known=known) as url:
+    with failing_engine.serve(known=known) as url:
         monkeypatch.setattr(engine, "connect", functools.partial(engine.connect, url))
         answer = node("consul_agent.running", "rpiomega-consul", IMAGE, str(tmp_path), "volume")
     if node.test:

@@ -2,7 +2,7 @@
 
 import uuid
 
-import ailing_engine
+import failing_engine
 import pytest
 import tiny_image
 
@@ -176,7 +176,7 @@ def test_a_damaged_archive_is_named(states, tmp_path):
 @pytest.mark.parametrize(("hang", "cause"), [(False, "no space left on device"), (True, "Read timed out")])
 def test_an_engine_that_fails_a_request_is_named_with_its_cause(hang, cause):
     spec = docker_containers.spec_of(tiny_image.TAG, None, None, "bridge", "", [], [], "no")
-    with ailing_engine.serve(hang) as url:
+    with failing_engine.serve(hang) as url:
         client = docker_engine.connect(url, timeout=0.3)
         for answer in (docker_containers.running(client, "one", spec), docker_containers.absent(client, "one")):
             assert (answer["result"], answer["changes"]) == (False, {})
@@ -192,7 +192,7 @@ def test_a_registry_that_does_not_answer_is_named(states):
 
 
 def test_a_download_that_ends_in_the_middle_is_named_with_its_cause(states, monkeypatch):
-    with ailing_engine.serve(pulls=True) as url, states() as loaded:
+    with failing_engine.serve(pulls=True) as url, states() as loaded:
         client = docker_engine.connect(url)
         monkeypatch.setattr(docker_engine, "connect", lambda **options: client)
         answer = loaded["container.image_present"]("tiny:1")

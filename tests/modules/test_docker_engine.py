@@ -7,8 +7,8 @@ import signal
 import subprocess
 import tempfile
 
-import ailing_engine
 import docker
+import failing_engine
 import pytest
 import tiny_image
 from dockerds import Dockerds, Unsupported, missing
@@ -535,7 +535,7 @@ def test_a_restart_that_was_interrupted_is_made_up_for(configured, daemon, tmp_p
 def test_an_engine_that_does_not_tell_its_settings_after_a_reload_is_named(tmp_path, monkeypatch):
     monkeypatch.setattr(docker_settings, "RELOAD_TIMEOUT", 0)
     wanted = docker_settings.Settings(str(tmp_path / "a.json"), {}, None, record=str(tmp_path / "record"))
-    with ailing_engine.serve() as url:
+    with failing_engine.serve() as url:
         reported = wanted._verify_reload(url)
     assert "does not answer /info: no space left on device" in reported
 

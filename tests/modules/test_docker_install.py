@@ -7,7 +7,7 @@ import shutil
 import subprocess
 import sys
 
-import ailing_engine
+import failing_engine
 import flat_repository
 import pytest
 from flat_repository import PACKAGES
@@ -231,7 +231,7 @@ def test_an_interrupted_dpkg_is_finished_before_packages_change(repository, inst
 def test_what_did_not_happen_is_no_change(repository, install):
     repository.offer(OLD)
     update()
-    with ailing_engine.serve() as url:
+    with failing_engine.serve() as url:
         answer = install(engine=url)
     assert (answer["result"], answer["changes"]) == (False, {}), answer
     assert "not restarted" in answer["comment"]

@@ -4,7 +4,7 @@ import sys
 import time
 from concurrent.futures import ThreadPoolExecutor
 
-import ailing_engine
+import failing_engine
 import pytest
 from dockerds import Dockerds, missing
 from swarm_site import Site
@@ -159,7 +159,7 @@ def test_an_engine_that_is_off_needs_no_lock(site):
 @pytest.mark.long
 def test_an_engine_with_unknown_swarm_state_is_not_restarted():
     called = []
-    with ailing_engine.serve() as url:
+    with failing_engine.serve() as url:
         problem = engine_lock.with_lock("pi2", lambda: called.append(1), None, url)
     assert "pi2" in problem
     assert "no space left on device" in problem
@@ -207,7 +207,7 @@ def test_without_its_libraries_a_manager_leaves_its_engine_alone_and_names_the_b
 @pytest.mark.long
 def test_without_its_libraries_a_node_of_no_swarm_minds_only_a_consul_of_its_own(site, no_libraries, monkeypatch):
     called, known = [], [("/info", {"Swarm": {"LocalNodeState": "inactive"}})]
-    with ailing_engine.serve(known=known) as url:
+    with failing_engine.serve(known=known) as url:
         monkeypatch.setattr(consul_client, "DEFAULT_URL", site.consul_url)
         problem = engine_lock.with_lock("pi3", lambda: called.append(1), no_libraries, url)
         assert "run `rpiomega bootstrap pi3`" in problem

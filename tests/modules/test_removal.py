@@ -3,7 +3,7 @@
 import inspect
 import uuid
 
-import ailing_engine
+import failing_engine
 import pytest
 import tiny_image
 from consul_server import ConsulCluster
@@ -130,7 +130,7 @@ def test_an_agent_that_could_not_leave_is_still_started_after_a_reboot(agent):
 def test_an_engine_that_fails_while_a_node_leaves_is_one_line(found):
     running = {"Id": "0123456789ab", "State": {"Status": "running"}}
     known = {"/containers/rpiomega-consul/json": running, "/containers/0123456789ab/json": running} if found else {}
-    with ailing_engine.serve(known=known) as url, pytest.raises(docker_engine.EngineError) as caught:
+    with failing_engine.serve(known=known) as url, pytest.raises(docker_engine.EngineError) as caught:
         node.leave_consul(consul_client.connect("http://127.0.0.1:9"), "rpiomega-consul", url)
     assert "no space left on device" in str(caught.value)
     assert "container rpiomega-consul" in str(caught.value)

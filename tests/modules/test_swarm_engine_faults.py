@@ -8,7 +8,7 @@ import sys
 import time
 from concurrent.futures import ThreadPoolExecutor
 
-import ailing_engine
+import failing_engine
 import pytest
 import swarm_site
 from dockerds import Dockerds, missing
@@ -320,7 +320,7 @@ def test_managers_that_do_not_agree_in_time_are_asked_again_and_reported():
     said = "rpc error: code = DeadlineExceeded desc = context deadline exceeded"  # on a network that loses packets
     swarm = {"ID": "s", "Version": {"Index": 1}, "Spec": {}}
     failing = pytest.raises(SwarmError, match="rotating the worker token: .*DeadlineExceeded.*`rpiomega doctor`")
-    with ailing_engine.serve(known={"/swarm": swarm}, says=said) as url, failing as caught:
+    with failing_engine.serve(known={"/swarm": swarm}, says=said) as url, failing as caught:
         Engine(url).rotate_token("worker")
     assert (caught.value.kind, caught.value.transient) == ("timeout", True)
 

@@ -4,7 +4,7 @@ import json
 import re
 
 import pytest
-from test_site_readings import verdicts
+from test_site_yaml import verdicts
 
 SECRET = "hush-hush"
 URL_KEYS = [
