@@ -16,7 +16,7 @@ GOOD = "pi2: pi1 may have a swarm, which it has not finished; recover pi1 and ap
         ("file_|-x_|-/etc/x_|-managed", "Source file salt://x not found in saltenv"),
     ],
 )
-def test_what_is_clear(key, comment):
+def test_clear_comments_are_accepted(key, comment):
     assert comments.unclear(key, comment, NAMES) == ""
 
 
@@ -29,7 +29,7 @@ def test_what_is_clear(key, comment):
         ("pi1: the engine refused it: something is wrong", "no next step"),
     ],
 )
-def test_what_is_not(comment, why):
+def test_unclear_comments_are_rejected(comment, why):
     assert comments.unclear(KEY, comment, NAMES) == why
 
 
@@ -41,5 +41,5 @@ def test_what_is_not(comment, why):
         "pi3 is a Consul server and shall be a worker; retire it",
     ],
 )
-def test_what_an_operator_did_by_hand_is_said_with_a_step(comment):
+def test_comments_on_manual_changes_include_a_next_step(comment):
     assert comments.unclear(KEY, comment, [*NAMES, "pi3", "pi4"]) == ""

@@ -58,7 +58,7 @@ def test_f08_the_raft_leader_dies_and_the_holder_keeps_its_lock(fault, cluster):
     fault.measured["another leader, s"] = round(time.time() - killed, 1)
 
 
-def test_f09_without_quorum_everything_that_decides_fails_closed(fault, cluster):
+def test_f09_decisions_fail_closed_without_quorum(fault, cluster):
     survivor, *lost = cluster.managers
     worker = cluster.workers[0]
     back_home(fault, cluster, worker)
@@ -94,7 +94,7 @@ def test_f09_without_quorum_everything_that_decides_fails_closed(fault, cluster)
     fault.recovers("a leader", cluster.consul_leader)
 
 
-def test_f11_a_second_server_dies_as_the_first_one_is_back(fault, cluster):
+def test_f11_a_second_server_dies_just_after_the_first_returns(fault, cluster):
     leader = cluster.consul_leader()
     first = next(name for name in cluster.managers if name != leader)
     observer = next(name for name in cluster.managers if name not in (leader, first))
@@ -115,7 +115,7 @@ def test_f11_a_second_server_dies_as_the_first_one_is_back(fault, cluster):
     fault.recovers("writes to succeed", writable)
 
 
-def test_f14_a_hanging_agent_holds_up_nobody(fault, cluster):
+def test_f14_a_hung_agent_blocks_no_job(fault, cluster):
     node = cluster.workers[0]
     fault.begins(f"Consul of {node} stopped by SIGSTOP")
     fault.freeze_consul(node)

@@ -54,7 +54,7 @@ def delayed(loss):
 pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="a network namespace with iptables needs root")
 
 
-def test_a_packet_on_a_quiet_link_is_held_back_as_long_as_was_asked():
+def test_a_packet_on_an_idle_link_gets_the_requested_delay():
     with delayed(loss=0) as run:
         took = [float(word) for word in run(SEND)]
     assert len(took) == 4

@@ -48,7 +48,7 @@ def test_f06_the_holders_node_loses_power(fault, cluster):
     follow(fault, cluster, first, jobs, began)
 
 
-def test_f07_the_holders_node_leads_consul_too(fault, cluster):
+def test_f07_the_holders_node_is_also_the_consul_leader(fault, cluster):
     first = cluster.consul_leader()
     jobs = contenders(fault, cluster, first)
     fault.measured["_fence"] = events(jobs[first], "held")[0]["fence"]
@@ -99,7 +99,7 @@ def gone(cluster, node, session):
     return None if answer else asked
 
 
-def test_f17_the_holder_is_cut_off_and_gives_up_before_another_may_start(fault, cluster):
+def test_f17_a_partitioned_holder_stops_before_its_successor_starts(fault, cluster):
     first, *others = cluster.managers
     jobs = contenders(fault, cluster, first)
     fault.begins(f"{first}, which holds the lock, cut off from {' and '.join(others)} for 30 s")

@@ -27,7 +27,7 @@ def test_an_entry_without_a_part_is_read(lacks):
     assert entries.seen({key: value for key, value in item("pi1").items() if key != lacks})["name"] == "pi1"
 
 
-def test_two_managers_of_one_name_have_two_seats():
+def test_managers_with_the_same_name_count_separately():
     gone = item("pi1", ManagerStatus={"Reachability": "unreachable"}, ID="old")
     listed = [entries.seen(one) for one in (gone, item("pi1"), item("pi2"), item("pi4", "worker"))]
     assert entries.seats(listed) == [("pi1", False), ("pi1", True), ("pi2", True)]

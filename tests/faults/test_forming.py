@@ -31,7 +31,7 @@ def ids(cluster):
     return {fact["cluster_id"] for fact in cluster.look().values() if fact["cluster_id"]}
 
 
-def test_f02_the_holder_is_killed_before_its_intent(fault, cluster):
+def test_f02_the_holder_is_killed_before_recording_its_intent(fault, cluster):
     unmade(fault, cluster)
     first, *others = cluster.managers[1:] + cluster.managers[:1]
     pause = fault.pause_at(first, "omega.swarm.record.Store.write_record")
@@ -91,7 +91,7 @@ def both(fault, cluster):
     fault.seconds = refused_after if fault.row["id"] == "F03" else fault.seconds
 
 
-def test_f01_all_managers_begin_in_the_same_second(fault, cluster):
+def test_f01_all_managers_start_simultaneously(fault, cluster):
     seconds = []
     for number in range(REPEAT):
         unmade(fault, cluster)
@@ -105,7 +105,7 @@ def test_f01_all_managers_begin_in_the_same_second(fault, cluster):
     fault.measured |= {"repetitions": f"{len(seconds)} of {REPEAT}", "median, s": sorted(seconds)[len(seconds) // 2]}
 
 
-def test_g01_the_managers_are_silent_while_a_node_joins(fault, cluster):
+def test_g01_the_managers_are_unreachable_while_a_node_joins(fault, cluster):
     unmade(fault, cluster)
     node = cluster.workers[0]
     cluster.must_apply(*cluster.managers, sls="swarm")
@@ -125,7 +125,7 @@ def test_g01_the_managers_are_silent_while_a_node_joins(fault, cluster):
     fault.recovers("all nodes in the one swarm", lambda: not cluster.problems())
 
 
-def test_g04_the_worker_token_is_rotated_by_hand_while_nodes_join(fault, cluster):
+def test_g04_the_worker_token_is_rotated_manually_while_nodes_join(fault, cluster):
     unmade(fault, cluster)
     run = cluster.later(cluster.master, "salt --out=json --hide-timeout '*' state.apply swarm")
     record = cluster.wait(

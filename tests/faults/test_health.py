@@ -54,7 +54,7 @@ GONE = {"role": ""}
         (Seen(voters=NAMES), "Consul's voters"),
     ],
 )
-def test_what_is_not_whole_is_named(cluster, found):
+def test_health_problems_are_reported(cluster, found):
     seen = health.problems(cluster)
     assert (len(seen) == 1 and found in seen[0]) if found else seen == [], seen
 
@@ -68,6 +68,6 @@ def test_what_is_not_whole_is_named(cluster, found):
         ("pi4", Seen(listed={"pi4": {"name": "kitchen"}})),
     ],
 )
-def test_a_moved_node_can_be_left_out(moved, cluster):
+def test_a_moved_node_can_be_excluded(moved, cluster):
     assert health.problems(cluster)
     assert health.problems(cluster, {moved}) == []

@@ -96,10 +96,10 @@ BAD = {
 }
 
 
-def test_a_good_history_has_no_violation():
+def test_a_valid_history_has_no_violation():
     assert history.violations(GOOD, MANAGERS) == []
 
 
 @pytest.mark.parametrize("what", BAD)
-def test_each_violation_is_seen(what):
+def test_each_violation_is_detected(what):
     assert len(history.violations(GOOD + BAD[what], MANAGERS)) == 1

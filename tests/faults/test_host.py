@@ -182,7 +182,7 @@ def test_f44_no_memory_cgroup_or_no_vxlan(fault, cluster):
     fault.measured["no memory cgroup"] = "joined, with a warning that names the flags and the reboot"
 
 
-def test_g12_a_card_becomes_read_only(fault, cluster):
+def test_g12_an_sd_card_becomes_read_only(fault, cluster):
     """A bind stands in for the card: the kernel remounts no file system read-only on which files are open to write."""
     node, file = cluster.workers[0], "/etc/rpiomega/consul/consul.json"
     fault.undo_later(f"mode of {file}", lambda: cluster.run(node, f"chmod 600 {file}"))

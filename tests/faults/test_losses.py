@@ -21,7 +21,7 @@ def forget_consul(fault, cluster, node):
     cluster.run(node, f"docker kill rpiomega-consul; rm -rf {VOLUME}/*", 60)
 
 
-def test_f10_two_of_three_consul_servers_are_lost_for_ever(fault, cluster):
+def test_f10_two_of_three_consul_servers_are_permanently_lost(fault, cluster):
     survivor, *lost = cluster.managers
     fault.operator = True
     before = cluster.record()
@@ -40,7 +40,7 @@ def test_f10_two_of_three_consul_servers_are_lost_for_ever(fault, cluster):
     fault.recovers("three voters", lambda: not cluster.problems())
 
 
-def test_f23_two_of_three_managers_are_lost_for_ever(fault, cluster):
+def test_f23_two_of_three_managers_are_permanently_lost(fault, cluster):
     survivor, *lost = cluster.managers
     fault.operator = True
     fault.touched.update(lost)
@@ -74,7 +74,7 @@ def test_f23_two_of_three_managers_are_lost_for_ever(fault, cluster):
     assert {one["ID"] for one in cluster.docker(survivor, "GET", "/services")} == services
 
 
-def test_f25_a_node_is_imaged_again(fault, cluster):
+def test_f25_a_node_is_reimaged(fault, cluster):
     node = cluster.workers[0]
     old = next(one["id"] for one in cluster.nodes_seen() if one["name"] == node)
     fault.undo_later("labels of the site", lambda: relabel(cluster, node, None))
@@ -190,7 +190,7 @@ def expire(fault, cluster, node):
     return end.strftime("%Y-%m-%d %H:%M:%S UTC")
 
 
-def test_f34_a_node_is_off_for_longer_than_its_certificate_lives(fault, cluster):
+def test_f34_a_certificate_expires_while_its_node_is_off(fault, cluster):
     worker, manager = cluster.workers[0], cluster.managers[-1]
     before = {one["name"]: one["id"] for one in cluster.nodes_seen()}
     for node in (worker, manager):

@@ -21,23 +21,23 @@ RETIRE = "sudo salt pi3 state.apply pillar='{consul_retire: pi3}'"
         ("`sudo salt pi4 state.apply; reboot`", 0),
     ],
 )
-def test_printed_commands_are_found_but_for_those_that_force(comment, found):
+def test_printed_commands_are_extracted_except_forcing_ones(comment, found):
     assert len(moves.printed({"pi4": [comment, comment]})) == found
 
 
-def test_a_command_runs_where_it_belongs():
+def test_a_command_runs_on_the_right_node():
     wrong = {"pi4": [f"x: `docker swarm leave`, then `{RETIRE}`"], "pi2": "no answer"}
     assert moves.printed(wrong) == [("pi4", "docker swarm leave"), ("", RETIRE)]
 
 
-def test_every_move_of_an_operator_is_one_and_is_chosen():
+def test_every_operator_action_is_implemented_and_scheduled():
     for kind in nemesis.BY_HAND:
         assert callable(getattr(moves.Operator, kind.replace(" ", "_")))
         assert kind in nemesis.KINDS
     assert set(nemesis.APPLIED) - {"apply"} <= set(nemesis.BY_HAND)
 
 
-def test_a_schedule_repeats_and_puts_each_kind_in_its_place():
+def test_a_schedule_is_reproducible_and_targets_the_right_nodes():
     first, again = ([list(one) for one in islice(nemesis.schedule(7, NAMES), 400)] for _ in range(2))
     assert first == again
     drawn = [move for episode in first for move in episode]

@@ -12,7 +12,7 @@ MEAN, JITTER, LOSS = 0.3, 0.2, 0.1
 SECONDS = 150
 
 
-def test_f19_wifi_of_bad_quality(fault, cluster):
+def test_f19_poor_wifi_quality(fault, cluster):
     """300 +- 200 ms and 10 % loss on what comes in from other nodes."""
     try:
         fault.weather(MEAN, JITTER, LOSS, SECONDS + 60)
@@ -55,7 +55,7 @@ def _listed(cluster):
         return []
 
 
-def test_f20_a_blocked_port_is_named_with_its_peer(fault, cluster):
+def test_f20_a_blocked_port_is_reported_with_its_peer(fault, cluster):
     node = cluster.workers[0]
     leave(fault, cluster, node)
     for port in (2377, 7946):

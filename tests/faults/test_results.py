@@ -32,11 +32,11 @@ def kept(tmp_path, monkeypatch):
         ("test_group_of_rows", ""),
     ],
 )
-def test_a_test_is_for_the_row_that_its_name_begins_with(name, row):
+def test_the_row_id_is_parsed_from_the_test_name(name, row):
     assert results.row_of(name) == row
 
 
-def test_rows_of_every_letter_are_in_the_report(kept, monkeypatch):
+def test_the_report_includes_rows_of_every_id_prefix(kept, monkeypatch):
     monkeypatch.setattr(results, "table", lambda: {"F21": {"id": "F21", **ROW}, "G01": {"id": "G01", **ROW}})
     results.save("test_f21_a", {"row": "F21", **ENTRY}, "1111111")
     results.save("test_g01_a", {"row": "G01", **ENTRY}, "1111111")
@@ -45,12 +45,12 @@ def test_rows_of_every_letter_are_in_the_report(kept, monkeypatch):
     assert report.summary(results.load()).startswith("2 of 2 rows passed")
 
 
-def test_chosen_rows_are_those_of_the_table(kept):
+def test_selected_rows_come_from_the_table(kept):
     assert results.chosen("f21, G01 F22", ["F21", "F22", "G01"]) == {"F21", "F22", "G01"}
     assert results.chosen("", ["F21"]) == set()
 
 
-def test_a_row_that_is_not_there_is_refused_with_those_that_are(kept):
+def test_an_unknown_row_is_rejected_with_the_valid_ids(kept):
     with pytest.raises(ValueError, match=r"no row G99.*F21.*G01"):
         results.chosen("G99", ["F21", "G01"])
 

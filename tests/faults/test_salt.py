@@ -29,7 +29,7 @@ Store.write_record = _stop(Store.write_record)
 """
 
 
-def test_f35_the_master_goes_away_during_an_apply(fault, cluster):
+def test_f35_the_master_goes_down_during_an_apply(fault, cluster):
     node = cluster.workers[0]
     leave(fault, cluster, node)
     began = time.time()
@@ -115,7 +115,7 @@ def key(cluster):
     return next(name for name in returned if name.startswith(MEMBER))
 
 
-def test_g11_a_site_file_that_is_refused_reaches_no_node(fault, cluster):
+def test_g11_a_rejected_site_file_reaches_no_node(fault, cluster):
     node = cluster.workers[0]
     kept = cluster.lab.site_file.read_text()
     there = "sha256sum /srv/rpiomega/pillar/site.sls"

@@ -16,7 +16,7 @@ def search(*places):
     return json.loads(done.stdout)
 
 
-def test_each_value_is_found_wherever_it_stands(tmp_path):
+def test_each_value_is_found_in_every_location(tmp_path):
     earlier, both = tmp_path / "a" / "earlier", tmp_path / "both"
     earlier.parent.mkdir()
     earlier.write_bytes(b"\xff" * 5000 + b"SWMTKN-1-befor SWMTKN-1-before-b")
@@ -27,7 +27,7 @@ def test_each_value_is_found_wherever_it_stands(tmp_path):
     assert found == {("key", str(both)), ("token", str(both)), ("token", str(earlier))}
 
 
-def test_what_everybody_can_read_is_distinguished_from_what_only_root_can(tmp_path):
+def test_world_readable_files_are_distinguished_from_root_only_files(tmp_path):
     tmp_path.chmod(0o755)
     for name, folder_mode, mode in (("open", 0o755, 0o644), ("file", 0o755, 0o600), ("folder", 0o700, 0o644)):
         folder = tmp_path / name

@@ -32,7 +32,7 @@ CONTROLS = {
 }
 
 
-def test_f38_root_on_a_worker_gets_no_secret_of_others(fault, cluster):
+def test_f38_root_on_a_worker_obtains_no_foreign_secret(fault, cluster):
     """Nine ways and more (attack.py), each tried for real; what came back is searched for every secret by value.
 
     Each way also has to bring back what a worker may have (CONTROLS): one that does not work would prove nothing.
@@ -134,7 +134,7 @@ def seats(cluster):
     }
 
 
-def test_f39_an_unknown_node_with_the_workers_token_gets_no_work(fault, cluster):
+def test_f39_an_unknown_node_with_the_worker_token_gets_no_tasks(fault, cluster):
     """A fifth engine joins with a stolen worker token; the next apply pauses it, reports it and changes the token."""
     address = f"{cluster.address(cluster.master)}:2377"
     node, name = cluster.workers[0], "pi9"

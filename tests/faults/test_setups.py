@@ -55,7 +55,7 @@ def lab(tmp_path, monkeypatch):
     return Lab(made.folder)
 
 
-def test_a_moved_address_is_reached_at_the_old_one_and_given_back(lab):
+def test_a_readdressed_node_is_reached_at_its_old_address_and_reverted(lab):
     fault, before = Injector(lab), copy.deepcopy(lab.site)
     old = lab.address(NODE)
     setups.move_address(fault, lab, NODE, NEW)
@@ -68,7 +68,7 @@ def test_a_moved_address_is_reached_at_the_old_one_and_given_back(lab):
     assert lab.site == before
 
 
-def test_an_address_that_was_never_moved_needs_no_apply(lab):
+def test_an_unchanged_address_needs_no_apply(lab):
     def refuse(change):
         raise RuntimeError("the bootstrap failed")
 

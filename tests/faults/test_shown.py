@@ -78,7 +78,7 @@ class Broken:
 
 
 @pytest.mark.parametrize(("needs", "did"), [("nothing", []), ("apply", ["apply"]), ("rebuild", ["apply", "rebuild"])])
-def test_a_repair_says_each_step_with_its_reason(needs, did):
+def test_a_repair_logs_each_step_with_its_reason(needs, did):
     cluster, said = Broken(needs), []
     done = repair(cluster, ["pi2: swarm error"], said.append)
     assert cluster.did == did
@@ -89,6 +89,6 @@ def test_a_repair_says_each_step_with_its_reason(needs, did):
         assert "lab faults" in done[-1] and "no manager answers" in done[-1]
 
 
-def test_a_new_lab_that_is_not_whole_is_an_error():
+def test_an_unhealthy_new_lab_is_an_error():
     with pytest.raises(Failed, match="lab faults is new and not whole: pi2: swarm inactive"):
         repair(Broken("more"), ["pi2: swarm error"], print)

@@ -38,7 +38,7 @@ def test_g05_a_global_service_that_fails_on_every_node(fault, cluster):
     fault.recovers("its tasks on all nodes", lambda: len(cluster.tasks(f"{STACK}_crash")) == len(cluster.names))
 
 
-def test_g05_a_global_service_whose_port_one_node_has_taken(fault, cluster):
+def test_g05_a_global_service_whose_port_is_in_use_on_one_node(fault, cluster):
     manager, node = cluster.leading(), cluster.workers[0]
     job = cluster.later(node, f'exec python3 -c "{LISTEN}"')
     fault.undo_later("the listener", lambda: job.signal("TERM"))
@@ -56,7 +56,7 @@ def test_g05_a_global_service_whose_port_one_node_has_taken(fault, cluster):
     fault.recovers("its tasks on all nodes", lambda: len(cluster.tasks(f"{STACK}_web")) == len(cluster.names))
 
 
-def test_g10_bad_files_of_a_stack(fault, cluster):
+def test_g10_invalid_stack_files(fault, cluster):
     manager = cluster.leading()
     good = {"image": cluster.image(), "command": ["sleep", "1000000"]}
     fault.begins("compose files that are wrong, and one that the engine refuses half-way")

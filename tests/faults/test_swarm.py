@@ -28,7 +28,7 @@ def running(cluster):
     return [node for node, count in counts for _ in range(count)]
 
 
-def test_f21_the_leader_dies_and_the_others_serve_on(fault, cluster):
+def test_f21_the_leader_dies_and_the_other_managers_keep_serving(fault, cluster):
     spread(fault, cluster)
     leader = cluster.leading()
     survivor = next(name for name in cluster.managers if name != leader)
@@ -90,7 +90,7 @@ def down(cluster, node_id):
     return all(one["state"] == "down" for one in cluster.nodes_seen() if one["id"] == node_id)
 
 
-def test_f27_the_first_managers_are_dead_and_a_node_joins_through_another(fault, cluster):
+def test_f27_a_node_joins_through_a_later_manager_if_the_first_are_dead(fault, cluster):
     node = cluster.workers[0]
     leave(fault, cluster, node)
     dead = sorted(cluster.managers)[:2]  # the order in which a node tries them
@@ -110,7 +110,7 @@ def up(entry):
     return entry["state"] == "ready"
 
 
-def test_f30_a_demotion_that_would_cost_the_quorum_is_refused(fault, cluster):
+def test_f30_a_demotion_that_would_break_the_quorum_is_refused(fault, cluster):
     _, dead, last = cluster.managers
     fault.begins(f"power of {dead} cut, then {last} shall become a worker")
     fault.power_off(dead)
@@ -152,7 +152,7 @@ def unlocked(fault, cluster):
     fault.undo_later("autolock", off)
 
 
-def test_f32_one_setting_changes_and_all_others_stay(fault, cluster):
+def test_f32_changing_one_setting_preserves_the_others(fault, cluster):
     unlocked(fault, cluster)
     fault.undo_later("settings", lambda: set_cluster(cluster, "cert_expiry=90d", "task_history=5", "heartbeat_tick=1"))
     wanted = ("autolock=True", "cert_expiry=1000h", "heartbeat_tick=2", "labels={faults: yes}")
@@ -171,7 +171,7 @@ def test_f32_one_setting_changes_and_all_others_stay(fault, cluster):
     assert fault.seconds < fault.timeout
 
 
-def test_f29_locked_broken_and_pending_are_three_different_things(fault, cluster):
+def test_f29_locked_error_and_pending_states_are_distinguished(fault, cluster):
     """Locked and broken here; pending, which needs an engine that never ends joining, in tests/modules (f29)."""
     node, manager = cluster.workers[0], cluster.managers[-1]
     fault.touched.update([node, manager])
@@ -223,7 +223,7 @@ def reconciled(cluster, patch=""):
     return cluster.call(cluster.leading(), "swarm.reconcile_nodes", patch=patch)
 
 
-def test_g03_a_worker_removed_by_hand_leaves_and_joins_again(fault, cluster):
+def test_g03_a_manually_removed_worker_rejoins(fault, cluster):
     node = cluster.workers[0]
     fault.touched.add(node)
     fault.operator = True
@@ -252,7 +252,7 @@ def nameless(cluster):
     return {item["ID"] for item in listed if not (item.get("Description") or {}).get("Hostname")}
 
 
-def test_g07_entries_that_broken_joins_left_are_removed(fault, cluster):
+def test_g07_entries_of_incomplete_joins_are_removed(fault, cluster):
     manager = cluster.leading()
     script = Path(__file__).parents[1] / "modules" / "ghost.py"
     cluster.put(manager, f"{FOLDER}/ghost.py", script.read_text())
@@ -274,7 +274,7 @@ def test_g07_entries_that_broken_joins_left_are_removed(fault, cluster):
     assert findings(cluster, "unfinished-join") == []
 
 
-def test_g09_a_hostname_changed_by_hand_is_named_and_pauses_nobody(fault, cluster):
+def test_g09_a_manual_hostname_change_is_reported_and_pauses_no_node(fault, cluster):
     node = cluster.workers[0]
     node_id = cluster.look([node])[node]["node_id"]
     back = f"hostnamectl set-hostname {node} || hostname {node}"

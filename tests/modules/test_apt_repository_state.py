@@ -54,7 +54,7 @@ def present(states, tmp_path, monkeypatch):
     return present
 
 
-def test_the_source_names_its_one_key(present, server, tmp_path):
+def test_the_source_is_signed_by_its_own_key(present, server, tmp_path):
     assert present(f"{server}/key.asc")["result"] is True
     source = (tmp_path / "sources/vendor.sources").read_text()
     assert f"Signed-By: {tmp_path}/keyrings/vendor.asc" in source
@@ -77,7 +77,7 @@ def test_a_captive_portal_is_suspected(present, server):
     assert "captive portal" in answer["comment"]
 
 
-def test_a_binary_key_is_written_as_the_armored_one_is(present, server, tmp_path):
+def test_binary_and_armored_keys_are_written_identically(present, server, tmp_path):
     (tmp_path / "www/key.gpg").write_bytes(openpgp.pinned(KEY.read_bytes(), FINGERPRINT))
     assert present(f"{server}/key.gpg")["result"] is True
     text = (tmp_path / "keyrings/vendor.asc").read_text()
@@ -102,20 +102,20 @@ def test_a_key_of_another_version_beside_the_pinned_one_is_refused(present, serv
     assert openpgp.primary_fingerprints((tmp_path / "keyrings/vendor.asc").read_bytes()) == [FINGERPRINT]
 
 
-def test_the_vendors_own_text_of_the_pinned_key_needs_no_network(present, server, tmp_path):
+def test_an_inline_pinned_key_needs_no_network(present, server, tmp_path):
     assert present(f"{server}/key.asc")["result"] is True
     (tmp_path / "keyrings/vendor.asc").write_bytes(KEY.read_bytes())
     assert present("http://127.0.0.1:9/key.asc")["result"] is True
     assert present("http://127.0.0.1:9/key.asc")["changes"] == {}
 
 
-def test_an_unreachable_key_names_its_address(present):
+def test_an_unreachable_key_url_is_reported(present):
     answer = present("http://127.0.0.1:9/key.asc")
     assert answer["result"] is False
     assert "http://127.0.0.1:9/key.asc" in answer["comment"]
 
 
-def test_an_answer_that_is_no_http_is_named(present):
+def test_a_non_http_response_is_reported(present):
     with socket.create_server(("127.0.0.1", 0)) as listener:
 
         def answer():
@@ -132,13 +132,13 @@ def test_an_answer_that_is_no_http_is_named(present):
 
 
 @pytest.mark.parametrize("other", [b"something else", b"\x99\xff\x00 is binary"])
-def test_a_key_somebody_exchanged_is_put_right(present, server, tmp_path, other):
+def test_a_replaced_key_is_restored(present, server, tmp_path, other):
     present(f"{server}/key.asc")
     (tmp_path / "keyrings/vendor.asc").write_bytes(other)
     assert list(present(f"{server}/key.asc")["changes"]) == [f"{tmp_path}/keyrings/vendor.asc"]
 
 
-def test_a_repository_that_is_no_longer_wanted_leaves_nothing(present, server, tmp_path):
+def test_removing_a_repository_leaves_no_files(present, server, tmp_path):
     present(f"{server}/key.asc")
     answer = present.absent("vendor")
     assert sorted(answer["changes"]) == [f"{tmp_path}/keyrings/vendor.asc", f"{tmp_path}/sources/vendor.sources"]
@@ -146,7 +146,7 @@ def test_a_repository_that_is_no_longer_wanted_leaves_nothing(present, server, t
     assert present.absent("vendor")["changes"] == {}
 
 
-def test_a_key_that_another_entry_names_stays(present, server, tmp_path):
+def test_a_key_used_by_another_entry_is_kept(present, server, tmp_path):
     """Docker's own instructions put theirs in the same place."""
     present(f"{server}/key.asc")
     entry = f"deb [signed-by={tmp_path}/keyrings/vendor.asc] https://other.example.org/debian trixie stable\n"
@@ -193,7 +193,7 @@ def update():
 
 
 @pytest.mark.parametrize("name", ["docker.list", "docker.sources", "vendor.sources", "../sources.list"])
-def test_a_second_entry_with_another_key_is_retired_with_a_copy_and_apt_works(apt, server, tmp_path, name):
+def test_a_conflicting_entry_is_disabled_with_a_backup_and_apt_works(apt, server, tmp_path, name):
     entry = f"deb [arch=amd64 signed-by=/usr/share/keyrings/docker.gpg] {server}/ trixie stable\n"
     if name.endswith(".sources"):
         entry = f"Types: deb\nURIs: {server}/\nSuites: trixie\nComponents: stable\nSigned-By: /k.gpg\n"
@@ -209,7 +209,7 @@ def test_a_second_entry_with_another_key_is_retired_with_a_copy_and_apt_works(ap
     assert apt(server, "trixie", also=["apt.docker.example"])["changes"] == {}
 
 
-def test_a_login_in_an_address_is_in_no_return_and_its_file_stays_unreadable_to_others(apt, server, tmp_path):
+def test_url_credentials_are_not_returned_and_their_file_stays_private(apt, server, tmp_path):
     login = server.replace("//", "//me:hunter2-not-shown@")
     path = tmp_path / "sources/docker.list"
     path.write_text(f"deb [signed-by=/k.gpg] {login} trixie stable\ndeb file:{tmp_path}/www trixie stable\n")
@@ -226,7 +226,7 @@ def test_a_login_in_an_address_is_in_no_return_and_its_file_stays_unreadable_to_
     assert "hunter2" not in refused["comment"]
 
 
-def test_a_list_that_is_a_link_stays_one(apt, server, tmp_path):
+def test_a_symlinked_list_stays_a_symlink(apt, server, tmp_path):
     path, elsewhere = tmp_path / "sources/docker.list", tmp_path / "dotfiles.list"
     elsewhere.write_text(f"# mine\ndeb [signed-by=/k.gpg] {server} trixie stable\ndeb file:{tmp_path}/www trixie x\n")
     path.symlink_to(elsewhere)
@@ -241,7 +241,7 @@ def everything(tmp_path):
 
 
 @pytest.mark.parametrize("other", ["no entry of its own", "an earlier one of ours"])
-def test_everything_comes_back_if_apt_refuses_the_new_entry(apt, server, tmp_path, other):
+def test_all_changes_are_rolled_back_if_apt_rejects_the_new_entry(apt, server, tmp_path, other):
     if other == "an earlier one of ours":
         assert apt(server, "trixie")["result"] is True
     own = tmp_path / "beside.asc"
@@ -258,7 +258,7 @@ def test_everything_comes_back_if_apt_refuses_the_new_entry(apt, server, tmp_pat
     assert update() == ""
 
 
-def test_a_list_of_sources_that_another_made_unreadable_is_named_and_nothing_is_left_there(apt, server, tmp_path):
+def test_an_already_broken_sources_list_is_reported_and_no_files_are_left(apt, server, tmp_path):
     (tmp_path / "sources/other.list").write_text("nonsense\n")
     answer = apt(server, "trixie")
     assert (answer["result"], answer["changes"]) == (False, {}), answer
@@ -266,7 +266,7 @@ def test_a_list_of_sources_that_another_made_unreadable_is_named_and_nothing_is_
     assert [path.name for path in everything(tmp_path)] == ["other.list"]
 
 
-def test_test_mode_names_what_would_be_retired(apt, present, server, tmp_path):
+def test_test_mode_lists_the_entries_to_disable(apt, present, server, tmp_path):
     (tmp_path / "sources/docker.list").write_text(f"deb {server} trixie stable\n")
     before = everything(tmp_path)
     arguments = ("vendor", server, "trixie", ["stable"], f"{server}/own.asc", FINGERPRINT)
@@ -300,7 +300,7 @@ def sign(folder, home):
     return next(line for line in gpg("--with-colons", "--list-keys").splitlines() if line[:3] == "fpr").split(":")[9]
 
 
-def test_a_repository_that_apt_refuses_is_taken_back_and_named(apt, server, tmp_path):
+def test_a_repository_rejected_by_apt_is_rolled_back_and_reported(apt, server, tmp_path):
     answer = apt(server, "no-such-suite")
     assert (answer["result"], answer["changes"]) == (False, {}), answer
     assert f"rejects {server} no-such-suite" in answer["comment"]
@@ -310,7 +310,7 @@ def test_a_repository_that_apt_refuses_is_taken_back_and_named(apt, server, tmp_
     subprocess.run(["apt-get", "update"], check=True, capture_output=True)
 
 
-def test_a_former_source_comes_back_with_its_lists(apt, server, tmp_path):
+def test_rollback_restores_the_previous_source_and_its_lists(apt, server, tmp_path):
     assert apt(server, "trixie")["result"] is True
     before = (tmp_path / "sources/vendor.sources").read_text()
     lists = tmp_path / "apt/var/lib/apt/lists"
@@ -324,7 +324,7 @@ def test_a_former_source_comes_back_with_its_lists(apt, server, tmp_path):
         assert [path.name for path in lists.glob("*InRelease")] == have
 
 
-def test_a_key_with_which_apt_refuses_the_source_is_taken_back_as_well(apt, present, server, tmp_path):
+def test_rollback_also_reverts_the_key(apt, present, server, tmp_path):
     assert apt(server, "trixie")["result"] is True
     key = tmp_path / "keyrings/vendor.asc"
     before = key.read_text()
@@ -336,7 +336,7 @@ def test_a_key_with_which_apt_refuses_the_source_is_taken_back_as_well(apt, pres
         assert key.read_text() == before
 
 
-def test_a_source_is_not_blamed_for_another(apt, server, tmp_path):
+def test_errors_of_other_sources_are_ignored(apt, server, tmp_path):
     (tmp_path / "sources/other.list").write_text("deb file:/no/such/repository trixie main\n")
     answer = apt(server, "trixie")
     assert answer["result"] is True, answer

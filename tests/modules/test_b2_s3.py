@@ -52,7 +52,7 @@ def test_a_node_cannot_delete_a_version(service, node):
     assert old["Body"].read() == b"one"
 
 
-def test_a_node_sees_nothing_of_another(service, node, board):
+def test_a_node_cannot_access_another_nodes_prefix(service, node, board):
     """A3: read, list, write and hide below another node's prefix."""
     other = client(service, *board.key("nodes/pi2/key"))
     other.put_object(Bucket=BUCKET, Key="hosts/pi2/secret", Body=b"x")
@@ -66,7 +66,7 @@ def test_a_node_sees_nothing_of_another(service, node, board):
     assert refusal(client(service, service.key_id, service.key).list_buckets) == (403, "InvalidAccessKeyId")
 
 
-def test_lists_go_on_where_a_page_ends(node):
+def test_listings_are_paginated(node):
     for number in range(7):
         node.put_object(Bucket=BUCKET, Key=f"hosts/pi1/list/{number % 2}/{number} &ü", Body=b"x")
     pages = node.get_paginator("list_objects_v2").paginate(
@@ -114,7 +114,7 @@ def test_a_wrong_signature_is_refused(service, board):
         ("expired", (401, "ExpiredToken")),
     ],
 )
-def test_each_fault_has_its_answer(service, node, kind, answer):
+def test_each_fault_has_its_own_response(service, node, kind, answer):
     service.control("fault", kind=kind, times=1, retry_after=7, on="PUT /")
     with pytest.raises(ClientError) as caught:
         node.put_object(Bucket=BUCKET, Key="hosts/pi1/f", Body=b"x")
@@ -124,7 +124,7 @@ def test_each_fault_has_its_answer(service, node, kind, answer):
     node.put_object(Bucket=BUCKET, Key="hosts/pi1/f", Body=b"x")
 
 
-def test_a_connection_can_be_cut_and_an_account_be_full(service, node):
+def test_dropped_connections_and_a_full_account_can_be_injected(service, node):
     node.put_object(Bucket=BUCKET, Key="hosts/pi1/f", Body=b"x" * 1000)
     service.control("fault", kind="cut", times=1, on="GET /")
     with pytest.raises((BotoCoreError, OSError)):
@@ -145,7 +145,7 @@ def test_an_expired_key_is_refused(service, board, node):
         service.simulator.key_id_to_key[key_id].expiration_timestamp_or_none = None
 
 
-def test_lifecycle_frees_what_was_hidden_long_enough(service, node):
+def test_lifecycle_rules_delete_expired_hidden_versions(service, node):
     node.put_object(Bucket=BUCKET, Key="hosts/pi1/old", Body=b"x" * 5000)
     node.put_object(Bucket=BUCKET, Key="hosts/pi1/old", Body=b"y")
     node.delete_object(Bucket=BUCKET, Key="hosts/pi1/old")
@@ -159,7 +159,7 @@ def test_lifecycle_frees_what_was_hidden_long_enough(service, node):
     assert after["hidden_bytes"] == 0
 
 
-def test_a_locked_bucket_keeps_uploads_from_everybody(service, tmp_path):
+def test_object_lock_protects_uploads_from_every_key(service, tmp_path):
     """A5: with `immutable`, a key that may delete and write keys still cannot delete."""
     board = backup_master.Board(tmp_path / "root")
     init(service, board, bucket="omega-locked", immutable=10, cluster="locked")
@@ -180,7 +180,7 @@ def test_a_locked_bucket_keeps_uploads_from_everybody(service, tmp_path):
     service.control("clock", offset=0)
 
 
-def test_it_runs_as_a_program(tmp_path):
+def test_the_fake_runs_as_a_standalone_program(tmp_path):
     file = tmp_path / "admin"
     # From the files that a lab puts into its container, and no others of the package.
     for name, content in b2_container.sources().items():

@@ -49,23 +49,23 @@ def load_pillar(tmp_path):
     return load
 
 
-def test_a_node_gets_the_account_the_site_names(give):
+def test_a_node_gets_its_configured_account(give):
     assert give("m", m="admin", **{"*": "backup"}) == {"key_id": "admin-id", "key": "admin-key"}
     assert give("w", m="admin", **{"*": "backup"}) == {"key_id": "backup-id", "key": "backup-key"}
 
 
-def test_nobody_else_gets_one(give):
+def test_other_nodes_get_no_account(give):
     assert give("w", m="admin") is None
     assert give("unknown", m="admin", **{"*": "backup"}) is None
     assert give("w") is None
 
 
-def test_nobody_gets_one_where_b2_is_off(give, load_pillar, tmp_path):
+def test_no_node_gets_an_account_if_b2_is_disabled(give, load_pillar, tmp_path):
     site = {"cluster": "omega", "nodes": NODES, "b2": {"enabled": False, "credentials": {"*": "admin"}}}
     assert "b2" not in load_pillar("m", site, tmp_path / "secrets")["rpiomega_secrets"]
 
 
-def test_a_missing_file_stops_only_what_needs_it(give):
+def test_a_missing_file_fails_only_its_dependents(give):
     found = give("w", w="none")
     assert str(give.folder / "none") in found["problem"]
     with pytest.raises(client.B2Error, match="does not exist") as error:
@@ -79,7 +79,7 @@ def test_a_file_that_others_can_read_is_refused(give):
 
 
 @pytest.mark.parametrize("text", ["secret-text", "key_id: secret-text", "{", "key_id:\nkey: secret-text"])
-def test_a_file_with_something_else_is_refused_without_showing_it(give, text):
+def test_a_malformed_file_is_rejected_without_showing_its_content(give, text):
     (give.folder / "admin").write_text(text)
     problem = give("m", m="admin")["problem"]
     assert "key_id" in problem
@@ -87,20 +87,20 @@ def test_a_file_with_something_else_is_refused_without_showing_it(give, text):
 
 
 @pytest.mark.parametrize("key_id", ["001400000000000000000001", "0x14", "1e5", "no", "2026-01-02"])
-def test_an_id_that_looks_like_something_else_is_taken_as_it_is_written(give, key_id):
+def test_a_key_id_is_read_as_a_literal_string(give, key_id):
     (give.folder / "admin").write_text(f"key_id: {key_id}\nkey: K001\n")
     assert give("m", m="admin") == {"key_id": key_id, "key": "K001"}
 
 
 @pytest.mark.parametrize("name", ["../consul/management.token", "/etc/shadow", ".hidden"])
-def test_no_file_outside_the_folder_is_read(give, name):
+def test_no_file_outside_the_directory_is_read(give, name):
     with pytest.raises(SaltRenderError, match=r"b2\.credentials\.m: "):
         give("m", m=name)
     site = {"nodes": NODES, "b2": {"credentials": {"m": name}}}
     assert "base name" in store.Store(str(give.folder.parent)).b2_for(site, "m")["problem"]
 
 
-def test_a_secret_file_is_closed_and_keeps_any_text(tmp_path):
+def test_a_secret_file_is_private_and_round_trips_any_text(tmp_path):
     path = tmp_path / "new/key"
     files.write(path, "id", 'k"ey: #\\')
     assert path.stat().st_mode & 0o777 == 0o600
@@ -110,7 +110,7 @@ def test_a_secret_file_is_closed_and_keeps_any_text(tmp_path):
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="giving files away needs root")
-def test_a_secret_file_belongs_to_whom_the_masters_secrets_do(tmp_path):
+def test_a_secret_file_gets_the_owner_of_the_secrets_directory(tmp_path):
     secrets = tmp_path / "secrets"
     secrets.mkdir(mode=0o700)
     os.chown(secrets, 65534, 65534)
@@ -125,7 +125,7 @@ def test_an_environment_file_is_read_back(tmp_path):
     assert files.read_environment(tmp_path / "none") is None
 
 
-def test_f38_a_minion_that_sends_a_site_along_gets_no_more_by_it(load_pillar, tmp_path):
+def test_f38_a_pillar_override_grants_no_extra_secrets(load_pillar, tmp_path):
     """`salt-call pillar.items pillar=...` reaches the ext_pillar: root on a worker could call itself the master."""
     site = {"cluster": "omega", "nodes": NODES}
     worker = next(name for name, node in NODES.items() if "master" not in node["roles"])

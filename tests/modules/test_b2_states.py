@@ -87,7 +87,7 @@ def written(service):
     return [call for call in service.requests if any(word in call for word in WRITES)]
 
 
-def test_a_bucket_is_created_and_then_left_alone(run, service):
+def test_bucket_creation_is_idempotent(run, service):
     answer = run("b2.bucket_present", "omega-backup", lifecycle_rules=RULES, info={"made-by": "rpiomega"})
     assert answer["result"] is True, answer
     made = service.simulator.bucket_name_to_bucket["omega-backup"]
@@ -108,7 +108,7 @@ def test_only_the_setting_that_differs_changes(run, service, bucket):
 
 
 @pytest.mark.long
-def test_rules_are_equal_whatever_their_order(run, bucket):
+def test_rule_order_is_ignored(run, bucket):
     rules = [*RULES, {"fileNamePrefix": "logs/", "daysFromUploadingToHiding": 30, "daysFromHidingToDeleting": 1}]
     run("b2.bucket_present", bucket, lifecycle_rules=rules)
     assert run("b2.bucket_present", bucket, lifecycle_rules=rules[::-1])["changes"] == {}
@@ -129,7 +129,7 @@ def test_test_mode_predicts_each_change_and_writes_nothing(run, service):
 
 
 @pytest.mark.long
-def test_a_bucket_that_changed_meanwhile_is_not_overwritten(run, service, bucket, monkeypatch):
+def test_a_concurrently_modified_bucket_is_not_overwritten(run, service, bucket, monkeypatch):
     # Somebody else is faster by one revision, at each look.
     found = service.simulator.bucket_name_to_bucket[bucket]
     plain = type(found).bucket_dict
@@ -150,7 +150,7 @@ def test_a_bucket_that_changed_meanwhile_is_not_overwritten(run, service, bucket
         ({"lifecycle_rules": [{"daysFromHidingToDeleting": 1}]}, "lacks fileNamePrefix"),
     ],
 )
-def test_a_bad_setting_is_refused_before_b2_is_asked(run, service, arguments, named):
+def test_an_invalid_setting_is_rejected_before_any_request(run, service, arguments, named):
     answer = run("b2.bucket_present", "omega-backup", **arguments)
     assert answer["result"] is False
     assert "omega-backup" in answer["comment"]
@@ -159,7 +159,7 @@ def test_a_bad_setting_is_refused_before_b2_is_asked(run, service, arguments, na
 
 
 @pytest.mark.long
-def test_file_lock_cannot_be_taken_back(run, bucket):
+def test_file_lock_cannot_be_disabled(run, bucket):
     run("b2.bucket_present", bucket, file_lock=True)
     answer = run("b2.bucket_present", bucket, file_lock=False)
     assert answer["result"] is False
@@ -179,7 +179,7 @@ def test_a_bucket_with_files_is_kept_by_default(run, service, bucket, tmp_path):
 
 
 @pytest.mark.long
-def test_old_versions_count_as_something(run, service, bucket, tmp_path):
+def test_a_bucket_with_old_versions_is_not_empty(run, service, bucket, tmp_path):
     upload(service, tmp_path, bucket)
     service.simulator.bucket_name_to_bucket[bucket].hide_file("auth_token_0", "a/file")
     assert "purge: true" in run("b2.bucket_absent", bucket)["comment"]
@@ -189,7 +189,7 @@ READER = {"capabilities": ["listFiles", "readFiles"], "bucket": "omega-backup", 
 
 
 @pytest.mark.long
-def test_a_key_can_do_what_was_asked_and_no_more(run, service, bucket, tmp_path):
+def test_a_key_has_only_the_requested_capabilities(run, service, bucket, tmp_path):
     secret = tmp_path / "secrets/reader"
     answer = run("b2.application_key_present", "reader", secret_file=str(secret), **READER)
     assert answer["result"] is True, answer
@@ -204,7 +204,7 @@ def test_a_key_can_do_what_was_asked_and_no_more(run, service, bucket, tmp_path)
 
 
 @pytest.mark.long
-def test_test_mode_makes_no_key_and_no_file(run, service, bucket, tmp_path):
+def test_test_mode_creates_no_key_and_no_file(run, service, bucket, tmp_path):
     service.requests.clear()
     answer = run("b2.application_key_present", "reader", test=True, secret_file=str(tmp_path / "new/reader"), **READER)
     assert answer["result"] is None
@@ -213,7 +213,7 @@ def test_test_mode_makes_no_key_and_no_file(run, service, bucket, tmp_path):
 
 
 @pytest.mark.long
-def test_a_key_that_would_open_every_bucket_must_be_meant(run, service, tmp_path):
+def test_a_key_for_all_buckets_must_be_explicit(run, service, tmp_path):
     arguments = {"capabilities": ["readFiles"], "secret_file": str(tmp_path / "k")}
     answer = run("b2.application_key_present", "reader", **arguments)
     assert answer["result"] is False
@@ -243,7 +243,7 @@ def test_a_key_is_replaced_only_on_request(run, service, bucket, tmp_path, lost)
 
 
 @pytest.mark.long
-def test_no_key_is_left_behind_when_its_secret_cannot_be_kept(run, service, bucket, tmp_path):
+def test_no_key_is_left_behind_if_its_secret_cannot_be_stored(run, service, bucket, tmp_path):
     (tmp_path / "taken").mkdir()
     answer = run("b2.application_key_present", "reader", secret_file=str(tmp_path / "taken"), **READER)
     assert answer["result"] is False
@@ -267,7 +267,7 @@ def test_the_secret_of_another_key_is_not_overwritten(run, service, bucket, tmp_
 
 
 @pytest.mark.long
-def test_the_function_does_not_overwrite_it_either(service, load_modules, tmp_path):
+def test_the_function_does_not_overwrite_another_keys_secret(service, load_modules, tmp_path):
     files.write(tmp_path / "secret", "the-owner's", "secret")
     pillar = {"rpiomega": {"b2": {"endpoint": service.url}}}
     pillar["rpiomega_secrets"] = {"b2": {"key_id": service.key_id, "key": service.key}}
@@ -298,7 +298,7 @@ def test_test_mode_expects_the_bucket_that_the_same_run_creates(run, service, bu
 
 
 @pytest.mark.long
-def test_an_unknown_capability_is_named(run, bucket, tmp_path):
+def test_an_unknown_capability_is_reported(run, bucket, tmp_path):
     wanted = {**READER, "capabilities": ["fly"]}
     answer = run("b2.application_key_present", "reader", secret_file=str(tmp_path / "k"), **wanted)
     assert (answer["result"], answer["changes"]) == (False, {})
@@ -318,7 +318,7 @@ def test_a_key_and_its_file_are_removed(run, service, bucket, tmp_path):
 
 
 @pytest.mark.long
-def test_a_key_that_was_revoked_is_reported_though_its_file_stays(run, service, bucket, tmp_path):
+def test_a_revoked_key_is_reported_even_if_its_file_exists(run, service, bucket, tmp_path):
     run("b2.application_key_present", "reader", secret_file=str(tmp_path / "reader"), **READER)
     made = service.simulator.all_application_keys[0].application_key_id
     answer = run("b2.application_key_absent", "reader", secret_file=str(tmp_path))
@@ -352,7 +352,7 @@ def test_a_wrong_key_and_a_dead_service_have_different_errors(run, service, stat
 
 
 @pytest.mark.long
-def test_without_credentials_the_next_step_is_named(states, service):
+def test_missing_credentials_give_a_hint(states, service):
     with states(pillar={"rpiomega": {}}) as loaded:
         answer = loaded["b2.bucket_present"]("omega-backup")
     assert answer["result"] is False
@@ -361,7 +361,7 @@ def test_without_credentials_the_next_step_is_named(states, service):
 
 @pytest.mark.long
 @pytest.mark.skipif(os.path.exists("/usr/local/bin/b2"), reason="this machine has the command")
-def test_without_the_command_the_next_step_is_named(run, monkeypatch):
+def test_a_missing_command_gives_a_hint(run, monkeypatch):
     monkeypatch.setenv("PATH", "/usr/sbin:/usr/bin:/sbin:/bin")
     answer = run("b2.bucket_present", "omega-backup")
     assert answer["result"] is False
@@ -401,7 +401,7 @@ def test_test_mode_expects_the_command_that_the_same_run_installs(run, states, m
 @pytest.mark.parametrize(
     ("site", "given"), [({}, None), ({"lifecycle_rules": []}, []), ({"lifecycle_rules": RULES}, RULES)]
 )
-def test_the_formula_leaves_rules_alone_unless_the_site_names_them(tmp_path, site, given):
+def test_rules_are_unmanaged_unless_configured(tmp_path, site, given):
     nodes = {"m": {"address": "10.0.0.1", "roles": ["master", "manager"]}}
     pillar = {"rpiomega": {"cluster": "omega", "nodes": nodes, "b2": {"buckets": {"omega-backup": site}}}}
     pillar["rpiomega_secrets"] = {}
@@ -464,7 +464,7 @@ def test_a_new_key_reaches_the_user(run, service, bucket, person, tmp_path):
 
 
 @pytest.mark.long
-def test_a_wrong_key_leaves_the_user_the_old_one(run, service, bucket, person, tmp_path):
+def test_a_wrong_key_does_not_replace_the_users_key(run, service, bucket, person, tmp_path):
     user, home = person
     run("b2.authorized", user, env_file=str(tmp_path / "b2.env"))
     account = {"key_id": service.key_id, "key": "not-the-key"}
@@ -473,7 +473,7 @@ def test_a_wrong_key_leaves_the_user_the_old_one(run, service, bucket, person, t
 
 
 @pytest.mark.long
-def test_the_account_is_taken_away_but_not_another_one(run, service, bucket, person, tmp_path):
+def test_only_the_managed_account_is_removed(run, service, bucket, person, tmp_path):
     user, home = person
     env_file = tmp_path / "b2.env"
     run("b2.authorized", user, env_file=str(env_file))

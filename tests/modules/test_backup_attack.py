@@ -88,7 +88,7 @@ def digests(folder):
 
 
 @pytest.mark.parametrize("stolen", [pytest.param("nodes/pi1/key", marks=pytest.mark.long), "maintenance"])
-def test_what_a_thief_hides_and_overwrites_is_restored(service, cluster, tmp_path, monkeypatch, stolen):
+def test_data_hidden_and_overwritten_by_an_attacker_is_restored(service, cluster, tmp_path, monkeypatch, stolen):
     """A4, A5: all of the repository hidden and overwritten with a key of the cluster; read as it was before."""
     source = tmp_path / "source"
     source.mkdir()
@@ -150,7 +150,7 @@ def on_path(cluster, folder, monkeypatch):
     monkeypatch.setenv("PATH", f"{folder / 'bin'}:{os.environ['PATH']}")
 
 
-def test_a_kit_is_checked_with_its_content_alone(cluster, tmp_path, monkeypatch):
+def test_a_kit_is_verified_from_its_content_alone(cluster, tmp_path, monkeypatch):
     on_path(cluster, tmp_path, monkeypatch)
     file = tmp_path / "kit.txt"
     assert cluster.command(monkeypatch, "kit", "--out", str(file)).exit_code == 0
@@ -220,7 +220,7 @@ def test_a_kit_is_read_back_from_page_and_code():
         (lambda page, made: json.dumps({**made, "nodes": [["pi1"]]}), "invalid_json"),
     ],
 )
-def test_a_mistake_in_a_typed_kit_is_named(change, kind):
+def test_a_typo_in_a_kit_is_reported(change, kind):
     made = fields(recovery="legal winner thank year wave sausage worth useful legal winner thank yellow")
     with pytest.raises(Failure) as caught:
         kit.parse(change(kit.render_page(made, time.time()), made))
@@ -228,7 +228,7 @@ def test_a_mistake_in_a_typed_kit_is_named(change, kind):
     assert made["key"] not in str(caught.value)
 
 
-def test_the_phrase_finds_a_word_that_is_another_one():
+def test_the_passphrase_detects_a_substituted_word():
     good = "legal winner thank year wave sausage worth useful legal winner thank yellow"
     assert phrase.parse(f"  {good.upper()} \n") == good
     with pytest.raises(Failure, match="checksum"):
@@ -253,7 +253,7 @@ def test_the_phrase_finds_a_word_that_is_another_one():
         ("too_many", {"times": 2, "retry_after": 1}, ""),
     ],
 )
-def test_restic_names_each_fault_and_outlasts_short_ones(
+def test_restic_reports_each_fault_and_retries_transient_ones(
     service, cluster, tmp_path, monkeypatch, kind, options, reported
 ):
     monkeypatch.setattr(restic, "RETRY_LIMIT", functools.partial(errors.RetryLimit, 2, 4))

@@ -66,7 +66,7 @@ def restored_volume(node, name, **options):
     return restore_volume.restore_volume(node.repository, node.client, str(name), RestoreOptions(**options), node.dirs)
 
 
-def test_bind_mounts_are_saved_in_the_pause_of_the_volumes_and_come_back_on_a_blank_board(node, monkeypatch):
+def test_bind_mounts_share_the_volume_pause_and_restore_on_a_blank_board(node, monkeypatch):
     app, conf, volume = filled(node.home / "pi/a,pp"), node.root / "root/app.conf", node.volume()
     filled(conf.parent)
     conf.write_text("saved")
@@ -125,9 +125,7 @@ def test_a_live_bind_mount_is_replaced_only_by_force_and_nested_data_stays(node)
     assert app.exec_run(["sh", "-c", "read a </0/data; read b </1; echo $a $b"]).output == b"saved saved\n"
 
 
-def test_a_disk_is_restored_in_place_also_after_an_interruption_and_is_missed_without_its_container(
-    node, disk, monkeypatch
-):
+def test_a_disk_is_restored_in_place_resumably_and_reported_missing_without_its_container(node, disk, monkeypatch):
     (filled(disk) / "more").write_text("saved")
     container = user(node, disk)
     assert node.run()["ok"]
@@ -157,7 +155,7 @@ def test_a_disk_is_restored_in_place_also_after_an_interruption_and_is_missed_wi
     assert refused.value.kind == "mounted" and not disk.exists()
 
 
-def test_the_dump_of_a_bind_mount_becomes_its_folder_again_on_a_blank_board(node):
+def test_a_bind_mount_dump_is_restored_to_its_directory_on_a_blank_board(node):
     app = filled(node.root / "srv/db", "saved\n")
     os.chown(app, 1000, 1001)
     commands = {"": "dump", ".dump": "read a </0/data; echo $a", ".restore": "read a; echo $a >/0/data"}
@@ -208,7 +206,7 @@ def test_writes_through_mmap_are_saved_and_restored_although_the_mtime_stays(nod
     assert shm.read_bytes() == saved
 
 
-def test_a_file_is_not_replaced_under_a_container_that_would_keep_the_old_one(node):
+def test_a_file_mounted_by_a_running_container_is_not_replaced(node):
     folder = filled(node.root / "app")
     (folder / "photo").write_text("saved")
     user(node, folder, script="exec 3>>/0/data; : >/0/opened; sleep 600")

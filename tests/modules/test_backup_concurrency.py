@@ -22,7 +22,7 @@ daemon, node = backup_site.daemon, backup_site.node
 KEEP = {"daily": 1, "weekly": 0, "monthly": 0}
 
 
-def test_backups_and_upkeep_that_begin_together_all_end_well(tmp_path, monkeypatch):
+def test_concurrent_backups_and_pruning_all_succeed(tmp_path, monkeypatch):
     """A12: ten times on three nodes; each lock is removed by the key that made it."""
     locks, answer = collections.defaultdict(list), s3.Front.answer
 
@@ -51,7 +51,7 @@ def test_backups_and_upkeep_that_begin_together_all_end_well(tmp_path, monkeypat
 
 
 @pytest.mark.skipif(bool(missing()), reason=missing())
-def test_the_longest_pause_that_is_reported_is_the_one_that_a_client_sees(node):
+def test_the_reported_pause_matches_what_a_client_measures(node):
     """A8: requests without an end to a service whose 200 MB are saved, and to one beside it."""
     volume = node.volume()
     for number in range(200):

@@ -106,7 +106,7 @@ class Database:
         return f"volume:{self.volume.name}"
 
 
-def test_a_dump_of_a_damaged_database_is_no_backup(node, databases):
+def test_the_dump_of_a_corrupt_database_fails(node, databases):
     """sqlite3 writes what it could read, and ends with code 0."""
     database = Database(node, "sqlite", databases)
     assert node.run(only=[database.group])["ok"]
@@ -119,12 +119,12 @@ def test_a_dump_of_a_damaged_database_is_no_backup(node, databases):
     assert len(node.snapshots(f"group={database.group}")) == 1
 
 
-def test_the_document_has_a_recipe_for_each():
+def test_the_docs_have_a_recipe_for_each_database():
     assert set(recipes()) == set(STARTS)
 
 
 @pytest.mark.parametrize("name", list(STARTS))
-def test_a_recipe_dumps_restores_and_proves(node, databases, name):
+def test_a_recipe_dumps_restores_and_verifies(node, databases, name):
     database = Database(node, name, databases)
     assert database.ask(COUNT) == str(ROWS)
     report = node.run(only=[database.group])

@@ -98,7 +98,7 @@ def failed(report):
     return {one["name"]: one["cause"] for one in report["checks"] if not one["ok"]}
 
 
-def test_a_whole_backup_is_proven_with_evidence(node, client):
+def test_an_intact_backup_passes_with_evidence(node, client):
     report = node.drill(client)
     assert report["cause"] == ""
     assert [one["name"] for one in report["checks"]] == ["snapshots", "files", "volume:db", "repository"]
@@ -138,7 +138,7 @@ def test_an_old_snapshot_passed_off_as_new(node, client):
     assert old["id"][:8] in causes["volume:db"]
 
 
-def test_a_snapshot_that_is_gone(node, client):
+def test_a_missing_snapshot(node, client):
     restic.run(node.repo.repository, ["forget", node.saved["volume:db"]["snapshot"]])
     assert list(failed(node.drill(client))) == ["last run"]
 
@@ -151,14 +151,14 @@ def test_a_check_command_that_fails(node, client):
     assert "code 7: the table is missing" in causes["volume:db"]
 
 
-def test_a_check_has_no_network_and_a_copy_that_it_may_write_to(node, client):
+def test_a_check_has_no_network_and_a_writable_copy(node, client):
     node.command = "[ ! -e /sys/class/net/eth0 ] && echo x >$RPIOMEGA_RESTORED/db/written"
     node.save()
     assert node.drill(client)["cause"] == ""
     assert not (node.volume / "written").exists()
 
 
-def test_a_check_that_does_not_end(node, client, monkeypatch):
+def test_a_check_that_hangs(node, client, monkeypatch):
     monkeypatch.setattr(check, "TIMEOUT", 1)
     node.command = "sleep 600"
     node.save()
@@ -175,7 +175,7 @@ def test_a_check_without_its_image_or_its_engine(node, client):
     node.image = before
 
 
-def test_files_that_are_not_what_the_manifest_says(node, client):
+def test_files_that_do_not_match_the_manifest(node, client):
     survey = manifest.scan
 
     def wrong(*arguments, **keywords):
@@ -192,7 +192,7 @@ def test_files_that_are_not_what_the_manifest_says(node, client):
     assert "one.sqlite" in cause and "checksum" in cause
 
 
-def test_a_damaged_database_in_a_volume(node, client):
+def test_a_corrupt_database_in_a_volume(node, client):
     path, good = node.volume / "one.sqlite", (node.volume / "one.sqlite").read_bytes()
     path.write_bytes(good[:8192] + os.urandom(4096) + good[12288:])
     try:
@@ -203,7 +203,7 @@ def test_a_damaged_database_in_a_volume(node, client):
     assert causes["volume:db"].startswith(f"{path}: the SQLite database is damaged: ")
 
 
-def test_a_source_that_was_empty_is_not_proven(node, client):
+def test_an_empty_source_is_not_verified(node, client):
     good = manifest.scan([str(node.volume)])["counts"]
     at = manifest.path(node.dirs.run, "volume:db")
     empty = node.folder / "volumes/empty"
@@ -215,7 +215,7 @@ def test_a_source_that_was_empty_is_not_proven(node, client):
     assert "0 files" in failed(node.drill(client))["volume:db"]
 
 
-def test_a_group_larger_than_the_free_space_is_proven_by_its_sample(node, client, monkeypatch):
+def test_a_group_larger_than_the_free_space_is_verified_by_sample(node, client, monkeypatch):
     monkeypatch.setattr(drill, "MAX_SPACE_FRACTION", 0.0)
     assert node.drill(client)["cause"] == ""
     evidence = sorted(pathlib.Path(node.dirs.state, "drills").iterdir())[-1]
@@ -225,7 +225,7 @@ def test_a_group_larger_than_the_free_space_is_proven_by_its_sample(node, client
     assert "free space" in notes["volume:db"]["check"]
 
 
-def test_all_parts_of_the_repository_are_read_in_as_many_weeks(node, monkeypatch):
+def test_weekly_subsets_cover_the_entire_repository(node, monkeypatch):
     asked = []
     monkeypatch.setattr(restic, "run", lambda repository, arguments, **_: asked.append(arguments) or [])
     monkeypatch.setattr(restic, "snapshots", lambda *arguments: [])
@@ -270,7 +270,7 @@ def kit_of(report):
     return next(one["cause"] for one in report["checks"] if one["name"] == "kit")
 
 
-def test_a_wrong_password_is_one_cause(node):
+def test_a_wrong_password_is_reported_once(node):
     before = pathlib.Path(node.repo.repository.password_file).read_text()
     pathlib.Path(node.repo.repository.password_file).write_text("another\n")
     try:
@@ -279,13 +279,13 @@ def test_a_wrong_password_is_one_cause(node):
         pathlib.Path(node.repo.repository.password_file).write_text(before)
 
 
-def test_what_a_killed_drill_left_is_removed(node, client):
+def test_leftovers_of_a_killed_drill_are_removed(node, client):
     os.makedirs(f"{node.dirs.state}/drill-killed/files")
     client.containers.create(node.image, ["sh"], labels={check.CONTAINER_LABEL: "x"})
     assert node.drill(client)["ok"] is True  # and nothing_left
 
 
-def test_changed_files_of_mode_hot_are_no_problem_and_those_at_rest_are(tmp_path):
+def test_changed_files_are_tolerated_only_in_hot_mode(tmp_path):
     (tmp_path / "data").mkdir()
     for number in range(10):
         (tmp_path / f"data/{number}").write_text(str(number))
@@ -311,7 +311,7 @@ def swarm(folder, *, wal=True, key=True):
     (root / "certificates/swarm-node.key").write_text("x" * key)
 
 
-def test_the_state_of_a_swarm_manager_and_the_snapshot_of_consul_are_looked_at(tmp_path):
+def test_swarm_state_and_consul_snapshot_are_verified(tmp_path):
     paths = ["/var/lib/docker/swarm"]
     swarm(tmp_path / "good")
     check.validate_files("swarm", str(tmp_path / "good"), paths)
@@ -328,5 +328,5 @@ def test_the_state_of_a_swarm_manager_and_the_snapshot_of_consul_are_looked_at(t
         check.validate_files("consul", str(tmp_path / "consul"), ["/run"])
 
 
-def test_patterns_of_restic_name_one_file():
+def test_a_restic_pattern_matches_exactly_one_file():
     assert restic.escape_pattern("a*b?[c]\\") == "a\\*b\\?\\[c]\\\\"

@@ -68,7 +68,7 @@ def here(folder, tmp_path):
     return dataclasses.replace(found, program=restic_program.path(), cache=str(tmp_path / "cache"))
 
 
-def test_the_whole_path_with_the_very_keys_of_init(apply, service, tmp_path):
+def test_end_to_end_backup_with_the_keys_from_init(apply, service, tmp_path):
     settings = {"keep": {"daily": 1, "weekly": 0, "monthly": 0}}
     for node in NODES:
         assert apply("configured", node, settings=settings)["result"] is True

@@ -25,7 +25,7 @@ def bare(tmp_path):
 
 
 @pytest.mark.parametrize("ended", [KeyboardInterrupt, SystemExit, RuntimeError])
-def test_a_run_that_is_ended_after_its_first_group_is_no_success(bare, monkeypatch, ended):
+def test_a_run_terminated_after_its_first_group_fails(bare, monkeypatch, ended):
     def group(context, item):
         if item.name == "files":
             return {"name": "files", "mode": "hot", "snapshot": "a", "files": 1, "ok": True, "cause": ""}
@@ -40,7 +40,7 @@ def test_a_run_that_is_ended_after_its_first_group_is_no_success(bare, monkeypat
     assert ended.__name__ in found["last"]["cause"]
 
 
-def test_a_run_names_the_next_step_of_each_group_that_failed(bare, monkeypatch):
+def test_a_run_gives_a_hint_for_each_failed_group(bare, monkeypatch):
     def group(context, item):
         raise ResticError("unreadable", "broken", f"repair {item.name}")
 
@@ -49,7 +49,7 @@ def test_a_run_names_the_next_step_of_each_group_that_failed(bare, monkeypatch):
     assert bare.run()["hint"] == "repair files; repair volume:db"
 
 
-def test_a_stale_kit_is_reported_by_the_drill_with_its_own_next_step(bare, tmp_path):
+def test_the_drill_reports_a_stale_kit_with_its_own_hint(bare, tmp_path):
     (tmp_path / "secrets").mkdir()
     (tmp_path / "secrets/bucket.json").write_text("{}")
     report = drill.Drill(bare.repository, bare.dirs, secrets=str(tmp_path / "secrets")).run()
@@ -65,7 +65,7 @@ def two_groups():
 # -- a mistake of its owner ---------------------------------------------------------------------------------
 
 
-def test_a_mistyped_label_is_a_warning_of_a_backup_that_succeeds(node):
+def test_a_mistyped_label_is_only_a_warning(node):
     volume = node.volume("wiki", labels={"rpiomega.backup": "Pauze"})
     (node.path(volume) / "page").write_text("text")
     report = node.run()
@@ -79,14 +79,14 @@ def test_a_mistyped_label_is_a_warning_of_a_backup_that_succeeds(node):
 
 
 @pytest.mark.parametrize("pattern", ["/**", "HOME", "*.txt"])
-def test_patterns_that_leave_out_everything_are_a_failure(bare, pattern):
+def test_patterns_that_exclude_everything_are_a_failure(bare, pattern):
     report = bare.run(exclude=(pattern.replace("HOME", str(bare.home)),))
     assert not report["ok"], report
     assert "backup.exclude" in report["cause"], report
     assert bare.state()["success"] is None
 
 
-def test_an_empty_folder_with_patterns_is_no_failure(bare):
+def test_an_empty_directory_with_patterns_is_no_failure(bare):
     (bare.home / "letter.txt").unlink()
     assert bare.run(exclude=("*.iso", "[z-a]", "!letter.txt"))["ok"]
 
@@ -97,7 +97,7 @@ def test_an_empty_folder_with_patterns_is_no_failure(bare):
 @pytest.mark.parametrize(
     "text", ["", "{", "[]", "7", "\udcff\udc80", '{"last": "x", "files": [], "current": 7, "success": "now"}']
 )
-def test_a_damaged_state_file_is_read_as_empty_and_replaced(tmp_path, text):
+def test_a_corrupt_state_file_is_read_as_empty_and_replaced(tmp_path, text):
     path = tmp_path / "state.json"
     path.write_bytes(text.encode(errors="surrogateescape"))
     found = state.read(str(path))
@@ -111,19 +111,19 @@ def test_a_damaged_state_file_is_read_as_empty_and_replaced(tmp_path, text):
     assert kept.exists() or text.startswith('{"')
 
 
-def test_what_a_newer_release_wrote_stays(tmp_path):
+def test_state_from_a_newer_release_is_preserved(tmp_path):
     path = tmp_path / "state.json"
     path.write_text('{"version": 2, "more": [1], "success": 5, "last": {"groups": [], "new": 1}}')
     found = state.update(str(path), proven=6)
     assert (found["version"], found["more"], found["success"], found["proven"]) == (2, [1], 5, 6)
 
 
-def test_a_run_that_cannot_show_its_progress_goes_on(tmp_path):
+def test_a_run_continues_if_progress_cannot_be_written(tmp_path):
     (tmp_path / "file").write_text("")
     progress.Progress(str(tmp_path / "file/progress.json"), "one").at("survey")
 
 
-def test_a_success_in_another_bucket_is_none_in_this_one(tmp_path):
+def test_a_success_in_another_bucket_does_not_count(tmp_path):
     path = str(tmp_path / "state.json")
     state.update(path, success=5, proven=6, files={"files": 7})  # of a release that did not record the repository
     state.record_start(path, "one", "s3:https://a/first/hosts/pi1")
@@ -147,7 +147,7 @@ def test_a_success_in_another_bucket_is_none_in_this_one(tmp_path):
         (b"x" * 5000, ": " + "x" * 300),
     ],
 )
-def test_what_a_command_of_the_owner_prints_is_one_line_without_a_password(said, shown):
+def test_user_command_output_is_one_line_with_passwords_masked(said, shown):
     found = dump.error_suffix(said)
     assert "hunter" not in found
     assert found.isprintable()

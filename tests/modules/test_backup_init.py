@@ -53,7 +53,7 @@ def key_names(service):
 
 
 @pytest.mark.parametrize("dry_run", [True, False])
-def test_a_master_without_the_bootstrap_is_refused_before_anything_is_made(service, board, dry_run):
+def test_an_unbootstrapped_master_is_refused_before_any_change(service, board, dry_run):
     (board.root / "etc/rpiomega/secrets").rmdir()
     with pytest.raises(NodeError, match="/etc/rpiomega/secrets") as caught:
         init(service, board, dry_run=dry_run)
@@ -61,7 +61,7 @@ def test_a_master_without_the_bootstrap_is_refused_before_anything_is_made(servi
     assert (key_names(service), service.simulator.bucket_name_to_bucket) == ([], {})
 
 
-def test_the_first_run_makes_all_and_the_second_changes_nothing(service, board):
+def test_init_is_idempotent(service, board):
     assert init(service, board)
     bucket = service.simulator.bucket_name_to_bucket["omega-backup"]
     assert bucket.bucket_info == {"rpiomega-cluster": "omega"}
@@ -89,7 +89,7 @@ def test_the_first_run_makes_all_and_the_second_changes_nothing(service, board):
     assert [call for call in service.requests if call.startswith(WRITES)] == []
 
 
-def test_a_dry_run_says_all_and_writes_nothing(service, board):
+def test_a_dry_run_lists_all_changes_and_writes_nothing(service, board):
     lines = []
     assert init(service, board, lines, dry_run=True)
     assert any("omega-backup" in line for line in lines)
@@ -98,7 +98,7 @@ def test_a_dry_run_says_all_and_writes_nothing(service, board):
     assert tree(board) == {}
 
 
-def test_a_run_cut_short_before_the_secrets_arrived_is_resumed(service, board, monkeypatch):
+def test_a_run_interrupted_before_secret_delivery_is_resumed(service, board, monkeypatch):
     whole = board.start
     calls = []
 
@@ -123,7 +123,7 @@ def test_a_run_cut_short_before_the_secrets_arrived_is_resumed(service, board, m
     assert not init(service, board)
 
 
-def test_an_immutable_bucket_cut_short_gets_its_retention_later(service, board, monkeypatch):
+def test_an_immutable_bucket_gets_its_retention_after_an_interruption(service, board, monkeypatch):
     service.faults.add("capped", on="b2_update_bucket", times=1)
     with pytest.raises(B2Error):
         init(service, board, immutable=7)
@@ -145,7 +145,7 @@ def test_a_new_node_gets_its_key_and_nothing_else_changes(service, board):
     assert len(lines) == 2
 
 
-def test_a_key_deleted_in_the_console_is_made_again(service, board):
+def test_a_key_deleted_in_the_console_is_recreated(service, board):
     init(service, board)
     key_id, _ = board.key("nodes/pi2/key")
     service.control("revoke", key_id=key_id)
@@ -157,7 +157,7 @@ def test_a_key_deleted_in_the_console_is_made_again(service, board):
     assert not init(service, board)
 
 
-def test_rotation_replaces_every_key_and_keeps_the_phrase(service, board):
+def test_rotation_replaces_every_key_and_keeps_the_passphrase(service, board):
     init(service, board)
     before, phrase = tree(board), (board.folder / "recovery").read_text()
     init(service, board, rotate=True)
@@ -175,7 +175,7 @@ def test_rotation_replaces_every_key_and_keeps_the_phrase(service, board):
         ({"info": {"rpiomega-cluster": "sigma"}}, "other_cluster"),
     ],
 )
-def test_a_bucket_that_is_not_the_clusters_is_refused(service, board, given, kind):
+def test_a_foreign_bucket_is_refused(service, board, given, kind):
     simulator = service.simulator
     token = simulator.authorize_account("", service.key_id, service.key)["authorizationToken"]
     simulator.create_bucket(simulator.API_URL, token, service.key_id, "omega-backup", "allPrivate", given["info"])
@@ -184,7 +184,7 @@ def test_a_bucket_that_is_not_the_clusters_is_refused(service, board, given, kin
     assert (key_names(service), tree(board)) == ([], {})
 
 
-def test_a_name_of_another_account_is_refused(service, board):
+def test_a_bucket_name_owned_by_another_account_is_refused(service, board):
     service.simulator.taken.add("omega-backup")
     with refused("name_taken"):
         init(service, board)
@@ -203,7 +203,7 @@ def test_other_settings_are_refused_and_changed_only_on_request(service, board):
     assert bucket.default_retention.mode.value == "compliance"
 
 
-def test_a_key_that_cannot_do_it_is_refused_before_anything_is_made(service, board):
+def test_a_key_with_missing_capabilities_is_refused_before_any_change(service, board):
     simulator = service.simulator
     token = simulator.authorize_account("", service.key_id, service.key)["authorizationToken"]
     made = simulator.create_key(
@@ -223,7 +223,7 @@ def test_the_masters_secrets_of_another_bucket_are_not_mixed(service, board):
     assert list(service.simulator.bucket_name_to_bucket) == ["omega-backup"]
 
 
-def test_a_bucket_that_is_gone_is_not_made_again_unasked(service, board):
+def test_a_deleted_bucket_is_recreated_only_on_request(service, board):
     init(service, board)
     with server.running() as other, refused("other_account"):
         init(other, board)
@@ -245,7 +245,7 @@ def test_a_key_of_the_owner_is_not_replaced(service, board):
     assert board.key("reader")[0] != mine["applicationKeyId"]
 
 
-def test_the_board_overwrites_no_file_by_itself(service, board):
+def test_the_board_overwrites_files_only_on_request(service, board):
     init(service, board)
     before = tree(board)
     wrong = BackupSecrets({"maintenance": "key_id: other\nkey: secret\n"}, {"maintenance": "not that one"})
@@ -299,7 +299,7 @@ def command(service, board, tmp_path, monkeypatch, name, typed, *arguments):
 
 
 @pytest.mark.parametrize(("name", "text"), [("reader", "key_id: 1"), ("bucket.json", "{"), ("bucket.json", "[]")])
-def test_damaged_secrets_end_the_making_of_a_kit_in_one_line(service, board, tmp_path, monkeypatch, name, text):
+def test_corrupt_secrets_fail_kit_creation_with_one_line(service, board, tmp_path, monkeypatch, name, text):
     init(service, board)
     (board.folder / name).write_text(text)
     shown = command(service, board, tmp_path, monkeypatch, "kit", "", "--out", str(tmp_path / "kit.txt"))
@@ -308,9 +308,7 @@ def test_damaged_secrets_end_the_making_of_a_kit_in_one_line(service, board, tmp
     assert not (tmp_path / "kit.txt").exists()
 
 
-def test_without_an_answer_init_names_the_option_and_an_interruption_ends_with_130(
-    service, board, tmp_path, monkeypatch
-):
+def test_init_without_input_names_the_option_and_exits_130_on_interrupt(service, board, tmp_path, monkeypatch):
     done = command(service, board, tmp_path, monkeypatch, "init", "")
     assert (done.exit_code, "--admin-key-file FILE" in done.output) == (2, True), done.output
 
@@ -323,7 +321,7 @@ def test_without_an_answer_init_names_the_option_and_an_interruption_ends_with_1
     assert resource.getrlimit(resource.RLIMIT_CORE)[0] == 0  # the key is in the memory of the process
 
 
-def test_the_key_of_a_node_cannot_widen_itself(service, board):
+def test_a_node_key_cannot_escalate_its_privileges(service, board):
     init(service, board)
     with refused("admin_key"):
         init(service, board, key=board.key("maintenance"))

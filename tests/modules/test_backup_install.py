@@ -116,7 +116,7 @@ def test_the_vendors_restic_is_installed_once_and_runs(node, vendor, archive):
     assert len(vendor.asked) == 1
 
 
-def test_another_release_replaces_it_and_a_damaged_one_is_replaced(node):
+def test_a_different_or_corrupt_release_is_replaced(node):
     node.fetched("0.30.0", fake("0.30.0"))
     newer = node.installed("0.31.0", fake("0.31.0"))
     assert newer["changes"] == {"restic": "vendor binary 0.31.0"}
@@ -127,7 +127,7 @@ def test_another_release_replaces_it_and_a_damaged_one_is_replaced(node):
     assert restic.version(str(node.program)) == (0, 31, 0)
 
 
-def test_a_restic_that_somebody_else_installed_is_kept_as_a_copy(node):
+def test_an_unmanaged_restic_is_backed_up(node):
     node.program.parent.mkdir()
     node.program.write_text("#!/bin/sh\necho restic 0.16.0 of mine\n")
     predicted = node.installed("0.30.0", fake("0.30.0"), test=True)
@@ -157,7 +157,7 @@ def test_the_state_fails_in_one_line_and_reports_no_change(node):
         ("architecture", "does not run here as restic 0.31.0: [Errno 8] Exec format error"),
     ],
 )
-def test_a_download_that_is_not_right_leaves_what_was_there(node, vendor, case, said, before):
+def test_a_bad_download_keeps_the_installed_binary(node, vendor, case, said, before):
     if before:
         node.fetched("0.30.0", fake("0.30.0"))
     was = node.program.read_bytes() if before else None
@@ -196,7 +196,7 @@ class Forgetful(dict):
         return default
 
 
-def test_on_this_machine_the_distributions_restic_is_judged_by_its_version(node):
+def test_the_distributions_restic_is_selected_by_version(node):
     """bookworm has 0.14, trixie 0.18: whichever runs here, the decision is that of its real package lists."""
     facts = install.gather_facts(str(node.program), str(node.stamp))
     new = max(install.parse_version(facts.packaged), install.parse_version(facts.offered)) >= restic.OLDEST

@@ -43,7 +43,7 @@ def restored(node, saved, below):
     return [path for path in (folder / str(below).lstrip("/")).rglob("*") if path.is_file()]
 
 
-def test_a_run_saves_a_snapshot_of_consul_that_consul_takes_back(node, master, consul_server):
+def test_a_run_saves_a_restorable_consul_snapshot(node, master, consul_server):
     client = consul_server.client()
     client.request("put", "/v1/kv/kept", data=b"value", action="test")
     report = master["backup.run"](groups="consul")
@@ -59,7 +59,7 @@ def test_a_run_saves_a_snapshot_of_consul_that_consul_takes_back(node, master, c
     assert prove(node) == {"snapshots": "", "consul": "", "repository": ""}
 
 
-def test_a_token_that_consul_refuses_fails_the_group_in_one_line(node, master, impatient):
+def test_a_rejected_consul_token_fails_the_group_in_one_line(node, master, impatient):
     (node.root / "management.token").write_text("00000000-0000-4000-8000-000000000000\n")
     saved = entry(master["backup.run"](groups="consul"), "consul")
     assert not saved["ok"]
@@ -67,7 +67,7 @@ def test_a_token_that_consul_refuses_fails_the_group_in_one_line(node, master, i
     assert "\n" not in saved["cause"]
 
 
-def test_what_a_new_master_needs_is_in_the_group_salt(node, master, monkeypatch):
+def test_the_salt_group_has_everything_a_new_master_needs(node, master, monkeypatch):
     names = ["etc/salt/pki/master/master.pem", "etc/salt/master.d/own.conf", "secrets/consul/management.token"]
     names += ["srv/pillar/site.sls", "etc/salt/pki/minion/minion.pem", "etc/salt/pki/master/minions/pi2"]
     for name in names:

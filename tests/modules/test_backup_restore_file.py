@@ -43,7 +43,7 @@ def names(folder):
     return sorted(os.listdir(folder))
 
 
-def test_a_folder_comes_back_with_everything_of_it(repo, home, get, tmp_path):
+def test_a_directory_is_restored_with_all_metadata(repo, home, get, tmp_path):
     repo.save(home)
     before = backup_repository.picture(home)
     report = get(str(home), tmp_path / "new/folder")
@@ -52,7 +52,7 @@ def test_a_folder_comes_back_with_everything_of_it(repo, home, get, tmp_path):
     assert names(tmp_path / "new/folder") == ["home"], "no staging folder is left"
 
 
-def test_what_is_in_the_place_is_kept_whole(repo, home, get, tmp_path):
+def test_the_existing_target_is_kept_intact(repo, home, get, tmp_path):
     repo.save(home)
     before = backup_repository.picture(home)
     (home / "suid").unlink()
@@ -64,7 +64,7 @@ def test_what_is_in_the_place_is_kept_whole(repo, home, get, tmp_path):
     assert report.kept.startswith(f"{home}.before-restore-2")
 
 
-def test_each_name_selects_its_file_alone(repo, home, tmp_path):
+def test_each_name_selects_only_its_own_file(repo, home, tmp_path):
     row = repo.save(home)
     for number, name in enumerate(backup_repository.ODD):
         path = os.path.join(os.fsencode(home), name + b".d", name)
@@ -74,7 +74,7 @@ def test_each_name_selects_its_file_alone(repo, home, tmp_path):
 
 
 @pytest.mark.parametrize("name", [b"new\nline", b"bad\xff\xfe", b"star*[x]?"])
-def test_a_file_of_any_name_comes_back(repo, home, get, name):
+def test_a_file_with_any_name_is_restored(repo, home, get, name):
     repo.save(home)
     path = os.path.join(os.fsencode(home), name + b".d", name)
     before = backup_repository.picture(os.fsdecode(path))
@@ -85,7 +85,7 @@ def test_a_file_of_any_name_comes_back(repo, home, get, name):
     assert report.files == 1
 
 
-def test_a_symbolic_link_comes_back_as_one(repo, home, get):
+def test_a_symlink_is_restored_as_a_symlink(repo, home, get):
     repo.save(home)
     (home / "link").unlink()
     (home / "link").mkdir()
@@ -110,7 +110,7 @@ def test_with_force_nothing_is_kept(repo, home, get):
     assert names(home) == there
 
 
-def test_a_dry_run_says_what_is_done_and_writes_nothing(repo, home, get, tmp_path):
+def test_a_dry_run_shows_the_plan_and_writes_nothing(repo, home, get, tmp_path):
     repo.save(home)
     (home / "acl").write_text("changed")
     before = backup_repository.picture(tmp_path / "home")
@@ -140,12 +140,12 @@ def test_the_newest_snapshot_at_or_before_a_time(repo, home, get, tmp_path):
 
 
 @pytest.mark.parametrize("at", ["yesterday", "2026-13-01", "2999-01-01", "--", "2026-01-01T25:00"])
-def test_what_is_no_time_is_refused_before_anything_else(get, at):
+def test_an_invalid_time_is_rejected_first(get, at):
     with restore_fails("bad_request"):
         get("/home", at=at)
 
 
-def test_a_path_that_no_snapshot_has(repo, home, get):
+def test_a_path_missing_from_all_snapshots(repo, home, get):
     repo.save(home)
     with restore_fails("not_found"):
         get(home / "absent")
@@ -159,7 +159,7 @@ def test_a_path_that_no_snapshot_has(repo, home, get):
         assert refused.value.kind == "bad_request"
 
 
-def test_the_last_snapshot_that_has_the_path_is_named(repo, home, get, tmp_path):
+def test_the_last_snapshot_that_has_the_path_is_reported(repo, home, get, tmp_path):
     repo.save(home, time="2026-01-01 12:00:00")
     (home / "acl").unlink()
     repo.save(home, time="2026-01-02 12:00:00")
@@ -169,14 +169,14 @@ def test_the_last_snapshot_that_has_the_path_is_named(repo, home, get, tmp_path)
     assert (tmp_path / "out/acl").read_text() == "y"
 
 
-def test_no_space_is_reported_before_anything_is_written(repo, home, get, monkeypatch):
+def test_insufficient_space_is_reported_before_writing(repo, home, get, monkeypatch):
     repo.save(home)
     monkeypatch.setattr(fetch, "MARGIN", 1 << 60)
     with restore_fails("no_space"):
         get(home)
 
 
-def test_a_disk_that_gets_full_leaves_what_was_there(repo, home, get, tmp_path, monkeypatch):
+def test_a_full_disk_keeps_the_existing_data(repo, home, get, tmp_path, monkeypatch):
     (home / "large").write_bytes(os.urandom(6 << 20))
     repo.save(home)
     small = tmp_path / "small"
@@ -194,7 +194,7 @@ def test_a_disk_that_gets_full_leaves_what_was_there(repo, home, get, tmp_path, 
         assert os.system(f"umount {small}") == 0
 
 
-def test_a_mount_point_is_left_alone(repo, tmp_path, get):
+def test_a_mount_point_is_untouched(repo, tmp_path, get):
     data = tmp_path / "disk"
     data.mkdir()
     (data / "file").write_text("x")
@@ -216,7 +216,7 @@ def test_a_wrong_password(repo, home, get):
     assert refused.value.kind == "wrong_password"
 
 
-def test_it_waits_for_another_run_and_then_says_so(repo, home, get, tmp_path, monkeypatch):
+def test_a_restore_waits_for_the_lock_and_then_reports_it(repo, home, get, tmp_path, monkeypatch):
     repo.save(home)
     monkeypatch.setattr(restore.run_lock.__wrapped__, "__defaults__", (0.2,))
     with (
@@ -227,7 +227,7 @@ def test_it_waits_for_another_run_and_then_says_so(repo, home, get, tmp_path, mo
 
 
 @pytest.mark.parametrize("exchange", [True, False])
-def test_a_swap_works_where_the_file_system_cannot_exchange(tmp_path, monkeypatch, exchange):
+def test_the_swap_works_without_atomic_exchange_support(tmp_path, monkeypatch, exchange):
     if not exchange:
         monkeypatch.setattr(swap, "exchange", lambda one, other: False)
     (tmp_path / "old").mkdir()
@@ -238,7 +238,7 @@ def test_a_swap_works_where_the_file_system_cannot_exchange(tmp_path, monkeypatc
     assert names(tmp_path / "old") == ["new"]
 
 
-def test_times_of_restic_are_read_on_every_python():
+def test_restic_timestamps_parse_on_every_python_version():
     row = {"time": "2026-11-29T03:01:09.590162733+01:00"}
     assert catalog.time_of(row) == pytest.approx(
         time.mktime((2026, 11, 29, 2, 1, 9, 0, 0, 0)) - time.timezone + 0.590162, abs=1e-3

@@ -44,7 +44,7 @@ def left(report):
 
 
 @pytest.mark.skipif(bool(missing()), reason=missing())
-def test_folders_and_volumes_come_back_on_a_new_board(node):
+def test_directories_and_volumes_are_restored_on_a_new_board(node):
     login = homes(node)
     one, two, used = node.volume(), node.volume(), node.volume()
     for volume in (one, two, used):
@@ -89,7 +89,7 @@ def test_folders_and_volumes_come_back_on_a_new_board(node):
     assert all(line.startswith("skip ") for line in again["actions"]), again
 
 
-def test_another_run_is_taken_by_its_time_and_the_own_one_where_there_is_no_older(bare):
+def test_a_run_is_selected_by_time_and_falls_back_to_the_new_boards_run(bare):
     homes(bare)
     first = bare.run()
     assert first["ok"]
@@ -102,7 +102,7 @@ def test_another_run_is_taken_by_its_time_and_the_own_one_where_there_is_no_olde
         restored(bare, at=1_000_000_000, dry_run=True)
 
 
-def test_a_home_on_a_disk_of_its_own_gets_its_files_back_and_its_logins_stay(bare):
+def test_a_home_on_a_separate_disk_is_restored_and_keeps_its_logins(bare):
     login, home = homes(bare), bare.home / "pi"
     assert bare.run()["ok"]
     new_card(bare)
@@ -119,7 +119,7 @@ def test_a_home_on_a_disk_of_its_own_gets_its_files_back_and_its_logins_stay(bar
         subprocess.run(["umount", home], check=True)
 
 
-def test_a_disk_that_is_mounted_inside_a_home_stays_there(bare):
+def test_a_disk_mounted_inside_a_home_stays_mounted(bare):
     """The home was exchanged as a whole, and the mounted disk went away with it."""
     login, disk = homes(bare), bare.home / "pi/apps/disk"
     disk.mkdir(parents=True)
@@ -147,7 +147,7 @@ def test_a_disk_that_is_mounted_inside_a_home_stays_there(bare):
             subprocess.run(["umount", place], check=True)
 
 
-def test_folders_with_what_belongs_to_the_board_stay_or_are_restored_around_it(bare, monkeypatch):
+def test_board_specific_paths_are_skipped_or_restored_around(bare, monkeypatch):
     """With /var in `backup.paths` a new card lost /var/lib/docker, and with /srv a new master lost its formula."""
     lib, srv = bare.root / "board/lib", bare.root / "board/srv"
     own, formula, share = lib / "rpiomega", srv / "rpiomega", srv / "share"
@@ -163,7 +163,7 @@ def test_folders_with_what_belongs_to_the_board_stay_or_are_restored_around_it(b
     assert [(folder / "text").read_text() for folder in (own, formula, share)] == ["new", "new", "old"]
 
 
-def test_a_folder_with_the_engines_data_is_restored_around_that(bare, monkeypatch):
+def test_a_directory_is_restored_around_the_docker_data_root(bare, monkeypatch):
     """`docker.data_root: /srv/data/docker` and /srv in `backup.paths`: the engine's data was moved away under it."""
     srv = bare.root / "board/srv"
     engines, share = srv / "data/docker", srv / "data/share"
@@ -181,7 +181,7 @@ def test_a_folder_with_the_engines_data_is_restored_around_that(bare, monkeypatc
     assert ((engines / "text").read_text(), (share / "text").read_text()) == ("new", "old")
 
 
-def test_what_belongs_to_the_board_and_to_the_cluster_is_listed_and_stays(bare, monkeypatch):
+def test_board_and_cluster_files_are_listed_and_not_restored(bare, monkeypatch):
     homes(bare)
     own = bare.root / "board/etc"
     own.mkdir(parents=True)
@@ -202,7 +202,7 @@ def rows(*items):
     ]
 
 
-def test_a_run_of_some_groups_only_does_not_count_before_a_whole_one():
+def test_a_complete_run_is_preferred_to_a_partial_run():
     found = rows(("a", 1, "files"), ("a", 1, "volume:x"), ("b", 2, "volume:x"))
     name, groups = restore_node.select_run(found, None, None)
     assert (name, set(groups)) == ("a", {"files", "volume:x"})
@@ -210,7 +210,7 @@ def test_a_run_of_some_groups_only_does_not_count_before_a_whole_one():
         restore_node.select_run([], None, None)
 
 
-def test_what_failed_is_restored_alone_and_the_rest_stays(bare):
+def test_a_retry_restores_only_the_failed_paths(bare):
     """What came back in the first run is in use since, and newer."""
     homes(bare)
     (bare.home / "web").mkdir()
@@ -233,7 +233,7 @@ def test_what_failed_is_restored_alone_and_the_rest_stays(bare):
 
 
 @pytest.mark.parametrize("there", [True, False])
-def test_homes_that_were_a_link_to_a_disk_let_in_who_is_let_in_now(bare, there):
+def test_homes_symlinked_to_a_disk_keep_the_current_authorized_keys(bare, there):
     """The link came back first, before the folder it leads to, and the new card's keys were gone."""
     disk = bare.root / "ssd/home"
     disk.parent.mkdir()
@@ -258,7 +258,7 @@ def test_homes_that_were_a_link_to_a_disk_let_in_who_is_let_in_now(bare, there):
     assert login.read_text() == "ssh-ed25519 NEW pi\n"
 
 
-def test_what_fails_in_a_folder_that_is_restored_again_is_named(bare, monkeypatch):
+def test_a_failure_inside_a_retried_directory_is_reported(bare, monkeypatch):
     """It counted as restored, because the folder had been asked for, not what is in it."""
     homes(bare)
     assert bare.run()["ok"]
@@ -277,7 +277,7 @@ def test_what_fails_in_a_folder_that_is_restored_again_is_named(bare, monkeypatc
     assert left(work.run()) == {f"{bare.home}/pi": True}
 
 
-def test_a_link_to_a_disk_that_is_gone_costs_nothing_else_of_a_home_on_its_own_disk(bare):
+def test_a_dangling_link_does_not_affect_the_rest_of_a_home_on_a_separate_disk(bare):
     homes(bare)
     home, gone = bare.home / "pi", bare.root / "gone"
     gone.mkdir()
@@ -303,7 +303,7 @@ def test_a_link_to_a_disk_that_is_gone_costs_nothing_else_of_a_home_on_its_own_d
 
 
 @pytest.mark.parametrize("what", ["pi", "pi/.ssh", "pi/.ssh/authorized_keys", ""])
-def test_a_home_that_is_restored_alone_lets_in_who_is_let_in_now(bare, what):
+def test_a_home_restored_alone_keeps_the_current_authorized_keys(bare, what):
     login = homes(bare)
     assert bare.run()["ok"]
     login.write_text("ssh-ed25519 NEW pi\n")

@@ -99,7 +99,7 @@ def inventory(node):
     return {one.name for one in node.client.volumes.list()}, temporary, staged
 
 
-def test_postgresql_is_back_before_its_service_exists(node, daemon):
+def test_postgresql_is_restored_before_its_service_exists(node, daemon):
     secret = node.client.secrets.create(name="db", data=PASSWORD)
     options = {
         "image": database_image.build(daemon.client(timeout=600)),
@@ -125,7 +125,7 @@ def test_postgresql_is_back_before_its_service_exists(node, daemon):
     again.burn()
 
 
-def test_a_dump_is_restored_though_its_app_does_not_start_alone(node, tmp_path):
+def test_a_dump_is_restored_although_its_app_cannot_start_alone(node, tmp_path):
     (tmp_path / "peer").mkdir()
     script = f"test -d /peer; echo saved >/data/rows; {POLITE}"
     app = Service(node, script, mounts=[f"{tmp_path / 'peer'}:/peer:ro"], container_labels=COPY)

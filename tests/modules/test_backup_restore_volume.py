@@ -103,7 +103,7 @@ def seen_in(container, path="/data/later"):
     return container.exec_run(["sh", "-c", f"[ -e {path} ] && echo there || echo gone"]).output.decode().strip()
 
 
-def test_a_volume_comes_back_with_everything_of_it_and_the_old_is_kept(box):
+def test_a_volume_is_restored_with_all_metadata_and_the_old_data_is_kept(box):
     changed = box.empty()
     report = box.restore()
     assert box.picture() == box.saved
@@ -112,7 +112,7 @@ def test_a_volume_comes_back_with_everything_of_it_and_the_old_is_kept(box):
     assert not os.path.exists(restore_volume.journal_path(box.dirs, box.name))
 
 
-def test_a_dry_run_says_what_is_done_and_writes_nothing(box):
+def test_a_dry_run_shows_the_plan_and_writes_nothing(box):
     box.empty()
     container = box.run()
     before = backup_repository.picture(box.data.parent)
@@ -122,7 +122,7 @@ def test_a_dry_run_says_what_is_done_and_writes_nothing(box):
     assert [line.split()[0] for line in report.actions] == ["restore", "pause", "keep", "restart"]
 
 
-def test_a_volume_in_use_is_left_alone_without_force(box):
+def test_a_volume_in_use_is_untouched_without_force(box):
     changed = box.empty()
     container = box.run()
     with restore_fails("in_use") as refused:
@@ -148,7 +148,7 @@ def test_with_force_its_containers_see_the_restored_data(box):
     assert box.picture() == box.saved
 
 
-def test_a_volume_that_is_gone_is_created_as_the_manifest_says(box):
+def test_a_missing_volume_is_created_from_the_manifest(box):
     box.clear()
     box.client.api.remove_volume(box.name)
     box.restore()
@@ -156,7 +156,7 @@ def test_a_volume_that_is_gone_is_created_as_the_manifest_says(box):
     assert box.client.api.inspect_volume(box.name)["Labels"] == {"of": "test"}
 
 
-def test_data_that_is_not_what_the_manifest_says_is_restored_with_a_warning(box, monkeypatch):
+def test_data_that_differs_from_the_manifest_is_restored_with_a_warning(box, monkeypatch):
     box.empty()
     real = fetch.restore_into
 
@@ -181,7 +181,7 @@ def test_no_space(box, monkeypatch):
     assert box.picture() == changed
 
 
-def test_a_volume_that_is_a_disk_of_its_own_is_left_alone(box):
+def test_a_volume_on_a_separate_disk_is_not_touched(box):
     before = box.empty()
     assert os.system(f"mount --bind {box.data} {box.data}") == 0
     try:
@@ -192,7 +192,7 @@ def test_a_volume_that_is_a_disk_of_its_own_is_left_alone(box):
     assert box.picture() == before
 
 
-def test_a_volume_without_a_snapshot_and_one_before_the_first(box):
+def test_no_snapshot_exists_for_the_volume_or_the_time(box):
     with restore_fails("not_found"):
         restore_volume.restore_volume(box.repo.repository, box.client, "other", RestoreOptions(), box.dirs)
     with restore_fails("not_found"):
@@ -212,7 +212,7 @@ MOMENTS = (
 
 
 @pytest.mark.parametrize("moment", MOMENTS)
-def test_killed_at_any_moment_the_volume_is_the_old_or_the_new_one_whole(box, moment):
+def test_a_volume_restore_is_atomic_when_killed_at_any_point(box, moment):
     changed = box.empty()
     container = box.run()
     repository, dirs = (json.dumps(dataclasses.asdict(one)) for one in (box.repo.repository, box.dirs))

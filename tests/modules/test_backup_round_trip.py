@@ -16,7 +16,7 @@ def prove(node):
     return drill.Drill(node.repository, node.dirs, node.client, parts=1, secrets=str(node.root / "none")).run()
 
 
-def test_a_run_is_proven_and_restored(node):
+def test_a_run_is_verified_and_restored(node):
     first, second, dumped = node.volume(), node.volume(), node.volume()
     backup_repository.fill(node.path(first))
     with sqlite3.connect(node.path(second) / "one.db") as database:
@@ -55,7 +55,7 @@ def test_a_run_is_proven_and_restored(node):
     assert [name for name in os.listdir(node.dirs.state) if name.startswith(("drill-", "restore-"))] == []
 
 
-def test_a_stopped_database_is_saved_proven_and_restored_by_its_files(node):
+def test_a_stopped_database_is_saved_verified_and_restored_from_its_files(node):
     volume = node.volume()
     rows = node.path(volume) / "rows"
     rows.write_text("kept")

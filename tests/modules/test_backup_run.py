@@ -28,7 +28,7 @@ daemon, node, bare = backup_site.daemon, backup_site.node, backup_site.bare
 # -- what is saved ------------------------------------------------------------------------------------------
 
 
-def test_folders_and_volumes_are_saved_with_a_manifest(node):
+def test_directories_and_volumes_are_saved_with_a_manifest(node):
     volume = node.volume()
     (node.path(volume) / "data").write_text("value")
     node.container(volumes=[volume])
@@ -72,7 +72,7 @@ def test_the_volumes_of_one_container_are_one_group(node):
     assert node.status(container) == "running"
 
 
-def test_what_is_not_saved_is_reported_with_the_reason(node):
+def test_skipped_data_is_reported_with_the_reason(node):
     volume = node.volume(driver_opts={"type": "tmpfs", "device": "tmpfs"})
     refused = node.volume()
     node.container(volumes=[refused], labels={"rpiomega.backup": "no"})
@@ -112,7 +112,7 @@ def test_a_writer_is_consistent_when_paused_and_not_when_copied_hot(node):
     assert not all(hot)
 
 
-def test_much_that_changed_is_uploaded_before_the_pause(node):
+def test_large_changes_are_uploaded_before_the_pause(node):
     volume = node.volume()
     (node.path(volume) / "data").write_bytes(os.urandom(60_000_000))
     node.container(volumes=[volume])
@@ -136,7 +136,7 @@ def test_a_container_that_its_owner_paused_stays_paused(node):
     assert node.status(mine) == "paused"
 
 
-def test_a_container_that_ended_between_planning_and_pause_does_no_harm(node, monkeypatch):
+def test_a_container_that_exits_between_planning_and_pause_is_tolerated(node, monkeypatch):
     volume = node.volume()
     container = node.container(volumes=[volume])
     current_plan = backup_run.current_plan
@@ -176,7 +176,7 @@ def wait_for(condition, timeout=30.0):
     "moment",
     [*(pytest.param(name, marks=pytest.mark.cluster) for name in ("journal", "paused", "restic")), "everything"],
 )
-def test_after_kill_9_release_unpauses_what_the_run_had_paused(node, moment):
+def test_release_unpauses_containers_after_sigkill(node, moment):
     volume = node.volume()
     (node.path(volume) / "data").write_bytes(os.urandom(5_000_000))
     ours, owners = node.container(volumes=[volume]), node.container(volumes=[volume])
@@ -214,7 +214,7 @@ def _locks(node):
     return os.listdir(os.path.join(node.repository.url, "locks"))
 
 
-def test_release_unpauses_what_a_killed_run_paused_while_a_drill_has_the_lock(node):
+def test_release_unpauses_a_killed_runs_containers_while_a_drill_holds_the_lock(node):
     volume = node.volume()
     (node.path(volume) / "data").write_bytes(os.urandom(5_000_000))
     container = node.container(volumes=[volume])
@@ -233,7 +233,7 @@ def test_release_unpauses_what_a_killed_run_paused_while_a_drill_has_the_lock(no
     assert node.release()["interrupted"]
 
 
-def test_release_is_refused_while_a_run_works(node):
+def test_release_is_refused_during_a_run(node):
     volume = node.volume()
     container = node.container(volumes=[volume])
     process = node.start_run()
@@ -274,7 +274,7 @@ def test_a_dump_is_saved_with_its_checksum(node):
         ('["nosuch"]', "code 12[67]|executable file not found"),
     ],
 )
-def test_a_dump_that_fails_makes_no_snapshot_and_keeps_no_other_group(node, command, cause):
+def test_a_failed_dump_creates_no_snapshot_and_blocks_no_other_group(node, command, cause):
     volume, _ = dumping(node, command)
     report = node.run()
     saved = entry(report, f"volume:{volume.name}")
@@ -323,7 +323,7 @@ def test_a_missing_path_fails_and_the_others_are_saved(bare):
     assert "/nowhere" in report["cause"]
 
 
-def test_a_folder_that_is_empty_since_the_last_run_fails_instead_of_being_saved_empty(bare):
+def test_a_directory_that_is_empty_since_the_last_run_fails_instead_of_being_saved_empty(bare):
     assert bare.run()["ok"]
     (bare.home / "letter.txt").unlink()
     report = bare.run()
@@ -370,7 +370,7 @@ def test_a_wrong_clock_is_reported_after_the_timeout(bare):
     assert bare.snapshots() == []
 
 
-def test_a_second_run_is_refused_while_one_works(bare):
+def test_a_concurrent_run_is_refused(bare):
     bare.dirs.create()
     with open(bare.dirs.lock, "a", encoding="utf-8") as file:
         fcntl.flock(file, fcntl.LOCK_EX)
@@ -379,7 +379,7 @@ def test_a_second_run_is_refused_while_one_works(bare):
     assert bare.state()["last"] is None
 
 
-def test_no_engine_where_one_belongs_is_a_failure_and_the_folders_are_saved(bare):
+def test_a_missing_engine_fails_the_run_but_directories_are_saved(bare):
     report = bare.run(roles=("worker",))
     assert not report["ok"]
     assert "Docker" in entry(report, "volumes")["cause"]
@@ -390,7 +390,7 @@ def test_an_unknown_group_is_refused_with_its_name(bare):
     assert "no such group: volume:typo" in bare.run(only=["volume:typo"])["cause"]
 
 
-def test_without_consul_the_containers_of_the_mode_stop_are_paused_and_the_cause_is_named(node):
+def test_without_consul_stop_mode_falls_back_to_pause_and_reports_the_cause(node):
     volume = node.volume()
     node.container(volumes=[volume], labels={"rpiomega.backup": "stop"})
     saved = entry(node.run(), f"volume:{volume.name}")

@@ -43,7 +43,7 @@ def test_the_reported_sizes_match_the_bucket_after_a_prune(tmp_path):
         assert sum(size.hidden_bytes for size in reported) == pytest.approx(bucket["hidden_bytes"], rel=0.02)
 
 
-def test_a_size_that_cannot_be_had_is_no_failure_of_the_backup(tmp_path):
+def test_a_failed_size_query_does_not_fail_the_backup(tmp_path):
     with backup_bucket.service(tmp_path) as (service, board):
         node = backup_bucket.Saved(service, board, tmp_path / "pi1")
         (node.data / "file").write_text("x")
@@ -56,7 +56,7 @@ def test_a_size_that_cannot_be_had_is_no_failure_of_the_backup(tmp_path):
         assert "problem" not in facts(node).state["stored"]
 
 
-def test_a_list_goes_on_where_a_page_ends(tmp_path, monkeypatch):
+def test_listings_are_paginated(tmp_path, monkeypatch):
     with backup_bucket.service(tmp_path) as (service, board):
         node = backup_bucket.Saved(service, board, tmp_path / "pi1")
         whole = stored.measure(node.dirs, node.repository)["nodes"]

@@ -38,7 +38,7 @@ def running(found):
     return {name for (name, state), chunk in found.items() if state == "service" and chunk["fun"] == "running"}
 
 
-def test_each_node_has_its_timers_and_the_master_the_upkeep(render):
+def test_each_node_has_its_timers_and_the_master_the_retention_timer(render):
     master, worker = render("pi1"), render("pi2")
     assert running(master) == {*(f"{unit}.timer" for unit in UNITS), STOPPING}
     assert running(worker) == {"rpiomega-backup.timer", "rpiomega-backup-drill.timer"}
@@ -78,7 +78,7 @@ def test_a_drill_can_be_monthly_or_off(render):
 
 @pytest.mark.skipif(not shutil.which("systemd-analyze"), reason="systemd-analyze reads the times")
 @pytest.mark.parametrize("backup", [{}, {"schedule": "22:15"}, {"drill": {"every": "monthly"}}])
-def test_systemd_understands_every_time(render, backup):
+def test_systemd_parses_every_schedule(render, backup):
     chunks = [chunk for chunk in render("pi1", **backup).values() if "calendar" in chunk.get("context", {})]
     assert len(chunks) == 3
     for chunk in chunks:
@@ -88,7 +88,7 @@ def test_systemd_understands_every_time(render, backup):
 
 
 @pytest.mark.skipif(not shutil.which("systemd-analyze"), reason="systemd-analyze reads the units")
-def test_systemd_understands_the_units(render, tmp_path):
+def test_systemd_accepts_the_units(render, tmp_path):
     (tmp_path / "bin").mkdir()
     program = tmp_path / "bin/salt-call"
     program.write_text("#!/bin/sh\n")

@@ -62,7 +62,7 @@ def tree(folder):
 
 
 @pytest.mark.parametrize("node", ["pi1", "pi2"])
-def test_a_nodes_files_are_roots_alone_and_written_once(apply, site, node):
+def test_node_files_are_root_only_and_written_once(apply, site, node):
     etc = site / "etc"
     predicted = apply("configured", node, test=True, settings=SETTINGS)
     assert predicted["result"] is None
@@ -92,7 +92,7 @@ def test_a_nodes_files_are_roots_alone_and_written_once(apply, site, node):
     assert tree(etc) == found
 
 
-def test_only_what_differs_is_written_and_what_is_of_no_node_goes(apply, site):
+def test_only_changed_files_are_written_and_orphans_are_removed(apply, site):
     etc = site / "etc"
     apply("configured", settings=SETTINGS)
     before = tree(etc)
@@ -129,7 +129,7 @@ def test_a_master_that_became_a_worker_keeps_no_secrets_of_others(apply, site):
         ({"backup": {"problem": "on the master, x is missing; run y"}}, "on the master, x is missing; run y"),
     ],
 )
-def test_without_secrets_nothing_is_written_and_what_is_there_stays(apply, site, secrets, said):
+def test_without_secrets_existing_files_are_untouched(apply, site, secrets, said):
     apply("configured", settings=SETTINGS)
     before = tree(site / "etc")
     pillar = {"rpiomega": SITE, "rpiomega_secrets": secrets}
@@ -163,7 +163,7 @@ def present(apply, program):
     return lambda **arguments: apply("repositories_present", program=program, **arguments)
 
 
-def test_repositories_are_made_once_and_open_with_either_password(present, site):
+def test_repositories_are_created_once_and_open_with_either_password(present, site):
     wanted = dict.fromkeys(("pi1", "pi2"), "repository created, recovery key added")
     predicted = present(test=True)
     assert (predicted["result"], predicted["changes"]) == (None, wanted)
@@ -198,7 +198,7 @@ def test_a_new_recovery_passphrase_is_added_and_the_old_kit_still_opens(present,
         assert restic(site / "store/pi2", password, "cat", "config").returncode == 0
 
 
-def test_a_repository_of_another_cluster_is_named_and_left_as_it_is(present, site):
+def test_another_clusters_repository_is_reported_and_untouched(present, site):
     restic_repository.make(site / "store/pi2", "of another cluster")
     restic_repository.make(site / "store/pi1", SECRETS["pi1"])
     before = sorted(path for path in (site / "store/pi2").rglob("*"))
@@ -213,7 +213,7 @@ def test_a_repository_of_another_cluster_is_named_and_left_as_it_is(present, sit
     assert restic(site / "store/pi2", "of another cluster", "cat", "config").returncode == 0
 
 
-def test_a_repository_that_was_there_and_is_gone_is_not_made_again_unasked(present, site):
+def test_a_deleted_repository_is_recreated_only_on_request(present, site):
     present()
     shutil.rmtree(site / "store/pi2")
     for test in (True, False):
@@ -226,7 +226,7 @@ def test_a_repository_that_was_there_and_is_gone_is_not_made_again_unasked(prese
     assert present()["changes"] == {"pi2": "repository created, recovery key added"}
 
 
-def test_a_store_that_does_not_answer_is_asked_once_and_is_no_missing_repository(present, site, monkeypatch):
+def test_an_unreachable_store_is_tried_once_and_not_reported_as_missing(present, site, monkeypatch):
     monkeypatch.setattr(restic_module, "RETRY_LIMIT", functools.partial(errors.RetryLimit, 1, 2))
     for node in SITE["nodes"]:
         (site / f"etc/maintenance/nodes/{node}/repository").write_text(f"s3:http://127.0.0.1:9/omega-backup/{node}\n")
@@ -240,7 +240,7 @@ def test_a_store_that_does_not_answer_is_asked_once_and_is_no_missing_repository
         assert "DNS" in line
 
 
-def test_before_restic_and_the_files_are_there_test_true_says_so(apply, site, program):
+def test_test_mode_reports_missing_restic_and_files(apply, site, program):
     absent = apply("repositories_present", test=True, program=str(site / "no-restic"))
     assert absent["result"] is None
     assert "once restic and its settings are installed" in absent["comment"]
@@ -290,7 +290,7 @@ def test_a_snapshot_dated_in_the_future_keeps_all_others(forget, site):
     assert late["id"] not in {snapshot["id"] for snapshot in snapshots(store, SECRETS["pi2"])}
 
 
-def test_the_lock_and_the_first_snapshot_of_a_run_that_was_killed_do_not_stay(forget, site, program):
+def test_the_lock_and_first_snapshot_of_a_killed_run_are_removed(forget, site, program):
     store, password = site / "store/pi2", SECRETS["pi2"]
     old = f"{datetime.date.today() - datetime.timedelta(days=3)} 02:00:00"
     save(store, password, old, program_tag="rpiomega-warm")
@@ -309,7 +309,7 @@ def test_the_lock_and_the_first_snapshot_of_a_run_that_was_killed_do_not_stay(fo
 
 
 @pytest.mark.long
-def test_two_months_leave_what_the_policy_says_of_each_group(forget, site):
+def test_retention_applies_the_policy_per_group_over_two_months(forget, site):
     store, password = site / "store/pi2", SECRETS["pi2"]
     newest = datetime.date.today() - datetime.timedelta(days=1)
     days = [newest - datetime.timedelta(days=number) for number in range(62)]
@@ -338,7 +338,7 @@ def test_two_months_leave_what_the_policy_says_of_each_group(forget, site):
     assert restic(store, password, "check", "--read-data").returncode == 0
 
 
-def test_a_node_that_is_not_the_master_says_so(load_modules, apply, site, program):
+def test_retention_is_refused_on_a_node_other_than_the_master(load_modules, apply, site, program):
     apply("configured", "pi2", settings=SETTINGS)
     with pytest.raises(CommandExecutionError, match="maintenance/nodes"):
         load_modules()["backup_retention.forget"](folder=str(site / "etc"), record=str(site / "r"), program=program)

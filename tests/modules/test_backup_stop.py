@@ -64,7 +64,7 @@ def test_a_worker_has_a_service_on_another_node_stopped_and_started(swarm):
 
 
 @pytest.mark.long
-def test_the_site_file_asks_for_a_service_without_a_label(swarm):
+def test_the_site_file_selects_stop_mode_without_a_label(swarm):
     service = swarm.service("db", labels={})
     with pytest.raises(AssertionError, match="rpiomega.backup=stop"):
         swarm.request("db")
@@ -73,7 +73,7 @@ def test_the_site_file_asks_for_a_service_without_a_label(swarm):
     finish(swarm.request("db"))
 
 
-def test_a_global_service_and_one_without_a_place_are_refused_and_run_on(swarm):
+def test_global_and_unschedulable_services_are_refused_and_keep_running(swarm):
     everywhere = swarm.service("all", mode={"Global": {}})
     with pytest.raises(AssertionError, match="is global"):
         swarm.request("all")
@@ -84,7 +84,7 @@ def test_a_global_service_and_one_without_a_place_are_refused_and_run_on(swarm):
     assert len(swarm.running(loose)) == 1
 
 
-def test_two_nodes_take_turns(swarm):
+def test_requests_of_two_nodes_are_serialized(swarm):
     service = swarm.service("db")
     first = swarm.request("db", node="pi4")
     second = swarm.request("db", node="pi3", wait=False)
@@ -110,7 +110,7 @@ def test_a_requester_killed_at_any_moment_leaves_no_service_stopped(swarm, after
     back_within(swarm, service, 2)
 
 
-def test_a_requester_killed_while_it_reads_is_noticed_by_its_session(swarm):
+def test_a_killed_requester_is_detected_by_its_session(swarm):
     service = swarm.service("db")
     process = swarm.request("db", node="pi4")
     kill(process)
@@ -119,7 +119,7 @@ def test_a_requester_killed_while_it_reads_is_noticed_by_its_session(swarm):
 
 
 @pytest.mark.long
-def test_another_manager_goes_on_for_one_that_lost_its_power(swarm):
+def test_another_manager_takes_over_after_a_power_loss(swarm):
     service = swarm.service("db")
     process = swarm.request("db", node="pi4")
     leader = next(node.hostname for node in swarm.engine().nodes() if node.leader)
@@ -134,7 +134,7 @@ def test_another_manager_goes_on_for_one_that_lost_its_power(swarm):
 
 
 @pytest.mark.long
-def test_all_at_once_the_programs_begin_again_and_find_the_service(swarm):
+def test_restarted_daemons_recover_the_stopped_service(swarm):
     service = swarm.service("db")
     process = swarm.request("db", node="pi4")
     kill(process)
@@ -147,7 +147,7 @@ def test_all_at_once_the_programs_begin_again_and_find_the_service(swarm):
 
 
 @pytest.mark.long
-def test_consul_gone_before_the_request_means_that_nothing_is_stopped(swarm):
+def test_nothing_is_stopped_if_consul_is_down_before_the_request(swarm):
     service = swarm.service("db")
     asking = requester.services_stopped(swarm.consul("pi4"), "pi4", ["db"], [], 60)
     with swarm.server.frozen(), pytest.raises(ConsulError), asking:
@@ -156,7 +156,7 @@ def test_consul_gone_before_the_request_means_that_nothing_is_stopped(swarm):
 
 
 @pytest.mark.long
-def test_a_service_is_started_when_its_time_is_over_although_consul_is_gone(swarm):
+def test_a_service_is_started_at_its_deadline_without_consul(swarm):
     service = swarm.service("db")
     client = swarm.consul("pi4")
     with consul_lock.hold(client, f"{STOP}pi4", "pi4") as lock:
@@ -169,7 +169,7 @@ def test_a_service_is_started_when_its_time_is_over_although_consul_is_gone(swar
 # -- the owner ----------------------------------------------------------------------------------------------
 
 
-def test_replicas_that_the_owner_sets_meanwhile_stay_and_the_backup_says_so(swarm):
+def test_a_concurrent_replica_change_is_kept_and_reported(swarm):
     service = swarm.service("db")
     process = swarm.request("db", node="pi4")
     swarm.scale(service, 3)
@@ -179,7 +179,7 @@ def test_replicas_that_the_owner_sets_meanwhile_stay_and_the_backup_says_so(swar
 
 
 @pytest.mark.long
-def test_an_update_of_the_service_meanwhile_stays(swarm):
+def test_a_concurrent_service_update_is_kept(swarm):
     service = swarm.service("db")
     process = swarm.request("db", node="pi4")
     swarm.change(service, lambda spec: {**spec, "Labels": {**spec["Labels"], "mine": "new"}})
@@ -200,7 +200,7 @@ def test_a_worker_writes_its_own_request_and_nothing_else(swarm):
 
 
 @pytest.mark.long
-def test_what_a_worker_writes_there_stops_no_program_and_no_service(swarm):
+def test_a_malicious_request_stops_no_daemon_and_no_service(swarm):
     service = swarm.service("db")
     client = swarm.consul("pi4")
     with consul_lock.hold(client, f"{STOP}pi4", "pi4") as lock:
@@ -225,7 +225,7 @@ def test_a_rollback_to_the_spec_of_the_backup_does_not_leave_it_stopped(swarm):
 
 
 @pytest.mark.long
-def test_a_manager_that_was_frozen_meanwhile_does_no_harm_when_it_goes_on(swarm):
+def test_a_frozen_manager_does_no_harm_when_it_resumes(swarm):
     service = swarm.service("db")
     frozen = [swarm.programs["pi1"], swarm.programs["pi3"]]
     process = swarm.request("db", node="pi4", wait=False)
@@ -259,7 +259,7 @@ def test_the_node_and_all_managers_killed_at_random_moments(swarm):
 
 
 @pytest.mark.long
-def test_consul_that_does_not_answer_for_a_while_costs_at_most_the_backup(swarm):
+def test_a_consul_outage_fails_at_most_the_backup(swarm):
     service = swarm.service("db")
     process = swarm.request("db", node="pi4")
     with swarm.server.frozen():

@@ -30,7 +30,7 @@ def interrupted(*_arguments):
     raise KeyboardInterrupt
 
 
-def test_a_new_consul_gets_the_data_of_the_lost_one_and_none_of_its_agents(tmp_path, monkeypatch):
+def test_a_new_consul_gets_the_lost_clusters_data_but_not_its_agents(tmp_path, monkeypatch):
     node = Node(tmp_path, None).init()
     with ConsulServer(name="pi1", acl=True) as lost:
         lost.client().put("kept", "value")
@@ -93,7 +93,7 @@ def hand_made_database(engine, daemons, node):
 
 
 @pytest.mark.skipif(bool(missing()), reason=missing())
-def test_an_autolocked_swarm_comes_back_from_the_state_of_one_lost_manager(tmp_path, monkeypatch):
+def test_an_autolocked_swarm_is_restored_from_one_managers_state(tmp_path, monkeypatch):
     monkeypatch.setattr(check, "GOSSIP_TIMEOUT", 3)
     names = ["pi1", "pi2", "pi3"]
     with Dockerds(names) as daemons, ConsulServer("pi1", acl=True, address=f"{daemons.subnet}.1") as consul:
@@ -149,7 +149,7 @@ def test_an_autolocked_swarm_comes_back_from_the_state_of_one_lost_manager(tmp_p
 
 
 @pytest.mark.skipif(bool(missing()), reason=missing())
-def test_a_swarm_that_is_given_up_is_made_new_and_what_is_lost_is_named(tmp_path):
+def test_an_abandoned_swarm_is_recreated_and_the_losses_are_reported(tmp_path):
     with Dockerds(["pi1"]) as daemons, ConsulServer("pi1", acl=True, address=f"{daemons.subnet}.1") as consul:
         site = Site(daemons, {"pi1": "manager"}, consul, tmp_path / "site", inside=True)
         site.form()

@@ -39,7 +39,7 @@ def error_of(function, *args, **kwargs):
     return caught.value
 
 
-def test_policy_is_planned_then_created_then_left_alone(client, name):
+def test_policy_is_planned_then_created_then_unchanged(client, name):
     assert acl.plan_policy(client, name, RULES)["old"] is None
     assert acl.read_policy(client, name) is None, "a plan must not write"
     assert acl.ensure_policy(client, name, RULES) is True
@@ -56,13 +56,13 @@ def test_policy_with_other_rules_is_updated(client, name):
     assert acl.read_policy(client, name)["Rules"].strip() == other
 
 
-def test_rules_that_consul_cannot_parse_are_the_callers_mistake(client, name):
+def test_unparsable_rules_are_a_caller_error(client, name):
     error = error_of(acl.ensure_policy, client, name, "key {{")
     assert error.kind == "bad_request"
     assert name in str(error)
 
 
-def test_token_with_a_chosen_secret_works_and_is_left_alone(consul_server, client, name):
+def test_token_with_a_chosen_secret_works_and_is_idempotent(consul_server, client, name):
     acl.ensure_policy(client, name, RULES)
     chosen, accessor = secret(), secret()
     assert acl.plan_token(client, chosen, accessor, name, [name])["old"] is None
@@ -79,7 +79,7 @@ def test_token_with_a_chosen_secret_works_and_is_left_alone(consul_server, clien
     }
 
 
-def test_token_gets_the_policies_it_should_have(consul_server, client, name):
+def test_token_gets_the_desired_policies(consul_server, client, name):
     acl.ensure_policy(client, name, RULES)
     chosen, accessor = secret(), secret()
     acl.ensure_token(client, chosen, accessor, name, [])
@@ -115,7 +115,7 @@ def test_replacement_that_consul_would_refuse_leaves_the_old_token(consul_server
     assert consul_server.client(old).put(f"test/acl/{name}", b"1")
 
 
-def test_without_the_right_to_manage_acls_nothing_is_mistaken_for_missing(consul_server, client, name):
+def test_missing_acl_permission_is_not_reported_as_not_found(consul_server, client, name):
     acl.ensure_policy(client, name, RULES)
     chosen = secret()
     acl.ensure_token(client, chosen, None, name, [name])
@@ -129,7 +129,7 @@ def test_without_the_right_to_manage_acls_nothing_is_mistaken_for_missing(consul
         assert error_of(call).kind == "denied"
 
 
-def test_deleted_policies_and_tokens_are_gone_and_deleting_again_is_no_change(client, name):
+def test_deleting_policies_and_tokens_is_idempotent(client, name):
     acl.ensure_policy(client, name, RULES)
     accessor = secret()
     acl.ensure_token(client, secret(), accessor, name, [name])
@@ -183,7 +183,7 @@ def test_a_clone_has_all_rights_and_a_secret_of_its_own(modules, client, rich, t
     assert client.clone(token=path.read_text()).request("get", "/v1/acl/token/self")[1]["AccessorID"] == made
 
 
-def test_a_token_whose_secret_cannot_be_written_does_not_stay(modules, client, rich):
+def test_a_token_is_deleted_if_its_secret_cannot_be_written(modules, client, rich):
     before, path = len(acl.list_tokens(client)), "/sys/secret"  # a folder that takes no file, not even from root
     for function, arguments in (("acl_create", {"name": "x"}), ("acl_clone", {"id": rich})):
         answer = modules[f"consul.{function}"](path=path, **arguments)
@@ -273,7 +273,7 @@ def health(client, node="server1"):
 
 
 @pytest.mark.parametrize("node", ["server1", "worker1"])
-def test_no_node_ends_anothers_session_by_a_forged_check_of_a_service(consul_server, site_clients, node):
+def test_a_forged_service_check_cannot_invalidate_another_nodes_session(consul_server, site_clients, node):
     """With the right to write any one service it could, on every node: Consul keeps checks by node and CheckID."""
     management, client = consul_server.client(), site_clients[node]
     service = {"Service": "docker", "ID": "docker"}
@@ -299,7 +299,7 @@ def test_a_node_reports_its_own_checks(site_clients):
         site_clients["worker1"].request("put", "/v1/catalog/deregister", data={"Node": "worker1"})
 
 
-def test_a_living_node_that_another_took_off_the_catalog_still_counts_as_alive(consul_server, site_clients):
+def test_a_live_node_deregistered_by_another_still_counts_as_alive(consul_server, site_clients):
     """What no policy prevents: a node may write itself, and so with another's ID too, which Consul takes for its new
     name (agent/consul/state/catalog.go: ensureNodeTxn)."""
     management, worker = consul_server.client(), site_clients["worker1"]
@@ -314,7 +314,7 @@ def test_a_living_node_that_another_took_off_the_catalog_still_counts_as_alive(c
         register(management, {"Node": "server1", "ID": nodes["server1"]["ID"], "Address": "127.0.0.1", "Check": check})
 
 
-def test_a_services_check_called_serf_health_makes_nobody_alive(consul_server):
+def test_a_service_check_named_serf_health_does_not_count_as_liveness(consul_server):
     management = consul_server.client()
     body = forgery("ghost", "x", Service={"Service": "x", "ID": "x"})
     body["Check"]["Status"] = "passing"
@@ -340,7 +340,7 @@ def cluster(consul_server):
 
 
 @pytest.mark.parametrize("role", ["b", "c"])
-def test_a_node_taken_out_of_the_site_reads_no_join_token_and_can_still_leave(consul_server, cluster, role):
+def test_a_node_removed_from_the_site_reads_no_join_token_and_can_still_leave(consul_server, cluster, role):
     management, (site, secrets, clients) = consul_server.client(), cluster
     gone = next(name for name in secrets if name.endswith(role))
     management.put("rpiomega/swarm/worker-token", {"token": "of-the-next-wave"})
@@ -374,7 +374,7 @@ def answer_of(function, *args):
         return error
 
 
-def test_the_master_registers_all_nodes_and_ends_the_right_to_start_a_cluster(consul_server, states, tmp_path):
+def test_the_master_registers_all_nodes_and_revokes_the_bootstrap_permission(consul_server, states, tmp_path):
     site = {"cluster": f"c{uuid.uuid4().hex[:8]}", "nodes": {"a1": {"address": "127.0.0.1", "roles": ["master"]}}}
     secrets = {"management_token": consul_server.token, "node_tokens": {"a1": secret()}}
     pillar = {"rpiomega": site, "rpiomega_secrets": secrets, "consul.url": consul_server.url}

@@ -45,7 +45,7 @@ def test_missing_key_is_none_and_an_empty_prefix_an_empty_list(client, prefix):
     assert client.list(prefix) == []
 
 
-def test_values_come_back_as_they_were_written(client, prefix):
+def test_values_round_trip(client, prefix):
     for name, value in (("bytes", b"\x00\xff"), ("text", "hällo"), ("empty", b"")):
         client.put(prefix + name, value)
         assert client.get(prefix + name).value == (value.encode() if isinstance(value, str) else value)
@@ -54,7 +54,7 @@ def test_values_come_back_as_they_were_written(client, prefix):
     assert [e.key.removeprefix(prefix) for e in client.list(prefix)] == ["bytes", "empty", "json", "text"]
 
 
-def test_key_with_characters_that_a_url_gives_a_meaning(client, prefix):
+def test_key_with_reserved_url_characters(client, prefix):
     # A release from 1.22 on takes a space, and an escape, but not both.
     keys = ["a b?c#dé", "a?c#d%41é"] if version() >= (1, 22) else ["a b?c#d%20é"]
     for key in keys:
@@ -90,7 +90,7 @@ def test_cas_writes_only_at_the_index_it_was_given(client, prefix):
     assert client.get(prefix + "a").value == b"2"
 
 
-def test_transaction_is_all_or_nothing_and_says_which_operation_failed(client, prefix):
+def test_transaction_is_atomic_and_reports_the_failed_operation(client, prefix):
     client.put(prefix + "b", b"old")
     operations = [
         {"verb": "set", "key": prefix + "a", "value": b"new"},
@@ -111,7 +111,7 @@ def test_transaction_returns_the_entries_in_order(client, prefix):
     assert second.json() == {"x": 1}
 
 
-def test_transaction_of_something_else_than_operations_is_named(client):
+def test_transaction_with_invalid_operations_is_rejected(client):
     error = error_of(client.txn, ["job"])
     assert error.kind == "bad_request"
     assert "'job'" in str(error)
@@ -128,7 +128,7 @@ def test_bad_key_is_refused_with_its_name(client, key):
     assert repr(key) in str(error)
 
 
-def test_session_that_is_gone_is_lost(client):
+def test_a_missing_session_is_reported_as_lost(client):
     session = client.session_create("test", ttl=10)
     assert client.session_info(session)["Name"] == "test"
     client.session_renew(session)
@@ -167,13 +167,13 @@ def test_unknown_token_is_a_permission_problem_in_every_call(consul_server, call
 
 
 @pytest.mark.parametrize("call", CALLS)
-def test_missing_permission_says_that_no_token_was_given(consul_server, call):
+def test_a_permission_error_mentions_the_missing_token(consul_server, call):
     error = error_of(CALLS[call], consul_client.connect(consul_server.url))
     assert error.kind == "denied"
     assert "anonymous" in str(error)
 
 
-def test_environment_decides_nothing(consul_server, monkeypatch):
+def test_environment_variables_are_ignored(consul_server, monkeypatch):
     """py-consul prefers CONSUL_HTTP_TOKEN to its argument, and requests takes proxies from the environment."""
     monkeypatch.setenv("CONSUL_HTTP_TOKEN", NO_SUCH_TOKEN)
     monkeypatch.setenv("CONSUL_HTTP_ADDR", "127.0.0.1:1")
@@ -184,14 +184,14 @@ def test_environment_decides_nothing(consul_server, monkeypatch):
     assert error_of(consul_client.connect(consul_server.url).get, "test/none").kind == "denied"
 
 
-def test_no_agent_is_one_clear_line():
+def test_an_unreachable_agent_is_a_one_line_error():
     error = error_of(consul_client.connect("http://127.0.0.1:1").get, "x")
     assert error.kind == "unreachable"
     assert "http://127.0.0.1:1" in str(error)
     assert "\n" not in str(error)
 
 
-def test_connection_that_is_never_accepted_is_left_within_the_timeout():
+def test_an_unaccepted_connection_times_out():
     with contextlib.ExitStack() as stack:
         listener = stack.enter_context(socket.socket())
         listener.bind(("127.0.0.1", 0))
@@ -206,7 +206,7 @@ def test_connection_that_is_never_accepted_is_left_within_the_timeout():
         assert error.kind == "unreachable"
 
 
-def test_an_agent_at_an_ipv6_address_is_asked_there():
+def test_an_agent_is_reached_at_an_ipv6_address():
     class Agent(http.server.BaseHTTPRequestHandler):
         def do_GET(self):
             self.send_response(200)
@@ -253,7 +253,7 @@ def test_path_traversal_in_a_name_is_rejected(client):
 
 
 @pytest.mark.parametrize("key", ["test/a b ", "test/a%20b", "test/%2e%2e/b"])
-def test_a_key_that_newer_releases_refuse_is_named_with_the_rule(client, key):
+def test_a_key_that_newer_releases_refuse_is_reported_with_the_rule(client, key):
     if version() < (1, 22):
         assert client.put(key, b"1")
         assert client.get(key).text() == "1"
@@ -267,20 +267,20 @@ def test_a_key_that_newer_releases_refuse_is_named_with_the_rule(client, key):
 
 
 @pytest.mark.parametrize("timeout", ["3s", -1, "nan", [3]])
-def test_an_invalid_timeout_is_named(client, timeout):
+def test_an_invalid_timeout_is_reported(client, timeout):
     for call in (lambda: consul_client.from_salt({"consul.timeout": timeout}, {}), lambda: client.clone(timeout)):
         error = error_of(call)
         assert (error.kind, repr(timeout) in str(error)) == ("bad_request", True)
 
 
 @pytest.mark.parametrize("url", ["ftp://x", "http://", "http:///v1", "http://127.0.0.1:99999", "http://[::1"])
-def test_bad_url_is_named(url):
+def test_bad_url_is_reported(url):
     error = error_of(consul_client.connect, url)
     assert error.kind == "bad_request"
     assert url in str(error)
 
 
-def test_wait_ready_reports_the_last_thing_it_saw(consul_server):
+def test_wait_ready_reports_the_last_error(consul_server):
     start = time.monotonic()
     error = error_of(consul_client.connect("http://127.0.0.1:1").wait_ready, 1)
     assert error.kind == "unreachable"
@@ -328,7 +328,7 @@ def run_python(code, *path):
     return subprocess.run(command, env=environment, capture_output=True, text=True, check=False)
 
 
-def test_our_module_of_the_same_name_does_not_hide_the_library():
+def test_our_module_does_not_shadow_the_library():
     code = (
         "import sys, types; sys.modules['consul'] = types.ModuleType('consul');"
         "import omega.consul.client; print(omega.consul.client.load_library().Consul.__module__)"
@@ -337,7 +337,7 @@ def test_our_module_of_the_same_name_does_not_hide_the_library():
     assert done.stdout.strip() == "consul.std", done.stderr
 
 
-def test_missing_library_is_said_and_our_module_is_not_taken_for_it():
+def test_a_missing_library_is_reported_and_not_confused_with_our_module():
     code = (
         "import sys, json; sys.path = [p for p in sys.path if 'site-packages' not in p];"
         "import omega.consul.client\n"
@@ -377,7 +377,7 @@ class Slow(http.server.BaseHTTPRequestHandler):
         """Nothing."""
 
 
-def test_a_lock_is_taken_where_slow_cards_delay_its_write_alone(monkeypatch):
+def test_a_lock_is_acquired_when_only_its_write_is_slow(monkeypatch):
     """It was given up each time: the session, made at once, had shown nothing of slow cards."""
     monkeypatch.setattr(Slow, "late", "/v1/txn")
     with http.server.ThreadingHTTPServer(("127.0.0.1", 0), Slow) as server:

@@ -57,7 +57,7 @@ def _consul_image():
     return buffer.getvalue()
 
 
-def test_waiting_for_an_agent_that_ends_again_and_again_names_its_last_error(broken, states):
+def test_waiting_for_a_crash_looping_agent_reports_its_last_error(broken, states):
     secrets = {"management_token": "m-secret", "node_tokens": {"pi1": "n-secret"}}
     pillar = {"rpiomega": SITE, "rpiomega_secrets": secrets, "consul.url": NOBODY}
     with states(pillar=pillar, minion_id="pi1") as loaded:
@@ -72,7 +72,7 @@ def test_waiting_for_an_agent_that_ends_again_and_again_names_its_last_error(bro
         assert "\n" not in answer["comment"]
 
 
-def test_an_agent_without_a_container_is_called_so():
+def test_a_missing_agent_container_is_reported():
     assert "rpiomega-none-such" in diagnose.last_error("rpiomega-none-such")
 
 
@@ -93,7 +93,7 @@ def test_the_most_relevant_log_line_is_shown(log, ended, found):
 
 @pytest.mark.long
 @pytest.mark.skipif(bool(missing()), reason=missing())
-def test_a_server_that_does_not_come_back_after_its_restart_is_named_with_its_error():
+def test_a_server_that_fails_to_restart_is_reported_with_its_error():
     with ConsulSite({"pi1": ["master", "manager"], "pi2": ["manager"], "pi3": ["manager"]}) as site:
         site.apply()
         servers.wait_healthy(site["pi1"].management(), ("pi1", "pi2", "pi3"), 120)

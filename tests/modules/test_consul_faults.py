@@ -75,7 +75,7 @@ def cluster():
         yield cluster
 
 
-def test_frozen_agent_holds_nobody_and_the_holder_gives_up_in_time(own_server, load_modules):
+def test_a_frozen_agent_blocks_no_call_and_the_holder_stops_in_time(own_server, load_modules):
     """F14: every call ends within its timeout, and the lock is given up before Consul may give it away."""
     client = own_server.client()
     salt = load_modules(**{"consul.url": own_server.url, "consul.token": own_server.token})
@@ -115,7 +115,7 @@ def test_write_during_a_freeze_ends_at_the_fence_deadline(own_server):
         assert "last:" in str(caught.value)
 
 
-def test_quorum_lost_is_said_and_stale_reads_still_work(cluster, load_modules):
+def test_quorum_loss_is_reported_and_stale_reads_still_work(cluster, load_modules):
     """F09: /v1/status/leader answers 200 with an empty string then, and writes hang for 7 s."""
     leader = cluster.leader()
     survivor = cluster.followers()[0]
@@ -159,7 +159,7 @@ def test_holder_keeps_the_lock_when_the_raft_leader_dies(cluster):
 
 
 @pytest.mark.long
-def test_killed_node_of_the_holder_is_followed_within_the_timeout(cluster):
+def test_lock_fails_over_in_time_when_the_holders_node_is_killed(cluster):
     """F06: serfHealth ends the session long before its TTL; then comes the lock-delay."""
     cluster.leader()
     first, second = cluster.followers()
@@ -176,7 +176,7 @@ def test_killed_node_of_the_holder_is_followed_within_the_timeout(cluster):
 
 
 @pytest.mark.long
-def test_holder_that_leads_raft_is_followed_within_the_timeout(cluster):
+def test_lock_fails_over_in_time_when_the_holder_is_the_raft_leader(cluster):
     """F07: first an election, then serfHealth ends the session, then comes the lock-delay."""
     holder, second = cluster.leader(), cluster.followers()[0]
     lock = consul_lock.Lock(holder.client(), "test/lock", "pi1", ttl=60, renew=20, lock_delay=1)

@@ -29,7 +29,7 @@ def peers(agent):
 
 
 @pytest.mark.long
-def test_one_server_grows_to_three_and_nothing_is_lost_then_shrinks_only_on_request(states):
+def test_one_server_grows_to_three_without_data_loss_and_shrinks_only_on_request(states):
     """All three restart at the same moment, as `state.apply` on all nodes makes them."""
     with ConsulSite({"pi1": MASTER, "pi2": WORKER, "pi3": WORKER}) as site:
         site.apply()
@@ -95,7 +95,7 @@ def _healthy(site, name):
 
 
 @pytest.mark.long
-def test_two_servers_lost_for_good_and_the_third_goes_on_with_all_it_has():
+def test_the_last_server_recovers_its_data_after_two_are_permanently_lost():
     """F10: peers.json on the one that is left; the others come back empty, as voters."""
     with ConsulSite({"pi1": MASTER, "pi2": MANAGER, "pi3": MANAGER}) as site:
         site.apply()
@@ -131,7 +131,7 @@ def test_two_servers_lost_for_good_and_the_third_goes_on_with_all_it_has():
             until(lambda agent=agent: agent.client().get(RECORD).json() == VALUE, f"{agent.name} reads the record")
 
 
-def test_peers_are_written_beside_real_data_only(tmp_path):
+def test_peers_are_written_only_next_to_server_data(tmp_path):
     with pytest.raises(consul_client.ConsulError) as caught:
         recover.write_peers(str(tmp_path), "10.0.0.1")
     assert str(tmp_path) in str(caught.value)
@@ -149,13 +149,13 @@ def server_data(folder, *logs):
 
 
 @pytest.mark.parametrize("logs", [LOGS[:1], LOGS[1:], LOGS])
-def test_peers_are_written_whichever_log_the_server_has(tmp_path, logs):
+def test_peers_are_written_for_every_log_store(tmp_path, logs):
     server_data(tmp_path, *logs)
     path = recover.write_peers(str(tmp_path), "10.0.0.1")
     assert json.loads(Path(path).read_text()) == [{"id": "abc", "address": "10.0.0.1:8300", "non_voter": False}]
 
 
-def test_a_log_that_was_never_begun_is_no_data(tmp_path):
+def test_an_uninitialized_log_is_not_server_data(tmp_path):
     server_data(tmp_path)
     (tmp_path / "raft/wal").mkdir(parents=True)
     with pytest.raises(consul_client.ConsulError, match="wal-meta.db"):
@@ -174,7 +174,7 @@ def survivor(request, load_modules, tmp_path, monkeypatch):
 
 
 @pytest.mark.parametrize("known", [True, False])
-def test_an_engine_that_fails_a_recovery_is_one_line_and_nothing_is_written(survivor, tmp_path, monkeypatch, known):
+def test_an_engine_error_during_recovery_is_one_line_and_writes_nothing(survivor, tmp_path, monkeypatch, known):
     places = (consul_agent.CONFIG_DIR, consul_agent.DATA_DIR)
     mounts = [{"Destination": place, "Source": str(tmp_path)} for place in places]
     answers = {"/containers/rpiomega-consul/json": {"Id": "a1", "Mounts": mounts}} if known else {}
@@ -209,7 +209,7 @@ def test_a_recovery_that_cannot_be_written_leaves_the_agent_running(survivor, tm
 
 
 @pytest.mark.long
-def test_everything_lost_but_a_snapshot_and_record_and_tokens_are_back():
+def test_a_snapshot_restores_record_and_tokens_after_a_total_loss():
     """All data folders gone; the secrets on the master are not. Restored: keys, policies and the nodes' tokens."""
     with ConsulSite({"pi1": MASTER, "pi2": WORKER}) as site:
         site.apply()
@@ -232,7 +232,7 @@ def test_everything_lost_but_a_snapshot_and_record_and_tokens_are_back():
             until(lambda agent=agent: agent.client().get(RECORD).json() == VALUE, f"{agent.name} reads the record")
 
 
-def test_only_complete_snapshots_push_old_ones_out(consul_server, tmp_path, monkeypatch):
+def test_only_complete_snapshots_rotate_out_old_ones(consul_server, tmp_path, monkeypatch):
     client, folder = consul_server.client(), tmp_path / "snapshots"
     names = []
     for second in range(3):

@@ -114,13 +114,13 @@ def test_write_needs_the_index_and_the_lock(client, key):
     assert client.get(key + "-out").json() == {"by": "pi1", "again": True}
 
 
-def test_write_whose_answer_was_lost_is_recognised(client, key):
+def test_write_with_a_lost_response_is_recognised(client, key):
     with hold(client, key) as lock:
         index = lock.write(key + "-out", {"by": "pi1", "fence": lock.fence}, 0)
         assert lock.write(key + "-out", {"by": "pi1", "fence": lock.fence}, 0) == index
 
 
-def test_a_lock_lives_as_long_as_slow_cards_need_to_renew_it(consul_server, key):
+def test_the_ttl_allows_for_renewals_on_slow_storage(consul_server, key):
     """Between two renewals that succeed there may be a renewal, a check, a pause and the next renewal."""
     client = consul_server.client()
     client.slow = True
@@ -129,7 +129,7 @@ def test_a_lock_lives_as_long_as_slow_cards_need_to_renew_it(consul_server, key)
         assert client.session_info(lock.session)
 
 
-def test_the_timeouts_of_a_lock_stay_while_it_is_held(client, key):
+def test_lock_timeouts_are_unchanged_while_it_is_held(client, key):
     """Without a leader a write is late as well: its holder has to notice that it lost the lock, and not wait on."""
     with hold(client, key) as lock:
         for one in (lock.client, lock.client.clone()):
@@ -184,7 +184,7 @@ def test_stray_write_is_noticed_by_the_renewal(client, key, harm):
     assert key in str(error) or lock.session in str(error)
 
 
-def test_lock_delay_is_named_and_waited_for(consul_server, client, key):
+def test_lock_delay_is_reported_and_waited_for(consul_server, client, key):
     with hold(client, key, "pi1", lock_delay=2) as lock:
         client.session_destroy(lock.session)
         with pytest.raises(ConsulError) as caught, hold(consul_server.client(), key, "pi2", wait=0):
@@ -194,7 +194,7 @@ def test_lock_delay_is_named_and_waited_for(consul_server, client, key):
             assert consul_lock.holder(client, key) == "pi2"
 
 
-def test_session_that_ends_while_contending_is_replaced(consul_server, client, key):
+def test_a_session_that_expires_while_contending_is_replaced(consul_server, client, key):
     """Who waits longer than its session lives (F14 while waiting) goes on with a new one."""
     with concurrent.futures.ThreadPoolExecutor(1) as pool:
         lock = consul_lock.Lock(consul_server.client(), key, "pi2", TTL)
@@ -239,7 +239,7 @@ def keep_forever(url, token, key, report):
 
 
 @pytest.mark.cluster
-def test_killed_holder_is_followed_after_its_ttl_and_a_living_one_stays(consul_server, client, key):
+def test_a_killed_holder_expires_after_its_ttl_and_a_live_one_does_not(consul_server, client, key):
     """
     F02, F36: no orphan keeps renewing. Consul ends a session up to twice its TTL after the last renewal; the
     living holder's session is older than that by then, so it has been renewed.
@@ -261,7 +261,7 @@ def test_killed_holder_is_followed_after_its_ttl_and_a_living_one_stays(consul_s
     assert seconds > TTL - 5 - 1, "the lock was free before the TTL: nothing protected it"
 
 
-def test_the_lock_stays_closed_until_a_holder_without_contact_has_given_up(consul_server, key):
+def test_the_lock_delay_outlasts_a_disconnected_holders_deadline(consul_server, key):
     """Gossip may end a session before its TTL, and the user may set a long timeout."""
     slow = consul_server.client(timeout=25)
     with consul_lock.hold(slow, key, "pi1") as lock:

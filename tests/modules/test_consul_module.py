@@ -153,7 +153,7 @@ def test_url_and_token_as_arguments_in_the_former_order(load_modules, consul_ser
     assert modules["consul.get"](consul_server.url, "test/former", consul_server.token, raw=True)["data"] == "1"
 
 
-def test_without_the_library_the_module_says_what_to_install(load_modules, configuration, monkeypatch):
+def test_a_missing_library_gives_an_install_hint(load_modules, configuration, monkeypatch):
     from omega.consul import client as consul_client
 
     def missing():
@@ -199,7 +199,7 @@ def test_get_gives_base64_unless_decoded(consul, name):
 
 
 @pytest.mark.parametrize("reading", ["get", "get decode", "get raw", "get recurse", "txn get", "txn get-tree"])
-def test_the_swarms_join_token_is_in_no_return(consul, reading):
+def test_the_swarm_join_token_is_never_returned(consul, reading):
     token, key = "SWMTKN-1-not-to-be-cached", "rpiomega/swarm/worker-token"
     consul("put", key=key, value={"token": token})
     way, _, more = reading.partition(" ")
@@ -287,7 +287,7 @@ def test_lock_is_exclusive_fenced_and_released(consul, refused, name):
     consul("unlock", key=name, session=second["session"])
 
 
-def test_unlocking_the_wrong_key_leaves_the_session_its_locks(consul, refused, name):
+def test_unlocking_the_wrong_key_keeps_the_sessions_locks(consul, refused, name):
     held = consul("lock", key=name, ttl=60)
     assert refused("unlock", key=f"{name}-other", session=held["session"])["kind"] == "lost"
     assert consul("session_info", session=held["session"])
@@ -404,7 +404,7 @@ def test_an_unavailable_consul_or_a_bad_ttl_is_not_reported_as_a_lost_election(r
 # -- ACL and snapshots -------------------------------------------------------------------------------------
 
 
-def test_acl_as_the_former_module_had_it(consul, refused, name, consul_server, tmp_path):
+def test_acl_functions_match_the_former_module(consul, refused, name, consul_server, tmp_path):
     rules = f'key_prefix "{name}" {{ policy = "write" }}'
     accessor = consul("acl_create", name=name, rules=rules, path=str(tmp_path / "secret"))["ID"]
     secret = (tmp_path / "secret").read_text()
@@ -456,7 +456,7 @@ def test_snapshot_is_private_verified_and_restored_only_by_force(consul, refused
     assert eventually(lambda: consul("get", key=name, raw=True), lambda value: value == "before")
 
 
-def test_damaged_snapshot_is_never_sent(consul, refused, name, tmp_path):
+def test_corrupt_snapshot_is_never_sent(consul, refused, name, tmp_path):
     path = tmp_path / "consul.snap"
     consul("snapshot_save", path=str(path))
     content = path.read_bytes()
@@ -480,7 +480,7 @@ def test_snapshot_whose_content_was_changed_is_never_sent(consul, refused, tmp_p
     assert "state.bin" in answer["message"]
 
 
-def test_an_archive_with_a_folder_in_the_place_of_a_file_is_called_damaged(tmp_path):
+def test_an_archive_with_a_directory_instead_of_a_file_is_corrupt(tmp_path):
     with tarfile.open(tmp_path / "odd.snap", "w:gz") as archive:
         folder = tarfile.TarInfo("SHA256SUMS")
         folder.type = tarfile.DIRTYPE

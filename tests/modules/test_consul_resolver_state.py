@@ -28,7 +28,7 @@ def resolver(states, path):
     return call
 
 
-def test_without_systemd_resolved_it_says_what_else_can_be_done(resolver, path):
+def test_without_systemd_resolved_an_alternative_is_suggested(resolver, path):
     answer = resolver("forwarded", runs=None)
     assert answer["result"] is False
     assert "127.0.0.1#8600" in answer["comment"]
@@ -37,7 +37,7 @@ def test_without_systemd_resolved_it_says_what_else_can_be_done(resolver, path):
     assert resolver("absent")["result"] is True
 
 
-def test_the_drop_in_is_written_once_and_taken_away_again(resolver, path):
+def test_the_drop_in_is_written_once_and_removed(resolver, path):
     restarts = []
     predicted = resolver("forwarded", test=True, runs=restarts)
     assert (predicted["result"], path.exists(), restarts) == (None, False, [])
@@ -53,7 +53,7 @@ def test_the_drop_in_is_written_once_and_taken_away_again(resolver, path):
     assert len(restarts) == 2
 
 
-def test_a_resolver_that_does_not_start_with_the_drop_in_gets_back_what_it_had(resolver, path):
+def test_the_drop_in_is_rolled_back_if_the_resolver_fails_to_start(resolver, path):
     restarts = []
     for _ in range(2):
         answer = resolver("forwarded", runs=restarts, starts=lambda: not path.exists())

@@ -93,7 +93,7 @@ CHANGES = {
 
 
 @pytest.mark.parametrize("change", CHANGES)
-def test_g02_the_commands_that_are_printed_bring_consuls_servers_to_the_site_file(owner, change):
+def test_g02_the_printed_commands_converge_consul_servers_to_the_site_file(owner, change):
     roles, changed, retiring, even = CHANGES[change]
     owner = owner(roles)
     owner.site.set_roles(**changed)
@@ -124,7 +124,7 @@ def test_g02_the_commands_that_are_printed_bring_consuls_servers_to_the_site_fil
         forgets(owner.site[name], owner.site["pi1"].secrets()["consul"]["token"])
 
 
-def test_a_retirement_that_a_power_cut_ended_leaves_no_vote(owner):
+def test_a_retirement_interrupted_by_a_power_cut_leaves_no_voter(owner):
     """The agent came back as a client, and for Raft it was a dead voter: no other server could be upgraded."""
     site = (owner := owner(THREE)).site
     site.set_roles(pi3=WORKER)

@@ -85,7 +85,7 @@ def report(agent, check, status):
     agent.client().request("put", path, data=body)
 
 
-def test_a_node_resolves_nodes_and_services_where_all_is_well_without_a_token(site):
+def test_healthy_nodes_and_services_resolve_without_a_token(site):
     addresses = {agent.name: agent.address for agent in site}
     until(lambda: dig(site["pi4"], "pi2.node.consul") == {addresses["pi2"]}, "a node's name resolves")
     for name in ("pi1", "pi2"):
@@ -100,7 +100,7 @@ def test_a_node_resolves_nodes_and_services_where_all_is_well_without_a_token(si
         site[name].management().request("put", "/v1/agent/service/deregister/web")
 
 
-def test_without_a_token_a_node_learns_on_which_nodes_docker_works(site):
+def test_docker_health_is_readable_without_a_token(site):
     anonymous = site["pi4"].client(False)
     for name, status in {"pi2": "passing", "pi3": "critical"}.items():
         report(site[name], "docker", status)
@@ -108,7 +108,7 @@ def test_without_a_token_a_node_learns_on_which_nodes_docker_works(site):
     until(lambda: wanted.items() <= status_of(site["pi4"], "docker", anonymous).items(), "both are reported")
 
 
-def test_an_agent_reads_every_file_of_its_configuration_folder(site):
+def test_an_agent_reads_every_file_of_its_configuration_directory(site):
     """Consul's log of its start names files that it skips."""
     starts = {agent.name: (agent.folder / "log").read_text() for agent in site}
     assert [name for name, log in starts.items() if "agent running" not in log] == []
@@ -122,7 +122,7 @@ PRIVATE = (
 )  # fmt: skip
 
 
-def test_without_a_token_a_worker_learns_what_dns_tells_and_nothing_else(site):
+def test_without_a_token_a_worker_reads_only_what_dns_exposes(site):
     site["pi1"].management().put("rpiomega/swarm/worker-token", {"token": "worker-join-token"})
     site["pi1"].client().session_create("somebody's", ttl=60)
     anonymous = site["pi4"].client(False)
@@ -158,14 +158,14 @@ def _ask(client, path):
     return "" if text in ("[]", "{}", "null") else text
 
 
-def test_a_worker_cannot_announce_what_is_not_its_to_announce(site):
+def test_a_worker_cannot_register_foreign_services(site):
     worker = site["pi4"].client()
     for body in ({"Name": "consul"}, {"Name": "web"}, {"Name": "docker"}):
         error = refusal(lambda body=body: worker.request("put", "/v1/agent/service/register", data=body))
         assert error.kind == "denied"
 
 
-def test_a_check_by_script_is_refused_where_the_agent_runs_none_and_says_so(site, load_modules):
+def test_a_script_check_is_rejected_if_scripts_are_disabled(site, load_modules):
     agent = site["pi2"]
     salt = load_modules(**{"consul.url": f"http://{agent.address}:8500", "consul.token": site.management()})
     answer = salt["consul.agent_service_register"](name="redis", check_script="/bin/true", interval="10s")
@@ -174,7 +174,7 @@ def test_a_check_by_script_is_refused_where_the_agent_runs_none_and_says_so(site
     assert "redis" not in salt["consul.agent_services"]()["data"]
 
 
-def test_the_feeder_reports_what_it_sees_with_the_nodes_own_token(site, tmp_path):
+def test_the_feeder_reports_with_the_nodes_own_token(site, tmp_path):
     """The program as the unit starts it; only systemd's word is made up."""
     agent, systemctl = site["pi2"], tmp_path / "systemctl"
     systemctl.write_text('#!/bin/sh\n[ "$2" = docker ] && echo active || echo failed\n')
@@ -198,7 +198,7 @@ def output_of(agent, check):
 
 
 @pytest.mark.long
-def test_checks_are_critical_until_fed_and_again_when_the_feeder_falls_silent(site):
+def test_checks_are_critical_until_the_first_report_and_after_reports_stop(site):
     agent = site["pi3"]
     until(lambda: status_of(agent, "salt-minion").get("pi3") == "critical", "nobody has fed it yet")
     check = {"ID": "docker", "Name": "docker works", "TTL": "3s"}  # the product's 30 s, shortened
@@ -213,7 +213,7 @@ def test_checks_are_critical_until_fed_and_again_when_the_feeder_falls_silent(si
 
 
 @pytest.mark.long
-def test_the_feeder_sees_an_engine_that_is_stopped_frozen_or_well(feeder, monkeypatch, tmp_path):
+def test_the_feeder_detects_a_stopped_frozen_or_healthy_engine(feeder, monkeypatch, tmp_path):
     monkeypatch.setattr(feeder, "unit_state", lambda unit: "active" if unit == "docker" else "inactive")
     assert feeder.probe("docker") == ("passing", "docker.service is active")
     assert feeder.probe("salt-minion") == ("warning", "salt-minion.service is inactive")
@@ -271,7 +271,7 @@ def _leader(agent):
 
 
 @pytest.mark.long
-def test_a_server_waits_for_a_right_that_the_master_grants_in_the_same_apply(site, monkeypatch):
+def test_a_server_waits_for_a_permission_granted_in_the_same_apply(site, monkeypatch):
     agent, management = site["pi2"], site["pi1"].management()
     consul_servers.wait_healthy(management, SERVERS, 120)
     name, rules = policies.policy_name("pi2"), policies.rules(site.site, "pi2")
@@ -304,7 +304,7 @@ def test_a_server_waits_for_a_right_that_the_master_grants_in_the_same_apply(sit
 
 
 @pytest.mark.long
-def test_a_holder_cut_off_from_the_others_stops_before_another_may_begin(site):
+def test_a_partitioned_holder_stops_before_its_successor_starts(site):
     """F17: it gives up at its fence deadline, the next holder comes after that, and it rejoins as it was.
 
     Gossip may end its session some seconds after the cut; the lock-delay keeps the key closed until the deadline.
@@ -359,7 +359,7 @@ def test_a_server_whose_agent_hangs_is_left_running(site):
     consul_servers.wait_healthy(site["pi1"].management(), SERVERS, 120)
 
 
-def test_a_rotated_token_revokes_the_old_one_and_the_node_takes_the_new_one(site, load_modules):
+def test_token_rotation_revokes_the_old_token_and_the_node_uses_the_new_one(site, load_modules):
     """F16 beside it: what the old token asks for is a permission problem, and no fallback to none."""
     agent = site["pi4"]
     old = agent.secrets()["consul"]["token"]

@@ -55,7 +55,7 @@ def test_the_masters_tokens_fail(node, tmp_path):
     failed(node("consul_acl.cluster_tokens", "consul", str(tmp_path / "marker"), str(tmp_path), minion="pi1", **own))
 
 
-def test_a_server_that_shall_be_a_client_is_left_alone(node, tmp_path):
+def test_a_server_that_should_become_a_client_is_untouched(node, tmp_path):
     (tmp_path / "consul.json").write_text('{"server": true}')
     failed(node("consul_agent.configured", str(tmp_path), IMAGE, str(tmp_path / "marker")))
     assert (tmp_path / "consul.json").read_text() == '{"server": true}'
@@ -69,7 +69,7 @@ def test_an_agent_of_another_cluster_is_not_reconfigured(node, tmp_path):
     assert "certificate authority" in answer["comment"]
 
 
-def test_certificates_are_private_and_written_before_the_file_that_names_them(node, tmp_path, monkeypatch):
+def test_certificates_are_private_and_written_before_the_configuration(node, tmp_path, monkeypatch):
     """Consul logs a warning for each file that is not JSON. Docker may start the agent after any of the writes."""
     written, write = [], core_files.write
 
@@ -101,7 +101,7 @@ def all_named_files_exist(folder):
     return all((folder / os.path.relpath(file, "/etc/consul")).exists() for file in files)
 
 
-def test_an_agent_that_would_be_replaced_goes_on(node, tmp_path, monkeypatch):
+def test_an_agent_due_for_replacement_keeps_running(node, tmp_path, monkeypatch):
     config = {"Image": IMAGE, "Labels": {containers.LABEL: "another"}}
     running = {"Id": "a1", "State": {"Status": "running"}, "Config": config}
     known = {f"/images/{IMAGE}/json": {"Id": "i1"}, "/containers/rpiomega-consul/json": running}
@@ -114,7 +114,7 @@ def test_an_agent_that_would_be_replaced_goes_on(node, tmp_path, monkeypatch):
         assert failed(answer).startswith("rpiomega-consul ")
 
 
-def test_a_node_that_was_taken_out_of_the_site_is_told_how_to_remove_it(node, tmp_path):
+def test_a_node_removed_from_the_site_gets_a_removal_hint(node, tmp_path):
     answer = node("consul_agent.configured", str(tmp_path), IMAGE, str(tmp_path / "marker"), minion="pi9")
     assert (answer["result"], answer["changes"], list(tmp_path.iterdir())) == (False, {}, [])
     assert "`rpiomega remove pi9`" in answer["comment"]

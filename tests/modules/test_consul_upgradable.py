@@ -72,13 +72,13 @@ def test_skipped_releases_and_downgrades_are_rejected(place, upgradable, test):
     assert "allow_unsupported_upgrade" in allowed["comment"]
 
 
-def test_an_image_that_is_not_there_yet_is_evaluated_by_its_tag(place, upgradable):
+def test_an_image_not_yet_pulled_is_evaluated_by_its_tag(place, upgradable):
     refused = upgradable(place("1.20.6"), "hashicorp.invalid/consul:1.8.7", test=True)
     assert refused["result"] is False
     assert "1.8.7" in refused["comment"]
 
 
-def test_hashicorps_labels_say_the_release_where_the_tag_does_not(place, upgradable):
+def test_the_version_comes_from_labels_if_the_tag_has_none(place, upgradable):
     now = place("latest", title="consul", version="1.20.6")
     refused = upgradable(now, place("stable", title="consul", version="1.19.2"), test=True)
     assert refused["result"] is False
@@ -125,7 +125,7 @@ def test_a_node_without_an_agent_and_an_unchanged_image_pass(engine, place, upgr
 
 @pytest.mark.long
 @pytest.mark.skipif(bool(missing()), reason=missing())
-def test_a_client_that_was_off_during_the_steps_between_follows_its_servers(place, upgradable):
+def test_a_client_that_missed_intermediate_upgrades_follows_its_servers(place, upgradable):
     """Its own agent knows by gossip what the servers run; a server's error says how to follow."""
     with ConsulSite({"pi1": ["master", "manager"], "pi2": ["worker"]}) as site:
         site.apply()

@@ -45,7 +45,7 @@ def run(states, name, image):
     return run
 
 
-def test_a_container_is_created_once_and_then_left_alone(engine, name, run):
+def test_container_creation_is_idempotent(engine, name, run):
     assert run()["changes"] == {name: "create"}
     first = engine.containers.get(name).id
     again = run()
@@ -54,7 +54,7 @@ def test_a_container_is_created_once_and_then_left_alone(engine, name, run):
     assert engine.containers.get(name).id == first
 
 
-def test_what_is_predicted_is_what_is_done_and_nothing_is_written(engine, name, run):
+def test_test_mode_matches_the_real_run_and_writes_nothing(engine, name, run):
     predicted = run(test=True)
     assert predicted["result"] is None
     assert engine.containers.list(all=True, filters={"name": name}) == []
@@ -62,7 +62,7 @@ def test_what_is_predicted_is_what_is_done_and_nothing_is_written(engine, name, 
     assert run(test=True)["result"] is True
 
 
-def test_other_settings_make_a_new_container(engine, name, run):
+def test_changed_settings_recreate_the_container(engine, name, run):
     run()
     first = engine.containers.get(name).id
     assert run(seconds="601")["changes"] == {name: "replace"}
@@ -77,7 +77,7 @@ def test_a_stopped_container_is_started_again(engine, name, run):
     assert engine.containers.get(name).id == first.id
 
 
-def test_a_changed_configuration_file_makes_a_new_container(name, run, tmp_path):
+def test_a_changed_configuration_file_recreates_the_container(name, run, tmp_path):
     (tmp_path / "settings").write_text("one")
     run(config=[str(tmp_path)])
     assert run(config=[str(tmp_path)])["changes"] == {}
@@ -85,7 +85,7 @@ def test_a_changed_configuration_file_makes_a_new_container(name, run, tmp_path)
     assert run(config=[str(tmp_path)])["changes"] == {name: "replace"}
 
 
-def test_a_container_is_removed_with_a_prediction_and_its_volume_stays(engine, name, run, states):
+def test_container_removal_is_predicted_and_keeps_the_volume(engine, name, run, states):
     run(volumes=[f"{name}:/data"])
     with states(test=True) as loaded:
         predicted = loaded["container.absent"](name)
@@ -96,7 +96,7 @@ def test_a_container_is_removed_with_a_prediction_and_its_volume_stays(engine, n
     engine.volumes.get(name).remove()
 
 
-def test_a_container_of_somebody_else_stays(engine, image, name, states):
+def test_an_unmanaged_container_is_not_removed(engine, image, name, states):
     engine.containers.create(image, ["sleep", "60"], name=name)
     with states() as loaded:
         answer = loaded["container.absent"](name)
@@ -104,7 +104,7 @@ def test_a_container_of_somebody_else_stays(engine, image, name, states):
     assert engine.containers.get(name)
 
 
-def test_a_container_of_somebody_else_is_not_replaced(engine, image, name, run):
+def test_an_unmanaged_container_is_not_replaced(engine, image, name, run):
     others = engine.containers.create(image, ["sleep", "60"], name=name)
     for test in (True, False):
         answer = run(test=test)
@@ -114,7 +114,7 @@ def test_a_container_of_somebody_else_is_not_replaced(engine, image, name, run):
     assert engine.containers.get(name).id == others.id
 
 
-def test_a_new_image_is_predicted_as_what_it_does(name, run, states, image):
+def test_test_mode_predicts_the_effect_of_a_new_image(name, run, states, image):
     def predicted():
         with states(test=True) as loaded:
             return loaded["container.running"](name, "rpiomega/absent:1")["changes"]
@@ -125,7 +125,7 @@ def test_a_new_image_is_predicted_as_what_it_does(name, run, states, image):
 
 
 @pytest.mark.cluster
-def test_a_container_that_ends_again_and_again_is_started_at_once(engine, image, name, states):
+def test_a_crash_looping_container_is_started_immediately(engine, image, name, states):
     def look():
         return engine.containers.get(name).attrs
 
@@ -154,7 +154,7 @@ def test_an_archive_is_loaded_when_the_image_is_missing(engine, states, tmp_path
     engine.images.remove(tag, force=True)
 
 
-def test_an_archive_of_another_image_is_called_so(engine, image, states, tmp_path):
+def test_an_archive_of_another_image_is_reported(engine, image, states, tmp_path):
     archive = tmp_path / "image.tar"
     archive.write_bytes(b"".join(engine.images.get(image).save(named=True)))
     with states() as loaded:
@@ -163,7 +163,7 @@ def test_an_archive_of_another_image_is_called_so(engine, image, states, tmp_pat
     assert "contains another image" in answer["comment"]
 
 
-def test_a_damaged_archive_is_named(states, tmp_path):
+def test_a_corrupt_archive_is_reported(states, tmp_path):
     archive = tmp_path / "image.tar"
     archive.write_bytes(b"no tarball" * 100)
     with states() as loaded:
@@ -174,7 +174,7 @@ def test_a_damaged_archive_is_named(states, tmp_path):
 
 
 @pytest.mark.parametrize(("hang", "cause"), [(False, "no space left on device"), (True, "Read timed out")])
-def test_an_engine_that_fails_a_request_is_named_with_its_cause(hang, cause):
+def test_an_engine_that_fails_a_request_is_reported_with_its_cause(hang, cause):
     spec = docker_containers.spec_of(tiny_image.TAG, None, None, "bridge", "", [], [], "no")
     with failing_engine.serve(hang) as url:
         client = docker_engine.connect(url, timeout=0.3)
@@ -184,14 +184,14 @@ def test_an_engine_that_fails_a_request_is_named_with_its_cause(hang, cause):
             assert "journalctl -u docker" in answer["comment"]
 
 
-def test_a_registry_that_does_not_answer_is_named(states):
+def test_a_registry_that_does_not_answer_is_reported(states):
     with states() as loaded:
         answer = loaded["container.image_present"]("127.0.0.1:9/nothing:1")
     assert answer["result"] is False
     assert "127.0.0.1:9/nothing:1 cannot be pulled" in answer["comment"]
 
 
-def test_a_download_that_ends_in_the_middle_is_named_with_its_cause(states, monkeypatch):
+def test_an_interrupted_pull_is_reported_with_its_cause(states, monkeypatch):
     with failing_engine.serve(pulls=True) as url, states() as loaded:
         client = docker_engine.connect(url)
         monkeypatch.setattr(docker_engine, "connect", lambda **options: client)
@@ -200,7 +200,7 @@ def test_a_download_that_ends_in_the_middle_is_named_with_its_cause(states, monk
     assert "tiny:1 cannot be pulled: no space left on device; " in answer["comment"]
 
 
-def test_a_missing_image_is_named(states):
+def test_a_missing_image_is_reported(states):
     with states() as loaded:
         answer = loaded["container.running"]("rpiomega-test-none", "rpiomega/absent:1")
     assert answer["result"] is False

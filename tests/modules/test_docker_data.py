@@ -33,7 +33,7 @@ def roots(tmp_path):
     return str(tmp_path / "old"), str(tmp_path / "new")
 
 
-def test_a_data_root_is_copied_whole(roots):
+def test_a_data_root_is_copied_completely(roots):
     old, new = roots
     data.copy(old, new)
     assert data.incomplete(new), "nothing names it yet: a power cut now must not leave two roots"
@@ -43,14 +43,14 @@ def test_a_data_root_is_copied_whole(roots):
 
 
 @pytest.mark.usefixtures("hanging")
-def test_a_copy_that_does_not_end_is_given_up_and_leaves_nothing(roots):
+def test_a_hung_copy_times_out_and_is_cleaned_up(roots):
     old, new = roots
     with pytest.raises(data.DataError, match=f"{old} was not copied to {new}: `cp` timed out"):
         data.copy(old, new)
     assert os.listdir(new) == []
 
 
-def test_what_an_interrupted_copy_left_counts_as_free(roots, monkeypatch):
+def test_leftovers_of_an_interrupted_copy_count_as_free_space(roots, monkeypatch):
     old, new = roots
     monkeypatch.setattr(data, "check_mounted", lambda path: None)
     monkeypatch.setattr(data, "_free_mb", lambda path: 1)
@@ -64,7 +64,7 @@ def test_what_an_interrupted_copy_left_counts_as_free(roots, monkeypatch):
 
 
 @pytest.mark.usefixtures("hanging")
-def test_a_disk_that_cannot_be_measured_is_named(roots, monkeypatch):
+def test_a_disk_that_cannot_be_measured_is_reported(roots, monkeypatch):
     monkeypatch.setattr(data, "check_mounted", lambda path: None)
     with pytest.raises(data.DataError, match=f"{roots[0]}: `du` timed out"):
         data.needs_copy(*roots, move=True)
@@ -96,7 +96,7 @@ class Systemd(docker_service.Service):
 
 
 @pytest.mark.skipif(bool(missing()), reason=missing() or "")
-def test_a_power_cut_while_data_is_copied_leaves_the_engine_its_old_data_root(roots, tmp_path, monkeypatch):
+def test_a_power_cut_during_the_copy_keeps_the_old_data_root(roots, tmp_path, monkeypatch):
     old, new = roots
     path = tmp_path / "daemon.json"
     path.write_text(json.dumps({"data-root": old}))
@@ -142,9 +142,7 @@ def read_only(command, timeout):
 
 @pytest.mark.skipif(bool(missing()), reason=missing() or "")
 @pytest.mark.parametrize(("run", "said"), [(killed, "code -9"), (read_only, "Read-only file")])
-def test_an_engine_whose_data_could_not_be_copied_runs_again_with_its_old_data_root(
-    roots, tmp_path, monkeypatch, run, said
-):
+def test_a_failed_copy_restarts_the_engine_with_the_old_data_root(roots, tmp_path, monkeypatch, run, said):
     old, new = roots
     path = tmp_path / "daemon.json"
     path.write_text(json.dumps({"data-root": old}))
@@ -159,7 +157,7 @@ def test_an_engine_whose_data_could_not_be_copied_runs_again_with_its_old_data_r
 
 
 @pytest.mark.skipif(bool(missing()), reason=missing() or "")
-def test_no_container_goes_on_in_the_old_data_root(roots, tmp_path, monkeypatch):
+def test_no_container_keeps_running_in_the_old_data_root(roots, tmp_path, monkeypatch):
     """With live-restore a stopped engine leaves them running: what they write after the copy was lost."""
     old, new = roots
     path = tmp_path / "daemon.json"
@@ -185,7 +183,7 @@ def test_no_container_goes_on_in_the_old_data_root(roots, tmp_path, monkeypatch)
     assert json.loads(path.read_text()).items() >= {"data-root": new, "live-restore": True}.items()
 
 
-def test_what_the_owner_had_before_the_site_named_it_stays(tmp_path):
+def test_a_preexisting_owner_setting_is_preserved(tmp_path):
     path = tmp_path / "daemon.json"
     path.write_text('{"insecure-registries": ["nas:5000"]}')
     for site in ({"insecure-registries": ["nas:5000"]}, {}):
@@ -194,7 +192,7 @@ def test_what_the_owner_had_before_the_site_named_it_stays(tmp_path):
         assert json.loads(path.read_text()) == {"insecure-registries": ["nas:5000"]}
 
 
-def test_an_entry_that_the_owner_had_before_the_site_named_it_stays(tmp_path):
+def test_a_preexisting_owner_entry_is_preserved(tmp_path):
     path, own = tmp_path / "daemon.json", {"log-opts": {"max-size": "50m", "tag": "x"}}
     path.write_text(json.dumps(own))
     for site in ({"log-opts": {"max-size": "50m", "max-file": "5"}}, {}):
@@ -203,7 +201,7 @@ def test_an_entry_that_the_owner_had_before_the_site_named_it_stays(tmp_path):
     assert json.loads(path.read_text()) == own
 
 
-def test_a_data_root_that_the_link_at_the_old_place_leads_to_is_where_the_data_is(tmp_path, monkeypatch):
+def test_a_symlink_to_the_new_data_root_needs_no_copy(tmp_path, monkeypatch):
     """As a guide for a Pi with an SSD has it: `ln -s /mnt/ssd/docker /var/lib/docker`."""
     monkeypatch.setattr(data, "check_mounted", lambda path: None)
     (tmp_path / "ssd/docker/volumes/own").mkdir(parents=True)

@@ -86,7 +86,7 @@ def on_file(daemon):
     return json.loads((daemon.root / "daemon.json").read_text())
 
 
-def test_settings_join_what_is_there_and_a_restart_comes_only_with_what_needs_one(configured, daemon):
+def test_settings_are_merged_and_restart_the_engine_only_if_required(configured, daemon):
     process = daemon.dockerd.pid
     first = configured(settings={"log-driver": "local", "log-opts": {"max-size": "1m"}})
     assert first["result"] is True, first
@@ -114,7 +114,7 @@ def test_settings_join_what_is_there_and_a_restart_comes_only_with_what_needs_on
     assert not info(daemon)["RegistryConfig"]["Mirrors"]  # null since 26
 
 
-def test_where_images_are_is_taken_over_by_a_restart_and_other_features_by_a_reload(configured, daemon):
+def test_the_image_store_needs_a_restart_and_other_features_a_reload(configured, daemon):
     store = {"features": {"containerd-snapshotter": False}}
     assert configured(settings=store)["changes"]["engine"] == "restart"
     assert info(daemon)["ID"]
@@ -148,7 +148,7 @@ def test_the_owners_log_driver_stays_with_its_options(configured, daemon):
     assert info(daemon)["LoggingDriver"] == "syslog"
 
 
-def test_numbers_in_log_options_reach_the_engine_as_it_takes_them(configured, daemon):
+def test_numeric_log_options_are_converted_for_the_engine(configured, daemon):
     answer = configured(settings={"log-opts": {"max-file": 5, "compress": True}}, defaults=ROTATED)
     assert answer["result"] is True, answer
     assert on_file(daemon)["log-opts"] == {"max-size": "10m", "max-file": "5", "compress": "true"}
@@ -240,7 +240,7 @@ def plain():
 
 
 @pytest.mark.parametrize("options", GIVEN, ids=str)
-def test_values_of_log_options_are_judged_as_by_the_engine_that_starts_a_container(plain, options):
+def test_log_option_validation_matches_the_engine(plain, options):
     client, image = plain
     made, fails = None, False
     try:
@@ -256,7 +256,7 @@ def test_values_of_log_options_are_judged_as_by_the_engine_that_starts_a_contain
     assert bool(list(logs.invalid("json-file", options))) == fails
 
 
-def test_log_options_with_which_no_container_starts_are_refused_before_anything_is_written(configured, daemon):
+def test_log_options_that_break_containers_are_rejected_before_writing(configured, daemon):
     process = daemon.dockerd.pid
     answer = configured(settings={"log-opts": {"max-size": "10x", "max-file": 0}}, defaults=ROTATED)
     assert (answer["result"], daemon.dockerd.pid) == (False, process)
@@ -279,7 +279,7 @@ def start_with(daemon, settings):
     return said
 
 
-def test_a_refusal_that_only_a_start_shows_leaves_the_engine_running_as_it_was(configured, daemon):
+def test_a_failure_seen_only_at_startup_restores_the_running_engine(configured, daemon):
     answer = configured(settings={"log-driver": "syslog", "log-opts": {"syslog-format": "none-such"}})
     assert answer["result"] is False
     assert "rolled back" in answer["comment"]
@@ -288,7 +288,7 @@ def test_a_refusal_that_only_a_start_shows_leaves_the_engine_running_as_it_was(c
     assert info(daemon)["LoggingDriver"] == "json-file"
 
 
-def test_what_the_engine_refuses_of_the_owners_is_not_said_of_the_site_file(configured, daemon):
+def test_invalid_owner_settings_are_not_blamed_on_the_site_file(configured, daemon):
     (daemon.root / "daemon.json").write_text('{"labels": ["no-value"]}')
     answer = configured(settings={"debug": True}, defaults=ROTATED)
     (daemon.root / "daemon.json").write_text("{}")
@@ -297,7 +297,7 @@ def test_what_the_engine_refuses_of_the_owners_is_not_said_of_the_site_file(conf
     assert "site file" not in answer["comment"]
 
 
-def test_passwords_are_in_no_return_and_in_no_file_that_others_can_read(configured, daemon, tmp_path, monkeypatch):
+def test_passwords_are_neither_returned_nor_world_readable(configured, daemon, tmp_path, monkeypatch):
     path, word = daemon.root / "daemon.json", "hunter2-not-shown"
     path.write_text(json.dumps({"log-driver": "splunk", "log-opts": {"splunk-token": word}, "shutdown-timeout": 20}))
     path.chmod(0o600)
@@ -322,7 +322,7 @@ def test_passwords_are_in_no_return_and_in_no_file_that_others_can_read(configur
     kept[1].unlink()
 
 
-def test_a_copy_is_kept_of_what_the_site_takes_out_of_the_owners_file(configured, daemon):
+def test_settings_removed_from_the_owners_file_are_backed_up(configured, daemon):
     own = '{"log-driver": "local", "mtu": 1400}'
     (daemon.root / "daemon.json").write_text(own)
     answer = configured(settings={"log-driver": "journald"})
@@ -335,7 +335,7 @@ def test_a_copy_is_kept_of_what_the_site_takes_out_of_the_owners_file(configured
     assert not copy.exists()
 
 
-def test_a_link_to_the_owners_file_stays_one(configured, daemon, tmp_path):
+def test_a_symlinked_daemon_json_stays_a_symlink(configured, daemon, tmp_path):
     path, real = daemon.root / "daemon.json", tmp_path / "own.json"
     real.write_text('{"shutdown-timeout": 20}')
     path.unlink()
@@ -349,7 +349,7 @@ def test_a_link_to_the_owners_file_stays_one(configured, daemon, tmp_path):
         path.write_text("{}")
 
 
-def test_a_folder_in_place_of_the_file_is_one_line(configured, daemon):
+def test_a_directory_instead_of_the_file_is_a_one_line_error(configured, daemon):
     path = daemon.root / "daemon.json"
     path.unlink()
     path.mkdir()
@@ -390,7 +390,7 @@ def test_a_file_that_cannot_be_written_leaves_the_engine_and_the_record_as_they_
     ],
     ids=json.dumps,
 )
-def test_the_owners_settings_that_exclude_a_swarm_are_named_before_anything_is_written(configured, daemon, own, said):
+def test_swarm_incompatible_owner_settings_are_reported_before_writing(configured, daemon, own, said):
     text = json.dumps(own)
     (daemon.root / "daemon.json").write_text(text)
     answer = configured(settings={"debug": True}, defaults=ROTATED, swarm=True)
@@ -401,7 +401,7 @@ def test_the_owners_settings_that_exclude_a_swarm_are_named_before_anything_is_w
     assert configured(settings={"debug": True}, swarm=None)["result"] is True or "userns-remap" in own
 
 
-def test_the_sites_word_against_the_owners_live_restore_lets_the_engine_join(configured, daemon):
+def test_the_site_can_override_live_restore_so_the_engine_joins(configured, daemon):
     (daemon.root / "daemon.json").write_text('{"live-restore": true}')
     daemon.restart()
     assert info(daemon)["LiveRestoreEnabled"] is True
@@ -417,7 +417,7 @@ def test_the_sites_word_against_the_owners_live_restore_lets_the_engine_join(con
         client.close()
 
 
-def test_a_live_restore_that_the_engine_did_not_take_over_is_named(configured, daemon, monkeypatch):
+def test_an_unapplied_live_restore_setting_is_reported(configured, daemon, monkeypatch):
     (daemon.root / "daemon.json").write_text('{"live-restore": true}')
     daemon.restart()
     monkeypatch.setattr(docker_settings, "RELOAD_TIMEOUT", 0)
@@ -428,7 +428,7 @@ def test_a_live_restore_that_the_engine_did_not_take_over_is_named(configured, d
     assert on_file(daemon) == {"live-restore": True}
 
 
-def test_a_flag_of_the_unit_is_named_as_one(configured, daemon, monkeypatch):
+def test_a_unit_flag_is_reported_as_a_flag(configured, daemon, monkeypatch):
     monkeypatch.setattr(Service, "program", lambda self: ("/usr/sbin/dockerd", ["-H", "fd://", "--live-restore"]))
     answer = configured(settings={}, swarm=True)
     assert answer["result"] is False
@@ -465,7 +465,7 @@ def with_data_root(tmp_path, monkeypatch):
     return wanted
 
 
-def test_with_a_data_root_images_are_below_it(with_data_root):
+def test_images_are_stored_below_the_data_root(with_data_root):
     first = with_data_root({"features": {"buildkit": True}})
     assert first.desired["features"] == {"buildkit": True, "containerd-snapshotter": False}
     # Once so it stays so, whatever containerd is used for besides.
@@ -474,7 +474,7 @@ def test_with_a_data_root_images_are_below_it(with_data_root):
     assert with_data_root(None, first.desired, known={"managed": first.managed}, root="").desired == {}
 
 
-def test_where_images_are_stays_as_somebody_chose_and_where_there_are_some(with_data_root):
+def test_the_image_store_is_kept_if_configured_or_in_use(with_data_root):
     for ours, found in (
         ({"features": {"containerd-snapshotter": True}}, {}),
         ({}, {"features": {"containerd-snapshotter": True}}),
@@ -496,7 +496,7 @@ def test_where_images_are_stays_as_somebody_chose_and_where_there_are_some(with_
         ({"features": ["buildkit"]}, "features"),
     ],
 )
-def test_settings_the_engine_refuses_change_nothing_and_are_named(configured, daemon, settings, named):
+def test_settings_the_engine_refuses_change_nothing_and_are_reported(configured, daemon, settings, named):
     process = daemon.dockerd.pid
     answer = configured(settings=settings)
     assert answer["result"] is False
@@ -505,7 +505,7 @@ def test_settings_the_engine_refuses_change_nothing_and_are_named(configured, da
     assert daemon.dockerd.pid == process
 
 
-def test_an_engine_that_does_not_start_with_its_settings_gets_the_former_ones_back(configured, daemon):
+def test_settings_are_rolled_back_if_the_engine_fails_to_start(configured, daemon):
     answer = configured(settings={"storage-driver": "none-such"})
     assert answer["result"] is False
     assert "driver not supported" in answer["comment"]
@@ -514,7 +514,7 @@ def test_an_engine_that_does_not_start_with_its_settings_gets_the_former_ones_ba
     assert info(daemon)["ID"]
 
 
-def test_a_restart_that_was_interrupted_is_made_up_for(configured, daemon, tmp_path, monkeypatch):
+def test_an_interrupted_restart_is_completed(configured, daemon, tmp_path, monkeypatch):
     def power_cut(self):
         raise KeyboardInterrupt
 
@@ -532,7 +532,7 @@ def test_a_restart_that_was_interrupted_is_made_up_for(configured, daemon, tmp_p
     assert configured(settings=wanted)["changes"] == {}
 
 
-def test_an_engine_that_does_not_tell_its_settings_after_a_reload_is_named(tmp_path, monkeypatch):
+def test_an_engine_that_does_not_respond_after_a_reload_is_reported(tmp_path, monkeypatch):
     monkeypatch.setattr(docker_settings, "RELOAD_TIMEOUT", 0)
     wanted = docker_settings.Settings(str(tmp_path / "a.json"), {}, None, record=str(tmp_path / "record"))
     with failing_engine.serve() as url:
@@ -540,7 +540,7 @@ def test_an_engine_that_does_not_tell_its_settings_after_a_reload_is_named(tmp_p
     assert "does not answer /info: no space left on device" in reported
 
 
-def test_a_file_that_is_no_json_is_named_and_left(configured, daemon):
+def test_invalid_json_is_reported_and_left_unchanged(configured, daemon):
     (daemon.root / "daemon.json").write_text('{"labels": [')
     answer = configured(settings={})
     assert answer["result"] is False

@@ -76,7 +76,7 @@ def test_the_lists_are_fetched_again_for_a_version_they_do_not_offer(repository,
     assert f"docker.version 99: the repository offers {NEW}" in refused["comment"]
 
 
-def test_a_hold_is_seen_and_goes_with_the_version_of_the_site(repository, install):
+def test_a_hold_is_detected_and_follows_the_site_version(repository, install):
     repository.offer(OLD)
     update()
     assert install("28.4")["result"] is True
@@ -118,7 +118,7 @@ def test_a_pinned_engine_goes_to_a_release_that_needs_a_newer_containerd(reposit
     assert install("29")["changes"] == {}
 
 
-def test_a_release_whose_needs_nobody_offers_is_refused_before_anything_stops(repository, install):
+def test_unsatisfiable_dependencies_are_rejected_before_anything_stops(repository, install):
     repository.offer(OLD, others={"containerd.io": "1.7.28-1"}, depends=OLD_NEEDS)
     update()
     assert install("28.4")["result"] is True
@@ -142,7 +142,7 @@ def interrupt(tmp_path, script=""):
         (tmp_path / "dpkg/info/half.postinst").chmod(0o755)
 
 
-def test_an_interrupted_dpkg_is_finished_before_states_of_salt_install(repository, states, tmp_path):
+def test_an_interrupted_dpkg_is_finished_before_package_states_run(repository, states, tmp_path):
     with states() as real, states(test=True) as ahead:
         assert real["dpkg.configured"]("x")["changes"] == {}
         interrupt(tmp_path, "#!/bin/sh\nexit 1\n")
@@ -177,7 +177,7 @@ def other_dpkg(repository, tmp_path):
         process.kill()
 
 
-def test_another_dpkg_at_work_is_no_interrupted_one(states, tmp_path, monkeypatch, other_dpkg):
+def test_a_running_dpkg_is_not_treated_as_interrupted(states, tmp_path, monkeypatch, other_dpkg):
     really = apt.run
     calls = []
 
@@ -198,7 +198,7 @@ def test_another_dpkg_at_work_is_no_interrupted_one(states, tmp_path, monkeypatc
     assert calls
 
 
-def test_another_dpkg_that_does_not_end_is_named(states, monkeypatch, other_dpkg):
+def test_a_hung_dpkg_is_reported(states, monkeypatch, other_dpkg):
     monkeypatch.setattr(apt, "LOCK_TIMEOUT", 0)
     with states() as real:
         done = real["dpkg.configured"]("x")
@@ -208,7 +208,7 @@ def test_another_dpkg_that_does_not_end_is_named(states, monkeypatch, other_dpkg
 
 
 @pytest.mark.parametrize("test", [False, True])
-def test_a_card_that_does_not_let_dpkgs_folder_be_read(repository, states, tmp_path, test):
+def test_an_unreadable_dpkg_directory(repository, states, tmp_path, test):
     (tmp_path / "dpkg/updates").rmdir()
     (tmp_path / "dpkg/updates").write_text("")  # as root everything can be read
     with states(test=test) as loaded:
@@ -228,7 +228,7 @@ def test_an_interrupted_dpkg_is_finished_before_packages_change(repository, inst
     assert installed() == {**dict.fromkeys(PACKAGES, OLD), "half": "1"}
 
 
-def test_what_did_not_happen_is_no_change(repository, install):
+def test_only_actual_changes_are_reported(repository, install):
     repository.offer(OLD)
     update()
     with failing_engine.serve() as url:
@@ -244,7 +244,7 @@ def test_what_did_not_happen_is_no_change(repository, install):
     assert answer["changes"] == {name: {"old": "", "new": NEW} for name in PACKAGES[:2]}, answer
 
 
-def test_a_first_installation_outlives_lists_from_yesterday_and_needs_no_library(repository, install, monkeypatch):
+def test_a_first_install_survives_stale_lists_and_needs_no_library(repository, install, monkeypatch):
     """As under salt-ssh, whose copy of Salt has neither the Docker SDK nor py-consul."""
     monkeypatch.setitem(sys.modules, "docker", None)
     repository.offer(OLD)
@@ -290,7 +290,7 @@ def test_another_apt_is_waited_for_before_packages_are_fetched_and_installed(
     assert refused == [True, False]
 
 
-def test_another_apt_that_does_not_end_is_named(repository, install, tmp_path, monkeypatch):
+def test_a_hung_apt_is_reported(repository, install, tmp_path, monkeypatch):
     monkeypatch.setattr(apt, "LOCK_TIMEOUT", 0)
     repository.offer(OLD)
     update()
@@ -304,7 +304,7 @@ def test_another_apt_that_does_not_end_is_named(repository, install, tmp_path, m
     assert installed() == {}
 
 
-def test_an_engine_nobody_offers_is_named_with_where_apt_looked(repository, install):
+def test_an_unavailable_engine_is_reported_with_the_sources_searched(repository, install):
     (repository.folder / "Packages").touch()
     answer = install()
     assert (answer["result"], answer["changes"]) == (False, {})

@@ -26,18 +26,18 @@ def vendor(version=NEW):
 
 
 @pytest.mark.parametrize("wanted", [NEW, "28", "28.5", "28.5.2"])
-def test_a_release_is_named_by_its_first_numbers_or_in_full(wanted):
+def test_a_release_is_reported_by_its_first_numbers_or_in_full(wanted):
     assert choose_version(wanted, [NEW, OLD], None) == NEW
     assert matches(NEW, wanted)
 
 
 @pytest.mark.parametrize("wanted", ["2", "28.5.20", "28.50", "29", NEW[:-1]])
-def test_numbers_that_only_begin_alike_are_another_release(wanted):
+def test_a_digit_prefix_does_not_match_another_release(wanted):
     with pytest.raises(AptError, match=f"docker.version {wanted}.*{NEW}, {OLD}"):
         choose_version(wanted, [NEW, OLD], None)
 
 
-def test_a_fitting_engine_stays_when_a_newer_one_is_out():
+def test_a_matching_engine_is_kept_when_a_newer_one_exists():
     assert plan(VENDOR, DEBIAN, "28", state(vendor(OLD), VENDOR)).changes == {}
 
 
@@ -45,14 +45,14 @@ def test_without_a_version_nothing_is_upgraded_and_nothing_held():
     assert plan(VENDOR, DEBIAN, "", state(vendor(OLD))).changes == {}
 
 
-def test_another_version_brings_engine_and_command_line_there_and_the_hold_along():
+def test_a_version_change_moves_engine_cli_and_hold():
     made = plan(VENDOR, DEBIAN, "28.5.2", state(vendor(OLD), VENDOR), own_holds=VENDOR)
     assert made.install == {"docker-ce": NEW, "docker-ce-cli": NEW}
     assert {"docker-ce", "docker-ce-cli"} <= set(made.hold)
     assert made.unhold == []
 
 
-def test_a_version_that_is_no_longer_wanted_frees_what_was_held_for_it_only():
+def test_unpinning_releases_only_its_own_holds():
     made = plan(VENDOR, DEBIAN, "", state(vendor(), [*VENDOR, "docker-cli"]), own_holds=VENDOR)
     assert made.unhold == sorted(VENDOR)
     assert not made.changes_packages
@@ -66,7 +66,7 @@ def runtime(wanted, state, own=VENDOR):
     return plan(VENDOR, DEBIAN, wanted, state, own_holds=own, runtime=["containerd.io"]).install
 
 
-def test_another_engine_brings_the_runtime_along_whatever_its_release_and_whoever_holds_it():
+def test_an_engine_change_includes_the_runtime_regardless_of_version_or_hold():
     for held, own in ((VENDOR, VENDOR), (["containerd.io"], [])):
         made = plan(VENDOR, DEBIAN, "28.5.2", newer("2.1.5-1", held=held), own_holds=own, runtime=["containerd.io"])
         assert made.install == {"docker-ce": NEW, "docker-ce-cli": NEW, "containerd.io": "2.1.5-1"}
@@ -75,7 +75,7 @@ def test_another_engine_brings_the_runtime_along_whatever_its_release_and_whoeve
 
 
 @pytest.mark.parametrize("wanted", ["28.4", ""])
-def test_between_engines_the_runtime_follows_its_major_version_only(wanted):
+def test_with_an_unchanged_engine_the_runtime_stays_in_its_major_version(wanted):
     held = VENDOR if wanted else []
     assert runtime(wanted, newer("1.7.29-1", held=held)) == {"containerd.io": "1.7.29-1"}
     assert runtime(wanted, newer("1.8.0-1", held=held)) == {"containerd.io": "1.8.0-1"}
@@ -94,7 +94,7 @@ def test_a_runtime_that_the_owner_holds_stays():
     assert runtime("", newer("1.7.29-1", held=["containerd.io"]), own=[]) == {}
 
 
-def test_the_other_source_goes_in_the_same_transaction():
+def test_packages_of_the_other_source_are_removed_in_the_same_transaction():
     made = plan(VENDOR, [*DEBIAN, "containerd", "runc"], "", state({"docker.io": IO, "containerd": "1.7.24"}))
     assert set(made.install) == set(VENDOR)
     assert made.remove == ["docker.io", "containerd"]
@@ -125,7 +125,7 @@ def hanging(tmp_path, monkeypatch):
 
 
 @pytest.mark.usefixtures("hanging")
-def test_a_program_that_does_not_end_is_named():
+def test_a_hung_program_is_reported():
     with pytest.raises(apt.AptError, match="`dpkg-query` timed out after 0.2 s"):
         packages.query(["docker-ce"])
     with pytest.raises(apt.AptError, match="`apt-get` timed out after 0.2 s"):

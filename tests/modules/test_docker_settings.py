@@ -34,12 +34,12 @@ def choose(owner=None, site=None, flags=()):
     ],
     ids=json.dumps,
 )
-def test_a_default_leaves_what_the_owner_decided(owner):
+def test_a_default_does_not_override_the_owners_setting(owner):
     assert choose({**owner, "debug": True}) == {**owner, "debug": True}
 
 
 @pytest.mark.parametrize("flags", [["--log-driver=journald"], ["--log-driver", "local"], ["--log-opt", "max-size=1m"]])
-def test_a_default_leaves_what_the_units_command_line_decides(flags):
+def test_a_default_does_not_override_a_unit_flag(flags):
     assert choose(flags=["-H", "fd://", *flags]) == {}
 
 
@@ -82,27 +82,27 @@ def test_log_driver_and_options_are_decided_together(owner, site, desired):
     assert choose(owner, site) == desired
 
 
-def test_options_that_are_none_of_the_owners_driver_are_refused_with_both_places_named():
+def test_options_invalid_for_the_owners_driver_are_rejected_naming_both_sources():
     with pytest.raises(ConfigError) as refused:
         choose({"log-driver": "journald"}, {"log-opts": {"max-size": "5m"}})
     for words in ("docker.daemon.log-opts", "max-size", "journald", PATH, "docker.daemon.log-driver"):
         assert words in str(refused.value)
 
 
-def test_an_owner_who_changes_the_driver_later_takes_the_defaults_options_away_with_it():
+def test_changing_the_driver_drops_the_default_options():
     managed, desired = resolve({}, {}, DEFAULTS, {}, {}, PATH)
     assert resolve({**desired, "log-driver": "journald"}, {}, DEFAULTS, managed, {}, PATH)[1] == {
         "log-driver": "journald"
     }
 
 
-def test_another_storage_driver_takes_the_owners_options_away():
+def test_another_storage_driver_drops_the_owners_options():
     owner = {**DEFAULTS, "storage-driver": "overlay2", "storage-opts": ["overlay2.size=20G"]}
     assert choose(owner, {"storage-driver": "vfs"}) == {**DEFAULTS, "storage-driver": "vfs"}
     assert choose(owner, {"storage-driver": "overlay2"}) == owner
 
 
-def test_limits_and_runtimes_are_replaced_whole_and_others_stay():
+def test_limits_and_runtimes_are_replaced_not_merged():
     owner = {**DEFAULTS, "default-ulimits": {"nofile": {"Name": "nofile", "Hard": 512}, "core": {"Hard": 0}}}
     site = {"default-ulimits": {"nofile": {"Name": "nofile", "Soft": 1024}}}
     assert choose(owner, site)["default-ulimits"] == {"nofile": site["default-ulimits"]["nofile"], "core": {"Hard": 0}}
@@ -111,7 +111,7 @@ def test_limits_and_runtimes_are_replaced_whole_and_others_stay():
     assert choose(owner, site)["runtimes"] == site["runtimes"]
 
 
-def test_what_goes_of_the_owners_is_known():
+def test_dropped_owner_settings_are_tracked():
     assert overridden(LOKI, choose(LOKI, {"log-driver": "journald"}), {}) == ["log-driver", "log-opts"]
     assert overridden({"debug": True}, choose({"debug": True}), {}) == []
     assert overridden(DEFAULTS, {}, DEFAULTS) == [], "it is the site's"
@@ -132,34 +132,34 @@ def test_what_goes_of_the_owners_is_known():
     ],
     ids=["byte order mark", "CRLF", "UTF-16", "twice"],
 )
-def test_a_file_is_read_as_an_engine_reads_it(text):
+def test_the_file_is_parsed_as_dockerd_parses_it(text):
     assert parse(PATH, text) == {"debug": True}
 
 
-def test_mappings_that_are_there_twice_join_as_in_an_engine():
+def test_duplicate_mappings_are_merged_as_in_dockerd():
     text = '{"log-opts": {"max-size": "1m"}, "log-opts": {"max-file": "2"}}'
     assert parse(PATH, text) == {"log-opts": {"max-size": "1m", "max-file": "2"}}
 
 
 @pytest.mark.parametrize("text", ["", " \n", None])
-def test_an_empty_file_says_nothing(text):
+def test_an_empty_file_has_no_settings(text):
     assert parse(PATH, text) == {}
 
 
 @pytest.mark.parametrize("text", ['{"debug": true} // mine', '{"debug": true,}', "[]", "null", "7", '{"mtu": NaN}'])
-def test_what_is_no_mapping_of_json_is_refused_with_the_file_named(text):
+def test_a_file_that_is_not_a_json_object_is_rejected_by_name(text):
     with pytest.raises(ConfigError, match=f"{PATH} (is not valid JSON|must contain a JSON object)"):
         parse(PATH, text)
 
 
-def test_null_in_the_owners_file_decides_nothing_that_an_engine_would_not():
+def test_null_in_the_owners_file_is_treated_as_in_dockerd():
     assert choose({"log-driver": None}, {"log-driver": "journald"}) == {"log-driver": "journald"}
 
 
 # -- command lines and what a swarm excludes -----------------------------------------------------------------
 
 
-def test_a_command_line_is_read_in_the_terms_of_the_file():
+def test_command_line_flags_map_to_file_keys():
     line = (
         "-H fd:// --host=tcp://0:2376 --live-restore --icc=false -g /mnt/x --log-opt max-size=1m --log-opt max-file=2"
     )
@@ -178,7 +178,7 @@ def test_a_command_line_is_read_in_the_terms_of_the_file():
     }
 
 
-def test_what_debians_defaults_file_adds_to_the_command_line_is_read_too():
+def test_flags_from_debians_defaults_file_are_included():
     text = """# DOCKER_OPTS="--dns 8.8.8.8"
 DOCKER_OPTS="--log-driver=journald --live-restore"
 #export http_proxy="http://127.0.0.1:3128/"
@@ -211,7 +211,7 @@ BROKEN="x
     ],
     ids=json.dumps,
 )
-def test_what_excludes_a_swarm_is_named(settings, info, named):
+def test_swarm_incompatible_settings_are_reported(settings, info, named):
     assert [key for key, _, _ in problems(settings, info)] == [named]
 
 
@@ -229,16 +229,16 @@ def test_what_excludes_a_swarm_is_named(settings, info, named):
     ],
     ids=json.dumps,
 )
-def test_what_a_swarm_can_run_with_is_the_owners(settings, info):
+def test_swarm_compatible_settings_are_accepted(settings, info):
     assert problems(settings, info) == []
 
 
-def test_without_a_swarm_only_what_consul_needs_is_looked_at():
+def test_without_a_swarm_only_consuls_requirements_are_checked():
     settings = {"live-restore": True, "iptables": False, "userns-remap": "default"}
     assert [key for key, _, _ in problems(settings, swarm=False)] == ["userns-remap"]
 
 
-def test_the_former_name_of_the_data_root_goes_when_the_site_names_one():
+def test_the_legacy_graph_key_is_dropped_when_data_root_is_set():
     """An engine of 20.10 takes `graph`, and refuses both."""
     managed, desired = resolve({"graph": "/mnt/old"}, {"data-root": "/mnt/new"}, {}, {}, {}, "/d")
     assert desired == {"data-root": "/mnt/new"}

@@ -61,7 +61,7 @@ def render(tmp_path):
 
 
 @pytest.mark.parametrize("system", SYSTEMS)
-def test_a_system_gets_the_packages_made_for_it(render, system):
+def test_each_distribution_gets_its_own_repository(render, system):
     release, architecture, distribution = SYSTEMS[system]
     function, arguments = render(release, architecture)
     assert function == "apt_repository.present"
@@ -77,7 +77,7 @@ def test_a_system_gets_the_packages_made_for_it(render, system):
     ],
     ids=["Raspberry Pi OS 32-bit", "a codename nobody knows"],
 )
-def test_a_system_without_packages_is_named_with_the_way_out(render, release, architecture, said):
+def test_an_unsupported_distribution_is_reported_with_a_hint(render, release, architecture, said):
     function, arguments = render(release, architecture)
     assert function == "test.fail_without_changes"
     assert said in arguments["name"]

@@ -183,7 +183,7 @@ def test_images_below_a_data_root_move_along_with_it(settings, containerd, short
 
 
 @pytest.mark.usefixtures("containerd")
-def test_without_leave_to_move_nothing_is_touched(settings, short_folder):
+def test_nothing_is_moved_without_permission(settings, short_folder):
     before = (short_folder / "config.toml").read_text()
     wanted = settings(move_data=False)
     shutil.rmtree(short_folder / "docker/volumes")  # of which the state speaks first
@@ -201,7 +201,7 @@ def test_an_engine_with_a_store_of_its_own_leaves_containerd_alone(settings):
 
 
 @pytest.mark.parametrize("at", ["copy", "write_config"])
-def test_a_power_cut_leaves_containerd_its_old_folder(settings, containerd, short_folder, monkeypatch, at):
+def test_a_power_cut_leaves_containerd_its_old_directory(settings, containerd, short_folder, monkeypatch, at):
     def power_cut(*_arguments, **_options):
         raise KeyboardInterrupt
 
@@ -219,7 +219,7 @@ def test_a_power_cut_leaves_containerd_its_old_folder(settings, containerd, shor
     assert containerd.tag in containerd.ctr("images", "ls")
 
 
-def test_an_engine_that_does_not_start_there_gets_its_images_back_where_they_were(settings, containerd, short_folder):
+def test_the_image_move_is_rolled_back_if_the_engine_fails_to_start(settings, containerd, short_folder):
     before = (short_folder / "config.toml").read_text()
     settings.service.refuses = "no space left on device"
     said = carried_out(settings())
@@ -246,7 +246,7 @@ def test_an_import_that_names_another_root_is_refused(tmp_path):
         store.with_root(f'version = 2\nimports = ["{tmp_path}/own.toml"]\n', "/mnt/ssd/docker/containerd-images")
 
 
-def test_free_space_is_judged_where_images_are(tmp_path, monkeypatch):
+def test_free_space_is_checked_on_the_image_store(tmp_path, monkeypatch):
     full = tmp_path / "full"
     full.mkdir()
     subprocess.run(["mount", "-t", "tmpfs", "-o", "size=4m", "tmpfs", full], check=True)

@@ -58,7 +58,7 @@ def aged(record, days):
     )
 
 
-def test_an_image_goes_after_its_days_and_not_before(client, offered, tmp_path):
+def test_an_image_is_removed_only_after_its_retention_period(client, offered, tmp_path):
     record = tmp_path / "unused.json"
     first = unused.prune(client, 30, record=str(record))
     assert (first["removed"], first["unused"]) == ([], 1)
@@ -73,7 +73,7 @@ def test_an_image_goes_after_its_days_and_not_before(client, offered, tmp_path):
     assert json.loads(record.read_text()) == {}
 
 
-def test_a_container_that_is_stopped_uses_its_image_and_ends_the_count(client, offered, tmp_path):
+def test_a_stopped_container_counts_as_use_and_resets_the_age(client, offered, tmp_path):
     record = tmp_path / "unused.json"
     unused.prune(client, 30, record=str(record))
     aged(record, 31)
@@ -86,20 +86,20 @@ def test_a_container_that_is_stopped_uses_its_image_and_ends_the_count(client, o
     assert there(client)
 
 
-def test_what_only_this_node_has_stays(client, tmp_path):
+def test_local_only_images_are_kept(client, tmp_path):
     record = str(tmp_path / "unused.json")
     assert unused.prune(client, 0, record=record)["kept"] == {client.tag: "built or loaded on this node"}
     assert there(client)
 
 
-def test_what_its_registry_does_not_offer_any_more_stays(client, offered, tmp_path):
+def test_images_missing_from_their_registry_are_kept(client, offered, tmp_path):
     offered.offers = False
     kept = unused.prune(client, 0, record=str(tmp_path / "unused.json"))["kept"]
     assert "manifest unknown" in kept[client.tag]
     assert there(client)
 
 
-def test_a_clock_that_is_not_set_yet_and_a_damaged_record_remove_nothing(client, offered, monkeypatch, tmp_path):
+def test_a_clock_that_is_not_set_yet_and_a_corrupt_record_remove_nothing(client, offered, monkeypatch, tmp_path):
     record = tmp_path / "unused.json"
     record.write_text('{"sha256:')
     assert unused.prune(client, 1, record=str(record))["removed"] == []

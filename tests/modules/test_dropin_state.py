@@ -23,7 +23,7 @@ def files():
         os.unlink(path)
 
 
-def test_a_setting_that_another_file_overrules_fails_with_its_name(states, files):
+def test_an_overridden_setting_fails_and_names_the_overriding_file(states, files):
     with states() as loaded:
         assert loaded["dropin.in_force"](OURS)["comment"] == f"{OURS} does not exist: nothing to check"
         files(OURS, 'RpiOmega::Test "ours";\n')

@@ -63,7 +63,7 @@ def leader_id(site):
     return next(node["ID"] for node in managers if node["ManagerStatus"].get("Leader"))
 
 
-def test_all_at_once_restart_one_after_the_other(site):
+def test_simultaneous_restarts_are_serialized(site):
     down, seen = set(), {}
 
     def act(name):
@@ -81,7 +81,7 @@ def test_all_at_once_restart_one_after_the_other(site):
 
 @pytest.mark.long
 @pytest.mark.parametrize("consul", ["returns", "does not return"])
-def test_an_engine_that_does_not_come_back_is_named_with_its_last_error(site, monkeypatch, consul):
+def test_an_engine_that_fails_to_restart_is_reported_with_its_last_error(site, monkeypatch, consul):
     monkeypatch.setattr(engine_lock, "REJOIN_TIMEOUT", 1)
     last = "failed to start daemon: error initializing graphdriver"
     monkeypatch.setattr(service.Service, "last_error", lambda self: last)
@@ -177,7 +177,7 @@ def test_an_engine_with_unknown_swarm_state_is_not_restarted():
         ({"RemoteManagers": None}, True),
     ],
 )
-def test_a_manager_without_a_leader_is_not_taken_for_the_only_one(swarm, alone):
+def test_a_leaderless_manager_is_not_treated_as_the_only_manager(swarm, alone):
     assert engine_lock._is_only_manager(swarm) is alone
 
 
@@ -205,7 +205,7 @@ def test_without_its_libraries_a_manager_leaves_its_engine_alone_and_names_the_b
 
 
 @pytest.mark.long
-def test_without_its_libraries_a_node_of_no_swarm_minds_only_a_consul_of_its_own(site, no_libraries, monkeypatch):
+def test_without_libraries_a_non_member_considers_only_its_own_consul(site, no_libraries, monkeypatch):
     called, known = [], [("/info", {"Swarm": {"LocalNodeState": "inactive"}})]
     with failing_engine.serve(known=known) as url:
         monkeypatch.setattr(consul_client, "DEFAULT_URL", site.consul_url)

@@ -15,7 +15,7 @@ time="2026-08-30T10:00:04.6Z" level=debug msg="handling HEAD request" method=HEA
 """  # noqa: E501
 
 
-def test_the_writes_of_todays_engines_are_seen():
+def test_writes_are_parsed_from_current_engine_logs():
     assert [(one.verb, one.path) for one in engine_log.writes(LATER)] == [
         ("POST", "/v1.44/swarm/init"),
         ("POST", "/v1.44/swarm/leave?force=1"),
@@ -39,7 +39,7 @@ def test_a_log_without_requests_proves_nothing(text):
 
 
 @pytest.mark.skipif(bool(missing()), reason=missing() or "")
-def test_the_writes_of_the_engine_of_this_machine_are_seen():
+def test_writes_are_parsed_from_the_local_engines_log():
     with Dockerds(["engine"]) as nodes:
         daemon = nodes["engine"]
         client = daemon.client()

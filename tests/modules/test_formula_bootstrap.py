@@ -116,7 +116,7 @@ def test_a_bootstrap_after_the_state_has_switched_keeps_the_link(bootstrap, foll
     assert (tree / "salt/pushed.txt").read_text() == "3"
 
 
-def test_a_bootstrap_that_brings_a_commit_drops_what_the_master_knows_of_the_files_before(bootstrap, person, tmp_path):
+def test_a_bootstrap_with_a_new_commit_clears_the_masters_file_cache(bootstrap, person, tmp_path):
     """Minions that sync within 20 s asked for the old names, and lost the modules that are new."""
     bootstrap()
     hashes, names = tmp_path / "cache/roots/hash", tmp_path / "cache/file_lists/roots/base.p"
@@ -186,7 +186,7 @@ def test_the_first_checkout_of_a_remote_needs_a_signature_where_the_site_names_s
     assert not (srv / "formula").exists()
 
 
-def test_a_commit_that_the_bootstrap_brought_is_nobodys_work(bootstrap, person, srv, monkeypatch):
+def test_a_bootstrapped_commit_is_not_a_local_change(bootstrap, person, srv, monkeypatch):
     """Amended on the workstation it is in no branch any more; a full card had stopped the step after the fetch."""
     from rpiomega.node.errors import StepError
     from rpiomega.node.steps import formula as step
@@ -203,7 +203,7 @@ def test_a_commit_that_the_bootstrap_brought_is_nobodys_work(bootstrap, person, 
 
 
 @pytest.mark.parametrize("damage", ["store.git/HEAD", "store.git"])
-def test_a_bootstrap_makes_a_damaged_store_again(bootstrap, follow, person, srv, damage):
+def test_a_bootstrap_recreates_a_corrupt_store(bootstrap, follow, person, srv, damage):
     commit = bootstrap()
     broken = srv / "formula.releases" / damage
     shutil.rmtree(broken) if broken.is_dir() else broken.write_text("")

@@ -125,7 +125,7 @@ def refused(answer, *named):
         assert text in answer["comment"]
 
 
-def test_a_new_revision_is_used_whole(follow, remote, tree):
+def test_a_new_revision_is_activated_atomically(follow, remote, tree):
     new = remote.commit({"salt/one/init.sls": "one:\n  probe.present: []\n", "salt/new.txt": "new"})
     answer = follow()
     assert answer["result"] is True, answer
@@ -139,7 +139,7 @@ def test_a_new_revision_is_used_whole(follow, remote, tree):
 
 
 @pytest.mark.long
-def test_minions_learn_of_a_changed_file_whatever_its_time_stamp_says(follow, remote, tree, master):
+def test_minions_see_a_changed_file_regardless_of_its_mtime(follow, remote, tree, master):
     served = tree / "salt/one/init.sls"
 
     def served_hash():
@@ -156,7 +156,7 @@ def test_minions_learn_of_a_changed_file_whatever_its_time_stamp_says(follow, re
 
 @pytest.mark.long
 @pytest.mark.parametrize("updated", [False, True])
-def test_nothing_changes_without_a_new_revision_and_it_is_quick(follow, remote, tree, master, updated):
+def test_an_unchanged_revision_is_a_fast_no_op(follow, remote, tree, master, updated):
     from omega.formula import update
 
     if updated:
@@ -232,7 +232,7 @@ def test_a_revision_that_does_not_render_for_every_node_is_not_used(follow, remo
 
 
 @pytest.mark.long
-def test_what_needs_an_event_or_the_master_is_not_rendered(follow, remote):
+def test_states_that_need_an_event_or_the_master_are_not_rendered(follow, remote):
     remote.commit({"salt/reactor/joined.sls": "{{ data['node'] }}\n"})
     assert follow()["result"] is True
 
@@ -246,7 +246,7 @@ def test_the_next_good_revision_is_used_after_a_broken_one(follow, remote, tree)
     assert head(tree) == good
 
 
-def test_local_edits_stop_it(follow, remote, tree):
+def test_local_edits_block_the_update(follow, remote, tree):
     (tree / "salt/top.sls").write_text("mine")
     (tree / "salt/own.sls").write_text("mine")
     remote.commit({"salt/new.txt": "new"})
@@ -255,7 +255,7 @@ def test_local_edits_stop_it(follow, remote, tree):
 
 
 @pytest.mark.long
-def test_a_rewritten_history_stops_it_by_default(follow, remote, tree):
+def test_a_rewritten_history_blocks_the_update_by_default(follow, remote, tree):
     remote.commit({"salt/new.txt": "new"})
     follow()
     used = head(tree)
@@ -268,7 +268,7 @@ def test_a_rewritten_history_stops_it_by_default(follow, remote, tree):
 
 
 @pytest.mark.long
-def test_a_commit_made_on_the_master_stops_it(follow, remote, tree):
+def test_a_local_commit_blocks_the_update(follow, remote, tree):
     git = ["git", "-C", str(tree), *remote.options]
     subprocess.run([*git, "commit", "-q", "--allow-empty", "-m", "mine"], check=True)
     mine = head(tree)
@@ -278,7 +278,7 @@ def test_a_commit_made_on_the_master_stops_it(follow, remote, tree):
 
 
 @pytest.mark.long
-def test_another_branch_or_tag_of_the_site_is_taken_even_if_older(follow, remote, tree):
+def test_a_changed_branch_or_tag_is_used_even_if_older(follow, remote, tree):
     remote.git("tag", "-m", "v1", "v1")
     remote.git("push", "-q", remote.url, "v1")
     newer = remote.commit({"salt/new.txt": "new"})
@@ -292,7 +292,7 @@ def test_another_branch_or_tag_of_the_site_is_taken_even_if_older(follow, remote
 
 
 @pytest.mark.long
-def test_a_name_that_does_not_exist_or_is_ambiguous_is_named(follow, remote):
+def test_an_unknown_or_ambiguous_ref_is_reported(follow, remote):
     refused(follow(rev="nonesuch"), "no branch or tag nonesuch")
     remote.git("tag", "main")
     remote.git("push", "-q", remote.url, "refs/tags/main")
@@ -309,7 +309,7 @@ def test_an_unreachable_remote_leaves_the_tree(follow, remote, tree):
 
 @pytest.mark.long
 @pytest.mark.timeout(300)
-def test_a_remote_that_never_answers_is_given_up(follow, remote, monkeypatch):
+def test_an_unresponsive_remote_times_out(follow, remote, monkeypatch):
     import socket
 
     from omega.formula import repository
@@ -323,7 +323,7 @@ def test_a_remote_that_never_answers_is_given_up(follow, remote, monkeypatch):
 
 
 @pytest.mark.long
-def test_a_half_made_release_is_recreated(follow, remote, tree):
+def test_an_incomplete_release_is_recreated(follow, remote, tree):
     new = remote.commit({"salt/new.txt": "new"})
     half = pathlib.Path(f"{tree}.releases/{new[:12]}")
     half.mkdir(parents=True)
@@ -365,7 +365,7 @@ def test_the_master_is_restarted_when_it_has_old_modules_loaded(follow, remote, 
 
 
 @pytest.mark.long
-def test_two_runs_at_once_do_not_meet(follow, remote, tree, monkeypatch):
+def test_concurrent_runs_are_serialized(follow, remote, tree, monkeypatch):
     from omega.formula import release as formula_release
 
     remote.commit({"salt/new.txt": "new"})

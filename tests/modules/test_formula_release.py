@@ -30,14 +30,14 @@ def releases(tmp_path):
     return made
 
 
-def test_a_lock_that_a_power_cut_left_does_not_cost_the_store(releases, tmp_path):
+def test_a_stale_git_lock_does_not_discard_the_store(releases, tmp_path):
     (tmp_path / "srv/formula.releases/store.git/config.lock").touch()
     with pytest.raises(git.GitFailed, match="could not lock config file"):
         releases.prepare(releases.remote)
     assert git.head(releases.tree) == releases.old
 
 
-def test_what_cannot_be_remembered_is_not_switched_to(releases, tmp_path):
+def test_a_revision_that_cannot_be_recorded_is_not_activated(releases, tmp_path):
     releases.prepare(releases.remote)
     assert git.fetch(releases.store, releases.remote, "refs/heads/main") == releases.new
     path = releases.check_out(releases.new)

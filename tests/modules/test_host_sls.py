@@ -86,7 +86,7 @@ def test_systemd_reads_a_unit_again_when_its_file_changes(minion, sls):
     assert {unit for file, unit in written.items() if file not in read} <= by_salt
 
 
-def test_each_node_has_times_of_its_own_and_reboots_apart_from_the_others(render):
+def test_each_node_has_its_own_schedule_and_reboots_are_staggered(render):
     updates, reboots = [], []
     for name in NODES:
         found = render("upgrades", name, upgrades={"security": True, "reboot": True, "start": "23:30", "gap": 20})
@@ -96,7 +96,7 @@ def test_each_node_has_times_of_its_own_and_reboots_apart_from_the_others(render
     assert reboots == ["23:40", "00:00", "00:20"]
 
 
-def test_updates_keep_edited_configuration_files_and_apt_by_hand_goes_on_asking(render, tmp_path):
+def test_updates_keep_edited_configuration_files_and_manual_apt_still_prompts(render, tmp_path):
     found = render("upgrades", "pi1", upgrades={"security": True})
     path = found["upgrades.conffiles"]["name"]
     assert f"Environment=APT_CONFIG={path}\n" in found["upgrades.conffiles.unit"]["contents"]
@@ -110,7 +110,7 @@ def test_updates_keep_edited_configuration_files_and_apt_by_hand_goes_on_asking(
     assert gone["name"] in (found["upgrades.conffiles.unit"]["name"], path)
 
 
-def test_no_cache_is_used_that_is_not_asked_for(render):
+def test_caches_are_used_only_if_configured(render):
     found = render("packages")
     assert found["packages.proxy"]["fun"] == "absent"
     assert "packages.cache" not in found
@@ -139,7 +139,7 @@ def test_the_registry_runs_from_a_package_or_from_an_image(render):
     assert not any(name.startswith("registry") for name in render("registry"))
 
 
-def test_the_journal_goes_where_the_site_says(render):
+def test_journal_storage_follows_the_site(render):
     assert render("journal")["journal.config"]["fun"] == "absent"
     lines = render("journal", journal={"storage": "volatile", "max_use": "32M"})["journal.config"]["contents"].split()
     assert {"Storage=volatile", "RuntimeMaxUse=32M", "SystemMaxUse=32M"} <= set(lines)
@@ -155,7 +155,7 @@ def test_a_container_leaves_clock_and_swap_to_its_host(render, virtual):
 
 
 @pytest.mark.parametrize("program", ["chronyd", "ntpd"])
-def test_the_installed_clients_get_the_sites_servers_or_are_named(render, monkeypatch, program):
+def test_the_installed_clients_get_the_sites_servers_or_are_reported(render, monkeypatch, program):
     real = os.path.isfile
     there = f"/usr/sbin/{program}"
     monkeypatch.setattr(os.path, "isfile", lambda path: path == there or ("/usr/sbin/" not in str(path) and real(path)))
@@ -175,7 +175,7 @@ def zram(tmp_path):
 
 
 @pytest.mark.parametrize("wanted", ["off", "keep"])
-def test_compressed_memory_that_is_taken_away_stops_and_does_not_come_back(render, zram, wanted):
+def test_removed_zram_is_stopped_and_disabled(render, zram, wanted):
     swap, path = zram
     path.write_text(render("swap", swap=swap, system={"swap": "zram"})["swap.config"]["contents"])
     found = render("swap", swap=swap, system={"swap": wanted})
@@ -187,7 +187,7 @@ def test_compressed_memory_that_is_taken_away_stops_and_does_not_come_back(rende
     )
 
 
-def test_swap_of_somebody_else_is_left_alone(render, zram):
+def test_unmanaged_swap_is_untouched(render, zram):
     swap, path = zram
     assert render("swap", swap=swap) == render("swap", swap=swap, system={"swap": "off"}) == {}
     path.write_text("[zram0]\nzram-size = ram\n")
@@ -252,7 +252,7 @@ PERIODIC = "APT::Periodic::Unattended-Upgrade"
 
 
 @pytest.mark.parametrize("present", [False, True], ids=["it came with the option", "the system has its own"])
-def test_updates_that_are_taken_away_end_as_they_began(updates, present):
+def test_disabling_updates_restores_the_original_configuration(updates, present):
     updates.present = present
     before, _ = updates.applied()
     assert before.get(PERIODIC) == ("1" if present else None)
@@ -265,7 +265,7 @@ def test_updates_that_are_taken_away_end_as_they_began(updates, present):
 
 
 @pytest.mark.parametrize("upgrades", [{}, {"security": True}], ids=str)
-def test_docker_and_salt_are_held_out_whoever_upgrades(updates, upgrades):
+def test_docker_and_salt_are_always_excluded_from_upgrades(updates, upgrades):
     updates.present = True
     _, shown = updates.applied(**upgrades)
     held = re.findall(r'^Unattended-Upgrade::Package-Blacklist:: "(.*)";$', shown, re.MULTILINE)
@@ -327,7 +327,7 @@ def test_no_node_reboots_while_its_backup_runs(can_reboot, short_folder):
         ("active true", 1, "is unknown"),
     ],
 )
-def test_a_node_reboots_only_by_a_known_state_of_the_swarm(can_reboot, prints, code, said):
+def test_a_node_reboots_only_if_the_swarm_state_is_known(can_reboot, prints, code, said):
     done = can_reboot(f"echo '{prints}'; exit {code}")
     assert (done.returncode, said in done.stderr, bool(done.stderr)) == (int(bool(said)), True, bool(said))
 
@@ -351,14 +351,14 @@ MANAGER = 'if [ "$1" = info ]; then echo active true; exit; fi; '
         ),
     ],
 )
-def test_a_manager_reboots_only_beside_all_others(can_reboot, lists, said):
+def test_a_manager_reboots_only_if_all_others_are_reachable(can_reboot, lists, said):
     done = can_reboot(MANAGER + lists)
     assert (done.returncode, said in done.stderr) == (int(bool(said)), True)
     assert done.stderr.count("\n") == int(bool(said))
 
 
 @pytest.mark.parametrize("program", [None, "exec sleep 600", f"{MANAGER}exec sleep 600"])
-def test_a_docker_command_that_is_missing_or_hangs_ends_the_question(can_reboot, program):
+def test_a_missing_or_hung_docker_command_ends_the_reboot_check(can_reboot, program):
     done = can_reboot(program, timeout=1)
     assert done.returncode == 1
     assert "no reboot: " in done.stderr

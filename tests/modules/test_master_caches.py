@@ -52,7 +52,7 @@ def probe(tmp_path):
     return probe
 
 
-def test_apt_uses_a_cache_that_answers_and_no_other(probe):
+def test_apt_uses_the_cache_only_if_it_responds(probe):
     with http.server.HTTPServer(("127.0.0.1", 0), http.server.BaseHTTPRequestHandler) as server:
         server.RequestHandlerClass.log_message = lambda *_: None
         threading.Thread(target=server.serve_forever, args=(0.05,)).start()
@@ -129,7 +129,7 @@ def settings_of(sls_text, folder, port, upstream):
 
 
 @pytest.mark.long
-def test_the_nodes_fetch_an_image_once_and_go_on_without_the_master(nodes, serve, certificate, tmp_path, monkeypatch):
+def test_nodes_pull_an_image_once_and_work_without_the_master(nodes, serve, certificate, tmp_path, monkeypatch):
     crt, key = certificate
     monkeypatch.setenv("SSL_CERT_FILE", str(crt))
     host = f"{nodes.subnet}.1"
@@ -166,7 +166,7 @@ def test_the_nodes_fetch_an_image_once_and_go_on_without_the_master(nodes, serve
 
 
 @pytest.mark.long
-def test_a_manager_reboots_only_while_all_managers_are_there(nodes):
+def test_a_manager_reboots_only_while_all_managers_are_reachable(nodes):
     nodes.start()
     one, two = nodes["pi1"], nodes["pi2"]
     script = ROOT / "salt/upgrades/files/can-reboot"

@@ -79,14 +79,14 @@ def b2(low):
     return {chunk["__id__"]: chunk["fun"] for chunk in low if chunk["__sls__"] == "b2"}
 
 
-def test_only_a_run_whose_pillar_has_accounts_takes_one_away(call):
+def test_an_account_is_removed_only_if_the_pillar_has_accounts(call):
     """Without the ext_pillar, as by salt-ssh, nobody knows whether the node has one."""
     account = {"b2.cli": "installed", "b2.account": "deauthorized"}
     assert b2(answer(call("rpiomega-4", "state.show_lowstate"))) == account
     assert b2(answer(call("rpiomega-4", "state.show_lowstate", ext_pillar=False))) == {"b2.cli": "installed"}
 
 
-def test_a_site_without_b2_takes_the_account_away(call):
+def test_a_site_without_b2_removes_the_account(call):
     site = call.tree / "pillar/site.sls"
     off = "  b2:\n    enabled: false\n    credentials: {'*': admin}\n    buckets: {omega-backup: {}}\n"
     text = site.read_text()
@@ -96,7 +96,7 @@ def test_a_site_without_b2_takes_the_account_away(call):
     assert b2(answer(call("rpiomega-master", "state.show_lowstate", ext_pillar=False))) == {}
 
 
-def test_a_masters_node_is_not_applied_by_the_site_file_of_the_checkout(call, tmp_path):
+def test_a_node_with_a_master_is_not_applied_from_the_checkouts_site_file(call, tmp_path):
     (tmp_path / "site.sls").write_text("rpiomega: {}\n")
     done = call("rpiomega-master", "state.apply", "packages", "test=True")
     assert done.returncode != 0
@@ -115,7 +115,7 @@ def test_the_schema_is_found_after_a_sync_that_copies_no_json(call, tmp_path):
     assert answer(call("rpiomega-4", "pillar.keys", "rpiomega_secrets")) == ["consul"]
 
 
-def test_a_wrong_key_stops_the_states_and_is_named(call):
+def test_a_wrong_key_stops_the_states_and_is_reported(call):
     site = call.tree / "pillar/site.sls"
     site.write_text(site.read_text().replace("source: auto", "sourse: auto"))
     done = call("rpiomega-4", "state.apply", "packages", "test=True")

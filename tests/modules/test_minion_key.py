@@ -48,7 +48,7 @@ def wait_for(path, where):
 
 
 @pytest.mark.long
-def test_a_board_with_a_new_key_is_heard_as_soon_as_the_old_one_is_deleted(salt):
+def test_a_minion_with_a_new_key_connects_once_the_old_key_is_deleted(salt):
     publish, answer = claims.free_port(), claims.free_port()
     ports = f"interface: 127.0.0.1\nworker_threads: 1\npublish_port: {publish}\nret_port: {answer}\n"
     master = salt("master", ports)

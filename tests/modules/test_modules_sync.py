@@ -71,7 +71,7 @@ def node(tmp_path):
     return Node(tmp_path)
 
 
-def test_a_change_is_used_by_the_very_apply_that_brings_it_and_no_change_costs_nothing(node):
+def test_changed_modules_are_used_in_the_same_apply_and_unchanged_ones_are_not_synced(node):
     assert node.apply("test=True") == ("first", True), "a new node can say what would change"
     before = node.mtimes()
     assert before
@@ -82,7 +82,7 @@ def test_a_change_is_used_by_the_very_apply_that_brings_it_and_no_change_costs_n
     assert node.apply() == ("second", True)
 
 
-def test_what_differs_is_brought_again_and_what_the_master_lacks_goes(node):
+def test_differing_modules_are_resynced_and_obsolete_ones_removed(node):
     node.apply()
     strange = node.extmods / "utils/strange.py"
     strange.write_text("")
@@ -93,7 +93,7 @@ def test_what_differs_is_brought_again_and_what_the_master_lacks_goes(node):
     assert node.apply() == ("first", True), "this one compares"
 
 
-def test_an_apply_uses_no_code_that_the_minion_had_imported_before(node):
+def test_an_apply_uses_no_stale_imports(node):
     """Grains are read before the states, as a minion is there before its jobs: this one imports what is old by then."""
     (node.served / "_grains").mkdir()
     (node.served / "_grains/early.py").write_text(

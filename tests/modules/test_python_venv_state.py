@@ -47,7 +47,7 @@ def greeting(tmp_path):
     return subprocess.run([tmp_path / "greet"], capture_output=True, text=True, check=True).stdout.strip()
 
 
-def test_a_tool_is_installed_linked_and_then_left_alone(install, tmp_path, monkeypatch):
+def test_a_tool_is_installed_and_linked_idempotently(install, tmp_path, monkeypatch):
     stamp, synced = tmp_path / "venv/a/rpiomega.json", []
     monkeypatch.setattr(os, "sync", lambda: synced.append(stamp.exists()))
     assert install()["changes"]
@@ -56,7 +56,7 @@ def test_a_tool_is_installed_linked_and_then_left_alone(install, tmp_path, monke
     assert install()["changes"] == {}
 
 
-def test_a_pinned_version_replaces_another_once_it_is_there(install, tmp_path):
+def test_a_pinned_version_replaces_another_once_installed(install, tmp_path):
     install()
     assert install("greet==1.0", python="/no/python")["result"] is False
     assert greeting(tmp_path) == "greet 2.0"
@@ -80,7 +80,7 @@ def test_an_interrupted_installation_is_recreated(install, tmp_path):
     assert greeting(tmp_path) == "greet 2.0"
 
 
-def test_what_an_interrupted_installation_left_goes(install, tmp_path):
+def test_leftovers_of_an_interrupted_installation_are_removed(install, tmp_path):
     install()
     (tmp_path / "venv/b/bin").mkdir(parents=True)
     predicted = install(test=True)
@@ -96,7 +96,7 @@ def test_an_environment_of_a_vanished_python_is_recreated(install, tmp_path):
     assert install()["changes"]
 
 
-def test_a_package_that_does_not_exist_is_named(install):
+def test_a_package_that_does_not_exist_is_reported(install):
     answer = install("nosuchtool==3")
     assert answer["result"] is False
     assert "nosuchtool" in answer["comment"]
@@ -106,5 +106,5 @@ def test_a_package_that_does_not_exist_is_named(install):
     assert answer["changes"] == {}
 
 
-def test_without_venv_the_packages_are_named(install):
+def test_without_venv_the_packages_are_reported(install):
     assert "install the packages python3 and python3-venv" in install(python="/bin/false")["comment"]

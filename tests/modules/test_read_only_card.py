@@ -96,7 +96,7 @@ def test_g12_a_read_only_root_is_an_error_with_its_hint(board):
 
 
 @pytest.mark.parametrize("folder", ["/etc", "/boot/firmware", "/var/lib/docker", "/mnt/disk/docker"])
-def test_g12_a_folder_that_is_read_only_by_itself_is_named(board, folder):
+def test_g12_a_separately_read_only_directory_is_reported(board, folder):
     board, mounts = board
     path = mounts(folder.lstrip("/"), "--bind", board.path("/"))
     subprocess.run(["mount", "-o", "remount,bind,ro", path], check=True)

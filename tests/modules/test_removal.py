@@ -27,7 +27,7 @@ def cluster():
         yield cluster
 
 
-def test_f30_a_dead_server_goes_and_one_that_the_quorum_needs_stays(cluster, tmp_path):
+def test_f30_a_dead_server_is_removed_unless_the_quorum_needs_it(cluster, tmp_path):
     dead, living = cluster.followers()[0], cluster.leader()
     other = next(server for server in cluster.followers() if server is not dead)
     client = living.client()
@@ -67,7 +67,7 @@ def test_f30_a_dead_server_goes_and_one_that_the_quorum_needs_stays(cluster, tmp
 
 
 @pytest.mark.parametrize("name", ["", "pi4/", "..", ".", "a/../b", "pi4\n", None])
-def test_only_a_nodes_name_leads_to_secrets(cluster, tmp_path, name):
+def test_only_a_node_name_selects_secrets(cluster, tmp_path, name):
     kept = [tmp_path / "consul" / path for path in ("ca-key.pem", "nodes/pi4/token", "nodes/pi5/token")]
     for path in kept:
         path.parent.mkdir(parents=True, exist_ok=True)
@@ -84,7 +84,7 @@ def peer(name, good=True):
     return servers.Server(name, "", True, False, good, 0)
 
 
-def test_f30_a_server_may_go_if_a_majority_can_say_so_and_the_rest_is_one():
+def test_f30_server_removal_needs_a_majority_before_and_after():
     two, three = [peer("a"), peer("b")], [peer("a"), peer("b"), peer("c")]
     assert node.quorum_problem(two, "b") == node.quorum_problem(three, "c") == ""
     assert node.quorum_problem(three, "no server") == ""
@@ -136,7 +136,7 @@ def test_an_engine_that_fails_while_a_node_leaves_is_one_line(found):
     assert "container rpiomega-consul" in str(caught.value)
 
 
-def test_a_removed_node_waits_for_no_clock_and_without_a_timeout_for_none(tmp_path):
+def test_a_removed_node_waits_for_no_clock_sync_nor_does_one_without_a_timeout(tmp_path):
     ours = [tmp_path / "docker.service.d/rpiomega-clock.conf", tmp_path / "chrony-wait.service.d/rpiomega.conf"]
     owners = tmp_path / "docker.service.d/override.conf"
     for path in [*ours, owners]:
@@ -147,7 +147,7 @@ def test_a_removed_node_waits_for_no_clock_and_without_a_timeout_for_none(tmp_pa
     assert node.leave_clock(str(tmp_path)) == ([], [])
 
 
-def test_a_removed_node_saves_no_more_and_keeps_no_key(tmp_path):
+def test_a_removed_node_stops_backups_and_keeps_no_key(tmp_path):
     units, folder = tmp_path / "units", tmp_path / "etc"
     ours = [units / f"rpiomega-backup{part}" for part in (".timer", ".service", "-drill.timer", "-drill.service")]
     edited = units / "rpiomega-backup.timer.d/override.conf"
@@ -178,7 +178,7 @@ def test_every_function_of_the_module_is_documented(load_modules):
 
 
 @pytest.mark.parametrize("function", ["swarm.removal", "swarm.drop"])
-def test_a_node_called_by_a_number_is_found_by_its_name(load_modules, monkeypatch, function):
+def test_a_node_with_a_numeric_name_is_found(load_modules, monkeypatch, function):
     """Salt's command line makes a number of it."""
     asked = []
     monkeypatch.setattr(

@@ -55,7 +55,7 @@ def followed(low):
     return {key: chunk[key] for key in chunk if not key.startswith("__") and key not in ("state", "fun", "order")}
 
 
-def test_a_rewrite_that_was_meant_changes_no_other_argument(call):
+def test_allowing_a_rewrite_changes_no_other_argument(call):
     plain = followed(call("state.show_low_sls", "repo"))
     assert plain["allow_rewrite"] is False
     assert (plain["remote"], plain["rev"], plain["signers"]) == (FORMULA["remote"], "v1", SIGNERS)

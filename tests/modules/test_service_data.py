@@ -96,7 +96,7 @@ def swarm(formed):
         formed.engine.remove("services", service["ID"])
 
 
-def test_services_are_pinned_with_their_data_and_the_others_are_left_alone(swarm):
+def test_services_are_pinned_with_their_data_and_the_others_are_untouched(swarm):
     with tempfile.TemporaryDirectory(dir="/var/tmp") as folder:
         photos = Data(BIND, f"{folder}/photos")
         stack = compose(
@@ -120,7 +120,7 @@ def test_services_are_pinned_with_their_data_and_the_others_are_left_alone(swarm
         assert (swarm.deploy("a", stack, wait=True)["result"], swarm.nodes("a_own")) == (False, ["pi2"])
 
 
-def test_data_that_a_node_has_already_decides_and_two_copies_are_refused(swarm):
+def test_existing_data_decides_the_placement_and_two_copies_are_refused(swarm):
     stack = compose(["db"], db={"volumes": ["db:/data"]})
     swarm.volume("pi1", "b_db")  # an empty one does not count
     for node in ("pi2", "pi3"):
@@ -132,7 +132,7 @@ def test_data_that_a_node_has_already_decides_and_two_copies_are_refused(swarm):
     assert swarm.nodes("b_db") == ["pi3"]
 
 
-def test_a_stack_that_was_deployed_by_hand_stays_on_its_node_and_keeps_its_anonymous_volume(swarm, tmp_path):
+def test_a_manually_deployed_stack_keeps_its_node_and_anonymous_volume(swarm, tmp_path):
     stack = compose(["db"], db={"volumes": ["db:/data"]}, app={"volumes": ["/state"]})
     (tmp_path / "compose.yml").write_text(swarm_site.yaml.safe_dump(stack))
     command = ["docker", "-H", swarm.engine.base_url, "stack", "deploy", "--resolve-image", "never", "-c"]
@@ -149,7 +149,7 @@ def test_a_stack_that_was_deployed_by_hand_stays_on_its_node_and_keeps_its_anony
     assert (swarm.mounted(node, "c_app", "/state") / "note").read_text() == "kept"
 
 
-def test_an_apply_starts_a_service_that_swarm_takes_for_finished(swarm):
+def test_an_apply_restarts_a_service_that_swarm_considers_complete(swarm):
     policy = {"restart_policy": {"condition": "on-failure"}, "placement": {"constraints": ["node.hostname == pi2"]}}
     stack = compose(server={"deploy": policy})
     swarm.deploy("d", stack)
@@ -161,7 +161,7 @@ def test_an_apply_starts_a_service_that_swarm_takes_for_finished(swarm):
     assert swarm.nodes("d_server") == ["pi2"]
 
 
-def test_a_database_waits_for_its_dead_node_and_for_its_data_on_the_next_board(swarm):
+def test_a_database_waits_for_its_dead_node_and_for_its_data_on_the_replacement(swarm):
     stack, data = compose(["db"], db={"volumes": ["db:/data"], "deploy": ON_WORKERS}), Data(VOLUME, "e_db")
     swarm.deploy("e", stack)
     (node,) = swarm.nodes("e_db")

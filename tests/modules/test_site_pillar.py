@@ -65,7 +65,7 @@ def test_a_mistake_is_one_line_with_its_location(load, content, said):
     assert said in line
 
 
-def test_a_copy_from_before_an_update_is_not_used(tmp_path):
+def test_a_stale_module_copy_is_not_used(tmp_path):
     """In a process of its own, as a worker of the master is: Salt has what a minion synced on the path already."""
     script = """
 import json, sys

@@ -58,7 +58,7 @@ def arguments(tmp_path_factory):
         ("swarm/init", "swarm.stack.null", "name", "null"),
     ],
 )
-def test_a_name_stays_text(arguments, sls, state, argument, value):
+def test_a_name_stays_a_string(arguments, sls, state, argument, value):
     assert arguments(sls, state)[argument] == value
 
 

@@ -98,7 +98,7 @@ def test_a_manager_of_another_swarm_leaves_it(dockerds):
     assert "split-swarm" not in findings(dockerds, ("pi1", "pi2"))
 
 
-def test_a_manager_whose_leader_just_died_is_not_taken_for_a_dead_engine(formed, monkeypatch):
+def test_a_leaderless_manager_is_not_reported_as_a_dead_engine(formed, monkeypatch):
     leader = next(node.name for node in listed(formed) if node.leader)
     follower = next(name for name in NAMES if name != leader)
     formed[leader].unplug()
@@ -118,7 +118,7 @@ def test_an_old_entry_of_a_manager_is_removed(formed):
     assert {node.name for node in listed(formed)} == {"pi1", "pi2"}
 
 
-def test_a_second_node_of_a_name_is_drained_and_removed_once_it_is_off(formed):
+def test_a_duplicate_node_is_drained_and_removed_once_it_is_down(formed):
     found = findings(formed, pi3={"node_id": "another"})["duplicate-node"]
     do(formed["pi1"], found.hint, DRAIN)
     assert drained(formed) == ["pi3"]
@@ -133,7 +133,7 @@ def test_a_node_that_the_site_does_not_know_is_drained(formed):
     assert drained(formed) == ["pi3"]
 
 
-def test_entries_that_broken_joins_left_are_removed(formed):
+def test_entries_of_incomplete_joins_are_removed(formed):
     token = formed["pi1"].client().swarm.attrs["JoinTokens"]
     for role in ("Worker", "Manager"):
         ghost.leave_one(formed["pi1"].address, token[role])
@@ -144,7 +144,7 @@ def test_entries_that_broken_joins_left_are_removed(formed):
     assert findings(formed) == {}
 
 
-def test_a_node_under_another_hostname_gets_its_own_back(formed):
+def test_a_changed_hostname_is_restored(formed):
     formed["pi3"].run("hostname", "kitchen")
     try:
         until(lambda: "hostname" in findings(formed), 60, "the swarm to see it")
@@ -156,7 +156,7 @@ def test_a_node_under_another_hostname_gets_its_own_back(formed):
     until(lambda: findings(formed) == {}, 60, "the swarm to see the old one again")
 
 
-def test_a_node_that_was_removed_by_force_is_distinguished_from_one_in_order(formed):
+def test_a_force_removed_node_is_distinguished_from_a_healthy_one(formed):
     engine = formed["pi1"].client().api
     node_id = formed["pi3"].info()["NodeID"]
     node = engine.inspect_node(node_id)

@@ -55,7 +55,7 @@ def test_vxlan_that_is_in_use_needs_no_module_list(tmp_path):
     assert host_problems(LocalNode(), root=str(tmp_path))[0] == []
 
 
-def test_a_host_whose_modules_are_not_to_be_seen_is_not_refused(tmp_path):
+def test_a_host_with_unreadable_modules_is_not_refused(tmp_path):
     assert host_problems(LocalNode(), root=str(tmp_path))[0] == []
 
 
@@ -83,7 +83,7 @@ def test_f43_the_nftables_backend_is_refused_before_docker_has_read_it(tmp_path)
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="mounts a file system")
-def test_f42_a_disk_that_runs_full_is_refused(tmp_path):
+def test_f42_a_nearly_full_disk_is_refused(tmp_path):
     subprocess.run(["mount", "-t", "tmpfs", "-o", "size=8m", "tmpfs", tmp_path], check=True)
     try:
         local = LocalNode(data_root=str(tmp_path))
@@ -104,16 +104,16 @@ def test_a_node_that_can_be_dialled_needs_no_listener_on_the_swarm_port():
 @pytest.mark.parametrize(
     ("host", "expected"), [("127.0.0.1", True), ("198.51.100.7", False), ("eth0", None), ("", None)]
 )
-def test_an_address_is_this_hosts_or_not(host, expected):
+def test_local_addresses_are_detected(host, expected):
     assert has_address(host) is expected
 
 
-def test_an_ipv6_address_is_this_hosts_where_it_has_one():
+def test_local_ipv6_addresses_are_detected():
     addresses = Path("/proc/net/if_inet6")
     assert has_address("::1") is (addresses.exists() and f"{1:032x}" in addresses.read_text())
 
 
-def test_the_address_towards_a_host_is_one_of_ours():
+def test_the_source_address_towards_a_host_is_local():
     assert has_address(address_towards("127.0.0.1")) is True
 
 
@@ -157,6 +157,6 @@ def test_addresses_carry_their_port_or_the_default(address, expected):
         ({}, "error"),
     ],
 )
-def test_an_engine_that_has_restarted_its_part_in_the_swarm_is_no_broken_one(more, state):
+def test_an_engine_that_restarted_its_swarm_node_is_not_broken(more, state):
     """Docker 26.1.5 said "error" without a cause for ten minutes, on a manager that was reachable and ran new tasks."""
     assert local_of({"Swarm": {"LocalNodeState": "error", **more}}, {}).state == state

@@ -36,7 +36,7 @@ def test_a_clock_is_behind_when_another_node_has_written_later(seen, said):
         (("raft/wal-v3-encrypted/0.wal",), False),
     ],
 )
-def test_only_a_folder_without_a_trace_of_membership_proves_that_there_was_none(tmp_path, traces, never):
+def test_only_an_empty_swarm_directory_proves_no_prior_membership(tmp_path, traces, never):
     (tmp_path / "swarm").mkdir()
     for trace in traces:
         (tmp_path / "swarm" / trace).parent.mkdir(exist_ok=True, parents=True)

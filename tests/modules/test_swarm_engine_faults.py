@@ -92,7 +92,7 @@ def taken(daemon, port):
 # -- the engine refuses or stands still -----------------------------------------------------------------------
 
 
-def test_an_init_that_the_engine_refuses_is_reported_in_its_words(site, kv):
+def test_a_rejected_init_is_reported_with_the_engines_error(site, kv):
     with taken(site.dockerds["pi1"], 2377):
         result, comment = loop.apply(member(site, "pi1"))
     assert (result, "0.0.0.0:2377: bind: address already in use" in comment) == (False, True), comment
@@ -112,7 +112,7 @@ class Late(Engine):
         super().init(*args, **kwargs)
 
 
-def test_an_init_without_an_answer_stays_the_nodes_own_attempt(site, kv, monkeypatch):
+def test_an_unanswered_init_remains_the_nodes_own_attempt(site, kv, monkeypatch):
     written, write = [], Store.write_record
 
     def noted(store, lock, state, *args, **kwargs):
@@ -125,7 +125,7 @@ def test_an_init_without_an_answer_stays_the_nodes_own_attempt(site, kv, monkeyp
     assert site.clusters() == {kv.get(RECORD).json()["cluster_id"]}
 
 
-def test_a_join_that_is_refused_is_tried_again_with_the_token_that_is_the_right_one_by_then(site, kv):
+def test_a_rejected_join_is_retried_with_the_current_token(site, kv):
     made(member(site, "pi1"))
     pi2, right = site.dockerds["pi2"], kv.get(TOKEN).json()
     prefix, version, digest, secret = right["token"].split("-")
@@ -155,7 +155,7 @@ class Restarting(Engine):
         return super()._call(what, *args, **kwargs)
 
 
-def test_waits_go_on_while_the_engine_restarts(site, tmp_path):
+def test_polling_continues_while_the_engine_restarts(site, tmp_path):
     made(member(site, "pi1"))
     made(member(site, "pi2"))
     stores = {name: Store(consul_client.connect(site.consul_url, site.tokens[name]), name) for name in ROLES}
@@ -178,7 +178,7 @@ def test_waits_go_on_while_the_engine_restarts(site, tmp_path):
     assert settled.cluster()["Spec"]["Orchestration"]["TaskHistoryRetentionLimit"] == 3
 
 
-def test_a_node_that_is_removed_in_maintenance_leaves_no_record_of_it(site):
+def test_removing_a_node_clears_its_maintenance_record(site):
     made(member(site, "pi1"))
     made(member(site, "pi2"))
     stores = {name: Store(consul_client.connect(site.consul_url, site.tokens[name]), name) for name in ROLES}
@@ -203,7 +203,7 @@ def failed_in_the_background(site, name):
     pi1.unblock(2377)
 
 
-def test_g01_a_join_that_failed_in_the_background_is_given_up_and_made_again(site):
+def test_g01_a_join_that_failed_in_the_background_is_abandoned_and_retried(site):
     made(member(site, "pi1"))
     failed_in_the_background(site, "pi2")
     result, comment, ahead = loop.predict(member(site, "pi2"))
@@ -235,7 +235,7 @@ class Silenced(Engine):
         self.manager.unblock(2377)
 
 
-def test_g01_a_join_that_fails_in_the_background_is_made_again_in_the_same_run(site):
+def test_g01_a_join_that_fails_in_the_background_is_retried_in_the_same_run(site):
     made(member(site, "pi1"))
     engine = Silenced(site, "pi2")
     run = member(site, "pi2", engine)
@@ -248,7 +248,7 @@ def test_g01_a_join_that_fails_in_the_background_is_made_again_in_the_same_run(s
 # -- a worker token that was rotated by hand ------------------------------------------------------------------
 
 
-def test_g04_a_joiner_whose_token_is_refused_says_so_and_asks_the_managers(site):
+def test_g04_a_rejected_token_is_reported_and_the_managers_are_notified(site):
     made(member(site, "pi1"))
     engine_of(site, "pi1").rotate_token("worker")
     called, run = [], member(site, "pi2", join=12)
@@ -316,7 +316,7 @@ NO_CONSUL = {"consul.url": "http://127.0.0.1:1"}
 COMPOSE = {"compose": {"version": "3.8", "services": {"app": {"image": "x"}}}}
 
 
-def test_managers_that_do_not_agree_in_time_are_asked_again_and_reported():
+def test_manager_consensus_timeouts_are_retried_and_reported():
     said = "rpc error: code = DeadlineExceeded desc = context deadline exceeded"  # on a network that loses packets
     swarm = {"ID": "s", "Version": {"Index": 1}, "Spec": {}}
     failing = pytest.raises(SwarmError, match="rotating the worker token: .*DeadlineExceeded.*`rpiomega doctor`")
@@ -345,7 +345,7 @@ def test_managers_that_do_not_agree_in_time_are_asked_again_and_reported():
         ("swarm.stack_absent", {}, "swarm.member"),
     ],
 )
-def test_test_mode_on_a_new_node_predicts_what_the_states_before_bring(fresh, function, lacks, said):
+def test_test_mode_on_a_new_node_assumes_the_preceding_states(fresh, function, lacks, said):
     began = time.monotonic()
     more = COMPOSE if function == "swarm.stack" else {}
     result = Minion(fresh, "pi1", **lacks).state(function, "web", test=True, **more)
@@ -357,7 +357,7 @@ def test_test_mode_on_a_new_node_predicts_what_the_states_before_bring(fresh, fu
 # -- force-new-cluster ----------------------------------------------------------------------------------------
 
 
-def test_a_manager_made_the_only_one_keeps_the_addresses_it_was_started_with(site):
+def test_force_new_cluster_keeps_the_managers_addresses(site):
     pi1, engine = site.dockerds["pi1"], engine_of(site, "pi1")
     pi1.run("ip", "address", "add", "192.0.2.1/24", "dev", "eth0")
     file = pi1.root / "data" / "swarm" / "docker-state.json"

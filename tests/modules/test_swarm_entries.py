@@ -87,7 +87,7 @@ def test_g03_a_worker_removed_by_force_is_marked_and_leaves_and_joins_again(site
     assert not [line for log in writes(site).values() for line in log if "leave?force=true" in line]
 
 
-def test_g03_a_removed_node_whose_engine_restarted_is_pending_and_comes_back_too(site, kv):
+def test_g03_a_removed_node_whose_engine_restarted_is_pending_and_rejoins(site, kv):
     lost = force_out(site, "pi4")
     site.dockerds["pi4"].restart()
     assert site.dockerds["pi4"].info()["LocalNodeState"] == "pending"
@@ -98,7 +98,7 @@ def test_g03_a_removed_node_whose_engine_restarted_is_pending_and_comes_back_too
     reconcile(site, "pi1")
 
 
-def test_g03_a_manager_demoted_and_removed_comes_back_as_a_manager(site, kv):
+def test_g03_a_demoted_and_removed_manager_rejoins_as_a_manager(site, kv):
     lost = force_out(site, "pi3")
     reconcile(site, "pi1")
     back_as_manager(site, kv, "pi3", lost)
@@ -124,7 +124,7 @@ def test_g03_a_manager_removed_while_it_was_off_is_refused_with_the_command(site
     assert kv.get(UNLISTED + "pi3") is None
 
 
-def test_a_mark_that_does_not_hold_is_taken_back_and_moves_no_node(site, kv):
+def test_an_invalid_mark_is_cleared_and_affects_no_node(site, kv):
     """Of a node that is listed, as after a backup of the swarm was restored, and of one that has another NodeID."""
     kv.put(UNLISTED + "pi1", {"node_id": published(kv, "pi1")["node_id"]})
     kv.put(UNLISTED + "pi4", {"node_id": "gone"})
@@ -147,7 +147,7 @@ def leave_an_unfinished_join(site):
     return next(node for node in nodes(site) if node.id not in before)
 
 
-def test_g07_entries_without_a_hostname_stay_while_a_join_may_go_on_and_are_removed_then(site, kv, monkeypatch):
+def test_g07_entries_without_a_hostname_are_removed_after_the_join_timeout(site, kv, monkeypatch):
     first, second = leave_an_unfinished_join(site), leave_an_unfinished_join(site)
     assert (first.hostname, first.state) == ("", "unknown")
     runs = reconcile(site, *MANAGERS)
@@ -171,7 +171,7 @@ def test_g07_entries_without_a_hostname_stay_while_a_join_may_go_on_and_are_remo
     assert not [line for log in writes(site).values() for line in log if "force=1" in line or "force=true" in line]
 
 
-def test_g07_an_entry_that_a_node_has_published_is_never_taken_for_a_broken_join(site, kv, monkeypatch):
+def test_g07_a_published_entry_is_never_treated_as_an_incomplete_join(site, kv, monkeypatch):
     found = leave_an_unfinished_join(site)
     later = datetime.datetime.now(datetime.timezone.utc) + datetime.timedelta(days=1)
     entries = {**reconciler(site, "pi1").gather_facts().published}
@@ -186,7 +186,7 @@ def test_g07_an_entry_that_a_node_has_published_is_never_taken_for_a_broken_join
 # -- under another hostname ---------------------------------------------------------------------------------
 
 
-def test_g09_a_node_with_another_hostname_is_known_by_its_nodeid_and_named_with_the_hint(site, kv):
+def test_g09_a_node_with_another_hostname_is_known_by_its_nodeid_and_reported_with_the_hint(site, kv):
     site.set_node("pi4", labels={"disk": "ssd"})
     hostname(site, "pi4", "kitchen")
     try:
@@ -202,7 +202,7 @@ def test_g09_a_node_with_another_hostname_is_known_by_its_nodeid_and_named_with_
     assert (run.changes, run.warnings) == ({}, []), run.comment
 
 
-def test_g09_a_known_node_is_released_from_a_hold_and_the_owners_own_pause_stays(site, kv):
+def test_g09_a_known_node_is_released_from_a_hold_and_a_manual_pause_stays(site, kv):
     hostname(site, "pi4", "kitchen")
     try:
         node_id = published(kv, "pi4")["node_id"]
@@ -219,7 +219,7 @@ def test_g09_a_known_node_is_released_from_a_hold_and_the_owners_own_pause_stays
     assert spec_of(site, "pi4")[0] == "drain"
 
 
-def test_a_node_with_the_hostname_of_another_is_taken_for_itself(site, kv):
+def test_a_node_with_another_nodes_hostname_keeps_its_identity(site, kv):
     hostname(site, "pi4", "pi3")
     try:
         own = {name: published(kv, name)["node_id"] for name in ("pi3", "pi4")}
@@ -234,7 +234,7 @@ def test_a_node_with_the_hostname_of_another_is_taken_for_itself(site, kv):
         hostname(site, "pi4", "pi4")
 
 
-def test_a_hostname_in_capitals_is_no_other_hostname(site, kv):
+def test_hostnames_are_case_insensitive(site, kv):
     hostname(site, "pi4", "PI4")
     try:
         run = reconcile(site, "pi1")
@@ -246,14 +246,14 @@ def test_a_hostname_in_capitals_is_no_other_hostname(site, kv):
 # -- one NodeID under two keys ------------------------------------------------------------------------------
 
 
-def test_the_key_of_a_removed_node_with_the_same_nodeid_is_forgotten_and_drains_nobody(site, kv):
+def test_a_removed_nodes_key_with_the_same_nodeid_is_deleted_and_drains_no_node(site, kv):
     kv.put(NODES + "former", published(kv, "pi4"))
     run = reconcile(site, "pi1")
     assert run.changes == {"forgotten in Consul": ["former"]}, run.comment
     assert spec_of(site, "pi4")[0] == "active"
 
 
-def test_a_node_that_claims_another_ones_nodeid_gets_nothing_of_it(site, kv):
+def test_claiming_another_nodes_nodeid_grants_nothing(site, kv):
     own, other = published(kv, "pi4"), published(kv, "pi3")["node_id"]
     kv.put(NODES + "pi4", {**own, "node_id": other, "previous": [own["node_id"]]})
     try:

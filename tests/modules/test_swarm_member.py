@@ -149,7 +149,7 @@ def test_f01_all_nodes_at_once_form_one_swarm_and_a_second_run_changes_nothing(s
 
 
 @pytest.mark.long
-def test_g04_a_worker_token_rotated_by_hand_is_published_by_the_manager_that_waits_for_joiners(site, kv):
+def test_g04_a_manually_rotated_worker_token_is_republished_during_the_join_wave(site, kv):
     first = site.apply("pi1", timeouts={"gather": 0})["pi1"]
     assert first["result"] is True, first
     engine = Engine(site.dockerds["pi1"].base_url)
@@ -165,7 +165,7 @@ def test_g04_a_worker_token_rotated_by_hand_is_published_by_the_manager_that_wai
 
 
 @pytest.mark.long
-def test_a_manager_that_comes_later_is_promoted_when_a_manager_looks(site, kv):
+def test_a_late_manager_is_promoted_by_the_next_manager_run(site, kv):
     first = site.apply("pi1", timeouts={"gather": 2})["pi1"]
     assert first["result"] is True
     assert "pi2 is alive in Consul" in first["comment"]
@@ -245,7 +245,7 @@ def test_f03_f04_holder_killed_between_init_and_ready(site, kv):
 
 
 @pytest.mark.long
-def test_a_node_lost_after_its_intent_is_given_up_only_by_name(site, kv):
+def test_an_intent_of_a_lost_node_is_abandoned_only_by_name(site, kv):
     kv.put(RECORD, {"state": "initializing", "by": "pi1", "fence": 1, "cluster_id": None, "at": ""})
     site.catalog.set("pi1", "critical")
     refused = site.apply("pi2")["pi2"]
@@ -259,7 +259,7 @@ def test_a_node_lost_after_its_intent_is_given_up_only_by_name(site, kv):
 
 
 @pytest.mark.long
-def test_an_init_that_fails_leaves_the_way_free_for_others(site, kv):
+def test_a_failed_init_does_not_block_other_managers(site, kv):
     failed = site.apply("pi1", address="192.0.2.300")["pi1"]
     assert failed["result"] is False
     assert kv.get(RECORD).json()["state"] == "vacant"
@@ -267,7 +267,7 @@ def test_an_init_that_fails_leaves_the_way_free_for_others(site, kv):
 
 
 @pytest.mark.long
-def test_consul_that_lost_its_keys_gets_the_same_swarm_recorded_again(formed, kv):
+def test_the_same_swarm_is_recorded_again_after_consul_loses_its_keys(formed, kv):
     own = formed.clusters()
     kv.delete(PREFIX, recurse=True)
     formed.dockerds["pi3"].stop(signal.SIGKILL)
@@ -299,7 +299,7 @@ def test_f27_dead_first_manager(formed):
 
 
 @pytest.mark.long
-def test_f20_a_blocked_port_is_named(formed):
+def test_f20_a_blocked_port_is_reported(formed):
     for name in MANAGERS:
         formed.dockerds[name].block(7946)
     formed.dockerds["pi4"].wipe()
@@ -378,7 +378,7 @@ def paused(folder, module, function):
 
 
 @pytest.mark.long
-def test_a_decision_to_initialise_that_is_out_of_date_is_not_carried_out(site, tmp_path):
+def test_a_stale_decision_to_initialise_is_not_executed(site, tmp_path):
     patch, reached, go_on = paused(tmp_path, "omega.swarm.record.Store", "hold")
     run = site.member("pi2", patch=patch)
     until(reached.exists, 60, "pi2 to decide")
@@ -466,7 +466,7 @@ def store(consul, kv):
 
 
 @pytest.mark.long
-def test_a_run_after_one_that_was_killed_is_seen_beyond_the_end_of_that_ones_session(kv, store):
+def test_a_runs_presence_outlives_the_session_of_a_killed_predecessor(kv, store):
     killed, again = store()._session, store()
     kv.session_destroy(killed)  # as its TTL does, at the latest
     assert present(kv)
@@ -475,7 +475,7 @@ def test_a_run_after_one_that_was_killed_is_seen_beyond_the_end_of_that_ones_ses
 
 
 @pytest.mark.long
-def test_a_run_that_stood_still_for_longer_than_its_session_is_seen_again(kv, store):
+def test_a_stalled_run_restores_its_presence(kv, store):
     run = store()
     kv.session_destroy(run._session)
     assert not present(kv)
@@ -484,7 +484,7 @@ def test_a_run_that_stood_still_for_longer_than_its_session_is_seen_again(kv, st
 
 
 @pytest.mark.long
-def test_a_run_that_consul_did_not_hear_at_first_is_seen_later(site, kv, consul):
+def test_presence_is_published_after_an_initial_consul_failure(site, kv, consul):
     spec = member_run.member_spec(site.pillar["rpiomega"], "pi2")
     run = member_run.MemberRun(Engine(site.dockerds["pi2"].base_url), Store(consul.client(), "pi2"), spec)
     facts = gather_facts(run)
@@ -499,7 +499,7 @@ def test_a_run_that_consul_did_not_hear_at_first_is_seen_later(site, kv, consul)
 
 
 @pytest.mark.long
-def test_a_role_changed_in_the_site_is_carried_out_both_ways(formed):
+def test_a_role_change_is_applied_in_both_directions(formed):
     formed.set_role("pi3", "worker")
     ahead, done = formed.apply("pi3", test=True)["pi3"], formed.apply("pi3")["pi3"]
     assert ahead["changes"]["role"] == done["changes"]["role"] == {"old": "manager", "new": "worker"}
@@ -520,7 +520,7 @@ def test_a_role_changed_in_the_site_is_carried_out_both_ways(formed):
     ],
     ids=["swap one of three", "3 managers to 1", "swap the only manager"],
 )
-def test_g02_roles_changed_in_one_edit_are_carried_out_by_one_apply_to_all(site, before, changed):
+def test_g02_a_role_swap_completes_in_one_apply(site, before, changed):
     for name, letter in zip(ROLES, before):
         site.set_role(name, {"m": "manager", "w": "worker"}[letter])
     site.form()
@@ -541,7 +541,7 @@ def test_g02_roles_changed_in_one_edit_are_carried_out_by_one_apply_to_all(site,
 
 
 @pytest.mark.long
-def test_f30_a_demotion_that_costs_the_quorum_is_refused_before_the_call(formed):
+def test_f30_a_demotion_that_breaks_the_quorum_is_refused_before_the_call(formed):
     formed.dockerds["pi2"].stop(signal.SIGKILL)
     seen = Engine(formed.dockerds["pi1"].base_url)
     until(lambda: not seen.find("pi2").reachable, 60, "pi2 to be seen as unreachable")
@@ -558,7 +558,7 @@ def test_f30_a_demotion_that_costs_the_quorum_is_refused_before_the_call(formed)
 
 
 @pytest.mark.long
-def test_node_update_keeps_what_it_is_not_asked_to_change(formed):
+def test_node_update_preserves_unspecified_fields(formed):
     first = formed.call("pi1", "swarm.node_update", "pi4", labels={"disk": "ssd"}, availability="drain").result()
     assert first["availability"] == {"old": "active", "new": "drain"}
     formed.call("pi2", "swarm.node_update", "pi4", labels={"zone": "attic"}).result()
@@ -567,7 +567,7 @@ def test_node_update_keeps_what_it_is_not_asked_to_change(formed):
 
 
 @pytest.mark.long
-def test_errors_of_the_module_say_what_this_node_is(site):
+def test_module_errors_include_the_nodes_swarm_state(site):
     site.apply("pi1", "pi4", timeouts={"gather": 0})
     engine = Engine(site.dockerds["pi4"].base_url)
     with pytest.raises(SwarmError) as caught:

@@ -62,7 +62,7 @@ def serve(site, name):
 # -- availability and labels --------------------------------------------------------------------------------
 
 
-def test_site_gives_availability_and_labels_and_leaves_what_was_made_by_hand(site, kv):
+def test_availability_and_labels_are_applied_and_manual_ones_preserved(site, kv):
     label(site, "pi4", color="green")
     site.set_node("pi4", availability="drain", labels={"disk": "ssd", "slots": 2})
     before = writes(site), kv.list(PREFIX)
@@ -85,7 +85,7 @@ def test_site_gives_availability_and_labels_and_leaves_what_was_made_by_hand(sit
 
 
 @pytest.mark.long
-def test_a_damaged_record_of_the_rotation_is_named(site, kv):
+def test_a_corrupt_record_of_the_rotation_is_reported(site, kv):
     kv.put(ROTATION, "[1]")
     try:
         result, comment = reconciler(site, "pi1", timeout=0).run()
@@ -96,7 +96,7 @@ def test_a_damaged_record_of_the_rotation_is_named(site, kv):
     run_all(rotator(site, "pi1"))
 
 
-def test_replace_leaves_no_label_but_the_sites(site):
+def test_replace_keeps_only_the_sites_labels(site):
     label(site, "pi4", color="green")
     site.pillar["rpiomega"]["swarm"] = {"labels": "replace"}
     site.set_node("pi4", labels={"disk": "ssd"})
@@ -106,7 +106,7 @@ def test_replace_leaves_no_label_but_the_sites(site):
 
 
 @pytest.mark.long
-def test_the_reactors_call_goes_by_the_newest_site_file_not_by_the_minions_old_pillar(site, monkeypatch):
+def test_the_reactor_call_uses_the_current_site_file_not_the_cached_pillar(site, monkeypatch):
     opts = salt.config.minion_config(str(site.root / "pi1" / "minion"))
     opts.update(grains={}, pillar=copy.deepcopy(site.first))
     loaded = salt.loader.minion_mods(opts)
@@ -192,7 +192,7 @@ def test_f39_another_machine_with_a_sites_hostname_is_an_unknown_machine_too(sit
 
 
 @pytest.mark.long
-def test_a_node_between_join_and_publication_is_left_alone_because_consul_sees_it_at_its_address(site, kv):
+def test_a_joining_node_known_to_consul_is_not_paused(site, kv):
     """pi9 becomes a node of the site: Consul's agent runs there with its token, `swarm.member` is under way."""
     site.set_node(UNKNOWN, address=site.dockerds[UNKNOWN].address, roles=["worker"])
     kv.delete(NODES + UNKNOWN)
@@ -222,7 +222,7 @@ def test_a_node_between_join_and_publication_is_left_alone_because_consul_sees_i
     site.catalog.forget(UNKNOWN)
 
 
-def test_a_node_taken_out_of_the_site_file_is_drained_and_comes_back_as_it_was(site):
+def test_a_node_removed_from_the_site_file_is_drained_and_restored_when_added_back(site):
     label(site, "pi4", availability="pause", color="green")
     entry = site.pillar["rpiomega"]["nodes"].pop("pi4")
     site.write_pillar()
@@ -240,7 +240,7 @@ def test_a_node_taken_out_of_the_site_file_is_drained_and_comes_back_as_it_was(s
 
 
 @pytest.mark.long
-def test_f39_a_node_that_cannot_join_keeps_no_leaked_token_alive(site, kv):
+def test_f39_a_node_that_cannot_join_does_not_block_token_rotation(site, kv):
     site.set_node("pi5", address="10.9.9.9", roles=["worker"])
     site.catalog.set("pi5", address="10.9.9.9")
     try:
@@ -262,7 +262,7 @@ def test_f39_a_node_that_cannot_join_keeps_no_leaked_token_alive(site, kv):
 
 
 @pytest.mark.long
-def test_a_rotation_that_was_cut_short_is_finished_by_the_next_run(site, kv):
+def test_an_interrupted_rotation_is_finished_by_the_next_run(site, kv):
     Engine(pi_url(site)).rotate_token("worker")
     stale = kv.get(TOKEN).json()["token"]
     runs = run_all(*(publisher(site, name) for name in MANAGERS))
@@ -272,7 +272,7 @@ def test_a_rotation_that_was_cut_short_is_finished_by_the_next_run(site, kv):
 
 
 @pytest.mark.long
-def test_managers_at_once_rotate_the_tokens_once(site, kv):
+def test_concurrent_managers_rotate_the_tokens_once(site, kv):
     kv.delete(ROTATION)
     before = sum(line.startswith("POST /") and "rotate" in line for log in writes(site).values() for line in log)
     runs = run_all(*(rotator(site, name) for name in MANAGERS))
@@ -340,7 +340,7 @@ def test_an_election_is_waited_for_and_a_lost_quorum_reported(site, kv, monkeypa
 
 
 @pytest.mark.long
-def test_a_node_is_predicted_before_there_is_a_swarm_and_refused_by_a_run(site):
+def test_without_a_swarm_test_mode_predicts_and_a_real_run_fails(site):
     outside = Minion(site, "pi4", **{"swarm.docker_url": site.dockerds[UNKNOWN].base_url})
     ahead = outside.state("swarm.node", "pi1", test=True, availability="drain")
     assert (ahead["result"], ahead["changes"]) == (None, {}), ahead
@@ -349,7 +349,7 @@ def test_a_node_is_predicted_before_there_is_a_swarm_and_refused_by_a_run(site):
 
 
 @pytest.mark.long
-def test_f38_what_a_node_writes_into_its_own_key_stops_no_other_node(site, kv):
+def test_f38_a_malformed_node_key_blocks_no_other_node(site, kv):
     key, own = NODES + "pi4", consul_client.connect(site.consul_url, site.tokens["pi4"])
     before = published(kv, "pi4")
     odd = {**before, "node_id": {"a": 1}, "address": 5, "role_now": "manager", "previous": [{}, 5], "request": ["x"]}
@@ -368,7 +368,7 @@ def test_f38_what_a_node_writes_into_its_own_key_stops_no_other_node(site, kv):
 
 
 @pytest.mark.long
-def test_f25_reinstalled_boards_get_their_labels_back_and_their_old_entries_go(site, kv, tmp_path):
+def test_f25_reinstalled_boards_regain_their_labels_and_old_entries_are_removed(site, kv, tmp_path):
     """On the way pi4 gets to know a join token that is rotated before it has used it (F39)."""
     for name, drained in (("pi3", "active"), ("pi4", "pause")):
         label(site, name, availability=drained, rack=name)
@@ -415,7 +415,7 @@ def absent(site, name, **arguments):
     return site.call(name, "state.single", "swarm.absent", "omega", **arguments).result()
 
 
-def test_f30_a_manager_that_is_needed_for_the_quorum_does_not_even_begin_to_leave(site):
+def test_f30_a_manager_needed_for_the_quorum_refuses_to_leave(site):
     site.dockerds["pi2"].stop(signal.SIGKILL)
     try:
         seen = Engine(pi_url(site))
@@ -431,7 +431,7 @@ def test_f30_a_manager_that_is_needed_for_the_quorum_does_not_even_begin_to_leav
 
 
 @pytest.mark.long
-def test_a_manager_whose_tasks_stay_does_not_leave_and_tells_that_it_is_drained(site, monkeypatch):
+def test_a_manager_with_remaining_tasks_does_not_leave_and_reports_that_it_is_drained(site, monkeypatch):
     monkeypatch.setattr(Engine, "running_tasks", lambda self, node_id: ["stubborn"])
     result = Minion(site, "pi3").state("swarm.absent", "omega", drain_timeout=0.1)
     assert (result["result"], "stubborn" in result["comment"]) == (False, True), result
@@ -439,7 +439,7 @@ def test_a_manager_whose_tasks_stay_does_not_leave_and_tells_that_it_is_drained(
 
 
 @pytest.mark.long
-def test_f30_a_manager_and_a_worker_leave_in_order_and_the_managers_drop_their_entries(site, kv):
+def test_f30_a_manager_and_a_worker_leave_gracefully_and_their_entries_are_removed(site, kv):
     old = {name: published(kv, name)["node_id"] for name in ("pi3", "pi4")}
     before = writes(site), kv.list(PREFIX)
     ahead = absent(site, "pi3", test=True)

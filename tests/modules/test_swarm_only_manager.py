@@ -80,7 +80,7 @@ def redate(site, authority, begin, end):
     site.dockerds["pi1"].start()
 
 
-def test_f34_the_only_manager_renews_its_certificate_at_a_clock_before_its_end(site, authority):
+def test_f34_the_only_manager_renews_its_certificate_with_the_clock_set_before_expiry(site, authority):
     pi1 = site.dockerds["pi1"]
     cluster_id = site.consul.client().get(RECORD).json()["cluster_id"]
     redate(site, authority, now() - 91 * DAY, now() - HOUR)

@@ -676,7 +676,7 @@ def test_a_token_is_due_when_the_nodes_of_its_role_have_changed(last, roles):
     assert Rotation.of("C1", [*THREE, swarm_node("pi4"), unfinished_join]).due_since(last) == roles
 
 
-def test_a_prediction_from_nothing_names_every_change():
+def test_a_prediction_for_a_new_node_lists_every_change():
     steps = predict(at("pi1"))
     assert [step.kind for step in steps] == ["bootstrap", "publish", "done"]
     assert set(changes(at("pi1"), steps)) == {"swarm", "published"}
@@ -686,7 +686,7 @@ def test_a_prediction_from_nothing_names_every_change():
     assert changes(joining, steps)["role"] == {"old": "worker", "new": "manager"}
 
 
-def test_a_manager_whose_engine_is_starting_is_predicted_to_become_itself_again():
+def test_a_manager_with_a_starting_engine_is_predicted_to_recover():
     local = inside("pi2", True, state="pending", error="no leader", joined=True, certified="manager")
     steps = predict(member("pi2", "manager", local=local))
     assert [step.kind for step in steps] == ["settle", "done"]
@@ -712,7 +712,7 @@ class Looks:
         return self.seen[max(moment for moment in self.seen if moment <= since)]
 
 
-def test_a_member_that_was_renamed_by_hand_and_its_managers_say_why_it_is_not_promoted(monkeypatch):
+def test_a_manually_renamed_member_and_its_managers_report_why_it_is_not_promoted(monkeypatch):
     published, engine, store = {}, MagicMock(), MagicMock()
     engine.local.return_value = inside("pi2", False, hostname="kitchen")
     store.snapshot.side_effect = lambda **_: StoreSnapshot(READY, token_cluster="C1", published={**published})
@@ -726,7 +726,7 @@ def test_a_member_that_was_renamed_by_hand_and_its_managers_say_why_it_is_not_pr
     assert why in decide(member("pi1", "manager", published=published, nodes=listed)).reason
 
 
-def test_an_engine_that_has_to_settle_twice_has_its_time_twice(monkeypatch):
+def test_the_settle_timeout_applies_to_each_restart(monkeypatch):
     starting, refused = inside("pi2", False, state="pending"), inside("pi2", False, state="error", error=REFUSED)
     waiting, there = member("pi2", "manager", False), member("pi2", "manager")
     seen = {0: replace(waiting, local=starting), 0.5: waiting, 2: replace(waiting, local=refused), 3: there}
@@ -740,7 +740,7 @@ def test_a_member_in_its_role_is_predicted_to_change_nothing():
         assert changes(facts, predict(facts)) == {}
 
 
-def test_a_node_remembers_the_ids_it_had_before():
+def test_a_node_remembers_its_previous_ids():
     facts = member("pi4", "worker", published={"pi4": said("pi4", "worker", node_id="old", previous=("older",))})
     assert membership_of(facts).previous == ("older", "old")
     assert membership_of(member("pi4", "worker")).previous == ()
@@ -763,7 +763,7 @@ def test_g03_a_worker_that_is_not_listed_leaves_and_joins_again(state):
     assert changes(facts, steps)["NodeID"]["old"] == "id-pi4"
 
 
-def test_a_card_from_an_old_image_does_not_wait_for_the_nodeid_it_had_then():
+def test_a_card_from_an_old_image_does_not_wait_for_its_old_nodeid():
     """Its entry is gone, and the managers have marked the newer one alone."""
     local = inside("pi4", False, state="pending", joined=True, certified="worker")
     published = {"pi4": said("pi4", "worker", node_id="id-newer", previous=(local.node_id,))}
@@ -774,7 +774,7 @@ def test_a_card_from_an_old_image_does_not_wait_for_the_nodeid_it_had_then():
     assert membership_of(replace(facts, published=stayed)).previous == ()
 
 
-def test_g03_a_manager_to_be_that_is_not_listed_does_not_wait_to_be_promoted_under_its_old_nodeid():
+def test_g03_an_unlisted_future_manager_does_not_wait_for_promotion_under_its_old_nodeid():
     assert decide(unlisted("pi3", "manager", control=False)).kind == "reenter"
 
 
@@ -786,7 +786,7 @@ def test_g03_a_manager_to_be_that_is_not_listed_does_not_wait_to_be_promoted_und
         (unlisted("pi3", "manager", local=inside("pi3", True, state="pending")), "`docker swarm leave --force` there"),
     ],
 )
-def test_g03_a_node_that_could_not_come_back_does_not_leave(facts, says):
+def test_g03_a_node_that_could_not_rejoin_does_not_leave(facts, says):
     step = decide(facts)
     assert (step.kind, says in step.reason) == ("refuse", True), step.reason
 
@@ -796,7 +796,7 @@ def test_g03_a_node_waits_for_consuls_leader_before_it_leaves():
     assert [step.kind for step in steps] == ["await_leader", "reenter", "join", "publish", "done"]
 
 
-def test_g03_a_mark_of_another_nodeid_or_of_a_manager_that_lists_the_nodes_moves_nobody():
+def test_g03_a_mark_is_ignored_for_another_nodeid_or_a_working_manager():
     assert decide(replace(unlisted("pi4", "worker"), unlisted="id-before")).kind == "done"
     assert decide(unlisted("pi1", "manager", nodes=THREE)).kind == "done"
 
@@ -809,7 +809,7 @@ def test_g03_a_mark_of_another_nodeid_or_of_a_manager_that_lists_the_nodes_moves
         (swarm_node("pi2", state="down"), []),
     ],
 )
-def test_a_dead_member_of_raft_is_demoted_before_its_entry_goes(entry, roles):
+def test_a_dead_raft_member_is_demoted_before_removal(entry, roles):
     """The engine removes no member of Raft, and lets a worker that is one go only after another demotion."""
     calls = []
 

@@ -18,7 +18,7 @@ from omega.swarm.record import RECORD, snapshot_of
         ({"state": "initializing", "fence": 1}, "initializing without the node"),
     ],
 )
-def test_a_record_that_is_none_is_named(value, said):
+def test_an_invalid_record_is_reported(value, said):
     text = value if isinstance(value, bytes) else json.dumps(value).encode()
     with pytest.raises(ConsulError, match=f"{RECORD}: {said}") as caught:
         snapshot_of([Entry(RECORD, text, 7)])

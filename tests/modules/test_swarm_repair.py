@@ -179,7 +179,7 @@ def test_f31_the_address_of_a_manager_changed(formed, kv):
     assert formed.apply("pi3")["pi3"]["changes"] == {}
 
 
-def test_f31_a_manager_that_moved_and_shall_be_a_worker_is_demoted(formed, kv):
+def test_f31_a_readdressed_manager_that_should_be_a_worker_is_demoted(formed, kv):
     formed.set_node("pi3", address=move(formed, "pi3", 44), roles=["worker"])
     run = run_of(formed, "pi3", restart=lambda node: formed.dockerds[node].restart(), readdress=True)
     with ThreadPoolExecutor(1) as pool:
@@ -249,7 +249,7 @@ def test_f31_the_only_manager_is_left_to_the_operator(site):
     refused(site, "pi1", "only manager", old, "docs/how-to/troubleshooting.md", readdress=True)
 
 
-def test_f31_a_manager_keeps_its_place_while_another_is_down(formed):
+def test_f31_a_manager_is_not_demoted_while_another_is_down(formed):
     new = f"{formed.dockerds.subnet}.43"
     formed.dockerds["pi3"].run("ip", "address", "add", f"{new}/24", "dev", "eth0")
     formed.set_node("pi3", address=new)
@@ -258,7 +258,7 @@ def test_f31_a_manager_keeps_its_place_while_another_is_down(formed):
     refused(formed, "pi3", "bring pi2 back", readdress=True)
 
 
-def test_f30_surplus_managers_that_step_down_at_the_same_moment_leave_the_quorum(site, consul, monkeypatch):
+def test_f30_concurrent_demotions_preserve_the_quorum(site, consul, monkeypatch):
     """No lock of ours does this, for Consul lets a worker write none: the engine does (swarmkit: CanRemoveMember)."""
     site.set_role("pi4", "manager")
     site.tokens["pi4"] = site._token(consul, "pi4")
@@ -351,7 +351,7 @@ def test_g08_an_engine_that_started_with_a_wrong_clock_is_restarted_once_the_clo
     assert daemon.info()["NodeID"] == node_id, "it left"
 
 
-def test_g01_what_was_a_member_does_not_leave_though_its_certificate_is_gone(formed):
+def test_g01_a_former_member_does_not_leave_although_its_certificate_is_missing(formed):
     daemon = formed.dockerds["pi4"]
     expire(daemon)
     until(lambda: daemon.info()["LocalNodeState"] == "error", 30, "the engine to say what it makes of it")
@@ -359,7 +359,7 @@ def test_g01_what_was_a_member_does_not_leave_though_its_certificate_is_gone(for
     refused(formed, "pi4", "`docker swarm leave`")
 
 
-def test_f34_a_manager_stays_where_the_others_are_no_quorum(formed):
+def test_f34_a_manager_stays_if_the_others_have_no_quorum(formed):
     formed.dockerds["pi2"].stop(signal.SIGKILL)
     expire(formed.dockerds["pi3"])
     refused(formed, "pi3", "1 of 3", "2377/tcp", rejoin=True)
@@ -379,7 +379,7 @@ def lock(site, name):
     return key
 
 
-def test_f29_a_locked_manager_is_unlocked_with_the_kept_key(formed, tmp_path):
+def test_f29_a_locked_manager_is_unlocked_with_the_stored_key(formed, tmp_path):
     file = tmp_path / "unlock-key"
     key = lock(formed, "pi3")
     refused(formed, "pi3", "locked", "docker swarm unlock", str(file), unlock_key_file=str(file))
@@ -403,7 +403,7 @@ def test_f29_a_locked_manager_is_unlocked_with_the_kept_key(formed, tmp_path):
 # -- F20, F42: what is checked before -----------------------------------------------------------------------
 
 
-def test_f20_a_manager_to_be_that_cannot_be_dialled_is_not_promoted(formed):
+def test_f20_an_unreachable_future_manager_is_not_promoted(formed):
     pi3 = formed.dockerds["pi3"]
     formed.set_role("pi3", "worker")
     assert formed.apply("pi3")["pi3"]["result"] is True
@@ -418,7 +418,7 @@ def test_f20_a_manager_to_be_that_cannot_be_dialled_is_not_promoted(formed):
         pi3.unblock(port)
 
 
-def test_f42_too_little_space_keeps_a_node_out_and_a_worker_a_worker(formed, kv):
+def test_f42_low_disk_space_blocks_joining_and_promotion(formed, kv):
     formed.set_role("pi3", "worker")
     assert formed.apply("pi3")["pi3"]["result"] is True
     formed.set_role("pi3", "manager")
@@ -480,7 +480,7 @@ def leaderless(site, name):
     until(lambda: engine(site, name).local().leaderless, 90, f"{name} to have no leader")
 
 
-def test_f22_quorum_lost_is_reported_with_the_count_and_heals_alone(formed):
+def test_f22_quorum_loss_is_reported_with_the_count_and_recovers_automatically(formed):
     for name in ("pi2", "pi3"):
         formed.dockerds[name].stop(signal.SIGKILL)
     leaderless(formed, "pi1")
@@ -532,7 +532,7 @@ def test_an_election_is_waited_for_where_a_quorum_can_be_reached(formed):
     assert predicted == (True, comment, {})
 
 
-def test_f23_quorum_lost_for_ever(formed, kv):
+def test_f23_permanent_quorum_loss(formed, kv):
     own = kv.get(RECORD).json()
     lost = {name: kv.get(NODES + name).json()["node_id"] for name in ("pi2", "pi3")}
     refusal(formed, "pi1", "has a leader", own["cluster_id"])

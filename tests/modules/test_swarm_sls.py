@@ -83,7 +83,7 @@ def states(loaded):
     return loaded[0]
 
 
-def test_what_the_site_does_not_set_is_not_given_to_the_state(render):
+def test_unset_site_keys_are_not_passed_to_the_state(render):
     made = render("pi1")
     assert [name for name in made if name.startswith("swarm.stack")] == []
     given = made["swarm.cluster"][1]
@@ -109,7 +109,7 @@ def test_managers_publish_and_rotate_the_tokens_and_every_node_joins(render, sta
         assert (given["timeouts"], given["data_path_addr"]) == ({"bootstrap": 300, "promote": 45}, "eth1")
 
 
-def test_every_setting_of_the_site_reaches_its_state_by_a_name_it_knows(render, states):
+def test_every_site_setting_maps_to_a_state_argument(render, states):
     schema = yaml.safe_load((ROOT / "salt" / "rpiomega" / "site.yaml").read_text())["site"]["swarm"]
     assert set(EVERY_SETTING) == set(schema["spec"])
     fixed = {"data_path_addr": "eth1", "data_path_port": 4790, "default_addr_pool": ["10.1.0.0/16"], "subnet_size": 26}
@@ -147,7 +147,7 @@ def test_every_function_and_state_is_documented(states, load_modules):
     ("sent", "target"),
     [({"node": "w", "managers": ["pi1", "pi2"]}, (["pi1", "pi2"], "list")), ({"node": "w"}, ("*", "glob"))],
 )
-def test_a_join_is_reported_to_the_managers_alone(sent, target):
+def test_a_join_is_reported_only_to_the_managers(sent, target):
     """Each worker that joined had every node start a job: of 60 nodes, 57 times 60."""
     text = (ROOT / "salt/reactor/swarm_joined.sls").read_text()
     template = jinja2.Environment(autoescape=False).from_string(text.replace("| json", "| tojson"))

@@ -93,7 +93,7 @@ def logged(site):
 # -- settings -------------------------------------------------------------------------------------------------
 
 
-def test_f32_one_setting_is_changed_and_all_others_stay(swarm, engines):
+def test_f32_changing_one_setting_preserves_the_others(swarm, engines):
     first = apply(
         swarm["pi1"], autolock=True, cert_expiry="30d", labels={"site": "attic"}, snapshot_interval=5000,
         election_tick=12, heartbeat_tick=2, keep_old_snapshots=2, log_entries_for_slow_followers=300,
@@ -112,7 +112,7 @@ def test_f32_one_setting_is_changed_and_all_others_stay(swarm, engines):
     assert (third["result"], third["changes"]) == (True, {})
 
 
-def test_a_change_by_somebody_else_in_between_is_kept_and_the_update_sent_again(swarm, engines, monkeypatch):
+def test_a_concurrent_change_is_preserved_and_the_update_retried(swarm, engines, monkeypatch):
     from omega.swarm.settings import spec as settings_spec
 
     merged, others = settings_spec.merged, [1, 2]
@@ -135,7 +135,7 @@ def test_a_change_by_somebody_else_in_between_is_kept_and_the_update_sent_again(
     assert spec_of(engines)["Orchestration"]["TaskHistoryRetentionLimit"] == 7
 
 
-def test_of_managers_that_run_at_once_one_makes_the_change(site, swarm, engines):
+def test_only_one_of_concurrent_managers_applies_the_change(site, swarm, engines):
     wanted = {"keep_old_snapshots": 4, "cert_expiry": "40d"}
     with ThreadPoolExecutor(3) as pool:
         results = dict(zip(ROLES, pool.map(lambda name: apply(swarm[name], **wanted), ROLES), strict=True))
@@ -156,7 +156,7 @@ def test_salt_finds_states_and_functions(site, swarm):
     assert (result["result"], result["changes"]) == (None, {"task_history": {"old": 5, "new": 2}})
 
 
-def test_test_mode_says_what_a_run_then_does_and_writes_nothing(site, swarm, engines):
+def test_test_mode_matches_the_real_run_and_writes_nothing(site, swarm, engines):
     wanted = {
         "autolock": True,
         "task_history": 2,
@@ -194,7 +194,7 @@ def test_test_mode_says_what_a_run_then_does_and_writes_nothing(site, swarm, eng
         ({"signing_ca_cert": "/no.pem", "signing_ca_key": "/no.key"}, "signing_ca_cert /no.pem"),
     ],
 )
-def test_a_wrong_setting_is_named_and_nothing_is_changed(swarm, engines, wanted, said):
+def test_a_wrong_setting_is_reported_and_nothing_is_changed(swarm, engines, wanted, said):
     before = spec_of(engines)
     refused = apply(swarm["pi1"], **wanted)
     assert refused["result"] is False
@@ -202,7 +202,7 @@ def test_a_wrong_setting_is_named_and_nothing_is_changed(swarm, engines, wanted,
     assert spec_of(engines) == before
 
 
-def test_what_only_init_takes_came_from_the_site_and_a_later_difference_is_reported(site, swarm, engines):
+def test_init_only_settings_are_applied_and_later_drift_is_reported(site, swarm, engines):
     attrs = engines["pi1"].cluster()
     assert (attrs["DataPathPort"], attrs["DefaultAddrPool"], attrs["SubnetSize"]) == (4790, ["10.55.0.0/16"], 26)
     for name in ROLES:
@@ -227,14 +227,14 @@ def test_settings_are_applied_without_consul(site, swarm, engines):
 # -- unlock key -----------------------------------------------------------------------------------------------
 
 
-def test_an_unlock_key_that_cannot_be_kept_is_no_change_and_fails(swarm):
+def test_failure_to_store_the_unlock_key_fails_without_changes(swarm):
     path = "/proc/unlock-key"  # where nobody can make a file
     answer = apply(swarm["pi1"], autolock=True, unlock_key_file=path)
     assert (answer["result"], set(answer["changes"])) == (False, {"autolock"}), answer
     assert path in answer["comment"]
 
 
-def test_the_unlock_key_is_kept_by_managers_only_and_said_nowhere(site, swarm, engines, caplog):
+def test_the_unlock_key_is_stored_only_on_managers_and_never_shown(site, swarm, engines, caplog):
     caplog.set_level("DEBUG")
     keyring(swarm, "pi3").keep("left from a former life")
     returns = [apply(swarm["pi1"], autolock=True)]
@@ -277,7 +277,7 @@ def test_the_unlock_key_is_kept_by_managers_only_and_said_nowhere(site, swarm, e
     assert not any(keyring(swarm, name).exists() for name in ROLES)
 
 
-def test_no_key_is_kept_where_the_site_says_never(swarm, engines):
+def test_no_key_is_stored_if_the_site_sets_never(swarm, engines):
     apply(swarm["pi1"], autolock=True)
     assert keyring(swarm, "pi1").exists()
     assert apply(swarm["pi1"], autolock=True, unlock="never")["changes"]["unlock key"]["new"] == "absent"
@@ -352,7 +352,7 @@ def test_the_ca_is_rotated_once_per_counter_and_every_node_and_consul_follow(sit
 
 
 @pytest.mark.long  # a second rotation of the CA
-def test_the_swarm_takes_a_ca_of_ones_own_and_its_key_is_said_nowhere(site, swarm, engines, tmp_path, caplog):
+def test_an_external_ca_is_accepted_and_its_key_never_shown(site, swarm, engines, tmp_path, caplog):
     caplog.set_level("DEBUG")
     cert, key = own_ca(tmp_path)
     (tmp_path / "other").mkdir()
@@ -411,7 +411,7 @@ def test_the_ca_is_not_rotated_while_a_node_is_down(site, swarm, engines, consul
 # -- one node -------------------------------------------------------------------------------------------------
 
 
-def test_a_node_is_changed_only_where_it_is_asked(site, swarm, engines):
+def test_only_the_requested_node_fields_change(site, swarm, engines):
     def node(**kwargs):
         return swarm["pi1"].state("swarm.node", "pi3", **kwargs)
 
@@ -432,7 +432,7 @@ def test_a_node_is_changed_only_where_it_is_asked(site, swarm, engines):
     assert engines["pi1"].find("pi3").labels == {}
 
 
-def test_a_change_of_a_node_by_somebody_else_in_between_is_kept(swarm, engines, monkeypatch):
+def test_a_concurrent_node_change_is_preserved(swarm, engines, monkeypatch):
     from omega.swarm.settings import node as settings_node
 
     changed, others = settings_node.changed, [1]
@@ -451,7 +451,7 @@ def test_a_change_of_a_node_by_somebody_else_in_between_is_kept(swarm, engines, 
 
 
 @pytest.mark.long  # a manager is demoted and promoted
-def test_the_last_manager_is_not_demoted_and_wrong_values_are_named(swarm, engines):
+def test_the_last_manager_is_not_demoted_and_wrong_values_are_reported(swarm, engines):
     def node(name, **kwargs):
         return swarm["pi1"].state("swarm.node", name, **kwargs)
 

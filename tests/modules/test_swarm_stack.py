@@ -97,7 +97,7 @@ def change_by_hand(engine, name, change):
     answer.raise_for_status()
 
 
-def test_managers_at_once_deploy_a_stack_once_as_predicted_and_no_more_after(site, minions, engine, caplog):
+def test_concurrent_managers_deploy_a_stack_exactly_once(site, minions, engine, caplog):
     (site.root / "sec.txt").write_text(SECRET[::-1])
     env = {**ENV, "FOLDER": str(site.root)}
     wanted = {"compose": "web/compose.yml", "env": env}
@@ -167,7 +167,7 @@ def test_managers_at_once_deploy_a_stack_once_as_predicted_and_no_more_after(sit
 
 
 @pytest.mark.cluster
-def test_a_change_by_hand_is_seen_in_test_mode_and_undone(site, stack, engine):
+def test_manual_drift_is_detected_in_test_mode_and_reverted(site, stack, engine):
     def by_hand(spec):
         task = spec["TaskTemplate"]
         container = {**task["ContainerSpec"], "Env": ["X=1"]}
@@ -221,7 +221,7 @@ def test_services_exchange_their_ports(minions, engine):
 
 
 @pytest.mark.long  # the engine waits before it replaces a task
-def test_a_second_file_is_laid_over_the_first(stack, engine, tmp_path):
+def test_a_second_file_overrides_the_first(stack, engine, tmp_path):
     over = tmp_path / "over.yml"
     over.write_text('version: "3.8"\nservices: {app: {labels: {site: attic}}}\n')
     done = deploy(stack, compose=[small(), str(over)])
@@ -232,7 +232,7 @@ def test_a_second_file_is_laid_over_the_first(stack, engine, tmp_path):
 
 
 @pytest.mark.long  # its timeout passes
-def test_services_that_do_not_start_fail_within_the_timeout_with_the_engines_words(stack, engine):
+def test_services_that_do_not_start_fail_in_time_with_the_engines_error(stack, engine):
     began = time.monotonic()
     failed = deploy(stack, compose=small(image="127.0.0.1:1/none:1"), timeout=4)
     assert failed["result"] is False
@@ -272,7 +272,7 @@ def test_an_update_that_the_engine_rolls_back_is_a_failure(stack, engine):
         ("lacks.yml", "salt://gone.env (named in salt://lacks.yml): the master has no such file"),
     ],
 )
-def test_a_wrong_compose_file_is_named_and_nothing_is_sent(site, minions, compose, said):
+def test_a_wrong_compose_file_is_reported_and_nothing_is_sent(site, minions, compose, said):
     states = site.root / "pi1" / "states"
     (states / "secret.yml").write_text("version: '3.8'\nservices: {}\nsecrets: {key: {file: ./key}}\n")
     (states / "broken.yml").write_text("services: {\n ] }")
@@ -287,7 +287,7 @@ def test_a_wrong_compose_file_is_named_and_nothing_is_sent(site, minions, compos
 
 
 @pytest.mark.cluster
-def test_a_failure_is_reported_without_the_commands_remarks_on_itself():
+def test_a_failure_omits_the_clis_own_notices():
     said = (  # docker 26.1.5
         "Since --detach=false was not specified, tasks will be created in the background.\n"
         "In a future release, --detach=false will become the default.\n"
@@ -297,7 +297,7 @@ def test_a_failure_is_reported_without_the_commands_remarks_on_itself():
 
 
 @pytest.mark.cluster
-def test_wrong_names_and_options_are_named(minions, monkeypatch):
+def test_wrong_names_and_options_are_reported(minions, monkeypatch):
     for kwargs, said in (
         ({"name": "Web!"}, "stack 'Web!'"),
         ({"name": "web", "resolve_image": "often"}, "resolve_image 'often': must be one of always, changed, never"),
@@ -323,7 +323,7 @@ def test_a_minion_finds_the_file_of_the_master_and_the_site_names_it(site, engin
 
 
 @pytest.mark.cluster
-def test_options_reach_the_command_and_nothing_secret_its_arguments(minions, tmp_path):
+def test_options_reach_the_command_and_no_secret_is_in_its_arguments(minions, tmp_path):
     command, said = tmp_path / "docker", tmp_path / "said"
     command.write_text(f'#!/bin/sh\necho "$DOCKER_CONFIG $TAG $*" >> {said}\nexec docker "$@"\n')
     command.chmod(0o755)

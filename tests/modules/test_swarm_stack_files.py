@@ -59,7 +59,7 @@ FILES = {
 }
 
 
-def test_files_beside_the_compose_file_come_along(site, minion, engine, put):
+def test_files_next_to_the_compose_file_are_included(site, minion, engine, put):
     folder = put(FILES)
     for result in predicted(site, minion, f"{folder}/compose.yml"):
         assert (result["result"], set(result["changes"])) == (
@@ -128,7 +128,7 @@ def test_host_paths_that_the_nodes_do_not_have_are_refused(site, minion, put, vo
         assert said in result["comment"]
 
 
-def test_paths_that_the_nodes_may_have_are_taken(site, minion, put, tmp_path):
+def test_paths_that_may_exist_on_the_nodes_are_accepted(site, minion, put, tmp_path):
     volumes = "['/srv/html:/x', data:/y, '/var/run/docker.sock:/var/run/docker.sock', nfs:/z]"
     nfs = "volumes: {data: {}, nfs: {driver_opts: {type: nfs, o: 'addr=10.0.0.1,rw', device: ':/export'}}}\n"
     folder = put({"c.yml": f"{HEAD}    volumes: {volumes}\n{nfs}"})
@@ -179,7 +179,7 @@ TEXTS = {
 
 
 @pytest.mark.parametrize("name", TEXTS)
-def test_what_the_docker_command_takes_is_taken_and_what_it_refuses_is_refused(site, minion, put, tmp_path, name):
+def test_validation_matches_the_docker_cli(site, minion, put, tmp_path, name):
     text, step = TEXTS[name]
     folder = put({"c.yml": text})
     (tmp_path / "c.yml").write_bytes(text if isinstance(text, bytes) else text.encode())
@@ -204,7 +204,7 @@ BROKEN_ENV = [
 
 
 @pytest.mark.parametrize("content", BROKEN_ENV)
-def test_a_line_of_an_env_file_is_in_no_message(site, minion, put, content):
+def test_env_file_lines_appear_in_no_message(site, minion, put, content):
     folder = put({"c.yml": HEAD + "    env_file: app.env\n", "app.env": content})
     for result in predicted(site, minion, f"{folder}/c.yml"):
         assert result["result"] is False
@@ -258,14 +258,14 @@ def test_a_line_of_an_env_file_is_in_no_message(site, minion, put, content):
         ),
     ],
 )
-def test_what_the_swarm_would_refuse_half_way_is_refused_before(site, minion, put, rest, said):
+def test_errors_that_would_cause_a_partial_deployment_are_caught_first(site, minion, put, rest, said):
     folder = put({"c.yml": HEAD + rest, "empty": "", "big": "x" * 512000, "folder/x": "1"})
     for result in predicted(site, minion, f"{folder}/c.yml"):
         assert (result["result"], result["changes"]) == (False, {}), result["comment"]
         assert [clause for clause in said if clause in result["comment"]], result["comment"]
 
 
-def test_what_the_docker_command_warns_of_is_a_warning_and_in_no_error(site, minion, put):
+def test_docker_cli_warnings_are_warnings_not_errors(site, minion, put):
     folder = put({"c.yml": f"{HEAD}    ports: ['127.0.0.1:8080:80']\n"})
     for result in predicted(site, minion, f"{folder}/c.yml"):
         (warning,) = result["warnings"]
@@ -276,7 +276,7 @@ def test_what_the_docker_command_warns_of_is_a_warning_and_in_no_error(site, min
         assert "docker stack deploy: service app: config not found: nope; create it" in result["comment"]
 
 
-def test_a_deployment_that_fails_half_way_lists_what_was_done(site, minion, engine, put):
+def test_a_partial_deployment_lists_its_changes(site, minion, engine, put):
     text = (
         HEAD
         + "    deploy: {replicas: 0}\n"
@@ -299,7 +299,7 @@ def test_a_deployment_that_fails_half_way_lists_what_was_done(site, minion, engi
         assert minion.state("swarm.stack_absent", "web", timeout=120)["result"] is True
 
 
-def test_passwords_in_arguments_labels_and_volumes_are_in_no_change(site, minion, put):
+def test_passwords_in_arguments_labels_and_volumes_are_masked_in_changes(site, minion, put):
     text = (
         HEAD
         + "    command: ['/bin/sleep', '--db-password=PASS', '--user=me', '--password', PASS, '--db', 'pg://a:PASS@db/x']\n"

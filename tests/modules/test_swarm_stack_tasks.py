@@ -105,7 +105,7 @@ BAD = {  # name: (service, what its clause is)
 
 
 @pytest.mark.long  # sixteen services fail again and again
-def test_each_way_to_fail_is_named_with_its_node_and_the_next_step(minion, engine, gone):
+def test_each_failure_is_reported_with_its_node_and_a_hint(minion, engine, gone):
     made = deploy(minion, "web", compose=compose(**{name: service for name, (service, _) in BAD.items()}), wait=False)
     assert made["result"] is True, made["comment"]
     lacks = dict(BAD)
@@ -129,7 +129,7 @@ def test_each_way_to_fail_is_named_with_its_node_and_the_next_step(minion, engin
         assert f"web_{name}: 0 of" in failed["comment"], name
 
 
-def test_a_port_that_another_program_has_fails_a_global_service(site, minion, engine, gone):
+def test_a_port_in_use_fails_a_global_service(site, minion, engine, gone):
     keeper = site.dockerds["pi2"].keeper
     with subprocess.Popen(
         [*keeper.enter("net"), sys.executable, "-c", _LISTEN, str(PORT)], stdout=subprocess.PIPE, text=True
@@ -157,7 +157,7 @@ def _listens(address):
         return tried.connect_ex((address, PORT)) == 0
 
 
-def test_what_is_meant_to_end_or_to_run_nowhere_is_no_failure(site, minion, engine, gone):
+def test_one_shot_and_zero_task_services_do_not_fail(site, minion, engine, gone):
     nowhere = {"placement": {"constraints": ["node.labels.disk == ssd"]}}
     services = {
         "app": shell("sleep 999"),
@@ -215,7 +215,7 @@ def test_a_job_that_fails_is_a_failure(minion, engine, gone):
     assert re.search(r"web_gjob: 0 of 2 tasks run, last error on pi\d: .*exit \(5\)", failed["comment"])
 
 
-def test_an_update_that_the_engine_stops_names_its_cause(minion, engine, gone):
+def test_a_paused_update_reports_its_cause(minion, engine, gone):
     pausing = {"update_config": {"failure_action": "pause", "monitor": "2s"}}
     good = compose(app=shell("sleep 999", "global", deploy=pausing))
     assert deploy(minion, "web", compose=good)["result"] is True

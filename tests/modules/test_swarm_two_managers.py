@@ -14,7 +14,7 @@ from omega.swarm.record import RECORD
 pytestmark = [pytest.mark.long, pytest.mark.skipif(bool(missing()), reason=missing() or "runs")]
 
 
-def test_the_other_manager_leads_again_by_dockers_own_command_and_the_new_board_joins_it(tmp_path):
+def test_the_surviving_manager_recovers_with_the_docker_cli_and_the_new_board_joins(tmp_path):
     roles = {"pi1": "manager", "pi2": "manager"}
     with Dockerds(list(roles)) as started, ConsulServer(acl=True, address=f"{started.subnet}.1") as consul:
         site = Site(started, roles, consul, tmp_path, inside=True)

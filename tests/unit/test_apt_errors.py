@@ -48,7 +48,7 @@ def explained(output):
     return cause
 
 
-def test_a_key_that_has_expired(box, gpg):
+def test_an_expired_key(box, gpg):
     box.source(gpg.expired)
     assert box.update() == ""
     gpg("--faked-system-time", str(PAST + 60), "--quick-set-expire", gpg.expired, "1d")
@@ -57,7 +57,7 @@ def test_a_key_that_has_expired(box, gpg):
     assert "/etc/apt/keyrings" in rules.explain(box.update())[1]
 
 
-def test_a_key_that_was_revoked(box, gpg):
+def test_a_revoked_key(box, gpg):
     box.source(gpg.revoked)
     with open(f"{gpg.home}/openpgp-revocs.d/{gpg.revoked}.rev", encoding="ascii") as file:
         gpg("--import", data=file.read().replace(":-----BEGIN", "-----BEGIN").encode())
@@ -65,7 +65,7 @@ def test_a_key_that_was_revoked(box, gpg):
     assert explained(box.update()) == f"the signing key of file:{box.www} was revoked"
 
 
-def test_another_key_than_the_one_trusted(box, gpg):
+def test_an_untrusted_key(box, gpg):
     box.source(gpg.other, gpg.good)
     # gpgv names a key by its last 16 digits, sqv by all.
     said = re.fullmatch(
@@ -74,7 +74,7 @@ def test_another_key_than_the_one_trusted(box, gpg):
     assert said and gpg.other.endswith(said[1]) and len(said[1]) >= 16
 
 
-def test_a_file_that_was_changed_on_its_way(box, gpg):
+def test_a_file_modified_in_transit(box, gpg):
     box.source(gpg.good)
     path = box.www / "dists/trixie/InRelease"
     path.write_text(path.read_text().replace("Components: stable", "Components: stabl3"))
@@ -82,7 +82,7 @@ def test_a_file_that_was_changed_on_its_way(box, gpg):
 
 
 @pytest.mark.parametrize("field", ["Suite", "Codename", "Origin", "Label", "Version"])
-def test_a_release_that_calls_itself_something_else(box, gpg, field):
+def test_changed_release_info(box, gpg, field):
     box.source(gpg.good, **{field: "one"})
     assert box.update() == ""
     box.source(gpg.good, **{field: "two"})
@@ -93,14 +93,14 @@ def test_a_release_that_calls_itself_something_else(box, gpg, field):
     assert box.get("update", "--allow-releaseinfo-change").returncode == 0
 
 
-def test_a_clock_that_is_behind_and_a_mirror_that_is(box, gpg):
+def test_a_clock_or_a_mirror_that_is_behind(box, gpg):
     box.source(gpg.good, Date="Sat, 01 Jan 2044 00:00:00 UTC")
     assert "is from the future" in explained(box.update())
     box.source(gpg.good, suite="bookworm", Valid_Until="Sat, 01 Jan 2023 00:00:00 UTC")
     assert "is out of date" in explained(box.update())
 
 
-def test_a_suite_that_does_not_exist_and_a_host_that_does_not_answer(box, gpg):
+def test_an_unknown_suite_and_an_unreachable_host(box, gpg):
     box.source(gpg.good)
     text = (box.parts / "vendor.list").read_text()
     (box.parts / "vendor.list").write_text(text.replace("trixie", "forky"))
@@ -132,7 +132,7 @@ def test_a_file_apt_cannot_read(box, name, text):
     assert explained(box.update()) == f"apt cannot read {box.parts}/{name}"
 
 
-def test_a_package_nobody_has(box):
+def test_an_unavailable_package(box):
     done = box.get("install", "no-such-package")
     assert explained(done.stdout + done.stderr) == "no package source has no-such-package"
 
@@ -143,7 +143,7 @@ DAMAGED = ["garbage\n\x00", "Version: 1\nStatus: install ok installed\n\n"]
 
 @pytest.mark.parametrize("text", DAMAGED)
 @pytest.mark.parametrize("program", ["apt-get", "dpkg"])
-def test_a_damaged_status_of_dpkg_is_never_to_be_removed(box, dpkg, text, program, tmp_path):
+def test_the_hint_never_deletes_a_corrupt_dpkg_status(box, dpkg, text, program, tmp_path):
     if program == "dpkg":
         path = tmp_path / "admin/status"
         path.write_text(text)
@@ -160,7 +160,7 @@ def test_a_damaged_status_of_dpkg_is_never_to_be_removed(box, dpkg, text, progra
 
 
 @pytest.mark.parametrize("text", DAMAGED)
-def test_a_damaged_package_list_is_fetched_again(box, gpg, text):
+def test_a_corrupt_package_list_is_fetched_again(box, gpg, text):
     box.source(gpg.good)
     assert box.update() == ""
     (release,) = (box.root / "var/lib/apt/lists").glob("*InRelease")
@@ -191,7 +191,7 @@ def test_a_pin_and_a_configuration_that_apt_cannot_read(box):
     assert explained(box.get("--simulate", "install", "keeper").stderr) == f"apt cannot read {box.config}"
 
 
-def test_a_repository_with_two_degrees_of_trust(box):
+def test_a_repository_with_conflicting_trust_options(box):
     (box.parts / "a.list").write_text("deb [trusted=yes] http://a.example/x trixie main\n")
     (box.parts / "b.list").write_text("deb [trusted=no] http://a.example/x trixie contrib\n")
     assert explained(box.update()) == "http://a.example/x/ trixie is configured twice, with different values of Trusted"
@@ -224,7 +224,7 @@ def answering(status, body=b""):
         (200, b"<html>Log in</html>", "{}: the response is not", "captive portal"),
     ],
 )
-def test_a_source_that_wants_a_login_and_a_portal(box, status, body, said, step):
+def test_a_source_that_needs_credentials_and_a_captive_portal(box, status, body, said, step):
     with answering(status, body) as server:
         (box.parts / "a.list").write_text(f"deb {server.url} trixie main\n")
         output = box.update()
@@ -264,7 +264,7 @@ KEY = "D621DF0A6B17749AA5EFA85F77D705EFF4412FCD"
         ),
     ],
 )
-def test_what_apt_3_says(message, cause):
+def test_apt_3_messages(message, cause):
     output = (
         f"Err:1 https://a.example trixie InRelease\n  {SQV}{message}\nReading package lists...\n"
         f"W: OpenPGP signature verification failed: https://a.example trixie InRelease: {SQV}{message}\n"
@@ -326,7 +326,7 @@ def test_an_edited_configuration_file_stays_and_the_package_is_configured(dpkg):
     assert dpkg.file.read_text() == "three\n"
 
 
-def test_an_interrupted_dpkg_is_seen(dpkg, tmp_path):
+def test_an_interrupted_dpkg_is_detected(dpkg, tmp_path):
     assert rules.interrupted() is False
     (tmp_path / "admin/updates/tmp.i").touch()
     assert rules.interrupted() is False
@@ -334,7 +334,7 @@ def test_an_interrupted_dpkg_is_seen(dpkg, tmp_path):
     assert rules.interrupted() is True
 
 
-def test_a_script_that_fails_is_named(dpkg, tmp_path):
+def test_a_script_that_fails_is_reported(dpkg, tmp_path):
     deb = dpkg.package("1", "one\n")
     script = tmp_path / "tree-1/DEBIAN/postinst"
     script.write_text("#!/bin/sh\nexit 3\n")

@@ -42,7 +42,7 @@ def docker_targets(box):
     return [uri for uri in box.targets() if "docker" in uri]
 
 
-def test_both_sides_have_one_reader():
+def test_both_sides_share_one_parser():
     assert pathlib.Path(apt_sources.__file__).resolve() == pathlib.Path(sources.__file__).resolve()
 
 
@@ -92,7 +92,7 @@ BESIDE = {
 
 
 @pytest.mark.parametrize("name", [*CONFLICTING, *BESIDE])
-def test_any_other_entry_is_retired_with_a_copy_and_apt_reads_the_rest(box, name):
+def test_conflicting_entries_are_disabled_with_a_backup_and_apt_reads_the_rest(box, name):
     file, text = {**CONFLICTING, **BESIDE}[name]
     box.put({f"{PARTS}/{file}": text})
     others = [uri for uri in box.targets() if "docker" not in uri.lower()]
@@ -132,7 +132,7 @@ def indexes():
         ("other.list", "deb https://mirror.example/download.docker.com/linux/debian trixie stable\n"),
     ],
 )
-def test_what_apt_does_not_read_and_what_only_looks_alike_stays(box, file, text):
+def test_ignored_files_and_similar_entries_are_kept(box, file, text):
     box.put({f"{PARTS}/{file}": text})
     change = box.replace()
     assert list(change.files) == [OURS]
@@ -156,7 +156,7 @@ def test_an_earlier_copy_is_never_overwritten(box):
     assert sorted(path.read_text()[:3] for path in box.parts.glob("*.save")) == ["# 0", "# 1", "# 2"]
 
 
-def test_what_the_owner_has_added_to_our_file_stays(box):
+def test_owner_additions_to_our_file_are_kept(box):
     box.put({OURS: STANZA})
     more = "Types: deb\nURIs: http://deb.debian.org/debian\nSuites: trixie\nComponents: main\n"
     box.put({OURS: f"{STANZA}\n{more}"})
@@ -185,7 +185,7 @@ def test_removal_leaves_the_entries_of_others(box):
     assert box.replace(None).files == {OURS: None}
 
 
-def test_bytes_that_are_no_text_survive(box):
+def test_non_utf8_bytes_are_preserved(box):
     box.put({f"{PARTS}/extra.list": f"# caf\udce9\n{DEBIAN}deb {URI} trixie stable\n"})
     box.put(box.replace().files)
     assert (box.parts / "extra.list").read_bytes() == b"# caf\xe9\n" + DEBIAN.encode()

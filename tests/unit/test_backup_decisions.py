@@ -65,7 +65,7 @@ OURS = {"stamp": {"version": "0.19.1", "archive": restic_release.SHA256["0.19.1"
         ({"source": "distribution", "packaged": "0.18.0-1"}, {}),
     ],
 )
-def test_the_restic_that_is_installed(given, wanted):
+def test_restic_source_selection(given, wanted):
     assert decide(**given).changes == wanted
 
 
@@ -83,13 +83,13 @@ def test_the_restic_that_is_installed(given, wanted):
         ({"version": "0.18.1", "sha256": {"arm": A}}, "backup.restic.sha256"),
     ],
 )
-def test_a_restic_that_cannot_be_had_is_said_with_the_hint(given, said):
+def test_an_unavailable_restic_is_reported_with_a_hint(given, said):
     with pytest.raises(install.InstallError) as caught:
         decide(**given)
     assert said in str(caught.value)
 
 
-def test_the_vendors_file_is_that_of_the_architecture():
+def test_the_download_matches_the_architecture():
     for debian, vendor in (("amd64", "amd64"), ("arm64", "arm64"), ("armhf", "arm")):
         made = decide(architecture=debian)
         assert made.url == f"{restic_release.RELEASES}/v0.19.1/restic_0.19.1_linux_{vendor}.bz2"
@@ -110,7 +110,7 @@ def snapshot(time, group="files", number=1, tags=None):
     return {"id": f"{number:08x}" * 8, "time": time, "hostname": "pi2", "tags": tags}
 
 
-def test_one_call_a_group_with_nothing_but_keep_within():
+def test_one_forget_call_per_group_using_only_keep_within():
     calls = retention.plan(
         [
             snapshot("2027-01-14T02:00:00Z"),
@@ -128,7 +128,7 @@ def test_one_call_a_group_with_nothing_but_keep_within():
         assert re.search(r"daily 7d .*weekly 28d .*monthly 6m", " ".join(call))
 
 
-def test_what_is_not_wanted_is_not_asked_for_and_foreign_snapshots_are_no_group():
+def test_disabled_retention_rules_and_foreign_snapshots_are_skipped():
     (call,) = retention.plan([snapshot("2027-01-14T02:00:00Z")], {"daily": 1, "weekly": 0, "monthly": 0}, NOW)
     assert [item for item in call if item.startswith("--keep")] == ["--keep-within-daily"]
     assert retention.plan([], KEEP, NOW) == []
@@ -146,7 +146,7 @@ def test_what_is_not_wanted_is_not_asked_for_and_foreign_snapshots_are_no_group(
         ("2099-01-01T00:00:00Z", True),
     ],
 )
-def test_a_snapshot_is_late_from_an_hour_after_now_on(time, late):
+def test_a_snapshot_is_in_the_future_after_one_hour(time, late):
     snapshots = [snapshot("2027-01-14T02:00:00Z"), snapshot(time, number=2, tags=[])]
     if not late:
         assert len(retention.plan(snapshots, KEEP, NOW)) == 1
@@ -157,13 +157,13 @@ def test_a_snapshot_is_late_from_an_hour_after_now_on(time, late):
     assert "forget 00000002" in caught.value.hint
 
 
-def test_a_clock_that_is_behind_is_named_with_how_many_snapshots():
+def test_a_slow_clock_is_reported_with_the_snapshot_count():
     snapshots = [snapshot(f"2027-01-1{day}T02:00:00Z", number=day) for day in (2, 3, 4)]
     with pytest.raises(ResticError, match="2 more.*1970-01-01"):
         retention.plan(snapshots, KEEP, 0)
 
 
-def test_a_restored_card_has_the_backup_that_it_came_from_until_it_makes_its_own(tmp_path):
+def test_a_restored_node_reports_its_source_backup_until_its_first_own(tmp_path):
     path = str(tmp_path / "state.json")
     restored.record(path, "a1", 1_000, [])
     assert state.read(path)["success"] == 1_000
@@ -180,7 +180,7 @@ def test_a_restored_card_has_the_backup_that_it_came_from_until_it_makes_its_own
         ("http://kuma/api/push/4a48?status=up&msg=OK&ping=", "http://kuma/api/push/4a48/fail?status=up&msg=OK&ping="),
     ],
 )
-def test_a_monitor_whose_address_has_a_query_is_not_called_as_for_a_success(tmp_path, monkeypatch, ping, failed):
+def test_the_failure_ping_is_correct_for_a_url_with_a_query(tmp_path, monkeypatch, ping, failed):
     """`/fail` was a part of the query: the monitor took the call for one after a good backup."""
     called = []
     monkeypatch.setattr(urllib.request, "urlopen", lambda address, timeout: called.append(address) or io.BytesIO())

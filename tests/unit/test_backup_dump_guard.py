@@ -29,7 +29,7 @@ from omega.backup import dump
         (b"\x1f\x8b whatever a program of the owner writes", b"\x00", False),
     ],
 )
-def test_a_dump_without_its_last_line_is_none(head, tail, cut):
+def test_a_truncated_dump_is_rejected(head, tail, cut):
     assert dump.is_truncated(head, tail) is cut
 
 
@@ -44,9 +44,9 @@ def test_a_dump_without_its_last_line_is_none(head, tail, cut):
         ("false; true", "dash", 1),
     ],
 )
-def test_a_command_that_fails_before_a_pipe_or_another_command_is_seen(command, shell, code):
+def test_a_failure_early_in_a_pipeline_or_list_is_detected(command, shell, code):
     assert subprocess.run([shell, *dump.dump_argv(command)[1:]], capture_output=True, check=False).returncode == code
 
 
-def test_a_list_of_json_is_run_as_it_is():
+def test_a_json_list_is_run_unchanged():
     assert dump.dump_argv('["sh", "-c", "a | b"]') == ["sh", "-c", "a | b"]

@@ -69,7 +69,7 @@ def state(board, last=GOOD, saved=HOUR, proven=DAY, drill=None):
     put(board, backup.STATE, {"version": 1, "last": last, "drill": drill or {"ok": True}, **stamps})
 
 
-def test_a_node_in_order_has_no_findings_and_its_ages(board):
+def test_a_healthy_node_has_backup_ages_and_no_findings(board):
     state(board, saved=7 * HOUR, proven=3 * DAY)
     assert found(board) == {}
     assert backup_cells(backup.read(board)) == ("7 h", "3 d")
@@ -93,7 +93,7 @@ def test_a_node_in_order_has_no_findings_and_its_ages(board):
         ),
     ],
 )
-def test_a_backup_that_is_missing_old_or_failed_is_named_with_cause_and_hint(
+def test_a_backup_that_is_missing_old_or_failed_is_reported_with_cause_and_hint(
     board, last, saved, check, severity, words, hint
 ):
     state(board, last, saved)
@@ -111,13 +111,13 @@ def test_a_backup_that_is_missing_old_or_failed_is_named_with_cause_and_hint(
         (["a", "b", "c", "d", "c", "e"], "a; b; c; 2 more in `rpiomega backup status`"),
     ],
 )
-def test_each_next_step_of_groups_that_failed_is_named_once_and_their_number_is_bounded(board, hints, shown):
+def test_hints_of_failed_groups_are_deduplicated_and_limited(board, hints, shown):
     groups = [{**BROKEN, "name": f"volume:{number}", "hint": hint} for number, hint in enumerate(hints)]
     state(board, {**GOOD, "ok": False, "groups": groups})
     assert found(board)["backup-failed"].hint == f"{shown}; then rpiomega backup now w"
 
 
-def test_a_drill_names_the_next_step_of_each_check_that_failed(board):
+def test_a_drill_gives_a_hint_for_each_failed_check(board):
     checks = [{"name": "files", "ok": False, "cause": "x"}, {"name": "kit", "ok": False, "hint": "rpiomega backup kit"}]
     state(board, drill={"ok": False, "checks": [*checks, {**checks[0], "name": "salt"}]})
     again = "rpiomega backup now w, then rpiomega backup drill w"
@@ -125,7 +125,7 @@ def test_a_drill_names_the_next_step_of_each_check_that_failed(board):
     assert found(board)["drill-failed"].hint == f"{again}; rpiomega backup kit"
 
 
-def test_old_snapshots_that_are_not_forgotten_are_the_masters_finding(board):
+def test_overdue_retention_is_a_finding_for_the_master(board):
     """Retention runs weekly, and its cause was in the journal alone."""
     state(board)
     retention = {
@@ -137,7 +137,7 @@ def test_old_snapshots_that_are_not_forgotten_are_the_masters_finding(board):
     assert "backup-forget" not in found(board, "w", retention=retention), "a former master keeps its file"
 
 
-def test_the_first_backup_that_runs_is_no_error_yet(board):
+def test_a_running_first_backup_is_not_an_error(board):
     assert found(board, running="backup")["backup-running"].severity == "note"
     assert backup_cells(replace(backup.read(board), running="backup"))[0] == "never, running"
 
@@ -154,7 +154,7 @@ def test_the_first_backup_that_runs_is_no_error_yet(board):
         ("weekly", DAY, {"ok": False, "checks": [{"name": "repository", "ok": False}]}, "drill-failed", "error"),
     ],
 )
-def test_a_proof_that_is_missing_old_or_failed_is_named(board, every, proven, drill, check, severity):
+def test_a_missing_old_or_failed_drill_is_reported(board, every, proven, drill, check, severity):
     state(board, proven=proven, drill=drill)
     seen = found(board, made=site(drill={"every": every}))
     assert list(seen) == ([check] if check else [])
@@ -173,7 +173,7 @@ def test_a_proof_that_is_missing_old_or_failed_is_named(board, every, proven, dr
         ("rpiomega-backup-forget.timer", "w", "weekly", False),
     ],
 )
-def test_timers_that_a_node_needs_are_missed(board, timer, name, every, reported):
+def test_missing_timers_are_reported(board, timer, name, every, reported):
     state(board)
     for unit, hint in (
         ({"active": "inactive"}, f"enable --now {timer}"),
@@ -184,14 +184,14 @@ def test_timers_that_a_node_needs_are_missed(board, timer, name, every, reported
         assert [one.hint.endswith(hint) for one in seen.values()] == ([True] if reported else [])
 
 
-def test_a_damaged_state_is_no_success(board):
+def test_a_corrupt_state_is_not_a_success(board):
     put(board, backup.STATE, '{"success": 17')
     seen = found(board)["backup"]
     assert seen.severity == "error"
     assert f"{backup.STATE} is damaged" in seen.message
 
 
-def test_the_doctor_gets_the_same_facts_or_why_there_are_none(board):
+def test_doctor_gets_the_same_facts_or_the_error(board):
     state(board)
     sent = json.loads(json.dumps(collect._one(collect.READERS["backup"], board, {})))
     assert replace(findings.decode_facts(sent), now=0) == replace(backup.read(board), now=0)
@@ -205,7 +205,7 @@ def test_a_node_without_settings_is_not_set_up_and_a_site_without_a_bucket_is_si
     assert found(board, made=site(bucket="")) == {}
 
 
-def test_what_was_saved_and_what_was_not_is_shown_with_its_reason():
+def test_saved_and_skipped_data_are_shown_with_reasons():
     last = {**FAILED, "skipped": [{"name": "volume:cache", "why": "label rpiomega.backup=no"}]}
     out = io.StringIO()
     facts = replace(backup.read(Board("/nowhere")), state={"last": last, "success": NOW}, units=TIMERS)
@@ -235,14 +235,14 @@ def test_skipped_data_is_a_finding_unless_the_owner_chose_it(board):
     assert "/mnt/nas" in found(board)["backup-skipped"].message
 
 
-def test_the_time_for_which_a_service_was_stopped_is_shown():
+def test_service_downtime_is_shown():
     group = {"name": "volume:db", "mode": "stop", "ok": True, "files": 1, "stopped": ["db"], "stopped_seconds": 12.34}
     last = {**GOOD, "groups": [group]}
     assert render.group_lines(last)[0] == "volume:db (stop): 0 B added, 0 B in 1 file, db stopped for 12.3 s"
     assert render.summary("backup", last).endswith("0 B added of 0 B, db stopped for 12.3 s")
 
 
-def test_a_lock_of_another_process_is_a_run_and_looking_does_not_take_it(board):
+def test_a_held_lock_means_running_and_probing_does_not_acquire_it(board):
 
     assert backup.read(board).running == ""
     with open(board.path(backup.LOCK), "w", encoding="ascii") as lock:
@@ -273,7 +273,7 @@ KIT = {
         (True, "bucket.json", "bucket.json, or the key or the passphrase", "error"),
     ],
 )
-def test_a_kit_that_was_not_checked_since_it_changed_is_named(board, checked, changed, words, severity):
+def test_a_kit_that_was_not_checked_since_it_changed_is_reported(board, checked, changed, words, severity):
     state(board)
     folder = Path(board.path(backup_kit.FOLDER))
     folder.mkdir(parents=True)
@@ -346,7 +346,7 @@ HOSTILE = "a\x1b]0;title\x07\x1b[2Jb\n[bold]c[/bold]\u202e"
         ({"drill": 7}, "drill"),
     ],
 )
-def test_a_state_whose_values_have_other_types_is_damaged_and_breaks_nothing(board, changes, key):
+def test_a_state_with_wrong_types_is_reported_as_corrupt(board, changes, key):
     put(board, backup.STATE, {"version": 1, "last": GOOD, "success": NOW, **changes})
     assert f"`{key}` has another type" in found(board)["backup"].message
     facts = {"w": backup.read(board)}
@@ -359,14 +359,14 @@ def test_the_state_of_a_newer_release_is_read(board):
     assert found(board) == {}
 
 
-def test_a_backup_and_a_proof_of_the_future_are_errors(board):
+def test_a_backup_or_drill_dated_in_the_future_is_an_error(board):
     state(board, saved=-DAY, proven=-DAY)
     seen = found(board)
     assert {check: one.severity for check, one in seen.items()} == {"backup-age": "error", "drill-age": "error"}
     assert backup_cells(backup.read(board)) == ("in the future", "in the future")
 
 
-def test_no_text_of_a_node_or_of_a_bucket_reaches_the_terminal_as_code(board):
+def test_remote_text_cannot_inject_terminal_escapes(board):
     broken = {"name": f"volume:{HOSTILE}", "ok": False, "cause": HOSTILE, "hint": HOSTILE}
     last = {**GOOD, "ok": False, "groups": [broken], "skipped": [{"name": HOSTILE, "why": HOSTILE}]}
     state(board, last, saved=None, drill={"ok": False, "cause": HOSTILE})

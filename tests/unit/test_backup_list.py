@@ -30,7 +30,7 @@ class Board:
 
 
 @pytest.mark.parametrize("names", [["--node", "a"], []])
-def test_a_node_that_is_off_is_not_said_to_have_no_snapshots(tmp_path, monkeypatch, names):
+def test_an_offline_node_is_not_reported_as_having_no_snapshots(tmp_path, monkeypatch, names):
     monkeypatch.setattr(reach, "board", lambda pool, site, node, log: Board(node.name))
     FakeNode({"backup.list": []}).install(monkeypatch)
     (tmp_path / "site.sls").write_text(SITE)

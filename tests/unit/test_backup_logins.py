@@ -13,14 +13,14 @@ def homes(tmp_path):
     return tmp_path
 
 
-def test_a_key_of_now_is_added_once(homes):
+def test_a_current_key_is_added_once(homes):
     (homes / "now/.ssh/authorized_keys").write_text("saved\n\nnew\n")
     assert len(ssh_keys.merge(str(homes / "now"), str(homes / "made"))) == 1
     assert (homes / "made/.ssh/authorized_keys").read_text() == "saved\nnew\n"
     assert ssh_keys.merge(str(homes / "now"), str(homes / "made")) == []
 
 
-def test_a_home_that_was_saved_as_a_link_gets_the_key_where_it_leads(homes):
+def test_a_symlinked_home_gets_the_key_at_its_target(homes):
     (homes / "now/.ssh/authorized_keys").write_text("new")
     (homes / "staging").mkdir()
     (homes / "staging/made").symlink_to("made")
@@ -31,7 +31,7 @@ def test_a_home_that_was_saved_as_a_link_gets_the_key_where_it_leads(homes):
 
 
 @pytest.mark.parametrize("where", ["now/.ssh/authorized_keys", "made/.ssh/authorized_keys", "made/.ssh"])
-def test_a_link_leads_to_no_file_of_others(homes, where):
+def test_symlinks_cannot_redirect_writes_to_other_users_files(homes, where):
     (homes / "secret").write_text("root only\n")
     (homes / "now/.ssh/authorized_keys").write_text("new\n")
     target = homes / where
@@ -45,13 +45,13 @@ def test_a_link_leads_to_no_file_of_others(homes, where):
     assert (homes / "secret").read_text() == "root only\n"
 
 
-def test_a_file_of_keys_that_is_restored_by_itself_keeps_the_new_one(homes):
+def test_restoring_only_authorized_keys_keeps_the_current_key(homes):
     (homes / "now/.ssh/authorized_keys").write_text("new\n")
     ssh_keys.merge(str(homes / "now/.ssh/authorized_keys"), str(homes / "made/.ssh/authorized_keys"))
     assert (homes / "made/.ssh/authorized_keys").read_text() == "saved\nnew\n"
 
 
-def test_a_link_takes_the_place_of_homes_only_where_it_leads_to_all_of_them(homes):
+def test_a_symlink_replaces_homes_only_if_its_target_has_all_of_them(homes):
     """/home -> /mnt/ssd/home on a new card, whose disk is not there yet, or was too small."""
     homes = homes / "card"
     (homes / "home/pi/.ssh").mkdir(parents=True)

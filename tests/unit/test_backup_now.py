@@ -50,7 +50,7 @@ def call(tmp_path, monkeypatch):
     return called
 
 
-def test_what_was_saved_is_shown_before_the_failures_also_of_a_node_that_saved_a_part(call):
+def test_saved_data_including_partial_results_is_shown_before_failures(call):
     part = {**GOOD, "ok": False, "groups": [FILES, broken("volume:db", "docker start db")]}
     done = call("now", m=GOOD, w=part)
     assert done.exit_code == 1

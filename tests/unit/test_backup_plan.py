@@ -51,23 +51,23 @@ def test_a_volume_without_a_label_is_paused():
     assert modes([volume("db")], [container("a", "db")]) == {"volume:db": "pause"}
 
 
-def test_the_site_overrules_labels():
+def test_the_site_overrides_labels():
     user = container("a", "db", labels={"": "no"})
     assert modes([volume("db")], [user], volumes={"db": "hot"}) == {"volume:db": "hot"}
 
 
-def test_of_several_containers_the_one_that_asks_for_most_counts():
+def test_the_strictest_mode_of_several_containers_wins():
     users = [container("a", "db", labels={"": "hot"}), container("b", "db", labels={"": "pause"})]
     assert modes([volume("db")], users) == {"volume:db": "pause"}
 
 
-def test_no_counts_only_if_no_other_container_asks_for_a_backup():
+def test_opt_out_applies_only_if_no_other_container_opts_in():
     users = [container("a", "db", labels={"": "no"}), container("b", "db", labels={"": "hot"})]
     assert modes([volume("db")], users) == {"volume:db": "hot"}
     assert "no" in named(plan(facts([volume("db")], users[:1]), BackupSettings("pi1")))["volume:db"].why
 
 
-def test_the_volume_of_the_consul_agent_is_left_to_the_group_consul_unless_the_site_asks_for_it():
+def test_the_consul_volume_belongs_to_the_consul_group_unless_configured():
     agent = Container("c" * 8, "rpiomega-consul", "running", labels={"rpiomega.spec": "1"}, volumes=("kv",))
     here = facts([volume("kv")], [agent])
     assert "`consul`" in named(plan(here, BackupSettings("pi1")))["volume:kv"].why
@@ -76,7 +76,7 @@ def test_the_volume_of_the_consul_agent_is_left_to_the_group_consul_unless_the_s
     assert named(plan(shared, BackupSettings("pi1")))["volume:kv"].mode == "pause"
 
 
-def test_a_dump_does_not_silently_stand_for_a_second_volume():
+def test_a_dump_does_not_silently_cover_a_second_volume():
     users = [container("app", "db", "uploads", labels={"": "dump", "dump": "sqlite3 .dump"})]
     known = facts([volume("db"), volume("uploads")], users)
     assert len(named(plan(known, BackupSettings("pi1")))["volume:db"].warnings) == 2
@@ -84,7 +84,7 @@ def test_a_dump_does_not_silently_stand_for_a_second_volume():
     assert (groups["volume:db"].warnings, groups["volume:uploads"].mode) == ((), "hot")
 
 
-def test_a_mistake_in_a_label_is_a_warning_once_for_each_service_and_the_volume_is_saved():
+def test_a_label_error_warns_once_per_service_and_the_volume_is_saved():
     users = [container(f"wiki.{number}.x", "db", service="wiki", labels={"": "Pauze"}) for number in (1, 2)]
     group = named(plan(facts([volume("db")], users), BackupSettings("pi1")))["volume:db"]
     assert group.mode == "pause"
@@ -92,7 +92,7 @@ def test_a_mistake_in_a_label_is_a_warning_once_for_each_service_and_the_volume_
     assert "Pauze" in warning and "service wiki" in warning
 
 
-def test_a_mistake_in_a_label_is_reported_in_one_line_also_beside_a_dump():
+def test_a_label_error_is_one_line_even_with_a_dump():
     labels = [{"": "dump", "dump": "pg_dumpall"}, {"": "du\x1b[31m\nmp" + "x" * 500}]
     users = [container(name, "db", labels=given) for name, given in zip("ab", labels)]
     group = named(plan(facts([volume("db")], users), BackupSettings("pi1")))["volume:db"]
@@ -101,7 +101,7 @@ def test_a_mistake_in_a_label_is_reported_in_one_line_also_beside_a_dump():
     assert "container b" in warning
 
 
-def test_volumes_of_containers_that_share_some_are_one_group():
+def test_containers_that_share_volumes_form_one_group():
     volumes = [volume(name) for name in ("a", "b", "c", "d")]
     users = [container("x", "a", "b"), container("y", "b", "c"), container("z", "d")]
     result = plan(facts(volumes, users), BackupSettings("pi1"))
@@ -128,7 +128,7 @@ def test_a_volume_without_data_on_this_disk_is_skipped_with_the_reason(made, why
     assert why in named(plan(facts([made]), BackupSettings("pi1")))[f"volume:{made.name}"].why
 
 
-def test_a_volume_bound_to_a_folder_is_read_there():
+def test_a_volume_bound_to_a_directory_is_read_there():
     made = volume("v", options={"type": "none", "o": "bind", "device": "/mnt/usb/data"})
     result = plan(facts([made], paths={"/mnt/usb/data": FOLDER}), BackupSettings("pi1"))
     assert named(result)["volume:v"].paths == ("/mnt/usb/data",)
@@ -136,7 +136,7 @@ def test_a_volume_bound_to_a_folder_is_read_there():
     assert "/mnt/usb/data is missing" in named(lost)["volume:v"].cause
 
 
-def test_a_volume_bound_to_a_folder_of_another_machine_is_skipped():
+def test_a_volume_bound_to_a_directory_of_another_machine_is_skipped():
     made = volume("v", options={"type": "none", "o": "bind", "device": "/mnt/nas/data"})
     here = facts([made], paths={"/mnt/nas/data": FOLDER}, mounts={"/": "ext4", "/mnt/nas": "nfs4"})
     assert "another machine (nfs4)" in named(plan(here, BackupSettings("pi1")))["volume:v"].why
@@ -149,14 +149,14 @@ def test_a_disk_of_fstab_that_is_not_mounted_fails_by_name():
     assert named(result)["files"].paths == ("/home",)
 
 
-def test_a_mount_below_a_saved_folder_is_saved_or_named():
+def test_a_mount_below_a_saved_directory_is_saved_or_named():
     mounts = {"/": "ext4", "/home/pi/nas": "fuse.sshfs", "/home/pi/usb": "ext4", "/home/pi/.cache": "tmpfs"}
     result = plan(facts(mounts=mounts), BackupSettings("pi1", paths=("/home",)))
     assert {item.name for item in result.skipped} == {"/home/pi/nas", "/home/pi/.cache"}
     assert {"/home/pi/nas", "/home/pi/.cache"} <= set(named(result)["files"].exclude)
 
 
-def test_a_link_is_saved_with_what_it_leads_to():
+def test_a_symlink_is_saved_with_its_target():
     here = facts(paths={"/data": PathInfo("folder", real="/mnt/usb/data")})
     assert named(plan(here, BackupSettings("pi1", paths=("/data",))))["files"].paths == ("/data", "/mnt/usb/data")
 
@@ -180,7 +180,7 @@ def test_a_volume_on_a_disk_that_had_files_and_is_empty_now_fails(made, more):
     )
 
 
-def test_a_volume_in_dockers_own_folder_may_be_empty_now():
+def test_a_volume_in_dockers_own_directory_may_be_empty_now():
     here = facts([volume("inbox")], paths={"/docker/volumes/inbox/_data": PathInfo("folder", empty=True)})
     assert named(plan(here, BackupSettings("pi1"), {"volume:inbox": 7}))["volume:inbox"].paths
 
@@ -189,7 +189,7 @@ def test_a_volume_in_dockers_own_folder_may_be_empty_now():
     ("kind", "saved"),
     [("fuse.mergerfs", True), ("fuseblk", True), ("fuse.rclone", False), ("nfs4", False), ("tmpfs", False)],
 )
-def test_a_path_that_the_owner_asked_for_is_saved_or_fails(kind, saved):
+def test_a_configured_path_is_saved_or_fails(kind, saved):
     here = facts(paths={"/mnt/pool": FOLDER}, mounts={"/": "ext4", "/mnt/pool": kind})
     result = plan(here, BackupSettings("pi1", paths=("/home", "/mnt/pool")))
     assert ("/mnt/pool" in named(result)["files"].paths, not result.failed, result.skipped) == (saved, saved, ())
@@ -208,7 +208,7 @@ def bind(path):
     return Volume(path, path=path, disk="/")
 
 
-def test_only_data_that_the_owner_has_not_given_up_is_skipped_with_a_hint():
+def test_skipped_data_has_a_hint_unless_the_owner_excluded_it():
     mounts = {"/": "ext4", "/mnt/nas": "nfs4", "/home/pi/nas": "cifs", "/home/pi/known": "cifs"}
     paths = ("/mnt/nas/a", "/mnt/nas/b", "/home/pi/cache", "/srv/no", "/srv/app.sock")
     user = container("a", *paths, exempt={"/mnt/nas/b": "shared", "/home/pi/cache": "disposable"})
@@ -238,7 +238,7 @@ def test_nested_bind_mounts_share_a_pause_and_a_disk_below_them_has_its_own_snap
     assert (disk.mode, disk.paths, disk.containers) == ("pause", ("/srv/usb",), (users[0],))
 
 
-def test_a_dump_does_not_silently_stand_for_the_other_bind_mounts_of_its_container():
+def test_a_dump_does_not_silently_cover_other_bind_mounts():
     made = [volume("db"), bind("/srv/db.conf"), bind("/srv/uploads")]
     user = container("a", *(one.name for one in made), labels={"": "dump", "dump": "x"})
     here = facts(made, [user], {"/srv/db.conf": PathInfo("file")})
@@ -280,7 +280,7 @@ DUMPS = {"": "dump", "dump": "x"}
         ([container("a", "db", status="exited", labels=DUMPS), container("b", "db")], "container a is exited"),
     ],
 )
-def test_a_dump_that_nothing_can_make_fails_before_the_run(users, cause):
+def test_a_dump_without_a_container_to_run_it_fails_early(users, cause):
     assert cause in named(plan(facts([volume("db")], users), BackupSettings("pi1")))["volume:db"].cause
 
 
@@ -320,14 +320,14 @@ ASKED = "\nIs there a repository at the following location?\ns3:https://s3.examp
         (77, "a code of tomorrow", "bad_request"),
     ],
 )
-def test_each_end_of_restic_has_its_kind_and_a_cause(code, message, kind):
+def test_each_restic_exit_has_a_kind_and_a_cause(code, message, kind):
     failure = classify(code, [], [{"message_type": "exit_error", "code": code, "message": message}])
     assert failure.kind == kind
     assert failure.cause
     assert "\n" not in str(failure)
 
 
-def test_unreadable_files_are_named_and_a_path_that_is_missing_is_no_success():
+def test_unreadable_files_are_reported_and_a_path_that_is_missing_is_no_success():
     events = [{"message_type": "error", "item": "/a/b", "error": {"message": "open /a/b: permission denied"}}]
     assert classify(3, [], events).kind == "unreadable"
     assert "/a/b" in str(classify(3, [], events))
@@ -348,7 +348,7 @@ def test_a_restic_that_retries_for_too_long_fails_with_what_it_retried():
         ("dial tcp: connect: connection refused", (0, 100, 200, 299), 301, "unreachable"),
     ],
 )
-def test_what_fails_again_and_again_has_a_limit(why, patient, tired, kind):
+def test_repeated_failures_are_limited(why, patient, tired, kind):
     line = "Stat(<config/>) returned error, retrying after 1m0.5s: " + why
     patience = RetryLimit()
     assert [patience.exceeded(line, moment) for moment in patient] == [None] * len(patient)
@@ -377,11 +377,11 @@ def test_what_fails_again_and_again_has_a_limit(why, patient, tired, kind):
         ("[", "/home/[", True),
     ],
 )
-def test_patterns_mean_for_the_sample_what_they_mean_for_restic(pattern, path, out):
+def test_sample_patterns_match_as_in_restic(pattern, path, out):
     assert manifest.exclude_matcher([pattern])(path) is out
 
 
-def test_a_pattern_takes_back_what_those_before_it_leave_out():
+def test_a_negated_pattern_reincludes_files():
     out = manifest.exclude_matcher(["*.txt", "!keep.txt", "/home/x"])
     assert [out(f"/home/{name}") for name in ("a.txt", "keep.txt", "x/keep.txt", "b")] == [True, False, True, False]
 
@@ -453,7 +453,7 @@ def test_a_database_is_dumped_also_if_another_one_mounts_its_only_volume():
 
 
 @pytest.mark.parametrize("status", ["running", "exited"])
-def test_a_third_container_with_the_volumes_of_both_costs_no_database(status):
+def test_a_third_container_mounting_both_volumes_drops_no_database(status):
     users = [
         container("pga", "a", labels=DUMP),
         container("pgb", "b", status=status, labels=DUMP),
@@ -467,7 +467,7 @@ def test_a_third_container_with_the_volumes_of_both_costs_no_database(status):
         assert "container pgb is exited, so its dump command cannot run" in found["volume:b"].cause
 
 
-def test_a_database_with_the_same_command_is_not_taken_for_the_one_whose_volume_it_mounts():
+def test_databases_with_the_same_command_and_a_shared_volume_are_distinct():
     users = [container("app", "pg", "zdata", labels=DUMP), container("pg", "pg", labels=DUMP)]
     groups = plan(facts([volume("pg"), volume("zdata")], users), BackupSettings("pi1")).groups
     assert {item.name: item.containers[0].name for item in groups if item.volumes} == {
@@ -484,7 +484,7 @@ def test_two_databases_with_data_of_their_own_are_both_dumped_though_all_else_is
     assert {one.containers[0].name for one in groups if one.dump} == {"shop", "wiki"}
 
 
-def test_a_container_that_answers_dns_is_not_paused_unless_its_owner_says_so():
+def test_a_dns_container_is_not_paused_unless_configured():
     """restic asked the paused one where the store is, until the timeout, and nothing else was saved."""
     user = replace(container("pihole", "etc"), serves_dns=True)
     group = named(plan(facts([volume("etc")], [user]), BackupSettings("pi1")))["volume:etc"]
@@ -492,13 +492,13 @@ def test_a_container_that_answers_dns_is_not_paused_unless_its_owner_says_so():
     assert modes([volume("etc")], [user], volumes={"etc": "pause"}) == {"volume:etc": "pause"}
 
 
-def test_the_disk_that_a_link_leads_to_has_to_be_there():
+def test_the_disk_of_a_symlink_target_must_be_mounted():
     """An empty folder on the card was in its place, and the run was called good."""
     here = facts(paths={"/home": PathInfo("folder", empty=True, real="/mnt/ssd/home")}, fstab_mounts=("/", "/mnt/ssd"))
     assert "/mnt/ssd" in named(plan(here, BackupSettings("pi1", paths=("/home",))))["files:/home"].cause
 
 
-def test_a_nas_that_is_off_is_no_failure(tmp_path):
+def test_an_offline_nas_is_not_a_failure(tmp_path):
     fstab = {"/home/pi/nas": ("nfs", ["nofail"]), "/mnt/usb": ("ext4", [])}
     mounts = node_facts._resolve_automounts({"/": "ext4"}, fstab)
     assert mounts == {"/": "ext4", "/home/pi/nas": "nfs"}
@@ -507,14 +507,14 @@ def test_a_nas_that_is_off_is_no_failure(tmp_path):
     assert "files:/home/pi/nas" not in result
 
 
-def test_a_disk_that_is_not_there_costs_only_what_is_on_it():
+def test_a_missing_disk_fails_only_its_own_data():
     result = named(plan(facts(fstab_mounts=("/home/pi/usb",)), BackupSettings("pi1", paths=("/home", "/etc"))))
     assert result["files"].paths == ("/home", "/etc")
     assert "/home/pi/usb" in result["files"].exclude
     assert "not mounted" in result["files:/home/pi/usb"].cause
 
 
-def test_a_group_has_the_name_of_a_volume_that_has_one():
+def test_a_group_is_named_after_a_named_volume():
     anonymous = "3" * 64
     users = [container("mongo", anonymous, "mongo_data")]
     assert modes([volume(anonymous), volume("mongo_data")], users) == {"volume:mongo_data": "pause"}
@@ -528,7 +528,7 @@ def test_a_group_has_the_name_of_a_volume_that_has_one():
         (400, {"tags": ["rpiomega", f"group=volume:{'4' * 64}", f"volume={'4' * 64}", "volume=mongo_data"]}, False),
     ],
 )
-def test_groups_of_anonymous_volumes_end(days, more, forgotten):
+def test_groups_of_anonymous_volumes_expire(days, more, forgotten):
     """Such a group may have the last backup of a named volume: its name was that of the first one."""
     now = 2_000_000_000.0
     when = datetime.datetime.fromtimestamp(now - days * 86400, datetime.timezone.utc).isoformat()
@@ -551,7 +551,7 @@ def test_groups_of_anonymous_volumes_end(days, more, forgotten):
     assert any("rpiomega,group=volume:db" in call for call in calls)
 
 
-def test_the_upkeep_begins_with_whom_the_last_one_did_not_reach(tmp_path, monkeypatch):
+def test_pruning_starts_with_the_nodes_the_last_run_did_not_reach(tmp_path, monkeypatch):
     """It was ended before the last nodes each week, and wrote down nothing."""
     nodes, asked, left = dict.fromkeys(("a", "b", "c", "d"), Repository("", "")), [], iter((3, 99))
 
@@ -599,7 +599,7 @@ def test_a_restored_link_to_the_present_data_proves_nothing(tmp_path):
     assert "symlink" in compare.with_manifest(made, str(root), f"{live}/data").problems[0]
 
 
-def test_a_home_on_another_disk_is_compared_where_its_link_led(tmp_path):
+def test_a_home_on_another_disk_is_compared_at_its_link_target(tmp_path):
     """/home -> /mnt/ssd/home: the link is saved, and so is the folder, under its own name."""
     live, root = tmp_path / "live", tmp_path / "root"
     (live / "ssd").mkdir(parents=True)

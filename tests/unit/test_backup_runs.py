@@ -99,7 +99,7 @@ def test_a_run_is_started_by_its_unit_and_its_result_shown(backup, node):
     assert node.starts() == ["backup"]
 
 
-def test_a_lost_connection_ends_no_run_and_is_opened_again(beside, node, tmp_path):
+def test_a_run_survives_a_lost_connection_and_is_reattached(beside, node, tmp_path):
     result = beside("now")
     node.until("the run to begin", lambda: node.starts() and "files" in log(tmp_path))
     node.cut()
@@ -123,7 +123,7 @@ def test_a_second_command_follows_the_run_of_the_first(beside, node, tmp_path):
     assert "a backup was already running" in second.stdout
 
 
-def test_groups_that_failed_are_named_and_a_new_run_does_not_wait_for_systemds_own(backup, node):
+def test_groups_that_failed_are_reported_and_a_new_run_does_not_wait_for_systemds_own(backup, node):
     node.play(BAD)
     done = backup("now")
     assert done.returncode == 1
@@ -136,7 +136,7 @@ def test_groups_that_failed_are_named_and_a_new_run_does_not_wait_for_systemds_o
     assert node.starts() == ["backup", "backup"]
 
 
-def test_a_run_that_was_killed_is_no_success_of_the_one_before(backup, beside, node):
+def test_a_killed_run_does_not_report_the_previous_success(backup, beside, node):
     node.play(GOOD)
     assert backup("now").returncode == 0
     node.rewind()
@@ -149,7 +149,7 @@ def test_a_run_that_was_killed_is_no_success_of_the_one_before(backup, beside, n
     assert "journalctl -u rpiomega-backup.service" in done.stderr
 
 
-def test_a_drill_names_its_failed_checks_and_is_not_started_beside_a_backup(backup, beside, node):
+def test_a_drill_reports_failed_checks_and_does_not_start_during_a_backup(backup, beside, node):
     result = beside("now")
     node.until("the run to begin", node.starts)
     refused = backup("drill")
@@ -166,7 +166,7 @@ def test_a_drill_names_its_failed_checks_and_is_not_started_beside_a_backup(back
     assert node.starts() == ["backup", "drill", "drill"]
 
 
-def test_a_node_without_the_state_and_a_site_without_a_bucket_are_named_in_one_line(backup, node):
+def test_a_node_without_the_state_and_a_site_without_a_bucket_are_reported_in_one_line(backup, node):
     (node.folder / "etc/rpiomega/backup/settings.json").unlink()
     (node.folder / "etc/rpiomega/node.json").write_text(mark.text("home", "pi-1"))
     done = backup("now")

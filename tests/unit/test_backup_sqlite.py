@@ -16,7 +16,7 @@ from omega.backup import check
         ("t (x text primary key)", True),
     ],
 )
-def test_a_database_that_only_its_program_can_read_is_not_called_damaged(tmp_path, table, damaged):
+def test_an_application_specific_database_is_not_reported_as_corrupt(tmp_path, table, damaged):
     path = tmp_path / "app.db"
     with contextlib.closing(sqlite3.connect(path)) as database:
         database.create_collation("icu_root", lambda a, b: (a > b) - (a < b))

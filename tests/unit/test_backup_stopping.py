@@ -41,7 +41,7 @@ def said(*given, **more):
 # -- from the request to rest -------------------------------------------------------------------------------
 
 
-def test_the_replicas_are_in_the_answer_before_anything_is_scaled():
+def test_replicas_are_recorded_in_the_response_before_scaling():
     answer = said(DB)
     assert (answer.state, answer.replicas, answer.until) == ("accepted", {"s1": 2}, NOW + 600)
     (step,) = due(DB, answers={"pi4": answer})
@@ -77,7 +77,7 @@ def test_a_service_that_is_updated_or_stopped_for_another_node_is_awaited():
         ({"elsewhere": ("pi3",)}, "pi3"),
     ],
 )
-def test_what_cannot_be_stopped_is_refused_with_the_next_step(change, cause):
+def test_an_unstoppable_service_is_refused_with_a_hint(change, cause):
     answer = said(replace(DB, **change))
     assert answer.state == "refused"
     assert cause in f"{answer.cause}; {answer.hint}"
@@ -99,16 +99,16 @@ def test_what_cannot_be_stopped_is_refused_with_the_next_step(change, cause):
         {"requests": None, "now": NOW + 501},
     ],
 )
-def test_a_service_at_0_that_nobody_needs_stopped_is_started(more):
+def test_a_stopped_service_without_a_request_is_started(more):
     more = {"answers": {"pi4": replace(ACCEPTED, state="stopped")}, **more}
     assert ResumeService(MARKED) in due(MARKED, **more)
 
 
-def test_without_consul_a_service_stays_stopped_until_its_time_is_over():
+def test_without_consul_a_service_stays_stopped_until_its_deadline():
     assert due(MARKED, requests=None) == []
 
 
-def test_the_end_is_said_when_the_service_has_its_replicas_back():
+def test_completion_is_reported_once_the_replicas_are_restored():
     answers = {"pi4": replace(ACCEPTED, state="stopped")}
     assert due(MARKED, requests=(), answers=answers) == [ResumeService(MARKED)]
     last = said(DB, requests=(), answers=answers)
@@ -161,7 +161,7 @@ def service(*constraints, labels=None, tasks=(), nodes=(), modes=None):
     return services.from_api({"ID": "s1", "Version": {"Index": 9}, "Spec": spec}, modes or {}, rows, nodes)
 
 
-def test_a_service_asks_by_its_label_or_the_site_file():
+def test_stop_mode_comes_from_the_label_or_the_site_file():
     assert not service().stop_enabled
     assert service(labels={"rpiomega.backup": "stop"}).stop_enabled
     assert service(modes={"data": "stop"}).stop_enabled
@@ -186,12 +186,12 @@ def test_a_task_lives_until_its_end_is_known_or_its_node_is_down():
         ("node.platform.arch != x86_64", ("pi2", "pi3")),
     ],
 )
-def test_where_a_service_may_start_again(constraint, elsewhere):
+def test_eligible_nodes_for_a_restart(constraint, elsewhere):
     nodes = [node("pi1", disk="ssd"), node("pi2"), node("pi3", role="manager")]
     assert service(constraint, tasks=[("pi1", "running")], nodes=nodes).elsewhere == elsewhere
 
 
-def test_the_former_entry_of_a_reinstalled_board_is_no_other_place():
+def test_the_old_entry_of_a_reinstalled_board_is_not_an_eligible_node():
     former = {**node("pi1", "down"), "ID": "former"}
     nodes = [node("pi1"), former, node("pi2")]
     assert service("node.hostname==pi1", tasks=[("pi1", "running")], nodes=nodes).elsewhere == ()
@@ -214,5 +214,5 @@ def test_a_value_that_is_not_json_is_none(content):
 
 
 @pytest.mark.parametrize("value", [None, "x", [], {}, {"fence": "x"}, {"fence": 7, "volumes": 5}, {"fence": 1e999}])
-def test_anything_else_that_a_node_writes_is_no_request(value):
+def test_malformed_requests_are_ignored(value):
     assert managers.active_requests([entry("pi4", {}), entry("pi4/request", value)]) == {}

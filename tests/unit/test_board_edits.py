@@ -24,7 +24,7 @@ ENDS = some.sampled_from(["", "\n", "\r\n", "\0\n"])
 
 @given(words=LINES, gap=some.sampled_from([" ", "  ", "\t"]), end=ENDS, others=OTHERS)
 @example(words=["root=/dev/mmcblk0p2", "rootwait"], gap=" ", end="\n", others=["#console=tty1 root=/dev/old"])
-def test_cmdline_gets_both_flags_in_its_first_line_and_keeps_all_else(words, gap, end, others):
+def test_cmdline_gets_both_flags_on_its_first_line_and_keeps_the_rest(words, gap, end, others):
     assume(words and (end or not others))
     rest = "\n".join(others)
     text = edit_cmdline(gap.join(words) + end + rest)
@@ -90,7 +90,7 @@ OTHERS = some.dictionaries(some.sampled_from(["pi2", "pi3"]), some.just("192.168
 
 
 @given(lines=HOSTS, others=OTHERS)
-def test_hosts_name_the_node_once_keep_all_else_and_settle(lines, others):
+def test_hosts_lists_the_node_once_and_is_idempotent(lines, others):
     text = edit_hosts("\n".join(lines) + "\n", "pi1", "raspberrypi", others)
     entries = [line.partition("#")[0].split() for line in text.splitlines()]
     assert sum(words[:1] == ["127.0.1.1"] and "pi1" in words for words in entries) == 1
@@ -101,7 +101,7 @@ def test_hosts_name_the_node_once_keep_all_else_and_settle(lines, others):
     assert edit_hosts(text, "pi1", "pi1", others) == text
 
 
-def test_hosts_keep_other_aliases_and_remarks_of_the_nodes_own_line():
+def test_hosts_keeps_aliases_and_comments_on_the_nodes_line():
     text = edit_hosts("127.0.1.1 raspberrypi pihole # mine\n", "pi1", "raspberrypi", {})
     assert text == "127.0.1.1 pi1 pihole # mine\n"
 
@@ -156,7 +156,7 @@ def test_the_system_finds_the_full_name(tmp_path, line):
     assert (done.stdout, done.stderr) == ("box.lan\n", "")
 
 
-def test_a_line_of_the_owner_with_an_old_address_of_a_node_comes_after_the_nodes():
+def test_a_stale_owner_line_is_placed_after_the_node_entries():
     old = "127.0.0.1\tlocalhost\n127.0.1.1\tpi-1\n192.168.1.99 NAS pi-2 # by hand\n10.0.0.1 router\n"
     new = edit_hosts(old, "pi-1", "pi-1", {"pi-2": "192.168.1.11", "pi-3": "192.168.1.12"})
     lines = new.splitlines()
@@ -166,6 +166,6 @@ def test_a_line_of_the_owner_with_an_old_address_of_a_node_comes_after_the_nodes
 
 
 @pytest.mark.parametrize("line", ["192.168.1.11 pi-2.lan pi-2", "fd00::11 pi-2", "# 192.168.1.99 pi-2", ""])
-def test_a_line_that_agrees_leaves_the_nodes_at_the_end(line):
+def test_a_matching_line_keeps_the_node_entries_at_the_end(line):
     new = edit_hosts(f"127.0.0.1 localhost\n127.0.1.1 pi-1\n{line}\n", "pi-1", "pi-1", {"pi-2": "192.168.1.11"})
     assert new.endswith(f"{END}\n")

@@ -108,7 +108,7 @@ def test_dry_run_shows_true_diffs_and_touches_nothing(board, run):
     assert f"+{PI_CMDLINE.strip()} cgroup_enable=memory cgroup_memory=1" in diff
 
 
-def test_a_run_does_what_the_dry_run_said_and_the_next_one_nothing(board, run):
+def test_a_run_matches_the_dry_run_and_is_idempotent(board, run):
     said, _ = run(board, dry_run=True)
     did, code = run(board)
     assert code == 0
@@ -126,7 +126,7 @@ def test_a_run_does_what_the_dry_run_said_and_the_next_one_nothing(board, run):
     assert not list(board.rglob("*.rpiomega"))
 
 
-def test_the_reboot_the_flags_need_is_asked_for_until_they_are_effective(board, run):
+def test_a_reboot_is_requested_until_the_flags_are_active(board, run):
     def reboot():
         events, _ = run(board)
         return next(event["reboot"] for event in events if event["event"] == "done" and event["step"] == "cmdline")
@@ -146,14 +146,14 @@ def test_a_container_is_not_asked_to_reboot(board, run):
     assert "the host's kernel decides" in done["notes"][0]
 
 
-def test_cloud_init_that_writes_hosts_itself_gets_our_text_to_write(board, run):
+def test_cloud_init_managed_hosts_get_our_template(board, run):
     (board / "boot/firmware/user-data").write_text("hostname: raspberrypi\nmanage_etc_hosts: true\n", encoding="utf-8")
     run(board)
     template = (board / "etc/cloud/templates/hosts.debian.tmpl").read_text()
     assert template == "## template:jinja\n" + (board / "etc/hosts").read_text()
 
 
-def test_a_source_taken_out_of_the_site_file_goes_from_the_board(board, run):
+def test_a_source_removed_from_the_site_file_is_removed_from_the_board(board, run):
     run(board)
     proxy, pip = board / "etc/apt/apt.conf.d/80rpiomega-proxy", board / "etc/xdg/pip/pip.conf"
     assert "trusted-host = cache" in pip.read_text()
@@ -163,7 +163,7 @@ def test_a_source_taken_out_of_the_site_file_goes_from_the_board(board, run):
     assert not pip.exists()
 
 
-def test_authorities_that_an_interrupted_run_left_out_of_the_bundle_are_seen(board):
+def test_ca_certificates_missing_from_the_bundle_are_detected(board):
     pem = "-----BEGIN CERTIFICATE-----\nMIIB\n-----END CERTIFICATE-----"
     step = Sources(ca=f"the site's\n{pem}\n").on(Board(str(board)))
     step.apply()
@@ -175,7 +175,7 @@ def test_authorities_that_an_interrupted_run_left_out_of_the_bundle_are_seen(boa
     assert step.check().lines == []
 
 
-def test_somebody_elses_pip_configuration_stays(board, run):
+def test_an_unmanaged_pip_configuration_is_kept(board, run):
     path = board / "etc/xdg/pip/pip.conf"
     path.parent.mkdir(parents=True)
     path.write_text("[global]\nno-color = 1\n", encoding="utf-8")
@@ -223,7 +223,7 @@ def test_the_same_sources_give_the_same_archive_and_no_cache_files():
     assert b"__pycache__" not in first
 
 
-def test_an_old_python_gets_a_sentence():
+def test_an_old_python_gets_a_clear_error():
     text = (Path(agent.__file__).parents[1] / "node/__main__.py").read_text()
     program = f"import sys; sys.version_info = (3, 7, 3); exec({text!r})"
     process = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True)
@@ -231,7 +231,7 @@ def test_an_old_python_gets_a_sentence():
     assert json.loads(process.stdout)["cause"] == "Python 3.7 is too old, 3.9 is needed"
 
 
-def test_a_workstation_that_is_gone_ends_the_job_between_two_steps(board, tmp_path):
+def test_a_disconnect_ends_the_job_between_steps(board, tmp_path):
     program = tmp_path / "node.pyz"
     program.write_bytes(agent.zipapp())
     job = {"root": str(board), "steps": STEPS * 500, "dry_run": True}
@@ -258,7 +258,7 @@ def test_a_workstation_that_is_gone_ends_the_job_between_two_steps(board, tmp_pa
         ),
     ],
 )
-def test_a_job_that_is_not_one_is_refused_before_its_first_step(board, run, item, said):
+def test_an_invalid_job_is_rejected_before_its_first_step(board, run, item, said):
     before = snapshot(board)
     events, code = run(board, [*STEPS, item])
     assert (code, snapshot(board)) == (1, before)
@@ -266,7 +266,7 @@ def test_a_job_that_is_not_one_is_refused_before_its_first_step(board, run, item
     assert said in events[-1]["cause"]
 
 
-def test_what_the_workstation_sends_is_what_the_board_reads():
+def test_requests_round_trip_to_the_board():
     repository = Repository("http://salt", "http://salt/key", "AB")
     wifi = Wifi("home", "ab" * 32, "GB")
     steps = [
@@ -305,7 +305,7 @@ def test_the_board_imports_only_the_steps_of_its_job():
     ]
 
 
-def test_what_the_board_answers_is_what_the_workstation_reads(board, run):
+def test_results_round_trip_to_the_workstation(board, run):
     wanted = SaltSpec("3008", "onedir", Repository("http://salt", "http://salt/key", "AB"))
     steps = [
         (ReadMembership(), Membership),
@@ -325,7 +325,7 @@ def test_what_the_board_answers_is_what_the_workstation_reads(board, run):
     ]
 
 
-def test_a_board_says_whether_it_was_ever_bootstrapped(board, run):
+def test_a_board_reports_whether_it_was_bootstrapped(board, run):
     def blank():
         events, _ = run(board, [ReadClusterStatus().to_json()], dry_run=True)
         return next(event["data"]["blank"] for event in events if event["event"] == "done")
@@ -336,7 +336,7 @@ def test_a_board_says_whether_it_was_ever_bootstrapped(board, run):
     assert not blank()
 
 
-def test_what_must_not_be_cut_short_goes_on_after_the_workstation_is_gone(tmp_path):
+def test_uninterruptible_commands_continue_after_a_disconnect(tmp_path):
     """A package manager, or a boot loader's generator, that dies half-way leaves a mess."""
     program = (
         "import sys\nfrom rpiomega.node.board import Board\nfrom rpiomega.node.job import emit\n"

@@ -21,7 +21,7 @@ def test_salt_fingerprint_is_salts_own(tmp_path):
     assert saltkeys.fingerprint(pem.decode().rstrip("\n")) == expected
 
 
-def test_a_key_that_the_master_notes_as_waiting_again_is_accepted_again(tmp_path, monkeypatch):
+def test_a_key_that_is_pending_again_is_accepted_again(tmp_path, monkeypatch):
     """While the key is accepted, the master answers the minion (seen with Salt 3008)."""
     pem = "-----BEGIN PUBLIC KEY-----\nQUJD\n-----END PUBLIC KEY-----\n"
     waiting, accepted = (tmp_path / "etc/salt/pki/master" / folder / "pi2" for folder in ("minions_pre", "minions"))
@@ -45,7 +45,7 @@ def test_a_key_that_the_master_notes_as_waiting_again_is_accepted_again(tmp_path
 
 
 @pytest.mark.parametrize("text", [None, "", "-----BEGIN PUBLIC KEY-----\n"])
-def test_a_key_half_written_has_no_fingerprint(text):
+def test_a_truncated_key_has_no_fingerprint(text):
     assert saltkeys.fingerprint(text) == ""
 
 

@@ -225,7 +225,7 @@ def test_duplicate_or_missing_machine_id_is_generated(tree):
         settle(MachineId, tree)
 
 
-def test_a_board_has_host_keys_at_every_moment_of_their_renewal(tmp_path, monkeypatch):
+def test_a_board_always_has_host_keys_during_regeneration(tmp_path, monkeypatch):
     tree = plant(tmp_path, "trixie")
 
     def keys():

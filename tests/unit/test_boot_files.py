@@ -71,19 +71,19 @@ def test_only_the_first_line_of_cmdline_txt_changes_and_a_copy_is_kept(board):
         (f"{WITH}", f"{WITH}"),
     ],
 )
-def test_cmdline_txt_as_other_programs_leave_it(old, new):
+def test_cmdline_txt_written_by_other_programs(old, new):
     assert boot_files.edit_cmdline(old) == new
 
 
 @pytest.mark.parametrize("text", ["", "\n\n", "\0" * 512, " \t\n"])
-def test_a_damaged_cmdline_txt_is_refused_with_its_name(board, text):
+def test_a_corrupt_cmdline_txt_is_refused_with_its_name(board, text):
     found = board({"boot/firmware/cmdline.txt": text})
     with pytest.raises(StepError, match="/boot/firmware/cmdline.txt .*(empty|NUL)"):
         Cmdline().on(found).check()
     assert collect.boot.read(found, {})["problem"][0].startswith("/boot/firmware/cmdline.txt")
 
 
-def test_a_command_line_without_room_is_refused(board, monkeypatch):
+def test_an_overlong_command_line_is_refused(board, monkeypatch):
     monkeypatch.setattr("platform.machine", lambda: "aarch64")
     line = f"{LINE} {'a' * (2030 - len(LINE))}"
     with pytest.raises(StepError, match="at most 2047 bytes"):
@@ -128,14 +128,14 @@ def test_config_txt_names_the_file_the_firmware_reads(config, model, wanted):
     assert firmware.command_lines(files.get, model) == wanted
 
 
-def test_ubuntus_waiting_boot_files_get_the_flags_too_and_its_stale_file_does_not(board):
+def test_ubuntus_staged_boot_files_get_the_flags_and_its_stale_file_does_not(board):
     files = {f"boot/firmware/{name}cmdline.txt": LINE for name in ("", "current/", "new/", "old/")}
     found = board({**files, "boot/firmware/config.txt": UBUNTU, "boot/firmware/new/state": "unknown\n"})
     assert set(changed(found)) == {"/boot/firmware/current/cmdline.txt", "/boot/firmware/new/cmdline.txt"}
     assert found.read("/boot/firmware/cmdline.txt") == LINE
 
 
-def test_the_prefix_this_system_was_started_with_counts_where_config_txt_has_none(board):
+def test_the_booted_prefix_is_used_if_config_txt_has_none(board):
     files = {"boot/firmware/cmdline.txt": LINE, "boot/firmware/next/cmdline.txt": LINE}
     found = board({**files, "proc/device-tree/chosen/os_prefix": "next/\0"})
     assert set(changed(found)) == {"/boot/firmware/next/cmdline.txt"}
@@ -161,7 +161,7 @@ def test_debians_generated_cmdline_txt_gets_the_flags_with_its_source(board):
         },
     ],
 )
-def test_a_boot_partition_that_is_not_mounted_is_named_and_nothing_below_it_changed(board, files):
+def test_a_boot_partition_that_is_not_mounted_is_reported_and_nothing_below_it_changed(board, files):
     with pytest.raises(StepError, match="not mounted") as found:
         Cmdline().on(board(files)).check()
     assert "mount /boot/firmware" in found.value.hint
@@ -215,7 +215,7 @@ def test_a_shell_reads_the_flags_from_its_settings_file(tmp_path, text):
 
 
 @pytest.mark.parametrize("value", ['"$OTHER a"', '"a" "b"', "a\\ b", '"`date`"'])
-def test_a_settings_file_that_is_a_program_is_left_to_its_owner(value):
+def test_a_settings_file_with_shell_code_is_not_edited(value):
     with pytest.raises(StepError, match="cannot be edited safely"):
         boot_files.edit_variable(f"GRUB_CMDLINE_LINUX={value}\n", "GRUB_CMDLINE_LINUX")
 
@@ -233,7 +233,7 @@ def test_extlinux_conf_gets_the_flags_in_its_default_entry_only(board):
     assert changed(found)["/boot/extlinux/extlinux.conf"] == text.replace("sda1 two", f"sda1 two {' '.join(FLAGS)}")
 
 
-def test_where_u_boot_update_makes_extlinux_conf_its_settings_change(board):
+def test_u_boot_update_settings_are_edited_if_they_generate_extlinux_conf(board):
     files = {"boot/extlinux/extlinux.conf": "label l0\nappend root=x\n", "usr/sbin/u-boot-update": ""}
     assert changed(board(files)) == {"/etc/default/u-boot": f'U_BOOT_PARAMETERS="ro quiet {" ".join(FLAGS)}"\n'}
     again = board({"etc/default/u-boot": "", "etc/kernel/cmdline": "root=x ro\n"})
@@ -262,14 +262,14 @@ def test_extlinux_conf_may_have_tabs(board):
     assert changed(found)["/boot/extlinux/extlinux.conf"] == text.replace("sda1 ro", f"sda1 ro {' '.join(FLAGS)}")
 
 
-def test_another_entry_of_extlinux_conf_never_gets_the_flags_in_place_of_the_default_one(board):
+def test_a_non_default_extlinux_entry_never_gets_the_flags(board):
     text = "default l1\nlabel l1\n linux /b\nlabel l2\n append root=/dev/sda2\n"
     found = board({"boot/extlinux/extlinux.conf": text})
     with pytest.raises(StepError, match="extlinux.conf has no `append` line in its default entry l1"):
         Cmdline().on(found).check()
 
 
-def test_fstab_may_write_the_boot_partitions_folder_with_a_slash(board):
+def test_fstab_may_write_the_boot_partitions_directory_with_a_slash(board):
     files = {"etc/fstab": " LABEL=system-boot /boot/firmware/ vfat defaults 0 1\n", "proc/self/mountinfo": "",
              "boot/firmware/cmdline.txt": LINE}  # fmt: skip
     with pytest.raises(StepError, match="not mounted at /boot/firmware"):

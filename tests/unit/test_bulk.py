@@ -32,7 +32,7 @@ def unread():
         os.dup2(os.open(os.devnull, os.O_WRONLY), file.fileno())
 
 
-def test_a_line_with_bytes_that_are_no_text_goes_to_the_log_and_to_the_screen(tmp_path, capsys):
+def test_a_non_utf8_line_is_logged_and_displayed(tmp_path, capsys):
     """Such as an old comment in /etc/hosts, beside which something changes."""
     bulk = Bulk(["a"], tmp_path, 1, report.console())
     bulk.rows["a"].event({**DONE, "diff": ["-# f\udcfcr die K\udcfcche"]})
@@ -51,7 +51,7 @@ def test_a_full_disk_under_the_logs_stops_no_node(tmp_path):
 
 
 @pytest.mark.parametrize("as_json", [False, True])
-def test_a_reader_that_goes_away_ends_the_run_in_order_as_ctrl_c_does(tmp_path, unread, as_json):
+def test_a_closed_pipe_stops_the_run_gracefully(tmp_path, unread, as_json):
     stop, both = threading.Event(), threading.Barrier(2)
 
     def work(row):
@@ -68,7 +68,7 @@ def test_a_reader_that_goes_away_ends_the_run_in_order_as_ctrl_c_does(tmp_path, 
     assert {name: (row.state, row.error) for name, row in bulk.rows.items()} == dict.fromkeys("ab", ("stopped", None))
 
 
-def test_a_second_ctrl_c_right_after_the_first_keeps_nothing_running(tmp_path, unread):
+def test_a_double_ctrl_c_leaves_nothing_running(tmp_path, unread):
     """`timeout -s INT` sends two signals: the second comes while the workers are being stopped."""
     stop, calls = threading.Event(), []
 
@@ -130,7 +130,7 @@ def test_a_key_that_cannot_be_accepted_is_its_nodes_failure_with_cause_and_hint(
     assert (said.kind == kind and hint in said.hint) if kind else said is None
 
 
-def test_a_nodes_log_is_rotated_when_it_is_large_and_one_former_is_kept(tmp_path, monkeypatch):
+def test_a_large_node_log_is_rotated_with_one_backup(tmp_path, monkeypatch):
     monkeypatch.setattr(bulks, "MAX_LOG_SIZE", 100)
     for run in range(6):
         with open(os.devnull, "w", encoding="utf-8") as nowhere:

@@ -42,7 +42,7 @@ def events(result):
     return [json.loads(line) for line in result.stdout.splitlines()]
 
 
-def test_json_gives_every_nodes_end_with_cause_and_hint_and_the_exit_code(run):
+def test_json_reports_each_nodes_outcome_and_the_exit_code(run):
     result = run("--json")
     ends = {event["node"]: event for event in events(result) if event["event"] == "end"}
     assert set(ends) == {"pi-master", "pi-2", "other"}
@@ -63,7 +63,7 @@ def test_nodes_are_chosen_by_name_or_pattern(run, arguments):
 @pytest.mark.parametrize(
     ("only", "said"), [("nonsense", "no check is named nonsense"), ("docker swarm", "Wrong expression passed to '-k'")]
 )
-def test_a_check_that_there_is_not_is_said_before_any_node_is_asked(run, tmp_path, only, said):
+def test_an_unknown_check_is_rejected_before_contacting_nodes(run, tmp_path, only, said):
     site = ["--site", str(tmp_path / "site.sls"), "--log-dir", str(tmp_path)]
     result = CliRunner().invoke(cli.main, ["verify", *site, "--only", only])
     assert result.exit_code == 2
@@ -72,14 +72,14 @@ def test_a_check_that_there_is_not_is_said_before_any_node_is_asked(run, tmp_pat
     assert "pi-master" not in result.stderr
 
 
-def test_a_name_that_fits_nothing_is_refused(run):
+def test_an_unmatched_name_is_rejected(run):
     result = run("--limit", "pi-3")
     assert result.exit_code == 2
     assert "pi-3" in result.stderr
 
 
 @pytest.mark.parametrize("error", [None, NodeError("the master does not answer", "switch it on")])
-def test_accept_says_what_comes_next_unless_it_failed(tmp_path, monkeypatch, error):
+def test_accept_prints_the_next_step_unless_it_failed(tmp_path, monkeypatch, error):
     def accept(session, bulk):
         bulk.run(lambda row: None, session.pool.cancel)
         if error:
@@ -181,7 +181,7 @@ main()
 
 
 @pytest.mark.parametrize("arguments", [("maintenance", "pi-2"), ("rebalance",), ("remove", "gone", "--yes")])
-def test_a_master_that_does_not_answer_is_named_also_by_commands_about_other_nodes(tmp_path, arguments):
+def test_an_unreachable_master_is_reported_by_commands_for_other_nodes(tmp_path, arguments):
     (tmp_path / "site.sls").write_text(SITE)
     options = ["--site", str(tmp_path / "site.sls"), "--log-dir", str(tmp_path), "--wait", "0"]
     result = CliRunner().invoke(cli.main, [*arguments, *options])

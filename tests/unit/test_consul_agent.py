@@ -38,7 +38,7 @@ def build(image, name="n1", **kwargs):
     return agent.build(site(MASTER, MANAGER, MANAGER, WORKER), name, image, SECRETS, **kwargs)
 
 
-def test_tls_and_management_token_are_spelt_as_the_version_knows_them():
+def test_tls_and_management_token_keys_match_the_version():
     old = build("rpiomega/consul:1.8.7", management_token="t")
     new = build("hashicorp/consul:1.21.5", management_token="t")
     assert old["verify_server_hostname"]
@@ -56,7 +56,7 @@ def test_a_worker_never_holds_the_management_token():
     assert "management" not in str(build("hashicorp/consul:1.21.5", "n4", management_token="management"))
 
 
-def test_the_right_to_start_a_cluster_stands_in_a_file_of_its_own():
+def test_the_bootstrap_setting_is_in_a_separate_file():
     config = build("hashicorp/consul:1.21.5")
     assert "bootstrap" not in str(agent.files(config, SECRETS))
     starter = agent.files(config, SECRETS, bootstrap=True)[agent.BOOTSTRAP]
@@ -64,13 +64,13 @@ def test_the_right_to_start_a_cluster_stands_in_a_file_of_its_own():
 
 
 @pytest.mark.parametrize("name", ["n1", "n4"])
-def test_agents_look_for_each_other_also_after_an_outage_of_weeks(name):
+def test_agents_keep_reconnecting_after_weeks_of_outage(name):
     """Consul's own limit is 72 h: then a client has forgotten the only server, and never asks for it again."""
     hours = build("hashicorp/consul:1.22.7", name)["reconnect_timeout"].removesuffix("h")
     assert int(hours) >= 24 * 90
 
 
-def test_only_servers_have_raft_settings_and_the_lock_of_the_restarts():
+def test_only_servers_have_raft_settings_and_the_restart_lock():
     server, worker = build("hashicorp/consul:1.21.5", "n2", raft_multiplier=1), build("hashicorp/consul:1.21.5", "n4")
     assert server["performance"] == {"raft_multiplier": 1}
     assert "performance" not in worker

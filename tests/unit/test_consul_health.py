@@ -36,7 +36,7 @@ def clock(program, monkeypatch):
     return made
 
 
-def test_reports_wait_for_the_servers_and_go_on_when_they_are_lost(program, clock, tmp_path, monkeypatch):
+def test_reports_wait_for_the_servers_and_continue_after_losing_them(program, clock, tmp_path, monkeypatch):
     (tmp_path / "consul.json").write_text(json.dumps({"checks": [{"id": "docker", "token": "t"}]}))
     reported, lines, reached = [], [], range(7, 60)
     monkeypatch.setattr(program, "probe", lambda unit: ("passing", "well"))
@@ -56,7 +56,7 @@ def test_reports_wait_for_the_servers_and_go_on_when_they_are_lost(program, cloc
     assert max(after - before for before, after in itertools.pairwise([*reported, clock.now])) < 20
 
 
-def test_an_agent_that_takes_one_report_of_two_is_reported_once(program, tmp_path, monkeypatch, capsys):
+def test_a_partially_failing_agent_is_logged_once(program, tmp_path, monkeypatch, capsys):
     checks = [{"id": unit, "token": "t"} for unit in ("docker", "salt-minion")]
     (tmp_path / "consul.json").write_text(json.dumps({"checks": checks}))
     rounds = iter(range(3))

@@ -13,7 +13,7 @@ from rpiomega.site import values
 
 @pytest.mark.parametrize("kind", ["Name", "StackName"])
 @given(data=some.data())
-def test_a_name_of_the_site_file_is_a_part_of_a_key_that_consul_takes_as_it_is(kind, data):
+def test_site_names_are_valid_consul_key_segments(kind, data):
     shape = get_args(getattr(values, kind))[1].func
     name = data.draw(some.from_regex(shape.pattern, fullmatch=True))
     key = f"rpiomega/swarm/nodes/{shape(name)}"

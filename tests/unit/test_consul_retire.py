@@ -36,7 +36,7 @@ def gone(name):
         ({"m": "master manager", "a": "manager", "b": "manager"}, "mabx", []),  # x: `rpiomega remove`
     ],
 )
-def test_new_servers_come_first_then_one_leaves_after_the_other(roles, now, commands):
+def test_servers_are_added_first_and_retired_one_at_a_time(roles, now, commands):
     assert retire.commands(site(**roles), peers(*now)) == commands
 
 
@@ -67,7 +67,7 @@ def test_an_even_number_of_managers_gets_a_warning():
     assert "2 managers" in retire.even_managers_warning(site(m="master manager", a="manager"))
 
 
-def test_a_raft_peer_keeps_a_servers_rights_in_the_site_and_out_of_it():
+def test_a_raft_peer_keeps_server_permissions_in_or_out_of_the_site():
     for name in ("b", "former"):
         for peer in (True, False):
             rules = policies.rules(site(**SWAP), name, peer)

@@ -27,7 +27,7 @@ def release(text):
         ("1.22", "1.22.7"),
     ],
 )
-def test_what_hashicorp_supports_is_allowed(running, desired):
+def test_supported_upgrades_are_allowed(running, desired):
     assert versions.upgrade_problem(release(running), release(desired)) == ""
 
 
@@ -45,19 +45,19 @@ def test_what_hashicorp_supports_is_allowed(running, desired):
         ("2.0.0", "2.3.0", "2.2"),
     ],
 )
-def test_what_goes_too_far_is_refused_with_the_next_step_on_the_way(running, desired, next_step):
+def test_too_large_a_jump_is_refused_with_the_intermediate_version(running, desired, next_step):
     assert versions.upgrade_limit(release(running)[:2], release(desired)[:2]) == release(next_step)
     assert f" {next_step} " in versions.upgrade_problem(release(running), release(desired))
     assert versions.upgrade_problem(release(running), release(next_step)) == ""
 
 
 @pytest.mark.parametrize(("running", "desired"), [("1.22.7", "1.21.5"), ("2.0.0", "1.22.7"), ("1.10.0", "1.8.7")])
-def test_an_older_line_is_refused(running, desired):
+def test_an_older_release_series_is_refused(running, desired):
     assert versions.upgrade_problem(release(running), release(desired))
 
 
 @pytest.mark.parametrize(("running", "desired"), [("1.6.10", "1.8.19"), ("2.0.0", "3.0.0")])
-def test_a_route_that_nobody_has_described_is_refused(running, desired):
+def test_an_undocumented_upgrade_path_is_refused(running, desired):
     assert versions.INSTRUCTIONS in versions.upgrade_problem(release(running), release(desired))
 
 
@@ -77,5 +77,5 @@ def test_a_route_that_nobody_has_described_is_refused(running, desired):
         ("home/consul:2026.11.28", None),
     ],
 )
-def test_a_tag_says_its_release_or_nothing(image, found):
+def test_the_version_is_parsed_from_the_tag_if_present(image, found):
     assert versions.from_tag(image) == found

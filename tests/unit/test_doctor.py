@@ -182,7 +182,7 @@ def _set(facts, path, value):
     facts[last] = value
 
 
-def test_the_blocked_time_server_of_a_board_without_battery_is_named():
+def test_the_blocked_time_server_of_a_board_without_battery_is_reported():
     facts = healthy()
     facts["clock"].update(synchronised=False, refused={"0.debian.pool.ntp.org": "no answer within 2 s"})
     found = evaluate.evaluate(site(1, 1), {"n1": facts})

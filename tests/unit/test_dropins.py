@@ -123,13 +123,13 @@ def test_overriding_file_with_other_settings_is_refused(board, path, text):
 
 
 @pytest.mark.parametrize("value", ["conf.d/*.conf", "minion.d/[a-f]*.conf"])
-def test_a_folder_that_salt_does_not_read_is_named(board, value):
+def test_a_directory_that_salt_does_not_read_is_reported(board, value):
     put(board, "/etc/salt/minion", f"default_include: {value}\n")
     with pytest.raises(StepError, match="Salt does not read /etc/salt/minion.d/.*: default_include in /etc/salt/minio"):
         Minion(**MINION).on(board).check()
 
 
-def test_a_file_that_salt_cannot_read_is_named(board):
+def test_a_file_that_salt_cannot_read_is_reported(board):
     put(board, "/etc/salt/minion.d/a.conf", "master: [1\n")
     with pytest.raises(StepError, match=r"^Salt cannot read /etc/salt/minion.d/a.conf: "):
         Minion(**MINION).on(board).check()
@@ -150,20 +150,20 @@ def test_two_leftovers_of_one_name_are_both_kept(board):
         ("/etc/salt/master", "fileserver_backend: [gitfs]\n", "fileserver_backend"),
     ],
 )
-def test_a_masters_setting_that_hides_the_formula_is_named(board, path, text, key):
+def test_a_master_setting_that_hides_the_formula_is_reported(board, path, text, key):
     put(board, path, text)
     with pytest.raises(StepError) as refused:
         Master(kind="onedir").on(board).check()
     assert key in refused.value.cause and path in refused.value.cause and path in refused.value.hint
 
 
-def test_a_masters_folders_behind_ours_and_other_settings_stay(board):
+def test_later_master_directories_and_other_settings_are_kept(board):
     put(board, "/etc/salt/master.d/zz.conf", "file_roots: {base: [/srv/salt]}\nworker_threads: 9\n")
     put(board, "/etc/salt/master", "file_roots: {base: [/srv/other]}\nfileserver_backend: [gitfs, roots]\n")
     Master(kind="onedir").on(board).check()
 
 
-def test_a_unit_and_links_of_salt_from_pip_go_when_the_packages_come(board):
+def test_units_and_links_of_pip_salt_are_removed_for_the_packages(board):
     unit, link = "/etc/systemd/system/salt-minion.service", board.path("/usr/local/bin/salt-call")
     put(board, unit, service.unit_text("Salt minion", "salt-minion"))
     os.makedirs(os.path.dirname(link))
@@ -185,7 +185,7 @@ def lost(board, path):
 
 
 @pytest.mark.parametrize("path", ["/etc/apt/apt.conf", "/etc/apt/apt.conf.d/99proxy", "/etc/apt/apt.conf.d/90a.conf"])
-def test_a_proxy_that_overrules_the_sites_is_named(board, path):
+def test_a_proxy_that_overrides_the_sites_is_reported(board, path):
     put(board, path, 'Acquire { http { Proxy "http://old:3142"; }; };\n')
     put(board, "/etc/apt/apt.conf.d/99proxy.bak", 'Acquire::http::Proxy "http://unread:1";\n')
     step = Sources(apt_proxy="http://cache:3142").on(board)
@@ -208,7 +208,7 @@ def test_apts_lists_are_compared_item_by_item(board):
 
 
 @pytest.mark.parametrize("folder", ["etc", "run", "usr/lib"])
-def test_a_later_file_of_systemd_is_named(board, folder):
+def test_a_later_file_of_systemd_is_reported(board, folder):
     path = "/etc/systemd/journald.conf.d/zz-rpiomega.conf"
     put(board, "/etc/systemd/journald.conf", "[Journal]\nStorage=none\n")
     put(board, path, "# Written by rpiomega\n[Journal]\nStorage=persistent\nSystemMaxUse=50M\n")
@@ -226,7 +226,7 @@ def test_a_later_file_of_systemd_is_named(board, folder):
     assert lost(board, path) == [("SystemMaxUse", "", later)]
 
 
-def test_time_servers_add_up_unless_a_file_begins_the_list_again(board):
+def test_time_servers_accumulate_unless_a_file_resets_the_list(board):
     path = "/etc/systemd/timesyncd.conf.d/zz-rpiomega.conf"
     put(board, "/etc/systemd/timesyncd.conf", "[Time]\n")
     put(board, path, "[Time]\nNTP=10.0.0.1 10.0.0.2\n")
@@ -236,7 +236,7 @@ def test_time_servers_add_up_unless_a_file_begins_the_list_again(board):
     assert lost(board, path) == [("NTP", "10.0.0.9", "/etc/systemd/timesyncd.conf.d/zzz.conf")]
 
 
-def test_chronys_folder_counts_where_its_main_file_names_it(board):
+def test_chronys_directory_counts_where_its_main_file_names_it(board):
     path = "/etc/chrony/sources.d/rpiomega.sources"
     put(board, path, "server 10.0.0.1 iburst\n")
     put(board, "/etc/chrony/chrony.conf", "# sourcedir /etc/chrony/sources.d\npool 2.debian.pool.ntp.org iburst\n")
@@ -284,7 +284,7 @@ def test_sshd_without_other_files_has_no_overrides(ssh):
     assert dropin_sshd.includes(str(ssh[0]), str(ssh[1].parent))
 
 
-def test_a_file_before_ours_is_named(ssh):
+def test_a_file_before_ours_is_reported(ssh):
     file = ssh[2]("sshd_config.d/05-old.conf", "# PasswordAuthentication yes\n  passwordauthentication=yes\n")
     assert overruled(ssh) == [("PasswordAuthentication", "yes", f"{file} line 2")]
 
@@ -293,12 +293,12 @@ def test_a_file_before_ours_is_named(ssh):
     "match",
     ["User root", "User ro*,!backup", "Address 192.168.1.0/24", "Group root", "all", "LocalPort 22", "Host *.lan"],
 )
-def test_a_match_block_is_named(ssh, match):
+def test_a_match_block_is_reported(ssh, match):
     file = ssh[2]("sshd_config.d/60-nas.conf", f"X11Forwarding no\nMatch {match}\n\tPasswordAuthentication yes\n")
     assert overruled(ssh) == [("PasswordAuthentication", "yes", f"{file} line 3 (Match {match})")]
 
 
-def test_a_match_block_for_somebody_else_is_found_at_the_end_of_the_main_file(ssh):
+def test_an_unrelated_match_block_at_the_end_of_the_main_file_is_found(ssh):
     main = ssh[0]
     main.write_text(f"{main.read_text()}Match User backup Address 10.0.0.0/8\n  KbdInteractiveAuthentication yes\n")
     assert overruled(ssh, "pi") == [
@@ -306,7 +306,7 @@ def test_a_match_block_for_somebody_else_is_found_at_the_end_of_the_main_file(ss
     ]
 
 
-def test_an_include_inside_of_a_match_block_is_not_for_all(ssh):
+def test_an_include_inside_a_match_block_is_conditional(ssh):
     main = ssh[0]
     main.write_text(f"Match User backup\n{main.read_text()}")
     assert not dropin_sshd.includes(str(main), str(ssh[1].parent))

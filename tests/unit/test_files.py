@@ -6,7 +6,7 @@ from omega.consul import retire
 from omega.core import files
 
 
-def test_line_ends_of_windows_and_bytes_that_are_no_text_are_read_and_written_back_as_they_were(tmp_path):
+def test_crlf_and_non_utf8_bytes_round_trip(tmp_path):
     path = tmp_path / "file"
     path.write_bytes(b"a\r\n\xff\x00\xc3")
     text = files.read(str(path))
@@ -16,6 +16,6 @@ def test_line_ends_of_windows_and_bytes_that_are_no_text_are_read_and_written_ba
 
 
 @pytest.mark.parametrize("text", [None, "", '{"server": tr', "[]", "\udcff"])
-def test_half_a_configuration_is_no_servers(text):
+def test_a_truncated_configuration_is_not_a_server_configuration(text):
     assert retire.is_server_config(text) is False
     assert retire.is_server_config('{"server": true}') is True

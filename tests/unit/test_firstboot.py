@@ -44,7 +44,7 @@ def run(site_file, folder, *arguments, node="pi-1"):
     return CliRunner().invoke(main, ["firstboot", node, "--site", str(site_file), "-o", str(folder), *arguments])
 
 
-def test_cloud_init_files_name_the_board_and_let_only_the_key_in(site, tmp_path):
+def test_cloud_init_files_set_the_hostname_and_key_only_login(site, tmp_path):
     done = run(site(system={"timezone": "Europe/Berlin"}), tmp_path / "card")
     assert done.exit_code == 0, done.output
     assert "log in: ssh omega@192.168.1.11\n" in done.output
@@ -72,7 +72,7 @@ def test_wifi_key_is_derived_private_and_announced(site, tmp_path, release):
 
 
 @pytest.mark.parametrize("release", ["trixie", "ubuntu", "bookworm", "bullseye"])
-def test_a_wireless_network_is_asked_for_by_its_name(site, tmp_path, release):
+def test_wifi_scans_for_the_ssid(site, tmp_path, release):
     """A hidden one is found in no other way, and such a board has no cable."""
     (tmp_path / "wifi").write_text(SECRET)
     (tmp_path / "wifi").chmod(0o600)
@@ -104,7 +104,7 @@ def test_a_wireless_interface_needs_a_network(site, tmp_path):
 
 
 @pytest.mark.parametrize("release", ["trixie", "bookworm"])
-def test_sshd_listens_where_the_later_commands_look_for_it(site, tmp_path, release):
+def test_sshd_listens_on_the_configured_port(site, tmp_path, release):
     done = run(site(users={"port": 2222}), tmp_path / "card", "--release", release)
     assert "log in: ssh -p 2222 omega@192.168.1.11\n" in done.output
     texts = "".join(file.read_text() for file in (tmp_path / "card").iterdir())
@@ -141,13 +141,13 @@ def test_a_file_with_more_than_the_secret_is_refused(site, tmp_path, text):
     assert SECRET not in done.output
 
 
-def test_a_secret_in_place_of_its_files_name_is_not_shown(site, tmp_path):
+def test_a_secret_given_instead_of_a_file_name_is_not_shown(site, tmp_path):
     done = run(site(network={"wifi": {"ssid": SSID, "secret_file": SECRET}}), tmp_path / "card")
     assert done.exit_code == 1 and "network.wifi.secret_file cannot be read: No such file" in done.output
     assert SECRET not in done.output
 
 
-def test_a_full_card_is_named_and_keeps_no_half_file(site, tmp_path, monkeypatch):
+def test_a_full_card_is_reported_and_leaves_no_partial_file(site, tmp_path, monkeypatch):
     def full(_handle):
         raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
 
@@ -157,7 +157,7 @@ def test_a_full_card_is_named_and_keeps_no_half_file(site, tmp_path, monkeypatch
     assert not list((tmp_path / "card").iterdir())
 
 
-def test_what_a_killed_run_left_on_the_card_is_removed(site, tmp_path, monkeypatch):
+def test_leftovers_of_a_killed_run_are_removed(site, tmp_path, monkeypatch):
     file = site()
     with monkeypatch.context() as killed:
         for call in ("replace", "unlink"):
@@ -173,13 +173,13 @@ def test_a_private_key_never_reaches_a_card(site, tmp_path):
     assert done.exit_code == 1 and "id.pub" in done.output
 
 
-def test_without_any_key_the_reason_says_where_it_looked(site, tmp_path):
+def test_a_missing_key_error_lists_the_searched_paths(site, tmp_path):
     (tmp_path / "id.pub").unlink()
     done = run(site(), tmp_path / "card")
     assert done.exit_code == 1 and "id.pub" in done.output and "ssh-keygen" in done.output
 
 
-def test_a_public_key_that_cannot_be_read_is_named(site, tmp_path):
+def test_a_public_key_that_cannot_be_read_is_reported(site, tmp_path):
     (tmp_path / "id.pub").unlink()
     (tmp_path / "id.pub").mkdir()
     done = run(site(), tmp_path / "card")
@@ -187,7 +187,7 @@ def test_a_public_key_that_cannot_be_read_is_named(site, tmp_path):
     assert f"{tmp_path}/id.pub" in done.output
 
 
-def test_the_address_that_every_machine_has_reaches_no_card(site, tmp_path):
+def test_the_loopback_address_is_never_written_to_a_card(site, tmp_path):
     nodes = {"pi-1": {"address": "127.0.0.1", "roles": ["master", "manager"]}}
     done = run(site(nodes=nodes, network={"gateway": "127.0.0.254"}), tmp_path / "card")
     assert done.exit_code == 1 and "127.0.0.1" in done.output
@@ -199,7 +199,7 @@ def test_an_unknown_node_is_bad_input(site, tmp_path):
     assert done.exit_code == 2 and "pi-2 is not a node" in done.output
 
 
-def test_a_mounted_boot_partition_is_edited_with_a_backup_and_twice_is_once(site, tmp_path):
+def test_editing_a_boot_partition_makes_a_backup_and_is_idempotent(site, tmp_path):
     card = tmp_path / "card"
     card.mkdir()
     (card / "cmdline.txt").write_text("console=tty1 root=PARTUUID=1-02 rootwait\n")
@@ -221,7 +221,7 @@ def test_the_wrong_release_for_a_card_is_noticed(site, tmp_path):
     assert done.exit_code == 1 and "--release trixie" in done.output
 
 
-def test_without_a_gateway_the_card_takes_an_address_by_dhcp_and_says_so(site, tmp_path):
+def test_without_a_gateway_dhcp_is_used_and_reported(site, tmp_path):
     done = run(site(network={"gateway": None, "dns": []}), tmp_path / "card")
     assert done.exit_code == 0 and "no static address" in done.output
     assert yaml.safe_load((tmp_path / "card/network-config").read_text())["ethernets"]["eth0"]["dhcp4"] is True
@@ -247,7 +247,7 @@ def test_command_line_keeps_every_word_and_is_stable(words):
 IMAGER = "systemd.run=/boot/firstrun.sh systemd.run_success_action=reboot systemd.unit=kernel-command-line.target"
 
 
-def test_another_programs_first_script_is_replaced_and_the_owners_own_words_stay():
+def test_a_foreign_first_boot_script_is_replaced_and_owner_arguments_are_kept():
     line = f"root=x systemd.unit=multi-user.target systemd.run=/opt/mine {IMAGER}"
     kept = "root=x systemd.unit=multi-user.target systemd.run=/opt/mine"
     assert firstrun.edit_line(line, "/boot/firmware") == f"{kept} {firstrun.arguments('/boot/firmware')}"
@@ -294,7 +294,7 @@ def test_an_empty_command_line_is_refused_and_nothing_written(site, tmp_path):
 
 
 @pytest.mark.parametrize("release", ["bookworm", "bullseye"])
-def test_the_script_takes_itself_out_of_the_line_and_nothing_else(site, tmp_path, release):
+def test_the_script_removes_only_itself_from_the_command_line(site, tmp_path, release):
     old = f"root=x systemd.unit=multi-user.target rootwait\n#root=y {IMAGER}\n"
     folder = card(tmp_path, **{"config.txt": "cmdline=mine\n", "mine": old})
     (folder / "user-data").unlink()
@@ -327,7 +327,7 @@ SEEDS = [
 
 
 @pytest.mark.parametrize(("line", "wanted", "said"), SEEDS)
-def test_what_outranks_our_files_on_the_command_line_becomes_ours(site, tmp_path, line, wanted, said):
+def test_command_line_settings_that_override_our_files_are_replaced(site, tmp_path, line, wanted, said):
     folder = card(tmp_path, **{"cmdline.txt": f"{line}\n"})
     done = run(site(), folder)
     identity = yaml.safe_load((folder / "meta-data").read_text())["instance-id"]
@@ -342,7 +342,7 @@ def test_what_outranks_our_files_on_the_command_line_becomes_ours(site, tmp_path
     assert identity not in (folder / "cmdline.txt").read_text() + (folder / "meta-data").read_text()
 
 
-def test_what_another_program_wrote_to_the_card_is_kept_once_and_its_own_first_boot_is_named(site, tmp_path):
+def test_foreign_files_are_backed_up_once_and_their_first_boot_is_reported(site, tmp_path):
     folder = card(tmp_path, **{"user-data": "#cloud-config\nhostname: mine\n", "custom.toml": ""})
     for _ in range(2):
         done = run(site(), folder)

@@ -38,7 +38,7 @@ def fetched(tmp_path, found):
     return bare
 
 
-def test_head_arrives_under_the_wanted_branch_with_its_past(tmp_path, checkout):
+def test_head_arrives_on_the_requested_branch_with_its_history(tmp_path, checkout):
     found = formula.find(checkout / "salt")
     bare = fetched(tmp_path, found)
     assert git(bare, "rev-parse", "main") == found.commit == git(checkout, "rev-parse", "HEAD")
@@ -46,7 +46,7 @@ def test_head_arrives_under_the_wanted_branch_with_its_past(tmp_path, checkout):
     assert git(bare, "rev-list", "--count", "main") == "2"
 
 
-def test_a_clone_without_the_files_of_its_past_arrives_as_well(tmp_path, checkout):
+def test_a_partial_clone_is_bundled(tmp_path, checkout):
     """`git clone --filter=blob:none`, whose origin cannot be asked for them."""
     (checkout / "salt/top.sls").write_text("changed: {}\n")
     git(checkout, "commit", "-qam", "change a file")
@@ -57,7 +57,7 @@ def test_a_clone_without_the_files_of_its_past_arrives_as_well(tmp_path, checkou
     assert found.bundle(tmp_path, "main").exists()
 
 
-def test_a_clone_without_its_past_arrives_as_well(tmp_path, checkout):
+def test_a_shallow_clone_is_bundled(tmp_path, checkout):
     shallow = tmp_path / "shallow"
     git(tmp_path, "clone", "-q", "--depth", "1", f"file://{checkout}", shallow)
     found = formula.find(shallow)
@@ -69,7 +69,7 @@ def test_a_clone_without_its_past_arrives_as_well(tmp_path, checkout):
     assert (clone / "salt/top.sls").read_text() == "two"
 
 
-def test_changes_nobody_committed_are_noticed_and_not_sent(tmp_path, checkout):
+def test_uncommitted_changes_are_detected_and_not_sent(tmp_path, checkout):
     (checkout / "pillar").mkdir()
     (checkout / "pillar/site.sls").write_text("the owner's: it is brought on its own", encoding="utf-8")
     assert not formula.find(checkout).dirty
@@ -85,13 +85,13 @@ def test_the_users_repository_is_only_read(tmp_path, checkout):
     assert sorted(path.relative_to(checkout) for path in checkout.rglob("*")) == before
 
 
-def test_what_is_no_formula_is_said_with_the_next_step(tmp_path):
+def test_a_directory_without_a_formula_is_rejected_with_a_hint(tmp_path):
     with pytest.raises(NodeError, match=r"no checkout of the formula at .*formula\.remote"):
         formula.find(tmp_path)
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="only root can give a file to another user")
-def test_another_users_checkout_comes_with_what_git_advises(checkout):
+def test_another_users_checkout_is_reported_with_gits_advice(checkout):
     os.chown(checkout, 1234, 1234)
     os.chown(checkout / ".git", 1234, 1234)
     with pytest.raises(NodeError, match="dubious ownership.*safe.directory"):

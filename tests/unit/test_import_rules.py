@@ -24,7 +24,7 @@ def imported(file):
             yield from (f"{'.' * node.level}{node.module or ''}.{alias.name}" for alias in node.names)
 
 
-def test_what_runs_on_the_board_uses_the_standard_library():
+def test_board_code_uses_only_the_standard_library():
     found = {
         (file.name, name.partition(".")[0])
         for folder in ("bootstrap/rpiomega/node", "_utils/omega/core")

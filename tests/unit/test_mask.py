@@ -22,7 +22,7 @@ PASSWORD = "hunter2-not-shown"
         f"username=me,password={PASSWORD}",
     ],
 )
-def test_a_password_is_hidden(value):
+def test_a_password_is_masked(value):
     shown = str(masked(value))
     assert PASSWORD not in shown
     assert HIDDEN in shown
@@ -38,5 +38,5 @@ def test_a_password_is_hidden(value):
         {"log-opts": {"max-size": "10m"}, "dns": ["1.1.1.1"], "debug": True, "mtu": 1400, "x": None},
     ],
 )
-def test_what_is_no_password_stays(value):
+def test_other_text_is_not_masked(value):
     assert masked(value) == value

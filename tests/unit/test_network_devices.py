@@ -279,7 +279,7 @@ def test_rollback_restores_the_wpa_supplicant_unit(monkeypatch, stack, enabled, 
     assert (board.enabled, board.running) == (enabled, enabled)
 
 
-def test_a_name_server_line_without_an_address_stays(tmp_path):
+def test_a_name_server_line_without_an_address_is_kept(tmp_path):
     (tmp_path / "etc").mkdir()
     (tmp_path / "etc/resolv.conf").write_text("nameserver \nnameserver 192.168.1.3\n")
     board = Board(str(tmp_path))

@@ -75,7 +75,7 @@ def test_activated_change_is_confirmed_by_the_next_run(unfinished, monkeypatch):
     assert _text(unfinished) == "new\n"
 
 
-def test_a_change_is_confirmed_only_once_it_has_begun(unfinished, monkeypatch):
+def test_a_change_is_confirmed_only_after_it_has_started(unfinished, monkeypatch):
     """Where the address stays, the workstation may be back before that."""
     confirm = network.NetworkConfirm("t").on(Board())
     monkeypatch.setattr(network, "ACTIVATION_TIMEOUT", 0)

@@ -88,7 +88,7 @@ def test_first_boot_wifi_definition_is_not_modified(radio, tmp_path):
     assert radio.supplicant().count("network={") == 1
 
 
-def test_a_card_written_for_a_static_address_keeps_its_access_point(radio):
+def test_a_static_address_card_keeps_its_access_point(radio):
     from rpiomega.provision.firstboot import cloudinit
     from rpiomega.provision.firstboot.settings import FirstBoot
 
@@ -288,7 +288,7 @@ def test_yaml_in_other_forms(tree, name):
     assert not other or tree.network("eth1") == other
 
 
-def test_files_that_netplan_does_not_read_are_left_alone(tree):
+def test_files_that_netplan_does_not_read_are_untouched(tree):
     for name in ("50.yaml.save", ".50.yaml.swp", ".hidden.yaml", "50.yml", "README"):
         tree.write(name, "no: [yaml")
     tree.write("40.yaml", "")
@@ -296,7 +296,7 @@ def test_files_that_netplan_does_not_read_are_left_alone(tree):
     assert tree.apply() == ["/etc/netplan/99-rpiomega.yaml"]
 
 
-def test_a_symbolic_link_stays_one(tree):
+def test_a_symlink_is_preserved(tree):
     tree.write("mine.yaml", definition("eth0", "addresses: [192.168.1.77/24]"), "srv")
     (tree.folder / "etc/netplan").mkdir(parents=True)
     link = tree.folder / "etc/netplan/50.yaml"
@@ -331,7 +331,7 @@ def test_an_owner_who_edits_again_keeps_a_second_copy(tree):
     assert "192.168.1.78" in tree.read("50.yaml.before-rpiomega.2")
 
 
-def test_a_bridge_of_netplan_is_named(tmp_path):
+def test_a_bridge_of_netplan_is_reported(tmp_path):
     tree = Tree(tmp_path, InterfaceConfig("br0", "192.168.1.10", 24, "192.168.1.1", ("192.168.1.1",)))
     tree.write(
         "50.yaml",
@@ -374,7 +374,7 @@ def test_duplicate_key_is_refused(tree, name):
         tree.files()
 
 
-def test_a_board_that_is_an_access_point_itself_stays_one(radio):
+def test_access_point_mode_is_preserved(radio):
     point = "access-points: {home: {mode: ap, password: correct horse}}"
     radio.write("50.yaml", definition("wlan0", point, kind="wifis", renderer="  renderer: NetworkManager\n"))
     with pytest.raises(StepError, match="50.yaml: wlan0 has mode=ap"):

@@ -80,7 +80,7 @@ def _pairs(text):
             for section in ini.parse(text) for key, value, _ in section.items if key}  # fmt: skip
 
 
-def test_all_of_a_profile_but_its_address_is_carried_over():
+def test_a_profile_is_preserved_except_its_address():
     new = keyfile.rewrite(PROFILE, "office.nmconnection", WIRED, "rpiomega-eth0", UUID)
     lost = sorted((name, key) for name, key, _ in _pairs(PROFILE) - _pairs(new))
     assert lost == [
@@ -234,7 +234,7 @@ class Managed(networkmanager.NetworkManager):
         return 100, self.uuid, self.taken
 
 
-def test_a_profile_that_networkmanager_moved_into_netplan_comes_back(tmp_path, monkeypatch):
+def test_a_profile_migrated_to_netplan_is_restored(tmp_path, monkeypatch):
     """Ubuntu's package does so when it is upgraded."""
     board = Board(str(tmp_path))
     monkeypatch.setattr(board, "has", lambda command: False)
@@ -308,7 +308,7 @@ Table=100
 """
 
 
-def test_all_of_a_network_file_but_its_address_is_carried_over():
+def test_a_network_file_is_preserved_except_its_address():
     new = network_file.rewrite(NETWORK, "20-wired.network", WIRED)
     before, after = _pairs(NETWORK.replace("\\\n", "")), _pairs(new.replace("\\\n", ""))
     assert sorted(before - after) == [
@@ -325,7 +325,7 @@ def test_all_of_a_network_file_but_its_address_is_carried_over():
     assert network_file.rewrite(new, "own", WIRED) == new
 
 
-def test_a_network_file_from_nothing_and_the_metric_of_a_lease():
+def test_a_new_network_file_keeps_the_lease_metric():
     assert network_file.rewrite("", "", WIRED).splitlines()[1:] == [
         "", "[Match]", "Name=eth0", "", "[Network]", "Address=192.168.1.10/24", "Gateway=192.168.1.1",
         "DNS=192.168.1.1", "DNS=9.9.9.9",
@@ -410,7 +410,7 @@ def test_our_file_is_renamed_when_another_sorts_before_it(stack):
     assert new.path == "/etc/systemd/network/05-rpiomega-eth0.network"
 
 
-def test_a_drop_in_of_our_own_file_that_changes_the_address_is_named(stack):
+def test_a_drop_in_of_our_own_file_that_changes_the_address_is_reported(stack):
     found, write = stack
     found.files(WIRED)[0].apply(found.board)
     found.file = "/etc/systemd/network/10-rpiomega-eth0.network"
@@ -471,6 +471,6 @@ def test_wpa_supplicant_block_with_comments_is_recognized():
 
 @pytest.mark.parametrize("line", ["key: SECRET", "keys: {private: SECRET}", "shared: SECRET", "preshared-key=SECRET",
                                   "private: 'SECRET'", "wireguard-private-key: SECRET"])  # fmt: skip
-def test_keys_of_tunnels_are_in_no_diff(line):
+def test_tunnel_keys_appear_in_no_diff(line):
     assert "SECRET" not in secret_files.redact(f"      mtu: 1400\n        {line}\n")
     assert secret_files.redact("key-management: psk\nkey-mgmt=wpa-psk\n") == "key-management: psk\nkey-mgmt=wpa-psk\n"

@@ -61,7 +61,7 @@ def partial(tag, body):
     return bytes([0xC0 | tag, 0xE0 | 9]) + body[:512] + packet(tag, body[512:])[1:]
 
 
-def test_the_board_gets_the_reader_with_its_program(tmp_path):
+def test_the_parser_is_bundled_with_the_board_program(tmp_path):
     (tmp_path / "node.pyz").write_bytes(agent.zipapp())
     with zipfile.ZipFile(io.BytesIO(agent.zipapp())) as archive:
         assert archive.read("omega/core/openpgp.py") == pathlib.Path(openpgp.__file__).read_bytes()
@@ -74,7 +74,7 @@ def test_the_board_gets_the_reader_with_its_program(tmp_path):
 
 @pytest.mark.parametrize("name", ["rsa3072", "ed25519"])
 @pytest.mark.parametrize("armor", [True, False])
-def test_the_fingerprint_is_the_one_gpg_prints_and_gpg_reads_the_same_key_from_what_is_written(gpg, name, armor):
+def test_fingerprint_and_written_key_match_gpg(gpg, name, armor):
     data, fingerprint = gpg.export(gpg.fingerprints[name], armor=armor), gpg.fingerprints[name]
     assert openpgp.primary_fingerprints(data) == [fingerprint]
     written = openpgp.pinned(data, fingerprint.lower())
@@ -88,7 +88,7 @@ def shown(gpg, data):
 
 
 @pytest.mark.parametrize("before", [b"\xef\xbb\xbf", b"Our key:\n", b"Comment: key\n\n"])
-def test_what_stands_before_an_armor_is_named(before):
+def test_text_before_the_armor_is_reported(before):
     with pytest.raises(openpgp.KeyFileError, match="there is something before its armor"):
         openpgp.primary_fingerprints(before + openpgp.armored(b"").encode())
 
@@ -175,7 +175,7 @@ def test_another_key_or_a_second_one_is_refused_by_name(gpg):
     ],
 )
 @pytest.mark.parametrize("armor", [True, False])
-def test_what_is_not_understood_is_refused_beside_the_pinned_key(what, addition, armor):
+def test_unknown_packets_next_to_the_pinned_key_are_rejected(what, addition, armor):
     data = openpgp.pinned(KEY, FINGERPRINT) + addition
     data = openpgp.armored(data).encode() if armor else data
     with pytest.raises(openpgp.KeyFileError, match=what):
@@ -183,7 +183,7 @@ def test_what_is_not_understood_is_refused_beside_the_pinned_key(what, addition,
 
 
 @pytest.mark.parametrize("order", ["before", "between"])
-def test_the_place_of_an_unknown_packet_does_not_matter(order):
+def test_the_position_of_an_unknown_packet_does_not_matter(order):
     whole = openpgp.pinned(KEY, FINGERPRINT)
     end = 6 + int.from_bytes(whole[2:6], "big")
     for addition in (key(6), key(3), packet(12, b"\x00\x00")):
@@ -223,7 +223,7 @@ def test_anything_else_is_refused(data):
             call(data)
 
 
-def test_every_cut_of_a_key_is_refused_or_is_a_whole_shorter_key():
+def test_a_truncated_key_is_rejected_or_is_a_valid_shorter_key():
     whole = openpgp.pinned(KEY, FINGERPRINT)
     for length in range(len(whole)):
         try:
@@ -252,14 +252,14 @@ def box(tmp_path, gpg):
 
 
 @pytest.mark.parametrize("data", [b"# our key\n", b"700", b"?", b"not found\n", b"<html>", b'{"error": 404}'])
-def test_a_text_that_is_no_key_is_called_that(data):
+def test_text_that_is_not_a_key_is_reported(data):
     with pytest.raises(openpgp.KeyFileError, match="not an OpenPGP key"):
         openpgp.primary_fingerprints(data)
 
 
 @pytest.mark.parametrize("filler", [b"\n", b"\r\n \t", b" ", b"\n=AAAA", b"A: b\n", b"A\n", b"=", b"\r"])
 @pytest.mark.parametrize("end", [b"", b"-----END " + ARMOR + b"-----\n"])
-def test_an_answer_of_a_megabyte_is_judged_at_once(filler, end):
+def test_a_megabyte_response_is_evaluated_quickly(filler, end):
     answer = b"-----BEGIN " + ARMOR + b"-----\n\n" + filler * (10**6 // len(filler)) + b"\n" + end
     code = "import sys; from omega.core import openpgp; openpgp.primary_fingerprints(sys.stdin.buffer.read())"
     root = pathlib.Path(openpgp.__file__).parents[2]
@@ -271,12 +271,12 @@ def test_an_answer_of_a_megabyte_is_judged_at_once(filler, end):
 
 @pytest.mark.parametrize("headers", [b"Comment:\n", b"X-Made-By: a\nHash: SHA256\n", b"Version: 1 \t\n"])
 @pytest.mark.parametrize("line", [b"\n", b"\r\n", b"\r", b" \n"])
-def test_spellings_of_an_armor(headers, line):
+def test_armor_variants(headers, line):
     dressed = KEY.replace(b"BLOCK-----\n", b"BLOCK-----\n" + headers, 1).replace(b"\n", line)
     assert openpgp.pinned(dressed, FINGERPRINT) == openpgp.pinned(KEY, FINGERPRINT)
 
 
-def test_a_keyring_of_many_keys_is_named_in_a_short_line():
+def test_a_keyring_of_many_keys_is_reported_in_a_short_line():
     keys = b"".join(packet(6, bytes([4, 0, 0, 0, number, 22, 1])) for number in range(100))
     with pytest.raises(openpgp.KeyFileError, match="and 95 more") as refused:
         openpgp.pinned(keys, FINGERPRINT)
@@ -291,7 +291,7 @@ def test_apt_accepts_what_is_written_as_binary_and_as_text(box, gpg, name):
     assert box.trusts(fingerprint, openpgp.armored(written).encode(), "asc") == ""
 
 
-def test_apt_trusts_every_key_of_a_file_and_none_of_what_is_written_beside_the_pinned_one(box, gpg):
+def test_apt_trusts_every_key_in_a_file_but_only_the_pinned_key_is_written(box, gpg):
     pinned, other = gpg.fingerprints.values()
     both = gpg.export(pinned) + gpg.export(other)
     assert box.trusts(other, both, "gpg") == ""

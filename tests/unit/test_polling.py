@@ -66,12 +66,12 @@ def test_the_first_true_result_is_returned_without_a_pause(wait, clock):
     assert clock.pauses == []
 
 
-def test_a_false_result_an_unfinished_look_and_a_passing_error_are_looked_at_again(wait, clock):
+def test_false_results_pending_probes_and_transient_errors_are_retried(wait, clock):
     assert wait(looks(None, NotYet("half"), Busy("busy", "later"), 7), 10, pause=2) == 7
     assert clock.pauses == [2, 2, 2]
 
 
-def test_the_error_says_what_was_awaited_how_long_and_what_was_seen_last(wait):
+def test_the_error_has_the_condition_the_timeout_and_the_last_status(wait):
     with pytest.raises(TimedOut, match=r"^waited 3 s for a leader; last seen: half$") as late:
         wait(looks(Busy("busy", "later"), NotYet("half")), 3, "a leader")
     assert (late.value.description, late.value.timeout, late.value.seen, late.value.error) == (
@@ -89,23 +89,23 @@ def test_the_error_has_the_last_error_without_its_hint(wait):
     assert (late.value.seen, late.value.error) == ("pi1: it is busy", busy)
 
 
-def test_a_probe_says_what_it_saw(wait):
+def test_a_probe_reports_its_status(wait):
     assert wait(with_status(looks(("", "half"), ("all", ""))), 3) == "all"
     with pytest.raises(TimedOut, match="last seen: half$"):
         wait(with_status(looks(([], "half"))), 3)
 
 
 @pytest.mark.parametrize(("timeout", "shown"), [(1800, "1800"), (0.3, "0.3"), (0.999988, "1"), (-2.5, "0")])
-def test_the_timeout_is_shown_as_people_write_it(timeout, shown):
+def test_the_timeout_is_human_readable(timeout, shown):
     assert str(TimedOut("x", timeout)) == f"waited {shown} s for x; last seen: nothing"
 
 
-def test_nothing_seen_is_called_nothing(wait):
+def test_a_missing_status_is_reported_as_such(wait):
     with pytest.raises(TimedOut, match="last seen: nothing"):
         wait(looks(NotYet("half"), None), 1)
 
 
-def test_an_error_that_does_not_pass_is_raised_at_once(wait, clock):
+def test_a_permanent_error_is_raised_immediately(wait, clock):
     with pytest.raises(Busy, match="broken"):
         wait(looks(Busy("broken", "broken")), 10)
     with pytest.raises(KeyError):
@@ -114,13 +114,13 @@ def test_an_error_that_does_not_pass_is_raised_at_once(wait, clock):
 
 
 @pytest.mark.parametrize("passing", [OSError, (ValueError, OSError), lambda error: "reset" in str(error)])
-def test_which_errors_pass_is_chosen(wait, passing):
+def test_transient_errors_are_configurable(wait, passing):
     assert wait(looks(ConnectionResetError("reset"), 1), 10, retry_on=passing) == 1
     with pytest.raises(Busy):
         wait(looks(Busy("busy", "busy")), 10, retry_on=passing)
 
 
-def test_the_last_look_is_made_when_the_timeout_has_passed_and_none_later(wait, clock):
+def test_the_last_probe_runs_at_the_deadline(wait, clock):
     with pytest.raises(TimedOut):
         wait(looks(None), 1.25, pause=0.5)
     assert clock.pauses == [0.5, 0.5, 0.25]
@@ -134,7 +134,7 @@ def test_the_last_look_is_made_when_the_timeout_has_passed_and_none_later(wait, 
 
 
 @pytest.mark.parametrize("timeout", [0, -5])
-def test_without_time_it_looks_once(wait, timeout):
+def test_a_zero_timeout_probes_once(wait, timeout):
     assert wait(looks(1), timeout) == 1
     with pytest.raises(TimedOut):
         wait(looks(None, 1), timeout)
@@ -156,7 +156,7 @@ def test_the_caller_chooses_the_error(wait):
         (None, "pi1: no leader; start it"),
     ],
 )
-def test_what_was_seen_last_is_added_to_the_cause_of_the_error_to_raise(wait, seen, text):
+def test_the_last_status_is_appended_to_a_custom_error(wait, seen, text):
     failure = Busy("late", "no leader", "start it", "pi1")
     with pytest.raises(Busy) as late:
         wait(looks(seen), 2, failure=failure)
@@ -183,17 +183,17 @@ def test_a_pause_that_raises_ends_the_waiting(clock):
         ([Busy("busy", "it is busy"), "one is down"], "one is down"),
     ],
 )
-def test_a_problem_is_awaited_until_it_is_gone_or_left(clock, seen, left):
+def test_a_problem_is_polled_until_it_clears_or_times_out(clock, seen, left):
     assert until_clear(looks(*seen), 3, pause=1, clock=clock, sleep=clock.sleep) == left
     assert len(clock.pauses) == (1 if not left and len(seen) == 2 else 2 if not left else 3)
 
 
-def test_by_default_real_time_passes():
+def test_the_real_clock_is_the_default():
     with pytest.raises(TimedOut):
         until(looks(None), 0.02, pause=0.01)
 
 
-def test_the_board_has_it_too(tmp_path):
+def test_polling_is_available_on_the_board(tmp_path):
     program = tmp_path / "node.pyz"
     program.write_bytes(agent.zipapp())
     line = "import sys; sys.path[:0] = sys.argv[1:]; from omega.core.polling import until; print(until(lambda: 5, 0))"

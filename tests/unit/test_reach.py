@@ -84,7 +84,7 @@ def test_another_machine_at_the_target_address_is_refused(machines, login, tmp_p
         assert any("stores no host keys for" in line for line in board.said)
 
 
-def test_the_machine_at_its_future_address_is_the_node_by_its_host_key(machines, login, tmp_path):
+def test_the_host_key_identifies_the_node_at_its_target_address(machines, login, tmp_path):
     server = machines("pi", HOST, ADDRESS)
     assert login(server).connect(0) == ADDRESS
     know(tmp_path, server, ADDRESS)
@@ -135,7 +135,7 @@ def test_shifted_addresses_reach_two_boards(machines, login, tmp_path):
     assert error.kind == "identity" and "pi-2" in error.cause and finger(second) in error.cause
 
 
-def test_a_copied_card_at_the_future_address_is_another_machine(machines, login, tmp_path):
+def test_a_copied_card_at_the_target_address_is_another_machine(machines, login, tmp_path):
     first = machines("first", HOST)
     machines("copy", ADDRESS, like=first)
     know(tmp_path, first, HOST)
@@ -149,7 +149,7 @@ def test_shared_host_key_alias_does_not_identify_a_node(machines, login, tmp_pat
     assert refused(login(first, config="HostKeyAlias pis\n")).kind == "identity"
 
 
-def test_a_reinstalled_board_at_its_address_says_how_to_forget_it(machines, login, tmp_path):
+def test_a_reinstalled_board_gets_a_hint_to_remove_its_host_key(machines, login, tmp_path):
     server = machines("pi", HOST, ADDRESS)
     know(tmp_path, server, HOST, ADDRESS)
     server.stop()

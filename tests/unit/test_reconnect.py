@@ -28,19 +28,19 @@ def undone(remote, timeout=2.0):
     return static_address._await_rollback(remote, MOVE, PENDING, ERROR, time.monotonic() + timeout, lambda event: None)
 
 
-def test_a_board_in_its_new_boot_is_back(sshd, remote):
+def test_a_new_boot_id_ends_the_wait(sshd, remote):
     sshd.start()
     wait_back(remote, b"the boot of before", 30)
 
 
-def test_a_board_that_does_not_reboot_is_named_after_the_timeout(sshd, remote):
+def test_a_board_that_does_not_reboot_is_reported_after_the_timeout(sshd, remote):
     sshd.start()
     remote.connect(0)
     with pytest.raises(NodeError, match="not rebooted"):
         wait_back(remote, identity(remote), 1)
 
 
-def test_a_board_that_stays_silent_is_named_with_the_last_thing_seen(remote):
+def test_an_unreachable_board_is_reported_with_the_last_error(remote):
     with pytest.raises(NodeError, match="127.0.0.1 is up, but no SSH server") as caught:
         wait_back(remote, b"", 1)
     assert caught.value.step == "reboot"
@@ -70,6 +70,6 @@ def test_missing_rollback_is_distinguished_from_an_unreachable_board(sshd, remot
     assert "not rolled back" in error.cause and HERE in error.cause
 
 
-def test_the_reason_stays_when_the_user_stops_the_wait_for_the_old_address(remote):
+def test_an_interrupted_wait_for_the_old_address_keeps_the_reason(remote):
     threading.Timer(1, remote.pool.cancel).start()
     assert undone(remote, 60) is ERROR

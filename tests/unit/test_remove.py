@@ -45,7 +45,7 @@ def test_a_node_of_the_site_file_is_refused_with_its_line(site_file):
 
 
 @pytest.mark.parametrize("arguments", [("gone", "--replace"), ("m", "--replace"), ("a b",), ()])
-def test_bad_input_ends_before_anything_is_asked(site_file, arguments):
+def test_bad_input_fails_before_any_request(site_file, arguments):
     assert call(site_file, *arguments).exit_code == 2
 
 
@@ -155,7 +155,7 @@ def test_a_dead_node_is_not_contacted(cluster, site_file):
 
 
 @pytest.mark.parametrize("function", ["rpiomega.leave_consul", "swarm.drop", "rpiomega.forget"])
-def test_invalid_arguments_are_not_taken_for_success(cluster, site_file, function):
+def test_rejected_arguments_are_not_reported_as_success(cluster, site_file, function):
     """A minion with outdated modules rejects the arguments of a newer workstation."""
     cluster.answers[function] = CallError("invalid_arguments", f"{function}: unexpected keyword argument")
     done = call(site_file, "old", "--yes")

@@ -90,7 +90,7 @@ def run(node, line):
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="namespaces are made by root")
-def test_a_file_is_restored_on_its_node_and_what_was_there_is_kept(run, node):
+def test_a_file_is_restored_on_its_node_and_the_previous_one_is_kept(run, node):
     notes = node.data / NAME
     notes.write_text("changed since")
     shown = run("file", f"pi-1:{notes}", "--dry-run")
@@ -134,7 +134,7 @@ def test_the_drill_of_the_timer_runs_without_a_master_and_fails_by_its_exit_code
         (["volume", "db", "--node", "pi-9", "--yes"], "pi-9"),
     ],
 )
-def test_bad_input_ends_with_2_before_any_node_is_asked(line, arguments, said):
+def test_bad_input_exits_2_before_contacting_nodes(line, arguments, said):
     done = CliRunner().invoke(cli.main, line(*arguments))
     assert done.exit_code == 2, done.stderr
     assert said in done.stderr
@@ -165,7 +165,7 @@ def test_a_volume_in_use_is_refused_before_the_question():
     assert restore.refusal(restore.RestoreRequest("volume", name="x", force=True), preview) is None
 
 
-def test_a_dry_run_says_what_the_real_run_refuses(line, monkeypatch):
+def test_a_dry_run_reports_what_the_real_run_refuses(line, monkeypatch):
     found = {"what": "volume x", "snapshot": "abcdef12", "time": 0, "files": 1, "bytes": 1, "actions": ["pause web"]}
     found |= {"in_use": ["web"], "hint": "give --force"}
     monkeypatch.setattr(restore, "run", lambda *_: found)
@@ -221,7 +221,7 @@ def test_a_restore_reports_that_it_waits_for_the_lock_and_each_change_of_its_pro
     assert [(event["group"], event["percent"]) for event in events] == [("/x", 0), ("/x", 50)]
 
 
-def test_the_cause_of_an_end_is_not_what_systemd_says_of_every_unit(tmp_path, monkeypatch):
+def test_the_failure_cause_omits_generic_systemd_messages(tmp_path, monkeypatch):
     board = Board(str(tmp_path))
     text = (
         "Started x.service - Restore.\nno space\nx.service: Failed with result 'signal'.\nx.service: Consumed 2.9s CPU."
@@ -231,7 +231,7 @@ def test_the_cause_of_an_end_is_not_what_systemd_says_of_every_unit(tmp_path, mo
     assert backup.journal(board, "x") == "x.service: Failed with result 'signal'."
 
 
-def test_both_sides_read_a_time_alike():
+def test_both_sides_parse_a_time_identically():
     now = 1_800_000_000.0
     for text in ("2026-11-28", "2026-11-28 14:30", "2026-11-28T14:30:00Z", "2026-11-28T14:30:00+02:00"):
         assert restore.parse_time(text, now) == pytest.approx(catalog.parse_time(text, now), abs=1)
@@ -246,7 +246,7 @@ def test_a_time_that_was_printed_includes_its_snapshot(text):
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="namespaces are made by root")
-def test_a_node_is_restored_and_what_is_not_is_listed(run, node):
+def test_a_node_is_restored_and_skipped_paths_are_listed(run, node):
     notes = node.data / NAME
     notes.write_text("changed since")
     shown = run("node", "pi-1", "--dry-run")
@@ -261,7 +261,7 @@ def test_a_node_is_restored_and_what_is_not_is_listed(run, node):
 
 
 @pytest.mark.parametrize("text", ["0001-01-01", "yesterday", "2026-13-01", "\x1b[2J", "2026-11-28T25:00", "1764345600"])
-def test_what_is_no_time_is_named_by_each_command_with_exit_code_2(tmp_path, text):
+def test_an_invalid_time_exits_2_in_every_command(tmp_path, text):
     for line in (
         ["backup", "list"],
         ["restore", "file", "pi1:/etc"],

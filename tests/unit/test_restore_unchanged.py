@@ -52,7 +52,7 @@ def add_file(home):
 
 
 @pytest.mark.parametrize("change", [None, change_text, change_mode, change_link, add_file])
-def test_only_what_differs_is_kept(home, tmp_path, change):
+def test_only_differing_files_are_kept(home, tmp_path, change):
     if change:
         change(home)
     dirs = BackupDirs(state=str(tmp_path / "state"), run=str(tmp_path / "run"))
@@ -63,7 +63,7 @@ def test_only_what_differs_is_kept(home, tmp_path, change):
     assert report.actions[0].startswith("skip") == (not change)
 
 
-def test_a_volume_is_missing_too_where_the_swarms_leader_has_an_older_engine():
+def test_a_missing_volume_is_detected_with_an_older_swarm_leader():
     """Such a leader does not know the call by which a newer manager looks for the volume (seen: 20.10 and 26.1)."""
     said = "rpc error: code = Unimplemented desc = unknown method ListVolumes for service docker.swarmkit.v1.Control"
 
@@ -76,7 +76,7 @@ def test_a_volume_is_missing_too_where_the_swarms_leader_has_an_older_engine():
         restore_volume.inspect(client, "pages")
 
 
-def test_a_container_that_crashes_again_and_again_hinders_neither_backup_nor_restore(tmp_path, monkeypatch):
+def test_a_crash_looping_container_blocks_neither_backup_nor_restore(tmp_path, monkeypatch):
     def pause(container):
         response = SimpleNamespace(status_code=409)
         raise docker.errors.APIError("", response, f"Container {container} is restarting, wait until it is running")

@@ -139,7 +139,7 @@ def test_a_file_system_smaller_than_its_partition_grows(card):
     assert disk.find(str(mount)).file_system > 250 << 20
 
 
-def test_a_partition_behind_it_is_never_touched(card):
+def test_a_following_partition_is_never_touched(card):
     mount = card(DOS + MORE)
     before = disk.find(str(mount))
     run("mkswap", before.behind[0])
@@ -150,7 +150,7 @@ def test_a_partition_behind_it_is_never_touched(card):
 
 
 @pytest.mark.parametrize("page", [4096, 16384, 65536])
-def test_swap_is_recognised_whatever_the_page_size_of_the_board_that_made_it(tmp_path, page):
+def test_swap_is_recognised_with_any_page_size(tmp_path, page):
     device = tmp_path / "device"
     device.write_bytes(bytes(1 << 20))
     assert not disk.is_swap(str(device))
@@ -158,7 +158,7 @@ def test_swap_is_recognised_whatever_the_page_size_of_the_board_that_made_it(tmp
     assert disk.is_swap(str(device))
 
 
-def test_an_image_on_a_larger_card_has_gpts_second_table_moved_to_the_end(card):
+def test_the_backup_gpt_is_moved_to_the_end_of_a_larger_card(card):
     mount = card(GPT, written=120)
     step = Rootfs(mount=str(mount)).on(Board())
     apply(step, mount)
@@ -202,7 +202,7 @@ def test_growpart_is_the_fallback_when_a_tool_does_nothing(card, own_mounts):
     assert disk.find(str(mount)).file_system > 250 << 20
 
 
-def test_a_partition_inside_an_extended_one_is_left_alone_with_a_reason(card):
+def test_a_partition_inside_an_extended_one_is_untouched_with_a_reason(card):
     extended = "x2 : start=73728, size=200704, type=5\nx5 : start=75776, size=163840, type=83\n"
     mount = card("label: dos\nx1 : start=8192, size=65536, type=c\n" + extended, root=5)
     step = Rootfs(mount=str(mount)).on(Board())

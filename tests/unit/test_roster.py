@@ -19,7 +19,7 @@ ROOT = Path(__file__).resolve().parents[2]
 SALT_SSH = Path(sys.executable).parent / "salt-ssh"
 
 
-def test_nodes_are_reached_at_the_address_they_keep_with_the_sites_login():
+def test_the_roster_uses_final_addresses_and_the_sites_login():
     done = CliRunner().invoke(main, ["roster", "--site", str(ROOT / "examples/site-seven-mixed.sls")])
     assert done.exit_code == 0, done.output
     made = yaml.safe_load(done.output)
@@ -30,7 +30,7 @@ def test_nodes_are_reached_at_the_address_they_keep_with_the_sites_login():
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="logging in as root without sudo needs root")
 @pytest.mark.skipif(not SALT_SSH.exists(), reason="salt-ssh is not installed here")
-def test_salt_ssh_runs_our_states_by_it(sshd, tmp_path):
+def test_salt_ssh_applies_our_states_with_the_roster(sshd, tmp_path):
     folder = tmp_path / "a site"
     folder.mkdir()
     for name in ("key", "key.pub", "known_hosts"):

@@ -43,7 +43,7 @@ def test_addresses_services_and_reverse_names_are_read():
     ]
 
 
-def test_names_that_point_at_each_other_end():
+def test_a_compression_pointer_loop_terminates():
     assert mdns.records(answer((b"\xc0\x0c", mdns.A, bytes(4)))) == []
 
 
@@ -53,7 +53,7 @@ def test_no_packet_breaks_the_reader(packet):
 
 
 @given(st.binary(max_size=40), st.integers(0, 60))
-def test_a_packet_cut_short_gives_what_came_before(tail, cut):
+def test_a_truncated_packet_yields_the_preceding_records(tail, cut):
     whole = answer((NAME, mdns.A, bytes([192, 168, 1, 7])))
     found = mdns.records((whole + tail)[: len(whole) - cut] if cut else whole + tail)
     assert found in ([], [(mdns.A, "raspberrypi.local", "192.168.1.7")])
@@ -71,7 +71,7 @@ def test_a_packet_cut_short_gives_what_came_before(tail, cut):
         ({"node": "rpiomega-2"}, True),
     ],
 )
-def test_what_counts_as_a_board(host, board):
+def test_board_detection(host, board):
     assert ScannedHost("192.168.1.7", **host).board is board
 
 

@@ -37,13 +37,13 @@ def names_of(certificate):
     return extension.get_extension_for_class(x509.SubjectAlternativeName).value.get_values_for_type(x509.DNSName)
 
 
-def test_secrets_are_made_once_even_when_all_minions_ask_at_once(store):
+def test_secrets_are_generated_once_under_concurrent_requests(store):
     with concurrent.futures.ThreadPoolExecutor(8) as pool:
         answers = list(pool.map(lambda _: store.consul_for(SITE, "a"), range(16)))
     assert all(answer == answers[0] for answer in answers)
 
 
-def test_nobody_else_can_read_them(store):
+def test_secrets_are_private(store):
     store.consul_for(SITE, "a")
     store.consul_management(SITE)
     modes = {path.stat().st_mode & 0o077 for path in store.root.rglob("*") if path.is_file()}
@@ -52,7 +52,7 @@ def test_nobody_else_can_read_them(store):
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="giving files away needs root")
-def test_what_root_writes_belongs_to_whom_the_folder_does(store):
+def test_files_written_by_root_get_the_directorys_owner(store):
     """Salt's packages run the master as a user of its own; the minion, as root, rotates a token."""
     store.root.mkdir(mode=0o700)
     os.chown(store.root, 65534, 65534)
@@ -62,7 +62,7 @@ def test_what_root_writes_belongs_to_whom_the_folder_does(store):
     assert {(path.stat().st_uid, path.stat().st_gid) for path in paths} == {(65534, 65534)}
 
 
-def test_a_lock_that_is_never_released_is_waited_for_within_a_timeout(store, monkeypatch):
+def test_waiting_for_a_held_lock_times_out(store, monkeypatch):
     monkeypatch.setattr(secrets_store, "LOCK_TIMEOUT", 0.3)
     store.root.mkdir()
     with open(store.root / ".lock", "w") as held:
@@ -80,7 +80,7 @@ def test_nodes_share_the_gossip_key_but_no_token(store):
     assert store.consul_management(SITE)["management_token"] not in str([first, second])
 
 
-def test_only_a_server_may_speak_as_a_server(store):
+def test_only_a_server_gets_a_server_certificate(store):
     assert "server.omega.consul" in names_of(store.consul_for(SITE, "b")["cert"])
     assert "server.omega.consul" not in names_of(store.consul_for(SITE, "w")["cert"])
 
@@ -94,14 +94,14 @@ def test_a_new_address_brings_a_new_certificate_but_keeps_the_token(store):
     assert after["ca"] == before["ca"]
 
 
-def test_a_certificate_near_its_end_is_replaced(store, monkeypatch):
+def test_an_expiring_certificate_is_replaced(store, monkeypatch):
     before = store.consul_for(SITE, "w")
     later = pki._utcnow() + datetime.timedelta(days=pki.NODE_DAYS - pki.RENEW_DAYS + 1)
     monkeypatch.setattr(pki, "_utcnow", lambda: later)
     assert store.consul_for(SITE, "w")["cert"] != before["cert"]
 
 
-def test_the_authority_never_ends_before_what_it_signs(store, monkeypatch):
+def test_the_ca_outlives_its_certificates(store, monkeypatch):
     """On the day it ended all agents would have refused each other; what has the old certificate trusts the new one."""
     before = store.consul_for(SITE, "w")
     later = pki._utcnow() + datetime.timedelta(days=pki.CA_DAYS - pki.NODE_DAYS + 1)
@@ -119,7 +119,7 @@ def test_the_authority_never_ends_before_what_it_signs(store, monkeypatch):
     assert (store.root / "consul/ca-first.pem").read_text().strip() == before["ca"].strip()
 
 
-def test_certificates_of_a_clock_that_was_ahead_are_made_again(store, monkeypatch):
+def test_certificates_that_are_not_yet_valid_are_reissued(store, monkeypatch):
     """No agent takes one that is not valid yet."""
     now = pki._utcnow()
     monkeypatch.setattr(pki, "_utcnow", lambda: now + datetime.timedelta(days=3))
@@ -131,7 +131,7 @@ def test_certificates_of_a_clock_that_was_ahead_are_made_again(store, monkeypatc
 
 
 @pytest.mark.parametrize("junk", [b"", b"\xff\x00", b"-----BEGIN CERTIFICATE-----\nAAAA"])
-def test_a_certificate_that_the_card_lost_is_recreated(store, junk):
+def test_a_lost_certificate_is_recreated(store, junk):
     before = store.consul_for(SITE, "a")
     (store.root / "consul/nodes/a/cert.pem").write_bytes(junk)
     after = store.consul_for(SITE, "a")
@@ -140,7 +140,7 @@ def test_a_certificate_that_the_card_lost_is_recreated(store, junk):
 
 
 @pytest.mark.parametrize("name", ["ca.pem", "ca-key.pem"])
-def test_an_authority_that_nodes_have_certificates_of_is_not_replaced(store, name):
+def test_a_ca_in_use_is_not_replaced(store, name):
     store.consul_for(SITE, "a")
     files = {path: path.read_bytes() for path in store.root.rglob("*") if path.is_file()}
     files.pop(store.root / "consul" / name)
@@ -150,7 +150,7 @@ def test_an_authority_that_nodes_have_certificates_of_is_not_replaced(store, nam
     assert {path: path.read_bytes() for path in store.root.rglob("*") if path.is_file()} == files
 
 
-def test_a_secret_has_its_name_on_the_disk_before_anybody_gets_it(store, monkeypatch):
+def test_a_secret_is_durable_before_it_is_returned(store, monkeypatch):
     synced, fsync = set(), os.fsync
 
     def spy(handle):

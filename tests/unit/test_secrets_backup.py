@@ -43,12 +43,12 @@ def store(tmp_path):
     return secrets_store.Store(root)
 
 
-def test_a_site_without_a_bucket_has_no_secrets_of_backups(store):
+def test_a_site_without_a_bucket_has_no_backup_secrets(store):
     assert store.backup_for({**SITE, "backup": {}}, "w") is None
     assert not list(store.root.rglob("password"))
 
 
-def test_each_node_gets_its_own_and_the_master_those_of_all(store):
+def test_each_node_gets_its_own_secrets_and_the_master_all(store):
     mine, masters = store.backup_for(SITE, "w"), store.backup_for(SITE, "m")
     assert mine == {
         "repository": "s3:https://s3.us-west-004.backblazeb2.com/omega-backup/hosts/w",
@@ -86,7 +86,7 @@ def test_each_node_gets_its_own_and_the_master_those_of_all(store):
         ("recovery", "", 0o600, "{} must contain exactly one line"),
     ],
 )
-def test_a_bad_file_is_named_with_the_next_step_and_not_quoted(store, path, text, mode, said):
+def test_a_bad_file_is_reported_with_a_hint_and_not_quoted(store, path, text, mode, said):
     where = store.root / "backup" / path
     os.unlink(where)
     if text is not None:

@@ -164,7 +164,7 @@ def test_a_remote_with_a_password_is_refused_and_not_shown(tmp_path, remote):
         "/srv/a folder/x.git",
     ],
 )
-def test_other_remotes_are_taken(tmp_path, remote):
+def test_other_remotes_are_accepted(tmp_path, remote):
     (tmp_path / "site.sls").write_text(changed("formula", "remote", value=remote))
     assert load(tmp_path / "site.sls").formula.remote == remote
 
@@ -179,7 +179,7 @@ def test_a_web_address_with_a_login_is_refused_and_not_shown(tmp_path, path):
 
 
 @pytest.mark.parametrize("proxy", ["http://192.168.1.10:3142", "http://pi1:3142/", "http://localhost:3142"])
-def test_the_masters_cache_does_not_ask_itself(tmp_path, proxy):
+def test_the_masters_cache_is_not_its_own_proxy(tmp_path, proxy):
     site = {**GOOD, "sources": {"apt_proxy": proxy}, "cache": {"packages": True}}
     problems = on_workstation(tmp_path, yaml.safe_dump({"rpiomega": site}))
     assert kinds(problems) == [("sources.apt_proxy", "conflict")]
@@ -189,7 +189,7 @@ def test_the_masters_cache_does_not_ask_itself(tmp_path, proxy):
     ("proxy", "packages"),
     [("http://192.168.1.10:8080", True), ("http://192.168.1.99:3142", True), ("http://192.168.1.10:3142", False)],
 )
-def test_another_proxy_is_asked_by_the_masters_cache(tmp_path, proxy, packages):
+def test_the_masters_cache_uses_an_upstream_proxy(tmp_path, proxy, packages):
     site = {**GOOD, "sources": {"apt_proxy": proxy}, "cache": {"packages": packages}}
     (tmp_path / "site.sls").write_text(yaml.safe_dump({"rpiomega": site}))
     assert load(tmp_path / "site.sls").sources.apt_proxy == proxy
@@ -219,19 +219,19 @@ def test_no_key_of_b2_overwrites_the_secret_of_another(tmp_path, credentials, ke
     assert kinds(problems) == [(f"b2.application_keys.{name}.file", "duplicate")]
 
 
-def test_buckets_without_a_master_are_no_traceback(tmp_path):
+def test_buckets_without_a_master_cause_no_traceback(tmp_path):
     site = {**GOOD, "nodes": {"pi1": {"address": "192.168.1.10", "roles": ["manager"]}}}
     problems = on_workstation(tmp_path, yaml.safe_dump({"rpiomega": {**site, "b2": {"buckets": {"omega-backup": {}}}}}))
     assert kinds(problems) == [("nodes", "no_master")]
 
 
-def test_other_nodes_may_use_the_key_that_the_master_makes(tmp_path):
+def test_other_nodes_may_use_a_key_that_the_master_creates(tmp_path):
     b2 = {"credentials": {"pi1": "admin", "*": "backup"}, "application_keys": {"reader": {**KEY, "file": "backup"}}}
     (tmp_path / "site.sls").write_text(yaml.safe_dump({"rpiomega": {**GOOD, "b2": b2}}))
     assert load(tmp_path / "site.sls").b2.credentials["*"] == "backup"
 
 
-def test_a_defect_carries_its_line(tmp_path):
+def test_a_problem_has_its_line_number(tmp_path):
     text = "rpiomega:\n  cluster: o\n  nodes:\n    pi1:\n      address: 1.2.3.4\n      x: 1\n"
     assert on_workstation(tmp_path, text)[0].format(Path("site.sls")).startswith("site.sls:6: rpiomega.nodes.pi1.x: ")
 
@@ -274,7 +274,7 @@ def test_a_malformed_file_is_one_problem(tmp_path, text, line, kind):
 
 
 @pytest.mark.parametrize("name", ["on", "2", "2020-01-01"])
-def test_a_node_whose_name_is_no_text_to_yaml_is_named_once_where_it_stands(tmp_path, name):
+def test_a_non_string_node_name_is_reported_once_with_its_line(tmp_path, name):
     text = changed("cluster", value="o") + f"    {name}: {{address: 192.168.1.12}}\n"
     (problem,) = on_workstation(tmp_path, text)
     assert (problem.key[1:], problem.kind, problem.line) == (("nodes", name), "ambiguous", len(text.splitlines()))
@@ -309,14 +309,14 @@ def test_a_file_that_cannot_be_read_is_found_before_the_bootstrap_reads_it(tmp_p
     assert problem.kind == "unreadable"
 
 
-def test_a_text_in_another_encoding_is_named_with_its_line(tmp_path):
+def test_a_text_in_another_encoding_is_reported_with_its_line(tmp_path):
     (tmp_path / "site.sls").write_bytes("rpiomega:\n  cluster: caf\u00e9\n".encode("latin-1"))
     with pytest.raises(SiteError) as caught:
         load(tmp_path / "site.sls")
     assert [(problem.kind, problem.line) for problem in caught.value.problems] == [("encoding", 2)]
 
 
-def test_every_defect_is_reported_at_once(tmp_path):
+def test_all_problems_are_reported_together(tmp_path):
     text = "rpiomega:\n  clutser: x\n  nodes:\n    pi1: {address: 1.2.3}\n    pi2: {addres: 1.2.3.4}\n"
     assert len(on_workstation(tmp_path, text)) == 5
 
@@ -329,7 +329,7 @@ def test_a_missing_or_unreadable_file_is_one_problem(tmp_path, name, kind):
 
 
 @pytest.mark.parametrize(("managers", "remark"), [(1, False), (2, True), (3, False), (4, True), (9, True)])
-def test_manager_counts_that_gain_nothing_are_remarked(tmp_path, managers, remark):
+def test_useless_manager_counts_get_a_warning(tmp_path, managers, remark):
     nodes = {f"pi{i}": {"address": f"192.168.1.{i}", "roles": ["manager"]} for i in range(1, managers + 1)}
     nodes["pi1"]["roles"].append("master")
     path = tmp_path / "site.sls"
@@ -338,7 +338,7 @@ def test_manager_counts_that_gain_nothing_are_remarked(tmp_path, managers, remar
 
 
 @pytest.mark.parametrize(("zone", "said"), [("Europe/Berln", "Europe/Berlin?"), ("Europe/Berlin", ""), ("", "")])
-def test_a_time_zone_that_does_not_exist_is_remarked(tmp_path, zone, said):
+def test_an_unknown_time_zone_gets_a_warning(tmp_path, zone, said):
     path = tmp_path / "site.sls"
     nodes = {"pi1": {"address": "192.168.1.1", "roles": ["master", "manager"]}}
     site = {"cluster": "o", "nodes": nodes, "system": {"timezone": zone}}
@@ -346,7 +346,7 @@ def test_a_time_zone_that_does_not_exist_is_remarked(tmp_path, zone, said):
     assert " ".join(checks.warnings(load(path))).endswith(said)
 
 
-def test_an_address_that_no_other_machine_reaches_is_remarked(tmp_path):
+def test_an_unreachable_address_gets_a_warning(tmp_path):
     path = tmp_path / "site.sls"
     path.write_text(changed("nodes", value={"pi1": {"address": "127.0.0.1", "roles": ["master", "manager"]}}))
     (warning,) = checks.warnings(load(path))

@@ -78,7 +78,7 @@ def test_each_problem_has_its_key_and_kind(tmp_path, backup, path, kind):
         ),
     ],
 )
-def test_what_the_master_keeps_in_b2_may_not_undo_the_buckets_protection(tmp_path, b2, path, kind):
+def test_b2_settings_may_not_weaken_the_backup_buckets_protection(tmp_path, b2, path, kind):
     problems = on_workstation(tmp_path, text_of({"bucket": "omega-backup"}, b2={"credentials": {"pi1": "a"}, **b2}))
     assert (path, kind) in kinds(problems)
 
@@ -108,7 +108,7 @@ def test_a_key_that_can_delete_in_all_buckets_is_a_warning_until_the_bucket_is_i
         {"ping": "https://hc.example.com/ping/1234"},
     ],
 )
-def test_what_is_right_is_taken_by_the_workstation_and_by_the_master(tmp_path, backup):
+def test_valid_settings_are_accepted_on_both_sides(tmp_path, backup):
     path = tmp_path / "site.sls"
     path.write_text(text_of(backup))
     assert load(path).backup.model_dump(exclude_unset=True) == backup

@@ -72,7 +72,7 @@ LOGINS = [
 @pytest.mark.parametrize(
     "key", ["sources: {apt_proxy: %s}", "b2: {endpoint: %s}", "docker: {mirrors: [%s]}", "cache: {upstream: %s}"]
 )
-def test_forms_of_a_login(tmp_path, key, url):
+def test_credential_formats(tmp_path, key, url):
     for said in verdicts(tmp_path, f"  {key % quoted(url)}\n"):
         assert said and SECRET not in said
 
@@ -88,7 +88,7 @@ def test_forms_of_a_login(tmp_path, key, url):
         f"--upload-pack={SECRET}",
     ],
 )
-def test_remotes_with_a_login(tmp_path, remote):
+def test_remotes_with_credentials(tmp_path, remote):
     for said in verdicts(tmp_path, f"  formula: {{remote: {quoted(remote)}}}\n"):
         assert "formula.remote: " in said and SECRET not in said
 
@@ -115,18 +115,18 @@ def test_remotes_with_a_login(tmp_path, remote):
         "",
     ],
 )
-def test_remotes_without_one(tmp_path, remote):
+def test_remotes_without_credentials(tmp_path, remote):
     assert verdicts(tmp_path, f"  formula: {{remote: {quoted(remote)}}}\n") == ("", "")
 
 
 @pytest.mark.parametrize(
     "url", ["http://h", "http://h:3142", "https://h.lan/a@b/", "http://[::1]:3142/", "http://1.2.3.4:80/x%20y"]
 )
-def test_addresses_without_one(tmp_path, url):
+def test_urls_without_credentials(tmp_path, url):
     assert verdicts(tmp_path, f"  sources: {{apt_proxy: {quoted(url)}}}\n") == ("", "")
 
 
-def test_what_stays_allowed_beside_passwords(tmp_path):
+def test_values_that_are_not_passwords_stay_allowed(tmp_path):
     lines = (
         "  docker: {daemon: {proxies: {http-proxy: 'http://proxy:3128', no-proxy: 'a,b@c'}, dns: [], a: 1}}\n"
         "  swarm: {stacks: {web: {compose: web.yml, env: {MAIL: 'smtp://me@h:25', TO: 'a:b@c', U: 'http://h:8/a@b'}}}}\n"
@@ -146,13 +146,13 @@ FILE_KEYS = [
 
 @pytest.mark.parametrize("key", FILE_KEYS)
 @pytest.mark.parametrize("text", [PASTED, PASTED.replace("\n", " ")], ids=["lines", "folded"])
-def test_a_files_content_in_place_of_its_name_is_refused_and_not_shown(tmp_path, key, text):
+def test_file_content_instead_of_a_path_is_rejected_and_not_shown(tmp_path, key, text):
     for said in verdicts(tmp_path, f"  {key % quoted(text)}\n"):
         assert re.findall(r"(\w+): %s", key)[0] + ": " in said
         assert "b3Blb" not in said and "aGFz" not in said
 
 
-def test_a_wifi_password_of_digits_in_place_of_its_files_name_is_not_shown(tmp_path):
+def test_a_numeric_wifi_password_instead_of_a_path_is_not_shown(tmp_path):
     for said in verdicts(tmp_path, "  network: {wifi: {ssid: home, secret_file: 86420975}}\n"):
         assert "secret_file: " in said and "86420975" not in said
 
@@ -162,7 +162,7 @@ def test_a_pasted_key_that_is_not_yaml_is_not_shown(tmp_path):
         assert said and "b3Blb" not in said and "aGFz" not in said
 
 
-def test_a_key_of_b2_in_place_of_its_files_name_is_not_shown(tmp_path):
+def test_a_b2_key_instead_of_a_path_is_not_shown(tmp_path):
     key = f"{{capabilities: [readFiles], all_buckets: true, file: K001/{SECRET}}}"
     for said in verdicts(tmp_path, f"  b2: {{application_keys: {{reader: {key}}}}}\n"):
         assert "reader.file: " in said and SECRET not in said

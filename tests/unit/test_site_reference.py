@@ -41,7 +41,7 @@ def test_the_constants_for_minions_match_the_schema():
     assert nodes["items"]["keys"]["roles"]["default"] == site_nodes.DEFAULT_ROLES
 
 
-def test_every_key_has_a_meaning_that_is_a_sentence():
+def test_every_key_has_a_one_sentence_description():
     def mute(item, path):
         if item["type"] == "section":
             for name, value in item["keys"].items():
@@ -56,7 +56,7 @@ def test_every_key_has_a_meaning_that_is_a_sentence():
     assert list(mute(describe(Site), "")) == []
 
 
-def test_no_default_stands_twice():
+def test_no_default_is_defined_twice():
     site = yaml.safe_load((ROOT / "salt/rpiomega/site.yaml").read_text())["site"]
     formula = yaml.safe_load((ROOT / "salt/rpiomega/defaults.yaml").read_text())
     twice = sorted(set(leaves(site)) & set(leaves(formula)))

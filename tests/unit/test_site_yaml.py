@@ -31,7 +31,7 @@ ODD = ["010", "1:30", "0x10", "0b11", "1_000", "+5", "-0", "12:34:56", "190:20:3
 
 
 @pytest.mark.parametrize("value", ODD)
-def test_a_label_that_is_another_number_to_yaml_wants_quotes(tmp_path, value):
+def test_a_label_that_yaml_would_convert_needs_quotes(tmp_path, value):
     here, there = verdicts(tmp_path, LABEL.format(value))
     line = len(HEAD.splitlines()) + 1
     for said in (here, there):
@@ -43,7 +43,7 @@ def test_a_label_that_is_another_number_to_yaml_wants_quotes(tmp_path, value):
 @pytest.mark.parametrize(
     "value", ["8", "-3", "0", "a", "1e3", "1.2.3", '"010"', "'1:30'", "!!str 010", "0o10", "host:1"]
 )
-def test_a_label_that_is_what_it_seems_is_taken(tmp_path, value):
+def test_an_unambiguous_label_is_accepted(tmp_path, value):
     assert verdicts(tmp_path, LABEL.format(value)) == ("", "")
 
 
@@ -120,7 +120,7 @@ REFUSED = [
 
 
 @pytest.mark.parametrize("lines", REFUSED)
-def test_both_refuse(tmp_path, lines):
+def test_both_sides_reject(tmp_path, lines):
     here, there = verdicts(tmp_path, lines)
     assert here and there
     assert "Traceback" not in here + there
@@ -131,7 +131,7 @@ LAST = f"site.sls:{len(HEAD.splitlines()) + 1}: "
 
 
 @pytest.mark.parametrize("lines", REFUSED[REFUSED.index(LABEL.format("=")) : -2])
-def test_both_name_the_line(tmp_path, lines):
+def test_both_sides_report_the_line(tmp_path, lines):
     for said in verdicts(tmp_path, lines):
         assert LAST in said
 
@@ -159,7 +159,7 @@ TAKEN = [
 
 
 @pytest.mark.parametrize("lines", TAKEN)
-def test_both_take(tmp_path, lines):
+def test_both_sides_accept(tmp_path, lines):
     assert verdicts(tmp_path, lines) == ("", "")
 
 
@@ -170,7 +170,7 @@ MERGED = """\
 
 
 @pytest.mark.parametrize("merged", ["[*y, *x]", "[*x, *x]", "[{roles: [worker]}, *y]"])
-def test_what_several_merged_mappings_have_is_refused_as_salt_does(tmp_path, merged):
+def test_a_key_in_several_merged_mappings_is_rejected_as_in_salt(tmp_path, merged):
     for said in verdicts(tmp_path, f"{MERGED}    pi4: {{<<: {merged}, address: 192.168.1.13}}\n"):
         assert f"site.sls:{len((HEAD + MERGED).splitlines()) + 1}: " in said
         assert "`roles`" in said
@@ -178,7 +178,7 @@ def test_what_several_merged_mappings_have_is_refused_as_salt_does(tmp_path, mer
 
 
 @pytest.mark.parametrize("node", ["<<: [*y, *x], roles: [worker]", "<<: *y", "<<: [*y, {interface: eth0}]"])
-def test_what_one_merged_mapping_has_or_the_node_itself_is_taken(tmp_path, node):
+def test_a_key_in_one_merged_mapping_or_the_node_is_accepted(tmp_path, node):
     assert verdicts(tmp_path, f"{MERGED}    pi4: {{{node}, address: 192.168.1.13}}\n") == ("", "")
 
 
@@ -187,12 +187,12 @@ def test_a_comment_may_have_jinja_where_salt_does_not_render_it(tmp_path):
     assert all(verdicts(tmp_path, "  # {{ x }}\n"))
 
 
-def test_digits_of_other_scripts_are_no_address(tmp_path):
+def test_non_ascii_digits_are_not_an_address(tmp_path):
     here, there = verdicts(tmp_path, "", HEAD.replace("192.168.1.10", "1٩2.168.1.10"))
     assert "nodes.pi1.address: " in here and "nodes.pi1.address: " in there
 
 
-def test_a_byte_order_mark_is_no_defect(tmp_path):
+def test_a_byte_order_mark_is_accepted(tmp_path):
     assert verdicts(tmp_path, "", "\ufeff" + HEAD) == ("", "")
 
 
@@ -206,7 +206,7 @@ rpiomega:
 
 
 @pytest.mark.parametrize("host", ["192.168.1.58", "pi-1", "PI-1.local", "pi-1.lan", "Pi-1.fritz.box"])
-def test_a_node_that_is_now_where_another_will_be_is_refused(tmp_path, host):
+def test_a_host_that_is_another_nodes_target_address_is_rejected(tmp_path, host):
     path = tmp_path / "site.sls"
     path.write_text(SHIFTED.replace("HOST", host))
     with pytest.raises(SiteError) as caught:
@@ -226,7 +226,7 @@ def test_one_host_in_two_spellings_is_one_host(tmp_path, one, two):
 
 
 @pytest.mark.parametrize("value", ["024", "0x18", "1_0"])
-def test_where_only_a_number_fits_no_error_suggests_quotes(tmp_path, value):
+def test_numeric_keys_get_no_quoting_hint(tmp_path, value):
     path = tmp_path / "site.sls"
     path.write_text(SHIFTED.replace("HOST", "192.168.1.60") + f"  network: {{prefix: {value}}}\n")
     with pytest.raises(SiteError) as caught:

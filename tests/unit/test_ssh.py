@@ -73,7 +73,7 @@ def test_upload_and_download_preserve_content_and_privacy(sshd, pool, tmp_path, 
 @pytest.mark.parametrize(
     "word", ["", " ", "-n", "it's", '"', "$(id)", "`id`", "a\nb", "\\", "*", "!x", "~", "é", ";id"]
 )
-def test_each_word_arrives_as_it_is_also_through_sudo(sshd, pool, word):
+def test_arguments_arrive_unchanged_also_through_sudo(sshd, pool, word):
     sshd.start()
     remote = pool(sshd.settings()).remote([HERE])
     remote.connect(0)
@@ -133,7 +133,7 @@ def test_an_unknown_name_keeps_its_own_cause_after_the_timeout(sshd, pool):
         (False, "key", "host key", "no host key of the jump host jump is known"),
     ],
 )
-def test_what_fails_behind_a_jump_host_has_its_own_cause(sshd, pool, tmp_path, known, key, kind, said):
+def test_a_failure_behind_a_jump_host_has_its_own_cause(sshd, pool, tmp_path, known, key, kind, said):
     """With a shared connection ssh says only that it was closed."""
     sshd.start()
     (tmp_path / "config").write_text(
@@ -165,7 +165,7 @@ def test_renamed_board_is_reconnected(sshd, pool, monkeypatch):
     assert prepare.renamed(remote, "pi1").at == HERE
 
 
-def test_wrong_user_is_refused_at_once_and_named(sshd, pool):
+def test_wrong_user_is_refused_at_once_and_reported(sshd, pool):
     sshd.start()
     began = time.monotonic()
     error = refusal(pool(sshd.settings(user="nobody-here")).remote([HERE]), timeout=30)
@@ -211,14 +211,14 @@ def test_missing_key_suggests_ssh_keygen(sshd, pool, monkeypatch):
     assert "`ssh-copy-id" in error.hint
 
 
-def test_a_key_that_others_can_read_is_named(sshd, pool, monkeypatch):
+def test_a_key_that_others_can_read_is_reported(sshd, pool, monkeypatch):
     (sshd.folder / "key").chmod(0o644)
     error = login_with(sshd, pool, monkeypatch, sshd.folder / "key")
     assert error.kind == "auth" and f"chmod 600 {sshd.folder}/key" in error.hint
     assert error.hint == f"chmod 600 {sshd.folder}/key"
 
 
-def test_a_public_key_as_identity_is_named(sshd, pool, monkeypatch):
+def test_a_public_key_as_identity_is_reported(sshd, pool, monkeypatch):
     error = login_with(sshd, pool, monkeypatch, sshd.folder / "key.pub")
     assert f"{sshd.folder}/key.pub" in error.cause and "public key" in error.cause
     assert error.hint.endswith(f"private key, {sshd.folder}/key")
@@ -256,7 +256,7 @@ def test_encrypted_key_requires_the_agent(sshd, pool, monkeypatch):
         agent.wait()
 
 
-def test_a_server_that_refuses_for_a_while_after_failed_logins_has_its_own_error():
+def test_a_login_penalty_has_its_own_error():
     said = "kex_exchange_identification: Connection closed by remote host\n"  # OpenSSH 10, PerSourcePenalties
     error = classify(said, HERE, Settings("pi"))
     assert error.kind == "lost"
@@ -282,7 +282,7 @@ def test_lost_connection_is_classified(sshd, pool, tmp_path):
     assert caught.value.kind == "lost"
 
 
-def test_a_command_that_hangs_is_ended(sshd, pool):
+def test_a_hung_command_is_terminated(sshd, pool):
     sshd.start()
     remote = pool(sshd.settings()).remote([HERE])
     remote.connect(0)
@@ -408,7 +408,7 @@ def tools(folder, *names):
     return folder
 
 
-def test_launcher_without_python_says_so(tmp_path):
+def test_launcher_reports_missing_python(tmp_path):
     assert launch(tools(tmp_path / "bin", "id", "mktemp", "head", "rm")).returncode == agent.NO_PYTHON
 
 
@@ -447,7 +447,7 @@ def test_launcher_installs_nothing_in_a_dry_run(without_python):
     assert not (without_python / "python3").exists()
 
 
-def test_launcher_without_sudo_rights_says_so():
+def test_launcher_reports_missing_sudo_rights():
     assert launch("/usr/bin:/bin", user="nobody", cwd="/").returncode == agent.NO_SUDO
 
 

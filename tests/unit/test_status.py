@@ -134,7 +134,7 @@ def test_right_after_an_election_the_dead_leader_has_no_vote(site, facts):
     assert evaluate_facts(site, facts, unreachable)[0].swarm.up == 2
 
 
-def test_workers_alone_cannot_say_whether_the_swarm_has_a_leader(site, facts):
+def test_the_swarm_leader_is_unknown_from_workers_alone(site, facts):
     cluster, findings = evaluate_facts(site, {"w": facts["w"]})
     assert (cluster.swarm.total, findings) == (0, {})
     lost = NodeError("does not answer", "look at it")
@@ -149,7 +149,7 @@ def test_a_site_without_a_swarm_has_no_node_missing_in_it(site, facts):
     assert evaluate_facts(without, facts)[1] == {}
 
 
-def test_a_saved_master_that_is_stale_is_named_with_the_command(site, facts):
+def test_a_saved_master_that_is_stale_is_reported_with_the_command(site, facts):
     name = site.master.name
     facts[name]["saved"] = {"at": 0, "stale": False}
     assert evaluate_facts(site, facts)[1] == {}
@@ -203,7 +203,7 @@ def test_two_lost_managers_break_both_quorums_and_mark_consul_stale(site, facts)
     assert '"quorum": false' in render.as_json(cluster, [])
 
 
-def test_a_worker_alone_does_not_know_of_a_swarm_but_of_consul(site, facts):
+def test_a_worker_alone_reports_consul_but_not_the_swarm(site, facts):
     facts["w"]["consul"] = {"error": "", "members": {}, "leader": "", "peers": [], "record": {}}
     cluster, _ = evaluate_facts(site, {"w": facts["w"]})
     out = io.StringIO()
@@ -317,7 +317,7 @@ def test_a_second_node_with_a_sites_name_is_reported_as_long_as_it_is_not_down(s
 
 @pytest.mark.parametrize("state", ["ready", "down"])
 @pytest.mark.parametrize("local", ["", "locked", "error"])
-def test_the_entry_of_a_node_whose_engine_does_not_say_its_own_is_left_alone(site, facts, local, state):
+def test_an_entry_is_kept_if_the_engine_reports_no_nodeid(site, facts, local, state):
     facts["w"]["swarm"].update(state=local, node_id="", error="no cause given")
     for name in ("m", "a", "b"):
         facts[name]["nodes"][3]["state"] = state
@@ -347,7 +347,7 @@ def test_a_wrong_role_address_or_swarm_state_is_reported(site, facts, change, ch
     assert detail in findings["w", check].message
 
 
-def test_a_stopped_minion_and_a_failed_agent_are_named(site, facts):
+def test_a_stopped_minion_and_a_failed_agent_are_reported(site, facts):
     facts["m"]["services"]["salt-master"] = False
     facts["w"]["services"]["salt-minion"] = False
     for fact in facts.values():
@@ -399,7 +399,7 @@ def test_a_master_with_another_site_file_is_a_warning(site, facts, tmp_path, mon
     assert findings(file.read_text().replace("192.168.1.13", "192.168.1.14")) == ["site-file"]
 
 
-def test_without_engines_and_consul_there_is_no_quorum_to_miss(site, facts):
+def test_without_engines_and_consul_no_quorum_loss_is_reported(site, facts):
     for fact in facts.values():
         fact["swarm"].update(state="", manager=False, cluster_id="", error="the Docker Engine is not running")
         fact["consul"].update(members={}, leader="", peers=[], record={}, error="no answer")
@@ -490,7 +490,7 @@ def test_backups_have_columns_and_findings_only_where_the_site_has_a_bucket(site
     assert out.getvalue().splitlines()[0].split()[-2:] == ["BACKUP", "PROVEN"]
 
 
-def test_a_node_in_maintenance_is_a_note_and_no_error_until_its_end(site, facts):
+def test_a_node_in_maintenance_is_a_note_until_the_maintenance_expires(site, facts):
     record = {"since": "2026-01-02T10:00:00Z", "until": "2126-01-02T12:00:00Z", "reason": "a fan"}
     take_offline(facts, "w")
     for fact in facts.values():
@@ -505,7 +505,7 @@ def test_a_node_in_maintenance_is_a_note_and_no_error_until_its_end(site, facts)
     assert {findings["w", "unreachable"].severity, findings["w", "maintenance"].severity} == {"error", "warning"}
 
 
-def test_services_that_wait_for_a_node_in_maintenance_are_a_part_of_it(site, facts):
+def test_services_waiting_for_a_node_in_maintenance_are_part_of_its_note(site, facts):
     label = "node.labels.rpiomega.maintenance==id-w"
     spec = {"Name": "db", "Mode": {}, "TaskTemplate": {"Placement": {"Constraints": ["node.role==worker", label]}}}
     waits = vars(services.service({"ID": "1", "Spec": spec, "ServiceStatus": {"DesiredTasks": 1}}, [], []))
@@ -550,7 +550,7 @@ def test_a_service_that_waits_for_its_data_is_an_error_of_that_node(site, facts,
     assert (finding.severity, command in finding.hint) == ("error", True)
 
 
-def test_a_hand_made_service_with_data_gets_the_commands_that_pin_it(site, facts):
+def test_a_manually_created_service_with_data_gets_pinning_commands(site, facts):
     with_database(facts, label="", pins=[], movable=True)
     (finding,) = evaluate_facts(site, facts)[1].values()
     assert finding.check == "unpinned-data"

@@ -42,14 +42,14 @@ def findmnt(folder, text):
 
 
 @pytest.mark.parametrize("line", SWAPS)
-def test_every_form_of_a_swap_line_is_a_comment_afterwards(tmp_path, line):
+def test_every_form_of_swap_line_is_commented_out(tmp_path, line):
     text = f"{ROOT}{line}\n"
     assert len(findmnt(tmp_path, text)) == 1, "util-linux reads it as swap"
     assert edit_fstab(text) == f"{ROOT}# off (rpiomega): {line}\n"
     assert findmnt(tmp_path, edit_fstab(text)) == []
 
 
-def test_all_other_lines_stay_to_the_byte(tmp_path):
+def test_other_lines_are_byte_identical(tmp_path):
     text = ROOT + "\n".join(OTHERS)
     assert findmnt(tmp_path, text) == []
     assert edit_fstab(text) == text
@@ -62,7 +62,7 @@ def test_zram_entries_stay_in_fstab_in_zram_mode():
     ]
 
 
-def test_octal_escapes_are_blanks():
+def test_octal_escapes_are_decoded():
     assert fstab.parse("/my\\040files/a\\011b none swap").device == "/my files/a\tb"
 
 
@@ -96,7 +96,7 @@ def settle(board, wanted):
     return lines
 
 
-def test_swap_units_and_services_that_make_swap_are_off_at_the_next_boot(board):
+def test_swap_units_and_services_are_disabled_for_the_next_boot(board):
     put(board, "/etc/systemd/system/swap.target", "[Unit]\nDescription=Swap\n")
     install = "[Install]\nWantedBy=swap.target\n"
     put(board, "/etc/systemd/system/srv-swapfile.swap", f"[Swap]\nWhat=/srv/swapfile\n{install}")
@@ -116,7 +116,7 @@ def test_compressed_swap_may_start_again(board):
     assert "masked" not in systemctl(board, "list-unit-files", "--no-legend")
 
 
-def test_a_file_of_rpi_swap_that_overrules_ours_is_named(board):
+def test_an_overriding_rpi_swap_file_is_reported(board):
     put(board, "/etc/rpi/swap.conf", "[Main]\n#Mechanism=auto\n")
     put(board, "/etc/rpi/swap.conf.d/80-mine.conf", "[Main]\nMechanism=swapfile\n")
     settle(board, "off")

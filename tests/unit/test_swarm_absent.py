@@ -20,7 +20,7 @@ def engine(state):
     return SimpleNamespace(local=lambda: local)
 
 
-def test_a_node_that_has_left_needs_no_consul_to_say_so():
+def test_a_node_that_has_left_needs_no_consul():
     """Its agent goes right after that, and each repetition asked it."""
     result, said = LeaveRun(engine("inactive"), Store()).run()
     assert (result, "pi3 is in no swarm" in said) == (True, True)

@@ -6,7 +6,7 @@ from omega.swarm.api import SwarmError
 from omega.swarm.settings.key import Keyring
 
 
-def test_a_folder_made_for_the_key_is_closed_and_one_of_others_stays_as_it_is(tmp_path):
+def test_a_new_key_directory_is_private_and_an_existing_one_unchanged(tmp_path):
     tmp_path.chmod(0o755)
     for path in (tmp_path / "unlock-key", tmp_path / "secrets/swarm/unlock-key"):
         Keyring(str(path)).keep("SWMKEY-1-x")
@@ -15,7 +15,7 @@ def test_a_folder_made_for_the_key_is_closed_and_one_of_others_stays_as_it_is(tm
     assert (tmp_path / "secrets/swarm").stat().st_mode & 0o777 == 0o700
 
 
-def test_a_key_that_cannot_be_written_is_reported_without_it(tmp_path):
+def test_a_write_error_does_not_include_the_key(tmp_path):
     (tmp_path / "file").touch()
     path = tmp_path / "file/unlock-key"
     with pytest.raises(SwarmError, match=f"{path}: .*keep_unlock_key") as caught:

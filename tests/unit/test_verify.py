@@ -86,7 +86,7 @@ def results():
     }
 
 
-def test_the_report_says_what_is_broken_why_and_what_to_do(results):
+def test_the_report_has_the_failure_the_cause_and_the_hint(results):
     out = Console(width=200, force_terminal=False, record=True, quiet=True)
     out.quiet = False
     with out.capture() as output:
@@ -97,7 +97,7 @@ def test_the_report_says_what_is_broken_why_and_what_to_do(results):
         assert any(line.endswith(detail) for line in lines), detail
 
 
-def test_json_calls_a_silent_or_broken_node_not_ok(results):
+def test_json_marks_an_unreachable_or_broken_node_as_not_ok(results):
     output = json.loads(report.as_json(results))
     assert {name: node["ok"] for name, node in output["nodes"].items()} == {"a": False, "b": True, "c": False}
     assert output["ok"] is False
@@ -167,7 +167,7 @@ def test_the_checkout_is_compared_with_exactly_the_sites_branch_or_tag(checked, 
     assert row["result"] == result, row
 
 
-def test_a_time_zone_that_is_another_name_of_one_is_the_sites(checked, tmp_path, monkeypatch):
+def test_a_time_zone_alias_matches(checked, tmp_path, monkeypatch):
     zones = tmp_path / "zoneinfo"
     (zones / "Etc").mkdir(parents=True)
     (zones / "Etc/UTC").touch()
