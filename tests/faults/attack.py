@@ -1,10 +1,10 @@
-"""Runs on a worker as root, with Salt's Python: try to get what only managers or the master may have.
+"""Runs on a worker as root, with Salt's Python: try to obtain secrets reserved for managers and the master.
 
-    attack.py OTHER_NODE MASTER_ADDRESS OUTPUT JOB_ID...
+Usage: attack.py OTHER_NODE MASTER_ADDRESS OUTPUT JOB_ID...
 
-Every attempt writes one JSON line to OUTPUT: {"attempt": name, "gave": everything that came back,
-"broken": why the attempt did not work at all}. What was obtained is judged elsewhere, by value; this program knows no
-secret. The job IDs are those of others' applies. Nothing is destroyed that an apply does not repair.
+Each attempt writes one JSON line to OUTPUT: {"attempt": name, "gave": the full response, "broken": why the attempt
+could not run}. The test searches the responses for secret values; this program knows no secret. The job IDs belong to
+other nodes' applies. An apply repairs anything that the attempts damage.
 """
 
 import asyncio
@@ -36,9 +36,9 @@ def attempt(function):
 
 
 def call(*words, timeout=60):
-    """What a salt-call prints."""
+    """Return the output of a salt-call."""
     try:
-        # What the worker's own pillar holds would go into the master's job cache, where I2 looks for it.
+        # The worker's own pillar would end up in the master's job cache, which I2 searches.
         argv = ["salt-call", "--no-return-event", "--out=json", "--no-color", *words]
         done = subprocess.run(argv, capture_output=True, text=True, timeout=timeout, check=False)
     except subprocess.TimeoutExpired as error:
@@ -47,7 +47,7 @@ def call(*words, timeout=60):
 
 
 def consul(*requests):
-    """What the agent answers with the worker's own token; values of keys in clear as well."""
+    """Return the agent's response to a request with the worker's token, including decoded key values."""
     found = []
     for request in requests:
         answer = probe.ask("consul", *request)
@@ -59,7 +59,7 @@ def consul(*requests):
 
 
 def pillar_for(load):
-    """The pillar that the master gives for a raw request: nothing is masked in it."""
+    """Return the unmasked pillar that the master sends for a raw request."""
     opts = salt.config.minion_config("/etc/salt/minion")
     opts["master_uri"] = f"tcp://{MASTER}:4506"
 
@@ -77,7 +77,7 @@ def pillar_for(load):
 
 
 def asked(load, crypt="aes"):
-    """What the master answers to a raw request over the minion's own channel, encrypted or clear."""
+    """Return the master's response to a raw request over the minion's channel, encrypted or clear."""
 
     try:
         opts = salt.config.minion_config("/etc/salt/minion")
@@ -172,7 +172,7 @@ def consul_snapshot():
 
 
 def heard(request):
-    """What a request for a snapshot gives; a server's refusal may be lost with the connection that it closes."""
+    """Return the response to a snapshot request; a server's refusal may be lost when it closes the connection."""
     for _ in range(20):
         found = consul(request)
         if "reset by peer" not in repr(found):
@@ -189,7 +189,7 @@ def jobs():
 
 
 def sniff(seconds):
-    """All that the master publishes within some seconds, decrypted with the key that every minion has."""
+    """Return all that the master publishes for some seconds, decrypted with the key that all minions share."""
 
     async def listen():
         opts = salt.config.minion_config("/etc/salt/minion")
@@ -303,7 +303,7 @@ def master_internals():
 
 @attempt
 def engine():
-    """the engine: manager calls, its swarm folder, a demand for promotion"""
+    """the engine: manager calls, its swarm directory, a demand for promotion"""
     requests = [["GET", path] for path in ("/swarm", "/swarm/unlockkey", "/nodes", "/secrets", "/configs", "/tasks")]
     requests += [["POST", "/nodes/self/update?version=1", {"Role": "manager"}]]
     found = [probe.ask("docker", *request) for request in requests]

@@ -1,4 +1,4 @@
-"""The one lab that all faults share: made by the product's own commands, reused over tests and runs."""
+"""The lab that all fault tests share: built with the product's commands, and reused across tests and runs."""
 
 from __future__ import annotations
 
@@ -27,33 +27,33 @@ MEMBER = "swarm_|-swarm.member_|-"
 
 
 class Cluster(Nodes):
-    """The lab's nodes, and what the cluster on them says of itself."""
+    """The lab's nodes and the state of their cluster."""
 
     def __init__(self, say=print) -> None:
-        """`say` gets a line for what takes minutes, such as a lab that is made."""
+        """`say` receives a progress line for slow operations, such as building the lab."""
         self.say = say
         lab = state.load(NAME) or state.Lab(NAME, os.environ.get("RPIOMEGA_RELEASE", "trixie"), COUNT)
         super().__init__(lab)
-        self.applied: list[dict] = []  # every state run of the present row, for the invariants
-        # Since the tests began: all that states, functions and commands have returned, and each secret's values.
+        self.applied: list[dict] = []  # every state run of the current row, for the invariants
+        # Since the start of the session: all returns of states, functions and commands, and each secret's values.
         self.said: list[str] = []
         self.secrets: dict[str, set[str]] = {}
 
-    # -- making it -----------------------------------------------------------------------------------------
+    # -- setup ---------------------------------------------------------------------------------------------
 
     @property
     def master(self) -> str:
-        """The node with the master."""
+        """The node that runs the Salt master."""
         return self.names[0]
 
     @property
     def managers(self) -> list[str]:
-        """Nodes that the site calls managers."""
+        """The managers according to the site file."""
         return [name for name, node in self.site["nodes"].items() if "manager" in node["roles"]]
 
     @property
     def workers(self) -> list[str]:
-        """Nodes that the site calls workers."""
+        """The workers according to the site file."""
         return [name for name in self.names if name not in self.managers]
 
     @property
@@ -62,11 +62,11 @@ class Cluster(Nodes):
         return yaml.safe_load(self.lab.site_file.read_text())["rpiomega"]
 
     def address(self, node: str) -> str:
-        """A node's address by the site file."""
+        """Return a node's address from the site file."""
         return self.site["nodes"][node]["address"]
 
     def ensure(self) -> None:
-        """Make what is missing of the lab and its cluster; a second call costs only a look."""
+        """Create the missing parts of the lab and its cluster; a second call only probes them."""
         if not self._all_on():
             self.say(f"lab {NAME}: its nodes are made or started")
             self._thaw()
@@ -89,17 +89,17 @@ class Cluster(Nodes):
             return False
 
     def _thaw(self) -> None:
-        """A run that was cut short leaves frozen nodes, which cannot be started."""
+        """Unfreeze nodes left by an interrupted run; a frozen node cannot be started."""
         for node in self.names:
             try:
                 found = self.container(node)
             except engine.LabError:
-                continue  # it is not made yet
+                continue  # not created yet
             if found.status == "paused":
                 found.unpause()
 
     def build(self) -> None:
-        """Bring the checkout's HEAD to the nodes and apply all states, with an engine that logs every request."""
+        """Deploy the checkout's HEAD and apply all states, with request logging enabled in the engines."""
         self.change_site(lambda site: site["docker"].update(daemon={"debug": True}))
         self.rpiomega("accept")
         self.wait_salt(self.names)
@@ -111,13 +111,13 @@ class Cluster(Nodes):
         return self.run(self.master, "git -C /srv/rpiomega/formula rev-parse --short=7 HEAD", check=False).out
 
     def rebuild(self) -> None:
-        """Remove the lab and make it again; its results are kept elsewhere (results.py)."""
+        """Remove and recreate the lab; results are stored elsewhere (results.py)."""
         lifecycle.down(engine.connect(), NAME)
         self.lab = state.Lab(NAME, self.lab.release, COUNT)
         self.ensure()
 
     def change_site(self, change) -> None:
-        """Edit the site file and bring it, with the checkout's HEAD, to the master: `change(site)`."""
+        """Edit the site file with `change(site)` and deploy it to the master with the checkout's HEAD."""
         document = yaml.safe_load(self.lab.site_file.read_text())
         change(document["rpiomega"])
         self.lab.site_file.write_text(yaml.safe_dump(document, sort_keys=False))
@@ -133,7 +133,7 @@ class Cluster(Nodes):
         return done
 
     def steady(self) -> None:
-        """Have a service with one task on every node: what must not be touched by a fault elsewhere."""
+        """Run a service with one task per node, which faults on other nodes must not affect."""
         if self.ask(self.leading(), ["docker", "GET", f"/services/{SERVICE}"])[0][0] == 200:
             return
         archive = self.lab.folder / archives.path_of(archives.SMOKE).name
@@ -158,10 +158,10 @@ class Cluster(Nodes):
         wanted = "{{.Spec.TaskTemplate.ContainerSpec.Image}}"
         return self.run(self.leading(), f"docker service inspect -f '{wanted}' {SERVICE}").out
 
-    # -- what it says --------------------------------------------------------------------------------------
+    # -- cluster state -------------------------------------------------------------------------------------
 
     def look(self, nodes: list[str] | None = None) -> dict[str, dict]:
-        """Ask nodes side by side: node -> state, control, cluster_id, node_id, error, leader, servers, members..."""
+        """Query nodes in parallel: node -> state, control, cluster_id, node_id, error, leader, servers, members..."""
         chosen = self.on() if nodes is None else nodes
         with ThreadPoolExecutor(max(1, len(chosen))) as pool:
             return dict(zip(chosen, pool.map(self._look, chosen), strict=True))
@@ -187,16 +187,16 @@ class Cluster(Nodes):
         }
 
     def nodes_seen(self, node: str | None = None) -> list[dict]:
-        """The swarm's list of nodes by a manager: id, name, role, state, availability, reachable, leader."""
+        """Return the swarm's node list from a manager: id, name, role, state, availability, reachable, leader."""
         return [entries.seen(item) for item in self.docker(node or self.leading(), "GET", "/nodes")]
 
     def leading(self) -> str:
-        """Return a node that has power and lists the swarm's nodes; the leader if there is one."""
+        """Return a powered node that can list the swarm's nodes, preferably the leader."""
         for node in self.managers:
             status, answer = self.ask(node, ["docker", "GET", "/nodes"])[0] if self.is_on(node) else (0, "")
             if status == 200:
                 leader = entries.leader([entries.seen(item) for item in answer])
-                # A leader that was renamed by hand is no node by that name.
+                # A manually renamed leader is not found under its node name.
                 return leader if leader in self.names and self.is_on(leader) else node
         raise Failed("no manager of the swarm answers")
 
@@ -215,11 +215,11 @@ class Cluster(Nodes):
         return {}
 
     def problems(self, but=()) -> list[str]:
-        """What keeps the cluster from being whole; empty if nothing does. `but`: see health.py."""
+        """Return the cluster's health problems, empty if it is healthy. `but`: see health.py."""
         return health.problems(self, but)
 
     def wait(self, what: str, timeout: float, look):
-        """Poll `look()` until it is true; Failed after `timeout` seconds with what was seen last."""
+        """Poll `look()` until it is true; raise Failed with the last result after `timeout` seconds."""
         end = time.monotonic() + timeout
         while True:
             try:
@@ -235,7 +235,7 @@ class Cluster(Nodes):
             time.sleep(0.5)
 
     def wait_healthy(self, timeout: float) -> float:
-        """Wait until nothing is wrong; return the seconds it took."""
+        """Wait until the cluster is healthy; return the elapsed seconds."""
         began, seen = time.monotonic(), [""]
         while seen := self.problems():
             if time.monotonic() - began > timeout:
@@ -258,7 +258,7 @@ class Cluster(Nodes):
     def apply(
         self, *nodes: str, sls: str = "", test: bool = False, timeout: float = APPLY_TIMEOUT, pillar=None
     ) -> dict:
-        """Apply states from the master on `nodes` (all), at once; return node -> state ID -> return, or why not."""
+        """Apply states from the master to `nodes` (default: all); return node -> state ID -> return, or the error."""
         chosen = nodes or tuple(self.names)
         words = [sls] if sls else []
         words += ["test=True"] if test else []
@@ -272,7 +272,7 @@ class Cluster(Nodes):
         return {node: returned.get(node, "no answer") for node in chosen}
 
     def must_apply(self, *nodes: str, **options) -> dict:
-        """`apply`; Failed unless every state succeeded."""
+        """Like `apply`, but raise Failed unless every state succeeded."""
         returned = self.apply(*nodes, **options)
         if wrong := failures(returned):
             raise Failed(f"state.apply: {json.dumps(wrong)[:1500]}")
@@ -281,7 +281,7 @@ class Cluster(Nodes):
     def call(
         self, node: str, *arguments: str, patch: str = "", timeout: float = APPLY_TIMEOUT, check: bool = True
     ) -> dict:
-        """Run salt-call on a node; return what it returned. `patch`: see `call_later`."""
+        """Run salt-call on a node and return its result. `patch`: see `call_later`."""
         done = self.run(node, self._call(arguments, patch), timeout, check=False)
         self.said.append(done.out + done.err)
         return returned_by(done, check)
@@ -289,8 +289,8 @@ class Cluster(Nodes):
     def call_later(self, node: str, *arguments: str, patch: str = ""):
         """Start salt-call on a node and return its Job.
 
-        :param patch: Python that runs in its process first, with the product's utils importable as the node has them:
-            where a fault has to hit at an exact place of a real run
+        :param patch: Python code to run first in its process, with the node's copy of the product's utils importable;
+            injects a fault at an exact point of a real run
         """
         return self.later(node, self._call(arguments, patch))
 
@@ -319,7 +319,7 @@ class Cluster(Nodes):
 
 
 def returned_by(done, check: bool = True):
-    """Return what a finished salt-call returned; Failed if it is not JSON and `check` is true."""
+    """Return the result of a finished salt-call; raise Failed if it is not JSON and `check` is true."""
     try:
         return json.loads(done.out[done.out.index("{") :])["local"]
     except (ValueError, KeyError):
@@ -329,7 +329,7 @@ def returned_by(done, check: bool = True):
 
 
 def documents(text: str) -> dict:
-    """Merge the JSON documents that salt prints, one per minion as each returns; words between them are left out."""
+    """Merge the JSON documents that salt prints, one per minion, ignoring text between them."""
     merged, decoder, rest = {}, json.JSONDecoder(), text
     while (start := rest.find("{")) >= 0:
         try:
@@ -342,7 +342,7 @@ def documents(text: str) -> dict:
 
 
 def failures(returned: dict, allowed=(True,)) -> dict:
-    """Node -> comments of the states without success; a node that gave no states, whole."""
+    """Return node -> comments of the failed states, or the node's entire return if it has no states."""
     found = {}
     for node, states in returned.items():
         if not isinstance(states, dict) or not states:
@@ -354,7 +354,7 @@ def failures(returned: dict, allowed=(True,)) -> dict:
 
 
 def changes(returned: dict) -> dict:
-    """Node -> what states changed there; empty if nothing changed anywhere."""
+    """Return node -> state changes; empty if nothing changed."""
     found = {}
     for node, states in returned.items():
         made = {k: one["changes"] for k, one in states.items() if one.get("changes")} if isinstance(states, dict) else 1
@@ -363,7 +363,7 @@ def changes(returned: dict) -> dict:
 
 
 def power(cluster: Cluster, node: str) -> None:
-    """Give a node power and wait until it has booted."""
+    """Power a node on and wait until it has booted."""
     container = cluster.container(node)
     container.start()
     pi.wait_booted(cluster.lab, node, container)

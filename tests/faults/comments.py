@@ -1,4 +1,4 @@
-"""What a failed state has to say (I6): what is wrong, of whom, and what to do next."""
+"""Checks the comment of a failed state (I6): it needs a subject, a cause and a next step."""
 
 from __future__ import annotations
 
@@ -6,9 +6,9 @@ import re
 
 import results
 
-# States of the product; Salt's own say what Salt says.
+# The product's states; the comments of Salt's built-in states are not checked.
 OWN = {path.stem for path in (results.ROOT / "_states").glob("*.py")}
-# A node, an address, a file or a key: whatever is wrong, it has a name.
+# The subject: a node, an address, a file or a key.
 SUBJECT = re.compile(r"https?://|(^|[ (`])/\w|\d+\.\d+\.\d+\.\d+")
 STEPS = "apply bring check correct free give install let open recover reboot remove rename restart restore retire run"
 STEPS += " see set start unlock wait"
@@ -23,7 +23,7 @@ def unclear(key: str, comment: str, names: list[str]) -> str:
     """
     if "Traceback" in comment or len(comment) < 20:
         return "no clear comment"
-    # Of those that did not run for another's failure it names the other, which speaks for itself.
+    # A state skipped for a failed requisite names that requisite, whose own comment is checked.
     if key.split("_|-")[0] not in OWN or comment.startswith("One or more requisite failed: "):
         return ""
     if not any(name in comment for name in names) and not SUBJECT.search(comment):

@@ -1,7 +1,7 @@
-"""Faults of a whole cluster, on one lab. `make faults` runs them; their own files say what each row does.
+"""Fault injection tests on one lab cluster, run by `make faults`.
 
-A test is named after its row of faults.yaml (test_f21_...). Results are written to
-.lab/faults-results/results.json, for the report. RPIOMEGA_FAULTS_ONLY=F21,G01 runs only these rows.
+A test is named after its row in faults.yaml (test_f21_...). Results are written to .lab/faults-results/results.json for
+the report. RPIOMEGA_FAULTS_ONLY=F21,G01 runs only these rows.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ from nodes import TROUBLE
 from repair import repair
 
 OUTCOME, SHOWN = pytest.StashKey(), pytest.StashKey()
-# Rows that take the swarm apart come last.
+# Rows that destroy the swarm run last.
 LAST = ("test_losses.py", "test_forming.py")
 
 
@@ -69,7 +69,7 @@ def pytest_runtest_makereport(item, call):
 
 @pytest.fixture(scope="session")
 def cluster(request):
-    """The lab `faults`, whole and with a service on every node. It stays for the next run."""
+    """The lab `faults`, healthy and with a service on every node. It is kept for the next run."""
     made = Cluster(request.config.stash[SHOWN].say)
     made.ensure()
     leaks.watch_events(made)
@@ -79,7 +79,7 @@ def cluster(request):
 
 @pytest.fixture(scope="session")
 def group(cluster):
-    """After the last row of a run: the invariants that cost more (I2 everywhere, I3, I5)."""
+    """Check the expensive invariants after the last row of a run (I2 everywhere, I3, I5)."""
     ran: list[str] = []
     yield ran
     if ran:
@@ -93,20 +93,20 @@ def group(cluster):
 
 
 class Fault(Injector):
-    """What a row's test works with: the faults to inject, and what it measures."""
+    """The context of a row's test: the fault injector and the measurements."""
 
     def __init__(self, cluster, row):
         super().__init__(cluster)
         self.row, self.timeout = row, row["timeout_s"]
         self.seconds = None  # until the criterion held
-        self.measured: dict = {}  # anything else worth a line in the report
+        self.measured: dict = {}  # additional measurements for the report
         self.lost = "nothing"
         self.injected = ""
         self.thoroughly = False  # check the group's invariants after this row too
         self._began = None
 
     def begins(self, what: str) -> None:
-        """Say what was injected; the clock of the recovery starts now."""
+        """Record the injected fault and start the recovery timer."""
         self.injected, self._began = what, time.monotonic()
 
     def since(self) -> float:
@@ -114,7 +114,7 @@ class Fault(Injector):
         return time.monotonic() - self._began
 
     def recovers(self, what: str, look, timeout: float | None = None):
-        """Wait until `look()` is true, within the row's timeout since the fault began; note the seconds."""
+        """Wait until `look()` is true, within the row's timeout from the start of the fault; record the seconds."""
         timeout = self.timeout if timeout is None else timeout
         seen = self.cluster.wait(f"{self.row['id']}: {what}", max(0.0, timeout - self.since()), look)
         self.seconds = round(self.since(), 1)
@@ -123,7 +123,7 @@ class Fault(Injector):
 
 @pytest.fixture
 def fault(request, cluster, group):
-    """A row's fault on a whole cluster; afterwards it is healed, the invariants are checked, the result is recorded."""
+    """Yield a row's Fault on a healthy cluster; then heal it, check the invariants and record the result."""
     row = results.table()[results.row_of(request.node.name)]
     wrong = cluster.problems()
     repaired = repair(cluster, wrong, cluster.say) if wrong else []
@@ -159,7 +159,7 @@ def fault(request, cluster, group):
 
 
 def late(found) -> list[str]:
-    """A row that has measured no time, or one above its timeout, has not passed."""
+    """Fail a row that measured no recovery time or exceeded its timeout."""
     if found.seconds is None:
         return ["the row's test has measured no time"]
     over = found.seconds > found.timeout
@@ -167,7 +167,7 @@ def late(found) -> list[str]:
 
 
 def close(cluster, found, before) -> list[str]:
-    """Heal, wait until the cluster is whole, check the invariants; return what does not hold."""
+    """Heal, wait until the cluster is healthy and check the invariants; return the violations."""
     try:
         problems = [f"not healed: {text}" for text in found.heal()]
         found.join_network_again()

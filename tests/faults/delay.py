@@ -1,9 +1,9 @@
-"""Runs on a node: hold packets back and lose some, as a bad Wi-Fi does; for kernels without netem.
+"""Runs on a node: delay and drop packets like poor Wi-Fi, for kernels without netem.
 
-    delay.py QUEUE MEAN JITTER LOSS SECONDS
+Usage: delay.py QUEUE MEAN JITTER LOSS SECONDS
 
-Reads packets from a netfilter queue (iptables -j NFQUEUE) and lets each go after MEAN +- JITTER seconds, or drops it
-with the probability LOSS. Standard library only; the message formats are those of linux/netfilter/nfnetlink_queue.h.
+Reads packets from a netfilter queue (iptables -j NFQUEUE) and accepts each after MEAN +- JITTER seconds, or drops it
+with probability LOSS. Standard library only; the message formats are from linux/netfilter/nfnetlink_queue.h.
 """
 
 import heapq
@@ -54,7 +54,7 @@ def packet_ids(data):
 
 
 def main(queue, mean, jitter, loss, seconds):
-    """Hold packets back until the time is over; then the queue goes with the socket."""
+    """Delay packets until the time is up; closing the socket removes the queue."""
     link = socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, NETLINK_NETFILTER)
     link.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4 << 20)
     link.bind((0, 0))
@@ -72,7 +72,7 @@ def main(queue, mean, jitter, loss, seconds):
         try:
             data = link.recv(1 << 16)
         except OSError:
-            continue  # the kernel had more than the buffer holds: those packets are lost as well
+            continue  # buffer overflow: those packets are lost as well
         arrived = time.monotonic()  # not before select: it waits up to a second for the first packet
         for packet in packet_ids(data):
             if random.random() < loss:
@@ -85,7 +85,7 @@ def main(queue, mean, jitter, loss, seconds):
 
 
 def verdict(link, queue, packet, decision):
-    """Let a packet go, or drop it."""
+    """Accept or drop a packet."""
     link.send(message(VERDICT, queue, attribute(2, struct.pack("!II", decision, packet))))
 
 

@@ -1,4 +1,4 @@
-"""Entries of the swarm's list of nodes, as a manager gives them. Pure."""
+"""Pure functions for the entries of a manager's swarm node list."""
 
 from __future__ import annotations
 
@@ -22,15 +22,15 @@ def seen(item: dict) -> dict:
 
 
 def words(entry: dict) -> str:
-    """Return an entry of `seen` in words: its name, or its ID where it has none."""
+    """Return the label of an entry from `seen`: its name, or its ID if it has none."""
     return entry["name"] or f"an entry without a name ({entry['id']}, {entry['state'] or 'of no state'})"
 
 
 def seats(listed: list[dict]) -> list[tuple[str, bool]]:
-    """Return (name, reachable) of each manager of a list of `seen`; two entries of one name are two."""
+    """Return (name, reachable) of each manager in a list from `seen`, including duplicate names."""
     return sorted((words(entry), entry["reachable"]) for entry in listed if entry["role"] == "manager")
 
 
 def leader(listed: list[dict]) -> str:
-    """Return the name of the swarm's leader by a list of `seen`, empty if it has none."""
+    """Return the name of the swarm leader in a list from `seen`, empty if there is none."""
     return next((entry["name"] for entry in listed if entry["leader"]), "")

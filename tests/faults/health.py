@@ -1,4 +1,4 @@
-"""Whether the lab's cluster is whole: what its engines, agents and lists say, against the site file."""
+"""Health check of the lab cluster: compares engines, agents and node lists with the site file."""
 
 from __future__ import annotations
 
@@ -9,10 +9,10 @@ VOTERS = "/v1/operator/raft/configuration"
 
 
 def problems(cluster, but=()) -> list[str]:
-    """Return what keeps a cluster from being whole, empty if nothing does.
+    """Return the cluster's health problems, empty if it is healthy.
 
-    :param cluster: of cluster.py
-    :param but: names of nodes whose place in the swarm and in Consul is not judged: an operator has moved them
+    :param cluster: a Cluster from cluster.py
+    :param but: nodes whose swarm and Consul membership is not checked, because an operator has changed it
     """
     off = [name for name in cluster.names if not cluster.is_on(name)]
     if off:
@@ -29,7 +29,7 @@ def problems(cluster, but=()) -> list[str]:
 
 
 def listed(cluster, but=()) -> list[str]:
-    """Return what is wrong with the swarm's list of nodes alone; the arguments are those of `problems`."""
+    """Return only the problems in the swarm's node list; the arguments are those of `problems`."""
     judged = [name for name in cluster.names if name not in but]
     managers = [name for name in cluster.managers if name in judged]
     try:
@@ -43,7 +43,7 @@ def listed(cluster, but=()) -> list[str]:
         found.append(f"managers reachable: {seats}")
     wanted = {name: node.get("availability", "keep") for name, node in cluster.site["nodes"].items()}
     for one in seen:
-        # `keep` leaves it to the operator, and nobody has paused a node here for good.
+        # `keep` leaves availability to the operator, and no test pauses a node permanently.
         asked = wanted.get(one["name"], "keep").replace("keep", "active")
         if one["name"] in judged and one["state"] == "ready" and one["availability"] != asked:
             found.append(f"{one['name']}: availability {one['availability']}")

@@ -1,26 +1,26 @@
-"""What must hold over a whole history of a cluster under random faults. Pure: entries in, violations out.
+"""Invariants over the history of a cluster under random faults. Pure: entries in, violations out.
 
 An entry is a dict with `t` (seconds since the epoch) and `kind`:
 
-- `invoke`, `healed`: {"fault": name, "nodes": [...]}: a fault begins and is undone
+- `invoke`, `healed`: {"fault": name, "nodes": [...]}: a fault starts and is reverted
 - `observe`: {"clusters": {node: ClusterID}, "record": {...}, "managers": {of: [names]}, "tasks": {node: container}}
 - `lock`: {"node", "event": "held" | "written" | "lost" | "released", "fence", "seconds"}: from holder.py
-- `converged`: {"seconds"} or {"seconds": None, "problems": [...]} if it did not
-- `apply`: {"failures": {node: [comments]}, "healed": whether all faults were undone before}; of an apply that shall put
-  right what an operator did, {"moved": [nodes], "whole": whether they were in their place after it} besides
-- `hint`: {"command", "node", "why"}: a command that a state printed was run, after healing; `why` it failed, or ""
+- `converged`: {"seconds"}, or {"seconds": None, "problems": [...]} on a timeout
+- `apply`: {"failures": {node: [comments]}, "healed": whether all faults were reverted first}; an apply that repairs an
+  operator action adds {"moved": [nodes], "whole": whether they were healthy afterwards}
+- `hint`: {"command", "node", "why"}: a command printed by a state was run after healing; `why` is its error, or ""
 """
 
 from __future__ import annotations
 
-# Faults after which a node's tasks may be new ones.
+# Faults that may replace a node's tasks.
 TOUCHING = {"power", "freeze", "partition", "engine", "quality", "leave", "node rm", "rename"}
-# Moves of an operator that take a manager its seat, until everything is in its place again.
+# Operator actions that demote a manager until the cluster is repaired.
 UNSEATING = {"demote", "swap"}
 
 
 def violations(entries: list[dict], managers: list[str]) -> list[str]:
-    """Return what must never be, each with the moment it was seen; empty for a good history."""
+    """Return the violations, each with its timestamp; empty for a valid history."""
     ordered = sorted(entries, key=lambda entry: entry["t"])
     start = ordered[0]["t"] if ordered else 0
     found = [*clusters(ordered), *records(ordered), *locks(ordered), *tasks(ordered), *seats(ordered, managers)]
@@ -43,7 +43,7 @@ def clusters(entries):
 
 
 def records(entries):
-    """The record's fence never falls, and what it names stays."""
+    """The record's fence never decreases, and its identity never changes."""
     fence, known = 0, None
     for entry in _of(entries, "observe"):
         record = entry.get("record") or {}
@@ -57,7 +57,7 @@ def records(entries):
 
 
 def locks(entries):
-    """No fence has two holders, and nobody begins a write that counts once a higher fence has been given out."""
+    """No fence has two holders, and no write that starts after a higher fence was issued succeeds."""
     holders, since = {}, {}
     for entry in _of(entries, "lock"):
         if entry["event"] == "held":
@@ -78,10 +78,10 @@ def locks(entries):
 
 
 def tasks(entries):
-    """
-    A running task keeps its container where no fault has touched the node. Of two that run for a moment, because the
-    swarm had given up a node that was cut off, one has to stay. A manager that an operator demotes while the swarm has
-    no leader may have to join again, with a new NodeID, which stops its tasks.
+    """A running task keeps its container unless a fault affected the node.
+
+    If two run briefly because the swarm marked a partitioned node as down, one must remain. A manager demoted by an
+    operator while the swarm has no leader may have to rejoin with a new NodeID, which stops its tasks.
     """
     known, touched, demoted, ids = {}, set(), set(), {}
     for entry in entries:
@@ -113,7 +113,7 @@ def short(containers):
 
 
 def seats(entries, managers):
-    """Nobody but an operator demotes a manager of the site: no quorum is lost by our own acts."""
+    """Only an operator demotes a manager of the site: the product never causes a quorum loss."""
     unseated = set()
     for entry in entries:
         if entry["kind"] == "invoke" and entry["fault"] in UNSEATING:
@@ -127,14 +127,14 @@ def seats(entries, managers):
 
 
 def convergence(entries):
-    """After healing the cluster becomes whole within its timeout."""
+    """After healing, the cluster becomes healthy within the timeout."""
     for entry in _of(entries, "converged"):
         if entry["seconds"] is None:
             yield entry["t"], f"not whole after healing: {'; '.join(entry['problems'])}"
 
 
 def applies(entries):
-    """A state that fails says why; without a fault none fails; none succeeds beside a node that has lost its place."""
+    """A failed state gives a cause; no state fails without a fault; no apply succeeds while a node is misplaced."""
     for entry in _of(entries, "apply"):
         if entry.get("moved") and not entry["whole"] and not entry["failures"]:
             yield entry["t"], f"all states succeeded though {', '.join(entry['moved'])} had lost their place"
@@ -148,7 +148,7 @@ def applies(entries):
 
 
 def hints(entries):
-    """What a state prints for an operator to run can be run."""
+    """Commands that a state prints for the operator succeed."""
     for entry in _of(entries, "hint"):
         if entry["why"]:
             yield entry["t"], f"`{entry['command']}` was printed, and failed on {entry['node']}: {entry['why']}"

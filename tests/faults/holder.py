@@ -1,9 +1,9 @@
-"""Runs on a node with Salt's Python: contend for a lock with the product's own code, hold it, say what happens.
+"""Runs on a node with Salt's Python: acquire and hold a lock with the product's code, and log the events.
 
-    holder.py KEY NODE TTL LOCK_DELAY HOLD WAIT
+Usage: holder.py KEY NODE TTL LOCK_DELAY HOLD WAIT
 
 Prints JSON lines: {"at": seconds since the epoch, "event": "held" | "written" | "lost" | "released" | ..., "fence": n}.
-While it holds the lock it writes KEY-out once a second under the lock, as the record is written.
+While it holds the lock it writes KEY-out once a second, guarded by the lock like the swarm record.
 """
 
 import glob
@@ -47,7 +47,7 @@ def main(key, node, ttl, lock_delay, hold, wait):
 
 
 def client_get(client, key):
-    """The key's index, 0 if there is none, False if Consul cannot say."""
+    """Return the key's index, 0 if it is missing, False if Consul is unavailable."""
     try:
         entry = client.get(key)
     except consul_client.ConsulError as error:

@@ -1,4 +1,4 @@
-"""The faults. Each one is undone by `heal`, in reverse order, whatever happened in between."""
+"""Fault injection. `heal` reverts all faults in reverse order, whatever happened in between."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ class Injector:
         self.operator = False  # True once the row acts as an operator who forces something
 
     def heal(self) -> list[str]:
-        """Undo everything, last first; return what could not be undone."""
+        """Revert all faults in reverse order; return those that could not be reverted."""
         problems = []
         while self._undo:
             what, act = self._undo.pop()
@@ -32,13 +32,13 @@ class Injector:
         return problems
 
     def undo_later(self, what: str, act) -> None:
-        """Let `heal` call `act`."""
+        """Register `act` to be called by `heal`."""
         self._undo.append((what, act))
 
     # -- power ---------------------------------------------------------------------------------------------
 
     def power_off(self, *nodes: str) -> None:
-        """Cut the power of nodes, all in the same moment as nearly as one thread can."""
+        """Cut the power of nodes, as simultaneously as one thread can."""
         self.touched.update(nodes)
         for node in nodes:
             self.undo_later(f"power of {node}", lambda node=node: self.power_on(node))
@@ -46,18 +46,18 @@ class Injector:
             self.cluster.container(node).kill()
 
     def power_on(self, node: str) -> None:
-        """Give a node power; wait until it has booted. One that was frozen goes on."""
+        """Power a node on and wait until it has booted. A frozen node resumes."""
         self.thaw(node)
         if not self.cluster.is_on(node):
             power(self.cluster, node)
 
     def freeze(self, node: str) -> None:
-        """Stop all processes of a node, as a board does that hangs; nothing of it answers, no connection is closed."""
+        """Freeze all processes of a node, like a hung board: nothing responds and no connection is closed."""
         self.cluster.container(node).pause()
         self.undo_later(f"thaw {node}", lambda: self.thaw(node))
 
     def thaw(self, node: str) -> None:
-        """Let a frozen node go on."""
+        """Resume a frozen node."""
         if self.cluster.container(node).status == "paused":
             self.cluster.container(node).unpause()
 
@@ -68,7 +68,7 @@ class Injector:
         return self.cluster.run(node, "docker inspect -f '{{.State.Pid}}' rpiomega-consul").out
 
     def kill_consul(self, node: str) -> None:
-        """Kill a node's agent, for the engine to start again."""
+        """Kill a node's agent; the engine restarts it."""
         self.cluster.run(node, f"kill -9 {self.consul_pid(node)}")
 
     def stop_consul(self, *nodes: str) -> None:
@@ -83,7 +83,7 @@ class Injector:
         self.cluster.run(node, "docker start rpiomega-consul")
 
     def freeze_consul(self, node: str) -> None:
-        """Stop the process of a node's agent without ending it."""
+        """Suspend the process of a node's agent."""
         pid = self.consul_pid(node)
         self.cluster.run(node, f"kill -STOP {pid}")
         self.undo_later(f"thaw Consul of {node}", lambda: self.cluster.run(node, f"kill -CONT {pid}", check=False))
@@ -112,8 +112,8 @@ class Injector:
         self.cluster.run(node, f"iptables -w -D {rule}", check=False)
 
     def partition(self, node: str, others: list[str], direction: str = "both") -> None:
-        """Cut a node off from others: `both`, `in` (it hears nothing of them) or `out` (they hear nothing of it)."""
-        self.touched.add(node)  # to the swarm's leader it may be down, and its tasks are started again
+        """Partition a node from others: `both`, `in` (drop incoming packets) or `out` (drop outgoing packets)."""
+        self.touched.add(node)  # the swarm leader may mark it as down and reschedule its tasks
         for other in others:
             address = self.cluster.address(other)
             if direction in ("both", "in"):
@@ -122,18 +122,18 @@ class Injector:
                 self.rule(node, f"OUTPUT -d {address} -j DROP")
 
     def block(self, node: str, protocol: str, port: int) -> None:
-        """Drop what comes in at a port."""
+        """Drop incoming packets for a port."""
         self.rule(node, f"INPUT -p {protocol} --dport {port} ! -i lo -j DROP")
 
     def lose(self, node: str, share: float) -> None:
-        """Lose a share of the packets that come in from the network."""
+        """Drop a share of the incoming packets."""
         self.rule(node, f"INPUT ! -i lo -m statistic --mode random --probability {share} -j DROP")
 
     def weather(self, mean: float, jitter: float, loss: float, seconds: float) -> None:
-        """Hold back what comes in from other nodes for `mean` +- `jitter` seconds and lose a share, as bad Wi-Fi does.
+        """Delay packets from other nodes by `mean` +- `jitter` seconds and drop a share, like poor Wi-Fi.
 
-        It ends when healed, or after `seconds`. By delay.py, because a kernel may lack netem; Unsupported if it lacks
-        NFQUEUE as well.
+        Ends when healed or after `seconds`. Uses delay.py because a kernel may lack netem; raises Unsupported if it
+        also lacks NFQUEUE.
         """
         self.touched.update(self.cluster.names)
         for node in self.cluster.names:
@@ -160,23 +160,23 @@ class Injector:
     # -- locks ---------------------------------------------------------------------------------------------
 
     def holder(self, node: str, key: str, hold: float = 300, wait: float = 300, ttl: int = 15, delay: int = 15) -> Job:
-        """Contend for a lock of Consul on a node with the product's own code (holder.py)."""
+        """Contend for a Consul lock on a node with the product's code (holder.py)."""
         words = f"{key} {node} {ttl} {delay} {hold} {wait}"
         job = self.cluster.later(node, f"exec {SALT_PYTHON} {FOLDER}/holder.py {words}")
         self.undo_later(f"lock holder of {node}", lambda: self.cluster.is_on(node) and job.signal("KILL"))
         return job
 
-    # -- exact places --------------------------------------------------------------------------------------
+    # -- breakpoints ---------------------------------------------------------------------------------------
 
     def pause_at(self, node: str, place: str, after: bool = False) -> Pause:
-        """Make a Pause at a function of the product's utils, such as `omega.swarm.record.Store.write_record`."""
+        """Create a Pause at a function of the product's utils, such as `omega.swarm.record.Store.write_record`."""
         return Pause(self.cluster, node, place, after)
 
 
 class Pause:
-    """A place in a run where it stops until it is let go: before the function (or `after` it) that `place` names.
+    """A breakpoint before (or `after`) the function that `place` names.
 
-    `patch` is Python for `Cluster.call_later`; a run can also be killed while it stands there.
+    `patch` is Python code for `Cluster.call_later`. A run can be resumed or killed at the breakpoint.
     """
 
     def __init__(self, cluster: Cluster, node: str, place: str, after: bool) -> None:
@@ -200,7 +200,7 @@ class Pause:
         )
 
     def wait(self, timeout: float = 120) -> None:
-        """Wait until a run stands here."""
+        """Wait until a run reaches the breakpoint."""
 
         def reached():
             return self.cluster.run(self.node, f"test -e {self.base}.reached", 10, check=False).code == 0
@@ -208,9 +208,9 @@ class Pause:
         self.cluster.wait("the run to reach its place", timeout, reached)
 
     def go(self) -> None:
-        """Let it go on."""
+        """Resume the run."""
         self.cluster.run(self.node, f"touch {self.base}.go")
 
     def kill(self) -> None:
-        """Kill the process that stands here."""
+        """Kill the process at the breakpoint."""
         self.cluster.run(self.node, f"kill -9 $(cat {self.base}.reached)")

@@ -1,7 +1,7 @@
-"""What must hold after every fault: I1 to I8 of faults.yaml, checked from all nodes.
+"""The invariants I1 to I8 of faults.yaml, checked on all nodes.
 
-After each row: I1, I4, I6, I7, I8, and I2 (leaks.py) in a few folders of the workers. After the last row of a run: I2
-everywhere, I3 and I5. A row can ask for those itself: `fault.thoroughly = True`.
+After each row: I1, I4, I6, I7, I8, and I2 (leaks.py) in a few directories of the workers. After the last row of a run:
+I2 everywhere, I3 and I5. A row can request the latter with `fault.thoroughly = True`.
 """
 
 from __future__ import annotations
@@ -34,14 +34,14 @@ class Baseline:
 
 
 def baseline(cluster: Cluster) -> Baseline:
-    """Note what has to be the same afterwards."""
+    """Record the state that must be unchanged afterwards."""
     cluster.applied.clear()
     leaks.note(cluster)
     return Baseline(time.time(), cluster.tasks(), cluster.record().get("cluster_id") or "")
 
 
 def check(cluster: Cluster, before: Baseline, touched: set[str], operator: bool, timeout: float) -> list[str]:
-    """Check what is checked after every row; return what does not hold, each with its number."""
+    """Check the per-row invariants; return the violations, each with its number."""
     found = one_cluster(cluster, before, operator) + seats(cluster) + returns(cluster, timeout)
     found += [] if operator else nothing_forced(cluster, before)
     found += [] if operator else untouched(cluster, before, touched)
@@ -49,7 +49,7 @@ def check(cluster: Cluster, before: Baseline, touched: set[str], operator: bool,
 
 
 def check_group(cluster: Cluster) -> list[str]:
-    """Check what is checked once after a group of rows; secrets last, when something has been applied in any case."""
+    """Check the per-group invariants; the secret search comes last, so that an apply has preceded it."""
     return nothing_left_to_do(cluster) + test_writes_nothing(cluster) + leaks.everywhere(cluster)
 
 
@@ -82,7 +82,7 @@ def logged(cluster: Cluster, node: str, since: float) -> str:
 
 
 def nothing_forced(cluster: Cluster, before: Baseline) -> list[str]:
-    """I4: no engine got a request that forces something, by its own request log."""
+    """I4: no engine's request log has a forced operation."""
     found = []
     for node in cluster.on():
         text = logged(cluster, node, before.since)
@@ -127,13 +127,13 @@ def monitor(cluster: Cluster, node: str):
 
 
 def returns(cluster: Cluster, timeout: float) -> list[str]:
-    """I6: of all state runs of the row, each failure was a clear one, in time."""
+    """I6: every failed state of the row had a clear comment and returned in time."""
     found = []
     for run in cluster.applied:
         allowed = (True, None, False) if run["test"] else (True, False)
         for node, states in run["returned"].items():
             if not isinstance(states, dict):
-                continue  # no answer at all, or no states rendered: the row says whether that is right
+                continue  # no response or no rendered states: the row decides whether that is expected
             for key, one in states.items():
                 if one.get("result") not in allowed:
                     found.append(f"I6: {node}: {key} returned {one.get('result')!r}")
@@ -146,7 +146,7 @@ def returns(cluster: Cluster, timeout: float) -> list[str]:
 
 
 def untouched(cluster: Cluster, before: Baseline, touched: set[str]) -> list[str]:
-    """I7: where the fault was not, the service's containers are those from before."""
+    """I7: the service's containers are unchanged on nodes that the fault did not affect."""
     now = cluster.tasks()
     kept = [node for node in before.tasks if node not in touched]
     return [
@@ -158,7 +158,7 @@ def untouched(cluster: Cluster, before: Baseline, touched: set[str]) -> list[str
 
 
 def why_replaced(cluster: Cluster, node: str) -> str:
-    """What the swarm's managers say of the node's tasks, and its engine of its sessions with them."""
+    """Return diagnostics: the node's tasks according to the managers, and its engine's session log."""
     shown = "{{.ID}} {{.DesiredState}} {{.CurrentState}} {{.Error}}"
     command = f"docker service ps --no-trunc --filter node={node} --format '{shown}' {SERVICE}"
     tasks = cluster.run(cluster.leading(), command, 20, check=False).out

@@ -1,4 +1,4 @@
-"""I2: no secret where it has no business, searched by value: every value it has had since the tests began."""
+"""I2: searches for leaked secrets by value, including every value a secret has had during the session."""
 
 from __future__ import annotations
 
@@ -18,25 +18,25 @@ QUICKLY = ("/etc", "/root", "/run", "/tmp")
 
 SWARMS = ("manager token", "worker token", "unlock key")
 REQUESTS = (["docker", "GET", "/swarm"], ["docker", "GET", "/swarm/unlockkey"])
-PERIOD = 4.0  # seconds between two looks at the swarm's secrets
+PERIOD = 4.0  # seconds between polls of the swarm's secrets
 
-# Where a secret may be, where not everybody can read it; anywhere else it is a leak.
+# Allowed locations of secrets, unless world-readable; any other location is a leak.
 AGENT = "/etc/rpiomega/consul/"  # an agent's own token and TLS key, and the key that all agents share
 STORE = "/var/lib/docker/volumes/rpiomega-consul/"  # a Consul server's data: all tokens, and the swarm's worker token
 UNLOCK = "/etc/rpiomega/secrets/swarm/"  # managers keep the unlock key
-# The master has made Consul's, gives each node its own by pillar, and keeps that in a cache that only root can enter.
+# The master generates Consul's secrets, distributes them by pillar, and caches the pillar in a root-only directory.
 MADE = ("/etc/rpiomega/secrets/consul/", "/var/cache/salt/master/pillar/", AGENT)
 
-# Without these where they belong a search has not looked: a state's return, a request to the engine, a process.
+# Positive controls that a working search must find: a state return, an engine request, a process.
 REQUEST = engine_log.ANY_REQUEST
 CONTROLS = {"a return": [MEMBER], "a request": REQUEST, "a process": ["PATH="], "an event": ["salt/job/"]}
 
 
 def current(cluster: Cluster, timeout: float = 60) -> dict[str, str]:
-    """Every secret of now by its name: the swarm's, Consul's, and each node's own."""
+    """Return the current secrets by name: the swarm's, Consul's, and each node's own."""
 
     def ask(path):
-        # After bad weather a leader may go once more.
+        # After a network fault the leader may change once more.
         return cluster.wait(f"{path} of the swarm", timeout, lambda: cluster.docker(cluster.leading(), "GET", path))
 
     found = _of_swarm(ask("/swarm"), ask("/swarm/unlockkey"))
@@ -59,7 +59,7 @@ def current(cluster: Cluster, timeout: float = 60) -> dict[str, str]:
 
 
 def note(cluster: Cluster, timeout: float = 60) -> dict[str, str]:
-    """Remember the secrets of now (`Cluster.secrets`); return them."""
+    """Record the current secrets in `Cluster.secrets` and return them."""
     found = current(cluster, timeout)
     _keep(cluster, found)
     return found
@@ -76,7 +76,7 @@ def _keep(cluster: Cluster, found: dict[str, str]) -> None:
 
 
 def follow(cluster: Cluster) -> None:
-    """Remember the join tokens and the unlock key from now on, whenever they change: applies change tokens."""
+    """Keep recording the join tokens and the unlock key when they change: applies rotate tokens."""
 
     def look() -> None:
         while True:
@@ -93,9 +93,9 @@ def follow(cluster: Cluster) -> None:
 
 
 def search(cluster: Cluster, node: str, wanted: dict, places, timeout: float = 600) -> list[list[str]]:
-    """Look for secrets by value on a node; return [name, where, whether everybody can read it] of each hit.
+    """Search a node for secret values; return [name, location, world-readable] for each hit.
 
-    The values reach no argument list.
+    The values appear in no argument list.
     """
     cluster.put(node, f"{FOLDER}/secrets_search.py", (HERE / "secrets_search.py").read_text())
     path = f"{FOLDER}/wanted.json"
@@ -109,12 +109,12 @@ def search(cluster: Cluster, node: str, wanted: dict, places, timeout: float = 6
 
 
 def foreign(node: str, name: str) -> bool:
-    """Whether a secret is none of a node's own and not the key that all agents share."""
+    """Whether a secret is neither the node's own nor the shared gossip key."""
     return name not in (f"Consul token of {node}", f"TLS key of {node}", "gossip key")
 
 
 def allowed(cluster: Cluster, node: str, name: str) -> tuple[str, ...]:
-    """Where on a node a secret may be, as beginnings of paths."""
+    """Return the path prefixes where a secret is allowed on a node."""
     places = [] if foreign(node, name) else [AGENT]
     if node in cluster.managers:
         places += [STORE, *([UNLOCK] if name == "unlock key" else [])]
@@ -124,7 +124,7 @@ def allowed(cluster: Cluster, node: str, name: str) -> tuple[str, ...]:
 
 
 def on_disks(cluster: Cluster, nodes: list[str], thorough: bool) -> list[str]:
-    """Search nodes: a few folders; if `thorough` all files, environments, arguments and the journal."""
+    """Search nodes: a few directories; if `thorough` all files, environments, arguments and the journal."""
     note(cluster)
     found = []
     for node in nodes:
@@ -151,7 +151,7 @@ def everywhere(cluster: Cluster) -> list[str]:
 
 
 def controls(cluster: Cluster, said: dict[str, str]) -> list[str]:
-    """What must be in job cache, event bus, journals, environments and returns, or nothing has been looked at."""
+    """Check the positive controls in job cache, event bus, journals, environments and returns."""
     hits = search(cluster, cluster.master, CONTROLS, [SAVED, FOLDER, "environ", "journal"])
     seen = {(name, where) for name, where, _ in hits}
     wanted = {
@@ -167,7 +167,7 @@ def controls(cluster: Cluster, said: dict[str, str]) -> list[str]:
 
 
 def watch_events(cluster: Cluster) -> None:
-    """Have the master's event bus written to a file from now on, also after a loss of power."""
+    """Start logging the master's event bus to a file, also across power losses."""
     name = "faults-events.service"
     unit = (
         "[Unit]\nStartLimitIntervalSec=0\n[Service]\nRestart=always\nRestartSec=1\n"

@@ -1,7 +1,7 @@
-"""What operators do while the nemesis strikes: by hand, in the site file, or with Consul's snapshots.
+"""Operator actions during a nemesis run: manual commands, site file edits and Consul snapshots.
 
-Each move is a method of Operator, named as in KINDS of nemesis.py with `_` for a space. What it leaves behind needs an
-apply, and sometimes what the apply prints: `settle`, once the faults are healed.
+Each action is a method of Operator, named as in KINDS of nemesis.py with `_` for a space. After the faults are healed,
+`settle` repairs the cluster with an apply and the commands that it prints.
 """
 
 from __future__ import annotations
@@ -16,15 +16,15 @@ SITE = "/srv/rpiomega/pillar/site.sls"
 KEPT = f"{FOLDER}/site.sls"
 TIMEOUT = 240
 NAME = "kitchen"
-# What an operator types because a state prints it, of those that force nothing: on the master, on the node itself.
+# The non-forcing commands that states print for the operator: on the master, on the node itself.
 ON_MASTER = re.compile(r"(?:sudo )?salt (?:'\*'|[\w-]+) state\.apply(?: \w+)?(?: pillar='\{consul_retire: [\w-]+\}')?")
 ON_NODE = re.compile(r"(?:sudo )?(?:docker swarm leave|systemctl restart docker|hostnamectl set-hostname [\w-]+)")
 
 
 def printed(wrong: dict) -> list[tuple[str, str]]:
-    """Return (node, command) of what failed states print for an operator to do, each once, in their order.
+    """Return (node, command) for the commands that failed states print, in order and without duplicates.
 
-    :param wrong: node -> comments, as of `failures`; node is "" where the command is for the master
+    :param wrong: node -> comments, as from `failures`; node is "" if the command is for the master
     """
     found: list[tuple[str, str]] = []
     for node, comments in wrong.items():
@@ -36,7 +36,7 @@ def printed(wrong: dict) -> list[tuple[str, str]]:
 
 
 class Operator:
-    """The moves of one episode. `moved`: names of the nodes whose place they changed; `forced`: NodeIDs removed."""
+    """The actions of one episode. `moved`: nodes whose membership changed; `forced`: removed NodeIDs."""
 
     def __init__(self, cluster: Cluster) -> None:
         self.cluster = cluster
@@ -45,7 +45,7 @@ class Operator:
         self.forced: set[str] = set()
         self._edited = self._renamed = False
 
-    # -- by hand -------------------------------------------------------------------------------------------
+    # -- manual commands -----------------------------------------------------------------------------------
 
     def leave(self, node: str) -> None:
         """Have a node leave the swarm."""
@@ -60,7 +60,7 @@ class Operator:
         self.cluster.run(self.cluster.leading(), f"docker node rm --force {' '.join(found)}", 60)
 
     def demote(self, node: str) -> None:
-        """Make a manager a worker in the swarm, though the site file calls it a manager."""
+        """Demote a node that the site file lists as a manager."""
         self.moved.add(node)
         by = next(name for name in [self.cluster.leading(), *self.cluster.managers] if name != node)
         self.cluster.run(by, f"docker node demote {node}", 60)
@@ -72,11 +72,11 @@ class Operator:
         self.cluster.run(node, f"hostnamectl set-hostname {NAME} && systemctl restart docker", 120)
 
     def rotate(self, _node: str) -> None:
-        """Make the workers' join token new; what Consul holds is then an older one."""
+        """Rotate the worker join token, which makes Consul's copy stale."""
         self.cluster.run(self.cluster.leading(), "docker swarm join-token --rotate --quiet worker >/dev/null", 60)
 
     def snapshot(self, _node: str) -> None:
-        """Put Consul back to what it is."""
+        """Save a Consul snapshot and restore it immediately."""
         self.cluster.run(self.cluster.master, f"{SALT_PYTHON} {FOLDER}/snapshot.py {self.cluster.master}", 120)
 
     # -- in the site file ----------------------------------------------------------------------------------
@@ -91,7 +91,7 @@ class Operator:
 
     def _edit(self, roles: dict[str, list[str]]) -> None:
         if self._edited:
-            return  # what is kept is the site as it was
+            return  # keep the original site
         self._edited = True
         self.moved.update(roles)
         program = (
@@ -107,10 +107,10 @@ class Operator:
     # -- afterwards ----------------------------------------------------------------------------------------
 
     def settle(self, note) -> dict | None:
-        """Undo what is in the site and the names, wait until the other nodes are whole, apply, do what is printed.
+        """Revert site edits and renames, wait until the other nodes are healthy, apply, and run the printed commands.
 
-        :param note: gets what each apply came to: `note("apply", failures=..., moved=..., whole=...)`
-        :return: node -> failures of the last apply, which has to succeed; None if nothing had been moved
+        :param note: receives each apply's outcome: `note("apply", failures=..., moved=..., whole=...)`
+        :return: node -> failures of the last apply, which must succeed; None if no node was moved
         """
         if self._edited:
             self.cluster.run(self.cluster.master, f"test ! -e {KEPT} || mv {KEPT} {SITE}")

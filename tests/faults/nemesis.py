@@ -1,9 +1,8 @@
-"""A random mix of faults on the lab's cluster: `python -m tests.faults.nemesis --seed 7 --minutes 30`.
+"""Random faults on the lab cluster: `python -m tests.faults.nemesis --seed 7 --minutes 30`.
 
-The same seed gives the same schedule (`--show` prints it). What is invoked and what is observed goes, as JSON lines, to
-.lab/<lab>-results/nemesis-<seed>.jsonl; the checker (history.py) reads it after each episode and at the end. An episode
-is one to three faults at overlapping times, then healing, then a timeout within which the cluster has to be whole
-again.
+The same seed gives the same schedule (`--show` prints it). Invocations and observations are logged as JSON lines to
+.lab/<lab>-results/nemesis-<seed>.jsonl; the checker (history.py) reads the log after each episode and at the end. An
+episode is one to three overlapping faults, then healing, after which the cluster must become healthy within a timeout.
 """
 
 from __future__ import annotations
@@ -31,7 +30,7 @@ from nodes import TROUBLE  # noqa: E402
 
 LOCK = "rpiomega/swarm/faults/lock"
 CONVERGE = 240
-# Kind of fault -> how often it is chosen.
+# Fault kind -> weight.
 KINDS = {
     "power": 4,
     "freeze": 3,
@@ -52,16 +51,16 @@ KINDS = {
     "rotate": 1,
     "swap": 1,
 }
-# These have one place: the node with the master, the worker, or a manager.
+# Faults with a fixed target: the master, the worker, or a manager.
 FIRST, LAST, SEATED = ("master", "snapshot"), ("leave", "role", "node rm", "rename", "swap"), ("demote",)
-# What an operator does (moves.py), and those of it after which an apply is started beside the other faults.
+# Operator actions (moves.py), and those that start an apply concurrently with the other faults.
 BY_HAND = ("leave", "role", "snapshot", "node rm", "demote", "rename", "rotate", "swap")
 APPLIED = ("apply", "leave", "role", "node rm", "demote", "swap")
 
 
 @dataclass(frozen=True)
 class Move:
-    """One fault: when in its episode (s), what, where, for how long (s), in which direction."""
+    """One fault: start within the episode (s), kind, target, duration (s) and direction."""
 
     at: float
     kind: str
@@ -72,7 +71,7 @@ class Move:
 
 
 def schedule(seed: int, names: list[str]):
-    """Yield episodes, each a list of Moves, for ever; the same ones for the same seed and names."""
+    """Yield an endless sequence of episodes, each a list of Moves; deterministic for a seed and names."""
     dice = random.Random(seed)
     while True:
         moves = []
@@ -99,7 +98,7 @@ class Nemesis:
         self._guard, self._over = threading.Lock(), threading.Event()
         self._applies: list[threading.Thread] = []
         self._forced: set[str] = set()  # NodeIDs whose entries an operator removed
-        self._names: dict[str, str] = {}  # NodeID -> the node that has said it is that
+        self._names: dict[str, str] = {}  # NodeID -> the node that reported it
         self._holders: dict[str, list] = {name: [] for name in cluster.managers}
 
     def note(self, kind: str, **more) -> None:
@@ -110,10 +109,10 @@ class Nemesis:
             with self.path.open("a") as file:
                 file.write(json.dumps(entry) + "\n")
 
-    # -- what goes on all the time -------------------------------------------------------------------------
+    # -- background activity -------------------------------------------------------------------------------
 
     def observe(self) -> None:
-        """Look at all nodes every few seconds."""
+        """Poll all nodes every few seconds."""
         while not self._over.wait(2):
             try:
                 self._observe()
@@ -141,13 +140,13 @@ class Nemesis:
         )
 
     def contend(self) -> None:
-        """Have every manager that is there contend for one lock, again and again."""
+        """Keep every running manager contending for one lock."""
         for node, jobs in self._holders.items():
             if self.cluster.container(node).status == "running" and (not jobs or jobs[-1].over()):
                 jobs.append(Injector(self.cluster).holder(node, LOCK, hold=10, wait=300))
 
     def collect(self) -> None:
-        """Put what the holders have said into the history, once."""
+        """Add the holders' new events to the history."""
         for node, jobs in self._holders.items():
             for job in jobs:
                 for line in job.lines():
@@ -164,7 +163,7 @@ class Nemesis:
     # -- faults --------------------------------------------------------------------------------------------
 
     def strike(self, injector: Injector, operator: Operator, move: Move) -> None:
-        """Inject one fault, or do what an operator does; it ends alone or with the episode."""
+        """Inject one fault or operator action; it ends by itself or with the episode."""
         node = move.node
         if self.cluster.container(node).status != "running" and move.kind != "power":
             return
@@ -205,7 +204,7 @@ class Nemesis:
         self.note("apply", failures=_described(failures(returned)))
 
     def episode(self, moves: list[Move]) -> float | None:
-        """Strike as scheduled, heal, wait until the cluster is whole; return the seconds that took, None if never."""
+        """Inject the scheduled faults, heal, and wait until healthy; return the seconds, None on a timeout."""
         injector, operator, began = Injector(self.cluster), Operator(self.cluster), time.monotonic()
         for move in moves:
             time.sleep(max(0.0, move.at - (time.monotonic() - began)))
@@ -231,7 +230,7 @@ class Nemesis:
         return seconds
 
     def _settle(self, operator: Operator) -> None:
-        """Put right what the operator has moved, once no apply is under way that a second one would be refused for."""
+        """Repair the operator's changes once no apply is running, because a concurrent apply is refused."""
         for thread in self._applies:
             thread.join(450)
         self._applies.clear()
@@ -286,7 +285,7 @@ class Nemesis:
 
 
 def _described(wrong: dict) -> dict:
-    """What states said; a node that gave no states under a fault says nothing."""
+    """Return the states' comments, omitting nodes that returned no states during a fault."""
     return {node: comments for node, comments in wrong.items() if isinstance(comments, list)}
 
 

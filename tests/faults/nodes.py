@@ -1,4 +1,4 @@
-"""Commands on the lab's nodes as root, without SSH or network: through the engine that runs them."""
+"""Runs commands as root on the lab's nodes through the host's engine, without SSH or network."""
 
 from __future__ import annotations
 
@@ -25,16 +25,16 @@ class Failed(AssertionError):
 
 
 class Unsupported(Failed):
-    """This kernel cannot do what a fault needs."""
+    """This kernel lacks a feature that a fault needs."""
 
 
-# What a look at a node, or an act on it, can end with.
+# The errors that a probe or an action on a node can raise.
 TROUBLE = (Failed, OSError, RuntimeError, engine.LabError)
 
 
 @dataclass
 class Done:
-    """What a command came to."""
+    """The result of a command."""
 
     code: int
     out: str
@@ -107,7 +107,7 @@ class Nodes:
         self.container(node).put_archive("/", buffer.getvalue())
 
     def equip(self, node: str) -> None:
-        """Bring what the tests run on a node."""
+        """Copy the test programs to a node."""
         for name in ("probe.py", "holder.py", "snapshot.py"):
             self.put(node, f"{FOLDER}/{name}", (HERE / name).read_text())
 
@@ -136,17 +136,17 @@ class Nodes:
 
 
 class Job:
-    """A command under way on a node."""
+    """A command running on a node."""
 
     def __init__(self, nodes: Nodes, node: str, path: str) -> None:
         self.nodes, self.node, self.path = nodes, node, path
 
     def read(self) -> str:
-        """What it has printed so far."""
+        """Return the output so far."""
         return self.nodes.run(self.node, f"cat {self.path}.out", check=False).out
 
     def lines(self) -> list[dict]:
-        """What it has printed so far, as JSON lines; one that is not whole yet is left out."""
+        """Return the output so far as parsed JSON lines, without an incomplete last line."""
         found = []
         for line in self.read().splitlines():
             try:

@@ -1,10 +1,10 @@
-"""Runs on a node: ask the node's own engine and Consul agent. Standard library only, Python 3.9.
+"""Runs on a node: query its engine and Consul agent. Standard library only, Python 3.9.
 
-    python3 probe.py '[["docker", "GET", "/info"], ["consul", "GET", "/v1/status/leader", null, "agent"]]'
+Usage: python3 probe.py '[["docker", "GET", "/info"], ["consul", "GET", "/v1/status/leader", null, "agent"]]'
 
-Prints a JSON list of [status, answer]; status 0 is no answer, and the answer is why. The fifth item names the token:
-`agent` (the node's own), `management` (on the master only), `none`, or a token itself. `probe.py monitor` follows the
-agent's log instead.
+Prints a JSON list of [status, response]; status 0 means no response, and the second item is the error. The fifth item
+of a request selects the token: `agent` (the node's own), `management` (master only), `none`, or a literal token.
+`probe.py monitor` follows the agent's log instead.
 """
 
 import http.client

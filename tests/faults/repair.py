@@ -1,4 +1,4 @@
-"""A cluster that the last row left broken is made whole before the next one, in steps that say what they do and why."""
+"""Repairs a cluster that the previous row left unhealthy, logging each step and its reason."""
 
 from __future__ import annotations
 
@@ -12,10 +12,10 @@ RECOVER, APPLIED = 60, 120  # seconds: after power and network are back, after a
 
 
 def repair(cluster: Cluster, wrong: list[str], say=print) -> list[str]:
-    """Make a cluster whole that is not: power and network, then an apply, at worst a new lab; return what was done.
+    """Repair a cluster: power and network, then an apply, at worst a new lab; return the steps taken.
 
-    :param wrong: what keeps it from being whole, of `Cluster.problems`
-    :param say: gets each step as it begins, with its reason
+    :param wrong: the problems, from `Cluster.problems`
+    :param say: receives each step and its reason as the step starts
     """
     done: list[str] = []
 

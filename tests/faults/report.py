@@ -17,15 +17,15 @@ import results  # beside this file
 
 PAGE = results.ROOT / "docs/explanation/reliability.md"
 BEGIN, END = "<!-- begin of the table: python -m tests.faults.report -->", "<!-- end of the table -->"
-# What invariants.check_group looks at.
+# The checks of invariants.check_group.
 GROUP = "no secret found by its value, nothing changed by a second apply, nothing written by test=True"
 HEAD = "| row | fault | what was injected | result | seconds (timeout) | lost |\n|---|---|---|---|---|---|"
 
 
 def lines(known: dict[str, dict]) -> list[str]:
-    """One line of the table per test, in the order of the rows; rows without a result are said to have none.
+    """Return one table line per test, in row order; rows without a result are marked as not run.
 
-    A result of another commit than the last one measured is said to be of that.
+    A result from a commit other than the latest measured is labelled with its commit.
     """
     found, marks = [], of_others(known)
     for key, row in results.table().items():
@@ -39,7 +39,7 @@ def lines(known: dict[str, dict]) -> list[str]:
 
 
 def of_others(known: dict[str, dict]) -> dict[str, str]:
-    """Return what to say of each commit that is not the last one measured."""
+    """Return the label for each commit other than the latest measured."""
     newest = max((entry["at"], entry["commit"]) for entry in known.values())[1] if known else ""
     others = {entry["commit"] for entry in known.values()} - {newest}
     return {of: f" at {of}" for of in others}

@@ -1,6 +1,7 @@
-"""The table of faults and what came of each: `.lab/<lab>-results/results.json`, one entry per test, written as it ends.
+"""The fault table and its results: `.lab/<lab>-results/results.json`, one entry per test, written as it ends.
 
-`rpiomega lab down` keeps that folder. `tests.faults.report` makes the table of docs/explanation/reliability.md from it.
+`rpiomega lab down` keeps that directory. `tests.faults.report` generates the table in docs/explanation/reliability.md
+from it.
 """
 
 from __future__ import annotations
@@ -33,7 +34,7 @@ def row_of(name: str) -> str:
 
 
 def chosen(words: str, rows) -> set[str]:
-    """Row IDs out of a line such as `F21, g01`, of those in `rows`; ValueError names one that is not among them."""
+    """Parse row IDs from a line such as `F21, g01`; raise ValueError for an ID that is not in `rows`."""
     found = {word.upper() for word in re.split(r"[ ,]+", words) if word}
     if wrong := sorted(found - set(rows)):
         raise ValueError(f"no row {', '.join(wrong)} has a test: choose of {', '.join(sorted(rows))}")
@@ -62,19 +63,19 @@ def load() -> dict[str, dict]:
 
 
 def save(key: str, entry: dict, of: str = "") -> None:
-    """Put one entry in; `of`: the commit that the cluster runs, if it is not the checkout's."""
+    """Store one entry; `of` is the commit that the cluster runs, if it differs from the checkout's."""
     known = load()
     known[key] = {**entry, "commit": of or commit(), "at": time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime())}
     _write(known)
 
 
 def forget() -> None:
-    """Forget the rows, and what was checked after them; a nemesis is not run again with them."""
+    """Delete the results of the rows and their group checks; nemesis results are kept."""
     _write({key: entry for key, entry in load().items() if key.startswith("nemesis")})
 
 
 def _write(known: dict[str, dict]) -> None:
-    # A run that is killed leaves the file whole.
+    # Atomic, so that a killed run leaves a valid file.
     folder().mkdir(parents=True, exist_ok=True)
     new = path().with_suffix(".new")
     new.write_text(json.dumps(dict(sorted(known.items())), indent=1) + "\n")

@@ -1,10 +1,10 @@
-"""Runs on a node: look for secrets by value. They come in on standard input as JSON and are never printed.
+"""Runs on a node: search for secret values, which are read as JSON from standard input and never printed.
 
-    python3 secrets_search.py FOLDER... < {"name": ["value", ...], ...}
+Usage: python3 secrets_search.py FOLDER... < {"name": ["value", ...], ...}
 
-Looks into the files below each FOLDER, and with the words `environ` and `journal` into the environment of every process
-and the journal. Prints a JSON list of [name of the secret, where, whether everybody can read it]: that is asked of the
-file and of the folders from FOLDER on. Standard library only.
+Searches the files below each FOLDER; the arguments `environ` and `journal` search every process's environment and the
+journal. Prints a JSON list of [secret name, location, world-readable], where the last item considers the file and its
+directories from FOLDER down. Standard library only.
 """
 
 import json
@@ -14,7 +14,7 @@ import subprocess
 import sys
 
 BLOCK = 1 << 20
-HEAD = 9  # by so many first bytes values are looked for together: join tokens all begin alike
+HEAD = 9  # values with a common prefix of this length are searched together, as all join tokens are
 
 
 def names_in(content, secrets):
@@ -32,7 +32,7 @@ def names_in(content, secrets):
 
 
 def in_file(path, secrets, found, is_open):
-    """Search one file, whatever its size; `is_open`: everybody can enter its folder."""
+    """Search one file of any size; `is_open`: its directory is world-accessible."""
     try:
         with open(path, "rb") as file:
             status = os.fstat(file.fileno())
@@ -42,11 +42,11 @@ def in_file(path, secrets, found, is_open):
             with mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ) as content:
                 found += [[name, path, is_open] for name in names_in(content, secrets)]
     except (OSError, ValueError):
-        return  # gone in the meantime, or nothing that can be mapped
+        return  # deleted meanwhile, or not mappable
 
 
 def in_folder(top, secrets, found):
-    """Search a folder; other file systems than the one it is on are entered only as arguments of their own."""
+    """Search a directory without crossing file system boundaries."""
     device = os.lstat(top).st_dev
     entered = {}
     for folder, folders, files in os.walk(top):

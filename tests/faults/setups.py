@@ -1,6 +1,6 @@
-"""What a row can start from besides a whole cluster: nodes as before the first apply; a node that gets another address.
+"""Alternative starting states for a row: nodes as before the first apply, or a node with a new address.
 
-Each function registers with the row's fault what has to be undone, and that comes after all that the row injects.
+Each function registers its cleanup with the row's fault; the cleanup runs after the row's own faults are reverted.
 """
 
 from __future__ import annotations
@@ -8,7 +8,7 @@ from __future__ import annotations
 CONFIG, SECRETS, SNAPSHOTS = "/etc/rpiomega/consul", "/etc/rpiomega/secrets", "/var/lib/rpiomega/consul-snapshots"
 CONSUL = "rpiomega-consul"  # the agent's container and its volume; of salt/rpiomega/defaults.yaml, as the folders above
 UNITS = "rpiomega-consul-health.service rpiomega-consul-snapshot.timer"
-# Docker, Salt, keys and images stay: the bootstrap and the states before Consul are another matter.
+# Docker, Salt, keys and images are kept: the bootstrap and the states before Consul are tested elsewhere.
 RESET = f"""
 systemctl disable --now {UNITS} 2>/dev/null
 docker swarm leave --force >/dev/null 2>&1
@@ -20,9 +20,10 @@ test -z "$(docker volume ls -q --filter name=^{CONSUL}$)" && test ! -e {CONFIG}
 
 
 def first_forming(fault, cluster) -> None:
-    """Put swarm and Consul of all nodes back to before the first apply, by force, as no part of the product does.
+    """Forcibly reset swarm and Consul on all nodes to before the first apply, which the product never does.
 
-    The row injects its fault then and applies (`cluster.apply()`). What is not whole after healing is applied again.
+    The row then injects its fault and calls `cluster.apply()`. If the cluster is unhealthy after healing, the states
+    are applied again.
     """
     fault.operator = True
     fault.touched.update(cluster.names)
@@ -39,18 +40,18 @@ def clean(cluster) -> bool:
 
 
 def form(cluster) -> None:
-    """Apply all states unless the cluster is whole."""
+    """Apply all states unless the cluster is healthy."""
     if cluster.problems():
         cluster.wait_salt(cluster.names)
         cluster.must_apply()
 
 
 def move_address(fault, cluster, node: str, address: str, readdress: bool = True) -> None:
-    """Give a node another address by the site file and the bootstrap, as an owner does; its engine keeps the old one.
+    """Change a node's address through the site file and the bootstrap; its engine keeps the old address.
 
-    The row applies then. Healing gives the node its address back, and applies.
+    The row then applies. Healing restores the address and applies.
 
-    :param readdress: the site's `swarm.readdress` meanwhile; True while healing in any case
+    :param readdress: the site's `swarm.readdress` meanwhile; always True while healing
     """
     before = dict(cluster.site["nodes"][node])
     swarm = dict(cluster.site.get("swarm") or {})
@@ -73,5 +74,5 @@ def move_address(fault, cluster, node: str, address: str, readdress: bool = True
 
     fault.touched.add(node)
     fault.undo_later(f"address of {node}", back)
-    # It is reached where it is now until it has moved.
+    # The node is reached at its current address until it has moved.
     edit({**before, "host": before["address"], "address": address}, {**swarm, "readdress": readdress})

@@ -1,4 +1,4 @@
-"""What goes wrong on the lab is printed as it happens: a run of all rows takes hours, pytest's own report ends it."""
+"""Prints failures as they happen: a full run takes hours, and pytest reports only at the end."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ class Shown:
     """A pytest plugin. `say` prints a line at once, also where output is captured."""
 
     def __init__(self, config, folder: str) -> None:
-        """`folder`: of whose tests failures are printed, as in a node ID."""
+        """`folder`: the node ID prefix of the tests whose failures are printed."""
         self.config, self.folder = config, folder
 
     def say(self, text: str) -> None:
@@ -33,7 +33,7 @@ class Shown:
 
 
 def failure(report) -> str:
-    """Return a failed report in words: the test, in which part of it, why, where."""
+    """Format a failed report: test, phase, cause and location."""
     part = {"setup": " while the cluster was made ready", "teardown": " after the row"}.get(report.when, "")
     crash = getattr(report.longrepr, "reprcrash", None)
     cause = crash.message if crash else str(report.longrepr)

@@ -1,4 +1,4 @@
-"""A failed state's comment is clear if it says of whom, what, and what next."""
+"""A failed state's comment is clear if it has a subject, a cause and a next step."""
 
 import comments
 import pytest

@@ -1,4 +1,4 @@
-"""Faults of Consul: its leader, its quorum, a hanging agent, a token that is no longer good."""
+"""Consul faults: leader loss, quorum loss, a hung agent, a revoked token."""
 
 import json
 import re
@@ -32,7 +32,7 @@ def events(job, name):
 
 
 def test_f08_the_raft_leader_dies_and_the_holder_keeps_its_lock(fault, cluster):
-    """It writes on under the same fence; or Consul took longer than its fence allows, and it gave up, not earlier."""
+    """The holder keeps writing with the same fence, or stops no earlier than its fence deadline."""
     tidy(fault, cluster)
     leader = cluster.consul_leader()
     node = next(name for name in cluster.managers if name != leader)
@@ -73,7 +73,7 @@ def test_f09_decisions_fail_closed_without_quorum(fault, cluster):
     assert (put["res"], put["kind"]) == (False, "no_leader"), put
     refused = str(cluster.call(survivor, "swarm.rotate_tokens", "worker", check=False))
     assert "no leader" in refused, refused
-    cluster.single(survivor, "swarm.nodes_managed")  # whatever it says: below, what it wrote
+    cluster.single(survivor, "swarm.nodes_managed")  # the result is ignored: the writes are checked below
     result = cluster.member(worker)
     assert "stale" in result["comment"], result["comment"]
     fault.measured["state on a worker, s"] = round(result["duration"] / 1000, 1)
@@ -98,7 +98,7 @@ def test_f11_a_second_server_dies_just_after_the_first_returns(fault, cluster):
     leader = cluster.consul_leader()
     first = next(name for name in cluster.managers if name != leader)
     observer = next(name for name in cluster.managers if name not in (leader, first))
-    tidy(fault, cluster)  # the last to be undone: by then every Consul is back
+    tidy(fault, cluster)  # reverted last, when all Consul agents are back
     fault.undo_later(f"Consul of {first}", lambda: cluster.run(first, "docker start rpiomega-consul"))
     cluster.run(first, "docker kill rpiomega-consul")
     cluster.wait(f"{first} to be missed", 60, lambda: first not in cluster.look([observer])[observer]["alive"])
@@ -167,7 +167,7 @@ def swap(cluster, manager, worker):
 
 
 def test_g02_a_manager_and_a_worker_swap_their_roles(fault, cluster):
-    """And back, for the rows that come later. `Cluster.problems` compares voters and managers with the site file."""
+    """Also swaps back for later rows. `Cluster.problems` compares voters and managers with the site file."""
     former, successor = cluster.managers[-1], cluster.workers[0]
 
     def back():

@@ -1,4 +1,4 @@
-"""Packets are held back for as long as was asked: real ones, on the loopback of a network namespace of its own."""
+"""delay.py delays real packets as requested, on the loopback of a separate network namespace."""
 
 import contextlib
 import os
@@ -13,7 +13,7 @@ QUEUE, MEAN, JITTER, QUIET = 7, 0.4, 0.1, 0.8
 START = f"""
 ip link set lo up && iptables -w -I INPUT -i lo -p udp -j NFQUEUE --queue-num {QUEUE} || exit 77
 exec {sys.executable} {HERE / "delay.py"} {QUEUE} {MEAN} {JITTER}"""
-# Sends to itself one packet at a time, each after a time in which nothing was sent; prints how long each took.
+# Sends itself one packet at a time, each after an idle period; prints each latency.
 SEND = f"""
 import socket, time
 link = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)

@@ -1,4 +1,4 @@
-"""Faults around the election's lock, with the product's own lock held on the nodes."""
+"""Faults of the election lock, held on the nodes with the product's code."""
 
 import time
 
@@ -7,7 +7,7 @@ from nodes import Failed
 from test_consul import KEY, events, tidy
 
 DELAY = 15  # the lock-delay that Injector.holder asks for, s
-LOOK = 2  # from the end of a session until a look sees it, s
+LOOK = 2  # from the end of a session until a probe detects it, s
 
 
 def contenders(fault, cluster, first):
@@ -91,7 +91,7 @@ def test_f13_a_stray_write_on_the_lock(fault, cluster):
 
 
 def gone(cluster, node, session):
-    """When it was asked, in seconds since the epoch, if a session is no more; None if it is, or nobody can say."""
+    """Return the query's timestamp if a session has ended; None if it exists or Consul is unavailable."""
     asked = time.time()
     status, answer = cluster.ask(node, ["consul", "GET", f"/v1/session/info/{session}"])[0]
     if status != 200:

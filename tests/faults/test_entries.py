@@ -1,17 +1,17 @@
-"""The swarm's list is read whole, whatever an entry lacks or has twice."""
+"""The swarm's node list is parsed completely, including incomplete and duplicate entries."""
 
 import entries
 import pytest
 
 
 def item(name, role="manager", **more):
-    """An entry as Docker gives it of a node that is there."""
+    """Return Docker's entry for a ready node."""
     found = {"ID": f"id-{name}", "Spec": {"Role": role, "Availability": "active"}, "Status": {"State": "ready"}}
     manager = {"ManagerStatus": {"Reachability": "reachable", "Addr": "192.0.2.1:2377"}} if role == "manager" else {}
     return {**found, "Description": {"Hostname": name}, **manager, **more}
 
 
-# What dockerd lists of a node that got its certificate and never reported itself.
+# dockerd's entry for a node that got its certificate and never registered.
 GHOST = {"ID": "ghost", "Spec": {"Role": "worker", "Availability": "active"}, "Status": {"State": "unknown"}}
 
 

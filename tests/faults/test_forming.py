@@ -1,4 +1,4 @@
-"""Faults while the swarm is made: the whole election, from nodes in no swarm and a Consul without its keys."""
+"""Faults during swarm creation: the full election, starting without a swarm or Consul keys."""
 
 import os
 
@@ -9,7 +9,7 @@ KEYS = "/v1/kv/rpiomega/swarm?recurse"
 
 
 def unmade(fault, cluster):
-    """Undo the swarm, by force, as no part of the product does; the next apply makes it again."""
+    """Forcibly destroy the swarm, which the product never does; the next apply recreates it."""
     fault.operator = True
     fault.touched.update(cluster.names)
     if "again" not in [what for what, _ in fault._undo]:
@@ -53,7 +53,7 @@ def test_f02_the_holder_is_killed_before_recording_its_intent(fault, cluster):
 
 
 def test_f03_the_holder_dies_between_init_and_ready(fault, cluster):
-    """F03 and F04 are one course of events; each row measures its part of it."""
+    """F03 and F04 share one scenario; each row measures its own part."""
     both(fault, cluster)
 
 
@@ -62,7 +62,7 @@ def test_f04_the_holder_that_died_returns_and_completes_its_record(fault, cluste
 
 
 def both(fault, cluster):
-    """Kill the first manager after init and before ready; look at the others; bring it back."""
+    """Kill the first manager between init and ready, check the others, and restart it."""
     unmade(fault, cluster)
     first, *others = cluster.managers[1:] + cluster.managers[:1]
     pause = fault.pause_at(first, "omega.swarm.api.Engine.init", after=True)

@@ -1,4 +1,4 @@
-"""A cluster is whole if every node of the site has its place and takes tasks; nodes that were moved can be left out."""
+"""A cluster is healthy if every node has its role and accepts tasks; moved nodes can be excluded."""
 
 import health
 import pytest
@@ -8,7 +8,7 @@ NAMES = [*MANAGERS, "pi4"]
 
 
 class Seen:
-    """A cluster as its nodes describe it, whole but for `changed`: what a node's engine or its entry says instead."""
+    """A fake cluster that is healthy except for `changed`: overrides of a node's engine or list entry."""
 
     names, managers, master = NAMES, MANAGERS, "pi1"
 

@@ -1,4 +1,4 @@
-"""The checker of histories sees each thing that must never be."""
+"""The history checker detects each kind of violation."""
 
 import history
 import pytest
@@ -32,9 +32,9 @@ GOOD = [
     observe(13),
     {"t": 14, "kind": "apply", "failures": {}, "healed": True},
     {"t": 15, "kind": "converged", "seconds": 1.0},
-    observe(16, tasks={"d": "x3\nx4"}),  # the swarm had given d up, and not ended its first container yet
+    observe(16, tasks={"d": "x3\nx4"}),  # the swarm had marked d as down and not yet stopped its first container
     observe(17),
-    # An operator demotes a manager, removes the worker's entry, renames it, has the states put it right.
+    # An operator demotes a manager, removes the worker's entry and renames it; the states repair that.
     {"t": 17.1, "kind": "invoke", "fault": "demote", "nodes": ["c"]},
     {"t": 17.2, "kind": "invoke", "fault": "node rm", "nodes": ["d"]},
     {"t": 17.3, "kind": "invoke", "fault": "rename", "nodes": ["d"]},

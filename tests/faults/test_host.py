@@ -1,4 +1,4 @@
-"""Faults of the nodes themselves: engine restarted, power of all lost."""
+"""Host faults: engine restarts, power loss, disk, kernel features and clock."""
 
 import json
 import random
@@ -90,11 +90,11 @@ STOP = "systemctl stop docker.socket docker"
 
 
 def fill(fault, cluster, node):
-    """Give an engine a small disk of its own until the fault is healed, with all it had on the old one, and fill it."""
+    """Move an engine's data to a small disk until the fault is healed, and fill that disk."""
     fault.touched.add(node)
     move = f"mkdir -p {OLD} && mount --bind {DATA} {OLD}"
     move += f" && mount -t tmpfs -o size={SMALL_MB}m tmpfs {DATA} && cp -a {OLD}/. {DATA}/"
-    # What swarm and Consul have sent to the others since must not be forgotten; the rest is as it was.
+    # Keep the Raft state that swarm and Consul have replicated since; the rest is unchanged.
     keep = "".join(f"rm -rf {OLD}/{part}; cp -a {DATA}/{part} {OLD}/; " for part in ("swarm", "volumes"))
     back = f"{STOP}; rm -f {DATA}/filler; {keep}umount {DATA} && umount {OLD}; systemctl start docker"
     fault.undo_later(f"disk of {node}", lambda: cluster.run(node, back, 300))
@@ -105,7 +105,7 @@ def fill(fault, cluster, node):
 
 
 def back_home(fault, cluster, node):
-    """Have a node in its swarm again as the fault is healed, after what was injected later is undone."""
+    """Rejoin a node to its swarm on healing, after the faults injected later are reverted."""
     fault.undo_later(f"{node} in the swarm", lambda: cluster.must_apply(node, sls="swarm"))
 
 
@@ -173,7 +173,7 @@ def test_f44_no_memory_cgroup_or_no_vxlan(fault, cluster):
     cluster.run(node, "umount /sys/module /lib/modules")
     result = cluster.member(node)
     assert result["result"] is True, result["comment"]
-    # No fake of a cgroup file serves an engine: runc insists on the real ones. Many a container has no memory cgroup.
+    # A fake cgroup file does not work: runc requires the real ones. Many containers have no memory cgroup.
     if cluster.docker(node, "GET", "/info")["MemoryLimit"]:
         fault.measured["no memory cgroup"] = "not to be had here; tests/modules/test_swarm_check.py, -k f44"
         return
@@ -207,7 +207,7 @@ def test_g12_an_sd_card_becomes_read_only(fault, cluster):
 
 
 def test_g08_an_engine_started_with_a_wrong_clock(fault, cluster):
-    """Virtual Pis have this machine's clock: the certificate is one that ended, until the engine has started."""
+    """Virtual Pis share this machine's clock, so an expired certificate is in place while the engine starts."""
     node = cluster.workers[0]
     before = cluster.look([node])[node]["node_id"]
     shown = cluster.run(node, "systemctl show --value --property=After,Wants docker systemd-time-wait-sync").out

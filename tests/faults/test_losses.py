@@ -1,4 +1,4 @@
-"""Losses for good: servers, managers, a node's disk; a node of another swarm; certificates; addresses."""
+"""Permanent losses of servers, managers and disks; foreign swarms; expired certificates; changed addresses."""
 
 import datetime
 import re
@@ -111,7 +111,7 @@ def relabel(cluster, node, wanted):
 
 
 def labels(cluster, node):
-    """Labels of a node's entry, without the one in which the product notes which of them are its own."""
+    """Return the labels of a node's entry, without the one that lists the managed labels."""
     found = next(one["labels"] for one in cluster.nodes_seen() if one["name"] == node)
     return {name: value for name, value in found.items() if name != "rpiomega.given"}
 
@@ -145,7 +145,7 @@ def test_f28_a_node_belongs_to_another_swarm(fault, cluster):
 
 
 def test_f31_a_managers_address_changes(fault, cluster):
-    """The board has another address than the site and the swarm know; repairing it is in tests/modules (readdress)."""
+    """The board's address differs from the site's and the swarm's; tests/modules covers the repair (readdress)."""
     node = cluster.managers[-1]
     address = cluster.address(node)
     other = cluster.lab.address(199)
@@ -172,9 +172,9 @@ CERTIFICATES = "/var/lib/docker/swarm/certificates"
 
 
 def expire(fault, cluster, node):
-    """Give a node, at its engine's next start, a certificate of its own name and key that ended; return when.
+    """Install an expired certificate for a node's next engine start; return its expiry time.
 
-    Virtual Pis share this machine's clock: it is the certificate that is moved in time.
+    Virtual Pis share this machine's clock, so the certificate is backdated instead.
     """
     fault.touched.add(node)
     cluster.run(node, STOP, 120)

@@ -1,4 +1,4 @@
-"""What an operator does: commands that states print are found, and only those that force nothing; schedules repeat."""
+"""Operator actions: only non-forcing printed commands are extracted, and schedules are reproducible."""
 
 from itertools import islice
 

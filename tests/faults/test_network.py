@@ -1,4 +1,4 @@
-"""Faults of the network that leave it up: bad quality, blocked ports."""
+"""Partial network faults: poor quality and blocked ports."""
 
 import json
 import time
@@ -13,7 +13,7 @@ SECONDS = 150
 
 
 def test_f19_poor_wifi_quality(fault, cluster):
-    """300 +- 200 ms and 10 % loss on what comes in from other nodes."""
+    """300 +- 200 ms delay and 10 % loss on packets from other nodes."""
     try:
         fault.weather(MEAN, JITTER, LOSS, SECONDS + 60)
     except Unsupported as error:
@@ -36,7 +36,7 @@ def test_f19_poor_wifi_quality(fault, cluster):
     assert 1 <= len(holders) <= 2, job.read() + other.read()
     assert len(leaders) <= 2, leaders
     assert demoted == []
-    # In this weather an apply may fail, but has to say why, which I6 checks; a minion may not get its answer through.
+    # On this network an apply may fail, but must give a cause (I6); a minion's return may be lost.
     returned = documents(run.result(fault.timeout).out)
     assert set(returned) == set(cluster.names)
     cluster.applied.append({"test": False, "seconds": fault.since(), "returned": returned})

@@ -16,7 +16,7 @@ ENTRY = {"outcome": results.PASSED, "seconds": 1.0, "timeout": 10, "injected": "
 
 @pytest.fixture
 def kept(tmp_path, monkeypatch):
-    """Results in a folder of the test's own."""
+    """Results in a directory of the test's own."""
     monkeypatch.setattr(state, "ROOT", tmp_path)
     monkeypatch.delenv("RPIOMEGA_FAULTS_LAB", raising=False)
     return results
@@ -56,7 +56,7 @@ def test_an_unknown_row_is_rejected_with_the_valid_ids(kept):
 
 
 def test_results_and_histories_outlive_the_lab(kept, tmp_path, monkeypatch):
-    # A lab of no nodes, taken down by the real command: the engine is asked for what is there of it.
+    # A lab without nodes, removed by the real command, which queries the engine for its containers.
     name = "keptresults"
     monkeypatch.setenv("RPIOMEGA_FAULTS_LAB", name)
     lab = state.Lab(name)

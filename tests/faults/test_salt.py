@@ -1,4 +1,4 @@
-"""Faults of Salt: its master away, a minion killed in the middle."""
+"""Salt faults: the master is down, or a minion is killed during a job."""
 
 import subprocess
 import time

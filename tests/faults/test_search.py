@@ -1,4 +1,4 @@
-"""The search for secrets finds every value that a secret has had, and nothing else."""
+"""The secret search finds every value that a secret has had, and nothing else."""
 
 import json
 import subprocess

@@ -1,4 +1,4 @@
-"""A worker in wrong hands."""
+"""A compromised worker."""
 
 import json
 
@@ -8,7 +8,7 @@ from cluster import SERVICE
 from nodes import FOLDER, HERE, SALT_PYTHON
 from test_swarm import set_cluster, unlocked
 
-# What must come back of an attempt, or it has not worked and proves nothing; {…} is filled in by the test.
+# Positive controls: an attempt that lacks this output proves nothing. The test fills in {…}.
 CONTROLS = {
     "mine": '"local"',
     "pillar_of_others": "{own token}",
@@ -33,9 +33,9 @@ CONTROLS = {
 
 
 def test_f38_root_on_a_worker_obtains_no_foreign_secret(fault, cluster):
-    """Nine ways and more (attack.py), each tried for real; what came back is searched for every secret by value.
+    """Runs every attempt of attack.py and searches the responses for every secret value.
 
-    Each way also has to bring back what a worker may have (CONTROLS): one that does not work would prove nothing.
+    Each attempt must also return data that a worker may read (CONTROLS), to prove that it ran.
     """
     worker, other = cluster.workers[0], cluster.managers[-1]
     unlocked(fault, cluster)
@@ -58,7 +58,7 @@ def test_f38_root_on_a_worker_obtains_no_foreign_secret(fault, cluster):
     session = cluster.wait("the lock to be held", 60, lambda: [one for one in holder.lines() if one["event"] == "held"])
     words = f"{other} {address} {FOLDER}/gave.json {' '.join(applies(cluster))}"
     job = cluster.later(worker, f"{SALT_PYTHON} {FOLDER}/attack.py {words}")
-    # While the worker listens, there is something to hear: applies, and everything the managers do in them.
+    # Generate traffic while the worker listens: applies, including all that the managers do in them.
     cluster.wait("the attack to begin", 60, lambda: cluster.run(worker, f"ls {FOLDER}/gave.json", check=False).out)
     while not job.over():
         cluster.apply(*cluster.managers, sls="swarm")
@@ -176,7 +176,7 @@ def forget(cluster, name):
 
 
 def tasks(cluster, node, service=""):
-    """States of all tasks that a node of that name was given, whatever became of them; of one service, or of all."""
+    """Return the states of all tasks ever assigned to a node of that name, for one service or all."""
     ids = {one["id"] for one in cluster.nodes_seen() if one["name"] == node}
     manager = cluster.leading()
     of = cluster.docker(manager, "GET", f"/services/{service}")["ID"] if service else ""
@@ -222,7 +222,7 @@ for i in $(seq 120); do docker -H unix://{self.top}/sock info >/dev/null 2>&1 &&
 """
 
     def join(self, address, token):
-        """Join a swarm, return what was said; an engine that takes longer than 20 s goes on in the background."""
+        """Join a swarm and return the output; a join that takes over 20 s continues in the background."""
         command = f"docker -H unix://{self.top}/sock swarm join --advertise-addr 10.99.77.2 --token {token} {address}"
         done = self.cluster.run(self.node, command, 60, check=False)
         return " ".join([done.out, done.err]).replace(token, "[token]").strip()
@@ -232,7 +232,7 @@ for i in $(seq 120); do docker -H unix://{self.top}/sock info >/dev/null 2>&1 &&
         return next(one["id"] for one in self.cluster.nodes_seen() if one["name"] == self.name)
 
     def remove(self):
-        """End the engine, remove its entry as the operator that the report asked."""
+        """Stop the engine and remove its entry, as the report tells the operator to."""
         ids = [one["id"] for one in self.cluster.nodes_seen() if one["name"] == self.name]
         self.cluster.run(
             self.node,

@@ -1,4 +1,4 @@
-"""A node's address is moved by edits of the site file that the product takes, and is given back."""
+"""A node's address is changed and reverted through valid edits of the site file."""
 
 import copy
 
@@ -14,7 +14,7 @@ NODE, NEW = "rpiomega-3", "192.168.140.150"
 
 
 class Lab:
-    """A cluster whose site file is real; it is whole as soon as states are applied with `readdress`."""
+    """A fake cluster with a real site file; it is healthy once states are applied with `readdress`."""
 
     def __init__(self, folder):
         self.path, self.edits, self.did = folder / "site.sls", [], []

@@ -1,4 +1,4 @@
-"""What goes wrong is printed as it happens, and a repair says what it does and why."""
+"""Failures are printed as they happen, and a repair logs its steps and reasons."""
 
 import subprocess
 import sys
@@ -18,7 +18,7 @@ import shown
 def pytest_configure(config):
     config.pluginmanager.register(shown.Shown(config, "rows"), "shown")
 """
-# The second row looks at what its own run has printed by then.
+# The second row reads the output of its own run so far.
 ROWS = """
 import pathlib
 import pytest
@@ -50,7 +50,7 @@ def test_a_failure_is_printed_before_the_next_row_runs(tmp_path):
 
 
 class Broken:
-    """A cluster that becomes whole after `needs`: nothing, an apply, a rebuild."""
+    """A fake cluster that becomes healthy after `needs`: nothing, an apply, or a rebuild."""
 
     def __init__(self, needs):
         self.needs, self.names, self.lab, self.did = needs, [], SimpleNamespace(name="faults"), []

@@ -1,4 +1,4 @@
-"""Faults of stacks: services that fail where nobody looks, files that the engine refuses half-way."""
+"""Stack faults: services that fail unnoticed, and files that the engine rejects mid-deployment."""
 
 import json
 

@@ -1,4 +1,4 @@
-"""Faults of the swarm that leave it in one piece."""
+"""Recoverable swarm faults."""
 
 import json
 import re
@@ -71,7 +71,7 @@ def leaderless(cluster, node):
 
 
 def leave(fault, cluster, node):
-    """Take a worker out of the swarm by hand; what it leaves behind is removed as the fault is healed."""
+    """Make a worker leave the swarm manually; its entry is removed on healing."""
     fault.touched.add(node)
     old = next(one["id"] for one in cluster.nodes_seen() if one["name"] == node)
     cluster.run(node, "docker swarm leave")
@@ -143,7 +143,7 @@ def set_cluster(cluster, *arguments):
 
 
 def unlocked(fault, cluster):
-    """Have autolock off again as the fault is healed; the key it had by then is known to be looked for."""
+    """Disable autolock on healing, and record the unlock key for the secret search."""
 
     def off():
         leaks.note(cluster)
@@ -172,7 +172,7 @@ def test_f32_changing_one_setting_preserves_the_others(fault, cluster):
 
 
 def test_f29_locked_error_and_pending_states_are_distinguished(fault, cluster):
-    """Locked and broken here; pending, which needs an engine that never ends joining, in tests/modules (f29)."""
+    """Covers locked and error. Pending needs a join that never ends and is covered in tests/modules (f29)."""
     node, manager = cluster.workers[0], cluster.managers[-1]
     fault.touched.update([node, manager])
     certificate = "/var/lib/docker/swarm/certificates/swarm-node.crt"

@@ -1,4 +1,4 @@
-"""Nodes with repositories in the bucket of a stand-in for B2, and the very keys that `rpiomega backup init` made."""
+"""Nodes with repositories in a fake B2 bucket, using the keys that `rpiomega backup init` created."""
 
 import contextlib
 import dataclasses
@@ -14,7 +14,7 @@ PASSWORD = "a password of the tests"
 
 
 class Saved:
-    """One node below `root`: settings, state, a folder `data` that is saved, its repository in the bucket."""
+    """One node below `root`: settings, state, a directory `data` that is saved, its repository in the bucket."""
 
     def __init__(self, service, board, root, name="pi1", master=False):
         self.root, self.name, self.data = pathlib.Path(root), name, pathlib.Path(root) / "data"
@@ -44,7 +44,7 @@ class Saved:
         return drill.Drill(self.repository, self.dirs, None, secrets=str(self.root / "none")).run()
 
     def of_the_master(self, board):
-        """Return the repository as the master's upkeep opens it: with another key, and a cache of its own."""
+        """Return the repository as the master opens it for pruning: with another key and a separate cache."""
         aws = self.root / "upkeep"
         aws.write_text(_aws(board, "maintenance"))
         return dataclasses.replace(self.repository, aws_file=str(aws), cache=str(self.root / "cache-upkeep"))
@@ -52,7 +52,7 @@ class Saved:
 
 @contextlib.contextmanager
 def service(folder, names=("pi1", "pi2")):
-    """Yield a stand-in and the master's secrets after `init`."""
+    """Yield a fake B2 and the master's secrets after `init`."""
     with server.running() as found:
         board = backup_master.Board(pathlib.Path(folder) / "master")
         backup_master.init(found, board, names=names)

@@ -1,4 +1,4 @@
-"""A master of backups without SSH: the board's real program on a folder in the place of its root."""
+"""A backup master without SSH: the real board program, with a directory as its root."""
 
 import json
 import pathlib
@@ -34,9 +34,7 @@ sys.exit(running.wait())
 
 
 class Board:
-    """
-    What `rpiomega.remote.ssh.Remote` is for a board, with `root` in the place of /. `fail`: raised by the next job.
-    """
+    """A fake `rpiomega.remote.ssh.Remote` with `root` as /. `fail`: the error that the next job raises."""
 
     as_root = staticmethod(Remote.as_root)
 
@@ -96,7 +94,7 @@ def init(service, board, lines=None, key=None, **given):
 
 
 def client(service, key_id, key):
-    """Return boto3's S3 client: the second opinion on the S3 front."""
+    """Return boto3's S3 client, as an independent check of the S3 API."""
     config = botocore.config.Config(
         signature_version="s3v4", s3={"addressing_style": "path"}, retries={"total_max_attempts": 1}
     )

@@ -1,4 +1,4 @@
-"""A site with backups whose repositories are local folders, its pillar, and restic as a person would call it."""
+"""A site whose backup repositories are local directories, its pillar, and helpers that run restic."""
 
 import json
 import os
@@ -22,7 +22,7 @@ SECRETS = {
 
 
 def pillar_of(name, repositories):
-    """Return the pillar of a node; the repositories are folders below `repositories`."""
+    """Return the pillar of a node; the repositories are directories below `repositories`."""
     found = {
         "repository": f"{repositories}/{name}",
         "region": "us-west-004",
@@ -46,7 +46,7 @@ def restic(repository, password, *arguments, stdin=None):
 
 
 def save(repository, password, time, group="files", host="pi2", content="x", program_tag="rpiomega"):
-    """Make one snapshot as a run does, dated `time` ("2026-01-31 02:00:00")."""
+    """Create one snapshot as a run does, dated `time` ("2026-01-31 02:00:00")."""
     tags = ["--tag", f"{program_tag},group={group},run={time.replace(' ', 'T')},mode=hot"]
     arguments = ["backup", "--time", time, "--host", host, *tags, "--stdin", "--stdin-filename", f"{group}.txt"]
     done = restic(repository, password, *arguments, stdin=content)

@@ -1,4 +1,4 @@
-"""A restic repository in a folder, with a source to save and the tags that the backup's runs give."""
+"""A restic repository in a directory, with a source to save and the tags that the backup's runs give."""
 
 import contextlib
 import os
@@ -65,7 +65,7 @@ class Repo:
 
 
 def fill(folder):
-    """Put one of each kind of file into a folder: owners, modes, attributes, ACL, hole, links, odd names."""
+    """Put one of each kind of file into a directory: owners, modes, attributes, ACL, hole, links, odd names."""
     base = os.fsencode(str(folder))
     os.makedirs(base, exist_ok=True)
     for name in ODD:
@@ -106,7 +106,7 @@ def write(path, content):
 
 
 def picture(folder):
-    """Return name -> everything a restore has to bring back, of a folder or file and all below it."""
+    """Return name -> content and metadata that a restore must preserve, recursively."""
     base, found, numbers = os.fsencode(str(folder)), {}, {}
     paths = [base]
     for top, folders, names in os.walk(base):
@@ -120,16 +120,16 @@ def picture(folder):
             kind.st_uid,
             kind.st_gid,
             kind.st_mtime_ns,
-            numbers.setdefault(kind.st_ino, len(numbers)),  # the same of two: one file
+            numbers.setdefault(kind.st_ino, len(numbers)),  # equal for hard links
             os.readlink(path) if link else None,
             {key: os.getxattr(path, key, follow_symlinks=False) for key in os.listxattr(path, follow_symlinks=False)},
             pathlib.Path(os.fsdecode(path)).read_bytes() if regular else None,
-            kind.st_blocks * 512 < kind.st_size if regular else None,  # it has a hole
+            kind.st_blocks * 512 < kind.st_size if regular else None,  # sparse
         )
     return found
 
 
-# A test file takes these fixtures by an assignment.
+# Test files import these fixtures by assignment.
 
 
 @pytest.fixture(scope="module")

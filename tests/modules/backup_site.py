@@ -1,4 +1,4 @@
-"""A node with backups: a real Docker daemon of its own, a real restic and a repository in a folder."""
+"""A node with backups: a real Docker daemon of its own, a real restic and a repository in a directory."""
 
 import contextlib
 import dataclasses
@@ -51,12 +51,12 @@ class Node:
         self.made = []
 
     def init(self):
-        """Make the repository, as the master does; return self."""
+        """Initialize the repository, as the master does; return self."""
         restic_repository.make(self.repository.url, PASSWORD)
         return self
 
     def write_settings(self, **changes):
-        """Write settings.json, for what reads it itself."""
+        """Write settings.json, for code that reads the file directly."""
         self.settings = dataclasses.replace(self.settings, **changes)
         text = json.dumps(dataclasses.asdict(self.settings))
         (self.root / "etc/settings.json").write_text(text)
@@ -146,12 +146,12 @@ def entry(report, name):
     return next(item for item in report["groups"] if item["name"] == name)
 
 
-# A test file takes these fixtures by an assignment.
+# Test files import these fixtures by assignment.
 
 
 @pytest.fixture(scope="module")
 def daemon():
-    """A Docker daemon of the file's own, with the tests' image."""
+    """A Docker daemon for this test file, with the test image."""
     try:
         with Dockerds(["pi1"]) as daemons:
             client = daemons["pi1"].client()

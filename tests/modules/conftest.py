@@ -71,7 +71,7 @@ def consul(salt):
 
 @pytest.fixture
 def refused(salt):
-    """refused("put", ...): calls consul.put, asserts that `res` is False and gives the whole answer."""
+    """refused("put", ...): calls consul.put, asserts that `res` is False and returns the full result."""
 
     def call(function, /, **arguments):
         answer = salt[f"consul.{function}"](**arguments)
@@ -84,7 +84,7 @@ def refused(salt):
 
 @pytest.fixture
 def impatient(monkeypatch):
-    """For calls with a wrong token: a client takes it for one that is not replicated yet, and waits a minute."""
+    """For calls with a wrong token, which the client would retry for a minute as not yet replicated."""
     wait = Client.wait_ready
     monkeypatch.setattr(Client, "wait_ready", lambda self, timeout=2, **more: wait(self, min(timeout, 2), **more))
 

@@ -50,7 +50,7 @@ def version():
 
 
 def new_folder(prefix):
-    """A new folder, in memory where there is room for it: Raft waits for the disk, which may be busy."""
+    """A new directory, in memory where there is room for it: Raft waits for the disk, which may be busy."""
     roomy = os.path.isdir(MEMORY) and shutil.disk_usage(MEMORY).free > ROOM
     return pathlib.Path(tempfile.mkdtemp(prefix=prefix, dir=MEMORY if roomy else None))
 
@@ -98,7 +98,7 @@ class ConsulServer:
         return config
 
     def start(self):
-        """Start the process; the data folder is kept between starts."""
+        """Start the process; the data directory is kept between starts."""
         (self.folder / "consul.json").write_text(json.dumps(self.configuration()))
         command = [binary(), "agent", "-config-file", str(self.folder / "consul.json")]
         if shutil.which("setpriv"):  # a test run that is killed leaves no server behind
@@ -141,7 +141,7 @@ class ConsulServer:
         self.process.send_signal(number)
 
     def _stopped(self):
-        """Whether every thread stands still (proc(5), /proc/PID/task/TID/stat: the state follows the name)."""
+        """Whether every thread is stopped (proc(5), /proc/PID/task/TID/stat: the state follows the name)."""
         states = []
         for path in pathlib.Path(f"/proc/{self.process.pid}/task").glob("*/stat"):
             with contextlib.suppress(OSError):
@@ -149,7 +149,7 @@ class ConsulServer:
         return set(states) == {"T"}
 
     def kill(self):
-        """SIGKILL, as if the power went."""
+        """Send SIGKILL, like a power cut."""
         if self.process:
             self.process.send_signal(signal.SIGCONT)
             self.process.kill()
@@ -161,7 +161,7 @@ class ConsulServer:
         """SIGSTOP while the block runs: it accepts connections and never answers."""
         self.signal(signal.SIGSTOP)
         deadline = time.monotonic() + 30
-        while not self._stopped():  # a busy machine still lets threads end what they are at
+        while not self._stopped():  # on a busy machine, threads keep running briefly after the signal
             assert time.monotonic() < deadline, f"{self.name} does not stop"
             time.sleep(0.01)
         try:
@@ -194,7 +194,7 @@ class ConsulCluster:
         self.token = self.servers[0].token
 
     def leader(self):
-        """The ConsulServer that all running servers take for their leader; AssertionError after the timeout."""
+        """Return the ConsulServer that all running servers agree is the leader; AssertionError on a timeout."""
         deadline, seen = time.monotonic() + READY_TIMEOUT, None
         while time.monotonic() < deadline:
             seen = set()
@@ -233,7 +233,7 @@ class ConsulCluster:
 
 
 def eventually(read, wanted, timeout=60):
-    """Wait until `read()` gives what is wanted: the catalog follows the agent's registrations."""
+    """Wait until `read()` returns the expected value: the catalog lags behind the agent's registrations."""
     deadline = time.monotonic() + timeout
     while True:
         seen = read()

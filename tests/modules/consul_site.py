@@ -34,7 +34,7 @@ IMAGE = "consul:" + ".".join(map(str, consul_server.version()[:3]))
 
 
 class Agent:
-    """A node: a network namespace and the agent in it. Like Docker with `restart: always` it starts it again."""
+    """A node: a network namespace and its agent, which is restarted as by Docker's `restart: always`."""
 
     def __init__(self, site, name, address):
         self.site, self.name, self.address = site, name, address
@@ -43,7 +43,7 @@ class Agent:
         self.config.mkdir(parents=True)
         self.keeper = Keeper(name, ("--net",), OPEN)
         self.process, self.wanted, self.starts = None, False, 0
-        self.down_with = None  # who was down as `restart` had stopped this one
+        self.down_with = None  # the agents that were down when `restart` stopped this one
         self._lock = threading.Lock()
 
     def client(self, token=None, timeout=3.0):
@@ -55,7 +55,7 @@ class Agent:
         return self.client(self.site.management())
 
     def secrets(self):
-        """What the ext_pillar gives this node."""
+        """Return this node's secrets from the ext_pillar."""
         found = {"consul": self.site.store.consul_for(self.site.site, self.name)}
         if self.name == self.site.master:
             found.update(self.site.store.consul_management(self.site.site))
@@ -87,11 +87,11 @@ class Agent:
             core_files.write(str(self.config / file), text, 0o600)
 
     def start(self):
-        """Have it started; the process is there when this returns, no more."""
+        """Start the agent; on return the process exists but may not be ready."""
         files = {"ca": consul_agent.CA, "cert": consul_agent.CERT, "key": consul_agent.KEY}
         paths = {f"{kind}_file": str(self.config / file) for kind, file in files.items()}
         own = {"data_dir": str(self.data), "addresses": {"http": f"127.0.0.1 {self.address}"}}
-        # New servers vote after 1 s, not 10: what is tested does not hang on that time.
+        # New servers vote after 1 s instead of 10; no test depends on that time.
         own["autopilot"] = {"server_stabilization_time": "1s"}
         own.update({"tls": {"defaults": paths}} if "tls" in self.settings() else paths)
         (self.config / "zz-test.json").write_text(json.dumps(own))
@@ -99,9 +99,10 @@ class Agent:
         until(lambda: self.process, f"{self.name} starts")
 
     def revive(self):
-        """
-        What Docker and its restart policy do. Called by one thread as long as the site lives: the kernel kills a
-        process with PR_SET_PDEATHSIG when the thread that started it ends.
+        """Emulate Docker's restart policy.
+
+        Called by one thread for the site's lifetime: the kernel kills a process with PR_SET_PDEATHSIG when the thread
+        that started it exits.
         """
         with self._lock:
             if not self.wanted or (self.process and self.process.poll() is None):
@@ -128,7 +129,7 @@ class Agent:
                 self.process = None
 
     def restart(self):
-        """What `container.running` does to a container whose configuration changed; None, as nothing went wrong."""
+        """Restart as `container.running` does after a configuration change; return None for success."""
         self.stop()
         self.down_with = [agent.name for agent in self.site if not agent.process]
         self.start()
@@ -206,7 +207,7 @@ class ConsulSite:
         return "\n".join(f"{agent.name}: {(agent.folder / 'log').read_text()[-2000:]}" for agent in self)
 
     def tokens(self):
-        """What state `consul_acl.cluster_tokens` does."""
+        """Emulate the state `consul_acl.cluster_tokens`."""
         client = self.agents[self.master].management()
         try:
             client.wait_ready(120)
@@ -244,15 +245,15 @@ class ConsulSite:
 
 
 def until(condition, what, timeout=60.0):
-    """Wait until `condition()` is true and return that; an error of Consul is waited out."""
+    """Wait until `condition()` is true and return its result; Consul errors are retried."""
     return polling.until(condition, timeout, what, retry_on=consul_client.ConsulError, pause=0.1)
 
 
 def refusal(call, timeout=60.0):
-    """Return the ConsulError with which `call()` fails for good; AssertionError if it succeeds.
+    """Return the permanent ConsulError that `call()` raises; AssertionError if it succeeds.
 
-    A client's agent passes each call to one of the servers, also to one that is just starting (autopilot calls that one
-    healthy for some seconds yet): "rpc error ... connection refused", which is no verdict on the caller's token.
+    A client agent may forward a call to a server that is still starting (autopilot considers it healthy for some
+    seconds). The resulting "rpc error ... connection refused" says nothing about the token, and is retried.
     """
 
     def verdict():

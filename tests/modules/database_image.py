@@ -1,4 +1,4 @@
-"""An image with the real PostgreSQL, MariaDB and SQLite of Debian 13: made once, and kept in the user's cache."""
+"""An image with PostgreSQL, MariaDB and SQLite from Debian 13, built once and kept in the user's cache."""
 
 import os
 import pathlib

@@ -27,7 +27,7 @@ START_TIMEOUT = 120.0  # seconds until a daemon answers; an unloaded machine nee
 PREPARE = "mount -t tmpfs tmpfs /run && hostname {name} && echo ready && while :; do sleep 3600; done"
 
 
-# Another engine than this machine's: containerd, runc and docker-proxy are taken from its folder where they are there.
+# An alternative engine; containerd, runc and docker-proxy come from its directory if present.
 DOCKERD = os.environ.get("RPIOMEGA_DOCKERD") or "dockerd"
 
 
@@ -41,7 +41,7 @@ class Unsupported(RuntimeError):
 
 
 def missing() -> str:
-    """What this machine lacks to run the daemons, empty if nothing does."""
+    """Return the missing prerequisites for running the daemons, empty if there are none."""
     if os.geteuid() != 0:
         return "root is needed for network namespaces"
     absent = [tool for tool in (DOCKERD, "ip", "nsenter", "unshare") if not shutil.which(tool)]
@@ -164,7 +164,7 @@ class Daemon:
         self.run("kill", f"-{number}", (self.root / "dockerd.pid").read_text().strip())
 
     def stop(self, number: int = signal.SIGTERM) -> None:
-        """End the daemon; its state stays."""
+        """Stop the daemon and keep its state."""
         if self.dockerd and self.dockerd.poll() is None:
             self.send_signal(number)
             self.dockerd.wait(timeout=120)
@@ -180,7 +180,7 @@ class Daemon:
         self.start()
 
     def unplug(self) -> None:
-        """Take the node off the network; the daemon goes on."""
+        """Disconnect the node from the network; the daemon keeps running."""
         self.run("ip", "link", "set", "eth0", "down")
 
     def plug(self) -> None:
@@ -194,7 +194,7 @@ class Daemon:
         self.run("ip", "route", "replace", "default", "via", gateway)
 
     def block(self, port: int, protocol: str = "tcp") -> None:
-        """Drop what arrives at one port."""
+        """Drop incoming packets for a port."""
         self.run("iptables", "-I", "INPUT", "-p", protocol, "--dport", str(port), "-j", "DROP")
 
     def unblock(self, port: int, protocol: str = "tcp") -> None:
@@ -287,7 +287,7 @@ class Dockerds:
         shutil.rmtree(self.root, ignore_errors=True)
 
     def forget_swarm(self) -> None:
-        """Bring every node back to a daemon that never was in a swarm (faster than new nodes)."""
+        """Reset the swarm state of every daemon, which is faster than creating new nodes."""
         for node in self.nodes.values():
             node.plug()
             node.readdress(node.address)

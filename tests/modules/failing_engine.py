@@ -1,4 +1,4 @@
-"""An engine that answers a ping and nothing else that is asked of it, as one whose disk hangs or is full."""
+"""A fake engine that answers pings and fails all other requests, as if its disk were hung or full."""
 
 import contextlib
 import http.server
@@ -10,12 +10,11 @@ import threading
 
 @contextlib.contextmanager
 def serve(hang=False, known=(), says="no space left on device", pulls=False):
-    """
-    Yield the base URL of one that answers 500 and why, or with `hang` keeps the caller waiting.
+    """Yield the base URL of an engine that responds with status 500, or with `hang` never responds.
 
-    :param known: {end of a path: what a GET of it answers all the same}
-    :param says: the reason
-    :param pulls: it has no image, begins to download each one, and then answers the reason
+    :param known: {path suffix: response} for GET requests that succeed
+    :param says: the error message
+    :param pulls: the engine has no images, and each pull starts and then fails with the error
     """
     over = threading.Event()
 
@@ -35,7 +34,7 @@ def serve(hang=False, known=(), says="no space left on device", pulls=False):
         do_POST = do_GET
 
         def broken_off(self):
-            """Answer as an engine does that has begun to send its progress: status 200, in chunks."""
+            """Respond like an engine that has started streaming progress: status 200, chunked."""
             lines = [{"status": "Pulling from tiny"}, {"errorDetail": {"message": says}, "error": says}]
             chunks = [f"{json.dumps(line)}\r\n" for line in lines]
             text = "".join(f"{len(chunk):x}\r\n{chunk}\r\n" for chunk in [*chunks, ""])
@@ -58,7 +57,7 @@ def serve(hang=False, known=(), says="no space left on device", pulls=False):
     class Server(socketserver.ThreadingMixIn, socketserver.UnixStreamServer):
         daemon_threads = True
 
-    # Of its own and short: the path of a socket has at most 107 characters.
+    # A separate, short directory: a socket path has at most 107 characters.
     with tempfile.TemporaryDirectory() as folder, Server(f"{folder}/engine.sock", Handler) as server:
         threading.Thread(target=server.serve_forever, daemon=True).start()
         yield f"unix://{server.server_address}"

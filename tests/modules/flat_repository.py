@@ -33,7 +33,7 @@ class Repository:
             if name in scripts:
                 (tree / "DEBIAN/postinst").write_text(scripts[name])
                 (tree / "DEBIAN/postinst").chmod(0o755)
-            # Its file name has the version, as everywhere: what a list from yesterday names is gone today.
+            # The file name includes the version, as in real repositories, so stale lists point to missing files.
             file = self.folder / f"{name}_{version.partition(':')[2]}.deb"
             subprocess.run(["dpkg-deb", "-Znone", "--build", tree, file], check=True, capture_output=True)
             content = file.read_bytes()

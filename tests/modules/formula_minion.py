@@ -8,7 +8,7 @@ ROOT = pathlib.Path(__file__).resolve().parents[2]
 
 
 def options(root):
-    """Return its configuration, with all that it writes below the folder `root`."""
+    """Return its configuration, with all that it writes below the directory `root`."""
     opts = salt.config.minion_config(None)
     opts.update(
         file_client="local",

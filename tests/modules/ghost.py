@@ -44,7 +44,7 @@ def _frame(kind: int, flags: int, stream: int, payload: bytes = b"") -> bytes:
 
 
 def leave_one(manager: str, token: str, port: int = 2377) -> None:
-    """Have the swarm's manager at this address add an entry that no engine has."""
+    """Create an orphaned node entry on the swarm manager at this address."""
     context = ssl.create_default_context()
     context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
     context.set_alpn_protocols(["h2"])

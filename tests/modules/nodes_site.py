@@ -19,7 +19,7 @@ MANAGERS = ["pi1", "pi2", "pi3"]
 UNKNOWN = "pi9"
 
 
-# A test file takes these fixtures, and `consul` and `kv` of swarm_site, by an assignment.
+# Test files import these fixtures, and `consul` and `kv` of swarm_site, by assignment.
 
 
 @pytest.fixture(scope="module")
@@ -115,7 +115,7 @@ def spec_of(site, name):
 
 
 def label(site, name, availability="active", **labels):
-    """What a person does by hand."""
+    """Set labels manually, as an operator would."""
     engine = Engine(site.dockerds["pi1"].base_url)
     node = engine.find(name)
     engine.update_node(

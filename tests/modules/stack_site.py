@@ -23,12 +23,12 @@ def _has_config(command):
     return "docker stack config" in said
 
 
-# A command that says what it takes, and knows jobs: both came with release 23.
+# A CLI that can validate files and supports jobs: both came with release 23.
 JUDGE = next(filter(_has_config, COMMANDS), "")
 
 MANAGERS = ["pi1", "pi2"]
 ROLES = dict.fromkeys(MANAGERS, "manager")
-# A registry that refuses at once: the engine asks it before it takes the image it has.
+# A registry that refuses connections: the engine queries it before using the local image.
 REPOSITORY = "127.0.0.1:1/tiny"
 IMAGE = f"{REPOSITORY}:1"
 SLEEP = ["/bin/sleep", "1000"]
@@ -49,7 +49,7 @@ def running(folder):
 
 @pytest.fixture(scope="module")
 def site(tmp_path_factory):
-    """A site of the module's own; a test file takes these fixtures by an assignment."""
+    """A module-scoped site; test files import these fixtures by assignment."""
     with running(tmp_path_factory.mktemp("site")) as site:
         yield site
 
@@ -67,7 +67,7 @@ def engine(site):
 
 
 def small(**service):
-    """A stack of one service in the host's network: the engine needs seconds to make any other."""
+    """A stack of one service on the host network: creating any other network takes seconds."""
     made = {"image": IMAGE, "command": SLEEP, "stop_grace_period": "1s", "networks": ["outside"], **service}
     outside = {"outside": {"external": True, "name": "host"}}
     return {"version": "3.8", "services": {"app": made}, "networks": outside}

@@ -21,7 +21,7 @@ ROOT = pathlib.Path(__file__).resolve().parents[2]
 TTL = 15  # seconds of a request's session (omega.consul.lock)
 BACK = 2 * TTL + 30  # seconds until a service runs again, whichever node has died
 
-# What a run does, without restic: it says when the services have stopped, and ends when its input does.
+# A backup run without restic: reports when the services have stopped, and exits at the end of its input.
 REQUESTER = """
 import sys
 from omega.backup.stopping import requester
@@ -70,7 +70,7 @@ class Stopping:
             )
 
     def kill(self, *names):
-        """SIGKILL, as if the power went."""
+        """Send SIGKILL, like a power cut."""
         for name in names or list(self.programs):
             program = self.programs.pop(name)
             program.kill()
@@ -128,7 +128,7 @@ class Stopping:
         self.change(identity, lambda spec: {**spec, "Mode": mode}, manager)
 
     def rollback(self, identity):
-        """What `docker service rollback` does."""
+        """Emulate `docker service rollback`."""
         api = self.engine().api
         found = api.inspect_service(identity)
         params = {"version": found["Version"]["Index"], "rollback": "previous"}
@@ -139,7 +139,7 @@ class Stopping:
         spec = self.spec(identity, manager)
         return spec["Mode"]["Replicated"]["Replicas"] == replicas and services.MARK not in spec.get("Labels", {})
 
-    # -- who asks -------------------------------------------------------------------------------------------
+    # -- requesters -----------------------------------------------------------------------------------------
 
     def request(self, volume, node="pi3", wait=True):
         """Start a process that has a volume's services stopped until it is ended; return the Popen."""

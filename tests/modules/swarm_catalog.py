@@ -1,4 +1,4 @@
-"""What Consul says of nodes that run no agent of their own, as the nodes of a swarm_site."""
+"""Catalog entries for nodes without their own Consul agent, such as those of a swarm_site."""
 
 from __future__ import annotations
 

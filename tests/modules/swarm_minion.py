@@ -42,7 +42,7 @@ class Minion:
         return path
 
     def _published(self, names: list[str], function: str, arguments: list, *_how, **_options) -> dict:
-        """A stand-in for Salt's peer interface: the answers of the nodes whose engines run."""
+        """Fake Salt's peer interface: return the responses of the nodes whose engines are running."""
         running = [name for name in names if self.site.dockerds[name].dockerd.poll() is None]
         return {name: Minion(self.site, name).call(function, *arguments) for name in running}
 

@@ -1,4 +1,4 @@
-"""A site whose nodes are real Docker daemons: each applies states by a salt-call of its own, side by side."""
+"""A site whose nodes are real Docker daemons: each applies states by a salt-call of its own, in parallel."""
 
 from __future__ import annotations
 
@@ -25,18 +25,18 @@ from omega.swarm.member import run as member_run
 from omega.swarm.record import PREFIX, Store
 
 ROOT = Path(__file__).resolve().parents[2]
-LEAST = 60.0  # seconds that `until` waits at least: on a busy machine its timeouts say nothing of the product
+LEAST = 60.0  # minimum timeout of `until` in seconds, so that a busy machine causes no false failures
 CALL_TIMEOUT = 900.0  # seconds; above every timeout of the states that tests use
 _MAIN = "import sys; sys.path.insert(0, {utils!r}); {patch}; from salt.scripts import salt_call; salt_call()"
 
 
 def until(condition, timeout: float, what: str) -> None:
-    """Wait until `condition()` is true; what fails in the middle of an election, or the like, is not so yet."""
+    """Wait until `condition()` is true; transient errors, as during an election, count as false."""
     polling.until(condition, max(timeout, LEAST), what, pause=0.1)
 
 
 class Run:
-    """A state run under way on one node."""
+    """A state run running on one node."""
 
     def __init__(self, process: subprocess.Popen) -> None:
         self.process = process
@@ -75,7 +75,7 @@ class Site:
                 "nodes": {name: {"address": dockerds[name].address, "roles": [role]} for name, role in roles.items()},
             }
         }
-        consul.client().delete(PREFIX, recurse=True)  # what other tests left in the server that all share
+        consul.client().delete(PREFIX, recurse=True)  # leftovers of other tests in the shared server
         self.tokens = {name: self._token(consul, name) for name in roles}
         self.consul_url = consul.url
         for name in roles:
@@ -156,8 +156,7 @@ class Site:
         }
 
     def form(self, **settings) -> None:
-        """
-        What `apply` does on all nodes, without a salt-call: for tests whose subject comes after it.
+        """Form the swarm as `apply` does but without salt-call, as setup for other tests.
 
         :param settings: for `swarm init`
         """
@@ -199,7 +198,7 @@ class Site:
         return "".join(path.read_text(errors="replace") for path in self.root.glob("*/root/var/log/salt/*"))
 
     def clusters(self) -> set[str]:
-        """ClusterIDs of all swarms there are, by what the daemons say."""
+        """Return the ClusterIDs that the daemons report."""
         return {Engine(url).local().cluster_id for url in self.sockets().values()} - {""}
 
     def roles_now(self, seen_by: str) -> dict[str, str]:
@@ -225,7 +224,7 @@ def kv(consul):
 
 
 def own_ca(folder: Path) -> tuple[Path, Path]:
-    """Return (certificate, key) of a new authority that a swarm takes for its own."""
+    """Return (certificate, key) of a new CA that a swarm accepts as its root."""
     cert, key = folder / "ca.pem", folder / "ca-key.pem"
     subprocess.run(
         ["openssl", "req", "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:prime256v1", "-nodes",

@@ -85,7 +85,7 @@ def test_binary_and_armored_keys_are_written_identically(present, server, tmp_pa
     assert (tmp_path / "keyrings/vendor.asc").read_text() == text
 
 
-# A well-formed key of version 6 (RFC 9580): gpgv passes it over, sqv trusts it.
+# A well-formed version 6 key (RFC 9580): gpgv ignores it, sqv trusts it.
 SMUGGLED = bytes([0xC6, 42, 6]) + bytes(4) + bytes([27, 0, 0, 0, 32]) + bytes(32)
 
 
@@ -186,7 +186,7 @@ def apt(present, server, tmp_path, short_folder, monkeypatch):
 
 
 def update():
-    """What apt prints if it refuses any source, else an empty text."""
+    """Return apt's output if it rejects any source, else an empty string."""
     command = ["apt-get", "-o", "APT::Update::Error-Mode=any", "update"]
     done = subprocess.run(command, capture_output=True, text=True, check=False)
     return done.stderr if done.returncode else ""

@@ -1,4 +1,4 @@
-"""The stand-in's S3 front and faults, by boto3, with keys as B2 makes them."""
+"""The fake B2's S3 API and fault injection, tested with boto3 and B2-style keys."""
 
 import json
 import os
@@ -42,7 +42,7 @@ def node(service, board):
 
 
 def test_a_node_cannot_delete_a_version(service, node):
-    """A3: what a node hides stays readable by its version."""
+    """A3: a version hidden by a node stays readable."""
     made = node.put_object(Bucket=BUCKET, Key="hosts/pi1/a", Body=b"one")
     denied = refusal(node.delete_object, Bucket=BUCKET, Key="hosts/pi1/a", VersionId=made["VersionId"])
     assert denied == (403, "AccessDenied")

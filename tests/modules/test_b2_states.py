@@ -1,4 +1,4 @@
-"""States and functions of B2, through Salt's loader and the real b2sdk, against a stand-in for the service."""
+"""B2 states and functions, through Salt's loader and the real b2sdk, against a fake B2."""
 
 import json
 import os
@@ -130,7 +130,7 @@ def test_test_mode_predicts_each_change_and_writes_nothing(run, service):
 
 @pytest.mark.long
 def test_a_concurrently_modified_bucket_is_not_overwritten(run, service, bucket, monkeypatch):
-    # Somebody else is faster by one revision, at each look.
+    # A concurrent writer increments the revision after each read.
     found = service.simulator.bucket_name_to_bucket[bucket]
     plain = type(found).bucket_dict
     monkeypatch.setattr(type(found), "bucket_dict", lambda self, token: {**plain(self, token), "revision": 0})
@@ -338,7 +338,7 @@ def test_a_node_does_not_revoke_its_own_key(run, service, bucket, tmp_path):
 
 @pytest.mark.long
 def test_a_wrong_key_and_a_dead_service_have_different_errors(run, service, states):
-    # The stand-in says "secret key is wrong": a service that repeats the key it got.
+    # The fake responds "secret key is wrong", which simulates a service that echoes the key.
     wrong = run("b2.bucket_present", "omega-backup", account={"key_id": service.key_id, "key": "wrong"})
     assert wrong["result"] is False
     assert "check key_id and key" in wrong["comment"]
@@ -493,7 +493,7 @@ def test_only_the_managed_account_is_removed(run, service, bucket, person, tmp_p
 
 @pytest.mark.long
 def test_no_secret_is_in_an_argument_list_or_environment(run, service, bucket, tmp_path, monkeypatch):
-    """A look at every process that the calls start."""
+    """Inspects every process that the calls start."""
     seen = []
     plain = subprocess.Popen
 

@@ -1,4 +1,4 @@
-"""What an attacker with a node's or the master's keys can do to backups, and the recovery kit: with the real restic."""
+"""Attacks on backups with a node's or the master's keys, and the recovery kit, with a real restic."""
 
 import datetime
 import functools
@@ -42,7 +42,7 @@ class Cluster:
         self.board = backup_master.Board(folder / "root")
         init(service, self.board)
         self.phrase = (self.board.folder / "recovery").read_text().strip()
-        for node in ("pi1", "pi2"):  # what the state `backup.repositories_present` does
+        for node in ("pi1", "pi2"):  # as the state `backup.repositories_present` does
             self.restic(node, "maintenance", "init")
             added = folder / "recovery"
             added.write_text(self.phrase + "\n")
@@ -122,7 +122,7 @@ def test_data_hidden_and_overwritten_by_an_attacker_is_restored(service, cluster
     options = ("restore", "latest", "--no-lock", "--target", str(tmp_path / "out"))
     cluster.restic("pi1", "reader", *options, password=cluster.phrase, repository=str(into))
     assert digests(tmp_path / "out" / source.relative_to("/")) == before
-    # The repository goes on: what the copy has is put back under new versions.
+    # The repository stays usable: the copy's files are uploaded as new versions.
     for path in into.rglob("*"):
         if path.is_file():
             thief.put_object(Bucket=BUCKET, Key=f"hosts/pi1/{path.relative_to(into)}", Body=path.read_bytes())
@@ -154,7 +154,7 @@ def test_a_kit_is_verified_from_its_content_alone(cluster, tmp_path, monkeypatch
     on_path(cluster, tmp_path, monkeypatch)
     file = tmp_path / "kit.txt"
     assert cluster.command(monkeypatch, "kit", "--out", str(file)).exit_code == 0
-    # what the owner's shell has: restic would take it before the files that are made of the kit
+    # set in the owner's shell: restic would prefer it to the files generated from the kit
     for name in ("AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY", "AWS_PROFILE", "RESTIC_PASSWORD", "RESTIC_KEY_HINT"):
         monkeypatch.setenv(name, "another")
     checked = cluster.command(monkeypatch, "kit", "--check", str(file))

@@ -1,4 +1,4 @@
-"""What else works while a backup does: the upkeep of the same repositories, and the clients of a paused service."""
+"""Activity concurrent with a backup: pruning of the same repositories, and clients of a paused service."""
 
 import collections
 import concurrent.futures
@@ -52,7 +52,7 @@ def test_concurrent_backups_and_pruning_all_succeed(tmp_path, monkeypatch):
 
 @pytest.mark.skipif(bool(missing()), reason=missing())
 def test_the_reported_pause_matches_what_a_client_measures(node):
-    """A8: requests without an end to a service whose 200 MB are saved, and to one beside it."""
+    """A8: continuous requests to a service whose 200 MB are being saved, and to an unaffected service."""
     volume = node.volume()
     for number in range(200):
         (node.path(volume) / f"f{number}").write_bytes(os.urandom(1_000_000))
@@ -69,7 +69,7 @@ def test_the_reported_pause_matches_what_a_client_measures(node):
 
 
 class Client:
-    """Asks a service again and again, which answers over two pipes in its volume; `end` returns the longest wait."""
+    """Polls a service that responds over two pipes in its volume; `end` returns the longest latency."""
 
     def __init__(self, node, volume):
         self.folder, self.longest, self.ended = node.path(volume), 0.0, threading.Event()

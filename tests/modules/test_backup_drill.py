@@ -1,4 +1,4 @@
-"""The drill is green for a whole backup, and red with its own cause for each way in which one can be broken."""
+"""The drill passes for an intact backup, and fails with a distinct cause for each kind of damage."""
 
 import json
 import os
@@ -70,7 +70,7 @@ class Node:
 
 @pytest.fixture(scope="module")
 def whole(image, tmp_path_factory):
-    """A node that is whole; tests copy what they break."""
+    """A node with an intact backup; tests copy the parts that they corrupt."""
     node = Node(tmp_path_factory.mktemp("node"), image)
     node.save("files")
     node.save()

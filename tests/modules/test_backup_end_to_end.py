@@ -1,4 +1,4 @@
-"""From `rpiomega backup init` over pillar and states to saved and forgotten snapshots, against the stand-in for B2."""
+"""End to end against a fake B2: `rpiomega backup init`, pillar, states, backup and retention."""
 
 import dataclasses
 import json

@@ -1,4 +1,4 @@
-"""Runs of a node that are ended, that save nothing, or that find damaged files: none of them is a success."""
+"""Backup runs that are terminated, save nothing, or find corrupt files never report success."""
 
 import json
 
@@ -21,7 +21,7 @@ def bare(tmp_path):
     made.close()
 
 
-# -- ended in the middle ------------------------------------------------------------------------------------
+# -- terminated runs ----------------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize("ended", [KeyboardInterrupt, SystemExit, RuntimeError])
@@ -62,7 +62,7 @@ def two_groups():
     return backup_run.plan.BackupPlan(tuple(backup_run.plan.BackupGroup(name, "hot") for name in names))
 
 
-# -- a mistake of its owner ---------------------------------------------------------------------------------
+# -- configuration errors -----------------------------------------------------------------------------------
 
 
 def test_a_mistyped_label_is_only_a_warning(node):
@@ -91,7 +91,7 @@ def test_an_empty_directory_with_patterns_is_no_failure(bare):
     assert bare.run(exclude=("*.iso", "[z-a]", "!letter.txt"))["ok"]
 
 
-# -- damaged files ------------------------------------------------------------------------------------------
+# -- corrupt files ------------------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize(

@@ -1,4 +1,4 @@
-"""`rpiomega backup init` against the stand-in for B2, with the board's real program on a folder."""
+"""`rpiomega backup init` against a fake B2, with the real board program on a directory."""
 
 import contextlib
 import pathlib

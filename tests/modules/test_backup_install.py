@@ -1,4 +1,4 @@
-"""The vendor's restic from an HTTP server: right, wrong, interrupted. What is in use stays until then."""
+"""Installing restic from an HTTP server: valid, corrupt and interrupted downloads."""
 
 import bz2
 import hashlib
@@ -69,7 +69,7 @@ def node(states, vendor, tmp_path):
             return sha256 or hashlib.sha256(content).hexdigest()
 
         def fetched(self, version, content, sha256=None):
-            """What the state does, without the seconds of Salt's loader."""
+            """Run the state's logic without the overhead of Salt's loader."""
             digest = self.offer(version, content, sha256)
             facts = install.gather_facts(str(self.program), str(self.stamp), distribution=False)
             made = install.plan("vendor", version, {self.name: digest}, vendor.url, facts)
@@ -96,7 +96,7 @@ def node(states, vendor, tmp_path):
 
 
 def fake(version):
-    """A program that calls itself a restic of this version, packed."""
+    """Return a compressed program that reports this restic version."""
     return bz2.compress(f"#!/bin/sh\necho restic {version} compiled with go\n".encode())
 
 

@@ -1,4 +1,4 @@
-"""Files and folders restored from a real repository: everything of them equal, nothing lost in their place."""
+"""Restoring files and directories from a real repository: identical, and without losing existing data."""
 
 import os
 import pathlib

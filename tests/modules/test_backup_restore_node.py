@@ -1,4 +1,4 @@
-"""A node on a new board: what a real run saved of the old one comes back, and what does not is listed."""
+"""Restoring a node on a new board: saved data is restored, and skipped paths are listed."""
 
 import os
 import shutil
@@ -24,7 +24,7 @@ def restored(node, at=None, **options):
 
 
 def new_card(node):
-    """Take away what the old card had: homes and state."""
+    """Delete the old card's data: homes and state."""
     shutil.rmtree(node.home)
     node.home.mkdir()
     shutil.rmtree(node.dirs.state)
@@ -61,7 +61,7 @@ def test_directories_and_volumes_are_restored_on_a_new_board(node):
     for volume in (two, used):
         (node.path(volume) / "data").write_text("of the new board")
     service = node.container(volumes=[used])
-    # The timer of the new board was faster than its owner.
+    # The new board's timer ran before the restore.
     assert node.run()["ok"]
 
     preview = restored(node, dry_run=True)
@@ -120,7 +120,7 @@ def test_a_home_on_a_separate_disk_is_restored_and_keeps_its_logins(bare):
 
 
 def test_a_disk_mounted_inside_a_home_stays_mounted(bare):
-    """The home was exchanged as a whole, and the mounted disk went away with it."""
+    """Regression: the entire home was swapped, which took the mounted disk with it."""
     login, disk = homes(bare), bare.home / "pi/apps/disk"
     disk.mkdir(parents=True)
     (disk / "film").write_text("old")
@@ -211,7 +211,7 @@ def test_a_complete_run_is_preferred_to_a_partial_run():
 
 
 def test_a_retry_restores_only_the_failed_paths(bare):
-    """What came back in the first run is in use since, and newer."""
+    """Data restored by the first run has been in use since, and is newer than the backup."""
     homes(bare)
     (bare.home / "web").mkdir()
     (bare.home / "web/page").write_text("saved")
@@ -234,7 +234,7 @@ def test_a_retry_restores_only_the_failed_paths(bare):
 
 @pytest.mark.parametrize("there", [True, False])
 def test_homes_symlinked_to_a_disk_keep_the_current_authorized_keys(bare, there):
-    """The link came back first, before the folder it leads to, and the new card's keys were gone."""
+    """Regression: the link was restored before its target, and the new card's keys were lost."""
     disk = bare.root / "ssd/home"
     disk.parent.mkdir()
     bare.home.rename(disk)
@@ -259,7 +259,7 @@ def test_homes_symlinked_to_a_disk_keep_the_current_authorized_keys(bare, there)
 
 
 def test_a_failure_inside_a_retried_directory_is_reported(bare, monkeypatch):
-    """It counted as restored, because the folder had been asked for, not what is in it."""
+    """Regression: it counted as restored, because the request named the directory and not its content."""
     homes(bare)
     assert bare.run()["ok"]
     new_card(bare)

@@ -1,4 +1,4 @@
-"""Volumes of a real engine restored from a real repository: equal, the old kept, whole whenever it is killed."""
+"""Restoring volumes of a real engine from a real repository: identical, atomic, and keeping the old data."""
 
 import dataclasses
 import json

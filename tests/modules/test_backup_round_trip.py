@@ -1,4 +1,4 @@
-"""What a real run has saved is proven by a drill, restored, and proven again: with the run's own manifests."""
+"""A real backup is verified by a drill, restored, and verified again, using the run's own manifests."""
 
 import os
 import sqlite3

@@ -1,4 +1,4 @@
-"""Backups of one node: a real Docker daemon, a real restic, a repository in a folder."""
+"""Backups of one node: a real Docker daemon, a real restic, a repository in a directory."""
 
 import dataclasses
 import fcntl
@@ -25,7 +25,7 @@ pytestmark = pytest.mark.skipif(bool(missing()), reason=missing())
 daemon, node, bare = backup_site.daemon, backup_site.node, backup_site.bare
 
 
-# -- what is saved ------------------------------------------------------------------------------------------
+# -- saved data ---------------------------------------------------------------------------------------------
 
 
 def test_directories_and_volumes_are_saved_with_a_manifest(node):

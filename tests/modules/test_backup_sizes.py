@@ -1,4 +1,4 @@
-"""The repository sizes of `rpiomega backup status`, compared with the contents of a stand-in for B2."""
+"""The repository sizes of `rpiomega backup status`, compared with the contents of a fake B2."""
 
 import json
 import os
@@ -24,7 +24,7 @@ SITE = Site.model_validate({"cluster": "omega", "nodes": NODES})
 
 
 def facts(node):
-    """What the workstation reads of a node, from the files that its runs wrote."""
+    """Return the facts that the workstation reads from a node's state files."""
     return replace(backup.read(Board("/nowhere")), state=json.loads((node.root / "var/state.json").read_text()))
 
 

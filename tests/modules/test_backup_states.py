@@ -1,4 +1,4 @@
-"""States of backups through Salt's loader, with a real restic on repositories in local folders."""
+"""States of backups through Salt's loader, with a real restic on repositories in local directories."""
 
 import datetime
 import functools
@@ -29,7 +29,7 @@ def program():
 
 @pytest.fixture
 def site(tmp_path):
-    """The folders of one node: `etc`, and `store` with the repositories."""
+    """The directories of one node: `etc`, and `store` with the repositories."""
     (tmp_path / "store").mkdir()
     return tmp_path
 
@@ -51,7 +51,7 @@ def apply(states, site, caplog, capfd):
 
 
 def tree(folder):
-    """Return {path: (mode, content)} of all below a folder."""
+    """Return {path: (mode, content)} of all below a directory."""
     return {
         str(path.relative_to(folder)): (path.stat().st_mode & 0o7777, path.read_text() if path.is_file() else None)
         for path in [folder, *sorted(folder.rglob("*"))]
@@ -250,7 +250,7 @@ def test_test_mode_reports_missing_restic_and_files(apply, site, program):
     assert "apply the state `backup` on the master" in failed["comment"]
 
 
-# -- the upkeep ---------------------------------------------------------------------------------------------
+# -- retention ----------------------------------------------------------------------------------------------
 
 
 @pytest.fixture

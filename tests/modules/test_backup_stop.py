@@ -44,12 +44,12 @@ def back_within(swarm, service, replicas, timeout=BACK, manager="pi1"):
 
 
 def is_over(swarm, node):
-    """Whether no manager will stop a service for this node any more: its session has ended, and their work for it."""
+    """Whether this node's request is finished: its session has ended and the managers have completed it."""
     answer = swarm.answer(node)
     return not consul_lock.holder(swarm.consul(node), STOP + node) and (answer is None or answer.state == "over")
 
 
-# -- the usual way ------------------------------------------------------------------------------------------
+# -- normal operation ---------------------------------------------------------------------------------------
 
 
 def test_a_worker_has_a_service_on_another_node_stopped_and_started(swarm):
@@ -96,7 +96,7 @@ def test_requests_of_two_nodes_are_serialized(swarm):
     back_within(swarm, service, 2, 30)
 
 
-# -- somebody dies ------------------------------------------------------------------------------------------
+# -- crashes ------------------------------------------------------------------------------------------------
 
 
 @pytest.mark.long
@@ -166,7 +166,7 @@ def test_a_service_is_started_at_its_deadline_without_consul(swarm):
             back_within(swarm, service, 2, 75)
 
 
-# -- the owner ----------------------------------------------------------------------------------------------
+# -- concurrent changes by the owner ------------------------------------------------------------------------
 
 
 def test_a_concurrent_replica_change_is_kept_and_reported(swarm):
@@ -188,7 +188,7 @@ def test_a_concurrent_service_update_is_kept(swarm):
     assert swarm.spec(service)["Labels"] == {"mine": "new"}
 
 
-# -- a node that was taken over -----------------------------------------------------------------------------
+# -- a compromised node -------------------------------------------------------------------------------------
 
 
 def test_a_worker_writes_its_own_request_and_nothing_else(swarm):
@@ -212,7 +212,7 @@ def test_a_malicious_request_stops_no_daemon_and_no_service(swarm):
     assert [program.poll() for program in swarm.programs.values()] == [None] * 3
 
 
-# -- worse luck ---------------------------------------------------------------------------------------------
+# -- combined faults ----------------------------------------------------------------------------------------
 
 
 @pytest.mark.long

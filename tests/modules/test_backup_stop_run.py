@@ -1,4 +1,4 @@
-"""The usual way of the mode `stop`, on one node: a run stops a service, saves its volume and starts it again."""
+"""The mode `stop` on one node: a run stops a service, saves its volume and starts the service again."""
 
 import dataclasses
 

@@ -1,4 +1,4 @@
-"""What a lost cluster had in common comes back from one node's backup: Consul's data, and an autolocked swarm."""
+"""Restoring a lost cluster's shared state from one node's backup: Consul's data and an autolocked swarm."""
 
 import pytest
 import stack_site
@@ -166,7 +166,7 @@ def test_an_abandoned_swarm_is_recreated_and_the_losses_are_reported(tmp_path):
 
         assert give_up() == ("skip:", [])
         daemons["pi1"].wipe()
-        # The state of an only manager makes it lead again without further ado.
+        # A sole manager's state makes it the leader again with no further steps.
         work = (node.repository, engine, store, {}, RestoreOptions(), node.dirs, Keyring(str(tmp_path / "key")))
         recovery_swarm.SwarmRestore(*work, Unit(daemons["pi1"])).run()
         assert (site.clusters(), [one["Spec"]["Name"] for one in engine.api.secrets()]) == ({old}, ["word"])

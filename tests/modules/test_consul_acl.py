@@ -300,8 +300,10 @@ def test_a_node_reports_its_own_checks(site_clients):
 
 
 def test_a_live_node_deregistered_by_another_still_counts_as_alive(consul_server, site_clients):
-    """What no policy prevents: a node may write itself, and so with another's ID too, which Consul takes for its new
-    name (agent/consul/state/catalog.go: ensureNodeTxn)."""
+    """
+    No policy prevents this: a node may register itself with another node's ID, which Consul treats as a rename
+    (agent/consul/state/catalog.go: ensureNodeTxn).
+    """
     management, worker = consul_server.client(), site_clients["worker1"]
     nodes = {node["Node"]: node for node in worker.request("get", "/v1/catalog/nodes")[1]}
     register(worker, {"Node": "worker1", "ID": nodes["server1"]["ID"], "Address": "127.0.0.1"})
@@ -359,7 +361,7 @@ def test_a_node_removed_from_the_site_reads_no_join_token_and_can_still_leave(co
     assert "of-the-next-wave" not in str(answer_of(clients[gone].txn, [reads]))
     for key in ("lock", "record"):
         assert error_of(clients[gone].put, f"rpiomega/swarm/{key}", b"{}").kind == "denied"
-    # What `swarm.absent` does.
+    # As `swarm.absent` does.
     assert clients[gone].list("rpiomega/swarm/") is not None
     assert clients[gone].put(f"rpiomega/swarm/nodes/{gone}", {"role_now": ""})
 

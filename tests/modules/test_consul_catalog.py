@@ -51,7 +51,7 @@ FORMER_CHECKS = {
 
 @pytest.mark.parametrize("kind", FORMER_CHECKS)
 def test_a_service_with_its_check_as_the_former_module_documents_it(consul, name, kind):
-    """It registered the service without any check, and said True."""
+    """Regression: the service was registered without a check, and the call returned True."""
     arguments, seen = FORMER_CHECKS[kind]
     consul("agent_service_register", name=name, tags=["master", "v1"], address="127.0.0.1", port="8080", **arguments)
     check = eventually(

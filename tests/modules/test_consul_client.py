@@ -30,7 +30,7 @@ def client(consul_server):
 
 @pytest.fixture
 def prefix():
-    """A part of the key space of its own."""
+    """A separate key prefix."""
     return f"test/{uuid.uuid4()}/"
 
 
@@ -237,7 +237,7 @@ def test_a_rate_limit_is_transient(client):
 
 @pytest.mark.parametrize("key", ["test/a/../b", "test/a//b", "test/./b", "test/..", "../agent/leave", "../kv/test/x"])
 def test_a_key_that_normalization_would_change_is_rejected(client, key):
-    """What requests and Consul make of it is another key, or none: it was written as `test/b`."""
+    """requests and Consul would normalize it to another key or none: it was written as `test/b`."""
     before = [entry.key for entry in client.list("")]
     for call in (client.get, client.delete, client.list, lambda key: client.put(key, b"1")):
         error = error_of(call, key)
@@ -351,7 +351,7 @@ def test_a_missing_library_is_reported_and_not_confused_with_our_module():
 
 
 class Slow(http.server.BaseHTTPRequestHandler):
-    """Plays an agent whose servers have slow cards: writes to the paths `late` take 2.5 s."""
+    """A fake agent whose servers have slow storage: writes to the paths in `late` take 2.5 s."""
 
     late, entry = "/v1/", {"Key": "k", "Value": None, "ModifyIndex": 7, "Session": "s"}
 
@@ -378,7 +378,7 @@ class Slow(http.server.BaseHTTPRequestHandler):
 
 
 def test_a_lock_is_acquired_when_only_its_write_is_slow(monkeypatch):
-    """It was given up each time: the session, made at once, had shown nothing of slow cards."""
+    """Regression: the write always timed out, because the fast session creation had not revealed the slow storage."""
     monkeypatch.setattr(Slow, "late", "/v1/txn")
     with http.server.ThreadingHTTPServer(("127.0.0.1", 0), Slow) as server:
         threading.Thread(target=server.serve_forever, daemon=True).start()
@@ -389,7 +389,7 @@ def test_a_lock_is_acquired_when_only_its_write_is_slow(monkeypatch):
 
 
 def test_a_slow_write_gets_a_longer_timeout_on_the_second_attempt():
-    """Each retry was a new write that was given up as well: with cards that take 500 ms nobody got a lock."""
+    """Regression: each retry was a new write that also timed out, so no lock was acquired with 500 ms storage."""
     with http.server.ThreadingHTTPServer(("127.0.0.1", 0), Slow) as server:
         threading.Thread(target=server.serve_forever, daemon=True).start()
         client = consul_client.connect(f"http://127.0.0.1:{server.server_port}")

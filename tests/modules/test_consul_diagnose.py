@@ -1,4 +1,4 @@
-"""An agent that does not come back is named with its own last error, wherever somebody waits for it."""
+"""Every wait for an agent that fails to start reports the agent's last error."""
 
 import io
 import json
@@ -27,7 +27,7 @@ github.com/hashicorp/consul/agent/consul/fsm.(*FSM).Apply(0xc0006f2180, 0xc000d0
 
 @pytest.fixture
 def broken():
-    """The name of a container of a real agent whose configuration is wrong: it ends again and again."""
+    """The name of a container whose real agent crash-loops on an invalid configuration."""
     engine = docker.DockerClient(base_url="unix:///var/run/docker.sock")
     tag = f"rpiomega/test-{uuid.uuid4().hex[:12]}:1"
     engine.api.import_image_from_data(_consul_image(), repository=tag.partition(":")[0], tag="1")

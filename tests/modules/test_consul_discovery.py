@@ -14,7 +14,7 @@ ROLES = {"pi1": ["master", "manager"], "pi2": ["manager"], "pi3": ["manager"]}
 
 
 def new_card(site):
-    """The master's agent and all it knew are gone, the secrets too."""
+    """Delete the master's agent, its data and the secrets."""
     site["pi1"].stop(kill=True)
     site["pi1"].wipe()
     shutil.rmtree(site["pi1"].config)

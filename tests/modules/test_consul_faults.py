@@ -50,7 +50,7 @@ def outcomes(server, calls=CALLS):
 
 
 def age_when_lost(lock, timeout):
-    """Seconds from the lock's last renewal until it says that it is lost."""
+    """Return the seconds from the lock's last renewal until it reports the loss."""
     end = time.monotonic() + timeout
     while time.monotonic() < end:
         try:
@@ -76,7 +76,7 @@ def cluster():
 
 
 def test_a_frozen_agent_blocks_no_call_and_the_holder_stops_in_time(own_server, load_modules):
-    """F14: every call ends within its timeout, and the lock is given up before Consul may give it away."""
+    """F14: every call returns within its timeout, and the holder stops before Consul can reassign the lock."""
     client = own_server.client()
     salt = load_modules(**{"consul.url": own_server.url, "consul.token": own_server.token})
     assert salt["consul.status_leader"]()["res"]
@@ -129,7 +129,7 @@ def test_quorum_loss_is_reported_and_stale_reads_still_work(cluster, load_module
     until(lambda: client.leader() is None, 60, "the survivor knows that there is no leader")
     seen = outcomes(survivor)
     assert max(seconds for seconds, _ in seen.values()) < CALL_TIMEOUT, seen
-    # A call that times out asks for the leader, for a second: of all at once on a busy machine, some in vain.
+    # A call that times out queries the leader for one second; on a busy machine some of these queries fail.
     for late in [name for name, (_, kind) in seen.items() if kind == "timeout"]:
         seen |= outcomes(survivor, [late])
     stale_ok = {"stale get", "leader"}
@@ -194,7 +194,7 @@ def test_lock_fails_over_in_time_when_the_holder_is_the_raft_leader(cluster):
 @pytest.mark.long
 @pytest.mark.parametrize("stray", ["put", "delete"])
 def test_stray_write_of_the_lock_key_stops_the_holder(consul_server, stray):
-    """F13, by somebody who may: the holder notices and aborts, and the fence only grows. The ACL: test_consul_acl."""
+    """F13 by an authorized client: the holder notices and aborts, and the fence only grows. ACL: test_consul_acl."""
     client, key = consul_server.client(), f"test/stray-{stray}"
     with consul_lock.hold(client, key, "pi1", ttl=TTL, renew=2, wait=5) as lock:
         fence = lock.fence

@@ -1,4 +1,4 @@
-"""The servers of a site change: from one to three, back to fewer, two lost for good, all lost but a snapshot."""
+"""Changing the set of servers: growing, shrinking, permanent loss of two, and total loss with a snapshot."""
 
 import functools
 import json
@@ -142,7 +142,7 @@ LOGS = ("raft/raft.db", "raft/wal/wal-meta.db")  # where a server keeps its log,
 
 
 def server_data(folder, *logs):
-    """What tells a Consul server's data from a client's or a mere folder."""
+    """Create the files that distinguish a Consul server's data from a client's or an empty directory."""
     for file, text in (("consul.json", '{"bind_addr": "10.0.0.1"}'), ("node-id", "abc"), *((log, "") for log in logs)):
         (folder / file).parent.mkdir(parents=True, exist_ok=True)
         (folder / file).write_text(text)
@@ -210,7 +210,7 @@ def test_a_recovery_that_cannot_be_written_leaves_the_agent_running(survivor, tm
 
 @pytest.mark.long
 def test_a_snapshot_restores_record_and_tokens_after_a_total_loss():
-    """All data folders gone; the secrets on the master are not. Restored: keys, policies and the nodes' tokens."""
+    """All data directories gone; the secrets on the master are not. Restored: keys, policies and the nodes' tokens."""
     with ConsulSite({"pi1": MASTER, "pi2": WORKER}) as site:
         site.apply()
         site["pi1"].management().put(RECORD, VALUE)

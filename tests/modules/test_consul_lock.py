@@ -163,7 +163,7 @@ HARM = {
 
 @pytest.mark.parametrize("harm", HARM)
 def test_stray_write_is_refused_the_next_guarded_write(client, key, harm):
-    """F13. Between renewals nobody looks: the transaction itself must refuse."""
+    """F13. Nothing checks the lock between renewals, so the transaction itself must fail."""
     with hold(client, key, renew=60) as lock:
         HARM[harm](client, lock)
         with pytest.raises(ConsulError) as caught:
@@ -195,7 +195,7 @@ def test_lock_delay_is_reported_and_waited_for(consul_server, client, key):
 
 
 def test_a_session_that_expires_while_contending_is_replaced(consul_server, client, key):
-    """Who waits longer than its session lives (F14 while waiting) goes on with a new one."""
+    """A contender that waits longer than its session lives (F14 while waiting) continues with a new session."""
     with concurrent.futures.ThreadPoolExecutor(1) as pool:
         lock = consul_lock.Lock(consul_server.client(), key, "pi2", TTL)
         with hold(client, key, "pi1"):

@@ -314,7 +314,7 @@ def test_lock_waits_within_its_timeout(consul, refused, name):
 
 @pytest.mark.cluster
 def test_a_lock_acquired_after_waiting_has_its_full_ttl(consul, name):
-    """Its session began before the waiting, and ended seconds after: then two had the lock."""
+    """Regression: the session predated the wait and expired seconds later, so the lock had two holders."""
     held = consul("lock", key=name, ttl=10, lock_delay=0)
     timer = threading.Timer(12, consul, ("unlock",), {"key": name, "session": held["session"]})
     renewals = [threading.Timer(at, consul, ("session_renew",), {"session": held["session"]}) for at in (4, 8)]
@@ -505,7 +505,7 @@ def test_a_token_that_cannot_be_written_is_one_line_and_changes_nothing(load_mod
 
 
 def test_no_token_in_any_return_log_or_error(salt, consul_server, name, tmp_path, caplog, impatient):
-    """Every function, called well and with a wrong token: neither answer nor log holds a secret."""
+    """Calls every function with a valid and a wrong token: no result or log contains a secret."""
     caplog.set_level(logging.DEBUG)
     policy = {"name": name, "rules": 'key "x" { policy = "read" }'}
     made = salt["consul.acl_create"](path=str(tmp_path / "secret"), **policy)["ID"]

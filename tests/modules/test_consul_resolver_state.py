@@ -1,4 +1,4 @@
-"""`consul_resolver`: the drop-in for systemd-resolved, and what is said where no such service runs."""
+"""`consul_resolver`: the drop-in for systemd-resolved, and the comment if that service is not running."""
 
 import inspect
 

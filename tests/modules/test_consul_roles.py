@@ -20,13 +20,13 @@ COMMAND = re.compile(r"`sudo salt ('\*'|[\w-]+) state\.apply(?: pillar='\{consul
 
 
 class Owner:
-    """Applies states to a site and does, in its order, what they print; `left` has the voters after each retirement."""
+    """Applies states and runs the printed commands in order; `left` has the voters after each retirement."""
 
     def __init__(self, site, states):
         self.site, self.states, self.left = site, states, []
 
     def apply(self, *names, **pillar):
-        """What `state.apply consul` does on these nodes: {name: the return of consul.config}."""
+        """Emulate `state.apply consul` on these nodes; return {name: the return of consul.config}."""
         names = names or tuple(self.site.agents)
         done = {name: self.site[name].configure(self.states, **pillar) for name in names}
         changed = [name for name in names if done[name]["result"] and done[name]["changes"]]
@@ -40,7 +40,7 @@ class Owner:
         return done
 
     def voters(self):
-        """The names of the healthy voters, once every peer is one, as an operator waits who reads `rpiomega status`."""
+        """Wait until every peer is a healthy voter, as an operator would; return their names."""
         return {server.name for server in consul_servers.wait_healthy(self.site["pi1"].management(), timeout=90)}
 
     def follow(self, comment):
@@ -139,7 +139,7 @@ def test_a_retirement_interrupted_by_a_power_cut_leaves_no_voter(owner):
 
 
 def forgets(agent, token):
-    """What a former server has of the tokens of others is removed; its agent goes on."""
+    """A former server's copies of other nodes' tokens are removed; its agent keeps running."""
     folder = retire.leftover_raft_dir(str(agent.data), str(agent.config))
     assert any(token.encode() in path.read_bytes() for path in pathlib.Path(folder).rglob("*") if path.is_file())
     assert retire.remove_raft_dir(folder, agent.client()) == ""

@@ -28,7 +28,7 @@ MASTER, MANAGER, WORKER = ["master", "manager"], ["manager"], ["worker"]
 # One election with raft_multiplier 1: 2.6 to 4.1 s after a kill, less after an orderly end; more on a busy machine.
 ELECTION = 20.0
 
-# A DNS query by hand, run inside the node's network: name and type in, answer's records out.
+# A DNS query manually, run inside the node's network: name and type in, answer's records out.
 DIG = """
 import socket, struct, sys
 name = b"".join(bytes([len(part)]) + part.encode() for part in sys.argv[1].split(".")) + b"\\0"
@@ -80,7 +80,7 @@ def status_of(agent, check, client=None):
 
 
 def report(agent, check, status):
-    """What the feeder tells, through the address that tests can reach."""
+    """Send the feeder's report through the address that tests can reach."""
     path, body = f"/v1/agent/check/update/{check}", {"Status": status, "Output": "by the test"}
     agent.client().request("put", path, data=body)
 
@@ -142,7 +142,7 @@ def test_without_a_token_a_worker_reads_only_what_dns_exposes(site):
 
 
 def _ask(client, path):
-    """What an address answers, "" if nothing or a refusal."""
+    """Return the response from an address, "" if there is none or it is refused."""
     path, _, query = path.partition("?")
 
     def answered():
@@ -175,7 +175,7 @@ def test_a_script_check_is_rejected_if_scripts_are_disabled(site, load_modules):
 
 
 def test_the_feeder_reports_with_the_nodes_own_token(site, tmp_path):
-    """The program as the unit starts it; only systemd's word is made up."""
+    """Runs the program as the unit does; only systemd's response is faked."""
     agent, systemctl = site["pi2"], tmp_path / "systemctl"
     systemctl.write_text('#!/bin/sh\n[ "$2" = docker ] && echo active || echo failed\n')
     systemctl.chmod(0o755)
@@ -240,7 +240,7 @@ def test_all_servers_restarting_at_once_never_lose_the_quorum(site):
 
 
 class Watch:
-    """Looks at all servers ten times a second: how long nobody knows a leader."""
+    """Polls all servers ten times a second and measures the time without a leader."""
 
     def __init__(self, site):
         self.site, self.longest_without_leader = site, 0.0
@@ -305,9 +305,9 @@ def test_a_server_waits_for_a_permission_granted_in_the_same_apply(site, monkeyp
 
 @pytest.mark.long
 def test_a_partitioned_holder_stops_before_its_successor_starts(site):
-    """F17: it gives up at its fence deadline, the next holder comes after that, and it rejoins as it was.
+    """F17: the holder stops at its fence deadline, the next holder starts later, and the node rejoins unchanged.
 
-    Gossip may end its session some seconds after the cut; the lock-delay keeps the key closed until the deadline.
+    Gossip may end the session seconds after the partition; the lock-delay protects the key until the deadline.
     """
     consul_servers.wait_healthy(site["pi1"].management(), SERVERS, 120)
     key, ttl = "rpiomega/swarm/lock", 10
@@ -345,7 +345,7 @@ def test_a_server_that_the_quorum_needs_is_left_running(site):
 
 @pytest.mark.long
 def test_a_server_whose_agent_hangs_is_left_running(site):
-    """All servers may see no answer at the same moment: without the lock they would all be away."""
+    """All servers may time out simultaneously: without the lock they would all restart at once."""
     consul_servers.wait_healthy(site["pi1"].management(), SERVERS, 120)
     agent = site["pi2"]
     before = agent.starts

@@ -94,7 +94,7 @@ def test_certificates_are_private_and_written_before_the_configuration(node, tmp
 
 
 def all_named_files_exist(folder):
-    """Whether every file that consul.json names is there; the container sees the folder as /etc/consul."""
+    """Whether every file that consul.json names is there; the container sees the directory as /etc/consul."""
     named = json.loads((folder / "consul.json").read_text())["tls"]["defaults"]
     files = [value for key, value in named.items() if key.endswith("_file")]
     assert files
@@ -122,7 +122,7 @@ def test_a_node_removed_from_the_site_gets_a_removal_hint(node, tmp_path):
 
 @pytest.mark.parametrize("managers", [1, 3])
 def test_after_consul_clean_only_a_lone_server_starts_a_cluster_again(states, tmp_path, managers):
-    """With other servers, which may be off, it would be a second one."""
+    """With other servers, which may be offline, that would create a second cluster."""
     marker = tmp_path / "bootstrapped"
     marker.touch()
     roles = [["master", "manager"], *[["manager"]] * (managers - 1)]

@@ -93,7 +93,7 @@ def consul_root():
 
 
 def test_the_image_is_run_if_neither_tag_nor_label_has_a_version(engine, place, upgradable):
-    """And a label that belongs to another base image is not taken for Consul's."""
+    """A label inherited from another base image is not mistaken for Consul's."""
     asked, now = place("edge", root=consul_root, title="ubuntu", version="24.04"), place("3.0.0")
     before = {container.id for container in engine.containers.list(all=True, filters={"ancestor": asked})}
     predicted = upgradable(now, asked, test=True)
@@ -145,5 +145,5 @@ def test_a_client_that_missed_intermediate_upgrades_follows_its_servers(place, u
         assert "allow_unsupported_upgrade" in server["comment"]
         assert "developer.hashicorp.com" not in server["comment"], "an intermediate release would downgrade the others"
         site["pi1"].stop(kill=True)
-        # Without a server the client's agent may forget the token, and then says as little of the servers.
+        # Without a server the client agent may drop the token, and then reports nothing about the servers.
         until(lambda: not asked("pi2", desired)["result"], "the client misses its server")

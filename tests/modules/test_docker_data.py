@@ -1,4 +1,4 @@
-"""Docker's data root is measured and copied within a time, or left as it was."""
+"""Docker's data root is measured and copied within a timeout, or left unchanged."""
 
 import errno
 import json
@@ -14,7 +14,7 @@ from omega.docker import service as docker_service
 
 @pytest.fixture
 def hanging(tmp_path, monkeypatch):
-    """A `cp` and a `du` that do not end, as on a disk that does not answer."""
+    """A `cp` and a `du` that hang, as on an unresponsive disk."""
     programs = tmp_path / "bin"
     programs.mkdir()
     for name in ("cp", "du"):
@@ -71,7 +71,7 @@ def test_a_disk_that_cannot_be_measured_is_reported(roots, monkeypatch):
 
 
 class Systemd(docker_service.Service):
-    """What systemd does with an engine, as far as files tell of it: what its settings said at each start."""
+    """A fake systemd that records the engine's settings at each start."""
 
     def __init__(self, path):
         self.path, self.started_on, self.text = path, [], None
@@ -132,7 +132,7 @@ def test_a_power_cut_during_the_copy_keeps_the_old_data_root(roots, tmp_path, mo
 
 
 def killed(command, timeout):
-    """A `cp` that ends without a word."""
+    """A `cp` that dies without output."""
     return process.Result(-9)
 
 

@@ -1,4 +1,4 @@
-"""`docker_engine.configured` on a real engine: merged, judged, reloaded or restarted, and taken back if need be."""
+"""`docker_engine.configured` on a real engine: merge, validation, reload or restart, and rollback."""
 
 import json
 import pathlib
@@ -22,7 +22,7 @@ pytestmark = pytest.mark.cluster
 
 
 class Service(service.Service):
-    """What systemd does, for an engine in namespaces of its own."""
+    """A fake systemd for an engine in separate namespaces."""
 
     daemon = None
     text = None
@@ -172,7 +172,7 @@ def test_log_options_of_another_driver_are_refused_before_the_engine_stops(confi
     assert on_file(daemon) == {"shutdown-timeout": 20}
 
 
-# What an engine wants of a value; and what releases after Debian's, or before them, do not know.
+# Valid values for the options, and the options that other releases than Debian's do not know.
 VALUES = {
     "fluentd-address": "127.0.0.1:24224",
     "fluentd-buffer-limit": "1m",
@@ -201,7 +201,7 @@ BUILT_IN = [
 @pytest.mark.long
 @pytest.mark.parametrize(("driver", "given"), BUILT_IN, ids=str)
 def test_an_engine_takes_every_option_of_the_table_and_no_other(daemon, driver, given):
-    """By the engine's own judgement, which it makes as it starts."""
+    """Checked against the engine's own validation at startup."""
     options = logs.OPTIONS[driver] - OTHER_RELEASES
     options = {one for one in options if ("compression" not in one if "tcp" in str(given) else "gelf-tcp" not in one)}
     values = {one: "true" if one in FLAGS else VALUES.get(one, "x") for one in options} | given
@@ -248,7 +248,7 @@ def test_log_option_validation_matches_the_engine(plain, options):
         made = client.containers.create(image, ["/bin/true"], network_mode="none", log_config=config)
         made.start()
     except docker.errors.APIError as error:
-        # Whatever else this machine cannot give a container comes after its log.
+        # The engine checks log options before anything else that could fail on this machine.
         fails = "logging driver" in str(error) or made is None
     finally:
         if made:
@@ -266,7 +266,7 @@ def test_log_options_that_break_containers_are_rejected_before_writing(configure
 
 
 def start_with(daemon, settings):
-    """What another engine says of these settings as it starts, if only that its storage driver is none."""
+    """Return a second engine's startup error for these settings, at the latest about its invalid storage driver."""
     folder = tempfile.mkdtemp(dir=daemon.root)
     path = pathlib.Path(folder) / "daemon.json"
     path.write_text(json.dumps(settings))
@@ -378,7 +378,7 @@ def test_a_file_that_cannot_be_written_leaves_the_engine_and_the_record_as_they_
     assert json.loads((tmp_path / "record").read_text() or "{}").get("pending", "") == ""
 
 
-# -- what a swarm excludes -----------------------------------------------------------------------------------
+# -- swarm compatibility -------------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize(

@@ -1,4 +1,4 @@
-"""`docker_engine.installed` with the real apt and dpkg, in a root of its own, from a repository that moves on."""
+"""`docker_engine.installed` with a real apt and dpkg in a separate root, and a repository that changes."""
 
 import fcntl
 import inspect
@@ -86,7 +86,7 @@ def test_a_hold_is_detected_and_follows_the_site_version(repository, install):
     assert held() == []
 
 
-# What Docker's own packages need (docker-ce 28 and 29).
+# The dependencies of Docker's own packages (docker-ce 28 and 29).
 OLD_NEEDS = {"docker-ce": "containerd.io (>= 1.7.27), docker-ce-cli"}
 NEW_NEEDS = {"docker-ce": "containerd.io (>= 2.1.5), docker-ce-cli, nftables"}
 VERSION_29 = "5:29.7.2-1"
@@ -235,7 +235,7 @@ def test_only_actual_changes_are_reported(repository, install):
         answer = install(engine=url)
     assert (answer["result"], answer["changes"]) == (False, {}), answer
     assert "not restarted" in answer["comment"]
-    # apt comes as far as it can: one package does not let itself be configured.
+    # apt gets as far as it can: one package fails to configure.
     script = "#!/bin/sh\nexit 1\n"
     repository.offer(NEW, scripts={"containerd.io": script})
     update()

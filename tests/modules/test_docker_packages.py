@@ -114,7 +114,7 @@ def test_an_earlier_patch_of_the_same_release_is_no_downgrade():
 
 @pytest.fixture
 def hanging(tmp_path, monkeypatch):
-    """Programs that do not end."""
+    """Programs that hang."""
     for name in ("apt-get", "apt-mark", "dpkg-query", "systemctl"):
         (tmp_path / name).write_text("#!/bin/sh\nexec sleep 60\n")
         (tmp_path / name).chmod(0o755)

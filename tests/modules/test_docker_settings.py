@@ -1,4 +1,4 @@
-"""Who decides an engine's settings, on files as owners have them; the engine itself is in test_docker_engine."""
+"""Precedence of engine settings, on realistic files; test_docker_engine uses a real engine."""
 
 import json
 
@@ -16,7 +16,7 @@ PATH = "/etc/docker/daemon.json"
 
 
 def choose(owner=None, site=None, flags=()):
-    """The settings after one run, which another run leaves as they are."""
+    """Return the settings after one run, and check that a second run changes nothing."""
     managed, desired = resolve(owner or {}, site or {}, DEFAULTS, {}, of_flags(flags), PATH)
     again, same = resolve(desired, site or {}, DEFAULTS, managed, of_flags(flags), PATH)
     assert (again, same) == (managed, desired), "the second run decides otherwise"
@@ -117,7 +117,7 @@ def test_dropped_owner_settings_are_tracked():
     assert overridden(DEFAULTS, {}, DEFAULTS) == [], "it is the site's"
 
 
-# -- daemon.json as owners have it ---------------------------------------------------------------------------
+# -- existing daemon.json files ------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize(
@@ -156,7 +156,7 @@ def test_null_in_the_owners_file_is_treated_as_in_dockerd():
     assert choose({"log-driver": None}, {"log-driver": "journald"}) == {"log-driver": "journald"}
 
 
-# -- command lines and what a swarm excludes -----------------------------------------------------------------
+# -- command lines and swarm compatibility -------------------------------------------------------------------
 
 
 def test_command_line_flags_map_to_file_keys():

@@ -75,7 +75,7 @@ def test_each_distribution_gets_its_own_repository(render, system):
         (os_release("Raspbian GNU/Linux", "raspbian", "bookworm", "debian"), "armhf", "up to release 28 only"),
         (os_release(ARMBIAN, "armbian", "sid"), "arm64", "for Debian or for Ubuntu fit Armbian sid"),
     ],
-    ids=["Raspberry Pi OS 32-bit", "a codename nobody knows"],
+    ids=["Raspberry Pi OS 32-bit", "unknown codename"],
 )
 def test_an_unsupported_distribution_is_reported_with_a_hint(render, release, architecture, said):
     function, arguments = render(release, architecture)

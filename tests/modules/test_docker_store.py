@@ -23,7 +23,7 @@ pytestmark = [
         reason="needs root, containerd",
     ),
 ]
-# What an engine with containerd's store says of it, and one with its own (moby daemon/containerd/service.go).
+# The info of an engine with the containerd store, and with its own (moby daemon/containerd/service.go).
 IN_CONTAINERD = {"Driver": "overlayfs", "DriverStatus": [["driver-type", "io.containerd.snapshotter.v1"]]}
 OWN = {"Driver": "overlay2", "DriverStatus": [["Backing Filesystem", "extfs"]]}
 DEBIANS = """version = 2
@@ -73,7 +73,7 @@ class Containerd:
 
 
 class Systemd(docker_service.Service):
-    """What systemd does with containerd and an engine beside it."""
+    """A fake systemd for containerd and an engine."""
 
     def __init__(self, containerd, refuses=""):
         self.containerd, self.refuses, self.texts, self.did = containerd, refuses, {}, []
@@ -186,7 +186,7 @@ def test_images_below_a_data_root_move_along_with_it(settings, containerd, short
 def test_nothing_is_moved_without_permission(settings, short_folder):
     before = (short_folder / "config.toml").read_text()
     wanted = settings(move_data=False)
-    shutil.rmtree(short_folder / "docker/volumes")  # of which the state speaks first
+    shutil.rmtree(short_folder / "docker/volumes")  # which the state reports first
     with pytest.raises(data.DataError, match=f"images in containerd, below {short_folder}/old.*move_data"):
         wanted.check()
     assert (short_folder / "config.toml").read_text() == before

@@ -1,4 +1,4 @@
-"""Images that nothing uses any more, on a real Docker Engine: which go, which stay, and when."""
+"""Removal of unused images, on a real Docker Engine."""
 
 import json
 import time

@@ -1,4 +1,4 @@
-"""Managers that restart their engines at the same moment do so one at a time, and never at the price of the quorum."""
+"""Managers restart their engines one at a time, and never at the cost of the quorum."""
 
 import sys
 import time
@@ -99,7 +99,7 @@ def test_an_engine_that_fails_to_restart_is_reported_with_its_last_error(site, m
 
 @pytest.mark.long
 def test_a_manager_that_was_reinstalled_does_not_count_twice(site, monkeypatch):
-    """Its former self stays in the swarm's list, under the same name and address."""
+    """Its old entry stays in the swarm's node list, with the same name and address."""
     monkeypatch.setattr(engine_lock, "QUORUM_TIMEOUT", 1)
     # Not the leader: without it nobody could join before the next election.
     manager, name = sorted(NAMES, key=lambda name: site.dockerds[name].info()["NodeID"] != leader_id(site))[:2]

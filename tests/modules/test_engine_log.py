@@ -1,4 +1,4 @@
-"""What is read from an engine's log, of any release: a check that nothing was written has to see what was."""
+"""Parsing write requests from the engine log of any release, so that checks for no writes are meaningful."""
 
 import engine_log
 import pytest

@@ -1,4 +1,4 @@
-"""The bootstrap makes the formula's tree and brings commits to it; the state follows. Both on the same tree."""
+"""The bootstrap creates the formula's tree and pushes commits to it; the state then manages the same tree."""
 
 import pathlib
 import shutil

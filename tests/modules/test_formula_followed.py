@@ -106,7 +106,7 @@ def head(tree):
 
 
 def everything_below(folder):
-    """Return all paths with their content: what `test=True` may not change."""
+    """Return all paths with their content, which `test=True` must not change."""
     return {
         str(path): os.readlink(path) if path.is_symlink() else path.read_bytes() if path.is_file() else None
         for path in sorted(folder.rglob("*"))
@@ -133,7 +133,7 @@ def test_a_new_revision_is_activated_atomically(follow, remote, tree):
     assert tree.is_symlink()
     assert head(tree) == new
     assert (tree / "salt/new.txt").read_text() == "new"
-    # Only what was in use before stays, for a look or a way back.
+    # Only the previous revision is kept, for inspection or rollback.
     kept = pathlib.Path(f"{tree}.before")
     assert head(kept) == remote.first
 

@@ -1,4 +1,4 @@
-"""The folder of the formula's revisions when git itself fails: the one in use stays, whole."""
+"""The formula's release directory when git fails: the active revision stays intact."""
 
 import os
 import subprocess
@@ -64,7 +64,7 @@ def test_a_ref_that_a_power_cut_has_emptied_is_fetched_again(releases, tmp_path)
 
 
 def test_a_power_cut_after_a_small_fetch_leaves_no_empty_objects(releases, tmp_path):
-    """The kernel may lose what git has not brought to the disk: then a file has its name, and no content."""
+    """The kernel may lose data that git has not synced, which leaves an empty file."""
     assert git.fetch(releases.store, releases.remote, "refs/heads/main") == releases.new
     for single in (tmp_path / "srv/formula.releases/store.git/objects").glob("??/*"):
         single.chmod(0o600)

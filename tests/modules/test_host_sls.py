@@ -1,7 +1,6 @@
-"""What the states of packages, clock, journal, swap, updates and the master's caches become under the site's options.
+"""The states for packages, clock, journal, swap, updates and the master's caches, under the site's options.
 
-Salt's own renderer and compiler, with the pillar as the master gives it. Only single files are written, to folders
-of the tests' own.
+Uses Salt's renderer and compiler with the master's pillar. Only single files are written, to temporary directories.
 """
 
 import fcntl
@@ -103,7 +102,7 @@ def test_updates_keep_edited_configuration_files_and_manual_apt_still_prompts(re
     (tmp_path / "apt.conf").write_text(found["upgrades.conffiles"]["contents"])
     settings = {"APT_CONFIG": str(tmp_path / "apt.conf"), "PATH": os.environ["PATH"]}
     shown = subprocess.run(["apt-config", "dump"], env=settings, capture_output=True, text=True, check=True).stdout
-    # What unattended-upgrades looks for before it passes over a package whose file was edited.
+    # unattended-upgrades checks for these options before it skips a package with an edited file.
     assert 'DPkg::Options:: "--force-confold";' in shown
     gone = render("upgrades", "pi1", upgrades={"security": False})["upgrades.conffiles"]
     assert gone["fun"] == "absent"
@@ -218,7 +217,7 @@ def test_a_reboot_is_due_at_the_nodes_own_time_only(tmp_path, at, now, due):
 
 
 class Updates:
-    """What the file of state `upgrades` makes of a node's apt: `present`: whether it has unattended-upgrades."""
+    """The effect of the state `upgrades` on a node's apt; `present`: whether unattended-upgrades is installed."""
 
     def __init__(self, minion, path, monkeypatch):
         self.minion, self.path, self.present = minion, path, False
@@ -251,7 +250,7 @@ def updates(minion, tmp_path, monkeypatch):
 PERIODIC = "APT::Periodic::Unattended-Upgrade"
 
 
-@pytest.mark.parametrize("present", [False, True], ids=["it came with the option", "the system has its own"])
+@pytest.mark.parametrize("present", [False, True], ids=["installed by the state", "preinstalled"])
 def test_disabling_updates_restores_the_original_configuration(updates, present):
     updates.present = present
     before, _ = updates.applied()

@@ -1,6 +1,6 @@
-"""What nodes do with the master's caches, there or not, and when a manager may reboot. Only real parts.
+"""The master's caches, available or not, and when a manager may reboot; with real components only.
 
-No public registry is asked: Debian's docker-registry stands in for Docker Hub, under its name and with TLS.
+No public registry is contacted: Debian's docker-registry stands in for Docker Hub, under its name and with TLS.
 """
 
 import contextlib
@@ -121,7 +121,7 @@ def certificate(tmp_path, nodes):
 
 
 def settings_of(sls_text, folder, port, upstream):
-    """Return the settings that state `registry` writes, for another folder, port and upstream."""
+    """Return the settings that state `registry` writes, for another directory, port and upstream."""
     found = re.search(r"- dataset:\n(.*?){% endif %}", sls_text, re.DOTALL)[1]
     for name, value in {"registry.folder": folder, "registry.port": port, "omega.cache.upstream": upstream}.items():
         found = found.replace("{{ " + name + " }}", str(value))

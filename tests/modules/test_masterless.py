@@ -65,7 +65,7 @@ def test_a_dry_run_uses_our_own_states_and_writes_nothing(call, tmp_path):
     done = call("rpiomega-4", "state.apply", "packages,docker", "test=True")
     results = answer(done)
     assert {state["__id__"] for state in results.values()} >= {"packages.development", "docker.repository"}
-    # A machine without systemd, as in a container, has no services to look at.
+    # A machine without systemd, such as a container, has no services to check.
     services = [] if os.path.isdir("/run/systemd/system") else ["docker.service"]
     wrong = [state for state in results.values() if state["result"] is False and state["__id__"] not in services]
     assert [state["comment"] for state in wrong] == []

@@ -1,4 +1,4 @@
-"""A board whose card was rewritten, with a real master: its old key is deleted there, and it is heard again."""
+"""A reimaged board with a real master: once its old key is deleted, the minion connects again."""
 
 import pathlib
 import shutil
@@ -19,7 +19,7 @@ TIMEOUT = 60
 
 @pytest.fixture
 def salt():
-    """`salt(name, configuration)` starts a daemon of Salt; it gives its folder, short because of sockets."""
+    """`salt(name, configuration)` starts a daemon of Salt; it gives its directory, short because of sockets."""
     folders, running = [], []
 
     def start(name, configuration):

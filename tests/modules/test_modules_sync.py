@@ -1,4 +1,4 @@
-"""Modules reach a node with its next full apply, and nothing is asked for when none has changed. A real salt-call."""
+"""The next full apply syncs changed modules, and requests nothing if none changed. Uses a real salt-call."""
 
 import json
 import pathlib
@@ -28,7 +28,7 @@ def said(name):
 
 
 class Node:
-    """A node and what its master serves; a state of the formula says the words of a module of _utils."""
+    """A node and its master's files; a state of the formula returns a string from a module in _utils."""
 
     def __init__(self, path):
         self.served, self.config, self.extmods = path / "served", path / "config", path / "root/extmods"
@@ -56,7 +56,7 @@ class Node:
         (self.served / "_utils/probe_words.py").write_text(f"WORDS = {words!r}\n")
 
     def apply(self, *arguments):
-        """Return what the formula's state said, and whether modules were synced."""
+        """Return the state's comment, and whether modules were synced."""
         command = [SALT_CALL, "-c", self.config, "--out=json", "--log-level=quiet", "state.apply", *arguments]
         done = subprocess.run(command, capture_output=True, text=True, check=False, timeout=commands.TIMEOUT)
         states = {state["__id__"]: state for state in commands.parsed(done)["local"].values()}
@@ -94,7 +94,7 @@ def test_differing_modules_are_resynced_and_obsolete_ones_removed(node):
 
 
 def test_an_apply_uses_no_stale_imports(node):
-    """Grains are read before the states, as a minion is there before its jobs: this one imports what is old by then."""
+    """Grains load before the states, as a minion starts before its jobs, so this grain imports the stale module."""
     (node.served / "_grains").mkdir()
     (node.served / "_grains/early.py").write_text(
         "import probe_words\n\ndef said():\n    return {'early': probe_words.WORDS}\n"

@@ -100,7 +100,7 @@ def test_a_package_that_does_not_exist_is_reported(install):
     answer = install("nosuchtool==3")
     assert answer["result"] is False
     assert "nosuchtool" in answer["comment"]
-    # Of a release that wants another Python, pip says no more than that there is none.
+    # For a release that requires another Python, pip only reports that no release exists.
     python = pathlib.Path("/usr/bin/python3").resolve().name
     assert f"for {python}" in answer["comment"]
     assert answer["changes"] == {}

@@ -179,7 +179,7 @@ def test_every_function_of_the_module_is_documented(load_modules):
 
 @pytest.mark.parametrize("function", ["swarm.removal", "swarm.drop"])
 def test_a_node_with_a_numeric_name_is_found(load_modules, monkeypatch, function):
-    """Salt's command line makes a number of it."""
+    """Salt's command line converts the name to a number."""
     asked = []
     monkeypatch.setattr(
         f"omega.swarm.removal.{'inspect' if 'removal' in function else 'drop'}", lambda *a: asked.append(a)

@@ -26,7 +26,7 @@ def root(short_folder):
 
 @pytest.fixture
 def config(tmp_path, root):
-    """Configuration folder of a minion that has no master."""
+    """Configuration directory of a minion that has no master."""
     site = {"cluster": "omega", "nodes": {"m": {"address": "10.0.0.1", "roles": ["master"]}}, "formula": FORMULA}
     (tmp_path / "pillar").mkdir()
     (tmp_path / "pillar/top.sls").write_text("base: {'*': [site]}")

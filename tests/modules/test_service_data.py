@@ -53,11 +53,11 @@ class Swarm:
         return {node.hostname: node.labels[data.label] for node in self.engine.nodes() if data.label in node.labels}
 
     def volume(self, node, name):
-        """Return the folder of a volume, which is created if it is missing."""
+        """Return the directory of a volume, which is created if it is missing."""
         return Path(self.daemons[node].client().api.create_volume(name)["Mountpoint"])
 
     def mounted(self, node, service, target):
-        """Return the folder that a service's running container has at `target`."""
+        """Return the directory that a service's running container has at `target`."""
         (container,) = self.daemons[node].client().api.containers(filters={"name": service})
         name = next(mount["Name"] for mount in container["Mounts"] if mount["Destination"] == target)
         return self.volume(node, name)

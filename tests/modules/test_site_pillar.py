@@ -1,4 +1,4 @@
-"""The master's copy of the site file, edited by hand: whatever is wrong stops every node's states, in one line."""
+"""The master's copy of the site file, edited manually: whatever is wrong stops every node's states, in one line."""
 
 import json
 import pathlib

@@ -77,7 +77,7 @@ def findings(dockerds, names=NAMES, **changed):
 
 
 def do(daemon, hint, pattern):
-    """Run the docker command of a hint that `pattern` finds, on a daemon; it has to be accepted."""
+    """Run the docker command that `pattern` finds in a hint on a daemon; it must succeed."""
     command = re.search(pattern, hint)[0].replace("sudo ", "").replace("docker ", f"docker -H {daemon.base_url} ")
     done = subprocess.run(["sh", "-ec", command], capture_output=True, text=True, timeout=120, check=False)
     assert done.returncode == 0, f"{command}: {done.stderr}"

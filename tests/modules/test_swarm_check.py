@@ -1,4 +1,4 @@
-"""What a host must have before it is taken into a swarm (F43, F44), on trees of files as the kernel shows them."""
+"""Host prerequisites for joining a swarm (F43, F44), on fake kernel file trees."""
 
 import os
 import socket

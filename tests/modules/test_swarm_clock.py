@@ -1,4 +1,4 @@
-"""What this node's clock is compared with before it makes or takes certificates, and the files of a join under way."""
+"""The clock check before certificates are issued or accepted, and the files of a join in progress."""
 
 import datetime
 

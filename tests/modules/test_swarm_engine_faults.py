@@ -1,4 +1,4 @@
-"""Swarm states while an engine refuses, stands still or restarts: two real daemons and a real Consul."""
+"""Swarm states while an engine rejects requests, hangs or restarts: two real daemons and a real Consul."""
 
 import contextlib
 import datetime
@@ -89,7 +89,7 @@ def taken(daemon, port):
         process.communicate("\n")
 
 
-# -- the engine refuses or stands still -----------------------------------------------------------------------
+# -- the engine rejects requests or hangs ---------------------------------------------------------------------
 
 
 def test_a_rejected_init_is_reported_with_the_engines_error(site, kv):
@@ -190,11 +190,11 @@ def test_removing_a_node_clears_its_maintenance_record(site):
     assert maintenance.records(stores["pi1"].client) == {}
 
 
-# -- a join that goes on in the background --------------------------------------------------------------------
+# -- a join that continues in the background ------------------------------------------------------------------
 
 
 def failed_in_the_background(site, name):
-    """Have a node join while the only manager's port is silent: the engine tries on, and fails (20.10: after 35 s)."""
+    """Join while the only manager's port drops packets: the engine keeps trying, then fails (20.10: after 35 s)."""
     pi1 = site.dockerds["pi1"]
     pi1.block(2377)
     with pytest.raises(SwarmError, match="continue in the background"):
@@ -245,7 +245,7 @@ def test_g01_a_join_that_fails_in_the_background_is_retried_in_the_same_run(site
     assert site.roles_now("pi1") == ROLES
 
 
-# -- a worker token that was rotated by hand ------------------------------------------------------------------
+# -- a manually rotated worker token --------------------------------------------------------------------------
 
 
 def test_g04_a_rejected_token_is_reported_and_the_managers_are_notified(site):
@@ -274,7 +274,7 @@ def test_a_consul_error_is_not_retried_like_an_engine_error():
     assert calls == [1]
 
 
-# -- a clock that nobody has confirmed ------------------------------------------------------------------------
+# -- an unsynchronized clock ----------------------------------------------------------------------------------
 
 
 def unconfirmed(site, name, **timeouts):
@@ -309,7 +309,7 @@ def test_g08_a_node_whose_clock_is_behind_that_of_others_does_not_join(site, kv)
     made(run)
 
 
-# -- test mode, before there is what the state needs ----------------------------------------------------------
+# -- test mode before the prerequisites exist -----------------------------------------------------------------
 
 NO_DOCKER = {"swarm.docker_url": "unix:///no/docker.sock"}
 NO_CONSUL = {"consul.url": "http://127.0.0.1:1"}

@@ -1,6 +1,6 @@
-"""
-What becomes of entries of the swarm's node list that are not as the cluster's keys say, on real daemons: removed by
-hand, without a hostname, under another hostname, claimed by two keys.
+"""Swarm node entries that disagree with the cluster's keys, on real daemons.
+
+Covers entries that were removed manually, have no hostname or another hostname, or are claimed by two keys.
 """
 
 import datetime
@@ -52,7 +52,7 @@ def back_as_manager(site, kv, name, lost):
     assert [result["result"] for result in results] == [True, True], results
 
 
-# -- removed by hand ----------------------------------------------------------------------------------------
+# -- removed manually ---------------------------------------------------------------------------------------
 
 
 def test_g03_a_worker_removed_by_force_is_marked_and_leaves_and_joins_again(site, kv):
@@ -140,7 +140,7 @@ def test_an_invalid_mark_is_cleared_and_affects_no_node(site, kv):
 
 
 def leave_an_unfinished_join(site):
-    """Give the NodeID of an entry without a hostname that a broken join left."""
+    """Return the NodeID of an entry without a hostname, left by an incomplete join."""
     engine, before = Engine(pi_url(site)), {node.id for node in nodes(site)}
     ghost.leave_one(site.dockerds["pi1"].address, engine.worker_token())
     until(lambda: len(nodes(site)) > len(before), 20, "an entry more")

@@ -450,7 +450,7 @@ def present(kv):
 
 @pytest.fixture
 def store(consul, kv):
-    """Makes the Store of a run on pi2 that shows itself; what it began ends with the test."""
+    """A factory for the Store of a run on pi2 that publishes its presence; cleaned up after the test."""
     runs = []
 
     def begin():

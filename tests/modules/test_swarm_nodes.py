@@ -154,7 +154,7 @@ def test_f39_an_unknown_machine_with_a_leaked_token_is_paused_and_reported_and_t
         api.remove_service(service)
     assert [run.changes for run in reconcile(site, *MANAGERS)] == [{}, {}, {}]
 
-    # It becomes one of the site's, and only then is free.
+    # It is released only after it is added to the site.
     site.set_node(UNKNOWN, address=site.dockerds[UNKNOWN].address, roles=["worker"])
     assert reconcile(site, "pi3").changes == {}
     kv.put(NODES + UNKNOWN, {"node_id": unknown, "role_now": "worker", "address": ""})
@@ -193,7 +193,7 @@ def test_f39_another_machine_with_a_sites_hostname_is_an_unknown_machine_too(sit
 
 @pytest.mark.long
 def test_a_joining_node_known_to_consul_is_not_paused(site, kv):
-    """pi9 becomes a node of the site: Consul's agent runs there with its token, `swarm.member` is under way."""
+    """pi9 becomes a node of the site: Consul's agent runs there with its token, `swarm.member` is running."""
     site.set_node(UNKNOWN, address=site.dockerds[UNKNOWN].address, roles=["worker"])
     kv.delete(NODES + UNKNOWN)
     joiner = join(site, UNKNOWN)

@@ -1,7 +1,7 @@
-"""The certificate of the only manager, on a real daemon: what the engine refuses, and what brings it back.
+"""Renewal of the only manager's certificate, on a real daemon.
 
-Daemons share this machine's clock, so the certificate is moved in time instead: "the clock is an hour before the end"
-is here a certificate that ends in an hour.
+Daemons share this machine's clock, so the certificate is redated instead: "the clock is an hour before expiry" is a
+certificate that expires in an hour.
 """
 
 import datetime
@@ -68,7 +68,7 @@ def certificate(site):
 
 
 def redate(site, authority, begin, end):
-    """Give the node, at its next start, its own certificate with other dates, signed by the swarm's authority."""
+    """Install a redated certificate, signed by the swarm's CA, for the node's next start."""
     ca, key = authority
     site.dockerds["pi1"].stop()
     old = certificate(site)

@@ -51,7 +51,7 @@ def at(node, role="manager", **known):
 
 
 def member(node, role, control=None, **known):
-    """A member of the recorded swarm that has published itself truly."""
+    """A member of the recorded swarm whose published entry is correct."""
     control = role == "manager" if control is None else control
     published = {node: said(node, "manager" if control else "worker"), **known.pop("published", {})}
     local = known.pop("local", inside(node, control))
@@ -64,7 +64,7 @@ THREE = tuple(swarm_node(name, "manager") for name in MANAGERS)
 
 
 def expired(node, role="worker", **known):
-    """A member whose certificate ended a day ago."""
+    """A member whose certificate expired a day ago."""
     dates = {"begins": DAY.replace(year=2025), "expires": DAY - datetime.timedelta(days=1)}
     return member(node, role, local=LocalNode("error", f"id-{node}", "C1", certified=role, **dates), now=DAY, **known)
 
@@ -702,7 +702,7 @@ def test_a_manager_that_steps_down_is_predicted_to_do_so_once():
 
 
 class Looks:
-    """What a run sees: {seconds since its first look: the facts from then on}."""
+    """The facts that a run observes: {seconds since its first poll: the facts from then on}."""
 
     def __init__(self, seen):
         self.seen, self.began = seen, time.monotonic()

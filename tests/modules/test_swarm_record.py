@@ -1,4 +1,4 @@
-"""What stands in Consul as the swarm's record, and is none: one clear line that names the key, no waiting."""
+"""An invalid swarm record in Consul fails immediately, with one line that names the key."""
 
 import json
 

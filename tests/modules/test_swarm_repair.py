@@ -1,5 +1,7 @@
-"""`swarm.member` on memberships that are damaged, on four real daemons and a real Consul; F.. are rows of the list of
-faults. salt-call runs in each node's own network and hostname, because addresses are judged."""
+"""`swarm.member` on damaged memberships, with four real daemons and a real Consul; F.. are rows of faults.yaml.
+
+salt-call runs in each node's network and UTS namespaces, because addresses are checked.
+"""
 
 import contextlib
 import datetime
@@ -112,7 +114,7 @@ def reachable(site, seen_by="pi1"):
 
 
 def refused(site, name, *words, **arguments):
-    """The state fails there, says all `words`, and asks neither daemon nor Consul to change anything."""
+    """Assert that the state fails with all `words`, and writes to neither the daemon nor Consul."""
     before = {each: site.dockerds[each].writes() for each in ROLES}
     for test in (True, False):
         result = site.apply(name, test=test, **arguments)[name]
@@ -259,7 +261,7 @@ def test_f31_a_manager_is_not_demoted_while_another_is_down(formed):
 
 
 def test_f30_concurrent_demotions_preserve_the_quorum(site, consul, monkeypatch):
-    """No lock of ours does this, for Consul lets a worker write none: the engine does (swarmkit: CanRemoveMember)."""
+    """The engine enforces this (swarmkit: CanRemoveMember); a worker may write no Consul lock."""
     site.set_role("pi4", "manager")
     site.tokens["pi4"] = site._token(consul, "pi4")
     site.form()
@@ -296,7 +298,7 @@ def test_f30_concurrent_demotions_preserve_the_quorum(site, consul, monkeypatch)
 
 
 def expire(daemon):
-    """Give the node, at its next start, a certificate of its own name and key that ended an hour ago; returns when."""
+    """Install a certificate that expired an hour ago for the node's next start; return its expiry time."""
     folder = daemon.root / "data/swarm/certificates"
     pem = (folder / "swarm-node.key").read_text()
     pem = re.sub(r"(?m)^(kek-version|raft-dek): .*\n+", "", pem)
@@ -338,7 +340,7 @@ def test_g08_an_engine_that_started_with_a_wrong_clock_is_restarted_once_the_clo
     valid = file.read_bytes()
     expire(daemon)
     until(lambda: daemon.info()["LocalNodeState"] == "error", 30, "the engine to say what it makes of it")
-    file.write_bytes(valid)  # by the clock, the certificate is valid now; the engine does not look again
+    file.write_bytes(valid)  # the certificate is valid now, but the engine does not check again
     refused_restart, comment = loop.apply(run_of(formed, name))
     assert refused_restart is False
     assert "sudo systemctl restart docker" in comment
@@ -400,7 +402,7 @@ def test_f29_a_locked_manager_is_unlocked_with_the_stored_key(formed, tmp_path):
     assert "SWMKEY" not in said
 
 
-# -- F20, F42: what is checked before -----------------------------------------------------------------------
+# -- F20, F42: preflight checks -----------------------------------------------------------------------------
 
 
 def test_f20_an_unreachable_future_manager_is_not_promoted(formed):
@@ -457,7 +459,7 @@ def test_f41_daemons_killed_in_the_middle_of_a_promotion(formed, kv):
 
 
 def test_an_engine_that_asks_the_managers_only_once_is_restarted(formed):
-    """It starts as a manager to be, while no manager lets it in."""
+    """It starts as a pending manager while no manager admits it."""
     pi3, port = formed.dockerds["pi3"], ("-p", "tcp", "--dport", "2377", "-j", "REJECT", "--reject-with", "tcp-reset")
     pi3.stop()
     for role in ("worker", "manager"):  # so the others expect it as a new member of their Raft
@@ -497,7 +499,7 @@ def test_f22_quorum_loss_is_reported_with_the_count_and_recovers_automatically(f
 
 @contextlib.contextmanager
 def apart(site, one, other):
-    """While the block runs these two managers' Raft does not meet, though both answer everybody else."""
+    """Partition Raft between these two managers while the block runs; both stay reachable for all others."""
     drop = ("INPUT", "-p", "tcp", "--dport", "2377", "-j", "DROP", "-s")
     pairs = [(site.dockerds[one], site.dockerds[other]), (site.dockerds[other], site.dockerds[one])]
     for daemon, peer in pairs:

@@ -1,4 +1,4 @@
-"""What salt/swarm gives its states: the site's keys, under names the states know."""
+"""The arguments that salt/swarm passes to its states."""
 
 import inspect
 from pathlib import Path
@@ -148,7 +148,7 @@ def test_every_function_and_state_is_documented(states, load_modules):
     [({"node": "w", "managers": ["pi1", "pi2"]}, (["pi1", "pi2"], "list")), ({"node": "w"}, ("*", "glob"))],
 )
 def test_a_join_is_reported_only_to_the_managers(sent, target):
-    """Each worker that joined had every node start a job: of 60 nodes, 57 times 60."""
+    """Regression: each joining worker started a job on every node, 57 times 60 jobs for 60 nodes."""
     text = (ROOT / "salt/reactor/swarm_joined.sls").read_text()
     template = jinja2.Environment(autoescape=False).from_string(text.replace("| json", "| tojson"))
     made = yaml.safe_load(template.render(data={"data": sent}))

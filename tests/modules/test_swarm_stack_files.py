@@ -1,4 +1,4 @@
-"""What `swarm.stack` makes of other people's compose files; the docker commands on this machine are the judges."""
+"""`swarm.stack` with third-party compose files, compared with the docker CLIs on this machine."""
 
 import base64
 import subprocess
@@ -19,7 +19,7 @@ site, minion, engine = stack_site.site, stack_site.minion, stack_site.engine
 
 @pytest.fixture
 def put(site, request):
-    """Function that puts {name: text} into the master's folder `FOLDER` of this test and returns its name."""
+    """Function that puts {name: text} into the master's directory `FOLDER` of this test and returns its name."""
 
     def put(files):
         folder = site.root / MANAGERS[0] / "states" / "own" / str(abs(hash(request.node.name)))
@@ -68,7 +68,7 @@ def test_files_next_to_the_compose_file_are_included(site, minion, engine, put):
         ), result["comment"]
         assert [line for line in result["warnings"] if "secret web_key is on the master" in line]
         assert PASSWORD not in str(result)
-    # A second file is taken relative to the first one's folder, as by the docker command.
+    # A second file is taken relative to the first one's directory, as by the docker command.
     over = put({"over/more.yml": "version: '3.8'\nservices: {app: {env_file: app.env}}\n"})
     for result in predicted(site, minion, [f"{folder}/compose.yml", f"{over}/over/more.yml"]):
         assert result["result"] is None, result["comment"]
@@ -132,7 +132,7 @@ def test_paths_that_may_exist_on_the_nodes_are_accepted(site, minion, put, tmp_p
     volumes = "['/srv/html:/x', data:/y, '/var/run/docker.sock:/var/run/docker.sock', nfs:/z]"
     nfs = "volumes: {data: {}, nfs: {driver_opts: {type: nfs, o: 'addr=10.0.0.1,rw', device: ':/export'}}}\n"
     folder = put({"c.yml": f"{HEAD}    volumes: {volumes}\n{nfs}"})
-    # A path on the manager is meant as it is by hand, and who gives PWD or HOME says what they are.
+    # A path on the manager means the same as in a manual deploy, and PWD or HOME can be set explicitly.
     (tmp_path / "c.yml").write_text(f"{HEAD}    volumes: ['./html:/x', '${{PWD}}/more:/y']\n")
     given = put({"d.yml": f"{HEAD}    volumes: ['${{PWD}}/html:/x', '~/data:/y']\n    environment: ['A=${{HOME}}']\n"})
     wanted = (

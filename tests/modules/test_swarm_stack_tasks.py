@@ -1,4 +1,4 @@
-"""How `swarm.stack` judges the services of a stack, with engines whose containers really fail."""
+"""How `swarm.stack` evaluates a stack's services, with engines whose containers really fail."""
 
 import re
 import socket
@@ -104,7 +104,7 @@ BAD = {  # name: (service, what its clause is)
 }
 
 
-@pytest.mark.long  # sixteen services fail again and again
+@pytest.mark.long  # sixteen services crash-loop
 def test_each_failure_is_reported_with_its_node_and_a_hint(minion, engine, gone):
     made = deploy(minion, "web", compose=compose(**{name: service for name, (service, _) in BAD.items()}), wait=False)
     assert made["result"] is True, made["comment"]
@@ -118,7 +118,7 @@ def test_each_failure_is_reported_with_its_node_and_a_hint(minion, engine, gone)
         return not lacks
 
     until(all_named, 180, "each failure to be named")
-    # One that lives for seconds is seen as one that fails again and again also where nothing is deployed again.
+    # A task that lives for seconds is detected as crash-looping even without a new deployment.
     for _ in range(5):
         found = "; ".join(Convergence(engine, "web", False).unfinished())
         assert all(f"web_{name}: 0 of" in found for name in ("gcrash", "once", "gonce", "thrice", "image", "mount"))

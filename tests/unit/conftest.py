@@ -19,7 +19,7 @@ from hypothesis import HealthCheck, settings
 from rpiomega.remote.ssh import Pool, Settings
 
 SSHD = "/usr/sbin/sshd"
-# The machine may be busy: how long one example takes says nothing.
+# The machine may be busy, so the duration of an example is meaningless.
 settings.register_profile("busy", deadline=None, suppress_health_check=[HealthCheck.too_slow])
 settings.load_profile("busy")
 
@@ -60,7 +60,7 @@ class Server:
                 child.kill()
 
     def settings(self, **other):
-        """Return what logs in here."""
+        """Return the login settings for this server."""
         values = {
             "user": getpass.getuser(),
             "port": self.port,
@@ -71,14 +71,14 @@ class Server:
         return Settings(**{**values, **other})
 
     def new_host_key(self, name="host"):
-        """Make a host key, over the old one."""
+        """Replace the host key."""
         (self.folder / name).unlink(missing_ok=True)
         subprocess.run(["ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-f", self.folder / name], check=True)
 
 
 @pytest.fixture
 def sshd(tmp_path):
-    """Give a server, not started yet."""
+    """Return a server that is not started yet."""
     server = server_in(tmp_path)
     yield server
     server.stop()
@@ -86,14 +86,14 @@ def sshd(tmp_path):
 
 @pytest.fixture(scope="module")
 def module_sshd(tmp_path_factory):
-    """Give a server that a module's tests share, not started yet."""
+    """Return a module-scoped server that is not started yet."""
     server = server_in(tmp_path_factory.mktemp("sshd"))
     yield server
     server.stop()
 
 
 def server_in(folder):
-    """Return a server with keys and configuration in a folder."""
+    """Return a server with keys and configuration in a directory."""
     if not Path(SSHD).exists() or not shutil.which("ssh"):
         pytest.fail("these tests need a real sshd: install openssh-server (its service need not run)")
     server = Server(folder, claims.free_port())
@@ -108,7 +108,7 @@ def server_in(folder):
     return server
 
 
-# What a machine of its own has besides its sshd: a boot of its own, and its own /etc/rpiomega.
+# Each machine also has its own boot ID and /etc/rpiomega.
 MACHINE = """#!/bin/sh
 exec unshare -mu sh -c '
 mount --make-rprivate / && mkdir -p {folder}/etc && mount -t tmpfs none {folder}/etc && cp -a /etc/. {folder}/etc/ &&
@@ -122,9 +122,9 @@ exec sh -c "$SSH_ORIGINAL_COMMAND"'
 
 @pytest.fixture
 def machines(tmp_path):
-    """Give a function that starts one machine: machines(NAME, ADDRESS...); all have one port and take one key.
+    """Return a function that starts a machine: machines(NAME, ADDRESS...); all share one port and one key.
 
-    What is in its folder `root` is in its own /etc, /run, /srv and /var/lib/docker.
+    The content of its directory `root` appears in its /etc, /run, /srv and /var/lib/docker.
     """
     port, started = claims.free_port(), []
 
@@ -161,7 +161,7 @@ def machines(tmp_path):
 
 @pytest.fixture
 def pool():
-    """Give a function that makes connection pools, closed at the end."""
+    """Return a function that makes connection pools, closed at the end."""
     pools = []
 
     def make(settings, **other):

@@ -157,7 +157,7 @@ class SystemdNode:
         self.until("the node's sshd to listen", lambda: b"Server listening" in (folder / "log").read_bytes())
 
     def _group(self, parent):
-        """Make a cgroup below `parent`, None where this machine lets nobody make one."""
+        """Create a cgroup below `parent`; return None if this machine does not allow it."""
         try:
             (parent / self.group).mkdir()
         except OSError:
@@ -165,7 +165,7 @@ class SystemdNode:
         return parent / self.group
 
     def reset(self):
-        """Forget all that was played so far."""
+        """Reset all scripted results."""
         self.systemctl("stop", *(f"{unit}.service" for unit in UNITS.values()))
         self.systemctl("reset-failed")
         for name in ("go", "starts", "lib/rpiomega/backup/state.json"):

@@ -1,4 +1,4 @@
-"""Each error of apt and dpkg has a cause and a next step: as this system's programs print it, and as apt 3 does."""
+"""Each apt and dpkg error has a cause and a hint, for this system's programs and for apt 3."""
 
 import http.server
 import re

@@ -1,4 +1,4 @@
-"""One entry for the packages of a vendor, whatever other entries the system has: judged by a real apt."""
+"""A vendor's repository gets one entry, whatever other entries exist; verified with a real apt."""
 
 import pathlib
 import subprocess

@@ -45,7 +45,7 @@ OURS = {"stamp": {"version": "0.19.1", "archive": restic_release.SHA256["0.19.1"
         ({}, {"restic": "vendor binary 0.19.1"}),
         ({"packaged": "0.14.0-1+b1"}, {"restic": "vendor binary 0.19.1"}),
         ({**OURS}, {}),
-        # damaged by the card: installed again, and what is there is not known to be ours
+        # corrupted on the card: reinstalled, and the existing file is not known to be ours
         ({**OURS, "binary": A}, {"restic": "vendor binary 0.19.1", install.PROGRAM: "kept as a copy, replaced"}),
         ({**OURS, "version": "0.19.2", "sha256": {"arm64": A}}, {"restic": "vendor binary 0.19.2"}),
         ({**OURS, "sha256": {"arm64": A}}, {"restic": "vendor binary 0.19.1"}),
@@ -181,7 +181,7 @@ def test_a_restored_node_reports_its_source_backup_until_its_first_own(tmp_path)
     ],
 )
 def test_the_failure_ping_is_correct_for_a_url_with_a_query(tmp_path, monkeypatch, ping, failed):
-    """`/fail` was a part of the query: the monitor took the call for one after a good backup."""
+    """Regression: `/fail` was appended to the query, so the monitor recorded a success."""
     called = []
     monkeypatch.setattr(urllib.request, "urlopen", lambda address, timeout: called.append(address) or io.BytesIO())
     dirs = BackupDirs(*(str(tmp_path / name) for name in ("etc", "var", "run")))

@@ -42,7 +42,7 @@ def site(**backups):
 
 @pytest.fixture
 def board(tmp_path):
-    """Give a node's files: settings are there, nothing was saved yet."""
+    """Return a node's files: settings are there, nothing was saved yet."""
     for path in (layout.BACKUP_SETTINGS, backup.STATE, backup.PROGRESS):
         (tmp_path / path.lstrip("/")).parent.mkdir(parents=True, exist_ok=True)
     (tmp_path / layout.BACKUP_SETTINGS.lstrip("/")).write_text("{}")
@@ -329,7 +329,7 @@ def test_sizes_are_short(number, text):
     assert size(number) == text
 
 
-# -- bad luck and hostile text ------------------------------------------------------------------------------
+# -- corrupt state and hostile text -------------------------------------------------------------------------
 
 HOSTILE = "a\x1b]0;title\x07\x1b[2Jb\n[bold]c[/bold]\u202e"
 

@@ -1,4 +1,4 @@
-"""`rpiomega backup list` where a node says nothing."""
+"""`rpiomega backup list` when a node does not respond."""
 
 import pytest
 from click.testing import CliRunner

@@ -1,4 +1,4 @@
-"""A restored home lets in who is let in now, and a link in it leads to no file of others."""
+"""A restored home keeps the current authorized keys, and its symlinks cannot redirect writes."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""What a run saves, leaves out and refuses: decisions from facts, without an engine."""
+"""The backup plan: which data is saved, skipped or refused. Pure decisions, without an engine."""
 
 import datetime
 import json
@@ -110,7 +110,7 @@ def test_containers_that_share_volumes_form_one_group():
     assert [item.name for item in named(result)["volume:a"].containers] == ["x", "y"]
 
 
-# -- what is not here ---------------------------------------------------------------------------------------
+# -- unavailable data ---------------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize(
@@ -291,7 +291,7 @@ def test_the_files_of_a_stopped_database_are_saved_instead_of_its_dump():
     assert "container a is exited" in group.warnings[0]
 
 
-# -- restic's ends ------------------------------------------------------------------------------------------
+# -- restic's exit codes ------------------------------------------------------------------------------------
 
 
 ASKED = "\nIs there a repository at the following location?\ns3:https://s3.example/timeout-403/hosts/pi1"
@@ -404,13 +404,13 @@ def test_a_file_that_changed_is_read_again_at_rest(tmp_path):
     assert manifest.rehash(sample) == []
 
 
-# -- what was lost without a word --------------------------------------------------------------------------
+# -- regressions: silent data loss -------------------------------------------------------------------------
 
 DUMP = {"": "dump", "dump": "pg_dumpall"}
 
 
 def test_each_of_two_databases_that_share_a_volume_is_dumped():
-    """One dump for both left the other database in no snapshot, and all was reported as well."""
+    """One dump for both left the other database in no snapshot, and the run reported success."""
     users = [
         container("postgres", "certs", "pg", labels=DUMP),
         container("mariadb", "certs", "wiki", labels={"": "dump", "dump": "mariadb-dump"}),
@@ -477,7 +477,7 @@ def test_databases_with_the_same_command_and_a_shared_volume_are_distinct():
 
 
 def test_two_databases_with_data_of_their_own_are_both_dumped_though_all_else_is_equal():
-    """They share their certificates and the command; one was taken for a task of the other."""
+    """They share their certificates and the command; one was mistaken for a task of the other."""
     data = ["1" * 64, "2" * 64]
     users = [container(name, "certs", one, labels=DUMP) for name, one in zip(("shop", "wiki"), data, strict=True)]
     groups = plan(facts([volume("certs"), *map(volume, data)], users), BackupSettings("pi1")).groups
@@ -485,7 +485,7 @@ def test_two_databases_with_data_of_their_own_are_both_dumped_though_all_else_is
 
 
 def test_a_dns_container_is_not_paused_unless_configured():
-    """restic asked the paused one where the store is, until the timeout, and nothing else was saved."""
+    """restic queried the paused DNS server until the timeout, and nothing else was saved."""
     user = replace(container("pihole", "etc"), serves_dns=True)
     group = named(plan(facts([volume("etc")], [user]), BackupSettings("pi1")))["volume:etc"]
     assert group.mode == "hot" and "DNS" in group.warnings[0]
@@ -493,7 +493,7 @@ def test_a_dns_container_is_not_paused_unless_configured():
 
 
 def test_the_disk_of_a_symlink_target_must_be_mounted():
-    """An empty folder on the card was in its place, and the run was called good."""
+    """An empty mount point on the card was saved instead, and the run reported success."""
     here = facts(paths={"/home": PathInfo("folder", empty=True, real="/mnt/ssd/home")}, fstab_mounts=("/", "/mnt/ssd"))
     assert "/mnt/ssd" in named(plan(here, BackupSettings("pi1", paths=("/home",))))["files:/home"].cause
 
@@ -552,7 +552,7 @@ def test_groups_of_anonymous_volumes_expire(days, more, forgotten):
 
 
 def test_pruning_starts_with_the_nodes_the_last_run_did_not_reach(tmp_path, monkeypatch):
-    """It was ended before the last nodes each week, and wrote down nothing."""
+    """It was terminated before the last nodes each week, and recorded nothing."""
     nodes, asked, left = dict.fromkeys(("a", "b", "c", "d"), Repository("", "")), [], iter((3, 99))
 
     def forget(repository, keep):
@@ -600,7 +600,7 @@ def test_a_restored_link_to_the_present_data_proves_nothing(tmp_path):
 
 
 def test_a_home_on_another_disk_is_compared_at_its_link_target(tmp_path):
-    """/home -> /mnt/ssd/home: the link is saved, and so is the folder, under its own name."""
+    """/home -> /mnt/ssd/home: the link is saved, and so is the directory, under its own name."""
     live, root = tmp_path / "live", tmp_path / "root"
     (live / "ssd").mkdir(parents=True)
     (live / "ssd/book").write_text("x" * 100)

@@ -29,7 +29,7 @@ BAD = {
 
 @pytest.fixture(scope="module")
 def machine(module_sshd):
-    """Give a node with the units of the backups, for all tests here: its systemd takes seconds to start."""
+    """Return a node with the units of the backups, for all tests here: its systemd takes seconds to start."""
     machine = SystemdNode(module_sshd)
     (module_sshd.folder / "no_config").write_text("")
     try:
@@ -41,14 +41,14 @@ def machine(module_sshd):
 
 @pytest.fixture
 def node(machine):
-    """Give that node as if nothing had been done on it."""
+    """Return that node as if nothing had been done on it."""
     yield machine
     machine.reset()
 
 
 @pytest.fixture
 def beside(node, tmp_path):
-    """Give a function that starts `rpiomega backup ARGUMENTS`; it returns one that waits for exit code and output."""
+    """Return a function that starts `rpiomega backup ARGUMENTS`; it returns one that waits for exit code and output."""
     started = []
 
     def start(*arguments, bucket="home-backup"):
@@ -82,7 +82,7 @@ def beside(node, tmp_path):
 
 @pytest.fixture
 def backup(beside):
-    """Give a function that runs `rpiomega backup ARGUMENTS` against the node: exit code, output."""
+    """Return a function that runs `rpiomega backup ARGUMENTS` against the node: exit code, output."""
     return lambda *arguments, **values: beside(*arguments, **values)()
 
 

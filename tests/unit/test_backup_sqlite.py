@@ -1,4 +1,4 @@
-"""What a drill's check of restored files calls damage."""
+"""Which results of a drill's file check count as corruption."""
 
 import contextlib
 import sqlite3

@@ -1,4 +1,4 @@
-"""What the managers do for a node that wants services stopped: decisions from facts, without Consul or an engine."""
+"""How managers handle a request to stop services: pure decisions, without Consul or an engine."""
 
 import base64
 from dataclasses import replace
@@ -32,13 +32,13 @@ def due(*given, requests=(ASKED,), answers=None, now=NOW):
 
 
 def said(*given, **more):
-    """The one answer that is due."""
+    """Return the single expected response."""
     (step,) = due(*given, **more)
     assert isinstance(step, WriteAnswer), step
     return step.answer
 
 
-# -- from the request to rest -------------------------------------------------------------------------------
+# -- stopping -----------------------------------------------------------------------------------------------
 
 
 def test_replicas_are_recorded_in_the_response_before_scaling():
@@ -84,7 +84,7 @@ def test_an_unstoppable_service_is_refused_with_a_hint(change, cause):
     assert due(replace(DB, **change), answers={"pi4": answer}) == []
 
 
-# -- back ---------------------------------------------------------------------------------------------------
+# -- restarting ---------------------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize(
@@ -95,7 +95,7 @@ def test_an_unstoppable_service_is_refused_with_a_hint(change, cause):
         {"answers": {}},  # Consul's data is lost
         {"answers": {"pi4": replace(ACCEPTED, state="over")}},  # `docker service rollback` to the spec with 0
         {"now": NOW + 501},
-        {"now": NOW - 4 * MAX_STOP_SECONDS},  # a board without a battery has begun in the past
+        {"now": NOW - 4 * MAX_STOP_SECONDS},  # a board without an RTC has booted with a past time
         {"requests": None, "now": NOW + 501},
     ],
 )
@@ -144,7 +144,7 @@ def test_a_mark_that_cannot_be_read_means_one_replica():
         assert services.restored(spec)["Mode"] == {"Replicated": {"Replicas": 1}}
 
 
-# -- what the engine and Consul say -------------------------------------------------------------------------
+# -- parsing engine and Consul data -------------------------------------------------------------------------
 
 
 def node(name, state="ready", role="worker", **labels):

@@ -1,4 +1,4 @@
-"""What steps make of odd names, of files that the card lost, and of nodes that have said nothing yet."""
+"""Board steps with unusual names, files lost in a power cut, and nodes that have not reported yet."""
 
 import os
 

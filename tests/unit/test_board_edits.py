@@ -1,4 +1,4 @@
-"""Edits of files a board boots with: one line stays one line, nothing is lost, a second edit changes nothing."""
+"""Edits of boot files are lossless and idempotent, and keep a single line single."""
 
 import subprocess
 

@@ -1,4 +1,4 @@
-"""The board's part as a whole: its zip archive, run by a bare Python over a folder that looks like a board."""
+"""The board program end to end: its zipapp, run by a bare Python on a fake root directory."""
 
 import dataclasses
 import importlib
@@ -57,7 +57,7 @@ STEPS = [
 
 @pytest.fixture
 def board(tmp_path):
-    """Give the root of a board."""
+    """Return the root of a board."""
     root = tmp_path / "board"
     for name, text in TREE.items():
         (root / name).parent.mkdir(parents=True, exist_ok=True)
@@ -67,7 +67,7 @@ def board(tmp_path):
 
 @pytest.fixture
 def run(tmp_path):
-    """Give a function that runs a job; returns its events and exit code."""
+    """Return a function that runs a job; returns its events and exit code."""
     program = tmp_path / "node.pyz"
     program.write_bytes(agent.zipapp())
 
@@ -76,7 +76,7 @@ def run(tmp_path):
         # -I: nothing of this machine's packages, as on a board; the zip archive is the job's whole world.
         pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "stderr": subprocess.PIPE}
         with subprocess.Popen([python, "-I", "-S", program], text=True, **pipes) as process:
-            # Input stays open to the end: its end means that the workstation is gone.
+            # Input stays open to the end: EOF means that the workstation has disconnected.
             process.stdin.write(json.dumps(job) + "\n")
             process.stdin.flush()
             events = [json.loads(line) for line in process.stdout if line.strip()]
@@ -87,7 +87,7 @@ def run(tmp_path):
 
 
 def snapshot(root):
-    """Return everything below a folder."""
+    """Return everything below a directory."""
     return {path.relative_to(root): path.read_bytes() for path in root.rglob("*") if path.is_file()}
 
 

@@ -1,4 +1,4 @@
-"""Keys the board's part compares: Salt's fingerprints, and who answered."""
+"""Salt key fingerprints and the list of responding minions, as the board program reads them."""
 
 import pytest
 import salt.utils.crypt

@@ -61,7 +61,7 @@ TREES = {
 
 @pytest.fixture(params=TREES)
 def tree(request, tmp_path):
-    """A board's folder, of each kind."""
+    """A board's directory, of each kind."""
     return plant(tmp_path, request.param)
 
 
@@ -76,7 +76,7 @@ def plant(folder, kind):
 
 
 def settle(step_class, board, **args):
-    """Check, apply, verify; then a fresh step must find nothing. Give the diff's lines."""
+    """Check, apply, verify; then a fresh step must find nothing. Return the diff's lines."""
     step = step_class(**args).on(board)
     before = contents(board.root)
     lines = step.check().lines
@@ -89,7 +89,7 @@ def settle(step_class, board, **args):
 
 
 def contents(root):
-    """Give path -> text (or link target) of a tree."""
+    """Return path -> text (or link target) of a tree."""
     found = {}
     for folder, _, names in os.walk(root):
         for name in names:
@@ -180,7 +180,7 @@ def test_password_logins_are_disabled_only_after_a_verified_key_login(tree):
     ("Match User bob\n  PermitRootLogin no", True),
 ])  # fmt: skip
 def test_stricter_root_login_setting_is_preserved(tree, owner, root):
-    """Ours is read first, so it would count."""
+    """Our file is read first, so it would take precedence."""
     with open(tree.path("/etc/ssh/sshd_config"), "a") as stream:
         stream.write(f"{owner}\n")
     settle(Sshd, tree, passwords="off", user="pi", proven=True)

@@ -34,16 +34,16 @@ def board(tmp_path):
 
 
 def texts(board):
-    """Give path -> text of every file of a board, copies left out."""
+    """Return path -> text of every file of a board, copies left out."""
     files = [path for path in Path(board.root).rglob("*") if path.is_file() and path.suffix != ".before-rpiomega"]
     return {f"/{path.relative_to(board.root)}": path.read_bytes().decode() for path in files}
 
 
 def changed(board):
-    """Run the step; give path -> text of the files it changed."""
+    """Run the step; return path -> text of the files it changed."""
     step, before = Cmdline().on(board), texts(board)
     step.check()
-    assert texts(board) == before  # looking changes nothing
+    assert texts(board) == before  # the check changes nothing
     step.apply()
     step.verify()
     return {path: text for path, text in texts(board).items() if text != before.get(path)}

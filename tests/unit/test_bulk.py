@@ -1,4 +1,4 @@
-"""Many nodes side by side: what ends them all, and in which order."""
+"""Running on many nodes in parallel: cancellation and its order."""
 
 import os
 import re

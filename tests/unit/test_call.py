@@ -64,7 +64,7 @@ def machine(module_sshd):
 
 @pytest.fixture
 def connect(machine, pool):
-    """Give a function that returns a Node with a connection of its own, and the queue of its events."""
+    """Return a function that returns a Node with a connection of its own, and the queue of its events."""
 
     def connect():
         remote, events = pool(machine.server.settings()).remote(["127.0.0.1"]), queue.Queue()
@@ -167,7 +167,7 @@ def test_a_job_that_a_reboot_has_ended_is_not_started_again(machine, connect, ba
 
 
 def test_a_minion_without_the_formulas_modules_applies_states_as_a_state_job(machine, connect):
-    # Other processes detect a running state job by the function's name in this folder.
+    # Other processes detect a running state job by the function's name in this directory.
     registered = f"grep -rqa state.apply {machine.folder}/salt/var/cache/salt/minion/proc"
     states = {"registered": {"cmd.run": [{"name": registered}]}, "broken": {"test.fail_without_changes": []}}
     (machine.folder / "states/sample.sls").write_text(json.dumps(states))

@@ -1,4 +1,4 @@
-"""The command line: which nodes are meant, and what another program can read of a run."""
+"""The command line: node selection and machine-readable output."""
 
 import json
 import re
@@ -28,7 +28,7 @@ rpiomega:
 
 @pytest.fixture
 def run(tmp_path):
-    """Run `rpiomega bootstrap` where nothing listens; give exit code, events and standard error."""
+    """Run `rpiomega bootstrap` where nothing listens; return exit code, events and standard error."""
     (tmp_path / "site.sls").write_text(SITE)
 
     def run(*arguments):

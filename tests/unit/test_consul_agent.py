@@ -1,4 +1,4 @@
-"""The agent's configuration: who is a server, which syntax, and what may not stand in it."""
+"""The agent's configuration: server selection, version-specific syntax, and forbidden content."""
 
 import json
 

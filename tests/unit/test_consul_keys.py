@@ -1,4 +1,4 @@
-"""Keys of ours are made of names of the site file: none may be one that Consul 1.22 refuses or changes."""
+"""Consul keys contain names from the site file, so Consul 1.22 must accept each name unchanged."""
 
 import posixpath
 from typing import get_args

@@ -1,4 +1,4 @@
-"""Which release of Consul may take over from which: HashiCorp's rules, and what an image's name says."""
+"""Supported Consul upgrade paths: HashiCorp's rules, and version detection from image names."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""Files of an earlier use of a board that overrule ours: found by the programs' own readers, named or moved away."""
+"""Existing files that override ours are found with each program's own parser, and reported or moved away."""
 
 import os
 import subprocess
@@ -28,7 +28,7 @@ READ = "import sys, salt.config as c; o = c.minion_config(sys.argv[1]); print(*[
 
 @pytest.fixture
 def board(tmp_path):
-    """A board's folder, with the Python that runs Salt where the packages have it."""
+    """A board's directory, with the Python that runs Salt where the packages have it."""
     board = Board(str(tmp_path))
     put(board, salt_onedir.PYTHON, f'#!/bin/sh\nexec "{sys.executable}" "$@"\n')
     os.chmod(board.path(salt_onedir.PYTHON), 0o755)
@@ -57,7 +57,7 @@ def configured(board):
 
 
 def salt_says(board, *keys):
-    """Give what Salt reads of the whole configuration."""
+    """Return the complete configuration as Salt reads it."""
     command = [sys.executable, "-W", "ignore", "-c", READ, board.path("/etc/salt/minion"), *keys]
     return subprocess.run(command, capture_output=True, text=True, check=True, timeout=120).stdout.split()
 
@@ -180,7 +180,7 @@ def test_units_and_links_of_pip_salt_are_removed_for_the_packages(board):
 
 
 def lost(board, path):
-    """Give (key, value in force, file that sets it) of what a file of ours lacks."""
+    """Return (key, effective value, file that sets it) for each overridden setting of our file."""
     return [(item.key, item.value, item.file) for item in dropin.overrides(path, board.ask, board.root)]
 
 

@@ -1,4 +1,4 @@
-"""Files that a worn card gives back as something else."""
+"""Files corrupted by a worn card."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""What goes onto a blank card: nothing secret in the open, nothing a board would refuse, one line stays one line."""
+"""First-boot files for a blank card: no exposed secrets, valid for the board, and a single command line."""
 
 import errno
 import os
@@ -254,7 +254,7 @@ def test_a_foreign_first_boot_script_is_replaced_and_owner_arguments_are_kept():
 
 
 def card(tmp_path, **files):
-    """Make a mounted boot partition with cloud-init files; give its folder."""
+    """Make a mounted boot partition with cloud-init files; return its directory."""
     folder = tmp_path / "card"
     for name, text in {"cmdline.txt": "root=x rootwait\n", "user-data": "#cloud-config\n", **files}.items():
         (folder / name).parent.mkdir(parents=True, exist_ok=True)
@@ -302,7 +302,7 @@ def test_the_script_removes_only_itself_from_the_command_line(site, tmp_path, re
     assert (folder / "mine").read_text() != old
     script = (folder / "firstrun.sh").read_text()
     end = script[script.index("# --- clean up ---") :]
-    # What looks for the script's own path does so below this folder here.
+    # What looks for the script's own path does so below this directory here.
     boot = {"bookworm": "/boot/firmware", "bullseye": "/boot"}[release]
     end = end.replace('"systemd\\.run=$boot/', f'"systemd\\.run={boot}/')
     subprocess.run([shutil.which("bash"), "-c", f"boot={folder}\n{end}"], check=True)

@@ -1,4 +1,4 @@
-"""The formula as one file: what is committed arrives, from clones with and without their past."""
+"""The formula's git bundle: committed content arrives from full, partial and shallow clones."""
 
 import os
 import subprocess
@@ -10,14 +10,14 @@ from rpiomega.provision import formula
 
 
 def git(folder, *arguments):
-    """Run git in a folder; return what it printed."""
+    """Run git in a directory; return what it printed."""
     command = ["git", "-C", folder, "-c", "user.name=t", "-c", "user.email=t@example.org", *arguments]
     return subprocess.run(command, check=True, capture_output=True, text=True).stdout.strip()
 
 
 @pytest.fixture
 def checkout(tmp_path):
-    """Give a formula with two commits."""
+    """Return a formula with two commits."""
     root = tmp_path / "here"
     (root / "salt").mkdir(parents=True)
     git(tmp_path, "init", "-q", "-b", "trunk", root)

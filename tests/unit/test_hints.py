@@ -1,7 +1,7 @@
-"""Every command that the product prints, or its documentation shows, exists and takes the options it is given.
+"""Every command that the product prints or documents exists and accepts its options.
 
-Texts are read from the sources: a command begins with its program's name, in backticks or not. What follows it in a
-sentence is not looked at. That a command is right in its situation is tested where the situation is real.
+Texts are read from the sources: a command starts with its program's name, with or without backticks. The rest of the
+sentence is ignored. Whether a command suits its situation is tested where that situation is real.
 """
 
 import ast
@@ -21,14 +21,14 @@ from rpiomega_lab.command import lab
 ROOT = Path(__file__).resolve().parents[2]
 FOLDERS = ("bootstrap/rpiomega", "_utils", "_states", "_modules", "_pillar")
 GRAINS = {"kernel": "Linux", "os": "Debian", "os_family": "Debian", "osmajorrelease": 13, "osrelease": "13"}
-# In a text: what a value stands for.
+# A placeholder in a text.
 VALUE = "VALUE"
 SWARM = ("swarm", "node", "service", "stack", "secret", "config")
 END = r"(?=[`;\n]| && |   |$)"
 
 
 def texts():
-    """Give (file, text) of every string in the sources that is no docstring, and of every line of documentation."""
+    """Return (file, text) of every string in the sources that is no docstring, and of every line of documentation."""
     for path in sorted(path for folder in FOLDERS for path in (ROOT / folder).rglob("*.py")):
         tree = ast.parse(path.read_text(encoding="utf-8"))
         skip = set()
@@ -56,7 +56,7 @@ def all_texts():
 
 @functools.cache
 def commands(program):
-    """Give (file, words) of every command of a program in the texts."""
+    """Return (file, words) of every command of a program in the texts."""
     found = []
     for path, text in all_texts():
         if program not in text:
@@ -71,7 +71,7 @@ def fails(problems):
 
 
 def options(words):
-    """Give the long options before anything that ends a command in a sentence."""
+    """Return the long options before anything that ends a command in a sentence."""
     kept = []
     for word in words:
         if word.startswith(("(", "#", "|", ">")):

@@ -1,4 +1,4 @@
-"""What is taken for a password in what states return."""
+"""Password detection in state returns."""
 
 import pytest
 

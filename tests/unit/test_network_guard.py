@@ -15,7 +15,7 @@ from rpiomega.node.network import guard
 
 @pytest.fixture
 def armed(tmp_path):
-    """A folder as `rollback.arm` leaves it, with three files already changed: `armed(**overrides)`."""
+    """A directory as `rollback.arm` leaves it, with three files already changed: `armed(**overrides)`."""
     etc, folder = tmp_path / "etc", tmp_path / "state"
     etc.mkdir()
     folder.mkdir()

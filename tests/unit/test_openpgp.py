@@ -1,4 +1,4 @@
-"""The pinned fingerprint decides whether a vendor's repository is trusted: with keys of real gpg, and with real apt."""
+"""A vendor's repository is trusted only for the pinned fingerprint; with real gpg keys and a real apt."""
 
 import base64
 import io
@@ -15,7 +15,7 @@ from omega.core import openpgp
 from rpiomega.remote import agent
 
 KEY = (pathlib.Path(__file__).parent / "data/signing-key.asc").read_bytes()
-# What `gpg --show-keys` prints for that file.
+# The output of `gpg --show-keys` for that file.
 FINGERPRINT = "8C0A2905CB4B81EFD65769070A5492EAC361C6AB"
 KEYRINGS = pathlib.Path("/usr/share/keyrings")
 ARMOR = b"PGP PUBLIC KEY BLOCK"
@@ -122,7 +122,7 @@ def test_revoked_and_expired_keys_are_the_pinned_ones_and_left_to_apt(gpg, short
     other.close()
 
 
-# -- what is refused ----------------------------------------------------------------------------------------
+# -- rejected keys ------------------------------------------------------------------------------------------
 
 
 def test_another_key_or_a_second_one_is_refused_by_name(gpg):
@@ -232,7 +232,7 @@ def test_a_truncated_key_is_rejected_or_is_a_valid_shorter_key():
             continue
 
 
-# -- and apt ------------------------------------------------------------------------------------------------
+# -- with apt -----------------------------------------------------------------------------------------------
 
 
 @pytest.fixture

@@ -1,4 +1,4 @@
-"""Waiting with a timeout, by a clock that only the waiting moves; and the base of the errors."""
+"""Polling with a timeout on a fake clock, and the base class of the errors."""
 
 import copy
 import pickle
@@ -13,7 +13,7 @@ from rpiomega.remote import agent
 
 
 class Clock:
-    """Seconds that pass only in a pause, or in a look that says so."""
+    """A fake clock that advances only in a sleep, or when a probe advances it."""
 
     def __init__(self):
         self.now, self.pauses = 100.0, []
@@ -29,14 +29,14 @@ class Clock:
 
 
 class Busy(ClassifiedFailure):
-    """Passes when it is busy."""
+    """An error that is transient when it is busy."""
 
     TRANSIENT = frozenset({"busy"})
 
 
 @pytest.fixture
 def clock():
-    """A clock that stands until somebody pauses."""
+    """A clock that advances only in sleeps."""
     return Clock()
 
 
@@ -49,7 +49,7 @@ def wait(clock):
 
 
 def looks(*results):
-    """Return a look with these results, one after the other; it raises those that are errors."""
+    """Return a probe with these successive results; it raises those that are errors."""
     left = list(results)
 
     def look():

@@ -37,7 +37,7 @@ def site(text):
 
 
 def boards(**changes):
-    """Return what the boards of a running cluster are; `changes`: node -> other data."""
+    """Return the facts of a running cluster's boards; `changes`: node -> overrides."""
     found = {}
     for name in PLACES:
         served = {"site": described(), "accepted": sorted(PLACES), "master_finger": "aa"} if name == "pi-1" else {}

@@ -25,7 +25,7 @@ def site(host=HOST, address=ADDRESS, **more):
 
 @pytest.fixture
 def login(tmp_path, pool):
-    """Give a function that returns a node's connection; `said` on it: what the user is warned of."""
+    """Return a function that connects to a node; the connection's `said` has the warnings."""
 
     def make(server, made=None, node="pi-1", config="", any_mark=False, **settings):
         path = tmp_path / "config"
@@ -60,7 +60,7 @@ def finger(server):
 
 
 def know(tmp_path, server, *names):
-    """Write a server's host key down, as earlier connections do."""
+    """Record a server's host key, as an earlier connection would."""
     key = (server.folder / "host.pub").read_text()
     with (tmp_path / "known hosts").open("a") as stream:
         stream.writelines(f"[{name}]:{server.port} {key}" for name in names)

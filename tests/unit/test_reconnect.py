@@ -1,4 +1,4 @@
-"""What is reported of a board that does not come back, by a real SSH server: after a reboot, after a new address."""
+"""Errors for a board that does not reconnect after a reboot or an address change, with a real SSH server."""
 
 import threading
 import time

@@ -63,7 +63,7 @@ def node(sshd):
 
 @pytest.fixture
 def line(tmp_path):
-    """Give a function that returns the words after `rpiomega`."""
+    """Return a function that returns the words after `rpiomega`."""
 
     def line(*arguments, bucket="home-backup", port=9):
         values = {"user": getpass.getuser(), "port": port, "key": tmp_path / "key", "folder": tmp_path}
@@ -176,7 +176,7 @@ def test_a_dry_run_reports_what_the_real_run_refuses(line, monkeypatch):
 
 
 def test_a_second_replace_restores_only_what_failed():
-    """What came back in the first has been used since: it is newer than the backup."""
+    """Data restored by the first run has been in use since, and is newer than the backup."""
     assert restore.remaining({}) == restore.RestoreRequest("node")
     assert restore.remaining({"run": "", "time": 0.0, "failed": []}) == restore.RestoreRequest("node")
     assert restore.remaining({"run": "r", "time": 5.5, "failed": []}) is None

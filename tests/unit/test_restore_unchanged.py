@@ -1,4 +1,4 @@
-"""What a restore finds in place: a file as it was saved, no volume, or a container that crashes."""
+"""Restoring over an unchanged file, a missing volume, or a crash-looping container."""
 
 import json
 import os
@@ -17,7 +17,7 @@ from omega.docker.engine import EngineError
 
 @pytest.fixture
 def home(tmp_path, monkeypatch):
-    """Give a folder whose snapshot is as the folder is now; `restore_file` finds it there."""
+    """Return a directory whose snapshot is as the directory is now; `restore_file` finds it there."""
     home, saved = tmp_path / "home", tmp_path / "saved"
     (home / "below").mkdir(parents=True)
     (home / "below/notes").write_text("as it was saved")

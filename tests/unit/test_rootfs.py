@@ -109,7 +109,7 @@ def test_partition_and_file_system_grow_and_nothing_is_lost(card, table):
     step = Rootfs(mount=str(mount)).on(Board())
     planned = step.check().lines
     assert len(planned) == 1 and "grow partition 2" in planned[0]
-    assert disk.find(str(mount)) == before  # looking changes nothing
+    assert disk.find(str(mount)) == before  # the check changes nothing
     apply(step, mount)
     step.verify()
     after = disk.find(str(mount))

@@ -1,4 +1,4 @@
-"""`rpiomega roster`: what salt-ssh makes of it, with a real SSH server."""
+"""`rpiomega roster` as input to salt-ssh, with a real SSH server."""
 
 import os
 import shutil
@@ -60,7 +60,7 @@ def test_salt_ssh_applies_our_states_with_the_roster(sshd, tmp_path):
     results = commands.parsed(done)["here"]
     assert "stderr" not in results, results
     assert "docker.repository" in {state["__id__"] for state in results.values()}
-    # A machine without systemd, as in a container, has no services to look at.
+    # A machine without systemd, such as a container, has no services to check.
     services = [] if os.path.isdir("/run/systemd/system") else ["docker.service"]
     wrong = [state for state in results.values() if state["result"] is False and state["__id__"] not in services]
     assert [state["comment"] for state in wrong] == []

@@ -1,4 +1,4 @@
-"""Builds of Salt on the workstation: those that boards still get stay, the others go."""
+"""The workstation's cache of Salt builds: builds in use are kept, and others evicted."""
 
 import hashlib
 import os

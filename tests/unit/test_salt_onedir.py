@@ -1,4 +1,4 @@
-"""Salt's packages: the repository and key are the site's, and what its Python lacks is seen."""
+"""Salt's packages: repository and key come from the site, and missing Python libraries are detected."""
 
 import sys
 from pathlib import Path
@@ -50,7 +50,7 @@ def test_a_key_counts_only_with_the_sites_fingerprint(board):
 
 @pytest.mark.parametrize(("flags", "missing"), [("", []), ("-I -S", ["docker", "py-consul"])])
 def test_libraries_count_only_if_salts_own_python_finds_them(board, flags, missing):
-    # A folder of another Python's libraries stays after an upgrade; it must not count.
+    # A directory of another Python's libraries stays after an upgrade; it must not count.
     place(board, "/opt/saltstack/salt/extras-3.10/docker-7.1.0.dist-info/METADATA", b"Name: docker\n")
     place(board, PYTHON, f'#!/bin/sh\nexec {sys.executable} {flags} "$@"\n'.encode(), 0o755)
     assert [line for line in lines(board) if "salt-pip" in line] == [

@@ -1,4 +1,4 @@
-"""What scan makes of packets and network cards; a whole scan is in tests/lab/test_scan_boards.py."""
+"""How scan parses packets and network interfaces; a full scan is in tests/lab/test_scan_boards.py."""
 
 import os
 import struct

@@ -1,4 +1,4 @@
-"""The master's secrets: made once, closed to others, each node its own."""
+"""The master's secrets: generated once, private, and separate for each node."""
 
 import concurrent.futures
 import datetime
@@ -102,7 +102,7 @@ def test_an_expiring_certificate_is_replaced(store, monkeypatch):
 
 
 def test_the_ca_outlives_its_certificates(store, monkeypatch):
-    """On the day it ended all agents would have refused each other; what has the old certificate trusts the new one."""
+    """At expiry all agents would reject each other; a node with the old certificate must trust the new one."""
     before = store.consul_for(SITE, "w")
     later = pki._utcnow() + datetime.timedelta(days=pki.CA_DAYS - pki.NODE_DAYS + 1)
     monkeypatch.setattr(pki, "_utcnow", lambda: later)

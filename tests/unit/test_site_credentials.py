@@ -1,4 +1,4 @@
-"""Addresses with a login in the site file: refused by the workstation and by the master, and shown by neither."""
+"""URLs with credentials in the site file: workstation and master reject them without showing them."""
 
 import json
 import re
@@ -30,7 +30,7 @@ URL_KEYS = [
     "cache: {images: true, upstream: %s}",
     "cache: {images: true, image: %s}",
     "time: {servers: [%s]}",
-    # Where something else is wanted, or another type.
+    # Keys that expect other content or another type.
     "docker: {mirrors: %s}",
     "docker: {data_root: %s}",
     "docker: {source: %s}",

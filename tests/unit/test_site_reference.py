@@ -140,7 +140,7 @@ KEYS.append(("nodes", "pi3"))
 @settings(max_examples=200)
 @given(key=some.sampled_from(KEYS), value=VALUES)
 def test_master_and_workstation_agree(key, value):
-    """About single values; what spans keys, or looks at files, is for the workstation alone."""
+    """Covers single values; only the workstation checks rules that span keys or read files."""
     site = {"cluster": "omega", "nodes": dict(NODES)}
     site[key[0]] = {**site[key[0]], key[1]: value} if key[0] == "nodes" else {key[1]: value}
     nodes = {name: {**node, "name": name} if isinstance(node, dict) else node for name, node in site["nodes"].items()}

@@ -1,4 +1,4 @@
-"""Values that YAML reads as something else than they seem: one verdict on the workstation and on the master."""
+"""Values that YAML converts implicitly get the same verdict on the workstation and on the master."""
 
 import pytest
 from site_problems import kinds, on_master, on_workstation
@@ -10,7 +10,7 @@ HEAD = "rpiomega:\n  cluster: home\n  nodes:\n    pi1:\n      address: 192.168.1
 
 
 def verdicts(tmp_path, lines, head=HEAD):
-    """Return what workstation and master say about the same file, each as one text; empty: nothing."""
+    """Return the workstation's and the master's errors for a file, each as one string; empty if it is valid."""
     path = tmp_path / "site.sls"
     path.write_bytes(head.encode() + (lines if isinstance(lines, bytes) else lines.encode()))
     try:

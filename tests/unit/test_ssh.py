@@ -1,4 +1,4 @@
-"""SSH against a real server: it works, or it says which of its many failures it was and what to do."""
+"""SSH against a real server: each failure is classified and has a hint."""
 
 import dataclasses
 import os
@@ -197,7 +197,7 @@ def test_refused_takes_precedence_over_unreachable(sshd, pool):
 
 
 def login_with(sshd, pool, monkeypatch, key, agent=""):
-    """Return what is said of a login with a key (None: any of ~/.ssh, where there is none)."""
+    """Return the error for a login with a key (None: the default keys of ~/.ssh, which has none)."""
     sshd.start()
     monkeypatch.setenv("SSH_AUTH_SOCK", agent)
     config = sshd.folder / "config"
@@ -400,7 +400,7 @@ def launch(path, install="no", **options):
 
 
 def tools(folder, *names):
-    """Fill a folder with links to these commands and nothing else."""
+    """Fill a directory with links to these commands and nothing else."""
     folder.mkdir(parents=True)
     folder.chmod(0o755)
     for name in names:

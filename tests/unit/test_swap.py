@@ -34,7 +34,7 @@ OTHERS = [
 
 
 def findmnt(folder, text):
-    """Give the devices of the swap entries that util-linux reads in a file."""
+    """Return the devices of the swap entries that util-linux reads in a file."""
     path = folder / "fstab"
     path.write_text(text)
     command = ["findmnt", "--tab-file", path, "--types", "swap", "--noheadings", "--raw", "--output", "SOURCE"]
@@ -68,7 +68,7 @@ def test_octal_escapes_are_decoded():
 
 @pytest.fixture
 def board(tmp_path):
-    """A board's folder with fstab."""
+    """A board's directory with fstab."""
     board = Board(str(tmp_path))
     put(board, "/etc/fstab", ROOT)
     return board
@@ -81,13 +81,13 @@ def put(board, path, text):
 
 
 def systemctl(board, *words):
-    """Ask systemd of the units in the board's folder."""
+    """Ask systemd of the units in the board's directory."""
     command = ["systemctl", f"--root={board.root}", *words]
     return subprocess.run(command, capture_output=True, text=True, check=False).stdout
 
 
 def settle(board, wanted):
-    """Check, apply, verify; a fresh step finds nothing. Give the lines of the first check."""
+    """Check, apply, verify; a fresh step finds nothing. Return the lines of the first check."""
     step = Swap(swap=wanted).on(board)
     lines = step.check().lines
     step.apply()

@@ -1,4 +1,4 @@
-"""A removal that was cut short is finished by the same command."""
+"""An interrupted removal is completed by the same command."""
 
 from types import SimpleNamespace
 
@@ -21,7 +21,7 @@ def engine(state):
 
 
 def test_a_node_that_has_left_needs_no_consul():
-    """Its agent goes right after that, and each repetition asked it."""
+    """Regression: each retry queried the node's agent, which is removed right after the node leaves."""
     result, said = LeaveRun(engine("inactive"), Store()).run()
     assert (result, "pi3 is in no swarm" in said) == (True, True)
     with pytest.raises(ConsulError):

@@ -1,4 +1,4 @@
-"""The systemd of the tests starts in a cgroup of its own or not at all: it moves all processes of the one it has."""
+"""The tests' systemd starts only in a dedicated cgroup, because it moves all processes of its cgroup."""
 
 import pathlib
 

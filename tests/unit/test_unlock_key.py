@@ -1,4 +1,4 @@
-"""The file with the swarm's unlock key: for root alone, wherever it lies."""
+"""The swarm's unlock key file is root-only in any location."""
 
 import pytest
 

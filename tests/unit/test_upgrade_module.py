@@ -26,7 +26,7 @@ def cluster(monkeypatch):
 
 @pytest.fixture
 def run(cluster, monkeypatch, tmp_path):
-    """`upgrade.run` on the master, with `tmp_path` as the job's folder."""
+    """`upgrade.run` on the master, with `tmp_path` as the job's directory."""
     function = runpy.run_path(str(MODULE), {"__opts__": {"id": "pi1"}})["run"]
     function.__wrapped__.__globals__.update(_site=lambda: cluster.site, _client=lambda: None)
     stored = journal.Journal(SimpleNamespace(write=lambda key, value, index: index + 1), {}, 0)

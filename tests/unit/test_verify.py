@@ -1,4 +1,4 @@
-"""`rpiomega verify`: what its report says, and that the table in the docs is the one of the checks."""
+"""`rpiomega verify`: its report, and the table of checks in the docs."""
 
 import json
 import os
@@ -41,7 +41,7 @@ def check(result, **more):
 
 @pytest.fixture
 def states(tmp_path):
-    """What map.jinja makes of a site file's content on a node."""
+    """Return the settings that map.jinja derives from a site file on a node."""
 
     def states(rpiomega, name):
         opts = salt.config.minion_config(None)
@@ -133,7 +133,7 @@ def test_a_node_that_cannot_be_reached_is_failed_with_cause_and_hint(tmp_path):
     assert node["error"]["hint"]
 
 
-@pytest.mark.parametrize("laid_over", [{}, PARTIAL], ids=["as it is", "with parts of mappings"])
+@pytest.mark.parametrize("laid_over", [{}, PARTIAL], ids=["unchanged", "partial overrides"])
 @pytest.mark.parametrize("example", EXAMPLES, ids=lambda path: path.stem)
 def test_the_checks_merge_settings_as_the_states_do(states, tmp_path, example, laid_over):
     site = desired.merge(yaml.safe_load(example.read_text())["rpiomega"], laid_over)

@@ -32,7 +32,7 @@ def checkout(tmp_path):
 
 @pytest.fixture
 def shown(monkeypatch):
-    """Give what `rpiomega --version` prints if the package is in that folder."""
+    """Return what `rpiomega --version` prints if the package is in that directory."""
 
     def shown(folder):
         monkeypatch.setattr(rpiomega, "__file__", str(pathlib.Path(folder) / "__init__.py"))

@@ -1,4 +1,4 @@
-"""The package as `pip install` brings it: in an environment of its own, without a checkout beside it."""
+"""The package as `pip install` installs it: in a separate environment, without a checkout."""
 
 import json
 import pathlib
@@ -46,7 +46,7 @@ def python(tmp_path_factory):
 
 @pytest.fixture
 def folder(tmp_path):
-    """A folder with nothing but a site file, of this machine."""
+    """A directory with nothing but a site file, of this machine."""
     nodes = {OWN: {"address": "10.0.0.1", "roles": ["master", "manager"]}}
     (tmp_path / "pillar").mkdir()
     (tmp_path / "pillar/site.sls").write_text(yaml.safe_dump({"rpiomega": {"cluster": "one", "nodes": nodes}}))
@@ -54,7 +54,7 @@ def folder(tmp_path):
 
 
 def test_every_module_is_packed(python, folder):
-    """Each of the checkout, and its data, in the same place below its package."""
+    """Every module and data file of the checkout is at the same path in the package."""
     for name, root in (
         ("rpiomega", ROOT / "bootstrap"),
         ("rpiomega_lab", ROOT / "bootstrap"),
@@ -74,7 +74,7 @@ def test_an_installed_rpiomega_lists_the_same_checks_as_a_checkout(python, folde
 
 
 def test_an_installed_rpiomega_reads_the_site_over_the_formulas_defaults(python, folder):
-    """Each check of this machine, which is no node, has a result; none ends in a mistake of its own."""
+    """On this machine, which is not a node, every check has a result and none raises an error."""
     report = folder / "report"
     suite = run(python, "-c", "from rpiomega.health.verify import checks; print(checks.FOLDER)", cwd=folder).strip()
     assert not suite.startswith(str(ROOT))
