@@ -65,11 +65,11 @@ def run(groups=None):
     does not stop the others. The exit code is 1 if ``ok`` is False.
 
     :param groups: group names as shown by `plan`, as a list or comma-separated; by default, all groups
-    :return: dict: ``id``, ``started`` and ``ended`` (Unix time), ``ok``, ``cause``, ``hint``, ``groups`` and
+    :return: dict: ``id``, ``started`` and ``ended`` (Unix time), ``ok``, ``message``, ``hint``, ``groups`` and
         ``skipped``. Each group has ``name``, ``mode``, ``snapshot``, ``bytes_added``, ``bytes_total``, ``files``,
-        ``paused_seconds``, ``ok``, ``cause`` and ``warnings``, plus ``stopped`` (service names) and ``stopped_seconds``
-        if services were stopped. Each skipped item has ``name``, ``why`` and ``hint`` (empty if the item was skipped
-        deliberately).
+        ``paused_seconds``, ``ok``, ``message`` and ``warnings``, plus ``stopped`` (service names) and
+        ``stopped_seconds`` if services were stopped. Each skipped item has ``name``, ``why`` and ``hint`` (empty if the
+        item was skipped deliberately).
     :raises CommandExecutionError: backups are not configured; another backup, restore or drill is running
 
     CLI Example:
@@ -94,7 +94,7 @@ def plan():
     """Return what a backup would save, skip and fail on, without changing anything.
 
     :return: dict: ``groups`` (list of ``name``, ``mode``, ``paths``, ``volumes``, ``containers``), ``skipped`` (list of
-        ``name``, ``why``, ``hint``) and ``failed`` (list of ``name``, ``cause``, ``hint``)
+        ``name``, ``why``, ``hint``) and ``failed`` (list of ``name``, ``message``, ``hint``)
     :raises CommandExecutionError: backups are not configured; a Docker request failed
 
     CLI Example:
@@ -123,7 +123,7 @@ def plan():
     return {
         "groups": groups,
         "skipped": [asdict(item) for item in backup_plan.skipped],
-        "failed": [{"name": item.name, "cause": item.cause, "hint": item.hint} for item in backup_plan.failed],
+        "failed": [{"name": item.name, "message": item.message, "hint": item.hint} for item in backup_plan.failed],
     }
 
 

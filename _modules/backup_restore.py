@@ -109,7 +109,7 @@ def node(at=None, dry_run=False, force=False, only=()):
     try:
         client, problem = engine.connect(node_settings.docker_url, timeout=300), ""
     except engine.EngineError as error:
-        client, problem = None, error.cause
+        client, problem = None, error.message
     try:
         options = restore.RestoreOptions(at, bool(dry_run), bool(force))
         node_restore = restore_node.NodeRestore(

@@ -34,7 +34,7 @@ def forget(folder=layout.BACKUP_CONFIG, record=layout.RETENTION_RECORD, program=
         salt-call --local backup_retention.forget
     """
     results = retention.forget_all(folder, record, program)
-    errors = [f"{node}: {item['cause']}; {item['hint']}" for node, item in results.items() if not item["ok"]]
+    errors = [f"{node}: {item['message']}; {item['hint']}" for node, item in results.items() if not item["ok"]]
     if errors:
         raise CommandExecutionError("\n".join(errors))
     return {node: {"kept": item["kept"], "removed": item["removed"]} for node, item in results.items()}

@@ -119,7 +119,7 @@ def _result(status, steps=(), problems=(), hint=""):
     return {
         "status": status,
         "steps": [dataclasses.asdict(step) for step in steps],
-        "problems": [{"kind": error.kind, "message": error.cause, "hint": error.hint} for error in problems],
+        "problems": [{"kind": error.kind, "message": error.message, "hint": error.hint} for error in problems],
         "hint": hint,
     }
 

@@ -31,7 +31,7 @@ def in_force(name):
         comment = f"{__opts__['id']}: the settings of {name} cannot be read back: {error}"
         return {**ret, "result": False, "comment": comment}
     if overrides:
-        comment = f"{__opts__['id']}: {overrides[0].cause(name)}: {overrides[0].hint(name)}, then apply again"
+        comment = f"{__opts__['id']}: {overrides[0].message(name)}: {overrides[0].hint(name)}, then apply again"
         return {**ret, "result": False, "comment": comment}
     return ret
 

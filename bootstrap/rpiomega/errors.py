@@ -11,10 +11,10 @@ from omega.core.errors import ClassifiedFailure, Failure
 
 
 class NodeError(Failure):
-    """An operation on a node failed: `cause` and `hint` (the next step), one line each; `step` if it is known."""
+    """An operation on a node failed: `message` and `hint` (the next step), one line each; `step` if it is known."""
 
-    def __init__(self, cause: str, hint: str = "", step: str = "", subject: str = ""):
-        super().__init__(cause, hint, subject)
+    def __init__(self, message: str, hint: str = "", step: str = "", subject: str = ""):
+        super().__init__(message, hint, subject)
         self.step = step
 
 
@@ -30,7 +30,7 @@ class NodesFailed(Failure):
     """Work that ran on several nodes failed on some: `errors` by node name, each with a log in `log_folder`."""
 
     def __init__(self, errors: dict[str, NodeError], log_folder: Path):
-        super().__init__("; ".join(f"{name}: {error.cause}" for name, error in errors.items()))
+        super().__init__("; ".join(f"{name}: {error.message}" for name, error in errors.items()))
         self.errors = errors
         self.log_folder = log_folder
 
@@ -49,11 +49,6 @@ class CallError(ClassifiedFailure, NodeError):
     ``invalid_arguments``, ``crashed`` (any other exception), ``timeout``, ``killed``, ``rebooted``, ``no_salt``, or
     ``no_result`` (salt-call exited, as it does when the master is unreachable).
     """
-
-    @property
-    def message(self) -> str:
-        """Return what failed, without the hint."""
-        return self.cause
 
 
 class Stopped(Exception):
@@ -78,9 +73,9 @@ def about_node(name: str) -> Iterator[None]:
     except NodeError as error:
         if not error.subject:
             # A manager's error begins with the manager's name, which is left out if the node's name follows.
-            named = re.match(rf"(?:[a-z0-9-]+: )?({re.escape(name)}[ :].*)", error.cause, re.DOTALL)
+            named = re.match(rf"(?:[a-z0-9-]+: )?({re.escape(name)}[ :].*)", error.message, re.DOTALL)
             if named:
-                error.cause = named[1]
+                error.message = named[1]
             else:
                 error.subject = name
         raise

@@ -89,7 +89,7 @@ def check(lab: Lab, timeout: float = 120) -> str:
             raise NotYet(f"no new writes in {', '.join(idle)}")
         return url
 
-    url = until(healthy, timeout, f"the {STACK} stack", _RequestFailed, failure=lambda error: LabError(error.cause))
+    url = until(healthy, timeout, f"the {STACK} stack", _RequestFailed, failure=lambda error: LabError(error.message))
     for store in STORES:
         key, value = f"entry{len(ledger[store]) + 1}_{secrets.token_hex(2)}", secrets.token_hex(8)
         request("POST", f"{url}/{store}/{key}/{value}")

@@ -80,7 +80,11 @@ def wait_login(lab: Lab, node: str, timeout: float = 60) -> None:
 
     description = f"{node}: SSH login as pi"
     until(
-        with_status(login), timeout, description, subprocess.TimeoutExpired, failure=lambda error: LabError(error.cause)
+        with_status(login),
+        timeout,
+        description,
+        subprocess.TimeoutExpired,
+        failure=lambda error: LabError(error.message),
     )
 
 
@@ -111,7 +115,7 @@ def kill(container: Container) -> None:
         return True
 
     def timed_out(error: TimedOut) -> LabError:
-        return LabError(error.cause, "a process in state D waits for its disk: see `dmesg`, then kill the node again")
+        return LabError(error.message, "a process in state D waits for its disk: see `dmesg`, then kill the node again")
 
     until(off, OFF_TIMEOUT, f"{container.name} to be off", TimeoutError, failure=timed_out)
 
@@ -209,4 +213,4 @@ def _systemd(container: Container) -> tuple[str, str]:
 
 
 def _wait(timeout: float, description: str, probe: Callable[[], tuple[_T, str]]) -> _T:
-    return until(with_status(probe), timeout, description, failure=lambda error: LabError(error.cause))
+    return until(with_status(probe), timeout, description, failure=lambda error: LabError(error.message))

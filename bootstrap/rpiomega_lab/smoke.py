@@ -96,7 +96,7 @@ def _wait_for_page(deadline: float, name: str, fetch: Callable[[], str], descrip
         return page if page == name else "", page
 
     return until(
-        with_status(probe), deadline - time.monotonic(), description, failure=lambda error: LabError(error.cause)
+        with_status(probe), deadline - time.monotonic(), description, failure=lambda error: LabError(error.message)
     )
 
 

@@ -160,7 +160,7 @@ def _run(node: backup_bucket.Saved) -> dict:
     if done.returncode:
         raise SystemExit(done.stderr)
     report = json.loads(done.stdout)
-    assert report["ok"], report["cause"]
+    assert report["ok"], report["message"]
     return report
 
 

@@ -89,7 +89,7 @@ def test_now_saves_every_group_of_every_node(saved):
     assert master >= {"files", "swarm", "consul", "salt"}
     mine = {group["name"]: group for group in results[saved.node]["groups"]}
     assert set(mine) >= {"files", "swarm", "volume:household_notes"}
-    assert {name: group["cause"] for name, group in mine.items() if not group["ok"]} == {}
+    assert {name: group["message"] for name, group in mine.items() if not group["ok"]} == {}
     modes = {group["name"]: group["mode"] for result in results.values() for group in result["groups"]}
     assert (modes["volume:household_notes"], modes["volume:household_db"]) == ("pause", "dump")
     assert 0 < mine["volume:household_notes"]["paused_seconds"] < 5

@@ -111,8 +111,8 @@ def test_the_check_sees_what_is_broken_and_what_is_repaired(looker, wait, name):
 
         wait(f"{broken.checks} to fail", TIMEOUT, red)
         for one in found.values():
-            print(f"{one.check}: {one.cause}")
-            assert one.cause
+            print(f"{one.check}: {one.message}")
+            assert one.message
             assert one.hint
     finally:
         for node in at:
@@ -135,7 +135,7 @@ def test_an_account_of_b2_holds_where_owner_and_root_have_the_same(looker):
         found = looker.look(LAST, checks, looker.altered(GIVEN))
     finally:
         looker.run(LAST, "rm -f ~pi/.b2_account_info /etc/rpiomega/b2.env")
-    assert {check: (one.result, one.cause) for check, one in found.items()} == dict.fromkeys(checks, ("ok", ""))
+    assert {check: (one.result, one.message) for check, one in found.items()} == dict.fromkeys(checks, ("ok", ""))
 
 
 def test_through_salt_all_holds_as_well_and_no_secret_stays_in_the_job_cache(looker):

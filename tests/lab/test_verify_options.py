@@ -75,7 +75,9 @@ class Node:
         done = self.cluster.rpiomega("verify", "--json", timeout=600)
         (report,) = json.loads(done.stdout)["nodes"].values()
         assert not report["error"], report["error"]
-        return {row["check"]: row["cause"] if row["result"] == "failed" else row["result"] for row in report["checks"]}
+        return {
+            row["check"]: row["message"] if row["result"] == "failed" else row["result"] for row in report["checks"]
+        }
 
     def apply(self, *more):
         """Apply all states; return what did not end well, and how many changed something."""

@@ -177,7 +177,7 @@ def test_a_drill_checks_the_sqlite_database_in_a_bind_mount(node):
     user(node, app)
     assert node.run()["ok"]
     checks = drill.Drill(node.repository, node.dirs, node.client).run()["checks"]
-    assert [(one["name"], "SQLite" in one["cause"]) for one in checks if not one["ok"]] == [(f"volume:{app}", True)]
+    assert [(one["name"], "SQLite" in one["message"]) for one in checks if not one["ok"]] == [(f"volume:{app}", True)]
 
 
 def test_writes_through_mmap_are_saved_and_restored_although_the_mtime_stays(node, monkeypatch):

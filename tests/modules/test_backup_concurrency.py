@@ -41,7 +41,7 @@ def test_concurrent_backups_and_pruning_all_succeed(tmp_path, monkeypatch):
                 (node.data / f"f{turn}").write_bytes(os.urandom(300_000))
             runs = [pool.submit(node.run) for node in nodes]
             kept = [pool.submit(retention.forget, one, KEEP) for one in masters]
-            assert all(one.result(600)["ok"] for one in runs), [one.result()["cause"] for one in runs]
+            assert all(one.result(600)["ok"] for one in runs), [one.result()["message"] for one in runs]
             assert all(one.result(600)["kept"] or not turn for one in kept)  # the first may find nothing yet
         for node in nodes:
             restic.run(node.repository, ["check"])

@@ -115,7 +115,7 @@ def test_the_dump_of_a_corrupt_database_fails(node, databases):
     path.write_bytes(whole[: 3 * 4096] + b"x" * (len(whole) - 3 * 4096))  # the schema and the table's first page stay
     saved = entry(node.run(only=[database.group]), database.group)
     assert not saved["ok"]
-    assert "dump" in saved["cause"]
+    assert "dump" in saved["message"]
     assert len(node.snapshots(f"group={database.group}")) == 1
 
 

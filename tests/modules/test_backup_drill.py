@@ -94,13 +94,13 @@ def node(whole):
 
 def failed(report):
     assert report["ok"] is False
-    assert "\n" not in report["cause"]
-    return {one["name"]: one["cause"] for one in report["checks"] if not one["ok"]}
+    assert "\n" not in report["message"]
+    return {one["name"]: one["message"] for one in report["checks"] if not one["ok"]}
 
 
 def test_an_intact_backup_passes_with_evidence(node, client):
     report = node.drill(client)
-    assert report["cause"] == ""
+    assert report["message"] == ""
     assert [one["name"] for one in report["checks"]] == ["snapshots", "files", "volume:db", "repository"]
     assert state.read(node.dirs.state_file)["proven"] == report["ended"]
     (evidence,) = pathlib.Path(node.dirs.state, "drills").iterdir()
@@ -154,7 +154,7 @@ def test_a_check_command_that_fails(node, client):
 def test_a_check_has_no_network_and_a_writable_copy(node, client):
     node.command = "[ ! -e /sys/class/net/eth0 ] && echo x >$RPIOMEGA_RESTORED/db/written"
     node.save()
-    assert node.drill(client)["cause"] == ""
+    assert node.drill(client)["message"] == ""
     assert not (node.volume / "written").exists()
 
 
@@ -171,7 +171,7 @@ def test_a_check_without_its_image_or_its_engine(node, client):
     node.save()
     assert node.image in failed(node.drill(client))["volume:db"]
     state.update(node.dirs.state_file, last={"groups": [node.saved["files"]]})
-    assert node.drill(client)["cause"] == "", "its service was removed"
+    assert node.drill(client)["message"] == "", "its service was removed"
     node.image = before
 
 
@@ -217,7 +217,7 @@ def test_an_empty_source_is_not_verified(node, client):
 
 def test_a_group_larger_than_the_free_space_is_verified_by_sample(node, client, monkeypatch):
     monkeypatch.setattr(drill, "MAX_SPACE_FRACTION", 0.0)
-    assert node.drill(client)["cause"] == ""
+    assert node.drill(client)["message"] == ""
     evidence = sorted(pathlib.Path(node.dirs.state, "drills").iterdir())[-1]
     notes = {one["name"]: one["notes"] for one in json.loads(evidence.read_text())["checks"]}
     assert notes["volume:db"]["restored"] == "sample"
@@ -267,7 +267,7 @@ def test_a_stale_kit(node, client):
 
 
 def kit_of(report):
-    return next(one["cause"] for one in report["checks"] if one["name"] == "kit")
+    return next(one["message"] for one in report["checks"] if one["name"] == "kit")
 
 
 def test_a_wrong_password_is_reported_once(node):

@@ -28,7 +28,7 @@ def bare(tmp_path):
 def test_a_run_terminated_after_its_first_group_fails(bare, monkeypatch, ended):
     def group(context, item):
         if item.name == "files":
-            return {"name": "files", "mode": "hot", "snapshot": "a", "files": 1, "ok": True, "cause": ""}
+            return {"name": "files", "mode": "hot", "snapshot": "a", "files": 1, "ok": True, "message": ""}
         raise ended("enough")
 
     monkeypatch.setattr(save, "save_group", group)
@@ -37,7 +37,7 @@ def test_a_run_terminated_after_its_first_group_fails(bare, monkeypatch, ended):
         bare.run()
     found = bare.state()
     assert (found["success"], found["last"]["ok"]) == (None, False)
-    assert ended.__name__ in found["last"]["cause"]
+    assert ended.__name__ in found["last"]["message"]
 
 
 def test_a_run_gives_a_hint_for_each_failed_group(bare, monkeypatch):
@@ -82,7 +82,7 @@ def test_a_mistyped_label_is_only_a_warning(node):
 def test_patterns_that_exclude_everything_are_a_failure(bare, pattern):
     report = bare.run(exclude=(pattern.replace("HOME", str(bare.home)),))
     assert not report["ok"], report
-    assert "backup.exclude" in report["cause"], report
+    assert "backup.exclude" in report["message"], report
     assert bare.state()["success"] is None
 
 
@@ -105,7 +105,7 @@ def test_a_corrupt_state_file_is_read_as_empty_and_replaced(tmp_path, text):
     assert not state.record_interruption(str(path))
     state.record_start(str(path), "one")
     assert state.record_interruption(str(path))
-    assert json.loads(path.read_text())["last"]["cause"] == state.INTERRUPTED
+    assert json.loads(path.read_text())["last"]["message"] == state.INTERRUPTED
     kept = tmp_path / "state.json.damaged"
     assert not kept.exists() or kept.read_bytes() == text.encode(errors="surrogateescape")
     assert kept.exists() or text.startswith('{"')

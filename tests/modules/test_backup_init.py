@@ -251,7 +251,7 @@ def test_the_board_overwrites_files_only_on_request(service, board):
     wrong = BackupSecrets({"maintenance": "key_id: other\nkey: secret\n"}, {"maintenance": "not that one"})
     with pytest.raises(NodeError, match="/maintenance") as caught:
         Node(board).steps([wrong])
-    assert "secret" not in caught.value.cause.partition(backup_kit.FOLDER)[2].partition("/maintenance")[2]
+    assert "secret" not in caught.value.message.partition(backup_kit.FOLDER)[2].partition("/maintenance")[2]
     with pytest.raises(NodeError, match="/other"):
         Node(board).steps([BackupSecrets({"../other": "x"})])
     assert tree(board) == before

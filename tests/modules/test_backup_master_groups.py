@@ -33,7 +33,7 @@ def master(node, consul_server, load_modules):
 def prove(node):
     """Return the drill's checks as {name: cause}."""
     done = drill.Drill(node.repository, node.dirs, node.client, parts=1, secrets=str(node.root / "none")).run()
-    return {one["name"]: one["cause"] for one in done["checks"]}
+    return {one["name"]: one["message"] for one in done["checks"]}
 
 
 def restored(node, saved, below):
@@ -63,8 +63,8 @@ def test_a_rejected_consul_token_fails_the_group_in_one_line(node, master, impat
     (node.root / "management.token").write_text("00000000-0000-4000-8000-000000000000\n")
     saved = entry(master["backup.run"](groups="consul"), "consul")
     assert not saved["ok"]
-    assert "Consul snapshot" in saved["cause"]
-    assert "\n" not in saved["cause"]
+    assert "Consul snapshot" in saved["message"]
+    assert "\n" not in saved["message"]
 
 
 def test_the_salt_group_has_everything_a_new_master_needs(node, master, monkeypatch):

@@ -127,7 +127,7 @@ def test_a_volume_in_use_is_untouched_without_force(box):
     container = box.run()
     with restore_fails("in_use") as refused:
         box.restore()
-    assert container.name in refused.value.cause and "--force" in refused.value.hint
+    assert container.name in refused.value.message and "--force" in refused.value.hint
     assert box.picture() == changed
     assert box.beside() == []
 

@@ -33,7 +33,7 @@ def test_a_run_is_verified_and_restored(node):
     report = node.run()
     assert report["ok"], report
     proven = prove(node)
-    assert proven["cause"] == ""
+    assert proven["message"] == ""
     joint = f"volume:{min(first.name, second.name)}"
     assert {"files", joint, f"volume:{dumped.name}", "repository"} <= {one["name"] for one in proven["checks"]}
 
@@ -64,7 +64,7 @@ def test_a_stopped_database_is_saved_verified_and_restored_from_its_files(node):
     node.container(volumes=[volume], labels=labels).stop(timeout=0)
     report = node.run()
     assert report["ok"], report
-    assert prove(node)["cause"] == ""
+    assert prove(node)["message"] == ""
     rows.write_text("changed")
     restore_volume.restore_volume(node.repository, node.client, volume.name, RestoreOptions(), node.dirs)
     assert rows.read_text() == "kept"

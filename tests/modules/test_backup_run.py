@@ -163,7 +163,7 @@ def test_a_container_that_was_unpaused_meanwhile_makes_the_group_fail(node, tmp_
     node.repository = dataclasses.replace(node.repository, program=str(meddler))
     saved = entry(node.run(), f"volume:{volume.name}")
     assert not saved["ok"]
-    assert container.name in saved["cause"]
+    assert container.name in saved["message"]
 
 
 def wait_for(condition, timeout=30.0):
@@ -200,7 +200,7 @@ def test_release_unpauses_containers_after_sigkill(node, moment):
     assert node.status(owners) == "paused"
     assert released["problems"] == []
     assert released["interrupted"]
-    assert node.state()["last"]["cause"].startswith("interrupted")
+    assert node.state()["last"]["message"].startswith("interrupted")
     assert not node.state()["last"]["ok"]
     assert not os.path.exists(node.dirs.pause_journal)
     # restic ended with the run, so nothing of it is in the repository; the next run succeeds.
@@ -280,7 +280,7 @@ def test_a_failed_dump_creates_no_snapshot_and_blocks_no_other_group(node, comma
     saved = entry(report, f"volume:{volume.name}")
     assert not report["ok"]
     assert not saved["ok"]
-    assert re.search(cause, saved["cause"])
+    assert re.search(cause, saved["message"])
     assert node.snapshots(f"group=volume:{volume.name}") == []
     assert entry(report, "files")["ok"]
     assert node.state()["success"] is None
@@ -320,17 +320,17 @@ def test_a_missing_path_fails_and_the_others_are_saved(bare):
     assert not report["ok"]
     assert entry(report, "files")["ok"]
     assert not entry(report, "files:/nowhere")["ok"]
-    assert "/nowhere" in report["cause"]
+    assert "/nowhere" in report["message"]
 
 
 def test_a_directory_that_is_empty_since_the_last_run_fails_instead_of_being_saved_empty(bare):
     assert bare.run()["ok"]
     (bare.home / "letter.txt").unlink()
     report = bare.run()
-    assert "mounted" in entry(report, "files")["cause"]
+    assert "mounted" in entry(report, "files")["message"]
     assert len(bare.snapshots()) == 1
     # It stays a failure: the empty state does not become the usual one.
-    assert "mounted" in entry(bare.run(), "files")["cause"]
+    assert "mounted" in entry(bare.run(), "files")["message"]
 
 
 def test_a_full_disk_is_reported_as_such(tmp_path):
@@ -344,7 +344,7 @@ def test_a_full_disk_is_reported_as_such(tmp_path):
         (node.home / "large").write_bytes(os.urandom(2_000_000))
         report = node.run()
         assert not report["ok"]
-        assert "no space left on device" in entry(report, "files")["cause"]
+        assert "no space left on device" in entry(report, "files")["message"]
     finally:
         subprocess.run(["umount", disk], check=True)
 
@@ -353,7 +353,7 @@ def test_a_wrong_password_is_reported_as_such_and_not_printed(bare):
     (bare.root / "etc/password").write_text("another word")
     report = bare.run()
     assert not report["ok"]
-    assert "wrong password" in report["cause"]
+    assert "wrong password" in report["message"]
     assert "/etc/rpiomega/secrets/backup" in report["hint"]
     assert "another word" not in json.dumps(report)
     assert bare.state()["last"] == report
@@ -361,12 +361,12 @@ def test_a_wrong_password_is_reported_as_such_and_not_printed(bare):
 
 def test_a_repository_that_does_not_exist_is_reported_as_such(bare):
     shutil.rmtree(bare.repository.url)
-    assert "repository does not exist" in bare.run()["cause"]
+    assert "repository does not exist" in bare.run()["message"]
 
 
 def test_a_wrong_clock_is_reported_after_the_timeout(bare):
     report = backup_run.run(bare.dirs, bare.settings, bare.repository, synchronised=lambda: False, clock_timeout=0.1)
-    assert "clock" in report["cause"]
+    assert "clock" in report["message"]
     assert bare.snapshots() == []
 
 
@@ -382,12 +382,12 @@ def test_a_concurrent_run_is_refused(bare):
 def test_a_missing_engine_fails_the_run_but_directories_are_saved(bare):
     report = bare.run(roles=("worker",))
     assert not report["ok"]
-    assert "Docker" in entry(report, "volumes")["cause"]
+    assert "Docker" in entry(report, "volumes")["message"]
     assert entry(report, "files")["ok"]
 
 
 def test_an_unknown_group_is_refused_with_its_name(bare):
-    assert "no such group: volume:typo" in bare.run(only=["volume:typo"])["cause"]
+    assert "no such group: volume:typo" in bare.run(only=["volume:typo"])["message"]
 
 
 def test_without_consul_stop_mode_falls_back_to_pause_and_reports_the_cause(node):
@@ -396,7 +396,7 @@ def test_without_consul_stop_mode_falls_back_to_pause_and_reports_the_cause(node
     saved = entry(node.run(), f"volume:{volume.name}")
     assert saved["snapshot"]
     assert not saved["ok"]
-    assert "Consul" in saved["cause"]
+    assert "Consul" in saved["message"]
     assert saved["paused_seconds"] > 0
 
 

@@ -55,7 +55,7 @@ def test_a_second_run_is_refused_and_told_about_the_first(client, holder, tmp_pa
             pass
         assert refused.value.kind == "locked"
         for detail in ("eva@laptop", "docker", time.strftime("%Y-%m-%d"), "drain pi2"):
-            assert detail in refused.value.cause
+            assert detail in refused.value.message
 
 
 def test_a_killed_run_is_resumed_without_waiting_for_the_ttl(client, holder, tmp_path):

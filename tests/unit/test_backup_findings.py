@@ -25,8 +25,8 @@ from rpiomega.site import Site
 HOUR, DAY = 3600, 86400
 NOW = time.time()
 GROUP = {"name": "files", "mode": "hot", "bytes_added": 1000, "bytes_total": 5_000_000, "files": 3, "ok": True}
-GOOD = {"id": "1", "started": NOW - 60, "ended": NOW, "ok": True, "cause": "", "hint": "", "groups": [GROUP]}
-BROKEN = {"name": "volume:db", "mode": "dump", "ok": False, "cause": "pg_dump: no such db", "hint": "docker start db"}
+GOOD = {"id": "1", "started": NOW - 60, "ended": NOW, "ok": True, "message": "", "hint": "", "groups": [GROUP]}
+BROKEN = {"name": "volume:db", "mode": "dump", "ok": False, "message": "pg_dump: no such db", "hint": "docker start db"}
 FAILED = {**GOOD, "ok": False, "groups": [GROUP, BROKEN]}
 UNIT = {"load": "loaded", "active": "active", "sub": "waiting", "result": "success", "busy": False, "next": NOW + DAY}
 TIMERS = dict.fromkeys(findings.TIMERS, UNIT)
@@ -84,7 +84,7 @@ def test_a_healthy_node_has_backup_ages_and_no_findings(board):
         (FAILED, 60 * HOUR, "backup-age", "error", "volume:db: pg_dump: no such db", "docker start db; then"),
         (FAILED, 30 * HOUR, "backup-failed", "warning", "volume:db: pg_dump: no such db", "docker start db; then"),
         (
-            {**FAILED, "cause": "B2 is down", "hint": "wait"},
+            {**FAILED, "message": "B2 is down", "hint": "wait"},
             HOUR,
             "backup-failed",
             "warning",
@@ -118,7 +118,10 @@ def test_hints_of_failed_groups_are_deduplicated_and_limited(board, hints, shown
 
 
 def test_a_drill_gives_a_hint_for_each_failed_check(board):
-    checks = [{"name": "files", "ok": False, "cause": "x"}, {"name": "kit", "ok": False, "hint": "rpiomega backup kit"}]
+    checks = [
+        {"name": "files", "ok": False, "message": "x"},
+        {"name": "kit", "ok": False, "hint": "rpiomega backup kit"},
+    ]
     state(board, drill={"ok": False, "checks": [*checks, {**checks[0], "name": "salt"}]})
     again = "rpiomega backup now w, then rpiomega backup drill w"
     again += "; if it fails again: docs/how-to/backup.md, When a drill fails"
@@ -129,7 +132,7 @@ def test_overdue_retention_is_a_finding_for_the_master(board):
     """Retention runs weekly, and its cause was in the journal alone."""
     state(board)
     retention = {
-        "nodes": {"w": {"ok": False, "cause": "snapshot 1f is of 2031", "hint": "set the clock"}, "m": {"ok": True}}
+        "nodes": {"w": {"ok": False, "message": "snapshot 1f is of 2031", "hint": "set the clock"}, "m": {"ok": True}}
     }
     one = found(board, "m", retention=retention)["backup-forget"]
     assert "w: snapshot 1f is of 2031" in one.message
@@ -150,7 +153,7 @@ def test_a_running_first_backup_is_not_an_error(board):
         ("monthly", 15 * DAY, None, None, ""),
         ("monthly", 63 * DAY, None, "drill-age", "warning"),
         ("off", None, None, None, ""),
-        ("off", 90 * DAY, {"ok": False, "cause": "canary"}, "drill-failed", "error"),
+        ("off", 90 * DAY, {"ok": False, "message": "canary"}, "drill-failed", "error"),
         ("weekly", DAY, {"ok": False, "checks": [{"name": "repository", "ok": False}]}, "drill-failed", "error"),
     ],
 )
@@ -367,9 +370,9 @@ def test_a_backup_or_drill_dated_in_the_future_is_an_error(board):
 
 
 def test_remote_text_cannot_inject_terminal_escapes(board):
-    broken = {"name": f"volume:{HOSTILE}", "ok": False, "cause": HOSTILE, "hint": HOSTILE}
+    broken = {"name": f"volume:{HOSTILE}", "ok": False, "message": HOSTILE, "hint": HOSTILE}
     last = {**GOOD, "ok": False, "groups": [broken], "skipped": [{"name": HOSTILE, "why": HOSTILE}]}
-    state(board, last, saved=None, drill={"ok": False, "cause": HOSTILE})
+    state(board, last, saved=None, drill={"ok": False, "message": HOSTILE})
     facts, out = {"w": backup.read(board)}, io.StringIO()
     console = Console(file=out, width=4000, force_terminal=True, color_system=None)
     render.print_status(console, ["w"], facts, list(found(board).values()))
@@ -380,4 +383,4 @@ def test_remote_text_cannot_inject_terminal_escapes(board):
     plain = re.sub(r"\x1b\[[0-9;]*m", "", shown)
     assert all(char.isprintable() or char == "\n" for char in plain)
     assert "[bold]c[/bold]" in plain
-    assert json.loads(render.status_json(["w"], facts, []))["nodes"]["w"]["last"]["groups"][0]["cause"] == HOSTILE
+    assert json.loads(render.status_json(["w"], facts, []))["nodes"]["w"]["last"]["groups"][0]["message"] == HOSTILE

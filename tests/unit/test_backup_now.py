@@ -25,7 +25,7 @@ GOOD = {"started": 100, "ended": 108, "ok": True, "groups": [FILES]}
 
 
 def broken(name, hint):
-    return {"name": name, "mode": "dump", "ok": False, "cause": f"{name} is broken", "hint": hint}
+    return {"name": name, "mode": "dump", "ok": False, "message": f"{name} is broken", "hint": hint}
 
 
 @pytest.fixture
@@ -71,7 +71,7 @@ def test_json_has_the_result_of_a_run_that_failed_beside_its_error(call):
 
 
 def test_a_drill_that_failed_shows_how_many_checks_passed(call):
-    checks = [{"name": "files", "ok": True}, {"name": "repository", "ok": False, "cause": "pack 1 is missing"}]
+    checks = [{"name": "files", "ok": True}, {"name": "repository", "ok": False, "message": "pack 1 is missing"}]
     done = call("drill", m={**GOOD, "checks": checks[:1]}, w={**GOOD, "ok": False, "checks": checks})
     assert done.exit_code == 1
     assert "m: proven in 8 s, 1 check passed\n" in done.output

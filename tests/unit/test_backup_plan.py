@@ -133,7 +133,7 @@ def test_a_volume_bound_to_a_directory_is_read_there():
     result = plan(facts([made], paths={"/mnt/usb/data": FOLDER}), BackupSettings("pi1"))
     assert named(result)["volume:v"].paths == ("/mnt/usb/data",)
     lost = plan(facts([made]), BackupSettings("pi1"))
-    assert "/mnt/usb/data is missing" in named(lost)["volume:v"].cause
+    assert "/mnt/usb/data is missing" in named(lost)["volume:v"].message
 
 
 def test_a_volume_bound_to_a_directory_of_another_machine_is_skipped():
@@ -176,7 +176,8 @@ def test_a_volume_on_a_disk_that_had_files_and_is_empty_now_fails(made, more):
     here = facts([made], **{"paths": {"/docker/volumes/db/_data": PathInfo("folder", empty=True)}, **more})
     assert named(plan(here, BackupSettings("pi1")))["volume:db"].paths
     assert (
-        "its last snapshot has 7 files" in named(plan(here, BackupSettings("pi1"), {"volume:db": 7}))["volume:db"].cause
+        "its last snapshot has 7 files"
+        in named(plan(here, BackupSettings("pi1"), {"volume:db": 7}))["volume:db"].message
     )
 
 
@@ -281,7 +282,7 @@ DUMPS = {"": "dump", "dump": "x"}
     ],
 )
 def test_a_dump_without_a_container_to_run_it_fails_early(users, cause):
-    assert cause in named(plan(facts([volume("db")], users), BackupSettings("pi1")))["volume:db"].cause
+    assert cause in named(plan(facts([volume("db")], users), BackupSettings("pi1")))["volume:db"].message
 
 
 def test_the_files_of_a_stopped_database_are_saved_instead_of_its_dump():
@@ -323,7 +324,7 @@ ASKED = "\nIs there a repository at the following location?\ns3:https://s3.examp
 def test_each_restic_exit_has_a_kind_and_a_cause(code, message, kind):
     failure = classify(code, [], [{"message_type": "exit_error", "code": code, "message": message}])
     assert failure.kind == kind
-    assert failure.cause
+    assert failure.message
     assert "\n" not in str(failure)
 
 
@@ -464,7 +465,7 @@ def test_a_third_container_mounting_both_volumes_drops_no_database(status):
     if status == "running":
         assert found["volume:b"].containers[0].name == "pgb"
     else:
-        assert "container pgb is exited, so its dump command cannot run" in found["volume:b"].cause
+        assert "container pgb is exited, so its dump command cannot run" in found["volume:b"].message
 
 
 def test_databases_with_the_same_command_and_a_shared_volume_are_distinct():
@@ -495,7 +496,7 @@ def test_a_dns_container_is_not_paused_unless_configured():
 def test_the_disk_of_a_symlink_target_must_be_mounted():
     """An empty mount point on the card was saved instead, and the run reported success."""
     here = facts(paths={"/home": PathInfo("folder", empty=True, real="/mnt/ssd/home")}, fstab_mounts=("/", "/mnt/ssd"))
-    assert "/mnt/ssd" in named(plan(here, BackupSettings("pi1", paths=("/home",))))["files:/home"].cause
+    assert "/mnt/ssd" in named(plan(here, BackupSettings("pi1", paths=("/home",))))["files:/home"].message
 
 
 def test_an_offline_nas_is_not_a_failure(tmp_path):
@@ -511,7 +512,7 @@ def test_a_missing_disk_fails_only_its_own_data():
     result = named(plan(facts(fstab_mounts=("/home/pi/usb",)), BackupSettings("pi1", paths=("/home", "/etc"))))
     assert result["files"].paths == ("/home", "/etc")
     assert "/home/pi/usb" in result["files"].exclude
-    assert "not mounted" in result["files:/home/pi/usb"].cause
+    assert "not mounted" in result["files:/home/pi/usb"].message
 
 
 def test_a_group_is_named_after_a_named_volume():

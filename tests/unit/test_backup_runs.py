@@ -17,11 +17,11 @@ GROUP = {"name": "files", "mode": "hot", "snapshot": "1a2b3c4d", "bytes_added": 
 GOOD = {"ok": True, "groups": [{**GROUP, "files": 12, "paused_seconds": 0, "ok": True}], "skipped": []}
 BAD = {
     "ok": False,
-    "cause": "",
+    "message": "",
     "hint": "docker start db",
     "groups": [
         {**GROUP, "ok": True},
-        {"name": "volume:db", "mode": "dump", "ok": False, "cause": "pg_dump: no such db"},
+        {"name": "volume:db", "mode": "dump", "ok": False, "message": "pg_dump: no such db"},
     ],
     "skipped": [],
 }
@@ -157,10 +157,10 @@ def test_a_drill_reports_failed_checks_and_does_not_start_during_a_backup(backup
     assert "a backup is running on this node" in refused.stderr
     node.play(GOOD)
     assert result().returncode == 0
-    node.play({"ok": False, "checks": [{"name": "canary", "ok": False, "cause": "an old snapshot"}, {"ok": True}]})
+    node.play({"ok": False, "checks": [{"name": "canary", "ok": False, "message": "an old snapshot"}, {"ok": True}]})
     done = backup("drill", "--json")
     assert done.returncode == 1
-    assert json.loads(done.stdout)["errors"]["pi-1"]["cause"] == "canary: an old snapshot"
+    assert json.loads(done.stdout)["errors"]["pi-1"]["message"] == "canary: an old snapshot"
     node.play({"ok": True, "checks": [{"name": "canary", "ok": True}]})
     assert backup("drill").returncode == 0
     assert node.starts() == ["backup", "drill", "drill"]

@@ -52,7 +52,7 @@ def test_the_data_is_at_rest_once_the_last_task_of_the_swarm_has_ended():
     stopping = said(MARKED, answers={"pi4": ACCEPTED})
     assert stopping.state == "stopping"
     waiting = said(MARKED, answers={"pi4": stopping})
-    assert waiting.state == "stopping" and "db on pi2" in waiting.cause
+    assert waiting.state == "stopping" and "db on pi2" in waiting.message
     assert said(replace(MARKED, alive=()), answers={"pi4": waiting}).state == "stopped"
 
 
@@ -61,7 +61,7 @@ def test_a_service_that_is_updated_or_stopped_for_another_node_is_awaited():
     busy = replace(DB, replicas=0, mark=Mark("pi1", 3, 2, NOW + 500))
     other = {"pi1": replace(ACCEPTED, fence=3, state="stopped")}
     answer = said(replace(busy, alive=()), requests=(StopRequest("pi1", 3), ASKED), answers=other)
-    assert (answer.state, answer.cause) == ("waiting", "service db is stopped for another backup")
+    assert (answer.state, answer.message) == ("waiting", "service db is stopped for another backup")
     # Both were accepted at the same moment by two managers: the first mark counts.
     both = {**other, "pi4": ACCEPTED}
     assert said(replace(busy, alive=()), requests=(StopRequest("pi1", 3), ASKED), answers=both).state == "waiting"
@@ -80,7 +80,7 @@ def test_a_service_that_is_updated_or_stopped_for_another_node_is_awaited():
 def test_an_unstoppable_service_is_refused_with_a_hint(change, cause):
     answer = said(replace(DB, **change))
     assert answer.state == "refused"
-    assert cause in f"{answer.cause}; {answer.hint}"
+    assert cause in f"{answer.message}; {answer.hint}"
     assert due(replace(DB, **change), answers={"pi4": answer}) == []
 
 

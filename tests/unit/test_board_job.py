@@ -196,7 +196,7 @@ def test_a_file_that_cannot_be_written_ends_the_step_with_a_hint(board, run):
     assert code == 1
     failed = events[-1]
     assert (failed["event"], failed["step"]) == ("failed", "sources")
-    assert "80rpiomega-proxy cannot be written" in failed["cause"]
+    assert "80rpiomega-proxy cannot be written" in failed["message"]
     assert failed["hint"]
 
 
@@ -228,7 +228,7 @@ def test_an_old_python_gets_a_clear_error():
     program = f"import sys; sys.version_info = (3, 7, 3); exec({text!r})"
     process = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True)
     assert process.returncode == 1
-    assert json.loads(process.stdout)["cause"] == "Python 3.7 is too old, 3.9 is needed"
+    assert json.loads(process.stdout)["message"] == "Python 3.7 is too old, 3.9 is needed"
 
 
 def test_a_disconnect_ends_the_job_between_steps(board, tmp_path):
@@ -263,7 +263,7 @@ def test_an_invalid_job_is_rejected_before_its_first_step(board, run, item, said
     events, code = run(board, [*STEPS, item])
     assert (code, snapshot(board)) == (1, before)
     assert [event["event"] for event in events] == ["ready", "facts", "failed"]
-    assert said in events[-1]["cause"]
+    assert said in events[-1]["message"]
 
 
 def test_requests_round_trip_to_the_board():

@@ -265,7 +265,7 @@ def test_a_member_of_the_swarm_keeps_its_name_until_it_is_removed(tmp_path):
     Path(board.path("/var/lib/docker/swarm/docker-state.json")).touch()
     with pytest.raises(StepError) as refused:
         Hostname(name="attic").on(board).check()
-    assert "rpiomega-3" in refused.value.cause and "attic" in refused.value.cause
+    assert "rpiomega-3" in refused.value.message and "attic" in refused.value.message
     assert "rpiomega remove rpiomega-3" in refused.value.hint
     assert Hostname(name="rpiomega-3").on(board).check()
     assert Hostname(name="attic", renew=True).on(board).check()

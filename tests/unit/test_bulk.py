@@ -158,6 +158,6 @@ def test_check_raises_the_errors_of_the_nodes_that_failed(tmp_path, stopped):
     with pytest.raises(Stopped if stopped else NodesFailed) as caught:
         bulk.check()
     failure = caught.value.__cause__ if stopped else caught.value
-    assert {name: (error.step, error.cause) for name, error in failure.errors.items()} == {
+    assert {name: (error.step, error.message) for name, error in failure.errors.items()} == {
         "a": ("hostname", "no space")
     }

@@ -180,7 +180,7 @@ def test_a_minion_without_the_formulas_modules_applies_states_as_a_state_job(mac
             apply_states(node, ["sample"])
     finally:
         unsynced.replace(machine.modules)
-    assert caught.value.cause == "broken: Failure!"
+    assert caught.value.message == "broken: Failure!"
     assert next_event(events, "progress")["detail"].startswith("cmd.run ")
 
 

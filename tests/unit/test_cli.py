@@ -48,7 +48,7 @@ def test_json_reports_each_nodes_outcome_and_the_exit_code(run):
     assert set(ends) == {"pi-master", "pi-2", "other"}
     assert ends["pi-master"]["state"] == "failed"
     assert ends["pi-master"]["step"] == "ssh"
-    assert ends["pi-master"]["cause"]
+    assert ends["pi-master"]["message"]
     assert ends["pi-master"]["hint"]
     assert events(result)[-1] == {"event": "finished", "exit": 1}
     assert result.exit_code == 1
@@ -144,7 +144,7 @@ def test_an_error_is_printed_once_on_standard_error_and_sets_the_exit_code(monke
 def test_the_error_of_a_node_is_not_repeated_in_the_progress(run):
     result = run("--json", "pi-master")
     (end,) = [event for event in events(result) if event["event"] == "end"]
-    assert result.stderr.count(end["cause"]) == 1
+    assert result.stderr.count(end["message"]) == 1
 
 
 @pytest.mark.parametrize("arguments", [("--help",), ("roster",)])

@@ -154,7 +154,7 @@ def test_a_master_setting_that_hides_the_formula_is_reported(board, path, text, 
     put(board, path, text)
     with pytest.raises(StepError) as refused:
         Master(kind="onedir").on(board).check()
-    assert key in refused.value.cause and path in refused.value.cause and path in refused.value.hint
+    assert key in refused.value.message and path in refused.value.message and path in refused.value.hint
 
 
 def test_later_master_directories_and_other_settings_are_kept(board):
@@ -193,7 +193,7 @@ def test_a_proxy_that_overrides_the_sites_is_reported(board, path):
     step.apply()
     with pytest.raises(StepError) as refused:
         step.verify()
-    assert f"it is http://old:3142 instead of http://cache:3142 ({path} sets it)" in refused.value.cause
+    assert f"it is http://old:3142 instead of http://cache:3142 ({path} sets it)" in refused.value.message
     os.unlink(board.path(path))
     step.verify()
 

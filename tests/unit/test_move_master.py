@@ -109,7 +109,7 @@ def test_other_changes_of_the_site_file_are_refused():
     newer = site("b").model_copy(update={"docker": site().docker.model_copy(update={"version": "28.5.2"})})
     for changed, name in ((site("b", nodes="abcd"), "node d"), (site("b", managers="ab"), "node c"), (newer, "docker")):
         error = refusal(check_site_change, site("a"), changed)
-        assert (error.kind, error.cause.endswith(name)) == ("other_changes", True)
+        assert (error.kind, error.message.endswith(name)) == ("other_changes", True)
 
 
 def test_the_site_file_says_who_becomes_the_master(tmp_path):

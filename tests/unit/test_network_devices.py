@@ -172,7 +172,7 @@ def test_leftover_lease_error_names_the_dhcp_client():
         error = network.leftover_lease_error("eth7", [links.Address("192.168.1.57", 24, True)])
         client.stdin.close()
     # Clients in the virtual Pis of another suite are processes of this machine, too.
-    assert "192.168.1.57/24" in error.cause and name in error.cause
+    assert "192.168.1.57/24" in error.message and name in error.message
 
 
 # A fake nmcli whose device becomes available on the third query.

@@ -92,19 +92,19 @@ def test_site_wide_conflicts(text, names, changes, node, cause):
     seen = {names.get(name, name): data for name, data in boards(**changes).items()}
     found = refusals(loaded, {name: data for name, data in seen.items() if name in loaded.nodes})
     error, site_wide = found[node]
-    assert site_wide and cause in error.cause and error.hint
+    assert site_wide and cause in error.message and error.hint
 
 
 def test_minion_of_another_master_affects_only_that_node():
     ((error, site_wide),) = refusals(site(described()), boards(pi_2={"cached_master": "bb"})).values()
-    assert not site_wide and "key bb" in error.cause
+    assert not site_wide and "key bb" in error.message
     assert refusals(site(described()), boards(pi_2={"cached_master": "bb"}), new_master=True) == {}
 
 
 def test_moved_master_role_suggests_move_master():
     loaded, found = site(described(master="pi-2")), boards(pi_2={"master": PLACES["pi-1"]})
     ((error, _),) = refusals(loaded, {"pi-2": found["pi-2"]}).values()
-    assert "another master" in error.cause and "rpiomega move-master pi-2" in error.hint
+    assert "another master" in error.message and "rpiomega move-master pi-2" in error.hint
     assert "--new-master" not in error.hint
 
 
@@ -162,6 +162,6 @@ def test_no_board_is_touched_if_the_file_is_refused(cluster, pool, tmp_path, tex
     rows, steps = bootstrap(cluster, pool, tmp_path, text)
     assert steps == []
     assert {row.state for row in rows.values()} == {"failed"}
-    assert "pi-3" in rows[node].error.cause and "rpiomega remove pi-3" in rows[node].error.hint
+    assert "pi-3" in rows[node].error.message and "rpiomega remove pi-3" in rows[node].error.hint
     for name, row in rows.items():
-        assert row.error.cause.startswith("the site file is refused because of ") or "pi-3" in row.error.cause, name
+        assert row.error.message.startswith("the site file is refused because of ") or "pi-3" in row.error.message, name

@@ -77,7 +77,7 @@ def test_another_machine_at_the_target_address_is_refused(machines, login, tmp_p
     board = login(fresh, config=config, **({"known_hosts": None} if config else {}))
     error = refused(board)
     assert error.kind == "identity"
-    assert error.kind == "identity" and ADDRESS in error.cause and finger(pihole) in error.cause
+    assert error.kind == "identity" and ADDRESS in error.message and finger(pihole) in error.message
     assert "unused address" in error.hint
     assert board.at == ""
     if config:
@@ -112,7 +112,7 @@ def test_foreign_or_missing_mark_is_refused(machines, login, mark):
     server = machines("other", ADDRESS, mark=mark)
     error = refused(login(server))
     assert error.kind == "identity"
-    assert error.kind == "identity" and finger(server) in error.cause
+    assert error.kind == "identity" and finger(server) in error.message
     assert f"delete `host: {HOST}`" in error.hint
 
 
@@ -132,7 +132,7 @@ def test_shifted_addresses_reach_two_boards(machines, login, tmp_path):
     neighbour = login(second, made, "pi-2")
     assert neighbour.connect(0) == ADDRESS  # its open connection proves nothing about pi-1
     error = refused(reach.board(neighbour.pool, made, made.nodes["pi-1"]))
-    assert error.kind == "identity" and "pi-2" in error.cause and finger(second) in error.cause
+    assert error.kind == "identity" and "pi-2" in error.message and finger(second) in error.message
 
 
 def test_a_copied_card_at_the_target_address_is_another_machine(machines, login, tmp_path):
@@ -170,7 +170,7 @@ def test_without_host_a_board_with_the_mark_of_another_node_is_refused(machines,
     server = machines("pi", ADDRESS, mark=("home", "pi-2"))
     made = site(host="", **{"pi-2": {"address": OTHER, "roles": ["worker"]}})
     error = refused(login(server, made))
-    assert error.cause == f"{ADDRESS} is pi-2, not pi-1"
+    assert error.message == f"{ADDRESS} is pi-2, not pi-1"
     assert login(server, made, any_mark=True).connect(0) == ADDRESS
 
 
@@ -178,7 +178,7 @@ def test_users_strict_host_key_checking_is_respected(machines, login):
     server = machines("pi", HOST)
     error = refused(login(server, config="StrictHostKeyChecking yes\n"))
     assert error.kind == "host key"
-    assert error.kind == "host key" and "strict" in error.cause
+    assert error.kind == "host key" and "strict" in error.message
 
 
 def test_port_key_and_proxy_of_the_host_apply_to_the_address(machines, login, tmp_path):

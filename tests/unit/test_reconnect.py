@@ -60,14 +60,14 @@ def test_the_wait_for_a_reboot_ends_when_the_user_stops_it(remote):
 
 def test_a_board_at_neither_address_is_reported_with_both_reasons(remote):
     error = undone(remote)
-    assert "192.0.2.7 (no route)" in error.cause and "127.0.0.1 is up" in error.cause
+    assert "192.0.2.7 (no route)" in error.message and "127.0.0.1 is up" in error.message
 
 
 def test_missing_rollback_is_distinguished_from_an_unreachable_board(sshd, remote):
     sshd.start()
     remote.connect(0)
     error = undone(remote)
-    assert "not rolled back" in error.cause and HERE in error.cause
+    assert "not rolled back" in error.message and HERE in error.message
 
 
 def test_an_interrupted_wait_for_the_old_address_keeps_the_reason(remote):

@@ -114,7 +114,7 @@ def test_the_drill_of_the_timer_runs_without_a_master_and_fails_by_its_exit_code
     said = node.inside("sh", "-c", command)
     report = json.loads(said[: said.rindex("}") + 1])["local"]
     assert said.split()[-1] == "1"
-    causes = {one["name"]: one["cause"] for one in report["checks"]}
+    causes = {one["name"]: one["message"] for one in report["checks"]}
     assert causes == {"snapshots": "", "files": "the snapshot has no rpiomega-manifest.json", "repository": ""}
     assert node.state()["drill"] == report
 

@@ -113,7 +113,7 @@ def test_each_wave_waits_for_the_one_before_also_where_a_board_fails(site, tmp_p
     bulk = shutdown.power_off(session, list(site.nodes), seen)
     assert sent == ["b", "a", "m"]
     assert bulk.errors.keys() == {"w", "b"}
-    assert "Access denied" in bulk.errors["b"].cause
+    assert "Access denied" in bulk.errors["b"].message
     assert all(seen.remotes[name].asked == [] for name in ("a", "m"))
 
 

@@ -214,9 +214,9 @@ def test_a_host_that_is_another_nodes_target_address_is_rejected(tmp_path, host)
     (problem,) = caught.value.problems
     assert problem.kind == "conflict"
     if host.startswith("192"):
-        assert problem.key == ("rpiomega", "nodes", "pi-1", "address") and "pi-2" in problem.cause
+        assert problem.key == ("rpiomega", "nodes", "pi-1", "address") and "pi-2" in problem.message
     else:
-        assert problem.key == ("rpiomega", "nodes", "pi-2", "host") and "pi-1" in problem.cause
+        assert problem.key == ("rpiomega", "nodes", "pi-2", "host") and "pi-1" in problem.message
 
 
 @pytest.mark.parametrize(("one", "two"), [("pi.local", "PI.local."), ("fe80::1%eth0", "fe80:0::1%eth0")])

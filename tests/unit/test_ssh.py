@@ -115,14 +115,14 @@ def test_the_second_destination_is_tried_when_the_first_is_silent(sshd, pool):
 def test_closed_port_is_reported_as_refused(sshd, pool):
     error = refusal(pool(sshd.settings()).remote([HERE]))
     assert error.kind == "refused"
-    assert HERE in error.cause
+    assert HERE in error.message
     assert "enable SSH" in error.hint
 
 
 def test_an_unknown_name_keeps_its_own_cause_after_the_timeout(sshd, pool):
     error = refusal(pool(sshd.settings()).remote(["no-such-host.invalid"]), timeout=0.1)
     assert error.kind == "unreachable"
-    assert error.kind == "unreachable" and "resolve" in error.cause
+    assert error.kind == "unreachable" and "resolve" in error.message
 
 
 @pytest.mark.parametrize(
@@ -144,7 +144,7 @@ def test_a_failure_behind_a_jump_host_has_its_own_cause(sshd, pool, tmp_path, kn
     )
     settings = dataclasses.replace(sshd.settings(config=tmp_path / "config"), port=22)
     error = refusal(pool(settings).remote(["board"]))
-    assert (error.kind, said in error.cause) == (kind, True), error
+    assert (error.kind, said in error.message) == (kind, True), error
 
 
 def test_silent_proxy_exit_is_not_reported_as_unreachable(sshd, pool, tmp_path):
@@ -171,7 +171,7 @@ def test_wrong_user_is_refused_at_once_and_reported(sshd, pool):
     error = refusal(pool(sshd.settings(user="nobody-here")).remote([HERE]), timeout=30)
     assert time.monotonic() - began < 10
     assert error.kind == "auth"
-    assert "nobody-here" in error.cause
+    assert "nobody-here" in error.message
     assert "ssh-copy-id nobody-here@127.0.0.1" in error.hint
 
 
@@ -192,7 +192,7 @@ def test_a_changed_host_key_stops_everything_and_names_the_file(sshd, pool):
 def test_refused_takes_precedence_over_unreachable(sshd, pool):
     error = refusal(pool(sshd.settings()).remote(["no-such-host.invalid", HERE]))
     assert error.kind == "refused"
-    assert error.kind == "refused" and "127.0.0.1" in error.cause and "no-such-host.invalid" in error.cause
+    assert error.kind == "refused" and "127.0.0.1" in error.message and "no-such-host.invalid" in error.message
     assert "enable SSH" in error.hint
 
 
@@ -207,7 +207,7 @@ def login_with(sshd, pool, monkeypatch, key, agent=""):
 
 def test_missing_key_suggests_ssh_keygen(sshd, pool, monkeypatch):
     error = login_with(sshd, pool, monkeypatch, None)
-    assert error.kind == "auth" and "no SSH key" in error.cause
+    assert error.kind == "auth" and "no SSH key" in error.message
     assert "`ssh-copy-id" in error.hint
 
 
@@ -220,7 +220,7 @@ def test_a_key_that_others_can_read_is_reported(sshd, pool, monkeypatch):
 
 def test_a_public_key_as_identity_is_reported(sshd, pool, monkeypatch):
     error = login_with(sshd, pool, monkeypatch, sshd.folder / "key.pub")
-    assert f"{sshd.folder}/key.pub" in error.cause and "public key" in error.cause
+    assert f"{sshd.folder}/key.pub" in error.message and "public key" in error.message
     assert error.hint.endswith(f"private key, {sshd.folder}/key")
 
 
@@ -228,14 +228,14 @@ def test_invalid_key_file_is_reported(sshd, pool, monkeypatch):
     (sshd.folder / "mine").write_text("no key\n")
     (sshd.folder / "mine").chmod(0o600)
     error = login_with(sshd, pool, monkeypatch, sshd.folder / "mine")
-    assert error.kind == "auth" and f"{sshd.folder}/mine" in error.cause
+    assert error.kind == "auth" and f"{sshd.folder}/mine" in error.message
 
 
 def test_encrypted_key_requires_the_agent(sshd, pool, monkeypatch):
     key = sshd.folder / "key"
     subprocess.run(["ssh-keygen", "-q", "-p", "-P", "", "-N", "secret", "-f", key], check=True, capture_output=True)
     error = login_with(sshd, pool, monkeypatch, key)
-    assert str(key) in error.cause and "passphrase" in error.cause
+    assert str(key) in error.message and "passphrase" in error.message
     assert f"`ssh-add {key}`" in error.hint
     socket, askpass = str(sshd.folder / "agent"), sshd.folder / "secret"
     askpass.write_text("#!/bin/sh\necho secret\n")
@@ -250,7 +250,7 @@ def test_encrypted_key_requires_the_agent(sshd, pool, monkeypatch):
         monkeypatch.setenv("SSH_AUTH_SOCK", socket)
         assert pool(sshd.settings()).remote([HERE]).connect(0) == HERE
         error = refusal(pool(sshd.settings(user="nobody-here")).remote([HERE]))
-        assert error.kind == "auth" and "nobody-here" in error.cause
+        assert error.kind == "auth" and "nobody-here" in error.message
     finally:
         agent.kill()
         agent.wait()
@@ -260,7 +260,7 @@ def test_a_login_penalty_has_its_own_error():
     said = "kex_exchange_identification: Connection closed by remote host\n"  # OpenSSH 10, PerSourcePenalties
     error = classify(said, HERE, Settings("pi"))
     assert error.kind == "lost"
-    assert "closes the connection before the login" in error.cause
+    assert "closes the connection before the login" in error.message
     assert "after failed logins" in error.hint
 
 
@@ -462,7 +462,7 @@ def test_launcher_reports_missing_sudo_rights():
 )
 def test_launcher_errors_have_matching_hints(pool, code, said, hint):
     error = agent._launch_error(code, f"a banner\n{said}\n", pool(Settings("pi")).remote([HERE]))
-    assert said in error.cause
+    assert said in error.message
     assert hint in error.hint
 
 

@@ -123,7 +123,7 @@ def test_an_overriding_rpi_swap_file_is_reported(board):
     put(board, "/etc/rpi/swap.conf.d/99-mine.conf", "[Main]\nMechanism = zram+file\n")
     with pytest.raises(StepError) as refused:
         Swap(swap="off").on(board).check()
-    assert "it is zram+file instead of none (/etc/rpi/swap.conf.d/99-mine.conf sets it)" in refused.value.cause
+    assert "it is zram+file instead of none (/etc/rpi/swap.conf.d/99-mine.conf sets it)" in refused.value.message
 
 
 @pytest.mark.parametrize("line", ["  CONF_SWAPSIZE=512", "export CONF_SWAPSIZE=512", "\tCONF_SWAPSIZE='512'"])

@@ -80,8 +80,8 @@ def checked(tmp_path):
 @pytest.fixture
 def results():
     return {
-        "a": NodeResult([check("ok"), check("failed", cause="docker is not running")]),
-        "b": NodeResult([check("ok"), check("skipped", cause="not here")]),
+        "a": NodeResult([check("ok"), check("failed", message="docker is not running")]),
+        "b": NodeResult([check("ok"), check("skipped", message="not here")]),
         "c": NodeResult([], NodeError("c does not answer", "check its power")),
     }
 
@@ -101,7 +101,7 @@ def test_json_marks_an_unreachable_or_broken_node_as_not_ok(results):
     output = json.loads(report.as_json(results))
     assert {name: node["ok"] for name, node in output["nodes"].items()} == {"a": False, "b": True, "c": False}
     assert output["ok"] is False
-    assert output["nodes"]["c"]["error"] == {"cause": "c does not answer", "hint": "check its power"}
+    assert output["nodes"]["c"]["error"] == {"message": "c does not answer", "hint": "check its power"}
     assert NodeResult([check("skipped")]).ok is False
 
 
@@ -129,7 +129,7 @@ def test_a_node_that_cannot_be_reached_is_failed_with_cause_and_hint(tmp_path):
     assert done.exit_code == 1
     node = json.loads(done.stdout)["nodes"]["pi"]
     assert node["checks"] == []
-    assert "127.0.0.2" in node["error"]["cause"]
+    assert "127.0.0.2" in node["error"]["message"]
     assert node["error"]["hint"]
 
 

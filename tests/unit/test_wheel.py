@@ -94,4 +94,4 @@ def test_an_installed_rpiomega_reads_the_site_over_the_formulas_defaults(python,
     assert len(rows) == 5, done.stdout
     assert {row["node"] for row in rows.values()} == {OWN}
     assert rows["the_hostname_is_correct"]["result"] == "ok"
-    assert not [row for row in rows.values() if "Error" in row["cause"]]
+    assert not [row for row in rows.values() if "Error" in row["message"]]

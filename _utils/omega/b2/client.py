@@ -41,8 +41,8 @@ HINTS = {
 class B2Error(ClassifiedFailure):
     """A failed call. ``kind`` is a key of HINTS. The message never contains an application key."""
 
-    def __init__(self, kind: str, cause: str, subject: str = "B2") -> None:
-        super().__init__(kind, cause, HINTS[kind], subject)
+    def __init__(self, kind: str, message: str, subject: str = "B2") -> None:
+        super().__init__(kind, message, HINTS[kind], subject)
 
 
 def account(pillar: Mapping[str, Any]) -> dict[str, str]:

@@ -74,10 +74,12 @@ class Drill:
             if os.path.exists(os.path.join(self.secrets, "bucket.json")):  # on the master
                 self._check("kit", self._check_kit)
             failed = [entry for entry in self.checks if not entry["ok"]]
-            cause = "; ".join(f"{entry['name']}: {entry['cause']}" for entry in failed)
+            cause = "; ".join(f"{entry['name']}: {entry['message']}" for entry in failed)
             ended = int(time.time())
-            summary = [{key: entry[key] for key in ("name", "ok", "cause", "hint", "seconds")} for entry in self.checks]
-            report = {"started": int(started), "ended": ended, "ok": not failed, "cause": cause, "checks": summary}
+            summary = [
+                {key: entry[key] for key in ("name", "ok", "message", "hint", "seconds")} for entry in self.checks
+            ]
+            report = {"started": int(started), "ended": ended, "ok": not failed, "message": cause, "checks": summary}
             self._write_report({**report, "checks": self.checks, "repository": self.repository.url})
             state.update(self.dirs.state_file, drill=report, **({} if failed else {"proven": ended}))
             return report
@@ -91,11 +93,11 @@ class Drill:
         try:
             action(notes)
         except Failure as error:
-            cause, hint = line(error.cause, subject=error.subject if error.subject != name else ""), error.hint
+            cause, hint = line(error.message, subject=error.subject if error.subject != name else ""), error.hint
         except OSError as error:
             cause = f"{error.strerror or error} {error.filename or ''}".strip()
         seconds = round(time.monotonic() - started, 1)
-        result = {"name": name, "ok": not cause, "cause": cause, "hint": hint, "seconds": seconds, "notes": notes}
+        result = {"name": name, "ok": not cause, "message": cause, "hint": hint, "seconds": seconds, "notes": notes}
         self.checks.append(result)
 
     def _list_snapshots(self, notes: dict[str, Any]) -> list[dict[str, Any]]:
@@ -110,7 +112,7 @@ class Drill:
         if missing:
             cause = f"snapshots of the last backup are missing from the repository: {', '.join(missing)}"
             self.checks.append(
-                {"name": "last run", "ok": False, "cause": cause, "hint": "", "seconds": 0.0, "notes": {}}
+                {"name": "last run", "ok": False, "message": cause, "hint": "", "seconds": 0.0, "notes": {}}
             )
         return snapshots
 
@@ -159,7 +161,7 @@ class Drill:
             except check.ImageMissingError as error:
                 if group in self._last_backup():
                     raise
-                notes["check"] = f"not run: {error.cause}, and the last backup did not include this group"
+                notes["check"] = f"not run: {error.message}, and the last backup did not include this group"
                 continue
             notes.setdefault("commands", []).append(f"{service.name}: {service.command}")
 
@@ -185,7 +187,7 @@ class Drill:
             restic.run(self.repository, ["check", *self._download_options(), f"--read-data-subset={part}/{self.parts}"])
         except ResticError as error:
             damage = _describe_damage(error.events)
-            raise RestoreError("damaged", damage or error.cause) from None
+            raise RestoreError("damaged", damage or error.message) from None
 
     def _download_options(self) -> list[str]:
         return ["--limit-download", str(self.download)] if self.download else []

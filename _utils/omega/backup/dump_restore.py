@@ -101,7 +101,7 @@ def load_into_container(
         service = container.labels.get(dockerd.SERVICE_NAME)
         stop = f"docker service scale {service}=0" if service else f"docker stop {container.name}"
         hint = f"nothing was changed. Run `{stop}` and restore again, which keeps the volume's files instead of a dump"
-        raise RestoreError("not_restored", f"cannot dump the current database: {error.cause}", hint) from error
+        raise RestoreError("not_restored", f"cannot dump the current database: {error.message}", hint) from error
     with open(kept, "rb") as file:
         os.fsync(file.fileno())
     if problem := _run_restore_command(client, container.id, restore_command(manifest, container), path):
@@ -137,7 +137,7 @@ def load_into_directories(
         # The app may not start without a network. An embedded database such as SQLite can be loaded without the app.
         for folder in folders.values():
             files.remove_tree(folder)
-        load(idle=True, prefix=f"{error.cause}; with the app not running, ")
+        load(idle=True, prefix=f"{error.message}; with the app not running, ")
 
 
 def clean_up(client: DockerClient, dirs: BackupDirs) -> None:

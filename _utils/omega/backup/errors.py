@@ -34,8 +34,8 @@ class ResticError(ClassifiedFailure):
 
     TRANSIENT = frozenset({"locked", "unreachable", "busy"})
 
-    def __init__(self, kind: str, cause: str, hint: str = "", subject: str = "") -> None:
-        super().__init__(kind, cause, hint, subject)
+    def __init__(self, kind: str, message: str, hint: str = "", subject: str = "") -> None:
+        super().__init__(kind, message, hint, subject)
         self.events: list[dict[str, Any]] = []
         self.lock_refused = False  # the store rejected restic's lock file
 

@@ -134,4 +134,4 @@ def _not_in_snapshot(snapshot: dict[str, Any], path: str) -> RestoreError:
 
 def _as_not_found(error: ResticError, snapshot: dict[str, Any], path: str) -> RestoreError | None:
     """Return a not_found error if restic failed because the parent of `path` is not in the snapshot, else None."""
-    return _not_in_snapshot(snapshot, path) if re.search(r"path .*: not found|subfolder", error.cause) else None
+    return _not_in_snapshot(snapshot, path) if re.search(r"path .*: not found|subfolder", error.message) else None

@@ -83,7 +83,7 @@ class FailedItem:
 
     name: str
     mode: str
-    cause: str
+    message: str
     hint: str = ""
 
 

@@ -158,7 +158,9 @@ def _pause(client: DockerClient, item: Container) -> str:
 
 
 def _is_retryable(error: BaseException) -> bool:
-    return isinstance(error, EngineError) and any(text in error.cause for text in ("unable to freeze", "is restarting"))
+    return isinstance(error, EngineError) and any(
+        text in error.message for text in ("unable to freeze", "is restarting")
+    )
 
 
 def _last_error(timed_out: TimedOut) -> BaseException | None:

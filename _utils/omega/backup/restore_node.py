@@ -152,7 +152,7 @@ class NodeRestore:
         if self._read_error:
             for name in sorted(self.only - self._matched):
                 self._not_restored(
-                    name, self._read_error.cause, f"rpiomega backup list --node {self.node}", failed=True
+                    name, self._read_error.message, f"rpiomega backup list --node {self.node}", failed=True
                 )
         if not self.options.dry_run:
             failed = [item["name"] for item in self.report["left"] if item["failed"]]
@@ -326,7 +326,7 @@ class NodeRestore:
                 self._read_error = error
                 return
             force = " --force" if error.kind == "in_use" else ""
-            self._not_restored(name, error.cause, hint + force, failed=True)
+            self._not_restored(name, error.message, hint + force, failed=True)
 
 
 def matches_snapshot(
@@ -350,7 +350,7 @@ def matches_snapshot(
     try:
         events = restic.run(repository, command)
     except ResticError as error:
-        if re.search(r"path .*: not a directory", error.cause):
+        if re.search(r"path .*: not a directory", error.message):
             return False  # the snapshot has a file or symlink here
         raise
     for event in events:

@@ -131,7 +131,7 @@ def forget_all(
 
     :param folder: the master's /etc/rpiomega/backup
     :param record: file that receives ``{"version": 1, "ended": Unix time, "nodes": the return value}``
-    :return: node -> ``{"ok": True, "kept", "removed", "at"}`` or ``{"ok": False, "kind", "cause", "hint", "at"}``,
+    :return: node -> ``{"ok": True, "kept", "removed", "at"}`` or ``{"ok": False, "kind", "message", "hint", "at"}``,
         where ``at`` is the Unix time of the last success, or 0
     :raises ResticError: bad_request: this node is not the master
     """
@@ -146,7 +146,7 @@ def forget_all(
         try:
             result = {"ok": True, **forget(nodes[name], keep)}
         except ResticError as error:
-            result = {"ok": False, "kind": error.kind, "cause": error.cause, "hint": error.hint}
+            result = {"ok": False, "kind": error.kind, "message": error.message, "hint": error.hint}
         now = int(time.time())
         results[name] = {**result, "at": now if result["ok"] else previous.get(name, {}).get("at", 0)}
         merged = {node: results.get(node) or previous[node] for node in nodes if node in results or node in previous}

@@ -62,7 +62,7 @@ def run(
         run_id = time.strftime("%Y%m%dT%H%M%SZ-", time.gmtime()) + secrets.token_hex(3)
         state.record_start(dirs.state_file, run_id, repository.url)
         _ping(settings, "/start")
-        report: dict[str, Any] = {"id": run_id, "started": int(time.time()), "ok": False, "cause": "", "hint": ""}
+        report: dict[str, Any] = {"id": run_id, "started": int(time.time()), "ok": False, "message": "", "hint": ""}
         report.update(groups=[], skipped=[])
         progress = Progress(dirs.progress, run_id)
         repository = stored.with_key_hint(repository, dirs)
@@ -76,18 +76,18 @@ def run(
                 clock_timeout,
             )
         except (Failure, OSError) as error:
-            report["cause"], report["hint"] = _cause_and_hint(error)
+            report["message"], report["hint"] = _cause_and_hint(error)
         except BaseException as error:  # a signal or a bug: a partial run must not count as a success
-            report["cause"] = f"interrupted by {type(error).__name__}"
+            report["message"] = f"interrupted by {type(error).__name__}"
             report["hint"] = "see `journalctl -u rpiomega-backup`; the next backup starts over"
             raise
         finally:
             report["ended"] = int(time.time())
             failed = [item for item in report["groups"] if not item["ok"]]
-            if failed and not report["cause"]:
-                report["cause"] = "; ".join(f"{item['name']}: {item['cause']}" for item in failed)
+            if failed and not report["message"]:
+                report["message"] = "; ".join(f"{item['name']}: {item['message']}" for item in failed)
                 report["hint"] = steps((item.get("hint", "") for item in failed), "rpiomega backup status")
-            report["ok"] = not report["cause"] and bool(report["groups"])
+            report["ok"] = not report["message"] and bool(report["groups"])
             state.record_result(dirs.state_file, report, all_groups=not only)
             progress.close()
         _ping(settings, "" if report["ok"] else "/fail")
@@ -173,14 +173,14 @@ def _save_groups(
             )
         for failure in backup_plan.failed:
             if not only or failure.name in only:
-                report["groups"].append(_failed_entry(failure.name, failure.mode, failure.cause, failure.hint))
+                report["groups"].append(_failed_entry(failure.name, failure.mode, failure.message, failure.hint))
         fatal: ResticError | None = None
         for item in backup_plan.groups:
             if only and item.name not in only:
                 continue
             if fatal:
                 report["groups"].append(
-                    _failed_entry(item.name, item.mode, f"not attempted: {fatal.cause}", fatal.hint)
+                    _failed_entry(item.name, item.mode, f"not attempted: {fatal.message}", fatal.hint)
                 )
                 continue
             try:
@@ -193,7 +193,7 @@ def _save_groups(
         if client is not None:
             client.close()
     if not report["groups"]:
-        report["cause"] = "nothing to back up"
+        report["message"] = "nothing to back up"
         report["hint"] = "see `salt-call backup.plan`"
 
 
@@ -219,12 +219,12 @@ def _error_entry(item: plan.BackupGroup, error: Exception) -> dict[str, Any]:
 
 def _failed_entry(name: str, mode: str, cause: str, hint: str = "") -> dict[str, Any]:
     entry: dict[str, Any] = {"name": name, "mode": mode, "snapshot": "", "bytes_added": 0, "bytes_total": 0, "files": 0}
-    return {**entry, "paused_seconds": 0.0, "ok": False, "cause": cause, "hint": hint}
+    return {**entry, "paused_seconds": 0.0, "ok": False, "message": cause, "hint": hint}
 
 
 def _cause_and_hint(error: Exception) -> tuple[str, str]:
     if isinstance(error, Failure):
-        return line(error.cause, subject=error.subject), error.hint
+        return line(error.message, subject=error.subject), error.hint
     return (
         f"{getattr(error, 'filename', None) or 'this node'}: {getattr(error, 'strerror', None) or error}",
         "see `df -h`",
@@ -245,7 +245,7 @@ def _connect_docker(settings: BackupSettings) -> tuple[DockerClient | None, str]
     try:
         return engine.connect(settings.docker_url, timeout=_DUMP_IDLE_TIMEOUT), ""
     except engine.EngineError as error:
-        return None, error.cause
+        return None, error.message
 
 
 def _ping(settings: BackupSettings, suffix: str) -> None:

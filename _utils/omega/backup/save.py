@@ -290,7 +290,7 @@ def _report_entry(item: BackupGroup, summary: dict[str, Any], canary_hash: str, 
         "files": max(0, summary.get("total_files_processed", 0) - 1),  # not counting the manifest
         "paused_seconds": 0.0,
         "ok": not causes,
-        "cause": "; ".join(causes),
+        "message": "; ".join(causes),
         "warnings": [*item.warnings],
         "canary": canary_hash,
     }

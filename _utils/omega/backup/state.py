@@ -88,5 +88,5 @@ def record_interruption(path: str) -> bool:
         return False
     report = {"id": current["id"], "started": current["started"], "ended": int(time.time()), "ok": False}
     hint = "see `journalctl -u rpiomega-backup` and `dmesg`; the next backup starts over"
-    record_result(path, {**report, "cause": INTERRUPTED, "hint": hint, "groups": [], "skipped": []})
+    record_result(path, {**report, "message": INTERRUPTED, "hint": hint, "groups": [], "skipped": []})
     return True

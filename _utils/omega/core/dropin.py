@@ -31,7 +31,7 @@ class Override:
     value: str
     file: str
 
-    def cause(self, path: str) -> str:
+    def message(self, path: str) -> str:
         """Return the error message. `path` is rpiomega's drop-in."""
         set_by = f"{self.file} sets it" if self.file else "no file sets it"
         return f"{self.key} of {path} is not in force: it is {self.value or 'unset'} instead of {self.ours} ({set_by})"

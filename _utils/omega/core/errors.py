@@ -7,16 +7,16 @@ from collections.abc import Iterable
 MAX_HINTS = 3
 
 
-def line(cause: str, hint: str = "", subject: str = "") -> str:
+def line(message: str, hint: str = "", subject: str = "") -> str:
     """
-    Format an error as ``subject: cause; hint``.
+    Format an error as ``subject: message; hint``.
 
-    :param cause: what is wrong, and why
+    :param message: what is wrong, and why
     :param hint: what to do next; may be empty
-    :param subject: the node, key or file; "" if the cause names it
+    :param subject: the node, key or file; "" if the message names it
     """
-    message = f"{subject}: {cause}" if subject else cause
-    return f"{message}; {hint}" if hint else message
+    text = f"{subject}: {message}" if subject else message
+    return f"{text}; {hint}" if hint else text
 
 
 def steps(hints: Iterable[str], rest: str) -> str:
@@ -33,17 +33,17 @@ def steps(hints: Iterable[str], rest: str) -> str:
 
 
 class Failure(Exception):
-    """An error that a user can do something about. str() returns the `line` of its `cause`, `hint` and `subject`."""
+    """An error that a user can do something about. str() returns the `line` of its `message`, `hint` and `subject`."""
 
     kind = "failed"  # a short identifier for callers and for JSON output
     TRANSIENT: frozenset[str] = frozenset()  # the kinds that are `transient`
 
-    def __init__(self, cause: str, hint: str = "", subject: str = "") -> None:
+    def __init__(self, message: str, hint: str = "", subject: str = "") -> None:
         # BaseException.__new__ keeps the arguments: copies and pickles of a subclass are made with the subclass's own.
-        self.cause, self.hint, self.subject = cause, hint, subject
+        self.message, self.hint, self.subject = message, hint, subject
 
     def __str__(self) -> str:
-        return line(self.cause, self.hint, self.subject)
+        return line(self.message, self.hint, self.subject)
 
     @property
     def transient(self) -> bool:
@@ -54,6 +54,6 @@ class Failure(Exception):
 class ClassifiedFailure(Failure):
     """A Failure whose `kind` is required, as the first argument."""
 
-    def __init__(self, kind: str, cause: str, hint: str = "", subject: str = "") -> None:
-        super().__init__(cause, hint, subject=subject)
+    def __init__(self, kind: str, message: str, hint: str = "", subject: str = "") -> None:
+        super().__init__(message, hint, subject=subject)
         self.kind = kind

@@ -82,14 +82,14 @@ def until(
         except Exception as raised:
             if not (isinstance(raised, retry_on) if isinstance(retry_on, (type, tuple)) else retry_on(raised)):
                 raise
-            message = line(raised.cause, subject=raised.subject) if isinstance(raised, Failure) else str(raised)
+            message = line(raised.message, subject=raised.subject) if isinstance(raised, Failure) else str(raised)
             seen, error = message or type(raised).__name__, raised
         remaining = deadline - clock()
         if remaining <= 0:
             timed_out = TimedOut(description, timeout, seen, error)
             if isinstance(failure, Failure):
                 if seen:
-                    failure.cause += f": {seen}"
+                    failure.message += f": {seen}"
                 raise failure
             raise (failure(timed_out) if failure else None) or timed_out
         sleep(min(pause, remaining))

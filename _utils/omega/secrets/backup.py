@@ -96,7 +96,7 @@ def _key(path: pathlib.Path) -> dict[str, str]:
     try:
         return files.read(str(path))
     except files.KeyFileError as error:
-        raise BackupSecretsError(f"on the master, {error.cause}", error.hint) from None
+        raise BackupSecretsError(f"on the master, {error.message}", error.hint) from None
 
 
 def _recovery(path: pathlib.Path) -> str:

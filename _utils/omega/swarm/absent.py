@@ -45,7 +45,7 @@ class LeaveRun:
             # that.
             if test or local.state != "inactive" or error.kind != "unreachable":
                 raise
-            return True, f"{node} is in no swarm; Consul could not be updated: {error.cause}"
+            return True, f"{node} is in no swarm; Consul could not be updated: {error.message}"
         if local.state == "inactive":
             if not before.node_id:
                 return True, f"{node} is in no swarm"

@@ -195,7 +195,7 @@ class RollingUpgrade:
                 self._release(journal, name)
             first, *others = upgrade.problems
             more = f" (and {len(others)} more, which --dry-run lists)" if others else ""
-            raise UpgradeError(first.kind, f"{first.cause}{more}; nothing was changed", first.hint)
+            raise UpgradeError(first.kind, f"{first.message}{more}; nothing was changed", first.hint)
         self.reporter.planned(upgrade.steps)
         for step in upgrade.steps:
             try:
@@ -234,7 +234,7 @@ class RollingUpgrade:
         problems = until_clear(lambda: self._preflight(name), PREFLIGHT_TIMEOUT, retry_on=_is_transient, pause=2)
         if problems:
             first = UpgradeError("probe_failed", problems, RETRY) if isinstance(problems, str) else problems[0]
-            raise UpgradeError(first.kind, f"{name} was not upgraded: {first.cause}", first.hint)
+            raise UpgradeError(first.kind, f"{name} was not upgraded: {first.message}", first.hint)
         ports = journal.nodes.get(name, {}).get("ports")  # an interrupted run has probed them before its changes
         if ports is None and name in upgrade.restarting:
             failure = UpgradeError("probe_failed", f"{name} was not upgraded: cannot probe its published ports", RETRY)
@@ -436,7 +436,7 @@ class RollingUpgrade:
             try:
                 return result_of(results, name, "upgrade.swarm_status")
             except UpgradeError as error:
-                causes.append(error.cause)
+                causes.append(error.message)
         raise UpgradeError("no_manager", "; ".join(causes) or "the site has no manager", "see `rpiomega status`")
 
     def _consul_servers(self) -> list[consul_servers.Server]:

@@ -54,7 +54,7 @@ def status(session: Session, names: list[str]) -> tuple[dict[str, BackupState], 
     """Return the backup state of each reachable node, and the findings, the most severe first."""
     session.require_backups()
     states, errors = read_states(session, names)
-    findings = [Finding(name, "unreachable", "error", error.cause, error.hint) for name, error in errors.items()]
+    findings = [Finding(name, "unreachable", "error", error.message, error.hint) for name, error in errors.items()]
     for name, state in states.items():
         findings += check(name, state, session.site)
     return states, ordered(findings)

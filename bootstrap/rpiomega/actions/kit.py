@@ -56,14 +56,14 @@ def check(session: Session, kit: dict[str, Any]) -> None:
         try:
             session.say(f"{node}: opens, {report.count(len(repositories.snapshots(node)), 'snapshot')}")
         except RepositoryError as error:
-            session.warn(f"{error.subject}: {error.cause}", f"  next: {error.hint}")
+            session.warn(f"{error.subject}: {error.message}", f"  next: {error.hint}")
             failed = True
     if failed:
         raise ChecksFailed
     try:
         current = session.master().step(BackupKit(backup_kit.digest(kit), int(time.time())))
     except NodeError as error:
-        session.say(f"cannot ask the master whether this kit is current: {error.cause}")
+        session.say(f"cannot ask the master whether this kit is current: {error.message}")
         return
     if not current:
         missing = [name for name in session.site.nodes if name not in kit["nodes"]]

@@ -65,6 +65,6 @@ def _standalone_containers(session: Session, node: str) -> list[str]:
     try:
         names = session.node(node, wait=0).call("swarm.plain_containers")
     except NodeError as error:
-        session.warn(f"{node}: cannot list standalone containers: {error.cause}")
+        session.warn(f"{node}: cannot list standalone containers: {error.message}")
         return []
     return [printable(str(name)) for name in names] if isinstance(names, list) else []

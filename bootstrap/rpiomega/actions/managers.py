@@ -34,6 +34,6 @@ def connect_manager(session: Session, avoid: str = "") -> tuple[str, Node]:
                 return name, manager
             problems.append(f"{name}: not a manager at present")
         except NodeError as error:
-            problems.append(f"{name}: {error.cause}")
+            problems.append(f"{name}: {error.message}")
             hint = hint or error.hint
     raise Refused("no_manager", f"no swarm manager is available: {'; '.join(problems)}", hint or "rpiomega status")

@@ -100,7 +100,7 @@ class Recovery:
         except restore.BackupNotFound as error:
             if request.only:
                 raise
-            self.lost.append(f"{row.name}: starts without data: {error.cause}")
+            self.lost.append(f"{row.name}: starts without data: {error.message}")
             return
         failed = [item for item in result.get("left") or () if item["failed"]]
         if failed and not self.skip_failed:

@@ -83,7 +83,7 @@ def state_files() -> dict[str, str]:
     try:
         root = formula.find(Path(__file__).parent).root / "salt"
     except NodeError as error:
-        raise NodeError(error.cause, "reset needs the formula: install rpiomega from its git checkout") from None
+        raise NodeError(error.message, "reset needs the formula: install rpiomega from its git checkout") from None
     paths = [path for path in sorted(root.glob("*/*")) if path.suffix in (".sls", ".jinja", ".yaml")]
     return {str(path.relative_to(root)): path.read_text(encoding="utf-8") for path in paths}
 
@@ -166,7 +166,7 @@ class Reset:
             if not self.whole_cluster:
                 raise
             if not self.request.force:
-                raise NodeError(error.cause, f"{error.hint}; or add --force to reset the other nodes") from error
+                raise NodeError(error.message, f"{error.hint}; or add --force to reset the other nodes") from error
             self.unreachable.append(name)
             return
         found = preflight.membership(node.remote)
@@ -186,7 +186,7 @@ class Reset:
             try:
                 check.run()
             except NodeError as error:
-                cause = ": ".join(filter(None, [f"{name} cannot leave the cluster", error.subject, error.cause]))
+                cause = ": ".join(filter(None, [f"{name} cannot leave the cluster", error.subject, error.message]))
                 hint = "see `rpiomega status`; add --force if the rest of the cluster is lost"
                 raise Refused("cluster", cause, hint) from error
 

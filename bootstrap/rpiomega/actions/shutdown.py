@@ -39,7 +39,7 @@ def shutdown(session: Session, names: list[str] | None, force: bool) -> None:
     session.say(f"to be powered off, in this order: {', '.join(ordered)}")
     session.say(*(f"  {line}" for line in describe_impact(cluster, ordered, everything=names is None)))
     unreachable = [name for name in ordered if name in cluster.errors]
-    session.warn(*(f"{name}: unreachable: {cluster.errors[name].cause}" for name in unreachable))
+    session.warn(*(f"{name}: unreachable: {cluster.errors[name].message}" for name in unreachable))
     reachable = [name for name in ordered if name in cluster.remotes]
     if not reachable:
         raise ChecksFailed

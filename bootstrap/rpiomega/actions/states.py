@@ -112,7 +112,7 @@ def apply_highstate(
     with on_interrupt("The states that have started continue on the nodes."):
         bulk = session.run(names, apply, quiet=True, all_at_once=True)
     for name, error in bulk.errors.items():
-        message = f"{error.cause}\nnext: {error.hint}" if error.hint else error.cause
+        message = f"{error.message}\nnext: {error.hint}" if error.hint else error.message
         runs[name] = StateRun(failures=[Entry(error.step, message)])
     return {name: runs[name] for name in bulk.rows}
 

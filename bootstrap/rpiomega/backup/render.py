@@ -76,7 +76,7 @@ def group_lines(result: dict[str, Any], include_failed: bool = True) -> list[str
             lines.append(_describe_group(group))
         elif include_failed:
             hint = f"; next: {group['hint']}" if group.get("hint") else ""
-            lines.append(f"{group['name']} FAILED: {group.get('cause') or 'unknown cause'}{hint}")
+            lines.append(f"{group['name']} FAILED: {group.get('message') or 'unknown cause'}{hint}")
         lines += [f"{group['name']}: warning: {text}" for text in group.get("warnings") or []]
     lines += [f"{item['name']} is not saved: {item['why']}" for item in result.get("skipped") or []]
     return [printable(line) for line in lines]

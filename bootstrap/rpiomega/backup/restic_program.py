@@ -55,7 +55,7 @@ def path(say: Callable[[str], object] = lambda line: None) -> str:
                 os.replace(source(Path(folder)), cached)
             return str(cached)
         except (Failure, OSError, subprocess.SubprocessError) as error:
-            causes.append(error.cause if isinstance(error, Failure) else str(error))
+            causes.append(error.message if isinstance(error, Failure) else str(error))
     hint = "install it (https://restic.net), or set RPIOMEGA_RESTIC or RPIOMEGA_DEBIAN_MIRROR"
     raise NodeError(f"this machine has no {_REQUIREMENT}, and cannot download it: {'; '.join(causes)}", hint)
 

@@ -113,7 +113,7 @@ def _restart_service(session: Session, row: Row, service: str) -> str:
             remote = reach.connected(session.pool, session.site, manager.name, 10, row.log)
             process = remote.run(remote.as_root(update), timeout=START_TIMEOUT + 30)
         except NodeError as error:
-            cause = f"{manager.name}: {error.cause}"
+            cause = f"{manager.name}: {error.message}"
             continue
         if process.returncode == 124:  # timeout(1)
             return f"its tasks have not started within {START_TIMEOUT} s"

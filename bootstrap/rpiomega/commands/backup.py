@@ -59,7 +59,7 @@ def drill(session: Session, nodes: tuple[str, ...]) -> None:
 def _run(session: Session, nodes: tuple[str, ...], job: str) -> None:
     results, bulk = backups.run(session, session.select(nodes), job)
     if session.as_json:
-        errors = {name: {"cause": error.cause, "hint": error.hint} for name, error in bulk.errors.items()}
+        errors = {name: {"message": error.message, "hint": error.hint} for name, error in bulk.errors.items()}
         options.print_json({"results": results, "errors": errors})
     else:
         for name, result in results.items():

@@ -93,14 +93,14 @@ def _message(error: BaseException) -> Iterator[str]:
         yield "interrupted"
     elif isinstance(error, NodesFailed):
         for name, each in error.errors.items():
-            yield from _failure(each.cause, each.hint, name, each.step)
+            yield from _failure(each.message, each.hint, name, each.step)
             yield f"  log:  {error.log_folder / name}.log"
     elif isinstance(error, OSError):
         full = error.errno == errno.ENOSPC
         hint = "free some space, then run the command again" if full else "check the path and the disk"
         yield from _failure(error.strerror or str(error), hint, str(error.filename or ""))
     elif isinstance(error, Failure) and not isinstance(error, ChecksFailed):
-        yield from _failure(error.cause, error.hint, error.subject)
+        yield from _failure(error.message, error.hint, error.subject)
     yield from getattr(error, "__notes__", ())
 
 

@@ -133,7 +133,7 @@ class Kit(click.ParamType):  # type: ignore[type-arg]  # as above
         except OSError as error:
             self.fail(f"{value}: {error.strerror}", param, ctx)
         except Failure as error:
-            self.fail(f"{value}: {error.cause}; {error.hint}", param, ctx)
+            self.fail(f"{value}: {error.message}; {error.hint}", param, ctx)
 
     def parse(self, name: str, data: bytes) -> object:
         """Return the fields of the kit."""

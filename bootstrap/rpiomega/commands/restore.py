@@ -99,7 +99,7 @@ def _restore(session: Session, node: str, request: RestoreRequest) -> None:
     except NodesFailed as failure:
         if session.as_json:
             error = failure.errors[node]
-            options.print_json({"node": node, "result": None, "error": {"cause": error.cause, "hint": error.hint}})
+            options.print_json({"node": node, "result": None, "error": {"message": error.message, "hint": error.hint}})
         raise
     if result is None:
         return
@@ -108,7 +108,7 @@ def _restore(session: Session, node: str, request: RestoreRequest) -> None:
     else:
         session.say(*restores.describe(node, result))
         if request.dry_run and (refusal := restores.refusal(request, result)):
-            session.warn(f"{node}: without --dry-run this is refused: {refusal.cause}", f"  next: {refusal.hint}")
+            session.warn(f"{node}: without --dry-run this is refused: {refusal.message}", f"  next: {refusal.hint}")
     if restores.failures(result):
         raise ChecksFailed
 

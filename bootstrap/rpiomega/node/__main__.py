@@ -5,7 +5,7 @@ import sys
 
 if sys.version_info < (3, 9):  # noqa: UP036
     cause = "Python %d.%d is too old, 3.9 is needed" % sys.version_info[:2]  # noqa: UP031
-    event = {"event": "failed", "step": "start", "cause": cause, "hint": "write a current system to the card"}
+    event = {"event": "failed", "step": "start", "message": cause, "hint": "write a current system to the card"}
     print(json.dumps(event))
     sys.exit(1)
 

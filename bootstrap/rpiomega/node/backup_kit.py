@@ -23,7 +23,7 @@ def fields(board: Board) -> dict[str, Any]:
     try:
         return recovery_kit.fields(str(board.path(FOLDER)))
     except Failure as error:
-        raise StepError(f"{FOLDER}: {error.cause}", error.hint) from None
+        raise StepError(f"{FOLDER}: {error.message}", error.hint) from None
 
 
 def mark(board: Board) -> dict[str, Any]:
@@ -31,4 +31,4 @@ def mark(board: Board) -> dict[str, Any]:
     try:
         return recovery_kit.mark(str(board.path(FOLDER)))
     except Failure as error:
-        raise StepError(f"{FOLDER}: {error.cause}", error.hint) from None
+        raise StepError(f"{FOLDER}: {error.message}", error.hint) from None

@@ -88,7 +88,7 @@ class Board:
         except ValueError as error:
             raise StepError(f"the settings of {path} cannot be read back: {error}", "see this node's log") from None
         if overrides:
-            raise StepError(overrides[0].cause(path), f"{overrides[0].hint(path)}{f', or {hint}' if hint else ''}")
+            raise StepError(overrides[0].message(path), f"{overrides[0].hint(path)}{f', or {hint}' if hint else ''}")
 
     def wait(
         self, what: str, probe: Callable[[], tuple[Any, object]], timeout: float, hint: str, pause: float = 0.3
@@ -106,7 +106,7 @@ class Board:
         try:
             return until(with_status(probe), timeout, what, pause=pause, sleep=rest)
         except TimedOut as late:
-            raise StepError(late.cause, hint) from None
+            raise StepError(late.message, hint) from None
 
     def release(self) -> dict[str, str]:
         """Return os-release as a dict (keys in capitals)."""

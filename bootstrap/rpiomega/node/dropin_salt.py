@@ -136,7 +136,7 @@ def leftovers(found: dict[str, Any], overridden: list[Override], ours: str) -> l
 
 def override_error(item: Override, ours: str) -> StepError:
     """Return the error for an overridden setting."""
-    return StepError(item.cause(ours), f"{item.hint(ours)}, then run the bootstrap again")
+    return StepError(item.message(ours), f"{item.hint(ours)}, then run the bootstrap again")
 
 
 def retire(board: Board, path: str) -> str:

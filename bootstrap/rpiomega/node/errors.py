@@ -4,7 +4,7 @@ from omega.core.errors import Failure
 
 
 class StepError(Failure):
-    """A step cannot continue: `cause` says what is wrong, `hint` what to do next. Each is one line."""
+    """A step cannot continue: `message` says what is wrong, `hint` what to do next. Each is one line."""
 
 
 class Cancelled(Exception):

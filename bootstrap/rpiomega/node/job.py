@@ -58,7 +58,7 @@ def main() -> int:
     try:
         job = json.loads(line)
     except ValueError:
-        emit("failed", step="start", cause="the workstation sent no job", hint="run the same command again")
+        emit("failed", step="start", message="the workstation sent no job", hint="run the same command again")
         return 1
     if "pipe" in job:
         from rpiomega.node.volume import pipe  # imports are slow on a board
@@ -75,9 +75,9 @@ def main() -> int:
         with _locked(board) if locks else contextlib.nullcontext():
             return _run(board, steps, dry_run)
     except ValueError as error:
-        emit("failed", step="start", cause=f"the job cannot be read: {error}", hint=DEFECT)
+        emit("failed", step="start", message=f"the job cannot be read: {error}", hint=DEFECT)
     except StepError as error:
-        emit("failed", step="start", cause=error.cause, hint=error.hint)
+        emit("failed", step="start", message=error.message, hint=error.hint)
     except Cancelled:
         emit("cancelled", step="start")
     return 1
@@ -120,7 +120,7 @@ def _run(board: Board, steps: list[Step[Any]], dry_run: bool) -> int:
             outcome = _one(step, dry_run)
             result = step.result()
         except StepError as error:
-            emit("failed", step=name, cause=error.cause, hint=error.hint)
+            emit("failed", step=name, message=error.message, hint=error.hint)
             return 1
         except Cancelled:
             emit("cancelled", step=name)
@@ -128,7 +128,7 @@ def _run(board: Board, steps: list[Step[Any]], dry_run: bool) -> int:
         except Exception as error:  # noqa: BLE001 - a defect of a step must reach the log with its place
             emit("log", text=traceback.format_exc())
             cause = f"{type(error).__name__}: {error}"
-            emit("failed", step=name, cause=cause, hint=DEFECT)
+            emit("failed", step=name, message=cause, hint=DEFECT)
             return 1
         seconds = round(time.monotonic() - began, 2)
         emit("done", step=name, seconds=seconds, notes=step.notes, reboot=step.reboot, data=result, **outcome)

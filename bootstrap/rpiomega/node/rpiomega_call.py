@@ -89,7 +89,7 @@ def _describe(error: Exception) -> dict[str, Any]:
     if isinstance(error, CommandExecutionError):  # execution modules wrap a Failure in it
         failure = error.__cause__ or error.__context__
     if any(base.__module__ == "omega.core.errors" for base in type(failure).__mro__):
-        message = f"{failure.subject}: {failure.cause}" if failure.subject else failure.cause
+        message = f"{failure.subject}: {failure.message}" if failure.subject else failure.message
         return _failed(failure.kind, message, failure.hint)
     if isinstance(error, SaltInvocationError):
         return _failed("invalid_arguments", str(error), SYNC_HINT)

@@ -223,7 +223,7 @@ class Bootstrap:
             cause = f"waited {MASTER_TIMEOUT:.0f} s for the key of the master {name}"
             raise NodeError(cause, f"see the log of {name}") from None
         except NodeError as error:
-            cause = f"the master {name} failed ({error.cause})"
+            cause = f"the master {name} failed ({error.message})"
             raise NodeError(cause, "repair the master, then run the bootstrap again", "minion") from None
         if not fingerprint and not self.session.dry_run:
             raise NodeError(f"the master {name} has no key yet", f"run `rpiomega bootstrap {name}` first", "minion")

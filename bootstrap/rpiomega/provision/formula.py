@@ -43,7 +43,7 @@ def find(start: Path) -> Formula:
                 commit = _orphan_commit(root, _scratch_repository(root, Path(folder)))
     except NodeError as error:
         own = error.hint if "safe.directory" in error.hint else hint
-        raise NodeError(f"no checkout of the formula at {start}: {error.cause}", own, "formula") from None
+        raise NodeError(f"no checkout of the formula at {start}: {error.message}", own, "formula") from None
     if not (root / "salt" / "top.sls").is_file():
         raise NodeError(f"{root} has no salt/top.sls", hint, "formula")
     return Formula(root, commit, dirty, shallow)

@@ -84,7 +84,7 @@ class Preflight:
             raise found[name].error
         for node, conflict in found.items():
             if conflict.site_wide:
-                cause = f"the site file is refused because of {node}: {conflict.error.cause}"
+                cause = f"the site file is refused because of {node}: {conflict.error.message}"
                 raise NodeError(cause, f"no node was changed; see the error of {node}", STEP)
         return self._remotes[name]
 

@@ -123,7 +123,7 @@ def renamed(remote: Remote, name: str) -> Remote:
     try:
         new.connect(RENAMED_TIMEOUT)
     except SshError as error:
-        remote.log(f"no new connection since the board is called {name}: {error.cause}")
+        remote.log(f"no new connection since the board is called {name}: {error.message}")
         return remote
     return new
 

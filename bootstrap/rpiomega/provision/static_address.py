@@ -111,12 +111,12 @@ def _await_rollback(
     except Stopped:
         return error
     except TimedOut as late:
-        cause = f"the board is reachable neither at {address} ({error.cause}) nor at {at} ({late.seen})"
+        cause = f"the board is reachable neither at {address} ({error.message}) nor at {at} ({late.seen})"
         if not late.error:
-            cause = f"{address} not confirmed ({error.cause}); the board is reachable at {at} but has not rolled back"
+            cause = f"{address} not confirmed ({error.message}); the board is reachable at {at} but has not rolled back"
         hint = "power-cycle the board: it boots with its previous configuration"
         return NodeError(cause, hint, "network")
-    cause = f"{address} not confirmed ({error.cause}); the board rolled back to {at}: {outcome['why']}"
+    cause = f"{address} not confirmed ({error.message}); the board rolled back to {at}: {outcome['why']}"
     if outcome["failure"]:
         cause += f" (rollback error: {outcome['failure']})"
     hint = f"check that this machine can reach {address} (same network, no firewall), then run the bootstrap again"

@@ -157,7 +157,7 @@ def _listen(
         if kind == "done":
             done.append(event)
         elif kind == "failed":
-            failed = NodeError(event["cause"], event["hint"], event["step"])
+            failed = NodeError(event["message"], event["hint"], event["step"])
         on_event(event)
         if kind == "result":
             _send(process, b"\n")  # acknowledge it, see rpiomega.node.steps.call

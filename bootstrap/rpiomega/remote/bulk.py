@@ -96,7 +96,7 @@ class Row:
         elif kind == "done":
             self._done(step, event)
         elif kind in ("failed", "cancelled"):
-            self.log(f"{kind} {step}: {event.get('cause', '')}; {event.get('hint', '')}")
+            self.log(f"{kind} {step}: {event.get('message', '')}; {event.get('hint', '')}")
 
     def _note(self, note: str) -> None:
         if note not in self.notes:
@@ -228,7 +228,7 @@ class Bulk:
             self._line(f"{row.name}: done ({row.seconds:.1f} s)")
         except NodeError as error:
             error.step = error.step or row.step
-            error.cause = error.cause.removeprefix(f"{row.name}: ")  # the message begins with the name anyway
+            error.message = error.message.removeprefix(f"{row.name}: ")  # the message begins with the name anyway
             row.error, row.state = error, "failed"
             row.log(f"FAILED {error.step}: {error}")
             self._line(joined(row.name, error.step, "FAILED"))
@@ -243,7 +243,7 @@ class Bulk:
             row.ended = time.monotonic()
             end = {"node": row.name, "event": "end", "state": row.state, "seconds": round(row.seconds, 1)}
             if row.error:
-                end |= {"step": row.error.step, "cause": row.error.cause, "hint": row.error.hint}
+                end |= {"step": row.error.step, "message": row.error.message, "hint": row.error.hint}
             self._emit(end)
 
     def _emit(self, event: dict[str, Any]) -> None:

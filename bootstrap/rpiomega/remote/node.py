@@ -141,7 +141,7 @@ class Node:
                 reconnects += 1
                 if not error.transient or reconnects > MAX_RECONNECTS:
                     raise
-                self.remote.log(f"connection lost ({error.cause}): the job continues on the node, reconnecting")
+                self.remote.log(f"connection lost ({error.message}): the job continues on the node, reconnecting")
                 self.remote.end_master()
                 self.remote.connect(self.wait)
 

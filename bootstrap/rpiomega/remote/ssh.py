@@ -230,12 +230,12 @@ class Remote:
             return at
 
         def rest(seconds: float) -> None:
-            self.log(f"waiting for SSH at {' or '.join(self.destinations)}: {most_relevant(errors).cause}")
+            self.log(f"waiting for SSH at {' or '.join(self.destinations)}: {most_relevant(errors).message}")
             self.pool.rest(seconds)
 
         def failure(_late: TimedOut) -> SshError:
             error, waited = most_relevant(errors), f" (waited {timeout:.0f} s)" if timeout else ""
-            return SshError(error.kind, error.cause + waited, error.hint)
+            return SshError(error.kind, error.message + waited, error.hint)
 
         self.at = until(answered, timeout, pause=PAUSE, failure=failure, sleep=rest)
         return self.at
@@ -268,7 +268,7 @@ class Remote:
             if not again.returncode:
                 return again.stdout.decode(errors="replace")
             # A ProxyCommand may exit without a message, usually because it cannot reach the board.
-            silent = SshError("silent", error.cause, error.hint)
+            silent = SshError("silent", error.message, error.hint)
             error = classify_jump(jump, again.stderr.decode(errors="replace"), at, settings) or silent
         explanation = error.kind == "auth" and ssh_key.explain(stderr, self.argv(at=at), at, settings.user)
         raise SshError("auth", *explanation) if explanation else error

@@ -93,7 +93,7 @@ def classify_jump(jump: str, stderr: str, at: str, settings: Settings) -> SshErr
     if error.kind == "auth":  # the user there is that of ssh_config, not the board's
         return SshError("auth", f"the jump host {jump} refuses the key login", f"run `ssh {jump}` for details")
     hints = {"host key": "log in there once by hand: ssh asks you to compare its key"}
-    return SshError(error.kind, error.cause, hints.get(error.kind, f"run `ssh {at}` for details"))
+    return SshError(error.kind, error.message, hints.get(error.kind, f"run `ssh {at}` for details"))
 
 
 def classify(stderr: str, at: str, settings: Settings, name: str = "") -> SshError:
@@ -126,4 +126,4 @@ def most_relevant(errors: list[SshError]) -> SshError:
     if specific:
         return specific[-1]
     first, *others = sorted(errors, key=lambda error: error.kind != "refused")  # a board that refuses is up
-    return SshError(first.kind, ", ".join(error.cause for error in (first, *others)), first.hint)
+    return SshError(first.kind, ", ".join(error.message for error in (first, *others)), first.hint)

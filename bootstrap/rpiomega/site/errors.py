@@ -23,15 +23,15 @@ class Problem:
 
     key: KeyPath
     kind: str
-    cause: str
+    message: str
     hint: str = ""
     line: int | None = None
 
     def format(self, path: Path) -> str:
-        """Return the problem as ``file:line: key.path: cause; hint``."""
+        """Return the problem as ``file:line: key.path: message; hint``."""
         location = f"{path}:{self.line}" if self.line else f"{path}"
         dotted = ".".join(mask.key(part) for part in self.key)
-        return line(self.cause, self.hint, f"{location}: {dotted}" if dotted else location)
+        return line(self.message, self.hint, f"{location}: {dotted}" if dotted else location)
 
 
 class SiteError(Failure):

@@ -45,7 +45,7 @@ class StopAnswer:
 
     fence: int
     state: str
-    cause: str = ""
+    message: str = ""
     hint: str = ""
     names: dict[str, str] = field(default_factory=dict)  # {service ID: name}
     replicas: dict[str, int] = field(default_factory=dict)  # {service ID: replicas before the stop}
@@ -162,7 +162,7 @@ def _advance(
     running = [f"{service.name} on {', '.join(service.alive)}" for service in services if service.alive]
     cause = f"tasks are still running: {'; '.join(running)}" if running else ""
     state = previous.state if running else "stopped"
-    answer = replace(previous, state=state, cause=cause)
+    answer = replace(previous, state=state, message=cause)
     return [WriteAnswer(request.node, answer)] if answer != previous else []
 
 
@@ -171,7 +171,7 @@ def _matches(mark: Mark, request: StopRequest) -> bool:
 
 
 def _abort(node: str, answer: StopAnswer, cause: str) -> WriteAnswer:
-    return WriteAnswer(node, replace(answer, state="ending", cause=cause))
+    return WriteAnswer(node, replace(answer, state="ending", message=cause))
 
 
 def _finalize(node: str, answer: StopAnswer, facts: StopFacts) -> list[ResumeService | StopService | WriteAnswer]:
@@ -194,19 +194,21 @@ def _evaluate(request: StopRequest, previous: StopAnswer | None, facts: StopFact
     stoppable = [service for service in services if service.stop_enabled]
     if not stoppable:
         cause = "no swarm service that uses the volume has the mode `stop`"
-        return replace(base, cause=cause, hint="use mode `pause`, or add the label rpiomega.backup=stop to the service")
+        return replace(
+            base, message=cause, hint="use mode `pause`, or add the label rpiomega.backup=stop to the service"
+        )
     for service in stoppable:
         cause, hint = _refusal(service)
         if not cause and spent.get(service.id, 0.0) >= DAILY_STOP_BUDGET:
             cause = f"service {service.name} has already been stopped for {DAILY_STOP_BUDGET // 60} minutes today"
             hint = "wait until tomorrow"
         if cause:
-            return replace(base, cause=cause, hint=hint)
+            return replace(base, message=cause, hint=hint)
     names = {service.id: service.name for service in stoppable}
     for service in stoppable:
         if service.updating or service.mark:
             reason = "is being updated" if service.updating else "is stopped for another backup"
-            return replace(base, state="waiting", cause=f"service {service.name} {reason}", names=names)
+            return replace(base, state="waiting", message=f"service {service.name} {reason}", names=names)
     seconds = min(max(request.seconds, 0.0), MAX_STOP_SECONDS)
     replicas = {service.id: service.replicas for service in stoppable}
     return replace(base, state="accepted", names=names, replicas=replicas, since=facts.now, until=facts.now + seconds)

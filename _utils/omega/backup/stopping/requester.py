@@ -88,15 +88,15 @@ def _wait_until_stopped(client: Client, node: str, lock: consul_lock.Lock) -> St
                 raise StopError(f"no swarm manager answered the stop request within {ANSWER_TIMEOUT} s", _MANAGER_HINT)
             return None
         if answer.state in ("refused", "ending", "over"):
-            raise StopError(answer.cause or "the managers cancelled the request", answer.hint)
+            raise StopError(answer.message or "the managers cancelled the request", answer.hint)
         if answer.state == "stopped":
             return answer
         since = 0.0 if answer.state == "waiting" else since or now
         if since and now - since > STOP_TIMEOUT:
             raise StopError(
-                f"after {STOP_TIMEOUT} s {answer.cause}", "see `docker service ps SERVICE`, or use mode `pause`"
+                f"after {STOP_TIMEOUT} s {answer.message}", "see `docker service ps SERVICE`, or use mode `pause`"
             )
-        raise NotYet(answer.cause)
+        raise NotYet(answer.message)
 
     def timed_out(error: TimedOut) -> StopError:
         return StopError(f"after {QUEUE_TIMEOUT} s {error.seen or 'no answer'}", "see `docker service ls`")
@@ -114,7 +114,7 @@ def _detect_restart(client: Client, node: str, lock: consul_lock.Lock) -> str:
         return f"the services may have been started during the backup: {error}"
     if answer and answer.state == "stopped":
         return ""
-    return answer.cause if answer and answer.cause else "the services were started during the backup"
+    return answer.message if answer and answer.message else "the services were started during the backup"
 
 
 def _wait_until_resumed(client: Client, node: str, fence: int | None, result: StopResult) -> None:

@@ -257,4 +257,4 @@ class VolumeMove:
 
 
 def _refused(timeout: TimedOut) -> SwarmError:
-    return SwarmError("refused", timeout.cause)
+    return SwarmError("refused", timeout.message)

@@ -213,7 +213,7 @@ class Replacement:
                 self.session.node(name, wait=0).remote.run(Remote.as_root("systemctl restart salt-minion"))
                 reachable.append(name)
             except NodeError as error:
-                self.session.say(f"{name}: skipped: {error.cause}")
+                self.session.say(f"{name}: skipped: {error.message}")
         if reachable:
             self._accept_changed_keys(reachable)
         for name in unresponsive_minions(self.session.pool, self.site, reachable):
@@ -238,7 +238,7 @@ class Replacement:
         try:
             self.recovery.restore_state(row, "consul")
         except BackupNotFound as error:
-            self.recovery.lost.append(f"Consul and the swarm start without their data: {error.cause}")
+            self.recovery.lost.append(f"Consul and the swarm start without their data: {error.message}")
             return
         if self.site.swarm.enabled and self.site.managers == [self.site.master]:
             self.recovery.restore_state(row, "new_swarm" if self.new_swarm else "swarm")

@@ -62,8 +62,8 @@ def check(name: str, facts: BackupState | None, site: Site) -> Iterator[Finding]
 def failure_cause(result: dict[str, Any]) -> str:
     """Return in one line why a backup or drill failed: its own cause, or those of its failed groups or checks."""
     parts = [*result.get("groups", []), *result.get("checks", [])]
-    causes = [f"{part['name']}: {part.get('cause', '')}" for part in parts if not part.get("ok")]
-    return result.get("cause") or "; ".join(causes) or "unknown cause"
+    causes = [f"{part['name']}: {part.get('message', '')}" for part in parts if not part.get("ok")]
+    return result.get("message") or "; ".join(causes) or "unknown cause"
 
 
 def backup_hint(result: dict[str, Any]) -> str:
@@ -166,7 +166,7 @@ def _retention(name: str, facts: BackupState) -> Iterator[Finding]:
     """Yield a finding for each node whose old snapshots the master's weekly job could not delete."""
     for node, result in (facts.retention.get("nodes") or {}).items():
         if not result.get("ok"):
-            message = f"cannot delete old snapshots of {node}: {result.get('cause') or 'unknown cause'}"
+            message = f"cannot delete old snapshots of {node}: {result.get('message') or 'unknown cause'}"
             hint = result.get("hint") or f"on {name}: sudo journalctl -u rpiomega-backup-forget"
             yield Finding(name, "backup-forget", "warning", message, hint)
 

@@ -31,7 +31,7 @@ def diagnose(session: Session, names: list[str], fix: bool) -> Diagnosis:
     if result.finished:
         result = _examine(session, names)
         result.findings += [
-            Finding(name, f"fix-{error.step}", "error", f"cannot fix: {error.cause}", error.hint)
+            Finding(name, f"fix-{error.step}", "error", f"cannot fix: {error.message}", error.hint)
             for name, error in repairs.errors.items()
         ]
     result.fixed = fixer.changed

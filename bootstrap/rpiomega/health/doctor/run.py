@@ -48,7 +48,7 @@ class Doctor:
     def findings(self, bulk: Bulk) -> list[Finding]:
         """Return all findings, the most severe first, including one for each node that could not be examined."""
         unreachable = [
-            Finding(name, "unreachable", "error", error.cause, error.hint) for name, error in bulk.errors.items()
+            Finding(name, "unreachable", "error", error.message, error.hint) for name, error in bulk.errors.items()
         ]
         return ordered([*evaluate(self.site, self.facts), *ports.evaluate(self.ports), *unreachable])
 

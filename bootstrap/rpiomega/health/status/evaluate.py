@@ -85,7 +85,7 @@ def _maintenance(cluster: ClusterView) -> Iterator[Finding]:
 def _unreachable(cluster: ClusterView) -> Iterator[Finding]:
     for name, error in cluster.unreachable.items():
         replace = f"; if the board is lost: rpiomega replace {name}" if _is_member(cluster, name) else ""
-        yield Finding(name, "unreachable", "error", error.cause, error.hint + replace)
+        yield Finding(name, "unreachable", "error", error.message, error.hint + replace)
 
 
 def _is_member(cluster: ClusterView, name: str) -> bool:

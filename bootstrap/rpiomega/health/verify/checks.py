@@ -44,7 +44,7 @@ COMPLETED = (0, 1, 5)
 
 @dataclass
 class Check:
-    """One check on one node: `result` is ok, failed or skipped; `cause` is empty if the check passed."""
+    """One check on one node: `result` is ok, failed or skipped; `message` is empty if the check passed."""
 
     state: str
     check: str
@@ -52,7 +52,7 @@ class Check:
     hint: str
     node: str = ""
     result: str = ""
-    cause: str = ""
+    message: str = ""
 
 
 @dataclass

@@ -20,7 +20,7 @@ def text(out: Console, results: dict[str, NodeResult], verbose: bool = False) ->
     for name, node in results.items():
         out.print(f"[bold]{name}[/]: ", end="", highlight=False)
         if node.error:
-            line(f"FAILED: {node.error.cause}", "red")
+            line(f"FAILED: {node.error.message}", "red")
             line(f"  hint: {node.error.hint}")
             continue
         counts = Counter(check.result for check in node.checks)
@@ -28,11 +28,11 @@ def text(out: Console, results: dict[str, NodeResult], verbose: bool = False) ->
         line(f"{'ok' if node.ok else 'FAILED'}: {numbers}", "green" if node.ok else "red")
         for check in node.failed:
             line(f"  failed: {check.state}: {check.description}")
-            line(f"    cause: {check.cause}")
+            line(f"    cause: {check.message}")
             line(f"    hint:  {check.hint}")
         for check in node.checks if verbose else []:
             if check.result != "failed":
-                reason = f" ({check.cause})" if check.cause else ""
+                reason = f" ({check.message})" if check.message else ""
                 line(f"  {check.result}: {check.state}: {check.description}{reason}")
 
 
@@ -41,7 +41,7 @@ def as_json(results: dict[str, NodeResult]) -> str:
     nodes = {
         name: {
             "ok": node.ok,
-            "error": {"cause": node.error.cause, "hint": node.error.hint} if node.error else None,
+            "error": {"message": node.error.message, "hint": node.error.hint} if node.error else None,
             "checks": [asdict(check) for check in node.checks],
         }
         for name, node in results.items()

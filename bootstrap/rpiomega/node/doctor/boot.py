@@ -30,7 +30,7 @@ def read(board: Board, args: dict[str, Any]) -> dict[str, Any]:
     try:
         missing = bool(step.check())
     except StepError as error:
-        problem = [error.cause, error.hint]
+        problem = [error.message, error.hint]
     return {
         "cmdline": _cmdline(board),
         "problem": problem,

@@ -29,7 +29,7 @@ def _in_namespace(board: Board, *argv: str) -> Result:
     try:
         return board.shell.run(["unshare", "-n", *argv], timeout=8)
     except StepError as error:
-        return Result(127, error.cause)
+        return Result(127, error.message)
 
 
 def _vxlan(board: Board) -> dict[str, Any]:

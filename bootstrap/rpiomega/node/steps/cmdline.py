@@ -46,7 +46,7 @@ class Cmdline(Step[None]):
         except StepError as error:
             if not effective:
                 raise
-            self.notes.append(f"{error.cause}: {error.hint}")
+            self.notes.append(f"{error.message}: {error.hint}")
             return Diff()
         if len([boot for boot, _ in found if boot.line]) > 1:
             names = ", ".join(boot.path for boot, _ in found if boot.line)
@@ -89,14 +89,14 @@ class Cmdline(Step[None]):
                     files.write(copy, old)
                 file.apply(self.board)
             except StepError as error:
-                if "Read-only" not in error.cause:
+                if "Read-only" not in error.message:
                     raise
                 folder = os.path.dirname(file.path)
                 hint = (
                     f"run `sudo mount -o remount,rw {folder}`; if raspi-config's overlay file system or write "
                     "protection is on, switch it off there first"
                 )
-                raise StepError(error.cause, hint) from None
+                raise StepError(error.message, hint) from None
             if boot.generate:
                 self._generate(boot)
 
@@ -133,7 +133,7 @@ class Cmdline(Step[None]):
             try:
                 new = boot.edit(old)
             except StepError as error:
-                raise StepError(f"{boot.path} {error.cause}", error.hint) from None
+                raise StepError(f"{boot.path} {error.message}", error.hint) from None
             if boot.line and new != old:
                 self._check_length(boot.path, kernel_line.split(old)[1], kernel_line.split(new)[1])
             desired.append((boot, File(boot.path, new)))

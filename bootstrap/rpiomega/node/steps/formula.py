@@ -155,7 +155,7 @@ class Formula(Step[None]):
             try:
                 check_signature(store, desired, self.signers)
             except FormulaError as error:
-                raise StepError(error.cause, error.hint) from None
+                raise StepError(error.message, error.hint) from None
         path = releases.worktree_path(layout.FORMULA, home, desired)
         shutil.rmtree(path, ignore_errors=True)
         self._git("worktree", "prune")

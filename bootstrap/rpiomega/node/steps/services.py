@@ -86,7 +86,7 @@ class Services(Step[ServicesResult]):
             self.board.wait("the services to run", probe, self.timeout, "", 2.0)
         except StepError as error:
             if last is None:
-                raise StepError(error.cause, "on this node: docker service ls") from None
+                raise StepError(error.message, "on this node: docker service ls") from None
         assert last  # a successful poll sets it
         return last
 

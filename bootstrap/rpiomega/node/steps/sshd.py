@@ -99,7 +99,7 @@ class Sshd(Step[None]):
             raise StepError(f"sshd refuses its configuration: {error}", "see `sshd -t` on the board") from None
         if overrides:
             hint = f"{overrides[0].hint(PATH)}, or set system.ssh_passwords to keep"
-            raise StepError(overrides[0].cause(PATH), hint)
+            raise StepError(overrides[0].message(PATH), hint)
 
     def _file(self, off: bool) -> File:
         return File(PATH, self._text() if off else None, 0o644)

@@ -61,7 +61,7 @@ def inspect(name: str) -> dict[str, Any] | None:
     try:
         status, volume = _request("GET", f"/volumes/{quote(name)}", expected=(http.client.NOT_FOUND,))
     except StepError as error:
-        if dockerd.NO_VOLUME in error.cause:
+        if dockerd.NO_VOLUME in error.message:
             return None
         raise
     return volume if status == http.client.OK else None
@@ -115,7 +115,7 @@ def pull(image: str) -> str:
     try:
         _request("POST", f"/images/create?fromImage={quote(image, safe='')}")
     except StepError as error:
-        return error.cause
+        return error.message
     return "" if present() else f"cannot pull image {image}"
 
 

@@ -28,7 +28,7 @@ def main(job: dict[str, Any], source: IO[bytes], out: IO[bytes]) -> int:
     except EOFError:
         return 0
     except Failure as error:
-        _reply(out, failed=error.cause, hint=error.hint)
+        _reply(out, failed=error.message, hint=error.hint)
     except OSError as error:
         full = error.errno in (errno.ENOSPC, errno.EDQUOT)
         hint = "free some space (`df -h`), then run the same command again" if full else "see `dmesg` on that node"

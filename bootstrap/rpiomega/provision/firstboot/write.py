@@ -106,7 +106,7 @@ def _edited(folder: Path, names: list[str], change: Callable[[str], str]) -> dic
                 boot_files.edit_cmdline(old)
             except StepError as error:
                 hint = "write the image to the card again"
-                raise NodeError(f"{folder / name} {error.cause}", hint, "firstboot") from None
+                raise NodeError(f"{folder / name} {error.message}", hint, "firstboot") from None
         new = kernel_line.edit(old, change)
         if new != old:
             edited[name] = new

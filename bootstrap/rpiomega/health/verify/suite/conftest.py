@@ -65,7 +65,7 @@ def pytest_runtest_makereport(item, call):
         row["node"] = node_name(item.funcargs["host"], item.config) if "host" in item.funcargs else ""
         row["hint"] = row["hint"].replace("{node}", row["node"])
         row["result"] = {"passed": "ok"}.get(report.outcome, report.outcome)
-        row["cause"] = "" if report.passed else cause(call.excinfo.value)
+        row["message"] = "" if report.passed else cause(call.excinfo.value)
         write(item.config, [row])
     return report
 

@@ -69,7 +69,7 @@ def test_the_newest_backup_is_not_overdue(host, site):
     actual = host.file(STATE)
     assert actual.exists, "no backup has run on this node yet"
     state = json.loads(actual.content_string)
-    cause = (state.get("last") or {}).get("cause") or "no cause is recorded"
+    cause = (state.get("last") or {}).get("message") or "no cause is recorded"
     assert state.get("success"), f"no backup has succeeded on this node yet: {cause}"
     hours = (time.time() - state["success"]) / 3600
     limit = site["backup"]["max_age"]
