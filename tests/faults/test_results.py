@@ -76,7 +76,7 @@ def test_results_and_histories_outlive_the_lab(kept, tmp_path, monkeypatch):
     assert (results.folder() / "nemesis-7.jsonl").read_text() == "{}\n"
 
 
-def test_the_report_says_which_rows_passed_at_an_earlier_commit(kept, monkeypatch):
+def test_the_report_marks_rows_that_passed_at_an_earlier_commit(kept, monkeypatch):
     monkeypatch.setattr(results, "table", lambda: {key: {"id": key, **ROW} for key in ("F21", "G01")})
     first, second = report.lines(
         {

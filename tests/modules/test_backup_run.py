@@ -152,7 +152,7 @@ def test_a_container_that_exits_between_planning_and_pause_is_tolerated(node, mo
     assert not os.path.exists(node.dirs.pause_journal)
 
 
-def test_a_container_that_was_unpaused_meanwhile_makes_the_group_fail(node, tmp_path):
+def test_a_container_unpaused_during_the_backup_fails_the_group(node, tmp_path):
     volume = node.volume()
     (node.path(volume) / "data").write_text("value")
     container = node.container(volumes=[volume])

@@ -147,7 +147,7 @@ def test_quorum_loss_is_reported_and_stale_reads_still_work(cluster, load_module
 
 
 def test_holder_keeps_the_lock_when_the_raft_leader_dies(cluster):
-    """F08: a write goes on through the 500s until there is a new leader; no step down before the deadline."""
+    """F08: a write is retried through the 500s until there is a new leader; no step down before the deadline."""
     holder = cluster.followers()[0]
     with consul_lock.hold(holder.client(), "test/lock", "pi1", ttl=15, renew=2, wait=15) as lock:
         fence = lock.fence

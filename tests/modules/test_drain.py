@@ -15,7 +15,7 @@ pytestmark = pytest.mark.skipif(bool(missing()), reason=missing() or "runs")
 consul, formed, swarm = swarm_site.consul, services_site.formed, services_site.swarm
 
 
-def test_a_node_is_drained_and_comes_back_as_it_was(swarm):
+def test_a_node_is_drained_and_then_restored(swarm):
     swarm.create("web", 3)
     swarm.create("db", 1, volume="data", on="pi3")
     swarm.set("pi3", "active", disk="ssd")
@@ -92,7 +92,7 @@ def test_c11_the_owners_availability_is_there_afterwards(swarm, availability):
 
 
 @pytest.mark.cluster
-def test_what_an_owner_sets_during_the_maintenance_stays(swarm):
+def test_owner_changes_during_maintenance_are_preserved(swarm):
     swarm.minion.call("swarm.drain", "pi2")
     swarm.set("pi2", "pause", disk="new")
     assert swarm.minion.call("swarm.undrain", "pi2")["availability"] == "pause"
@@ -144,7 +144,7 @@ def test_c04_a_caller_that_dies_at_any_write_is_finished_by_the_same_call(swarm,
             swarm.minion.call("swarm.drain", "pi3")
         while killed_at(moments + 1, function):
             moments += 1
-            # By turns: gone on with, and undone.
+            # Alternately resumed and reverted.
             swarm.minion.call(function if moments % 2 else other, "pi3")
             wanted = "drain" if (function == "swarm.drain") == bool(moments % 2) else "active"
             assert swarm.engine.find("pi3").availability == wanted, (function, moments)
@@ -160,7 +160,7 @@ def test_c04_a_caller_that_dies_at_any_write_is_finished_by_the_same_call(swarm,
 
 
 @pytest.mark.long
-def test_a_killed_process_keeps_nobody_out(swarm):
+def test_a_killed_drain_does_not_block_the_next(swarm):
     swarm.create("web", 3)
     patch = (
         "import os, signal; from omega.swarm import api; old = api.Engine.update_service; "

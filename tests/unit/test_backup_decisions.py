@@ -55,7 +55,7 @@ OURS = {"stamp": {"version": "0.19.1", "archive": restic_release.SHA256["0.19.1"
         ({"packaged": "0.18.0-1+b2", "offered": "0.18.0-1+b2"}, {}),
         ({"packaged": "0.18.0-1+b2", "offered": ""}, {}),
         ({"packaged": "0.14.0-1", "offered": "0.18.0-1~bpo12+1"}, {"restic": "package 0.18.0-1~bpo12+1"}),
-        # upgraded from bookworm: /usr/local/bin would go on to be the one that runs
+        # upgraded from bookworm: the binary in /usr/local/bin would still take precedence
         ({**OURS, "packaged": "0.18.0-1", "offered": "0.18.0-1"}, {install.PROGRAM: "removed"}),
         (
             {"binary": A, "packaged": "0.18.0-1", "offered": "0.18.0-1"},

@@ -1,4 +1,4 @@
-"""What `rpiomega backup now` and `drill` print of several nodes, of which some fail."""
+"""The output of `rpiomega backup now` and `drill` for several nodes, some of which fail."""
 
 import json
 

@@ -107,7 +107,7 @@ NFS = volume(Name="local", Options={"type": "nfs", "device": ":/x"})
         (service("s", "b", "c"), "none", ""),
     ],
 )
-def test_what_becomes_of_a_service(one, what, why):
+def test_drain_outcome_per_service(one, what, why):
     found = plan_drain(view([node("a", disk="ssd"), node("b"), node("c")], one), "id-a")
     kinds = {"moves": found.moves, "waits": found.waits, "pauses": found.pauses, "refused": found.refused}
     assert [kind for kind, names in kinds.items() if names] == ([] if what == "none" else [what])
@@ -136,7 +136,7 @@ def test_a_service_without_a_place_stops_only_if_that_is_asked_for():
         ("nonsense", False),
     ],
 )
-def test_constraints_are_judged_as_the_scheduler_does(constraint, met):
+def test_constraints_are_evaluated_as_by_the_scheduler(constraint, met):
     assert meets(constraint, node("b", disk="hdd")) is met
 
 
@@ -185,7 +185,7 @@ def test_tasks_move_until_no_node_has_two_more(on, moves):
     assert rebalance.plan_rebalance(cluster) == ({"s": moves} if moves else {}, {})
 
 
-def test_what_must_not_run_twice_is_spread_only_if_that_is_asked_for():
+def test_single_instance_services_are_rebalanced_only_on_request():
     cluster = view(
         [node("a"), node("b")], service("s", "a", "a", order="stop-first"), service("v", *"aa", template=volume())
     )
@@ -206,7 +206,7 @@ def test_one_replica_more_is_taken_back_unless_the_owner_has_scaled_it():
 
 
 class Removing:
-    """A manager's engine with one service, which its owner removes after so many looks at the services."""
+    """A manager's engine with one service, which is removed after a given number of service listings."""
 
     local = staticmethod(lambda: SimpleNamespace(control=True, leaderless=False))
     raw_nodes = staticmethod(lambda: [node("a"), node("b")])

@@ -457,7 +457,7 @@ def test_settings_that_depend_on_the_old_address_are_refused(name):
         network_file.rewrite(base, "p", WIRED)
 
 
-def test_a_name_server_that_a_drop_in_cleared_does_not_come_back():
+def test_a_name_server_cleared_by_a_drop_in_stays_cleared():
     base = "[Network]\nDHCP=ipv4\nDNS=2001:db8::1\n\n[Network]\nDNS=\nDNS=2001:db8::2 1.1.1.1\n"
     new = network_file.rewrite(base, "p", WIRED)
     assert "2001:db8::1" not in new and "DNS=2001:db8::2" in new

@@ -228,7 +228,7 @@ def test_jump_host_applies_to_the_address(machines, login):
     )
 
 
-def test_a_proxy_to_one_machine_is_not_taken_for_the_address(machines, login):
+def test_a_proxy_to_one_machine_is_not_used_for_the_address(machines, login):
     server = machines("pi", HOST)
     config = f"Host pi1\n ProxyCommand {dial(server)} {HOST} {server.port}\n"
     board = login(server, site(host="pi1"), config=config)
@@ -282,7 +282,7 @@ def test_odd_names_of_key_and_known_hosts(machines, login, tmp_path, folder):
 
 
 def test_the_node_is_found_under_its_new_mdns_name(machines, tmp_path):
-    """The bootstrap has renamed the board and could not go on: the name it was found at is gone."""
+    """The bootstrap renamed the board and was interrupted, so its previous name no longer resolves."""
     server = machines("pi", HOST)
     hosts, script = tmp_path / "hosts", tmp_path / "run.py"
     hosts.write_text(f"127.0.0.1 localhost\n{HOST} pi-1.local\n")
