@@ -227,7 +227,7 @@ def test_the_managers_respect_a_maintenance_and_end_it(swarm):
 
         record = maintenance.records(swarm.store.client)["pi2"]
         swarm.store.client.put(maintenance.KEYS + "pi2", {**record.value(), "until": "2026-01-01T00:00:00Z"})
-        assert nodes_site.reconciler(site, "pi1").predict()[0] is None
+        assert nodes_site.reconciler(site, "pi1").run(test=True)[0] is None
         assert nodes_site.reconcile(site, "pi3").changes["back from maintenance"] == ["pi2"]
         assert swarm.engine.find("pi2").availability == "active"
         assert nodes_site.reconcile(site, "pi1").changes == {}
