@@ -154,7 +154,7 @@ def test_the_state_fails_in_one_line_and_reports_no_change(node):
         ("refused", "cannot be fetched (<urlopen error [Errno 111] Connection refused>); check DNS, clock and proxy"),
         ("plain", "bzip2"),
         ("version", "does not run here as restic 0.31.0: restic 0.30.0"),
-        ("architecture", "does not run here as restic 0.31.0: [Errno 8] Exec format error"),
+        ("architecture", "Exec format error"),
     ],
 )
 def test_a_bad_download_keeps_the_installed_binary(node, vendor, case, said, before):

@@ -178,7 +178,7 @@ def test_a_blank_board_gets_secrets_keys_and_site_file_with_the_kit_alone(lost):
     owner = lost.there("etc/rpiomega/secrets/consul/ca.key").stat()
     assert (owner.st_uid, owner.st_gid) == (2, 2)
     for text in FILES.values():
-        assert text not in json.dumps([shown, done])
+        assert text not in repr([shown, done])
     assert lost.write(archive).status == "ok", "a second run writes nothing"
 
 

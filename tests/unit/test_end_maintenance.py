@@ -19,12 +19,12 @@ def test_a_service_that_cannot_be_started_keeps_no_node_in_maintenance(monkeypat
     module.__opts__ = {"id": "rpiomega-1"}
     ended = []
 
-    def settle_due(engine, store):
+    def restart_abandoned(engine, store):
         raise SwarmError("refused", "service db: its label cannot be read")
 
     monkeypatch.setattr(module, "_engine", lambda base_url: None)
     monkeypatch.setattr(module, "_store", lambda: None)
-    monkeypatch.setattr(module, "settle_due", settle_due)
+    monkeypatch.setattr(module, "restart_abandoned", restart_abandoned)
     monkeypatch.setattr(maintenance, "end_due", lambda engine, store: ended.append("rpiomega-3") or ended)
     with pytest.raises(CommandExecutionError, match="label cannot be read"):
         module.end_maintenance()

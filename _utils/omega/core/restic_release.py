@@ -103,7 +103,7 @@ def _unpack(url: str, archive: str, path: str) -> None:
 def _check_version(program: str, url: str, version: str) -> None:
     """Raise InstallError unless the executable runs and reports the expected version."""
     result = process.run([program, "version"], 60)
-    output = (result.stdout or result.stderr).strip()
+    output = (result.stdout or result.stderr).replace(program, "restic").strip()  # not its temporary path
     if f"restic {version} " not in f"{output} ":
         cause = f"{url} does not run here as restic {version}: {output[:80] or 'no output'}"
         raise InstallError(cause, "check backup.restic.sha256 and the architecture (`dpkg --print-architecture`)")
