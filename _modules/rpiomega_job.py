@@ -23,8 +23,8 @@ def run(function, **arguments):
 
         salt rpiomega-3 rpiomega_job.run docker_engine.prune_images days=30
     """
-    wanted = {name: value for name, value in arguments.items() if not name.startswith("__pub_")}
-    return __salt__[function](**wanted)
+    keywords = {name: value for name, value in arguments.items() if not name.startswith("__pub_")}
+    return __salt__[function](**keywords)
 
 
 def forget():
