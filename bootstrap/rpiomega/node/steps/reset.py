@@ -71,6 +71,7 @@ BOOTSTRAP_FILES = (
     "/var/cache/salt",
     "/run/salt",
     f"{layout.SECRETS}/*",
+    f"{layout.SECRETS}/.*",
     "/etc/rpiomega/*",
     "/srv/rpiomega/*",
     "/var/lib/rpiomega/*",
