@@ -181,6 +181,19 @@ def test_the_same_failure_on_several_nodes_is_one_entry_without_its_dependents(c
     assert runs["pi1"].skipped == 1
 
 
+def test_the_row_of_a_node_with_a_failed_state_ends_as_failed(cluster):
+    rows = {}
+
+    def connect(row):
+        rows[row.name] = row
+        return session.node(row.name, row)
+
+    cluster.node.answers["state.apply"] = lambda node, _: state("docker", node.remote.name != "pi2")
+    with Session(cluster.site_file, log_dir=cluster.folder) as session:
+        states.apply_highstate(session, ["pi1", "pi2"], connect)
+    assert {name: row.state for name, row in rows.items()} == {"pi1": "done", "pi2": "failed"}
+
+
 @pytest.mark.parametrize(("result", "exit_code"), [(True, 0), (False, 1)])
 def test_unchanged_states_are_only_in_the_log_and_passwords_are_nowhere(cluster, result, exit_code):
     leaky = state("leaky", result, "--password=hunter2", changes={"url": "https://me:hunter2@example.org"})

@@ -50,6 +50,11 @@ def test_options_give_a_file_that_passes_every_check(site_file, boards, managers
     assert run("check").exit_code == 0
 
 
+def test_the_site_file_can_be_in_the_current_folder(tmp_path):
+    assert run("init", "--site=site.sls", "--host=10.0.1.57").exit_code == 0
+    assert len(load(tmp_path / "site.sls").nodes) == 1
+
+
 def test_a_scan_takes_the_boards_with_ssh_and_does_not_make_their_leases_static(site_file):
     assert run("init", "--scan").exit_code == 0
     site = load(site_file)

@@ -61,6 +61,9 @@ def with_lock(
             problem = restart()
             if problem is None:
                 _wait_rejoined(client, node, max(server.last_index for server in servers), timeout, last_error)
+            voters = sum(server.voter for server in servers)
+            if not quorum.has_quorum(voters - 1, voters):
+                return problem, f"Consul was unavailable during the restart: {voters} servers tolerate no failure"
             return problem, f"restarted while {len(servers) - 1} other servers kept the quorum"
     except ConsulError as error:
         return str(error), ""

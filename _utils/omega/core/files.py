@@ -85,7 +85,7 @@ def write(path: str, text: str, mode: int = 0o644, owner: str | os.PathLike[str]
     :param owner: a directory whose owner the file gets; None for the current user
     :param mode: permission bits
     """
-    folder = os.path.dirname(path)
+    folder = os.path.dirname(path) or "."
     os.makedirs(folder, exist_ok=True)
     data = text.encode("utf-8", "surrogateescape")
     with replacing(path) as file:

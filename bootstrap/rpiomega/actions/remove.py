@@ -26,6 +26,10 @@ from rpiomega.site import Site
 from rpiomega.site.document import TOP, Document
 
 QUORUM_HINT = "`rpiomega status` shows both quorums"
+TWO_MANAGERS = (
+    "two managers tolerate no failure: give a third node that role, or keep only one (docs/how-to/nodes.md); with "
+    "fewer than three, the next command fails until you confirm that the second Consul server retires"
+)
 CREDENTIALS = ("token", "policy", "secrets")  # keys in the result of `rpiomega.removal`
 
 
@@ -210,6 +214,8 @@ class Removal:
                 f"rpiomega up {name}   # restores its labels and removes its old swarm entry",
             ]
         steps = ["rpiomega up   # removes its name from the other nodes"]
+        if len(self.site.managers) == 2:
+            steps.insert(0, TWO_MANAGERS)
         if self.facts.responds:
             address = self._node.remote.at if self._node else "ADDRESS"
             steps.append(f"rpiomega reset {name} --at {address}   # or wipe its card: it has the cluster's gossip key")

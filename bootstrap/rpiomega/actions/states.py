@@ -107,13 +107,16 @@ def apply_highstate(
 
     def apply(row: Row) -> None:
         node = connect(row) if connect else session.node(row.name, row)
-        runs[row.name] = _call(node, run_id=run_id, **arguments)
+        runs[row.name] = run = _call(node, run_id=run_id, **arguments)
+        row.start("state.apply")  # in place of the last state's name
+        if run.failures:
+            raise NodeError(f"{report.count(len(run.failures), 'state')} failed")
 
     with on_interrupt("The states that have started continue on the nodes."):
         bulk = session.run(names, apply, quiet=True, all_at_once=True)
     for name, error in bulk.errors.items():
         message = f"{error.message}\nnext: {error.hint}" if error.hint else error.message
-        runs[name] = StateRun(failures=[Entry(error.step, message)])
+        runs.setdefault(name, StateRun(failures=[Entry(error.step, message)]))
     return {name: runs[name] for name in bulk.rows}
 
 

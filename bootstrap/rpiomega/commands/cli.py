@@ -30,7 +30,7 @@ SECTIONS = {
         "roster": "Print a roster for salt-ssh.",
     },
     "Inspect": {
-        "status": "Show nodes, services, quorums and problems.",
+        "status": "Show nodes, quorums and problems, such as services that are down.",
         "doctor": "Diagnose hardware, network and software problems.",
         "verify": "Check that the nodes match the site file.",
     },
