@@ -3,7 +3,7 @@
 {#- A swarm on a node without our Consul agent is the owner's. -#}
 {% set has_agent = salt['file.file_exists'](omega.consul.config_dir ~ '/consul.json') and salt['cmd.which']('docker') %}
 
-{% if has_agent and salt['cmd.run_stdout']("docker info --format '{{.Swarm.LocalNodeState}}'") != 'inactive' %}
+{% if has_agent and salt['cmd.run_stdout']("docker info --format '{{ .Swarm.LocalNodeState }}'") != 'inactive' %}
 swarm.clean.membership:
   swarm.absent:
     - name: {{ omega.cluster | json }}
