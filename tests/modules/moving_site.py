@@ -34,7 +34,7 @@ class Board:
 
     def __init__(self, moving, name, runs_salt=False):
         self.moving, self.name, self.at, self.runs_salt, self.running = moving, name, name, runs_salt, []
-        self.pool = types.SimpleNamespace(stop=threading.Event(), settings=None)
+        self.pool = types.SimpleNamespace(stop=threading.Event(), settings=types.SimpleNamespace(user="root"))
 
     def connect(self, wait):
         pass
