@@ -36,7 +36,9 @@ def unlisted(docker, cluster, node, output):
 
 @pytest.fixture(scope="module")
 def cluster(make_lab):
-    return Cluster(make_lab("reset", 3)).set_up()
+    cluster = Cluster(make_lab("reset", 3)).set_up()
+    cluster.wait_healthy()  # no node may leave until Consul has promoted all three servers
+    return cluster
 
 
 def status(cluster):
