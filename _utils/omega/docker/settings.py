@@ -164,8 +164,7 @@ class Settings:
         return "reload" if changes else self._known_pending()
 
     def _known_pending(self) -> str:
-        # Up to 0.1 the record called it "owed".
-        return self.saved.get("pending", self.saved.get("owed", ""))
+        return self.saved.get("pending", "")
 
     def write(self) -> str:
         """

@@ -200,9 +200,10 @@ class Apply:
         self.results = states.apply_highstate(
             self.session, self.names, self._connect, test=True, pillar={TOP: edited}, exclude=exclude
         )
+        edited_keys = flatten(edited)
         omitted = {
             # Salt's pillar override can add and change keys, but cannot remove them.
-            "removed keys": [key for key in flatten(self._served) if key not in flatten(edited)],
+            "removed keys": [key for key in flatten(self._served) if key not in edited_keys],
             "new secrets for": changed_keys(self._served, edited, SECRET_KEYS),
             "changed stack files": self._unsent_files,
             "the new revision of": ["the formula"] if self._unsent_formula else [],

@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from omega.core import rfc3339
-from omega.core.process import last_line
+from omega.core.process import TIMED_OUT, last_line
 from rpiomega.errors import BadInput, CallError, NodeError
 from rpiomega.remote import reach
 from rpiomega.remote.bulk import Row
@@ -115,7 +115,7 @@ def _restart_service(session: Session, row: Row, service: str) -> str:
         except NodeError as error:
             cause = f"{manager.name}: {error.message}"
             continue
-        if process.returncode == 124:  # timeout(1)
+        if process.returncode == TIMED_OUT:
             return f"its tasks have not started within {START_TIMEOUT} s"
         return last_line(process.stderr) or "the update failed" if process.returncode else ""
     return cause

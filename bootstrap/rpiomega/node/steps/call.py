@@ -31,6 +31,7 @@ from pathlib import Path
 from typing import IO, Any, Optional
 
 from omega.core import files
+from omega.core.process import NOT_STARTED, TIMED_OUT
 from rpiomega.node.errors import Cancelled
 from rpiomega.node.shell import ENVIRONMENT, Result, Shell
 from rpiomega.node.step import Diff, Step
@@ -47,7 +48,7 @@ cd /
 env {environment} timeout --kill-after=30 {timeout} {salt_call} </dev/null >{folder}/output 2>&1
 printf '\\n{{"event": "exit", "code": %d}}\\n' $? >>{folder}/events
 """
-TIMED_OUT, NOT_FOUND, SIGNALLED = 124, 127, 128  # exit codes of timeout(1); above 128: ended by a signal
+SIGNALLED = 128  # timeout(1) exits with a higher code if a signal has ended the program
 RETRY_HINT = "run the same command again"
 
 
@@ -213,7 +214,7 @@ class Call(Step[None]):
         function = self.request.function
         if code == TIMED_OUT:
             return _failed("timeout", f"{function} did not end within {self.request.timeout:g} s", RETRY_HINT)
-        if code == NOT_FOUND:
+        if code == NOT_STARTED:
             return _failed("no_salt", "Salt is not installed on this board", "run `rpiomega bootstrap`")
         if code > SIGNALLED:
             return self._killed()
