@@ -10,7 +10,7 @@ from omega.core.dockerd import STACK_NAME
 from omega.services.volume import markers as moves
 from omega.swarm import maintenance
 from omega.swarm.api import Node, SwarmError
-from omega.swarm.stack import diff
+from omega.swarm.stack import diff, tasks
 from omega.swarm.stack.command import Command
 from omega.swarm.stack.run import StackDeployment
 from omega.swarm.stack.tasks import Convergence
@@ -113,6 +113,18 @@ def test_a_task_goes_on_where_only_the_placement_has_changed():
     one = {"Replicated": {"Replicas": 1}}
     engine = Engine(spec({"Constraints": ["node.role==manager"]}, one), spec(mode=one))
     assert Convergence(engine, "web", False).unfinished() == []
+
+
+@pytest.mark.parametrize("mode", ["ReplicatedJob", "GlobalJob"])
+def test_a_job_that_was_just_deployed_counts_only_after_its_task_has_run_for_a_while(monkeypatch, mode):
+    """A task that is about to fail is "running" for a moment, and one poll can fall into that moment."""
+    job = spec(mode={mode: {}})
+    engine = Engine(job, job)
+    engine.task["DesiredState"] = "complete"
+    convergence = Convergence(engine, "web", deployed=True)
+    assert len(convergence.unfinished()) == 1
+    monkeypatch.setattr(tasks, "MIN_UPTIME", 0)
+    assert convergence.unfinished() == []
 
 
 def test_a_service_that_waits_for_a_node_in_maintenance_is_reported_and_not_deployed():

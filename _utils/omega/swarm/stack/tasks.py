@@ -125,7 +125,7 @@ class Convergence:
         Return whether a running task has outlived its failed predecessors, by a factor of two because start times vary.
         """
         watched = time.monotonic() - self._first_seen.setdefault(task["ID"], time.monotonic())
-        if self._deployed and watched < MIN_UPTIME and not service.is_job:
+        if self._deployed and watched < MIN_UPTIME:
             return False
         lifetimes = [dockerd.lifetime(other) for other in tasks if service.current(other) and service.failed(other)]
         longest = max([lifetime for lifetime in lifetimes if lifetime < CRASH_LOOP_WINDOW], default=None)
