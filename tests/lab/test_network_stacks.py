@@ -307,7 +307,7 @@ def test_a_bridge_and_its_port_are_refused_and_named(board):
     make += "nmcli device set dm9 managed no; ip link set dm9 master br9"
     engine.run(board.container, make)
     before = board.files()
-    for interface, why in (("br9", "br9 is a bridge (on dm9)"), ("dm9", "dm9 is a port of br9")):
+    for interface, why in (("br9", "br9 is a bridge device"), ("dm9", "dm9 is a port of br9")):
         code, output = board.run(interface=interface)
         assert code == 1 and why in output, output
         assert board.files() == before

@@ -271,7 +271,7 @@ def test_requests_round_trip_to_the_board():
     wifi = Wifi("home", "ab" * 32, "GB")
     steps = [
         Clock(),
-        Network("10.0.0.1", 24, dns=["10.0.0.2"], wifi=wifi, others={"pi2": "10.0.0.2"}),
+        Network("10.0.0.1", 24, dns=["10.0.0.2"], wifi=wifi),
         ReadInventory(SaltSpec("3008", "auto", repository), [ServedFile("a", "b", 1)]),
         Connect([Target("pi2", "10.0.0.2", "tcp", 22, True)]),
     ]

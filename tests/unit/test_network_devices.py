@@ -1,51 +1,44 @@
-"""Supported interfaces, ifupdown and dhcpcd, and enabling the Wi-Fi radio."""
+"""Supported interfaces, dhcpcd, and enabling the Wi-Fi radio."""
 
+import contextlib
 import json
 import os
 import stat
-import subprocess
 
 import pytest
 
-from omega.core import polling
 from rpiomega.node import service
 from rpiomega.node.board import Board
 from rpiomega.node.errors import StepError
-from rpiomega.node.network import device, dhcpcd, guard, ifupdown, links, networkd, secret_files, wifi
+from rpiomega.node.network import dhcpcd, guard, links, networkd, secret_files, wifi
 from rpiomega.node.network.stack import InterfaceConfig, Wifi, ip_version, is_replaced
 from rpiomega.node.shell import Result
 from rpiomega.node.steps import minion, network
 
 WIRED = InterfaceConfig("eth0", "192.168.1.10", 24, "192.168.1.1", ("192.168.1.1",))
-PLAIN = {"kind": "", "devtype": "", "arphrd": 1, "master": "", "ports": [], "lower": ""}
 
 
 @pytest.mark.parametrize(
-    ("name", "facts", "why"),
+    ("uevent", "arphrd", "master", "reason"),
     [
-        ("eth0", {}, ""),
-        ("end0", {"kind": "veth"}, ""),
-        ("wlan0", {"devtype": "wlan"}, ""),
-        ("enxdca632000001", {}, ""),
-        ("lan1", {"kind": "dsa", "devtype": "dsa"}, ""),
-        ("br0", {"kind": "bridge", "devtype": "bridge", "ports": ["eth0", "eth1"]}, "is a bridge (on eth0, eth1)"),
-        ("bond0", {"kind": "bond", "devtype": "bond", "ports": ["eth0"]}, "is a bond (on eth0)"),
-        ("eth0.20", {"kind": "vlan", "devtype": "vlan", "lower": "eth0"}, "is a VLAN (on eth0)"),
-        ("wg0", {"kind": "wireguard", "devtype": "wireguard", "arphrd": 65534}, "is a WireGuard tunnel"),
-        ("mv0", {"kind": "macvlan", "lower": "eth0"}, "is a macvlan (on eth0)"),
-        ("tun0", {"kind": "tun", "arphrd": 65534}, "is a tun or tap device"),
-        ("sit0", {"kind": "sit", "arphrd": 776}, "is a device of type sit"),
-        ("ppp0", {"devtype": "ppp", "arphrd": 512}, "is a device of type ppp"),
-        ("usb0", {"devtype": "gadget"}, "is a USB gadget"),
-        ("usb0", {}, "is a point-to-point link over USB"),
-        ("wwan0", {"devtype": "wwan"}, "is a mobile modem"),
-        ("lo", {"arphrd": 772}, "is not an Ethernet or Wi-Fi interface (ARPHRD 772)"),
-        ("eth0", {"master": "br0"}, "is a port of br0"),
-        ("wlan0", {"devtype": "wlan", "master": "bond0"}, "is a port of bond0"),
+        ("", 1, "", ""),
+        ("DEVTYPE=wlan", 1, "", ""),
+        ("DEVTYPE=dsa", 1, "", ""),
+        ("DEVTYPE=bridge", 1, "", "bridge"),
+        ("DEVTYPE=vlan", 1, "", "vlan"),
+        ("", 65534, "", "Ethernet"),
+        ("", 1, "br0", "br0"),
     ],
 )
-def test_only_plain_interfaces_are_configured(name, facts, why):
-    assert device.unsupported(name, PLAIN | facts) == why
+def test_only_plain_interfaces_are_configured(tmp_path, uevent, arphrd, master, reason):
+    folder = tmp_path / "sys/class/net/eth0"
+    folder.mkdir(parents=True)
+    (folder / "uevent").write_text(f"INTERFACE=eth0\n{uevent}\n")
+    (folder / "type").write_text(f"{arphrd}\n")
+    if master:
+        (folder / "master").symlink_to(f"../{master}")
+    with pytest.raises(StepError, match=reason) if reason else contextlib.nullcontext():
+        links.check_supported(Board(str(tmp_path)), "eth0")
 
 
 @pytest.mark.parametrize(
@@ -66,49 +59,6 @@ def test_which_addresses_are_replaced(address, gateways, removed):
 )  # fmt: skip
 def test_ip_version_accepts_the_forms_in_configuration_files(text, version):
     assert ip_version(text) == version
-
-
-def _interfaces(tmp_path, files):
-    for name, text in files.items():
-        path = tmp_path / "etc/network" / name
-        path.parent.mkdir(parents=True, exist_ok=True)
-        path.write_text(text)
-    return ifupdown.stanza(Board(str(tmp_path)), "eth0")
-
-
-@pytest.mark.parametrize(
-    ("files", "found"),
-    [
-        ({"interfaces": "auto lo eth0\niface eth0 inet dhcp\n"}, ("/etc/network/interfaces", True)),
-        ({"interfaces": "source /etc/network/interfaces.d/*\n",
-          "interfaces.d/x": "allow-hotplug eth0\niface eth0 inet static\n"},
-         ("/etc/network/interfaces.d/x", True)),
-        ({"interfaces": "source-directory interfaces.d\n", "interfaces.d/eth0": "auto eth0\niface eth0 inet dhcp\n",
-          "interfaces.d/eth0.save": "auto eth0\niface eth0 inet static\n"}, ("/etc/network/interfaces.d/eth0", True)),
-        ({"interfaces": "iface eth0 inet manual\nauto eth0\n"}, ("", True)),  # as Raspberry Pi OS has it
-        ({"interfaces": "# auto eth0\n# iface eth0 inet dhcp\niface eth01 inet dhcp\n"}, ("", False)),
-        ({"interfaces": "iface eth0 inet6 auto\n"}, ("", False)),
-        ({"interfaces": "auto \\\n  eth0\niface eth0 inet \\\n dhcp\nsource /etc/network/interfaces\n"},
-         ("/etc/network/interfaces", True)),
-        ({}, ("", False)),
-    ],
-)  # fmt: skip
-def test_ifupdown_stanza_is_detected(tmp_path, files, found):
-    assert _interfaces(tmp_path, files) == found
-
-
-@pytest.mark.parametrize(
-    ("others", "name"),
-    [({}, "99-rpiomega-network.cfg"), ({"99_net.cfg": "network: {version: 2}\n"}, "99_rpiomega-network.cfg"),
-     ({"99z.cfg": "users: []\n"}, "99-rpiomega-network.cfg"),
-     ({"99z.cfg": "network:\n  version: 2\n"}, "zz-rpiomega-network.cfg")],
-)  # fmt: skip
-def test_cloud_init_reads_ours_last(tmp_path, others, name):
-    for other, text in others.items():
-        path = tmp_path / network.CLOUD.lstrip("/") / other
-        path.parent.mkdir(parents=True, exist_ok=True)
-        path.write_text(text)
-    assert network.cloud_file(Board(str(tmp_path))) == f"{network.CLOUD}/{name}"
 
 
 CONF = """hostname
@@ -143,36 +93,9 @@ def test_dhcpcd_comments_out_only_conflicting_lines():
     assert "static domain_name_servers=9.9.9.9 2001:db8::53\n" in again and "ip_address=192.168.1.10/" not in again
 
 
-@pytest.mark.parametrize(
-    ("text", "why"),
-    [
-        ("interface eth0\ninform 192.168.1.5\n", r"dhcpcd.conf line 2: `inform 192.168.1.5` \(interface eth0\)"),
-        ("nogateway\n", "line 1: `nogateway`"),
-        ("denyinterfaces wlan0 eth0\n", "`denyinterfaces wlan0 eth0`"),
-        ("interface eth0\narping 192.168.1.1\n", "`arping 192.168.1.1`"),
-        ("static domain_name_servers=8.8.8.8\n", "line 1: `static domain_name_servers=8.8.8.8`"),
-        ("interface eth0\nstatic classless_static_routes=0.0.0.0/0 192.168.1.2\n", "`static classless_static_routes"),
-    ],
-)
-def test_dhcpcd_error_names_the_conflicting_line(text, why):
-    with pytest.raises(StepError, match=why):
-        dhcpcd.rewrite(text, WIRED)
-
-
 @pytest.mark.parametrize("text", ["denyinterfaces wlan0\n", "interface wlan0\nnogateway\n", "#nogateway\n; inform\n"])
 def test_dhcpcd_ignores_settings_of_other_interfaces(text):
     assert dhcpcd.rewrite(text, WIRED).startswith(text)
-
-
-def test_leftover_lease_error_names_the_dhcp_client():
-    with subprocess.Popen(["dhclient", "-c", "read x", "eth7"], executable="/bin/sh", stdin=subprocess.PIPE) as client:
-        name = f"dhclient (PID {client.pid})"
-        # Popen may return before /proc shows the program's arguments.
-        polling.until(lambda: name in links.dhcp_clients("eth7"), 10, name)
-        error = network.leftover_lease_error("eth7", [links.Address("192.168.1.57", 24, True)])
-        client.stdin.close()
-    # Clients in the virtual Pis of another suite are processes of this machine, too.
-    assert "192.168.1.57/24" in error.message and name in error.message
 
 
 # A fake nmcli whose device becomes available on the third query.
@@ -303,17 +226,14 @@ def test_rollback_preserves_a_symbolic_link(tmp_path):
     assert stat.S_IMODE((tmp_path / "real").stat().st_mode) == 0o640
 
 
-def test_profile_backups_are_stored_outside_networkmanagers_directory(tmp_path):
+def test_a_backup_is_private_and_written_once(tmp_path):
     board = Board(str(tmp_path))
-    profile = tmp_path / "etc/NetworkManager/system-connections/x"
-    profile.parent.mkdir(parents=True)
-    profile.write_text("[wifi-security]\npsk=secret\n")
-    (copy,) = secret_files.backup_copy(board, "/etc/NetworkManager/system-connections/x", secret_files.PROFILES)
-    assert copy.path == "/var/lib/rpiomega/network/profiles/x.before-rpiomega"
+    (tmp_path / "x").write_text("[wifi-security]\npsk=secret\n")
+    (copy,) = secret_files.backup_copy(board, "/x")
     assert "secret" not in json.dumps(copy.diff(board).lines)
     copy.apply(board)
-    assert stat.S_IMODE((tmp_path / copy.path.lstrip("/")).stat().st_mode) == 0o600
-    assert secret_files.backup_copy(board, "/etc/NetworkManager/system-connections/x", secret_files.PROFILES) == []
+    assert stat.S_IMODE((tmp_path / "x.before-rpiomega").stat().st_mode) == 0o600
+    assert secret_files.backup_copy(board, "/x") == []
 
 
 @pytest.mark.parametrize(

@@ -101,7 +101,7 @@ network={
 """
 
 
-@pytest.mark.parametrize("written", ['"home"', "686f6d65", 'P"ho\\x6de"'])
+@pytest.mark.parametrize("written", ['"home"', "686f6d65"])
 def test_the_owners_networks_stay_in_wpa_supplicants_file(written):
     key = hashlib.pbkdf2_hmac("sha1", b"correct horse", b"home", 4096, 32).hex()
     old = OWNERS % (written, "old secret")

@@ -30,13 +30,14 @@ def unfinished(tmp_path, monkeypatch):
     file = {"path": str(edited), "text": "old\n", "mode": 0o644, "uid": os.getuid(), "gid": os.getgid()}
     pending = {
         "token": "t", "timeout": 30, "interface": "eth0", "target": WIRED.cidr, "before": [WIRED.cidr], "files": [file],
-        "activate": [["true"]], "restore": [], "restart": [], "boot": [],
+        "gateway": WIRED.gateway, "activate": [["true"]], "restore": [], "restart": [], "boot": [],
     }  # fmt: skip
     (folder / "pending.json").write_text(json.dumps(pending))
     monkeypatch.setattr(rollback, "FOLDER", str(folder))
     monkeypatch.setattr(guard, "UNIT", str(tmp_path / "unit"))
     monkeypatch.setattr(guard, "WANTS", str(tmp_path / "wants"))
     monkeypatch.setattr(links, "ssh_server_address", lambda: WIRED.address)
+    monkeypatch.setattr(links, "default_routes", lambda board: [(WIRED.gateway, "eth0")])
     _have(monkeypatch, links.Address(WIRED.address, 24, False))
     return folder
 
@@ -88,6 +89,24 @@ def test_a_change_is_confirmed_only_after_it_has_started(unfinished, monkeypatch
     confirm.apply()
     late.join()
     assert _text(unfinished) == "new\n"
+
+
+@pytest.mark.parametrize(
+    ("routes", "leases", "named"),
+    [
+        ([], [], WIRED.gateway),
+        ([(WIRED.gateway, "wlan0")], [], WIRED.gateway),
+        ([(WIRED.gateway, "eth0")], [links.Address("192.168.1.57", 24, True)], "192.168.1.57"),
+    ],
+)
+def test_a_change_without_default_route_or_with_a_lease_stays_armed(unfinished, monkeypatch, routes, leases, named):
+    monkeypatch.setattr(network, "SETTLE_TIMEOUT", 0)
+    monkeypatch.setattr(links, "default_routes", lambda board: routes)
+    _have(monkeypatch, links.Address(WIRED.address, 24, False), *leases)
+    guard.main("activate", str(unfinished))
+    with pytest.raises(StepError, match=named):
+        network.NetworkConfirm("t").on(Board()).apply()
+    assert (unfinished / "pending.json").exists()
 
 
 @pytest.mark.parametrize("address", ["192.168.1.10", "192.168.1.57"])

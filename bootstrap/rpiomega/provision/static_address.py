@@ -43,7 +43,6 @@ def step(site: Site, node: SiteNode, base: Path) -> Network:
         dns=network.dns,
         interface=node.interface,
         wifi=wifi_settings(site, base),
-        others={name: other.address for name, other in site.nodes.items() if other is not node},
         timeout=network.rollback,
     )
 
@@ -119,6 +118,8 @@ def _await_rollback(
     cause = f"{address} not confirmed ({error.message}); the board rolled back to {at}: {outcome['why']}"
     if outcome["failure"]:
         cause += f" (rollback error: {outcome['failure']})"
+    if not isinstance(error, SshError):  # the board was reachable, and refused the confirmation
+        return NodeError(cause, error.hint, "network")
     hint = f"check that this machine can reach {address} (same network, no firewall), then run the bootstrap again"
     return NodeError(cause, hint, "network")
 

@@ -8,20 +8,16 @@ from __future__ import annotations
 
 import re
 
-from rpiomega.node.errors import StepError
 from rpiomega.node.files import File
 from rpiomega.node.network import supplicant, wifi
 from rpiomega.node.network.secret_files import backup_copy
-from rpiomega.node.network.stack import MANUAL_HINT, InterfaceConfig, Stack, ip_version
+from rpiomega.node.network.stack import InterfaceConfig, Stack, ip_version
 
 CONF = "/etc/dhcpcd.conf"
 UNIT = "dhcpcd.service"
 DISABLED_PREFIX = "#rpiomega: "
-# Settings that do not work with a static address, or that prevent the default route.
-_CONFLICTING = ("inform", "nogateway", "noipv4", "ipv6only", "arping", "nodhcp", "denyinterfaces")
-_SCOPES = ("interface", "profile", "ssid")
+_SCOPES = ("interface ", "profile ", "ssid ")
 _ADDRESS_SETTING = re.compile(r"static\s+(ip_address|routers|domain_name_servers)\s*=\s*(.*)")
-_DEFAULT = re.compile(r"static\s+\w*routes\s*=.*(?<![\d.])0\.0\.0\.0/0(?!\d)")
 
 
 def _block(interface: str) -> tuple[str, str, re.Pattern[str]]:
@@ -39,68 +35,29 @@ def edit(text: str, interface: str, lines: list[str]) -> str:
     return rest + "\n".join(["", begin, f"interface {interface}", *lines, end]) + "\n"
 
 
-def settings(text: str) -> list[tuple[int, str, str]]:
-    """Return (zero-based line number, scope, setting) for each setting; scope is "", ``interface eth0``, etc."""
-    found, scope = [], ""
-    for number, line in enumerate(text.splitlines()):
-        words = [] if line.lstrip().startswith(("#", ";")) else line.split()
-        if words and words[0] in _SCOPES:
-            scope = " ".join(words)
-        elif words:
-            found.append((number, scope, " ".join(words)))
-    return found
-
-
 def rewrite(text: str, config: InterfaceConfig) -> str:
     """Return dhcpcd.conf with the static address. The interface's other settings stay in effect.
 
-    Address settings that dhcpcd would merge with ours are commented out. Raise StepError for a conflicting line.
+    The interface's address settings, which dhcpcd would merge with ours, are commented out.
     """
-    own = f"interface {config.interface}"
-    lines, servers = text.splitlines(), list[str]()
-    _, _, block = _block(config.interface)
-    ours = {number for found in block.finditer(text)
-            for number in range(text.count("\n", 0, found.start()), text.count("\n", 0, found.end()))}  # fmt: skip
-    for number, scope, setting in settings(text):
-        static = _ADDRESS_SETTING.match(setting)
-        if scope not in ("", own) and not (scope.startswith("ssid ") and config.wireless):
-            continue
-        if number in ours:
-            servers = static[2].split() if static and static[1] == "domain_name_servers" else servers
-            continue
-        if setting.split()[0] in _CONFLICTING or _DEFAULT.match(setting):
-            _reject_setting(number, scope, setting, config)
-        if not static:
-            continue
-        if scope != own:
-            raise StepError(f"{CONF} line {number + 1}: `{setting}` applies to more interfaces than {config.interface}",
-                            f"move it into a block `{own}`, or remove it")  # fmt: skip
-        if static[1] == "domain_name_servers":
+    lines, scope, servers = [], "", list[str]()
+    for line in _block(config.interface)[2].sub("", text).splitlines(keepends=True):
+        original = line.removeprefix(DISABLED_PREFIX)
+        setting = " ".join(original.split())
+        if setting.startswith(_SCOPES):
+            scope = setting
+        static = _ADDRESS_SETTING.match(setting) if scope == f"interface {config.interface}" else None
+        if static and static[1] == "domain_name_servers":
             servers = static[2].split()
-        lines[number] = DISABLED_PREFIX + lines[number]
-    newline = "\n" if text.endswith("\n") or not text else ""
-    return edit(
-        "\n".join(lines) + newline,
-        config.interface,
-        [
-            f"static ip_address={config.cidr}",
-            f"static routers={config.gateway}",
-            # The list is a single value, so the existing IPv6 servers must be repeated.
-            f"static domain_name_servers={' '.join([*config.dns, *_ipv6(servers, config)])}",
-        ],
-    )
-
-
-def _ipv6(servers: list[str], config: InterfaceConfig) -> list[str]:
-    return [server for server in servers if ip_version(server) == 6 and server not in config.dns]
-
-
-def _reject_setting(number: int, scope: str, setting: str, config: InterfaceConfig) -> None:
-    words = setting.split()
-    if words[0] == "denyinterfaces" and config.interface not in words[1:]:
-        return
-    cause = f"{CONF} line {number + 1}: `{setting}`{f' ({scope})' if scope else ''} conflicts with a static address"
-    raise StepError(cause, f"remove the line, or {MANUAL_HINT}")
+        lines.append(DISABLED_PREFIX + original if static else line)
+    # The list is a single value, so the existing IPv6 servers must be repeated.
+    dns = [*config.dns, *(server for server in servers if ip_version(server) == 6)]
+    settings = [
+        f"static ip_address={config.cidr}",
+        f"static routers={config.gateway}",
+        f"static domain_name_servers={' '.join(dns)}",
+    ]
+    return edit("".join(lines), config.interface, settings)
 
 
 class Dhcpcd(Stack):

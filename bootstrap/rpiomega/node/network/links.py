@@ -12,12 +12,13 @@ from dataclasses import dataclass
 
 from rpiomega.node.board import Board
 from rpiomega.node.errors import StepError
-from rpiomega.node.network import device
 
+SYSFS = "/sys/class/net"
+ARPHRD_ETHER = "1"
+# The DEVTYPE of an Ethernet interface, a Wi-Fi interface, and a port of a switch chip.
+_SUPPORTED_TYPES = ("", "wlan", "dsa")
 # Name prefixes of container, tunnel and bridge interfaces, which are never the board's uplink.
 _VIRTUAL = ("lo", "docker", "veth", "br-", "virbr", "vxlan", "flannel", "cni", "tun", "tap", "wg", "dummy")
-
-_CLIENTS = ("dhclient", "udhcpc", "dhcpcd", "pump")
 
 
 @dataclass(frozen=True)
@@ -30,6 +31,31 @@ class Address:
 
     def __str__(self) -> str:
         return f"{self.address}/{self.prefix}" + (" (DHCP)" if self.dynamic else "")
+
+
+def all_interfaces() -> list[str]:
+    """Return the names of all interfaces."""
+    return sorted(name for _, name in socket.if_nameindex())
+
+
+def check_supported(board: Board, interface: str) -> None:
+    """Raise StepError unless the interface is a plain Ethernet or Wi-Fi interface.
+
+    Source: the kernel's Documentation/ABI/testing/sysfs-class-net.
+    """
+    folder = f"{SYSFS}/{interface}"
+    uevent = dict(line.partition("=")[::2] for line in (board.read(f"{folder}/uevent") or "").splitlines())
+    device_type = uevent.get("DEVTYPE", "")
+    if board.exists(f"{folder}/master"):
+        reason = f"is a port of {os.path.basename(os.readlink(board.path(f'{folder}/master')))}"
+    elif device_type not in _SUPPORTED_TYPES:
+        reason = f"is a {device_type} device"
+    elif (board.read(f"{folder}/type") or "").strip() != ARPHRD_ETHER:
+        reason = "is not an Ethernet or Wi-Fi interface"
+    else:
+        return
+    hint = "set another `interface` for the node, or `network.manage: false`, in the site file"
+    raise StepError(f"{interface} {reason}; rpiomega cannot set its address", hint)
 
 
 def addresses(board: Board, interface: str) -> list[Address]:
@@ -61,7 +87,7 @@ def choose(board: Board, named: str, target: str) -> str:
 
     Raise StepError if the interface does not exist or the choice is ambiguous.
     """
-    every = device.names()
+    every = all_interfaces()
     names = [name for name in every if not name.startswith(_VIRTUAL)]
     if named:
         if named not in every:
@@ -71,7 +97,7 @@ def choose(board: Board, named: str, target: str) -> str:
         if any(found.address == target for found in addresses(board, name)):
             return name
     routes = [name for _, name in default_routes(board) if name in names]
-    # If the only default route uses a bridge or tunnel, return that: `device.check_supported` explains the problem.
+    # If the only default route uses a bridge or tunnel, return that: `check_supported` explains the problem.
     routes = routes or [name for _, name in default_routes(board)]
     if routes:
         return routes[0]
@@ -85,25 +111,10 @@ def choose(board: Board, named: str, target: str) -> str:
 def carrier(interface: str) -> bool:
     """Return whether an interface is up and has a link."""
     try:
-        with open(f"/sys/class/net/{interface}/carrier", encoding="ascii") as handle:
+        with open(f"{SYSFS}/{interface}/carrier", encoding="ascii") as handle:
             return handle.read().strip() == "1"
     except OSError:  # EINVAL: the interface is down
         return False
-
-
-def dhcp_clients(interface: str) -> list[str]:
-    """Return the DHCP client processes of an interface, each as "NAME (PID n)"."""
-    found = []
-    for entry in filter(str.isdigit, os.listdir("/proc")):
-        try:
-            with open(f"/proc/{entry}/cmdline", "rb") as handle:
-                words = handle.read().decode(errors="replace").split("\0")
-        except OSError:
-            continue
-        name = os.path.basename(words[0].split(" ")[0].rstrip(":"))
-        if name in _CLIENTS and (interface in " ".join(words).split() or len(words) <= 3):
-            found.append(f"{name} (PID {entry})")
-    return found
 
 
 def ssh_server_address() -> str:
@@ -127,12 +138,12 @@ def ssh_server_address() -> str:
 
 def wireless(interface: str) -> bool:
     """Return whether an interface is wireless."""
-    return os.path.isdir(f"/sys/class/net/{interface}/wireless")
+    return os.path.isdir(f"{SYSFS}/{interface}/wireless")
 
 
 def with_mac(address: str) -> str:
     """Return the local interface with a MAC address (``aa:bb:...``), or "" if there is none."""
-    for path in glob.glob("/sys/class/net/*/address"):
+    for path in glob.glob(f"{SYSFS}/*/address"):
         with contextlib.suppress(OSError), open(path, encoding="ascii") as file:
             if file.read().strip() == address:
                 return path.split("/")[-2]
@@ -141,5 +152,5 @@ def with_mac(address: str) -> str:
 
 def mac(interface: str) -> bytes:
     """Return the MAC address of an interface."""
-    with open(f"/sys/class/net/{interface}/address", encoding="ascii") as handle:
+    with open(f"{SYSFS}/{interface}/address", encoding="ascii") as handle:
         return bytes.fromhex(handle.read().strip().replace(":", ""))

@@ -5,21 +5,18 @@ Source: systemd.network(5): the first matching file in alphabetical order config
 
 from __future__ import annotations
 
-import glob
 import os
 import re
 
 from rpiomega.node.board import Board
-from rpiomega.node.errors import StepError
 from rpiomega.node.files import File
-from rpiomega.node.network import ini, network_file, supplicant, wifi
+from rpiomega.node.network import network_file, supplicant, wifi
 from rpiomega.node.network.secret_files import backup_copy
 from rpiomega.node.network.stack import MARK, InterfaceConfig, Stack, ip_version
 
 FOLDER = "/etc/systemd/network"
 FOLDERS = (FOLDER, "/run/systemd/network", "/usr/local/lib/systemd/network", "/usr/lib/systemd/network",
            "/lib/systemd/network")  # fmt: skip
-PREFIXES = ("10-", "05-", "00-", "0-", "-")
 
 
 def status(board: Board, interface: str) -> tuple[str, str]:
@@ -52,22 +49,16 @@ def resolver(board: Board, dns: tuple[str, ...]) -> list[File]:
     return [*([] if MARK in old else backup_copy(board, path)), File(path, text)]
 
 
-def drop_ins(board: Board, name: str) -> dict[str, str]:
-    """Return path -> text of the drop-ins of a `.network` file, in the order in which they are read.
+def drop_ins(board: Board, name: str) -> list[str]:
+    """Return the paths of the drop-ins of a `.network` file, in the order in which they are read.
 
-    Of drop-ins with the same name, the one in the first directory wins; an empty file or a link to /dev/null masks.
+    Of drop-ins with the same name, the one in the first directory wins.
     """
-    found: dict[str, str] = {}
+    paths: dict[str, str] = {}
     for folder in FOLDERS:
-        for real in glob.glob(f"{glob.escape(board.path(folder))}/{glob.escape(name)}.d/*.conf"):
-            found.setdefault(os.path.basename(real), f"{folder}/{name}.d")
-    return {f"{found[conf]}/{conf}": board.read(f"{found[conf]}/{conf}") or "" for conf in sorted(found)}
-
-
-def names(board: Board) -> list[str]:
-    """Return the names of all `.network` files, sorted as networkd reads them."""
-    return sorted({os.path.basename(path) for folder in FOLDERS
-                   for path in glob.glob(f"{glob.escape(board.path(folder))}/*.network")})  # fmt: skip
+        for path in board.glob(f"{folder}/{name}.d/*.conf"):
+            paths.setdefault(os.path.basename(path), path)
+    return [paths[conf] for conf in sorted(paths)]
 
 
 class Networkd(Stack):
@@ -79,54 +70,14 @@ class Networkd(Stack):
         state, file = status(self.board, self.interface)
         return state in ("configured", "configuring", "degraded", "failed") and "-netplan-" not in file
 
-    def _present(self) -> list[str]:
-        """Return the names of our own files for the interface."""
-        own = re.compile(rf"[0-9-]*rpiomega-{re.escape(self.interface)}\.network")
-        return [name for name in names(self.board) if own.fullmatch(name) and self.board.exists(f"{FOLDER}/{name}")]
-
-    def _name(self) -> str:
-        """Return a name for our file that sorts before all other files.
-
-        Only networkd knows which files match the interface, and it reports only the active one.
-        """
-        own, present = f"rpiomega-{self.interface}.network", self._present()
-        first = min((name for name in names(self.board) if "rpiomega-" not in name), default="~")
-        for prefix in PREFIXES:
-            if prefix + own < first:
-                # Keep the name from an earlier run if it still sorts first.
-                return next((name for name in present if name < first), prefix + own)
-        raise StepError(f"cannot choose a file name that sorts before {first}", f"rename {first} to start with 50-")
-
-    def _base(self, name: str) -> tuple[str, str]:
-        """Return the text and path of the active file, with its drop-ins unless the file is ours."""
-        path = status(self.board, self.interface)[1]
-        taken = os.path.basename(path)
-        if taken in self._present():
-            for conf, text in drop_ins(self.board, taken).items():
-                self._check_drop_in(conf, text)
-            return self.board.read(f"{FOLDER}/{taken}") or "", f"{FOLDER}/{taken}"
-        present = self._present()
-        if present and not path:
-            return self.board.read(f"{FOLDER}/{present[0]}") or "", f"{FOLDER}/{present[0]}"
-        texts = [self.board.read(path) or "", *drop_ins(self.board, taken).values()] if path else []
-        return "\n".join(texts), path
-
-    @staticmethod
-    def _check_drop_in(path: str, text: str) -> None:
-        for section in ini.parse(text, continued=True):
-            for key, value, _ in section.items:
-                ours = section.name == "Network" and key in ("Address", "Gateway", "DHCP", "DNS")
-                if ours or (section.name, key) == ("Address", "Address") or section.name == "Match":
-                    raise StepError(
-                        f"{path} overrides rpiomega's configuration: [{section.name}] {key}={value}", "remove it"
-                    )
-
     def files(self, config: InterfaceConfig) -> list[File]:
-        name = self._name()
-        text = network_file.rewrite(*self._base(name), config)
-        found = [File(f"{FOLDER}/{old}", None) for old in self._present() if old != name]
-        found.append(File(f"{FOLDER}/{name}", text, mode=0o644))
-        return found + supplicant.files(self.board, config) + resolver(self.board, config.dns)
+        own = f"{FOLDER}/00-rpiomega-{self.interface}.network"
+        active = status(self.board, self.interface)[1] or own
+        # The drop-ins of another file do not apply to ours, so their settings are copied.
+        copied = drop_ins(self.board, os.path.basename(active)) if active != own else []
+        base = "\n".join(self.board.read(path) or "" for path in (active, *copied))
+        file = File(own, network_file.rewrite(base, active, config), mode=0o644)
+        return [file, *supplicant.files(self.board, config), *resolver(self.board, config.dns)]
 
     def activate(self, config: InterfaceConfig) -> list[list[str]]:
         start = supplicant.commands(self.interface) if config.wifi else []

@@ -10,11 +10,11 @@ import uuid
 
 from rpiomega.node.errors import StepError
 from rpiomega.node.files import File
-from rpiomega.node.network import keyfile, nm_config, wifi
-from rpiomega.node.network.secret_files import PROFILES, SecretFile, backup_copy
+from rpiomega.node.network import keyfile, wifi
+from rpiomega.node.network.secret_files import SecretFile, backup_copy
 from rpiomega.node.network.stack import InterfaceConfig, Stack
 
-FOLDER = nm_config.FOLDERS[0]
+FOLDER = "/etc/NetworkManager/system-connections"
 WAIT = "45"
 _UUID_NAMESPACE = uuid.UUID("6a5e1a4e-3a1c-4b57-9d5f-0f2b8c3c7d11")
 
@@ -58,20 +58,21 @@ class NetworkManager(Stack):
         return str(uuid.uuid5(_UUID_NAMESPACE, self.interface))
 
     def files(self, config: InterfaceConfig) -> list[File]:
-        nm_config.check_managed(self.board, self.interface)
-        profiles = nm_config.profiles(self.board)
-        base, path = self._base(config)
-        text = keyfile.rewrite(base, path, config, f"rpiomega-{self.interface}", self.uuid)
-        nm_config.check_valid(self.board, text, path)
-        found: list[File] = []
-        for rival in nm_config.duplicates(profiles, self.uuid, self.path):
-            moved = nm_config.migrated_to(self.board, rival, self.uuid)
-            if not moved and not rival.startswith(f"{FOLDER}/"):
-                raise StepError(f"{rival} has the UUID of rpiomega's profile", "remove it")
-            found += [*backup_copy(self.board, moved or rival, PROFILES), File(rival, None)]
-            found += [File(moved, None)] if moved else []
-        nm_config.check_priority(profiles, self.interface, self.uuid)
-        return [*found, SecretFile(self.path, text, mode=0o600, owner="root:root"), *wifi.country(config.wifi)]
+        text = keyfile.rewrite(*self._base(config), config, f"rpiomega-{self.interface}", self.uuid)
+        profile = SecretFile(self.path, text, mode=0o600, owner="root:root")
+        return [*self._undo_migration(), profile, *wifi.country(config.wifi)]
+
+    def _undo_migration(self) -> list[File]:
+        """Return the removal of netplan's copy of our profile, which would take precedence; [] if there is none.
+
+        Where NetworkManager stores its profiles in netplan (Ubuntu since 23.10), a package upgrade or `nmcli connection
+        modify` migrates a keyfile (netplan documentation, "How to integrate Netplan with desktop").
+        """
+        definition = f"/etc/netplan/90-NM-{self.uuid}.yaml"
+        if not self.board.exists(definition):
+            return []
+        generated = self.board.glob(f"/run/NetworkManager/system-connections/netplan-NM-{self.uuid}*")
+        return [*backup_copy(self.board, definition), *(File(path, None) for path in (*generated, definition))]
 
     def _base(self, config: InterfaceConfig) -> tuple[str, str]:
         """Return the text and path of the profile to derive ours from: the active profile, or a default one."""

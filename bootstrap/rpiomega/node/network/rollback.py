@@ -57,6 +57,7 @@ def arm(board: Board, stack: Stack, config: InterfaceConfig, changed: list[files
     data = {
         "token": token,
         "target": config.cidr,
+        "gateway": config.gateway,
         "interface": config.interface,
         "timeout": timeout,
         "before": [f"{found.address}/{found.prefix}" for found in links.addresses(board, config.interface)],

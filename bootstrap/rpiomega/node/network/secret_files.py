@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import re
 
 from omega.core.files import BACKUP_SUFFIX
@@ -10,8 +9,6 @@ from rpiomega.node.board import Board, read_file
 from rpiomega.node.files import File
 from rpiomega.node.step import Diff
 
-# NetworkManager loads every file in its directory, whatever the extension, so backups of profiles go here.
-PROFILES = "/var/lib/rpiomega/network/profiles"
 # Secret keys in wpa_supplicant, netplan and NetworkManager; netplan calls WireGuard's `key`, `private` and `shared`.
 # In a one-line mapping ({password: x}) the rest of the line is masked.
 _NAMES = (
@@ -43,15 +40,15 @@ class SecretFile(File):
         return diff
 
 
-def backup_copy(board: Board, path: str, folder: str = "") -> list[File]:
-    """Return the backup file to write for `path`, next to it or in `folder`; [] if an identical backup exists.
+def backup_copy(board: Board, path: str) -> list[File]:
+    """Return the backup file to write next to `path`; [] if an identical backup exists.
 
     Backups are never overwritten: the second is named NAME.before-rpiomega.2, and so on.
     """
     text = board.read(path)
     if text is None:
         return []
-    base = (f"{folder}/{os.path.basename(path)}" if folder else path) + BACKUP_SUFFIX
+    base = path + BACKUP_SUFFIX
     number, name = 1, base
     while board.exists(name):
         if board.read(name) == text:

@@ -1,6 +1,6 @@
 """Adds the site's wireless network to wpa_supplicant's file of an interface; other settings are preserved.
 
-Source: wpa_supplicant.conf(5). An SSID is text in quotes, printf-escaped text as ``P"..."``, or hexadecimal.
+Source: wpa_supplicant.conf(5). An SSID is text in quotes, or hexadecimal.
 """
 
 from __future__ import annotations
@@ -21,7 +21,6 @@ FOLDER = "/etc/wpa_supplicant"
 HOOK = "/lib/dhcpcd/dhcpcd-hooks/10-wpa_supplicant"
 SHARED = f"{FOLDER}/wpa_supplicant.conf"
 _BLOCK = re.compile(r"^[ \t]*network=\{[ \t]*(?:#[^\n]*)?\r?\n(.*?)^[ \t]*\}[ \t]*(?:#[^\n]*)?\r?$", re.M | re.S)
-_ESCAPES = {"n": b"\n", "r": b"\r", "t": b"\t", "e": b"\033", "\\": b"\\", '"': b'"'}
 
 
 def path(interface: str) -> str:
@@ -44,13 +43,6 @@ def files(board: Board, config: InterfaceConfig) -> list[File]:
 def ssid(value: str) -> bytes:
     """Return the bytes of an `ssid=` line's value."""
     value = value.strip()
-    if value.startswith('P"'):
-        raw = value[2:].rpartition('"')[0].encode("utf-8", "surrogateescape")
-        return re.sub(
-            rb'\\(x[0-9a-fA-F]{2}|[nrte\\"])',
-            lambda found: bytes([int(found[1][1:], 16)]) if found[1][:1] == b"x" else _ESCAPES[found[1].decode()],
-            raw,
-        )
     if value.startswith('"'):
         return value[1:].rpartition('"')[0].encode("utf-8", "surrogateescape")
     try:

@@ -7,10 +7,8 @@ outcome.
 
 from __future__ import annotations
 
-import glob
 import ipaddress
 import os
-import re
 import time
 from dataclasses import dataclass, field, replace
 from typing import Any, Optional
@@ -20,7 +18,7 @@ from rpiomega.node import service
 from rpiomega.node.board import Board
 from rpiomega.node.errors import StepError
 from rpiomega.node.files import File, apply_all
-from rpiomega.node.network import arp, device, ifupdown, links, rollback
+from rpiomega.node.network import arp, links, rollback
 from rpiomega.node.network.dhcpcd import Dhcpcd
 from rpiomega.node.network.netplan import Netplan
 from rpiomega.node.network.networkd import Networkd
@@ -31,11 +29,9 @@ from rpiomega.node.steps import minion
 
 STACKS = (NetworkManager, Netplan, Networkd, Dhcpcd)
 # cloud-init merges these files in name order; the last one wins.
-CLOUD = "/etc/cloud/cloud.cfg.d"
-CLOUD_NAMES = ("99-rpiomega-network.cfg", "99_rpiomega-network.cfg", "zz-rpiomega-network.cfg")
-ROLLBACK_LIMITS = (20, 900)  # seconds
+CLOUD_CONFIG = "/etc/cloud/cloud.cfg.d/zz-rpiomega-network.cfg"
 ACTIVATION_TIMEOUT = 15  # seconds; the activation timer fires after one, but later on a busy board
-LEASE_RELEASE_TIMEOUT = 8.0  # seconds
+SETTLE_TIMEOUT = 8.0  # seconds until the old lease is gone and the new route exists
 
 
 @dataclass(frozen=True)
@@ -75,48 +71,14 @@ class NetworkStatus:
 
 def detect_stack(board: Board, interface: str) -> Stack:
     """Return the stack that configures an interface; raise StepError unless exactly one supported stack does."""
-    found = [stack for stack in (kind(board, interface) for kind in STACKS) if stack.owns()]
-    other, boot = ifupdown.stanza(board, interface)
-    names = [stack.name for stack in found] + ([f"ifupdown ({other})"] if other and boot and board.has("ifup") else [])
-    if found and len(names) > 1:
-        hint = f"remove {interface} from {other}" if other else "disable one of them (`systemctl disable --now ...`)"
-        raise StepError(f"{' and '.join(names)} both configure {interface}", hint)
-    if found:
-        return found[0]
-    known = ", ".join(kind.name for kind in STACKS)
-    cause = f"{interface} is configured by none of {known}"
-    if other:
-        cause = f"{interface} is configured in {other} (ifupdown), which is not supported"
-    raise StepError(cause, f"switch to a supported network stack, or {MANUAL_HINT}")
-
-
-def cloud_file(board: Board) -> str:
-    """Return a path for our cloud-init file that sorts after every other file with a `network` section."""
-    present = [os.path.basename(path) for path in glob.glob(f"{glob.escape(board.path(CLOUD))}/*.cfg")]
-    others = [name for name in present if name not in CLOUD_NAMES]
-    network = re.compile(r"^network\s*:", re.M)
-    last = max((name for name in others if network.search(board.read(f"{CLOUD}/{name}") or "")), default="")
-    found = next((name for name in CLOUD_NAMES if name > last), "")
-    if not found:
-        raise StepError(f"{CLOUD}/{last} configures the network for cloud-init", "remove its `network` section")
-    return f"{CLOUD}/{found}"
-
-
-def check_config(config: InterfaceConfig, others: dict[str, str]) -> None:
-    """Raise StepError if the address or gateway is invalid, or the address is assigned to another node."""
-    address, gateway = ipaddress.ip_address(config.address), ipaddress.ip_address(config.gateway)
-    network = config.network
-    span = f"{network} contains {network[1]} to {network[-2]}"
-    for what, value in (("address", address), ("gateway", gateway)):
-        if value not in network:
-            raise StepError(f"the {what} {value} is not in {network}", f"correct network.prefix or the {what}")
-        if value in (network.network_address, network.broadcast_address):
-            raise StepError(f"the {what} {value} is not a host address", f"{span}: correct the site file")
-    if address == gateway:
-        raise StepError(f"{address} is the gateway's address", "give the node another address in the site file")
-    for name, other in others.items():
-        if other == config.address:
-            raise StepError(f"{address} is also assigned to {name}", "give each node its own address in the site file")
+    owners = [stack for stack in (kind(board, interface) for kind in STACKS) if stack.owns()]
+    if len(owners) > 1:
+        cause = f"{' and '.join(stack.name for stack in owners)} both configure {interface}"
+        raise StepError(cause, "disable one of them (`systemctl disable --now ...`)")
+    if not owners:
+        cause = f"{interface} is configured by none of {', '.join(kind.name for kind in STACKS)}"
+        raise StepError(cause, f"switch to one of them (ifupdown is not supported), or {MANUAL_HINT}")
+    return owners[0]
 
 
 def resolve_pending(board: Board) -> bool:
@@ -136,12 +98,10 @@ def resolve_pending(board: Board) -> bool:
 
 def leftover_lease_error(interface: str, leased: list[links.Address]) -> StepError:
     """Return the error for a DHCP lease that persists although the configuration is static."""
-    clients = links.dhcp_clients(interface)
     cause = f"{interface} has {', '.join(map(str, leased))} in addition to the static address"
-    if not clients:
-        return StepError(f"{cause}, from an unknown DHCP client", "stop that client and run the bootstrap again")
-    hint = f"disable {clients[0].split()[0]} and run the bootstrap again"
-    return StepError(f"{cause}, from {', '.join(clients)}", hint)
+    return StepError(
+        cause, "disable the DHCP client (`pgrep -a dhc` on the board lists it), then run the bootstrap again"
+    )
 
 
 @dataclass
@@ -151,7 +111,6 @@ class Network(Step[NetworkResult]):
     :param gateway: default: the current gateway
     :param dns: default: the gateway
     :param interface: default: the interface in use
-    :param others: name -> address of all other nodes
     :param timeout: seconds until the board rolls back an unconfirmed change
     """
 
@@ -163,7 +122,6 @@ class Network(Step[NetworkResult]):
     dns: list[str] = field(default_factory=list)
     interface: str = ""
     wifi: Optional[Wifi] = None
-    others: dict[str, str] = field(default_factory=dict)
     timeout: int = 120
 
     _result = NetworkResult("", "", [])
@@ -190,7 +148,7 @@ class Network(Step[NetworkResult]):
     def _prepare(self) -> None:
         board = self.board
         interface = links.choose(board, self.interface, self.address)
-        device.check_supported(board, interface)
+        links.check_supported(board, interface)
         gateway = self.gateway or next((via for via, name in links.default_routes(board) if name == interface), "")
         if not gateway:
             raise StepError(f"{interface} has no default gateway", "set network.gateway in the site file")
@@ -199,7 +157,9 @@ class Network(Step[NetworkResult]):
             interface, self.address, self.prefix, gateway, tuple(self.dns or [gateway]),
             links.wireless(interface), wifi,
         )  # fmt: skip
-        check_config(self.config, self.others)
+        if ipaddress.ip_address(gateway) not in self.config.network:
+            cause = f"the gateway {gateway} is not in {self.config.network}"
+            raise StepError(cause, "correct the node's address, network.prefix or network.gateway in the site file")
         self.stack = detect_stack(board, interface)
         self._result = replace(self._result, stack=self.stack.name, interface=interface)
 
@@ -207,7 +167,7 @@ class Network(Step[NetworkResult]):
         files = self.stack.files(self.config)
         if self.board.exists("/etc/cloud"):
             # Otherwise cloud-init regenerates the network configuration when it detects a new instance.
-            files.append(File(cloud_file(self.board), f"{MARK}\nnetwork: {{config: disabled}}\n"))
+            files.append(File(CLOUD_CONFIG, f"{MARK}\nnetwork: {{config: disabled}}\n"))
         return files
 
     def _runtime_diff(self, current: list[links.Address], files_differ: bool) -> Diff:
@@ -276,7 +236,7 @@ class Network(Step[NetworkResult]):
         """Return the interface to probe from. If Wi-Fi is not connected yet, use another on the same network."""
         if links.carrier(self.config.interface) or not self.config.wifi:
             return self.config.interface
-        for name in sorted(os.listdir("/sys/class/net")):
+        for name in links.all_interfaces():
             current = links.addresses(self.board, name) if links.carrier(name) else []
             if any(ipaddress.ip_address(found.address) in self.config.network for found in current):
                 return name
@@ -285,14 +245,12 @@ class Network(Step[NetworkResult]):
     def apply(self) -> None:
         if resolve_pending(self.board) and not self.check():
             return
-        low, high = ROLLBACK_LIMITS
-        timeout = min(max(self.timeout, low), high)
         files = [file for file in self._files() if file.diff(self.board)]
         self._reconnect_minion()
         self._armed = time.monotonic()
-        pending = rollback.arm(self.board, self.stack, self.config, files, timeout)
+        pending = rollback.arm(self.board, self.stack, self.config, files, self.timeout)
         self._result = replace(
-            self._result, pending=pending, activate_command=rollback.activate_command(), timeout=timeout
+            self._result, pending=pending, activate_command=rollback.activate_command(), timeout=self.timeout
         )
         apply_all(self.board, files)
         os.sync()
@@ -355,6 +313,7 @@ class NetworkConfirm(Step[None]):
                 now = ", ".join(map(str, current)) or "none"
                 raise StepError(f"{change['interface']} has {now}, not {change['target']}", "see this node's log")
             self._check_no_lease(change["interface"])
+            self._check_default_route(change["gateway"], change["interface"])
             rollback.disarm(self.board)
 
     def _awaits_activation(self) -> bool:
@@ -367,9 +326,15 @@ class NetworkConfirm(Step[None]):
         def leased() -> list[links.Address]:
             return [found for found in links.addresses(self.board, interface) if found.dynamic]
 
-        left = until_clear(leased, LEASE_RELEASE_TIMEOUT)
+        left = until_clear(leased, SETTLE_TIMEOUT)
         if left:
             raise leftover_lease_error(interface, left)
+
+    def _check_default_route(self, gateway: str, interface: str) -> None:
+        """Raise StepError if the default route is missing. A workstation in the same network would not notice."""
+        if until_clear(lambda: (gateway, interface) not in links.default_routes(self.board), SETTLE_TIMEOUT):
+            hint = f"remove the setting that suppresses the route, such as never-default or nogateway, or {MANUAL_HINT}"
+            raise StepError(f"{interface} has no default route via {gateway}", hint)
 
     def verify(self) -> None:
         if rollback.pending(self.board):
