@@ -49,7 +49,7 @@ rpiomega:
     image: hashicorp/consul:1.22.7
     archive: ""
 
-  # The Backblaze B2 command on every node; accounts, buckets and keys: docs/reference/states.md
+  # The Backblaze B2 command on every node; credentials: docs/reference/states.md
   b2:
     enabled: true
     version: "5.0.2"

@@ -1,4 +1,4 @@
-{#- Removes the b2 command and this node's key. Buckets and the master's application keys are kept. -#}
+{#- Removes the b2 command and this node's key. The key files in the master's secrets are kept. -#}
 {% from 'rpiomega/map.jinja' import omega with context %}
 {% set env_file = '/etc/rpiomega/b2.env' %}
 

@@ -41,7 +41,6 @@ docker:
 
 b2:
   venv: /opt/rpiomega/b2
-  secrets: /etc/rpiomega/secrets/b2
 
 consul:
   config_dir: /etc/rpiomega/consul

@@ -53,8 +53,6 @@ site:
     version: 5.0.2
     endpoint: ''
     credentials: {}
-    buckets: {}
-    application_keys: {}
   backup:
     bucket: ''
     schedule: 00:30

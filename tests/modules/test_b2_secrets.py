@@ -1,6 +1,5 @@
 """Which node gets which B2 account, from the master's secrets through the ext_pillar."""
 
-import os
 import pathlib
 
 import pytest
@@ -8,6 +7,7 @@ import yaml
 from salt.exceptions import SaltRenderError
 
 from omega.b2 import client, files
+from omega.core import files as core_files
 from omega.secrets import store
 
 ROOT = pathlib.Path(__file__).resolve().parents[2]
@@ -22,7 +22,7 @@ def give(tmp_path, load_pillar):
     """Return the B2 part of a node's pillar under the given `b2.credentials`."""
     folder = tmp_path / "secrets/b2"
     for name in ("admin", "backup"):
-        files.write(folder / name, f"{name}-id", f"{name}-key")
+        core_files.write(str(folder / name), f"key_id: {name}-id\nkey: {name}-key\n", 0o600)
 
     def give(node, **credentials):
         site = {"cluster": "omega", "nodes": NODES, "b2": {"credentials": credentials}}
@@ -98,24 +98,6 @@ def test_no_file_outside_the_directory_is_read(give, name):
         give("m", m=name)
     site = {"nodes": NODES, "b2": {"credentials": {"m": name}}}
     assert "base name" in store.Store(str(give.folder.parent)).b2_for(site, "m")["problem"]
-
-
-def test_a_secret_file_is_private_and_round_trips_any_text(tmp_path):
-    path = tmp_path / "new/key"
-    files.write(path, "id", 'k"ey: #\\')
-    assert path.stat().st_mode & 0o777 == 0o600
-    assert path.parent.stat().st_mode & 0o777 == 0o700
-    assert files.read(path) == {"key_id": "id", "key": 'k"ey: #\\'}
-    assert yaml.safe_load(path.read_text())["key_id"] == "id"
-
-
-@pytest.mark.skipif(os.geteuid() != 0, reason="giving files away needs root")
-def test_a_secret_file_gets_the_owner_of_the_secrets_directory(tmp_path):
-    secrets = tmp_path / "secrets"
-    secrets.mkdir(mode=0o700)
-    os.chown(secrets, 65534, 65534)
-    files.write(secrets / "b2/key", "id", "key")
-    assert {(secrets / "b2").stat().st_uid, (secrets / "b2/key").stat().st_uid} == {65534}
 
 
 def test_an_environment_file_is_read_back(tmp_path):

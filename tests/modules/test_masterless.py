@@ -88,7 +88,7 @@ def test_an_account_is_removed_only_if_the_pillar_has_accounts(call):
 
 def test_a_site_without_b2_removes_the_account(call):
     site = call.tree / "pillar/site.sls"
-    off = "  b2:\n    enabled: false\n    credentials: {'*': admin}\n    buckets: {omega-backup: {}}\n"
+    off = "  b2:\n    enabled: false\n    credentials: {'*': admin}\n"
     text = site.read_text()
     assert "  b2:\n    enabled: true\n" in text
     site.write_text(text.replace("  b2:\n    enabled: true\n", off))

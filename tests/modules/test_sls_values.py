@@ -8,12 +8,10 @@ import salt.loader
 import salt.template
 
 ROOT = Path(__file__).resolve().parents[2]
-KEY = {"capabilities": ["listFiles"], "file": "1e3", "bucket": "123456"}
 SITE = {
     "cluster": "123",
     "nodes": {"pi1": {"address": "192.0.2.1", "roles": ["master", "manager"]}},
     "users": {"admin": "no"},
-    "b2": {"buckets": {"123456": {}}, "application_keys": {"1": KEY}},
     "cache": {"images": True, "image": "1:30"},
     "consul": {"image": "1:30"},
     "swarm": {"stacks": {"123": {"compose": "web.yml"}, "null": {"compose": "web.yml", "state": "absent"}}},
@@ -44,8 +42,6 @@ def arguments(tmp_path_factory):
     ("sls", "state", "argument", "value"),
     [
         ("b2/init", "b2.account", "name", "no"),
-        ("b2/init", "b2.bucket.123456", "name", "123456"),
-        ("b2/init", "b2.key.1", "name", "1"),
         ("docker/config", "docker.group", "addusers", ["no"]),
         ("consul/init", "consul.image", "name", "1:30"),
         ("consul/init", "consul.version", "image", "1:30"),

@@ -5,7 +5,6 @@ import os
 
 import pytest
 
-from omega.b2 import files
 from omega.secrets import store as secrets_store
 
 SITE = {
@@ -39,7 +38,7 @@ def store(tmp_path):
     put(root / "backup/bucket.json", json.dumps(BUCKET))
     put(root / "backup/recovery", "eight words of the kit\n")
     for name in ("maintenance", "reader", "nodes/m/key", "nodes/w/key"):
-        files.write(str(root / "backup" / name), f"id-of-{name}", f"key-of-{name}")
+        put(root / "backup" / name, f"key_id: id-of-{name}\nkey: key-of-{name}\n")
     return secrets_store.Store(root)
 
 

@@ -52,18 +52,10 @@ def test_the_example_file_is_valid_and_its_defaults_are_the_schemas():
         (("users", "known_hosts"), "~none/x", "users.known_hosts", "unknown_user"),
         (("b2", "credentials"), {"pi9": "backup"}, "b2.credentials.pi9", "unknown_node"),
         (("b2", "credentials"), {"pi1": "../key"}, "b2.credentials.pi1", "format"),
-        (("b2", "buckets"), {"short": {}}, "b2.buckets.short", "format"),
-        (("b2", "buckets"), {"omega-backup": {}}, "b2.credentials", "missing"),
-        (
-            ("b2", "application_keys"),
-            {"reader": {"capabilities": ["readFiles"], "file": "reader"}},
-            "b2.application_keys.reader",
-            "missing",
-        ),
         (("formula", "signers"), ["AAAAC3Nz"], "formula.signers.0", "format"),
         (("formula", "every"), -1, "formula.every", "range"),
         (("network", "wifi"), {"sid": "x"}, "network.wifi.sid", "unknown_key"),
-        (("b2", "buckets"), {"omega-backup": {"typ": 1}}, "b2.buckets.omega-backup.typ", "unknown_key"),
+        (("swarm", "stacks"), {"web": {"compose": "web.yml", "typ": 1}}, "swarm.stacks.web.typ", "unknown_key"),
         (("zzz",), 1, "zzz", "unknown_key"),
         (("nodes", "pi2", "address"), "192.168.1.300", "nodes.pi2.address", "format"),
         (("nodes", "pi2", "address"), "192.168.1.10", "nodes.pi2.address", "duplicate"),
@@ -200,35 +192,6 @@ def nested(path, value):
     for key in reversed(path):
         value = {key: value}
     return value
-
-
-KEY = {"capabilities": ["readFiles"], "all_buckets": True}
-
-
-@pytest.mark.parametrize(
-    ("credentials", "keys", "name"),
-    [
-        ({"pi1": "admin"}, {"reader": "admin"}, "reader"),
-        ({"*": "admin"}, {"reader": "admin"}, "reader"),
-        ({"pi1": "admin"}, {"reader": "r", "writer": "r"}, "writer"),
-    ],
-)
-def test_no_key_of_b2_overwrites_the_secret_of_another(tmp_path, credentials, keys, name):
-    b2 = {"credentials": credentials, "application_keys": {name: {**KEY, "file": file} for name, file in keys.items()}}
-    problems = on_workstation(tmp_path, yaml.safe_dump({"rpiomega": {**GOOD, "b2": b2}}))
-    assert kinds(problems) == [(f"b2.application_keys.{name}.file", "duplicate")]
-
-
-def test_buckets_without_a_master_cause_no_traceback(tmp_path):
-    site = {**GOOD, "nodes": {"pi1": {"address": "192.168.1.10", "roles": ["manager"]}}}
-    problems = on_workstation(tmp_path, yaml.safe_dump({"rpiomega": {**site, "b2": {"buckets": {"omega-backup": {}}}}}))
-    assert kinds(problems) == [("nodes", "no_master")]
-
-
-def test_other_nodes_may_use_a_key_that_the_master_creates(tmp_path):
-    b2 = {"credentials": {"pi1": "admin", "*": "backup"}, "application_keys": {"reader": {**KEY, "file": "backup"}}}
-    (tmp_path / "site.sls").write_text(yaml.safe_dump({"rpiomega": {**GOOD, "b2": b2}}))
-    assert load(tmp_path / "site.sls").b2.credentials["*"] == "backup"
 
 
 def test_a_problem_has_its_line_number(tmp_path):

@@ -4,7 +4,7 @@ import pytest
 import yaml
 from site_problems import kinds, on_master, on_workstation
 
-from rpiomega.site import checks, load
+from rpiomega.site import load
 
 GOOD = {
     "cluster": "omega",
@@ -13,7 +13,6 @@ GOOD = {
         "pi2": {"address": "192.168.1.11", "docker": {"data_root": "/mnt/ssd/docker"}},
     },
 }
-KEY = {"file": "mine", "capabilities": ["listFiles", "deleteFiles"]}
 
 
 def text_of(backup, **others):
@@ -65,32 +64,6 @@ def test_each_problem_has_its_key_and_kind(tmp_path, backup, path, kind):
     problems = on_workstation(tmp_path, text_of(backup))
     assert (f"backup.{path}", kind) in kinds(problems)
     assert "word-of-mine" not in repr(problems)
-
-
-@pytest.mark.parametrize(
-    ("b2", "path", "kind"),
-    [
-        ({"buckets": {"Omega-Backup": {}}}, "b2.buckets.Omega-Backup", "conflict"),
-        (
-            {"application_keys": {"k": {**KEY, "bucket": "omega-backup"}}},
-            "b2.application_keys.k.capabilities",
-            "unsafe",
-        ),
-    ],
-)
-def test_b2_settings_may_not_weaken_the_backup_buckets_protection(tmp_path, b2, path, kind):
-    problems = on_workstation(tmp_path, text_of({"bucket": "omega-backup"}, b2={"credentials": {"pi1": "a"}, **b2}))
-    assert (path, kind) in kinds(problems)
-
-
-def test_a_key_that_can_delete_in_all_buckets_is_a_warning_until_the_bucket_is_immutable(tmp_path):
-    b2 = {"credentials": {"pi1": "a"}, "application_keys": {"k": {**KEY, "all_buckets": True}}}
-    path = tmp_path / "site.sls"
-    path.write_text(text_of({"bucket": "omega-backup"}, b2=b2))
-    (warning,) = checks.warnings(load(path))
-    assert warning.startswith("b2.application_keys.k: ")
-    path.write_text(text_of({"bucket": "omega-backup", "immutable": 14}, b2=b2))
-    assert checks.warnings(load(path)) == []
 
 
 @pytest.mark.parametrize(

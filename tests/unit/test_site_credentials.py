@@ -162,12 +162,6 @@ def test_a_pasted_key_that_is_not_yaml_is_not_shown(tmp_path):
         assert said and "b3Blb" not in said and "aGFz" not in said
 
 
-def test_a_b2_key_instead_of_a_path_is_not_shown(tmp_path):
-    key = f"{{capabilities: [readFiles], all_buckets: true, file: K001/{SECRET}}}"
-    for said in verdicts(tmp_path, f"  b2: {{application_keys: {{reader: {key}}}}}\n"):
-        assert "reader.file: " in said and SECRET not in said
-
-
 @pytest.mark.parametrize("image", ["a:1", "lan:5000/a/b:1", "a@sha256:" + "0" * 64, "a:1@sha256:" + "0" * 64])
 def test_image_references_stay_allowed(tmp_path, image):
     assert verdicts(tmp_path, f"  consul: {{image: '{image}', allow_unsupported_upgrade: true}}\n") == ("", "")

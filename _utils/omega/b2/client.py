@@ -1,5 +1,5 @@
 """
-Call Backblaze B2 through b2sdk, which is installed only in the virtual environment of the `b2` command.
+Manage a user's B2 account file through b2sdk, which is installed only in the `b2` command's environment.
 
 b2sdk requires Python 3.10, and libraries in Salt's environment are lost when a Salt upgrade changes its Python version
 (saltstack/salt#70513). Each call therefore runs `omega.b2.worker` with that environment's interpreter, passing the
@@ -20,14 +20,13 @@ from omega.core.errors import ClassifiedFailure
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
-# Seconds per call. Purging a bucket is the slowest call; the worker also has a timeout per HTTP request.
-TIMEOUT, PURGE_TIMEOUT = 150, 3600
+TIMEOUT = 150  # seconds per call; the worker also has a timeout per HTTP request
 HINTS = {
     "missing": "run `salt-call state.apply b2`; it needs Python 3.10 and b2 4.5 or newer",
     "no_credentials": "set them under b2.credentials in the site file, see docs/reference/states.md",
     "bad_file": "correct the file, then apply the state b2 again (docs/reference/states.md)",
     "denied": "check key_id and key in the master's secrets/b2 folder",
-    "not_allowed": "use a key with the required capability (`salt-call b2.account` lists this key's capabilities)",
+    "not_allowed": "use a key with the required capability",
     "not_found": "check the name, and that it belongs to the key's account",
     "taken": "bucket names are globally unique: choose another",
     "conflict": "it was modified concurrently: retry",
@@ -56,7 +55,7 @@ def account(pillar: Mapping[str, Any]) -> dict[str, str]:
     return {"key_id": credentials["key_id"], "key": credentials["key"], "endpoint": endpoint}
 
 
-def python() -> str:
+def _python() -> str:
     """Return the interpreter of the b2 command's environment. Raise B2Error if there is none."""
     path = os.pathsep.join([os.environ.get("PATH", os.defpath), "/usr/local/bin"])
     command = shutil.which("b2", path=path)
@@ -68,36 +67,26 @@ def python() -> str:
     return interpreter
 
 
-def request(
-    credentials: dict[str, str],
-    call: str,
-    subject: str = "B2",
-    user: str | None = None,
-    timeout: float = TIMEOUT,
-    **arguments: Any,
-) -> Any:
+def run_as(user: str, call: str, credentials: dict[str, str]) -> Any:
     """
-    Run one worker call and return its result.
+    Run a call on the account file of a user's b2 command, and return its result.
 
+    :param user: the system user
+    :param call: a key of ``omega.b2.worker.ACCOUNT_FILE_CALLS``
     :param credentials: from `account`
-    :param call: a key of ``omega.b2.worker.CALLS`` or ``ACCOUNT_FILE_CALLS``
-    :param subject: the start of an error message, such as ``bucket NAME``
-    :param user: the system user to run as
-    :param timeout: seconds
-    :return: decoded JSON
     :raises B2Error: the call failed
     """
+    python, subject = _python(), f"B2 account of {user}"
     worker = os.path.join(os.path.dirname(os.path.abspath(__file__)), "worker.py")
-    message = {"account": credentials, "call": call, "arguments": arguments, "user": user}
-    result = process.run([python(), "-I", worker], timeout, json.dumps(message), env=_environment(), cwd="/")
+    request = {"account": credentials, "call": call, "user": user}
+    result = process.run([python, "-I", worker], TIMEOUT, json.dumps(request), env=_environment(), cwd="/")
     if result.returncode == process.TIMED_OUT:
-        raise B2Error("unreachable", f"{call} timed out after {timeout} s", subject)
+        raise B2Error("unreachable", f"{call} timed out after {TIMEOUT} s", subject)
     try:
         response = json.loads(result.stdout)
     except ValueError:
-        # Only stderr is quoted: truncated output may contain a new application key.
         reason = process.last_line(result.stderr)
-        raise B2Error("missing", _scrub(f"{python()} cannot run b2sdk: {reason}", credentials), subject) from None
+        raise B2Error("missing", _scrub(f"{python} cannot run b2sdk: {reason}", credentials), subject) from None
     if "error" in response:
         raise B2Error(response["error"]["kind"], _scrub(response["error"]["message"], credentials), subject)
     return response["result"]

@@ -1,13 +1,11 @@
 """
-Read and write B2 key files, which only their owner may read.
+Read B2 key files, which only their owner may read, and the environment file of the b2 command.
 
-A key file is YAML with the keys ``key_id`` and ``key``. `b2.application_key_present` writes such files, and the master
-keeps them in secrets/b2.
+A key file is YAML with the keys ``key_id`` and ``key``. The master keeps them in secrets/b2 and secrets/backup.
 """
 
 from __future__ import annotations
 
-import json
 import os
 
 import yaml
@@ -41,40 +39,6 @@ def read(path: str) -> dict[str, str]:
     if missing:
         raise KeyFileError(f"{path} lacks {' and '.join(missing)}: write two lines, `key_id: ...` and `key: ...`")
     return {"key_id": content["key_id"], "key": content["key"]}
-
-
-def key_id(path: str) -> str | None:
-    """Return the key_id in a key file, or None if the file cannot be used."""
-    try:
-        return read(path)["key_id"]
-    except KeyFileError:
-        return None
-
-
-def overwrite_conflict(path: str, key_ids: list[str]) -> str | None:
-    """
-    Return why ``path`` must not be overwritten, or None. B2 shows a key's secret only once.
-
-    :param key_ids: the keys whose secret may be overwritten
-    """
-    if not os.path.isfile(path):
-        return None
-    try:
-        existing = read(path)["key_id"]
-    except KeyFileError as error:
-        return f"{error}; it was not overwritten: correct it, move it away, or use another file"
-    if existing in key_ids:
-        return None
-    return f"{path} contains the secret of another key, {existing}; move it away, or use another file"
-
-
-def write(path: str, key_id: str, key: str) -> None:
-    """Write a key file with mode 0600 and the owner of its directory. A new directory inherits its parent's owner."""
-    folder = os.path.dirname(os.path.abspath(path))
-    if not os.path.isdir(folder):
-        os.makedirs(folder, mode=0o700)
-        files.inherit_owner(folder, os.path.dirname(folder))
-    files.write(os.path.abspath(path), f"key_id: {json.dumps(key_id)}\nkey: {json.dumps(key)}\n", 0o600, folder)
 
 
 def environment(account: dict[str, str]) -> str:

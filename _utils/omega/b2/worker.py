@@ -1,8 +1,9 @@
 """
-Make one call to Backblaze B2, in the virtual environment of the b2 command.
+Calls to Backblaze B2 through b2sdk.
 
-The script reads a JSON request from standard input and writes a JSON response to standard output. This way Salt's
-Python does not need b2sdk, and the credentials appear in neither the arguments nor the environment.
+The workstation imports this module and uses `respond` with CALLS. A node runs it as a script in the virtual environment
+of the b2 command, with ACCOUNT_FILE_CALLS: it reads a JSON request from standard input and writes a JSON response to
+standard output, so that the credentials appear in neither the arguments nor the environment.
 """
 
 from __future__ import annotations
@@ -104,7 +105,7 @@ def _account_file(sdk: ModuleType) -> str:
     return old if os.path.exists(old) else os.path.expanduser("~/.config/b2/account_info")
 
 
-def _remembered(sdk: ModuleType, account: dict[str, str]) -> bool:
+def _is_authorized(sdk: ModuleType, account: dict[str, str]) -> bool:
     """Return whether the user's account file contains exactly this account. Nothing is written."""
     path = _account_file(sdk)
     if not os.path.exists(path) or os.stat(path).st_mode & 0o077:
@@ -119,7 +120,8 @@ def _remembered(sdk: ModuleType, account: dict[str, str]) -> bool:
     return stored == (account["key_id"], account["key"], sdk.REALM_URLS.get(endpoint, endpoint))
 
 
-def _remember(sdk: ModuleType, account: dict[str, str]) -> str:
+def _authorize(sdk: ModuleType, account: dict[str, str]) -> None:
+    """Replace the user's account file, but only if B2 accepts the key."""
     path = _account_file(sdk)
     temporary = f"{path}.rpiomega"
     os.makedirs(os.path.dirname(path), mode=0o700, exist_ok=True)
@@ -132,18 +134,16 @@ def _remember(sdk: ModuleType, account: dict[str, str]) -> str:
     finally:
         with contextlib.suppress(FileNotFoundError):
             os.unlink(temporary)
-    return path
 
 
-def _forget(sdk: ModuleType, account: dict[str, str]) -> None:
-    if _remembered(sdk, account):
+def _deauthorize(sdk: ModuleType, account: dict[str, str]) -> None:
+    if _is_authorized(sdk, account):
         os.unlink(_account_file(sdk))
 
 
 def _whoami(sdk: ModuleType, api: B2Api) -> dict[str, Any]:
     allowed = api.account_info.get_allowed()
     return {
-        "account_id": api.account_info.get_account_id(),
         "key_id": api.account_info.get_application_key_id(),
         "capabilities": sorted(allowed["capabilities"]),
         "buckets": [bucket["name"] or bucket["id"] for bucket in allowed.get("buckets") or []],
@@ -159,8 +159,6 @@ def _bucket_dict(bucket: Bucket) -> dict[str, Any]:
         "type": bucket.type_,
         "info": dict(bucket.bucket_info or {}),
         "lifecycle_rules": [dict(rule) for rule in bucket.lifecycle_rules or []],
-        "encryption": bucket.default_server_side_encryption.mode.value or "unknown",
-        "file_lock": bucket.is_file_lock_enabled,
         "retention": _retention(bucket.default_retention),
         "revision": bucket.revision,
     }
@@ -179,7 +177,7 @@ def _retention(setting: BucketRetentionSetting | None) -> dict[str, Any]:
     return {"mode": setting.mode.value or "none", "days": days}
 
 
-def _buckets(sdk: ModuleType, api: B2Api, name: str | None = None) -> list[dict[str, Any]]:
+def _buckets(sdk: ModuleType, api: B2Api, name: str) -> list[dict[str, Any]]:
     return [_bucket_dict(bucket) for bucket in api.list_buckets(bucket_name=name)]
 
 
@@ -191,57 +189,46 @@ def _find(sdk: ModuleType, api: B2Api, name: str) -> Bucket:
     return buckets[0]
 
 
-def _options(sdk: ModuleType, options: dict[str, Any]) -> dict[str, Any]:
-    """Return the keyword arguments of B2Api.create_bucket and Bucket.update."""
-    arguments = {}
-    names = {"info": "bucket_info", "lifecycle_rules": "lifecycle_rules", "file_lock": "is_file_lock_enabled"}
-    for option, argument in names.items():
-        if options.get(option) is not None:
-            arguments[argument] = options[option]
-    if options.get("encryption") is not None:
-        arguments["default_server_side_encryption"] = sdk.EncryptionSetting(
-            mode=sdk.EncryptionMode(options["encryption"]), algorithm=sdk.EncryptionAlgorithm.AES256
-        )
-    retention = options.get("retention")
-    if retention is not None:
-        period = sdk.RetentionPeriod(days=retention["days"]) if retention["days"] else None
-        arguments["default_retention"] = sdk.BucketRetentionSetting(sdk.RetentionMode(retention["mode"]), period)
-    return arguments
-
-
 def _create_bucket(
-    sdk: ModuleType, api: B2Api, name: str, type: str, **options: Any
-) -> dict[str, Any]:  # `type` as in B2's API
-    return _bucket_dict(api.create_bucket(name, type, **_options(sdk, options)))
+    sdk: ModuleType,
+    api: B2Api,
+    name: str,
+    type: str,
+    info: dict[str, str],
+    lifecycle_rules: list[dict[str, Any]],
+    file_lock: bool | None,
+) -> dict[str, Any]:
+    bucket = api.create_bucket(
+        name, type, bucket_info=info, lifecycle_rules=lifecycle_rules, is_file_lock_enabled=file_lock
+    )
+    return _bucket_dict(bucket)
 
 
 def _update_bucket(
-    sdk: ModuleType, api: B2Api, name: str, revision: int | None = None, type: str | None = None, **options: Any
+    sdk: ModuleType,
+    api: B2Api,
+    name: str,
+    revision: int,
+    type: str,
+    info: dict[str, str],
+    lifecycle_rules: list[dict[str, Any]],
+    file_lock: bool | None,
+    retention: dict[str, Any] | None,
 ) -> dict[str, Any]:
-    bucket = _find(sdk, api, name)
-    changes = _options(sdk, options)
-    # B2 requires at least one setting, and not all of its servers count an empty list of rules.
-    changes["bucket_type"] = type or bucket.type_
-    return _bucket_dict(bucket.update(if_revision_is=revision, **changes))
-
-
-def _is_empty(sdk: ModuleType, api: B2Api, name: str) -> bool:
-    bucket = _find(sdk, api, name)
-    versions = next(iter(bucket.ls(latest_only=False, recursive=True, fetch_count=1)), None)
-    return versions is None and next(iter(bucket.list_unfinished_large_files()), None) is None
-
-
-def _delete_bucket(sdk: ModuleType, api: B2Api, name: str, purge: bool = False) -> int:
-    bucket = _find(sdk, api, name)
-    deleted = 0
-    if purge:
-        for large in bucket.list_unfinished_large_files():
-            api.cancel_large_file(large.file_id)
-        for version, _ in bucket.ls(latest_only=False, recursive=True):
-            api.delete_file_version(version.id_, version.file_name)
-            deleted += 1
-    api.delete_bucket(bucket)
-    return deleted
+    """Update a bucket if it still has `revision`. A `file_lock` or `retention` of None is left unchanged."""
+    default_retention = None
+    if retention is not None:
+        period = sdk.RetentionPeriod(days=retention["days"]) if retention["days"] else None
+        default_retention = sdk.BucketRetentionSetting(sdk.RetentionMode(retention["mode"]), period)
+    bucket = _find(sdk, api, name).update(
+        if_revision_is=revision,
+        bucket_type=type,
+        bucket_info=info,
+        lifecycle_rules=lifecycle_rules,
+        is_file_lock_enabled=file_lock,
+        default_retention=default_retention,
+    )
+    return _bucket_dict(bucket)
 
 
 def _fetch_at(sdk: ModuleType, api: B2Api, name: str, prefix: str, at: float, folder: str) -> dict[str, int]:
@@ -274,35 +261,24 @@ def _fetch_at(sdk: ModuleType, api: B2Api, name: str, prefix: str, at: float, fo
     return counts
 
 
-def _keys(sdk: ModuleType, api: B2Api, name: str | None = None) -> list[dict[str, Any]]:
-    keys = []
-    for key in api.list_keys():
-        if name in (None, key.key_name):
-            keys.append(
-                {
-                    "name": key.key_name,
-                    "key_id": key.id_,
-                    "capabilities": sorted(key.capabilities),
-                    "bucket_ids": key.bucket_ids or [],
-                    "name_prefix": key.name_prefix or "",
-                    "expires": key.expiration_timestamp_millis and key.expiration_timestamp_millis // 1000,
-                }
-            )
-    return keys
+def _keys(sdk: ModuleType, api: B2Api) -> list[dict[str, Any]]:
+    return [
+        {
+            "name": key.key_name,
+            "key_id": key.id_,
+            "capabilities": sorted(key.capabilities),
+            "bucket_ids": key.bucket_ids or [],
+            "name_prefix": key.name_prefix or "",
+            "expires": key.expiration_timestamp_millis and key.expiration_timestamp_millis // 1000,
+        }
+        for key in api.list_keys()
+    ]
 
 
 def _create_key(
-    sdk: ModuleType,
-    api: B2Api,
-    name: str,
-    capabilities: list[str],
-    bucket_ids: list[str] | None,
-    name_prefix: str | None,
+    sdk: ModuleType, api: B2Api, name: str, capabilities: list[str], bucket_ids: list[str], name_prefix: str
 ) -> dict[str, str]:
-    unknown = sorted(set(capabilities) - set(sdk.ALL_CAPABILITIES))
-    if unknown:
-        raise ValueError(f"B2 has no capability {', '.join(unknown)}")
-    key = api.create_key(capabilities, name, bucket_ids=bucket_ids or None, name_prefix=name_prefix or None)
+    key = api.create_key(capabilities, name, bucket_ids=bucket_ids, name_prefix=name_prefix or None)
     return {"key_id": key.id_, "key": key.application_key}
 
 
@@ -311,10 +287,10 @@ def _delete_key(sdk: ModuleType, api: B2Api, key_id: str) -> None:
 
 
 # Calls that manage the account file of the user's b2 command. They receive the account instead of a session.
-ACCOUNT_FILE_CALLS: dict[str, Callable[[ModuleType, dict[str, str]], bool | str | None]] = {
-    "remembered": _remembered,
-    "remember": _remember,
-    "forget": _forget,
+ACCOUNT_FILE_CALLS: dict[str, Callable[[ModuleType, dict[str, str]], bool | None]] = {
+    "is_authorized": _is_authorized,
+    "authorize": _authorize,
+    "deauthorize": _deauthorize,
 }
 CALLS: dict[str, Callable[..., Any]] = {
     "whoami": _whoami,
@@ -322,8 +298,6 @@ CALLS: dict[str, Callable[..., Any]] = {
     "create_bucket": _create_bucket,
     "update_bucket": _update_bucket,
     "fetch_at": _fetch_at,
-    "is_empty": _is_empty,
-    "delete_bucket": _delete_bucket,
     "keys": _keys,
     "create_key": _create_key,
     "delete_key": _delete_key,

@@ -5,7 +5,7 @@ The directory is ``/etc/rpiomega/secrets`` by default::
 
       consul/gossip.key  ca.pem  ca-key.pem  management.token
       consul/nodes/<name>/token  cert.pem  key.pem
-      b2/<file>                  written by the owner, or by `b2.application_key_present`
+      b2/<file>                  written by the owner
       backup/                    written by `rpiomega backup init`; see omega.secrets.backup
 
 Whoever has this directory controls the cluster. Back it up together with the site file.

@@ -30,14 +30,14 @@ def problems(site: Site, base: Path | None) -> Iterator[Problem]:
         yield from _files(site, base)
     yield from _upgrades(site)
     yield from checks_backup.problems(site)
+    yield from _b2(site)
     if any("master" in node.roles for node in site.nodes.values()):
-        yield from _b2(site)
         yield from _cache(site)
 
 
 def warnings(site: Site) -> list[str]:
     """Return ``key.path: message`` for each valid setting that is likely to cause trouble."""
-    return [*_managers(site), *_loopback(site), *_time_zone(site), *checks_backup.warnings(site)]
+    return [*_managers(site), *_loopback(site), *_time_zone(site)]
 
 
 def _time_zone(site: Site) -> Iterator[str]:
@@ -176,27 +176,10 @@ def _files(site: Site, base: Path) -> Iterator[Problem]:
 
 
 def _b2(site: Site) -> Iterator[Problem]:
-    master = site.master.name
     for name in site.b2.credentials:
         if name != "*" and name not in site.nodes:
             hint = 'use a node\'s name, or "*" for all other nodes'
             yield Problem(("b2", "credentials", name), "unknown_node", f"unknown node {name}", hint)
-    master_file = site.b2.credentials.get(master) or site.b2.credentials.get("*")
-    file_users = {master_file: f"the credentials of {master}"} if master_file else {}
-    for name, key in site.b2.application_keys.items():
-        path = ("b2", "application_keys", name)
-        if key.file in file_users:
-            cause = f"writing {key.file} would overwrite {file_users[key.file]}"
-            yield Problem((*path, "file"), "duplicate", cause, "choose another file name")
-        file_users.setdefault(key.file, f"the key {name}")
-        hint = "set either `bucket: NAME` or `all_buckets: true`"
-        if key.bucket and key.all_buckets:
-            yield Problem(path, "conflict", "bucket and all_buckets are mutually exclusive", hint)
-        elif not key.bucket and not key.all_buckets:
-            yield Problem(path, "missing", "the key has no scope", hint)
-    if (site.b2.buckets or site.b2.application_keys) and not {"*", master} & set(site.b2.credentials):
-        cause = f"{master} needs credentials to manage buckets and keys"
-        yield Problem(("b2", "credentials"), "missing", cause, f"add `{master}: FILE`")
 
 
 def _upgrades(site: Site) -> Iterator[Problem]:

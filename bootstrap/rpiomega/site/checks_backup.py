@@ -11,16 +11,6 @@ from rpiomega.site.errors import KeyPath, Problem
 from rpiomega.site.schema import Site
 
 VIRTUAL_FILESYSTEMS = ("/proc", "/sys", "/dev", "/run")
-# B2 capabilities that allow deleting snapshots, directly or through another key or bucket setting:
-# backblaze.com/docs/cloud-storage-application-key-capabilities
-DESTRUCTIVE_CAPABILITIES = {
-    "bypassGovernance",
-    "deleteBuckets",
-    "deleteFiles",
-    "writeBucketRetentions",
-    "writeBuckets",
-    "writeKeys",
-}
 
 
 def problems(site: Site) -> Iterator[Problem]:
@@ -38,33 +28,6 @@ def problems(site: Site) -> Iterator[Problem]:
     elif backup.restic.sha256:
         cause = "checksums apply only to a non-default version of the upstream binary"
         yield Problem(("backup", "restic", "sha256"), "unused", cause, "remove the key, or set backup.restic.version")
-    if backup.bucket:
-        yield from _bucket(site)
-
-
-def warnings(site: Site) -> Iterator[str]:
-    """Yield ``key.path: message`` for each valid setting that weakens the backups."""
-    for name, key in site.b2.application_keys.items():
-        destructive = ", ".join(sorted(DESTRUCTIVE_CAPABILITIES & set(key.capabilities)))
-        if site.backup.bucket and key.all_buckets and destructive and not site.backup.immutable:
-            yield (
-                f"b2.application_keys.{name}: {destructive} on all buckets lets an attacker on the master delete the "
-                "backups; restrict the key to one bucket, or set backup.immutable"
-            )
-
-
-def _bucket(site: Site) -> Iterator[Problem]:
-    bucket = site.backup.bucket
-    # B2 bucket names are case-insensitive.
-    for name in site.b2.buckets:
-        if name.lower() == bucket.lower():
-            cause = f"{bucket} is backup.bucket, which `rpiomega backup init` manages"
-            yield Problem(("b2", "buckets", name), "conflict", cause, "remove this entry")
-    for name, key in site.b2.application_keys.items():
-        destructive = ", ".join(sorted(DESTRUCTIVE_CAPABILITIES & set(key.capabilities)))
-        if (key.bucket or "").lower() == bucket.lower() and destructive:
-            cause = f"{destructive} on {bucket} lets an attacker on the master delete the backups"
-            yield Problem(("b2", "application_keys", name, "capabilities"), "unsafe", cause, f"remove {destructive}")
 
 
 def _backup_paths(site: Site) -> Iterator[tuple[KeyPath, str]]:

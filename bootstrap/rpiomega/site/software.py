@@ -10,14 +10,11 @@ from rpiomega.site.swarm import Stacks, SwarmSpec, SwarmTimeouts
 from rpiomega.site.values import (
     AccountFile,
     Branch,
-    BucketName,
     DaemonValue,
     DockerVersion,
-    FileName,
     Fingerprint,
     Folder,
     Image,
-    KeyName,
     LocalFile,
     Mirror,
     Package,
@@ -142,28 +139,8 @@ class Consul(Section):
     )
 
 
-class Bucket(Section):
-    """A Backblaze B2 bucket."""
-
-    type: Literal["allPrivate", "allPublic"] = Field("allPrivate", description="Visibility of the files.")
-    lifecycle_rules: list[dict[str, str | int]] | None = Field(
-        None, description="B2 lifecycle rules; `[]`: no rules; none: unmanaged."
-    )
-
-
-class ApplicationKey(Section):
-    """A restricted Backblaze B2 application key."""
-
-    capabilities: list[str] = Field(min_length=1, description="B2 capabilities, such as `listFiles` and `readFiles`.")
-    file: FileName = Field(description="File name for the secret, in the master's /etc/rpiomega/secrets/b2.")
-    bucket: BucketName | None = Field(None, description="Restrict the key to this bucket.")
-    all_buckets: bool = Field(False, description="Grant access to all buckets.")
-    name_prefix: str = Field("", description="Restrict the key to files with this prefix.")
-    replace: bool = Field(False, description="Revoke and recreate the key if its permissions differ.")
-
-
 class B2(Section):
-    """The `b2` command on every node, and the buckets and keys that the master manages."""
+    """The `b2` command on every node."""
 
     enabled: bool = Field(True, description="Install the command; false removes the credentials but keeps the command.")
     version: Release = Field("5.0.2", description="Version; empty: the latest at installation.")
@@ -173,8 +150,6 @@ class B2(Section):
         description='Credentials file per node (`"*"`: all other nodes) in the master\'s /etc/rpiomega/secrets/b2: '
         "mode 0600, with the lines `key_id: ...` and `key: ...`.",
     )
-    buckets: dict[BucketName, Bucket] = Field({}, description="Managed buckets.")
-    application_keys: dict[KeyName, ApplicationKey] = Field({}, description="Managed application keys.")
 
 
 class Packages(Section):

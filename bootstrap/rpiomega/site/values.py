@@ -164,9 +164,7 @@ DaemonValue = Annotated[
         )
     ),
 ]
-_FILE_NAME = r"[A-Za-z0-9_][A-Za-z0-9._-]*"
 # Sensitive: users sometimes paste a key or password in place of the file name.
-FileName = _string(_FILE_NAME, "a file name", "use letters, digits, . _ and -, without a directory", sensitive=True)
 LocalFile = _string(
     r"(?!.*-----BEGIN )[^\0\r\n]*",
     "a file path",
@@ -175,19 +173,16 @@ LocalFile = _string(
 )
 # Sensitive: a pasted account key must not reach error messages or the master's job cache.
 AccountFile = _string(
-    _FILE_NAME,
+    r"[A-Za-z0-9_][A-Za-z0-9._-]*",
     "a file name",
     "name a file in the master's /etc/rpiomega/secrets/b2; never put the key itself here (docs/reference/states.md)",
     sensitive=True,
 )
-# backblaze.com/docs/cloud-storage-buckets and -application-keys
-BucketName = _string(r"(?!b2-)[A-Za-z0-9-]{6,63}", "a bucket name", "use 6 to 63 letters, digits and hyphens")
 LabelName = _string(
     r"(?!rpiomega\.)[A-Za-z0-9]([A-Za-z0-9._/-]{0,126}[A-Za-z0-9])?",
     "a label name",
     "use letters, digits, . _ / and -; the prefix `rpiomega.` is reserved",
 )
-KeyName = _string(r"[A-Za-z0-9-]{1,100}", "a key name", "use 1 to 100 letters, digits and hyphens")
 Role = Literal["master", "manager", "worker"]
 Duration = _string(r"(?=.)(\d+d)?(\d+h)?(\d+m)?(\d+s)?", "a duration", 'examples: "90d", "1h30m", "5s"')
 SaltFile = _string(
@@ -199,7 +194,7 @@ SaltFile = _string(
 # limited to the 63 characters of a DNS label.
 StackName = _string(r"[a-z0-9]([a-z0-9_-]{0,61}[a-z0-9])?", "a stack name", "use lowercase letters, digits, - and _")
 Subnet = _string(rf"({_BYTE}\.){{3}}{_BYTE}/([89]|1\d|2\d)", "a subnet in CIDR notation", "example: 10.20.0.0/16")
-# Must satisfy both B2 (BucketName) and S3: restic rejects a leading or trailing hyphen.
+# Must satisfy both B2 (backblaze.com/docs/cloud-storage-buckets) and S3: restic rejects a leading or trailing hyphen.
 BackupBucket = _string(
     r"|(?!b2-)[A-Za-z0-9][A-Za-z0-9-]{4,61}[A-Za-z0-9]",
     "a bucket name",
