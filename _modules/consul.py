@@ -185,13 +185,12 @@ def lock(key, name=None, ttl=60, lock_delay=15, wait=0, consul_url=None, token=N
 
 
 @salt_function
-def unlock(key, session, destroy=True, consul_url=None, token=None):
+def unlock(key, session, consul_url=None, token=None):
     """
-    Release a lock.
+    Release a lock and destroy its session.
 
     :param key: the locked key
     :param session: the session ID that ``consul.lock`` returned
-    :param destroy: also destroy the session
     :return: ``{"res": True, "message": ...}``; fails with kind ``lost``, and keeps the session, if the session does
         not hold the lock
 
@@ -209,8 +208,7 @@ def unlock(key, session, destroy=True, consul_url=None, token=None):
         if error.kind != "conflict":
             raise
         return failure("lost", f"Session {session} does not hold {key}.")
-    if destroy:
-        client.session_destroy(session)
+    client.session_destroy(session)
     return success(f"Released {key}.")
 
 

@@ -6,10 +6,12 @@ The functions have the names and arguments of Salt's former module, but use the 
 file on the minion instead.
 """
 
+import json
+
 from omega.consul import acl, execution
 from omega.consul import client as consul_client
 from omega.consul.client import ConsulError
-from omega.consul.execution import require, require_or_fail, result, salt_function, success
+from omega.consul.execution import require, result, salt_function, success
 
 __virtualname__ = "consul"
 
@@ -26,7 +28,7 @@ def _client(consul_url, token):
 
 def _read_token(client, accessor):
     """Return a token without its secret; raise ConsulError("not_found") if it does not exist."""
-    require_or_fail(id=accessor)
+    require(id=accessor)
     description = acl.read_token(client, accessor)
     if description is None:
         raise ConsulError("not_found", f"Token {accessor} does not exist.")
@@ -40,7 +42,8 @@ def _ensure_policies(client, name, token_type, rules):
     if token_type == "management":
         return [MANAGEMENT_POLICY]
     if rules:
-        acl.ensure_policy(client, str(name), rules)
+        # Salt's command line parses JSON rules into a mapping.
+        acl.ensure_policy(client, str(name), json.dumps(rules) if isinstance(rules, dict) else str(rules))
         return [str(name)]
     return None
 
@@ -85,8 +88,7 @@ def acl_update(consul_url=None, token=None, id=None, name=None, type="client", r
 
         salt master consul.acl_update id=6a12... name=reader rules='key_prefix "web/" { policy = "write" }'
     """
-    require_or_fail(id=id)
-    require(name=name)
+    require(id=id, name=name)
     client = _client(consul_url, token)
     _read_token(client, id)
     acl.update_token(client, id, str(name), _ensure_policies(client, name, type, rules))

@@ -16,7 +16,6 @@ from omega.consul.execution import (
     query,
     reject_unknown,
     require,
-    require_or_fail,
     result,
     salt_function,
     success,
@@ -45,7 +44,7 @@ def _request(consul_url, token, method, path, action, params=(), data=b""):
 
 
 def _set_maintenance(consul_url, token, path, subject, enable, reason):
-    require_or_fail(enable=enable)
+    require(enable=enable)
     params = query(enable="true" if as_bool(enable) else "false", reason=reason)
     _request(consul_url, token, "put", path, f"setting the maintenance mode of {subject}", params)
     return success(f"Maintenance mode of {subject} {'enabled' if as_bool(enable) else 'disabled'}.")

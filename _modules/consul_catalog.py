@@ -17,7 +17,6 @@ from omega.consul.execution import (
     read_query,
     reject_unknown,
     require,
-    require_or_fail,
     result,
     salt_function,
     success,
@@ -79,7 +78,7 @@ def catalog_register(consul_url=None, token=None, node=None, address=None, datac
 
         salt pi1 consul.catalog_register node=printer address=192.168.1.9 service=ipp service_port=631
     """
-    require_or_fail(node=node, address=address)
+    require(node=node, address=address)
     allowed = (*SERVICE_ARGUMENTS, *CHECK_ARGUMENTS, *NODE_ARGUMENTS, *GRAIN_META_KEYS)
     reject_unknown("consul.catalog_register", kwargs, allowed)
     for required, *optional in (SERVICE_ARGUMENTS, CHECK_ARGUMENTS):
@@ -141,7 +140,7 @@ def catalog_deregister(consul_url=None, token=None, node=None, datacenter=None, 
 
         salt pi1 consul.catalog_deregister node=printer serviceid=ipp
     """
-    require_or_fail(node=node)
+    require(node=node)
     body = without_none(Node=node, Datacenter=datacenter, CheckID=checkid, ServiceID=serviceid)
     _client(consul_url, token).request("put", "/v1/catalog/deregister", data=body, action=f"removing {node}")
     return success(f"Catalog item {node} removed.")

@@ -10,8 +10,8 @@ from omega.consul import client as consul_client
 from omega.consul import diagnose, execution, recover, snapshot, tokens
 from omega.consul import servers as consul_servers
 from omega.consul.client import ConsulError
-from omega.consul.execution import as_int, as_seconds, as_strings, failure, require, result, salt_function, success
-from omega.core import layout
+from omega.consul.execution import as_int, as_seconds, failure, require, result, salt_function, success
+from omega.core import consul_agent, layout
 from omega.core import pillar as salt_pillar
 from omega.docker import containers, engine
 from omega.secrets import store
@@ -26,12 +26,6 @@ def __virtual__():
 
 def _client(consul_url=None, token=None):
     return consul_client.management(__opts__, __pillar__, consul_url, token)
-
-
-def _summary(peers):
-    fields = ("name", "address", "voter", "leader", "healthy")
-    rows = [{field: getattr(peer, field) for field in fields} for peer in peers]
-    return {"servers": rows, "failure_tolerance": consul_servers.failure_tolerance(peers)}
 
 
 # -- health ------------------------------------------------------------------------------------------------
@@ -51,27 +45,10 @@ def servers(consul_url=None, token=None):
 
         salt master consul.servers
     """
-    return result(_summary(consul_servers.read(_client(consul_url, token))))
-
-
-@salt_function
-def wait_voters(names="", timeout=120, consul_url=None, token=None):
-    """
-    Wait until all servers are healthy voters. A restarted server is a live member long before it votes.
-
-    :param names: servers that must be among the voters, as a list or separated by commas
-    :param timeout: seconds to wait
-    :return: as ``consul.servers``; fails with kind ``timeout``
-
-    CLI Example:
-
-    .. code-block:: bash
-
-        salt master consul.wait_voters names=pi1,pi2,pi3
-    """
-    expected = ",".join(as_strings(names) or ()).replace(",", " ").split()
-    peers = consul_servers.wait_healthy(_client(consul_url, token), expected, as_seconds(timeout))
-    return result(_summary(peers))
+    peers = consul_servers.read(_client(consul_url, token))
+    fields = ("name", "address", "voter", "leader", "healthy")
+    rows = [{field: getattr(peer, field) for field in fields} for peer in peers]
+    return result({"servers": rows, "failure_tolerance": consul_servers.failure_tolerance(peers)})
 
 
 # -- snapshots ---------------------------------------------------------------------------------------------
@@ -150,25 +127,6 @@ def snapshot_rotate(path, keep=14, token_file=None, timeout=60, consul_url=None,
     return success(f"Saved Consul's state to {info['path']}.", data=info)
 
 
-@salt_function
-def snapshot_list(path):
-    """
-    Verify and list the snapshots that ``consul.snapshot_rotate`` saved, oldest first. Does not contact Consul.
-
-    :param path: the snapshot directory
-    :return: ``{"res": True, "data": [{"path", "size", "index", "version"}]}``; a corrupt snapshot has ``index`` None
-        and a ``message``
-
-    CLI Example:
-
-    .. code-block:: bash
-
-        salt master consul.snapshot_list path=/var/lib/rpiomega/consul-snapshots
-    """
-    require(path=path)
-    return result(snapshot.inspect_all(path))
-
-
 # -- recovery ----------------------------------------------------------------------------------------------
 
 
@@ -207,7 +165,7 @@ def rotate_node_token(node, secrets=layout.SECRETS):
 
 
 @salt_function
-def recover_peers(confirm=None, container="rpiomega-consul", timeout=60):
+def recover_peers(confirm=None, container=consul_agent.CONTAINER, timeout=60):
     """
     Make this node the only Consul server after all other servers are permanently lost.
 
@@ -248,7 +206,7 @@ def recover_peers(confirm=None, container="rpiomega-consul", timeout=60):
         return failure(error.kind, diagnose.explain(error, container))
     return success(
         f"{node} is Consul's only server now and has kept its data. Servers without data join it automatically; "
-        "`sudo salt-call consul.wait_voters names=NODE,NODE` waits for those"
+        "see `sudo salt-call consul.servers`"
     )
 
 

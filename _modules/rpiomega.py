@@ -4,7 +4,7 @@ Remove a node's Consul entries, its secrets on the master, and its local files. 
 `rpiomega remove NODE` calls these functions.
 """
 
-from omega.core import execution
+from omega.core import consul_agent, execution
 from omega.core import pillar as salt_pillar
 from omega.removal import node as removal_node
 
@@ -52,7 +52,7 @@ def forget(node):
 
 
 @execution.errors_of_node
-def leave_consul(container="rpiomega-consul"):
+def leave_consul(container=consul_agent.CONTAINER):
     """
     Make this node's Consul agent leave the cluster gracefully, and remove its container. Its data is kept.
 

@@ -4,7 +4,7 @@ Drain nodes, rebalance services and move them with their volumes. Run these func
 Part of the module `swarm`; see swarm.py for the conventions.
 """
 
-from omega.core import execution
+from omega.core import consul_agent, execution
 from omega.core import pillar as salt_pillar
 from omega.services import pinning
 from omega.services.drain import Drain
@@ -17,7 +17,6 @@ from omega.swarm.stack.declared import declared
 from omega.swarm.stack.tasks import restart_stopped
 
 __virtualname__ = "swarm"
-CONSUL_CONTAINER = "rpiomega-consul"
 # Seconds. A task that ended sooner is taken for a one-off job, which must not be restarted every five minutes.
 SERVER_LIFETIME = 3600
 _engine, _store = minion.of_module(globals())
@@ -179,7 +178,7 @@ def plain_containers(base_url=None):
 
         salt rpiomega-3 swarm.plain_containers
     """
-    return _engine(base_url).plain_containers(but=CONSUL_CONTAINER)
+    return _engine(base_url).plain_containers(but=consul_agent.CONTAINER)
 
 
 def _stacks():

@@ -12,13 +12,13 @@ from omega.consul import agent, diagnose
 from omega.consul import client as consul_client
 from omega.consul import servers as consul_servers
 from omega.consul import tokens as consul_tokens
-from omega.core import files
+from omega.core import consul_agent, files
 from omega.core import pillar as salt_pillar
 from omega.site import nodes as site_nodes
 
 
 @files.disk_errors_returned
-def cluster_tokens(name, marker, config_dir, timeout=120, container="rpiomega-consul"):
+def cluster_tokens(name, marker, config_dir, timeout=120, container=consul_agent.CONTAINER):
     """
     Ensure that each node has its policy and token, and that anonymous requests have their policy. Master only.
 
@@ -39,9 +39,8 @@ def cluster_tokens(name, marker, config_dir, timeout=120, container="rpiomega-co
     try:
         client = consul_client.from_salt(__opts__, __pillar__, token=management)
         client.wait_ready(0 if test else timeout, acl=True)
-        stale = consul_servers.stale_voters(
-            client, remove=not test
-        )  # first, because a Raft peer gets a server's policy
+        # Before the tokens, because a Raft peer gets a server's policy.
+        stale = consul_servers.stale_voters(client, remove=not test)
         ret["changes"] = consul_tokens.ensure_all(client, site, tokens, test)
         for node in stale:
             ret["changes"].setdefault(node, []).append("stale Raft peer")

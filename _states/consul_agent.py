@@ -12,7 +12,7 @@ from omega.consul import agent, diagnose, discovery, recover, retire, versions
 from omega.consul import client as consul_client
 from omega.consul import restart as consul_restart
 from omega.consul import servers as consul_servers
-from omega.core import files, quorum
+from omega.core import files
 from omega.core import pillar as salt_pillar
 from omega.docker import containers
 from omega.docker import engine as docker_engine
@@ -32,7 +32,7 @@ def upgradable(name, image, allow=False):
     Fail if changing the agent to this image would be a downgrade or skip too many releases. Changes nothing.
 
     It must run before ``configured``, because the configuration syntax depends on the version. The rules are in
-    ``omega.consul.versions``.
+    ``omega.consul.versions``. An image whose tag and labels have no version cannot be checked, and fails too.
 
     :param name: name of the agent's container
     :param image: the desired image
@@ -46,54 +46,30 @@ def upgradable(name, image, allow=False):
             - image: hashicorp/consul:1.22.7
     """
     ret = {"name": name, "result": True, "changes": {}, "comment": f"{name}: no agent runs here yet"}
-    may_run = not __opts__["test"]
     try:
         engine = docker_engine.connect()
     except docker_engine.EngineError as error:
         return containers.no_engine(name, error, {}, __opts__["test"])
     try:
         container, pulled = containers.container(engine, name), containers.image(engine, image)
-        if container is None or containers.LABEL not in container.labels:
-            return ret
-        current_image = container.attrs["Config"]["Image"]
-        if pulled and pulled.id == container.attrs["Image"]:
-            return {**ret, "comment": f"{name} runs {image}"}
-        desired = versions.from_image(engine, image, pulled and pulled.id, pulled.labels if pulled else None, may_run)
-        current = versions.from_image(engine, current_image, container.attrs["Image"], container.labels, may_run)
     except docker_engine.EngineError as error:
         return {**ret, "result": False, "comment": str(error)}
-    unknown = [tag for tag, version in ((current_image, current), (image, desired)) if version is None]
-    if unknown:
-        comment = f"{name}: the upgrade was not checked, because the version of {' and '.join(unknown)} is unknown"
-        return {**ret, "comment": comment if may_run else f"{comment}; without test=True, the image is run to find it"}
-    result, comment = _evaluate_upgrade(current, desired, allow)
-    return {**ret, "result": result, "comment": f"{name}: {comment}"}
-
-
-def _evaluate_upgrade(current, desired, allow):
-    """Return (whether this node may change its Consul version, comment)."""
-    allowed = f"Consul {versions.text(current)} may be changed to {versions.text(desired)}"
-    problem = versions.upgrade_problem(current, desired)
-    if not problem:
-        return True, allowed
-    try:
-        servers = versions.of_servers(_client())
-    except consul_client.ConsulError:
-        servers = []
-    # A client has no data to lose, so one that was off during the intermediate upgrades may skip them.
-    is_client = __opts__["id"] not in site_nodes.consul_servers(salt_pillar.site(__pillar__))
-    if is_client and servers and all(version[:2] >= desired[:2] for version in servers):
-        return True, allowed
-    if allow:
-        return True, f"{allowed}, because the site file sets allow_unsupported_upgrade: {problem}"
-    upgraded = sum(version[:2] == desired[:2] for version in servers)
-    if desired > current and quorum.has_quorum(upgraded, len(servers)):
-        # `problem` recommends an intermediate release, which would be a downgrade for the other servers.
-        return False, (
-            f"Consul {versions.text(current)} missed the other servers' upgrade to {versions.text(desired[:2])}; "
-            f"set {versions.OVERRIDE} in the site file until this server is upgraded; the others keep the data"
-        )
-    return False, f"{problem}; or take a snapshot and set {versions.OVERRIDE} in the site file"
+    if container is None or containers.LABEL not in container.labels:
+        return ret
+    if pulled and pulled.id == container.attrs["Image"]:
+        return {**ret, "comment": f"{name} runs {image}"}
+    current_image = container.attrs["Config"]["Image"]
+    current = versions.from_image(current_image, container.labels)
+    desired = versions.from_image(image, pulled.labels if pulled else None)
+    if current and desired:
+        problem = versions.upgrade_problem(current, desired)
+    else:
+        problem = f"the upgrade cannot be checked: {image if current else current_image} has no version in its tag"
+    if problem and not allow:
+        hint = f"or, if the other servers already run {image} or you have a snapshot, set {versions.OVERRIDE}"
+        return {**ret, "result": False, "comment": f"{name}: {problem}; {hint} in the site file"}
+    note = f", because the site file sets allow_unsupported_upgrade: {problem}" if problem else ""
+    return {**ret, "comment": f"{name} may be changed to {image}{note}"}
 
 
 @files.disk_errors_returned

@@ -3,7 +3,6 @@
 include:
   - docker
   - consul.health
-  - consul.resolver
   {#- The timer's salt-call needs the modules that a master has synced to this node. #}
   {% if 'master' in roles and opts.file_client != 'local' %}
   - consul.snapshots

@@ -42,7 +42,6 @@ site:
     image: hashicorp/consul:1.22.7
     archive: ''
     allow_unsupported_upgrade: false
-    dns: false
     snapshots:
       every: 24
       keep: 14

@@ -25,6 +25,8 @@ import uuid
 import claims
 
 from omega.consul import client as consul_client
+from omega.consul import servers as consul_servers
+from omega.core import polling
 
 BOOTSTRAP = pathlib.Path(__file__).resolve().parents[2] / "bootstrap"
 READY_TIMEOUT = 60
@@ -241,3 +243,16 @@ def eventually(read, wanted, timeout=60):
             return seen
         assert time.monotonic() < deadline, f"last seen: {seen}"
         time.sleep(0.05)
+
+
+def wait_voters(client, names=(), timeout=120):
+    """Wait until all Raft peers are healthy voters and include `names`. Return the servers."""
+
+    def probe():
+        servers = consul_servers.read(client)
+        missing = set(names) - {server.name for server in servers}
+        if missing or not all(server.healthy_voter for server in servers):
+            raise polling.NotYet(f"{'; '.join(map(str, servers))}; missing: {sorted(missing)}")
+        return servers
+
+    return polling.until(probe, timeout, "healthy voters")

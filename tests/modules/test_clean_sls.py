@@ -16,7 +16,6 @@ SITE = {
     "nodes": {"pi1": {"address": "10.0.0.1", "roles": ["master", "manager"]}},
     "backup": {"bucket": "bucket"},
     "cache": {"packages": True, "images": True},
-    "consul": {"dns": True},
     "journal": {"max_use": "50M"},
     "system": {"swap": "zram"},
     "time": {"servers": ["10.0.0.9"]},

@@ -40,17 +40,17 @@ def error_of(function, *args, **kwargs):
 
 
 def test_policy_is_planned_then_created_then_unchanged(client, name):
-    assert acl.plan_policy(client, name, RULES)["old"] is None
+    assert acl.ensure_policy(client, name, RULES, test=True) is True
     assert acl.read_policy(client, name) is None, "a plan must not write"
     assert acl.ensure_policy(client, name, RULES) is True
-    assert acl.plan_policy(client, name, RULES + "\n") == {}
+    assert acl.ensure_policy(client, name, RULES + "\n", test=True) is False
     assert acl.ensure_policy(client, name, RULES) is False
 
 
 def test_policy_with_other_rules_is_updated(client, name):
     acl.ensure_policy(client, name, RULES)
     other = RULES.replace("write", "read")
-    assert acl.plan_policy(client, name, other)["new"]["rules"] == other
+    assert acl.ensure_policy(client, name, other, test=True) is True
     assert acl.read_policy(client, name)["Rules"].strip() == RULES, "a plan must not write"
     assert acl.ensure_policy(client, name, other) is True
     assert acl.read_policy(client, name)["Rules"].strip() == other
@@ -65,11 +65,10 @@ def test_unparsable_rules_are_a_caller_error(client, name):
 def test_token_with_a_chosen_secret_works_and_is_idempotent(consul_server, client, name):
     acl.ensure_policy(client, name, RULES)
     chosen, accessor = secret(), secret()
-    assert acl.plan_token(client, chosen, accessor, name, [name])["old"] is None
+    assert acl.ensure_token(client, chosen, accessor, name, [name], test=True) is True
     assert acl.read_token(client, accessor) is None, "a plan must not write"
     assert acl.ensure_token(client, chosen, accessor, name, [name]) is True
     assert acl.ensure_token(client, chosen, accessor, name, [name]) is False
-    assert acl.ensure_token(client, chosen, None, name, [name]) is False, "found by its secret alone"
     assert consul_server.client(chosen).put(f"test/acl/{name}", b"1")
     assert acl.read_token(client, accessor) == {
         "accessor": accessor,
@@ -83,7 +82,7 @@ def test_token_gets_the_desired_policies(consul_server, client, name):
     acl.ensure_policy(client, name, RULES)
     chosen, accessor = secret(), secret()
     acl.ensure_token(client, chosen, accessor, name, [])
-    assert acl.plan_token(client, chosen, accessor, name, [name])["new"]["policies"] == [name]
+    assert acl.ensure_token(client, chosen, accessor, name, [name], test=True) is True
     assert acl.ensure_token(client, chosen, accessor, name, [name]) is True
     assert acl.read_token(client, accessor)["policies"] == [name]
 
@@ -92,38 +91,21 @@ def test_new_secret_for_an_accessor_revokes_the_old_one(consul_server, client, n
     acl.ensure_policy(client, name, RULES)
     old, new, accessor = secret(), secret(), secret()
     acl.ensure_token(client, old, accessor, name, [name])
-    changes = acl.plan_token(client, new, accessor, name, [name])
-    assert (changes["old"]["secret"], changes["new"]["secret"]) == ("different", "desired")
-    assert old not in str(changes)
-    assert new not in str(changes)
+    assert acl.ensure_token(client, new, accessor, name, [name], test=True) is True
     assert acl.ensure_token(client, new, accessor, name, [name]) is True
     assert consul_server.client(new).put(f"test/acl/{name}", b"1")
     assert error_of(consul_server.client(old).put, f"test/acl/{name}", b"2").kind == "denied"
 
 
-@pytest.mark.parametrize("mistake", ["secret in use", "no such policy", "no uuid"])
-def test_replacement_that_consul_would_refuse_leaves_the_old_token(consul_server, client, name, mistake):
-    acl.ensure_policy(client, name, RULES)
-    old, other, accessor = secret(), secret(), secret()
-    acl.ensure_token(client, old, accessor, name, [name])
-    acl.ensure_token(client, other, None, "other", [])
-    new = {"secret in use": other, "no uuid": "short"}.get(mistake, secret())
-    wanted = ["no-such-policy"] if mistake == "no such policy" else [name]
-    error = error_of(acl.ensure_token, client, new, accessor, name, wanted)
-    assert error.kind in ("conflict", "bad_request")
-    assert new not in str(error)
-    assert consul_server.client(old).put(f"test/acl/{name}", b"1")
-
-
 def test_missing_acl_permission_is_not_reported_as_not_found(consul_server, client, name):
     acl.ensure_policy(client, name, RULES)
     chosen = secret()
-    acl.ensure_token(client, chosen, None, name, [name])
+    acl.ensure_token(client, chosen, secret(), name, [name])
     powerless = consul_server.client(chosen)
     for call in (
-        lambda: acl.plan_policy(powerless, name, RULES),
-        lambda: acl.plan_token(powerless, secret(), secret(), name, [name]),
-        lambda: acl.ensure_token(powerless, secret(), None, name, [name]),
+        lambda: acl.ensure_policy(powerless, name, RULES, test=True),
+        lambda: acl.ensure_token(powerless, secret(), secret(), name, [name], test=True),
+        lambda: acl.ensure_token(powerless, secret(), secret(), name, [name]),
         lambda: acl.list_tokens(powerless),
     ):
         assert error_of(call).kind == "denied"
@@ -183,7 +165,7 @@ def test_a_clone_has_all_rights_and_a_secret_of_its_own(modules, client, rich, t
     assert client.clone(token=path.read_text()).request("get", "/v1/acl/token/self")[1]["AccessorID"] == made
 
 
-def test_a_token_is_deleted_if_its_secret_cannot_be_written(modules, client, rich):
+def test_no_token_is_created_if_its_secret_cannot_be_written(modules, client, rich):
     before, path = len(acl.list_tokens(client)), "/sys/secret"  # a folder that takes no file, not even from root
     for function, arguments in (("acl_create", {"name": "x"}), ("acl_clone", {"id": rich})):
         answer = modules[f"consul.{function}"](path=path, **arguments)
@@ -206,7 +188,7 @@ def site_clients(consul_server):
     for node in site["nodes"]:
         chosen, policy = secret(), policies.policy_name(node)
         acl.ensure_policy(management, policy, policies.rules(site, node))
-        acl.ensure_token(management, chosen, None, node, [policy])
+        acl.ensure_token(management, chosen, secret(), node, [policy])
         clients[node] = consul_server.client(chosen)
     management.put(LOCK, b"")
     management.put("rpiomega/swarm/worker-token", {"token": "x"})

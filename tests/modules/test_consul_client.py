@@ -253,7 +253,7 @@ def test_path_traversal_in_a_name_is_rejected(client):
 
 
 @pytest.mark.parametrize("key", ["test/a b ", "test/a%20b", "test/%2e%2e/b"])
-def test_a_key_that_newer_releases_refuse_is_reported_with_the_rule(client, key):
+def test_a_key_that_newer_releases_refuse_is_not_retried(client, key):
     if version() < (1, 22):
         assert client.put(key, b"1")
         assert client.get(key).text() == "1"
@@ -262,7 +262,7 @@ def test_a_key_that_newer_releases_refuse_is_reported_with_the_rule(client, key)
     else:
         error = error_of(client.put, key, b"1")
     assert (error.kind, error.transient) == ("bad_request", False)
-    for part in (f"writing key {key}", "invalid key name", consul_client.KEY_RULE):
+    for part in (f"writing key {key}", "invalid key name"):
         assert part in str(error)
 
 

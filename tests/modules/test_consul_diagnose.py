@@ -8,10 +8,11 @@ import uuid
 import consul_server
 import pytest
 import tiny_image
+from consul_server import wait_voters
 from consul_site import ConsulSite, until
 from dockerds import missing
 
-from omega.consul import diagnose, restart, servers
+from omega.consul import diagnose, restart
 
 docker = pytest.importorskip("docker")
 SITE = {"cluster": "omega", "nodes": {"pi1": {"address": "192.0.2.1", "roles": ["master", "manager"]}}}
@@ -96,7 +97,7 @@ def test_the_most_relevant_log_line_is_shown(log, ended, found):
 def test_a_server_that_fails_to_restart_is_reported_with_its_error():
     with ConsulSite({"pi1": ["master", "manager"], "pi2": ["manager"], "pi3": ["manager"]}) as site:
         site.apply()
-        servers.wait_healthy(site["pi1"].management(), ("pi1", "pi2", "pi3"), 120)
+        wait_voters(site["pi1"].management(), ("pi1", "pi2", "pi3"), 120)
         problem, _ = restart.with_lock(
             site["pi2"].client(),
             "pi2",

@@ -3,10 +3,10 @@
 import shutil
 
 import pytest
+from consul_server import wait_voters
 from consul_site import ConsulSite, until
 from dockerds import missing
 
-from omega.consul import servers as consul_servers
 from omega.secrets import store as secrets_store
 
 pytestmark = [pytest.mark.long, pytest.mark.skipif(bool(missing()), reason=missing())]
@@ -55,11 +55,11 @@ def test_a_reinstalled_master_is_refused_without_its_secrets(site, states):
 
 def test_a_reinstalled_master_joins_with_its_secrets(site, states):
     site.apply()
-    consul_servers.wait_healthy(site["pi1"].management(), tuple(ROLES), 60)
+    wait_voters(site["pi1"].management(), tuple(ROLES), 60)
     site["pi1"].management().put("rpiomega/kept", {"by": "the cluster"})
 
     site.store = new_card(site)  # without the marker: a copy from before it was written
     assert "bootstrap.json" not in site["pi1"].configure(states)["changes"]["files"]
     site["pi1"].start()
-    consul_servers.wait_healthy(site["pi2"].client(site.management()), tuple(ROLES), 60)
+    wait_voters(site["pi2"].client(site.management()), tuple(ROLES), 60)
     assert site["pi1"].management().get("rpiomega/kept").json() == {"by": "the cluster"}

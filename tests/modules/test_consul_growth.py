@@ -7,7 +7,7 @@ from pathlib import Path
 import failing_engine
 import pytest
 import tiny_image
-from consul_server import ConsulServer
+from consul_server import ConsulServer, wait_voters
 from consul_site import ConsulSite, until
 from dockerds import missing
 
@@ -44,7 +44,7 @@ def test_one_server_grows_to_three_without_data_loss_and_shrinks_only_on_request
         results = site.together(lambda agent: agent.restart_with_lock())
         assert {name: problem for name, (problem, _) in results.items()} == dict.fromkeys(SERVERS)
         site.tokens()
-        consul_servers.wait_healthy(management, SERVERS, 60)
+        wait_voters(management, SERVERS, 60)
         assert {agent.name: agent.secrets()["consul"]["token"] for agent in site} == tokens
         for agent in site:
             until(lambda agent=agent: agent.client().get(RECORD).json() == VALUE, f"{agent.name} reads the record")
@@ -78,7 +78,7 @@ def shrink(site, states):
     assert unsure["result"] is False
     assert "pi2" in unsure["comment"]
     site["pi2"].start()
-    consul_servers.wait_healthy(site["pi1"].management(), SERVERS, 60)
+    wait_voters(site["pi1"].management(), SERVERS, 60)
 
     for name, left in (("pi3", {"pi1": True, "pi2": True}), ("pi2", {"pi1": True})):
         done = site[name].configure(states, consul_retire=name)
@@ -99,7 +99,7 @@ def test_the_last_server_recovers_its_data_after_two_are_permanently_lost():
     """F10: peers.json on the one that is left; the others come back empty, as voters."""
     with ConsulSite({"pi1": MASTER, "pi2": MANAGER, "pi3": MANAGER}) as site:
         site.apply()
-        consul_servers.wait_healthy(site["pi1"].management(), SERVERS, 60)
+        wait_voters(site["pi1"].management(), SERVERS, 60)
         site["pi1"].management().put(RECORD, VALUE)
         survivor = site["pi2"]
         until(lambda: survivor.client().get(RECORD, stale=True), "the survivor has it")
@@ -126,7 +126,7 @@ def test_the_last_server_recovers_its_data_after_two_are_permanently_lost():
         assert peers(survivor.client()) == {"pi2": True}
         for name in ("pi1", "pi3"):
             site[name].start()
-        consul_servers.wait_healthy(site["pi2"].client(), SERVERS, 90)
+        wait_voters(site["pi2"].client(), SERVERS, 90)
         for agent in site:
             until(lambda agent=agent: agent.client().get(RECORD).json() == VALUE, f"{agent.name} reads the record")
 
@@ -241,16 +241,14 @@ def test_only_complete_snapshots_rotate_out_old_ones(consul_server, tmp_path, mo
         names.append(answer["path"])
     (folder / "mine.snap").write_text("somebody's own")
     assert answer["removed"] == ["consul-20260101T000000Z.snap"]
-    assert [row["path"] for row in snapshot.inspect_all(str(folder))] == names[1:]
+    assert sorted(map(str, folder.glob("consul-*"))) == names[1:]
     assert folder.stat().st_mode & 0o777 == 0o700
     assert {path.stat().st_mode & 0o777 for path in folder.glob("consul-*")} == {0o600}
     monkeypatch.setattr(snapshot, "NAME_FORMAT", "consul-20260101T000009Z.snap")
     with pytest.raises(consul_client.ConsulError), consul_server.frozen():
         snapshot.rotate(client, str(folder), keep=1, timeout=1)
-    assert [row["path"] for row in snapshot.inspect_all(str(folder))] == names[1:], "nothing was deleted"
+    assert sorted(map(str, folder.glob("consul-*"))) == names[1:], "nothing was deleted"
     for keep, token_file in ((0, None), (1, str(tmp_path / "no token"))):
         with pytest.raises(consul_client.ConsulError) as caught:
             snapshot.rotate(client, str(folder), keep, token_file)
         assert caught.value.kind == "bad_request"
-    (folder / "consul-20260101T000002Z.snap").write_bytes(b"cut off")
-    assert snapshot.inspect_all(str(folder))[-1]["index"] is None

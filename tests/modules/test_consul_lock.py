@@ -221,8 +221,8 @@ def test_revoked_token_is_reported_as_such_and_not_as_a_lost_lock(consul_server,
     secret = str(uuid.uuid4())
     rules = 'session_prefix "" { policy = "write" } key_prefix "test/" { policy = "write" }'
     acl.ensure_policy(client, "lock-test", rules)
-    acl.ensure_token(client, secret, None, key, ["lock-test"])
-    accessor = next(t["accessor"] for t in acl.list_tokens(client) if t["description"] == key)
+    accessor = str(uuid.uuid4())
+    acl.ensure_token(client, secret, accessor, key, ["lock-test"])
     with hold(consul_server.client(secret), key, renew=0.3) as lock:
         acl.delete_token(client, accessor)
         _, error = lost_within(lock, 5)

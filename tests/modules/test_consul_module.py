@@ -40,9 +40,9 @@ FORMER = names(
     event="fire list",
 )
 OURS = names(
-    plain="txn lock unlock elect leader resign servers wait_voters rotate_node_token recover_peers",
+    plain="txn lock unlock elect leader resign servers rotate_node_token recover_peers",
     session="renew",
-    snapshot="save restore rotate list",
+    snapshot="save restore rotate",
 )
 
 
@@ -62,30 +62,23 @@ def test_all_former_and_own_functions_are_loaded_and_documented(salt):
             assert first[: len(order)] == order, name
 
 
-@pytest.mark.parametrize("name", ["get", "put", "delete", "agent_join", "session_create", "catalog_service"])
+@pytest.mark.parametrize(
+    "name",
+    [
+        "get",
+        "put",
+        "delete",
+        "agent_join",
+        "session_create",
+        "catalog_service",
+        "agent_maintenance",
+        "catalog_register",
+        "acl_delete",
+    ],
+)
 def test_missing_argument_is_an_invocation_error(salt, name):
     with pytest.raises(SaltInvocationError):
         salt[f"consul.{name}"]()
-
-
-FORMERLY_ANSWERED = {
-    "agent_maintenance": ({}, "enable"),
-    "agent_service_maintenance": ({"serviceid": "x"}, "enable"),
-    "catalog_register": ({"node": "x"}, "address"),
-    "catalog_deregister": ({}, "node"),
-    "acl_update": ({"name": "x"}, "id"),
-    "acl_delete": ({}, "id"),
-    "acl_info": ({}, "id"),
-    "acl_clone": ({}, "id"),
-}
-
-
-@pytest.mark.parametrize("name", FORMERLY_ANSWERED)
-def test_missing_argument_is_a_failed_result_where_the_former_module_returned_one(refused, name):
-    arguments, missing = FORMERLY_ANSWERED[name]
-    answer = refused(name, **arguments)
-    assert answer["kind"] == "bad_request"
-    assert f'"{missing}"' in answer["message"]
 
 
 UNKNOWN = {
@@ -126,7 +119,6 @@ NUMBERS = {
     "delete": {"key": "x", "cas": "abc"},
     "agent_service_register": {"name": "x", "port": "abc"},
     "catalog_register": {"node": "x", "address": "192.0.2.1", "service": "x", "service_port": "abc"},
-    "wait_voters": {"timeout": "abc"},
     "snapshot_save": {"path": "/none/x", "timeout": "abc"},
     "snapshot_restore": {"path": "/none/x", "timeout": "abc", "force": True},
     "snapshot_rotate": {"path": "/none/x", "keep": "abc"},
@@ -328,7 +320,7 @@ def test_a_lock_acquired_after_waiting_has_its_full_ttl(consul, name):
     consul("unlock", key=name, session=second["session"])
 
 
-def test_numbers_and_mappings_from_the_command_line_are_converted_to_strings(consul, refused, name):
+def test_numbers_and_mappings_from_the_command_line_are_converted_to_strings(consul, name):
     """Salt makes numbers and mappings of texts that look like them."""
     consul("put", key=2024, value="x")
     assert consul("get", key=2024, raw=True) == "x"
@@ -337,7 +329,6 @@ def test_numbers_and_mappings_from_the_command_line_are_converted_to_strings(con
     accessor = consul("acl_create", name=2024, rules=rules)["ID"]
     assert consul("acl_info", id=accessor)[0]["policies"] == ["2024"]
     consul("acl_delete", id=accessor)
-    assert "2024" in refused("wait_voters", names=2024, timeout=0)["message"]
     consul("agent_service_register", name=name, id=1, tags=[1, 2], meta={"version": 2})
     found = consul("agent_services")["1"]
     assert (found["Tags"], found["Meta"]) == (["1", "2"], {"version": "2"})
@@ -434,7 +425,6 @@ def test_a_secret_is_written_only_to_a_new_private_file(consul, refused, name, t
 
 def test_snapshot_rotation_keeps_the_mode_of_an_existing_directory(consul, tmp_path):
     tmp_path.chmod(0o755)
-    (tmp_path / "consul.partial").write_text("what a power cut left of an earlier one")
     info = consul("snapshot_rotate", path=str(tmp_path))
     assert [str(path) for path in tmp_path.iterdir()] == [info["path"]]
     assert tmp_path.stat().st_mode & 0o777 == 0o755
@@ -448,7 +438,6 @@ def test_snapshot_is_private_verified_and_restored_only_by_force(consul, refused
     assert info["size"] == os.path.getsize(path)
     assert info["index"] > 0
     assert stat.S_IMODE(os.stat(path).st_mode) == 0o600
-    assert os.listdir(tmp_path).count("consul.snap.partial") == 0
     consul("put", key=name, value="after")
     assert "force=True" in refused("snapshot_restore", path=path)["message"]
     assert consul("get", key=name, raw=True) == "after"

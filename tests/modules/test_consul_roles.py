@@ -4,6 +4,7 @@ import pathlib
 import re
 
 import pytest
+from consul_server import wait_voters
 from consul_site import ConsulSite, until
 from dockerds import missing
 
@@ -41,7 +42,7 @@ class Owner:
 
     def voters(self):
         """Wait until every peer is a healthy voter, as an operator would; return their names."""
-        return {server.name for server in consul_servers.wait_healthy(self.site["pi1"].management(), timeout=90)}
+        return {server.name for server in wait_voters(self.site["pi1"].management(), timeout=90)}
 
     def follow(self, comment):
         """Run the commands of a comment; return the comment of each that retires a server."""
@@ -74,7 +75,7 @@ def owner(states):
         sites.append(site.__enter__())
         site.apply()
         found = Owner(site, states)
-        consul_servers.wait_healthy(site["pi1"].management(), site_nodes.consul_servers(site.site), 90)
+        wait_voters(site["pi1"].management(), site_nodes.consul_servers(site.site), 90)
         site["pi1"].management().put("rpiomega/swarm/record", {"state": "ready"})
         return found
 
@@ -84,17 +85,17 @@ def owner(states):
 
 
 CHANGES = {
-    # name: (roles before, what changes, the servers that retire in their order, whether the count of managers is even)
-    "3 managers, one swapped with a worker": (THREE, {"pi3": WORKER, "pi4": MANAGER}, ["pi3"], False),
-    "3 managers to 2": (THREE, {"pi3": WORKER}, ["pi3", "pi2"], True),
-    "3 managers to 1": (THREE, {"pi2": WORKER, "pi3": WORKER}, ["pi3", "pi2"], False),
-    "5 managers to 3, of which 2 were no servers": (FIVE, {"pi2": WORKER, "pi3": WORKER}, ["pi3", "pi2"], False),
+    # name: (roles before, what changes, the servers that retire in their order)
+    "3 managers, one swapped with a worker": (THREE, {"pi3": WORKER, "pi4": MANAGER}, ["pi3"]),
+    "3 managers to 2": (THREE, {"pi3": WORKER}, ["pi3", "pi2"]),
+    "3 managers to 1": (THREE, {"pi2": WORKER, "pi3": WORKER}, ["pi3", "pi2"]),
+    "5 managers to 3, of which 2 were no servers": (FIVE, {"pi2": WORKER, "pi3": WORKER}, ["pi3", "pi2"]),
 }
 
 
 @pytest.mark.parametrize("change", CHANGES)
 def test_g02_the_printed_commands_converge_consul_servers_to_the_site_file(owner, change):
-    roles, changed, retiring, even = CHANGES[change]
+    roles, changed, retiring = CHANGES[change]
     owner = owner(roles)
     owner.site.set_roles(**changed)
     wanted = set(site_nodes.consul_servers(owner.site.site))
@@ -105,7 +106,6 @@ def test_g02_the_printed_commands_converge_consul_servers_to_the_site_file(owner
     for name in retiring:
         comment = first[name]["comment"]
         assert "\n" not in comment
-        assert ("2 managers" in comment) is even, comment
         assert [target for target, flag in COMMAND.findall(comment) if flag] == retiring, comment
     assert first[retiring[-1]]["changes"] == {}
     said = owner.follow(first["pi3"]["comment"])

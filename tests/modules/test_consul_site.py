@@ -12,6 +12,7 @@ import time
 from pathlib import Path
 
 import pytest
+from consul_server import wait_voters
 from consul_site import ConsulSite, refusal, until
 from dockerds import missing
 
@@ -50,7 +51,7 @@ def site():
     """Three servers and a worker, ready, all servers voting."""
     with ConsulSite({"pi1": MASTER, "pi2": MANAGER, "pi3": MANAGER, "pi4": WORKER}) as site:
         site.apply()
-        consul_servers.wait_healthy(site["pi1"].management(), SERVERS, 120)
+        wait_voters(site["pi1"].management(), SERVERS, 120)
         yield site
 
 
@@ -225,7 +226,7 @@ def test_the_feeder_detects_a_stopped_frozen_or_healthy_engine(feeder, monkeypat
 
 def test_all_servers_restarting_at_once_never_lose_the_quorum(site):
     """F11: the leader is away for one election at the most, and two voters are up at every moment."""
-    consul_servers.wait_healthy(site["pi1"].management(), SERVERS, 120)
+    wait_voters(site["pi1"].management(), SERVERS, 120)
     starts = {agent.name: agent.starts for agent in site}
     watch = Watch(site)
     results = site.together(lambda agent: agent.restart_with_lock(), *SERVERS)
@@ -235,7 +236,7 @@ def test_all_servers_restarting_at_once_never_lose_the_quorum(site):
     assert {name: site[name].down_with for name in SERVERS} == {name: [name] for name in SERVERS}
     assert watch.longest_without_leader < ELECTION, watch.longest_without_leader
     # Each was healthy before the next one restarted; on a busy machine autopilot may miss one again for a moment.
-    servers = consul_servers.wait_healthy(site["pi1"].management(), SERVERS, 60)
+    servers = wait_voters(site["pi1"].management(), SERVERS, 60)
     assert consul_servers.failure_tolerance(servers) == 1
 
 
@@ -273,7 +274,7 @@ def _leader(agent):
 @pytest.mark.long
 def test_a_server_waits_for_a_permission_granted_in_the_same_apply(site, monkeypatch):
     agent, management = site["pi2"], site["pi1"].management()
-    consul_servers.wait_healthy(management, SERVERS, 120)
+    wait_voters(management, SERVERS, 120)
     name, rules = policies.policy_name("pi2"), policies.rules(site.site, "pi2")
     older = "".join(line for line in rules.splitlines(True) if policies.RESTART_LOCK not in line)
     hold, refused = consul_lock.hold, threading.Event()
@@ -309,7 +310,7 @@ def test_a_partitioned_holder_stops_before_its_successor_starts(site):
 
     Gossip may end the session seconds after the partition; the lock-delay protects the key until the deadline.
     """
-    consul_servers.wait_healthy(site["pi1"].management(), SERVERS, 120)
+    wait_voters(site["pi1"].management(), SERVERS, 120)
     key, ttl = "rpiomega/swarm/lock", 10
     cut, other = site["pi2"], site["pi3"]
     with consul_lock.hold(cut.client(), key, "pi2", ttl=ttl, renew=2, lock_delay=ttl, wait=20) as lock:
@@ -323,11 +324,11 @@ def test_a_partitioned_holder_stops_before_its_successor_starts(site):
         finally:
             cut.run("ip", "link", "set", "eth0", "up")
             cut.run("ip", "route", "replace", "default", "via", f"{site.subnet}.1")
-    consul_servers.wait_healthy(site["pi1"].management(), SERVERS, 120)
+    wait_voters(site["pi1"].management(), SERVERS, 120)
 
 
 def test_a_server_that_the_quorum_needs_is_left_running(site):
-    consul_servers.wait_healthy(site["pi1"].management(), SERVERS, 120)
+    wait_voters(site["pi1"].management(), SERVERS, 120)
     site["pi3"].stop()
     before = site["pi2"].starts
     try:
@@ -340,13 +341,13 @@ def test_a_server_that_the_quorum_needs_is_left_running(site):
         assert site["pi2"].starts == before
     finally:
         site["pi3"].start()
-    consul_servers.wait_healthy(site["pi1"].management(), SERVERS, 120)
+    wait_voters(site["pi1"].management(), SERVERS, 120)
 
 
 @pytest.mark.long
 def test_a_server_whose_agent_hangs_is_left_running(site):
     """All servers may time out simultaneously: without the lock they would all restart at once."""
-    consul_servers.wait_healthy(site["pi1"].management(), SERVERS, 120)
+    wait_voters(site["pi1"].management(), SERVERS, 120)
     agent = site["pi2"]
     before = agent.starts
     agent.process.send_signal(signal.SIGSTOP)
@@ -356,7 +357,7 @@ def test_a_server_whose_agent_hangs_is_left_running(site):
         agent.process.send_signal(signal.SIGCONT)
     assert problem.startswith("pi2 ")
     assert agent.starts == before
-    consul_servers.wait_healthy(site["pi1"].management(), SERVERS, 120)
+    wait_voters(site["pi1"].management(), SERVERS, 120)
 
 
 def test_token_rotation_revokes_the_old_token_and_the_node_uses_the_new_one(site, load_modules):

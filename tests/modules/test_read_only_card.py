@@ -59,7 +59,6 @@ def test_states_that_write_fail_in_one_line(call, card, monkeypatch):
     monkeypatch.setattr(apt_sources, "PARTS", str(card))
     answer = call("apt_repository.absent", "vendor", KEYRINGS=str(card))
     failed(answer, card / "vendor.sources")
-    failed(call("consul_resolver.absent", str(card / "vendor.asc")), card / "vendor.asc")
 
 
 def named(board, **arguments):

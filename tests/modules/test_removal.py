@@ -6,7 +6,7 @@ import uuid
 import failing_engine
 import pytest
 import tiny_image
-from consul_server import ConsulCluster
+from consul_server import ConsulCluster, wait_voters
 
 from omega.consul import acl, policies, servers
 from omega.consul import client as consul_client
@@ -20,7 +20,7 @@ from omega.removal import node
 def cluster():
     with ConsulCluster(3, acl=True) as cluster:
         client = cluster.leader().client()
-        servers.wait_healthy(client)
+        wait_voters(client)
         for server in cluster.servers:
             acl.ensure_policy(client, policies.policy_name(server.name), 'node_prefix "" { policy = "read" }')
             acl.create_token(client, f"rpiomega node {server.name}", [policies.policy_name(server.name)])

@@ -62,11 +62,6 @@ def test_a_server_leaves_only_while_the_others_are_healthy(now, bad, hint):
         assert gone("b") in problem
 
 
-def test_an_even_number_of_managers_gets_a_warning():
-    assert retire.even_managers_warning(site(m="master manager", a="manager", b="manager")) == ""
-    assert "2 managers" in retire.even_managers_warning(site(m="master manager", a="manager"))
-
-
 def test_a_raft_peer_keeps_server_permissions_in_or_out_of_the_site():
     for name in ("b", "former"):
         for peer in (True, False):

@@ -21,6 +21,7 @@ from omega.backup.manifest import NAME as MANIFEST
 from omega.backup.restic import Repository
 from omega.backup.restore import RestoreOptions, RestoreReport
 from omega.backup.settings import BackupDirs
+from omega.core import consul_agent
 from omega.core.errors import Failure
 from omega.core.service_data import within
 from omega.docker.engine import api_errors
@@ -31,7 +32,6 @@ if TYPE_CHECKING:
 BOARD_PATHS = ("/etc", "/boot", "/var/lib/rpiomega", "/run", "/root")
 # Installed by the bootstrap: the formula with the site file, and Salt, which may be built for this system's Python.
 BOOTSTRAP_PATHS = ("/srv/rpiomega", "/opt/rpiomega", "/opt/saltstack")
-CONSUL_VOLUME = "rpiomega-consul"  # not restored: the agent replicates current data from the other servers
 AUTHORIZED_KEYS = f"{ssh_keys.FOLDER}/{ssh_keys.KEYS}"
 
 
@@ -246,7 +246,7 @@ class NodeRestore:
             for name in names:
                 if not self._is_selected(group, f"volume {name}"):
                     continue
-                if name == CONSUL_VOLUME:
+                if name == consul_agent.VOLUME:  # the agent replicates current data from the other servers
                     self._not_restored(
                         f"volume {name}", "Consul replicates its data from the other servers", "docs/how-to/restore.md"
                     )

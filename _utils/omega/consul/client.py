@@ -27,6 +27,7 @@ from types import ModuleType
 from typing import TYPE_CHECKING, Any, NamedTuple, cast
 from urllib.parse import unquote, urlsplit
 
+from omega.core import consul_agent
 from omega.core import pillar as salt_pillar
 from omega.core.errors import ClassifiedFailure
 from omega.core.polling import TimedOut, transient, until
@@ -39,7 +40,7 @@ DEFAULT_TIMEOUT = 3.0
 PROBE_TIMEOUT = 1.0
 CONNECT_TIMEOUT = 1.0
 SLOW_WRITE_TIMEOUT = 10.0  # used after a request to a responsive agent timed out: the servers have slow SD cards
-MIN_TTL, MAX_TTL = 10, 86400  # seconds; Consul's limits for a session
+MIN_TTL = 10  # seconds; Consul's limit for a session
 MAX_ERROR_LENGTH = 300
 MEMBER_ALIVE = 1  # hashicorp/serf, serf/serf.go: StatusAlive
 NO_LEADER_ERRORS = ("No cluster leader", "leadership lost", "not the leader", "no leader")
@@ -47,21 +48,16 @@ NO_LEADER_ERRORS = ("No cluster leader", "leadership lost", "not the leader", "n
 CLIENT_ERRORS = (
     "Invalid ",
     "invalid session",
+    "invalid key name",  # since 1.22 (agent/kvs_endpoint.go: validateKVKey)
     "No such ",
     "Failed to parse",
     "already exists",
     "already in use",
     "Scripts are",
 )
-# Since 1.22, unless disable_kv_key_validation is set (hashicorp/consul, agent/kvs_endpoint.go: validateKVKey).
-INVALID_KEY_ERROR = "invalid key name"
-KEY_RULE = (
-    "Consul 1.22 and later reject keys with a `..` segment, with a leading or trailing space, or with an escape (%20, "
-    "%41) if the decoded key contains a space or `..`"
-)
 HINTS = {
-    "unreachable": "check the Consul agent on this node (docker logs rpiomega-consul)",
-    "timeout": "check the Consul agent on this node (docker logs rpiomega-consul), then run again",
+    "unreachable": f"check the Consul agent on this node (docker logs {consul_agent.CONTAINER})",
+    "timeout": f"check the Consul agent on this node (docker logs {consul_agent.CONTAINER}), then run again",
     "no_leader": "bring back enough Consul servers for a quorum, then run again",
     "denied": "check this node's token and its policy, then run `sudo salt-call state.apply consul` on the master",
 }
@@ -170,39 +166,31 @@ def encode(value: object) -> bytes:
     return jsonlib.dumps(value, sort_keys=True).encode()
 
 
-def connect(
-    url: str | None = None, token: str | None = None, timeout: float = DEFAULT_TIMEOUT, verify: bool | str = True
-) -> Client:
+def connect(url: str | None = None, token: str | None = None, timeout: float = DEFAULT_TIMEOUT) -> Client:
     """
     Create a client. No request is sent yet.
 
     :param url: URL of the agent; default: http://127.0.0.1:8500
     :param token: a SecretID, or None for the anonymous token
     :param timeout: request timeout in seconds
-    :param verify: TLS verification: True, False or the path of a CA file
     :raises ConsulError: "bad_request" for an invalid URL or timeout, "missing" without py-consul
     """
-    return Client(url or DEFAULT_URL, token or None, timeout, verify)
+    return Client(url or DEFAULT_URL, token or None, timeout)
 
 
 def from_salt(
-    opts: Mapping[str, Any] | None,
-    pillar: Mapping[str, Any] | None,
-    url: str | None = None,
-    token: str | None = None,
-    timeout: float | None = None,
+    opts: Mapping[str, Any] | None, pillar: Mapping[str, Any] | None, url: str | None = None, token: str | None = None
 ) -> Client:
     """
     Create a client from Salt's settings.
 
-    In order of precedence: the arguments; `consul.url`, `consul.token`, `consul.timeout` and `consul.ca` (or a mapping
-    `consul`) in the minion configuration; the same keys in the pillar; the local agent and the node's own token.
+    In order of precedence: the arguments; `consul.url`, `consul.token` and `consul.timeout` (or a mapping `consul`) in
+    the minion configuration; the same keys in the pillar; the local agent and the node's own token.
     """
     return connect(
         url or _setting(opts, pillar, "url"),
         token or _setting(opts, pillar, "token") or _node_token(pillar),
-        timeout or _setting(opts, pillar, "timeout") or DEFAULT_TIMEOUT,
-        _setting(opts, pillar, "ca") or True,
+        _setting(opts, pillar, "timeout") or DEFAULT_TIMEOUT,
     )
 
 
@@ -269,18 +257,18 @@ def _parse_timeout(timeout: float | str) -> float:
 class Client:
     """A connection to one Consul agent; see `connect`. It is not thread-safe: give each thread a `clone`."""
 
-    def __init__(self, url: str, token: str | None, timeout: float, verify: bool | str = True) -> None:
+    def __init__(self, url: str, token: str | None, timeout: float) -> None:
         library = load_library()
         import requests  # a dependency of py-consul
 
         scheme, host, port = _parse_url(url)
         self.url = f"{scheme}://{host}:{port}"
-        self.timeout, self._verify, self._token = _parse_timeout(timeout), verify, token
+        self.timeout, self._token = _parse_timeout(timeout), token
         self.slow = False  # whether writes use SLOW_WRITE_TIMEOUT
         # Whether a timeout sets `slow`. A held lock disables this, because its TTL was computed from the timeouts.
         self.adaptive = True
         self._requests, self._errors = requests, importlib.import_module("consul.exceptions")
-        self.api = library.Consul(host, port, None, scheme, verify=verify)
+        self.api = library.Consul(host, port, None, scheme)
         self.api.token = token
         self._install_session(self.timeout)
 
@@ -289,7 +277,7 @@ class Client:
 
     def clone(self, timeout: float | None = None, token: str | None = None) -> Client:
         """Return a copy with its own connection and, optionally, another timeout (seconds) or token."""
-        copy = Client(self.url, token or self._token, timeout or self.timeout, self._verify)
+        copy = Client(self.url, token or self._token, timeout or self.timeout)
         copy.slow, copy.adaptive = self.slow, self.adaptive
         return copy
 
@@ -360,7 +348,7 @@ class Client:
             data = jsonlib.dumps(data).encode()
         headers, http = self.api.prepare_headers(), self.api.http
         if raw:  # py-consul before 1.8 decodes every body as text
-            response = self.call(action, http.session.get, http.uri(path, params), headers=headers, verify=http.verify)
+            response = self.call(action, http.session.get, http.uri(path, params), headers=headers)
             code, body = response.status_code, response.content
         else:
             kwargs = {"params": params, "headers": headers} | ({"data": data} if method in ("put", "post") else {})
@@ -387,8 +375,6 @@ class Client:
             return self._error("not_found", action, body or "not found")
         if code == 409:
             return self._error("conflict", action, body)
-        if INVALID_KEY_ERROR in body:
-            return self._error("bad_request", action, f"{body}; {KEY_RULE}: choose another key")
         # 429 is a rate limit, so it is transient (developer.hashicorp.com/consul/docs/agent/limits).
         if (code < 500 and code != 429) or any(text in body for text in CLIENT_ERRORS):
             return self._error("bad_request", action, f"HTTP {code}: {body}")
@@ -402,7 +388,7 @@ class Client:
         try:
             with self._requests.Session() as session:
                 session.trust_env = False
-                response = session.get(url, timeout=PROBE_TIMEOUT, verify=self._verify)
+                response = session.get(url, timeout=PROBE_TIMEOUT)
         except self._requests.exceptions.RequestException:
             return self._error("timeout", action, f"the agent did not respond within {self.timeout:g} s")
         if response.ok and response.text.strip() in ("", '""'):
@@ -419,13 +405,6 @@ class Client:
     # -- keys ----------------------------------------------------------------------------------------------
 
     @staticmethod
-    def _consistency(consistent: bool, stale: bool) -> str:
-        """Return the read mode. A deposed leader may serve a "default" read; "consistent" checks the quorum first."""
-        if stale:
-            return "stale"
-        return "consistent" if consistent else "default"
-
-    @staticmethod
     def _key(key: object) -> str:
         """Validate a key. Salt's command line parses `2024` as an int, which is harmless, but `1.10` as 1.1."""
         if isinstance(key, (bool, float)):
@@ -436,15 +415,21 @@ class Client:
             raise ConsulError("bad_request", f"Consul key {key!r} must not be empty or start with a slash")
         return text
 
-    def get(self, key: str, consistent: bool = True, stale: bool = False) -> Entry | None:
-        """Read a key; return None if it does not exist. A `stale` read works without a leader."""
-        mode = self._consistency(consistent, stale)
+    def get(self, key: str, stale: bool = False) -> Entry | None:
+        """
+        Read a key; return None if it does not exist.
+
+        Reads are consistent, because a deposed leader may still answer in Consul's default mode.
+
+        :param stale: allow a stale read, which works without a leader
+        """
+        mode = "stale" if stale else "consistent"
         _, item = self.call(f"reading key {key}", self.api.kv.get, self._key(key), consistency=mode)
         return Entry.from_api(item) if item else None
 
-    def list(self, prefix: str, consistent: bool = True, stale: bool = False) -> builtins.list[Entry]:
+    def list(self, prefix: str, stale: bool = False) -> builtins.list[Entry]:
         """Read all keys with `prefix`, sorted. Consul omits keys that the token may not read."""
-        mode = self._consistency(consistent, stale)
+        mode = "stale" if stale else "consistent"
         _, items = self.call(f"listing {prefix}", self.api.kv.get, prefix, recurse=True, consistency=mode)
         return [Entry.from_api(item) for item in items or []]
 
@@ -509,8 +494,6 @@ class Client:
         :param node: default: the agent's node
         :param checks: health checks whose failure invalidates it; default: serfHealth
         """
-        if ttl and not MIN_TTL <= ttl <= MAX_TTL:
-            raise ConsulError("bad_request", f"Consul session {name}: ttl is {ttl} s, must be {MIN_TTL} to {MAX_TTL}")
         body: dict[str, Any] = {"Name": str(name), "LockDelay": f"{lock_delay:g}s", "Behavior": behavior}
         if ttl:
             body["TTL"] = f"{ttl:g}s"
@@ -531,9 +514,9 @@ class Client:
         """Destroy a session. Release its keys first to avoid the lock-delay."""
         self.request("put", f"/v1/session/destroy/{session}", action="destroying the session")
 
-    def session_info(self, session: str, consistent: bool = True) -> dict[str, Any] | None:
+    def session_info(self, session: str) -> dict[str, Any] | None:
         """Return a session as Consul describes it, or None if it does not exist."""
-        params = [("consistent", "1")] if consistent else []
+        params = [("consistent", "1")]
         _, sessions = self.request("get", f"/v1/session/info/{session}", params, action="reading the session")
         return sessions[0] if sessions else None
 

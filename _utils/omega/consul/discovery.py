@@ -24,7 +24,7 @@ import msgpack
 
 from omega.consul import agent
 from omega.consul.client import ConsulError
-from omega.core import files
+from omega.core import consul_agent, files
 from omega.core.polling import until
 from omega.site import nodes as site_nodes
 
@@ -78,10 +78,10 @@ def cluster_mismatch(config_dir: str, secrets: Mapping[str, Any]) -> str:
         different.append("gossip key")
     if not different:
         return ""
+    wipe = f"docker rm -f {consul_agent.CONTAINER}; docker volume rm {consul_agent.VOLUME}; rm -r {config_dir}"
     return (
         f"this node belongs to a Consul cluster with another {' and '.join(different)} than the master's secrets, so "
-        f"nothing was changed: {RESTORE_HINT}; if that cluster is permanently lost, run `docker rm -f rpiomega-consul; "
-        f"docker volume rm rpiomega-consul; rm -r {config_dir}` here, then apply again"
+        f"nothing was changed: {RESTORE_HINT}; if that cluster is permanently lost, run `{wipe}` here, then apply again"
     )
 
 
@@ -116,7 +116,7 @@ def _probe(name: str, address: str, port: int, context: ssl.SSLContext, timeout:
             raise ConsulError("conflict", f"{cause} ({error.verify_message})", RESTORE_HINT) from None
 
     cause = f"{prefix} is a server, but did not report its Raft peers within {timeout:g} s"
-    failure = ConsulError("timeout", cause, f"see `docker logs rpiomega-consul` on {name}, then apply again")
+    failure = ConsulError("timeout", cause, f"see `docker logs {consul_agent.CONTAINER}` on {name}, then apply again")
     return until(attempt, timeout, retry_on=(OSError, ValueError), failure=failure)[0]
 
 

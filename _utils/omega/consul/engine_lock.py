@@ -20,7 +20,7 @@ from omega.consul import lock as consul_lock
 from omega.consul import restart as consul_restart
 from omega.consul.client import Client, ConsulError
 from omega.consul.policies import SWARM
-from omega.core import dockerd, quorum
+from omega.core import consul_agent, dockerd, quorum
 from omega.core.polling import until_clear
 from omega.docker import engine, service
 
@@ -77,7 +77,9 @@ def with_lock(
                 client.wait_ready(REJOIN_TIMEOUT)
             return problem
     except ConsulError as error:
-        hint = f"run `rpiomega bootstrap {node}`" if error.kind == "missing" else "see `docker logs rpiomega-consul`"
+        hint = f"see `docker logs {consul_agent.CONTAINER}`"
+        if error.kind == "missing":
+            hint = f"run `rpiomega bootstrap {node}`"
         if not restarted:
             return f"{not_restarted}, because the restart lock is unavailable: {error}; {hint}, then apply again"
         problem = f"the engine of {node} restarted, but Consul is not back: {error}; {hint}, then apply again"

@@ -74,14 +74,6 @@ def require(**arguments: object) -> None:
             raise SaltInvocationError(f'Required argument "{name}" is missing.')
 
 
-def require_or_fail(**arguments: object) -> None:
-    """Like `require`, but raise ConsulError: for arguments where Salt's former module returned ``res`` False."""
-    try:
-        require(**arguments)
-    except SaltInvocationError as error:
-        raise ConsulError("bad_request", str(error)) from None
-
-
 def reject_unknown(subject: str, given: Iterable[str], allowed: Iterable[str]) -> None:
     """Raise ConsulError("bad_request") if `given` has argument names that are not in `allowed`."""
     unknown = sorted(set(given) - set(allowed))

@@ -18,7 +18,7 @@ from omega.consul import lock
 from omega.consul import servers as consul_servers
 from omega.consul.client import Client, ConsulError, denied, transient_or_denied
 from omega.consul.policies import RESTART_LOCK
-from omega.core import quorum
+from omega.core import consul_agent, quorum
 from omega.core.polling import NotYet, TimedOut, until
 
 if TYPE_CHECKING:
@@ -131,7 +131,7 @@ def _wait_rejoined(client: Client, node: str, index: int, timeout: float, last_e
     def failure(timed_out: TimedOut) -> ConsulError:
         status = "; ".join(filter(None, [timed_out.seen, last_error() if last_error else ""]))
         cause = f"{node} was restarted and is not back as a healthy voter after {timeout:g} s ({status})"
-        hint = f"no other server restarts until then: see `docker logs rpiomega-consul` on {node}"
+        hint = f"no other server restarts until then: see `docker logs {consul_agent.CONTAINER}` on {node}"
         return ConsulError("timeout", cause, hint)
 
     # A server that has just started rejects all tokens until it has replayed its log (measured on 1.8.7).

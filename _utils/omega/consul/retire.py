@@ -19,7 +19,7 @@ from omega.consul import servers as consul_servers
 from omega.consul.client import Client, ConsulError, transient_or_denied
 from omega.consul.policies import RESTART_LOCK
 from omega.consul.restart import TTL
-from omega.core import files
+from omega.core import consul_agent, files
 from omega.core.polling import NotYet, TimedOut, until
 from omega.site import nodes as site_nodes
 
@@ -75,14 +75,6 @@ def next_steps(site: dict[str, Any], servers: Sequence[Server]) -> str:
     return f"run on the master, in this order: {', '.join(steps)}" if steps else ""
 
 
-def even_managers_warning(site: dict[str, Any]) -> str:
-    """Return a warning if the site has an even number of managers, else ""."""
-    count = len(site_nodes.with_role(site, "manager"))
-    if count % 2:
-        return ""
-    return f"the site file has {count} managers, which tolerate no more failures than {count - 1}"
-
-
 def blocker(site: dict[str, Any], servers: Sequence[Server], node: str) -> str | None:
     """Return why the server `node` must not leave yet and what to do about it, or None."""
     retry = f"then repeat `{command(node)}`"
@@ -135,12 +127,8 @@ def preflight(
 
 def _unconfirmed_message(site: dict[str, Any], servers: Sequence[Server], node: str) -> str:
     cause = f"{node} is one of {len(servers)} Consul servers, but the site file makes it a client"
-    parts = [
-        f"{cause}. Nothing was changed. To retire it, {next_steps(site, servers)}",
-        even_managers_warning(site),
-        "or undo the change of roles in the site file",
-    ]
-    return "; ".join(filter(None, parts))
+    hint = f"To retire it, {next_steps(site, servers)}; or undo the change of roles in the site file"
+    return f"{cause}. Nothing was changed. {hint}"
 
 
 def _unavailable_message(site: dict[str, Any], node: str, error: ConsulError) -> str:
@@ -195,7 +183,7 @@ def _wait_left(client: Client, node: str, timeout: float) -> list[Server]:
         return servers
 
     cause = f"{node} left Consul's servers and is not back as a client after {timeout:g} s"
-    hint = f"see `docker logs rpiomega-consul` on {node}, then `sudo salt {node} state.apply`"
+    hint = f"see `docker logs {consul_agent.CONTAINER}` on {node}, then `sudo salt {node} state.apply`"
     return until(probe, timeout, failure=ConsulError("timeout", cause, hint))
 
 

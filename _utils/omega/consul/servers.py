@@ -7,12 +7,11 @@ Gossip and autopilot alone are not sufficient: a restarted server is alive, and 
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable
+from collections.abc import Iterable
 from typing import Any, NamedTuple
 
-from omega.consul.client import MEMBER_ALIVE, Client, ConsulError
+from omega.consul.client import MEMBER_ALIVE, Client
 from omega.core import quorum
-from omega.core.polling import NotYet, until
 
 
 class Server(NamedTuple):
@@ -99,26 +98,6 @@ def failure_tolerance(servers: Iterable[Server]) -> int:
     """Return how many more voters can fail before the quorum is lost; negative if it is lost already."""
     voters = [server for server in servers if server.voter]
     return quorum.failure_tolerance(sum(server.healthy for server in voters), len(voters))
-
-
-def wait_healthy(client: Client, names: Collection[str] = (), timeout: float = 120.0) -> list[Server]:
-    """
-    Wait until all Raft peers are healthy voters and include `names`. Return the servers.
-
-    :raises omega.consul.client.ConsulError: "timeout" with the last status; "denied"
-    """
-
-    def probe() -> list[Server]:
-        servers = read(client)
-        missing = set(names) - {server.name for server in servers}
-        problems = [str(server) for server in servers if not server.healthy_voter]
-        problems += [f"{name} is not a Raft peer" for name in sorted(missing)]
-        if problems:
-            raise NotYet("; ".join(problems))
-        return servers
-
-    failure = ConsulError("timeout", f"Consul's servers are not all healthy voters after {timeout:g} s")
-    return until(probe, timeout, failure=failure)
 
 
 def is_server(client: Client) -> bool:

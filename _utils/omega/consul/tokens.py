@@ -63,11 +63,8 @@ def _ensure_node(
 
 
 def _policy(client: Client, name: str, rules: str, test: bool) -> list[str]:
-    changed = acl.plan_policy(client, name, rules) if test else acl.ensure_policy(client, name, rules)
-    return ["policy"] if changed else []
+    return ["policy"] if acl.ensure_policy(client, name, rules, test) else []
 
 
 def _token(client: Client, secret: str, accessor_id: str, description: str, policy: str, test: bool) -> list[str]:
-    arguments = (client, secret, accessor_id, description, [policy])
-    changed = acl.plan_token(*arguments) if test else acl.ensure_token(*arguments)
-    return ["token"] if changed else []
+    return ["token"] if acl.ensure_token(client, secret, accessor_id, description, [policy], test) else []

@@ -10,13 +10,6 @@ from __future__ import annotations
 
 import re
 from collections.abc import Mapping
-from typing import TYPE_CHECKING
-
-from omega.consul import client as consul_client
-from omega.docker import engine as docker_engine
-
-if TYPE_CHECKING:
-    from docker import DockerClient
 
 Version = tuple[int, ...]  # (1, 8, 7), or only the release line: (1, 8)
 
@@ -64,17 +57,12 @@ def from_tag(image: str) -> Version | None:
     return _parse(re.search(r":v?(\d{1,2})\.(\d+)(?:\.(\d+))?", image.partition("@")[0].rpartition("/")[2]))
 
 
-def from_image(
-    engine: DockerClient, name: str, image_id: str | None, labels: Mapping[str, str] | None, may_run: bool = True
-) -> Version | None:
+def from_image(name: str, labels: Mapping[str, str] | None) -> Version | None:
     """
-    Return the Consul version of an image from its labels, its tag or `consul version`; None if it is unknown.
+    Return the Consul version of an image from its labels or its tag; None if neither has it.
 
     :param name: name of the image, with or without a tag
-    :param image_id: None if the image has not been pulled
     :param labels: HashiCorp's images have the version in a label, which derived images inherit
-    :param may_run: whether to start a container if neither labels nor tag have the version
-    :raises omega.docker.engine.EngineError: the container cannot be started
     """
     labels = labels or {}
     # Other base images use the same label for their own version.
@@ -82,32 +70,7 @@ def from_image(
         version = _parse(re.match(r"v?(\d+)\.(\d+)(?:\.(\d+))?", labels.get("org.opencontainers.image.version", "")))
         if version:
             return version
-    if from_tag(name) or not image_id or not may_run:
-        return from_tag(name)
-    with docker_engine.api_errors(f"cannot run `consul version` in image {name}"):
-        # The SDK's `run` would leave the container behind if it cannot be started.
-        container = engine.containers.create(image_id, ["version"], entrypoint=["consul"], network_mode="none")
-        try:
-            container.start()
-            container.wait()
-            output = container.logs()
-        finally:
-            container.remove(force=True, v=True)
-    return _parse(re.search(r"^Consul v(\d+)\.(\d+)(?:\.(\d+))?", output.decode(errors="replace"), re.MULTILINE))
-
-
-def of_servers(client: consul_client.Client) -> list[Version]:
-    """
-    Return the versions of the servers that gossip reports as alive.
-
-    :raises omega.consul.client.ConsulError: the agent is unavailable
-    """
-    members = client.request("get", "/v1/agent/members", action="reading the servers' versions")[1] or []
-    # The tags are defined in hashicorp/consul, agent/metadata/server.go.
-    alive = [member["Tags"] for member in members if member["Status"] == consul_client.MEMBER_ALIVE]
-    builds = [tags.get("build", "") for tags in alive if tags.get("role") == "consul"]
-    parsed = [_parse(re.match(r"(\d+)\.(\d+)(?:\.(\d+))?", build)) for build in builds]
-    return [version for version in parsed if version]
+    return from_tag(name)
 
 
 def text(version: Version) -> str:

@@ -1,4 +1,4 @@
-"""Read the local Consul agent's configuration, for programs that have no pillar."""
+"""The local Consul agent's container and configuration, for programs that have no pillar."""
 
 from __future__ import annotations
 
@@ -6,6 +6,9 @@ import json
 
 from omega.core import files
 
+# The SLS files read the same names from salt/rpiomega/defaults.yaml.
+CONTAINER = "rpiomega-consul"
+VOLUME = CONTAINER
 CONFIG = "/etc/rpiomega/consul/consul.json"
 
 

@@ -17,7 +17,7 @@ from typing import Any
 from omega.consul import lock as consul_lock
 from omega.consul.client import Client, ConsulError, transient_or_denied
 from omega.consul.policies import PREFIX
-from omega.core import files
+from omega.core import consul_agent, files
 from omega.core.polling import until
 from omega.upgrade.errors import RETRY, UpgradeError
 
@@ -61,7 +61,7 @@ class Journal:
             WRITE_TIMEOUT,
             retry_on=transient_or_denied,
             failure=ConsulError(
-                "timeout", f"cannot write {JOURNAL_KEY}", "see `docker logs rpiomega-consul` on the master"
+                "timeout", f"cannot write {JOURNAL_KEY}", f"see `docker logs {consul_agent.CONTAINER}` on the master"
             ),
         )
 

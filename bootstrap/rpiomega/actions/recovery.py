@@ -10,6 +10,7 @@ from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
+from omega.core import consul_agent
 from rpiomega.actions.apply import accept_phase, bootstrap_phase
 from rpiomega.actions.backup import read_state
 from rpiomega.actions.states import apply_states
@@ -23,7 +24,7 @@ from rpiomega.remote.session import Session
 # The states that a node needs before its data can be restored. They do not join the swarm.
 RESTORE_STATES = ["docker", "backup"]
 # The restore of a node's data lists these as skipped; other phases or other nodes restore them.
-RESTORED_ELSEWHERE = ("swarm", "consul", "salt", "volume rpiomega-consul")
+RESTORED_ELSEWHERE = ("swarm", "consul", "salt", f"volume {consul_agent.VOLUME}")
 SERVICES_TIMEOUT = 240.0
 
 

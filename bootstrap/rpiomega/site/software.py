@@ -123,7 +123,6 @@ class Consul(Section):
         False,
         description="Allow a downgrade, or an upgrade across more releases than HashiCorp supports.",
     )
-    dns: bool = Field(False, description="Resolve `*.consul` through systemd-resolved.")
     snapshots: Snapshots = Snapshots()
     ready_timeout: int = Field(
         300,

@@ -9,7 +9,7 @@ from collections.abc import Callable
 from typing import Any
 from urllib.parse import quote, urlencode
 
-from omega.core import local_api
+from omega.core import consul_agent, local_api
 from omega.core.errors import Failure
 from omega.docker.engine import SOCKET
 
@@ -40,7 +40,9 @@ class ConsulKV:
         except ConnectionError as error:
             raise ApiError(f"no response ({error})", subject="Consul") from error
         if response.status not in (http.client.OK, http.client.NOT_FOUND):
-            raise ApiError(f"HTTP {response.status}: {response.message}", "see `docker logs rpiomega-consul`", "Consul")
+            raise ApiError(
+                f"HTTP {response.status}: {response.message}", f"see `docker logs {consul_agent.CONTAINER}`", "Consul"
+            )
         return response
 
     def below(self, prefix: str, index: int = 0, wait: float = 0) -> tuple[int, list[dict[str, Any]]]:

@@ -6,12 +6,12 @@ from collections.abc import Collection, Mapping
 from dataclasses import dataclass
 from typing import Any
 
+from omega.core import consul_agent
 from rpiomega.errors import BadInput, Refused
 from rpiomega.node.volume.local import VolumeState
 from rpiomega.remote.report import size
 
 RESERVE = 100_000_000  # bytes that must remain free on the target node
-CONSUL_VOLUME = "rpiomega-consul"
 
 VolumeFacts = Mapping[str, dict[str, VolumeState]]  # {node: {volume name: state}}
 
@@ -34,7 +34,7 @@ class MoveRequest:
 
 def find_source(name: str, request: MoveRequest, facts: VolumeFacts, unreachable: Collection[str] = ()) -> str:
     """Return the node that has the valid data of a volume. Raise BadInput unless that is exactly one known node."""
-    if name == CONSUL_VOLUME:
+    if name == consul_agent.VOLUME:
         raise BadInput(f"{name} cannot be moved: each node's Consul agent has its own")
     states = {node: volumes[name] for node, volumes in facts.items()}
     with_data = [node for node, state in states.items() if state.has_data]

@@ -20,7 +20,6 @@ from rpiomega.node.steps.machineid import in_swarm
 
 SALT_UNITS = ("salt-minion.service", "salt-master.service")
 SALT_PACKAGES = ("salt-minion", "salt-master", "salt-common")
-CONSUL_CONTAINER = "rpiomega-consul"
 SNAPSHOT_UNIT = "rpiomega-consul-snapshot.service"
 STAGING = "/run/rpiomega/reset"
 LOCAL_CONFIG = f"{STAGING}/minion"
@@ -112,7 +111,7 @@ class ReadRemains(Step[Remains]):
         data = _owner_files(self.board)
         if _content(self.board, docker_root, DOCKER_CONTENT):
             volumes = [path.split("/")[-2] for path in self.board.glob(f"{docker_root}/volumes/*/_data")]
-            named = [name for name in volumes if name != CONSUL_CONTAINER and not re.fullmatch("[0-9a-f]{64}", name)]
+            named = [name for name in volumes if name != consul_agent.VOLUME and not re.fullmatch("[0-9a-f]{64}", name)]
             data[docker_root] = f"Docker's images, containers and volumes (named volumes: {', '.join(named) or 'none'})"
         if _content(self.board, containerd_root, CONTAINERD_CONTENT):
             data[containerd_root] = "containerd's images and container file systems"
@@ -150,8 +149,8 @@ class Disconnect(Step[None]):
                 diff.add("leave the swarm")
             # Without a running engine, assume that the container exists.
             result = self.board.shell.run(["docker", "ps", "--all", "--format", "{{.Names}}"])
-            if result.code or CONSUL_CONTAINER in result.output.split():
-                diff.add(f"remove the container {CONSUL_CONTAINER}")
+            if result.code or consul_agent.CONTAINER in result.output.split():
+                diff.add(f"remove the container {consul_agent.CONTAINER}")
         return diff
 
     def apply(self) -> None:
@@ -166,7 +165,7 @@ class Disconnect(Step[None]):
         shell.must(["systemctl", "start", "docker.service"], DOCKER_HINT, timeout=300)
         if in_swarm(self.board):
             shell.must(["docker", "swarm", "leave", "--force"], DOCKER_HINT, timeout=120, finish=True)
-        shell.run(["docker", "rm", "--force", "--volumes", CONSUL_CONTAINER], timeout=120)
+        shell.run(["docker", "rm", "--force", "--volumes", consul_agent.CONTAINER], timeout=120)
 
     def _salt_units(self) -> list[str]:
         """Return the units of Salt that are running or enabled."""
