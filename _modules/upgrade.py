@@ -6,21 +6,22 @@ on the workstation calls the same function, shows its progress, and reboots the 
 """
 
 import dataclasses
+import logging
 
 from salt.exceptions import CommandExecutionError
 
 from omega.consul import client as consul_client
 from omega.core import execution, job
 from omega.core import pillar as salt_pillar
-from omega.core.errors import Failure
 from omega.site import nodes as site_nodes
 from omega.swarm import minion
 from omega.upgrade import facts as upgrade_facts
 from omega.upgrade import journal as upgrade_journal
-from omega.upgrade import minions, overlay, plan, ports, report, save, system
+from omega.upgrade import minions, overlay, plan, ports, system
 from omega.upgrade import run as upgrade_run
 from omega.upgrade.errors import RETRY, UpgradeError
 
+log = logging.getLogger(__name__)
 _engine, _ = minion.of_module(globals())
 
 
@@ -39,7 +40,7 @@ def _client():
 
 
 @execution.errors
-def run(components="all", canary="", skip="", reboot=True, backup=True, test=False, site=None, by="salt-call"):
+def run(components="all", skip="", reboot=True, backup=True, test=False, site=None, by="salt-call"):
     """
     Upgrade all nodes to the versions in the site file, one at a time. Call this on the master.
 
@@ -48,7 +49,6 @@ def run(components="all", canary="", skip="", reboot=True, backup=True, test=Fal
     the upgrade and disconnects, the upgrade stops before its next step.
 
     :param components: ``docker``, ``consul``, ``b2`` or ``os`` (system packages), separated by commas, or ``all``
-    :param canary: the node to upgrade first
     :param skip: the nodes to skip, separated by commas
     :param reboot: reboot a node if an update requires it
     :param backup: require a recent backup of each node, if the site has backups
@@ -65,11 +65,10 @@ def run(components="all", canary="", skip="", reboot=True, backup=True, test=Fal
     .. code-block:: bash
 
         salt-call upgrade.run docker test=True
-        salt-call upgrade.run docker canary=rpiomega-3
+        salt-call --log-level=info upgrade.run docker skip=rpiomega-3
     """
     request = upgrade_run.UpgradeRequest(
         components=plan.COMPONENTS if components == "all" else _split(components),
-        canary=str(canary or ""),
         skip=_split(skip),
         reboot=bool(reboot),
         backup=bool(backup),
@@ -77,23 +76,22 @@ def run(components="all", canary="", skip="", reboot=True, backup=True, test=Fal
     )
     current_site = _site()
     _validate(request, current_site)
-    node, client, reporter = __opts__["id"], _client(), report.Reporter()
-    upgrade = upgrade_run.RollingUpgrade(current_site, client, minions.Minions(), request, reporter, job.disconnected)
+    upgrade = upgrade_run.RollingUpgrade(current_site, _client(), minions.Minions(), request, _report, job.disconnected)
     if test:
-        planned = upgrade.create_plan(upgrade_journal.read(client)[0])
+        planned = upgrade.create_plan(upgrade_journal.read())
         return _result("planned", planned.steps, planned.problems)
     try:
-        with upgrade_journal.upgrade_lock(client, node, by, ",".join(request.components)) as journal:
-            result = _result("completed", upgrade.run(journal))
+        with upgrade_journal.upgrade_lock(by, ",".join(request.components)) as journal:
+            return _result("completed", upgrade.run(journal))
     except upgrade_run.MasterRebootRequired:
-        result = _result("reboot_required", hint=f"reboot {node}, then {RETRY}")
+        return _result("reboot_required", hint=f"reboot {__opts__['id']}, then {RETRY}")
     except upgrade_run.Interrupted:
-        result = _result("interrupted", hint=RETRY)
-    except Failure as error:
-        reporter.log(f"failed: {error}")
-        raise
-    reporter.log(result["status"])
-    return result
+        return _result("interrupted", hint=RETRY)
+
+
+def _report(line):
+    log.info("upgrade: %s", line)
+    job.progress(line)
 
 
 def _split(names):
@@ -108,11 +106,9 @@ def _validate(request, site):
         if component not in plan.COMPONENTS:
             hint = f"name {', '.join(plan.COMPONENTS)} or all"
             raise UpgradeError("bad_request", f"unknown component {component!r}", hint)
-    for name in (*request.skip, request.canary):
-        if name and name not in site_nodes.nodes(site):
+    for name in request.skip:
+        if name not in site_nodes.nodes(site):
             raise UpgradeError("bad_request", f"{name} is not in the site file", "`rpiomega status` lists the nodes")
-    if request.canary in request.skip:
-        raise UpgradeError("bad_request", f"canary and skip both name {request.canary}", "remove one of them")
 
 
 def _result(status, steps=(), problems=(), hint=""):
@@ -250,20 +246,6 @@ def overlay_endpoints():
 
 
 @execution.errors
-def save_swarm():
-    """
-    Archive this manager's swarm state; return the path of the archive, which only root can read.
-
-    CLI Example:
-
-    .. code-block:: bash
-
-        salt rpiomega-2 upgrade.save_swarm
-    """
-    return save.swarm(_engine())
-
-
-@execution.errors
 def install_packages():
     """
     Upgrade the system packages, except those that the states manage and those that the site file holds.
@@ -288,8 +270,8 @@ def reboot():
 
         salt rpiomega-2 upgrade.reboot
     """
-    command = ["systemd-run", "--quiet", "--collect", "--on-active=1", "systemctl", "reboot"]
-    result = __salt__["cmd.run_all"](command, python_shell=False)
+    command = "systemd-run --quiet --collect --on-active=1 --timer-property=AccuracySec=100ms systemctl reboot"
+    result = __salt__["cmd.run_all"](command.split(), python_shell=False)
     if result["retcode"]:
         raise CommandExecutionError(f"cannot schedule the reboot: {result['stderr'] or result['stdout']}")
     return True

@@ -129,9 +129,8 @@ def planned(text):
 
 
 def executed(text):
-    """Return the steps that a run prints, as (action, node)."""
-    matches = re.findall(r"^(\S+): (\w+): done \(", text, re.MULTILINE)
-    return [(step, node) for node, step in matches if step not in ("save", "rebalance")]
+    """Return the steps on nodes that a run has completed, as (action, node)."""
+    return re.findall(r"^(\w+) (\S+): done \(", text, re.MULTILINE)
 
 
 def open_ports(cluster, name):
@@ -168,11 +167,12 @@ def test_every_node_is_upgraded_without_a_failed_request(pinned, wait):
         first = ""
         for line in run.stdout:
             first += line
-            if ": drain: done" in line:
+            finished = [action for action, _ in executed(line)]
+            if "drain" in finished:
                 other = pinned.rpiomega("upgrade", "docker")
                 assert other.returncode == 1
                 assert "docker,consul,b2,os" in other.stderr, "the error describes the running upgrade"
-            if ": install: done" in line:
+            if "install" in finished:
                 run.send_signal(signal.SIGINT)
                 break
         first += run.communicate(timeout=300)[0]

@@ -9,7 +9,6 @@ from rpiomega.actions.upgrade import PlannedStep, format_plan
 from rpiomega.commands.cli import main
 from rpiomega.errors import CallError
 from rpiomega.node.steps.formula import SiteFile
-from rpiomega.provision.bootstrap import Bootstrap
 from rpiomega.remote.node import Node, Outcome
 from rpiomega.remote.session import Session
 from rpiomega.remote.ssh import SshError
@@ -51,35 +50,15 @@ def result(status, steps=(), problems=()):
     return {"status": status, "steps": list(steps), "problems": list(problems), "hint": ""}
 
 
-def send_progress(node, labels, stop_in=None):
-    """Send the events of an upgrade with these steps, up to the start of the step `stop_in`."""
-    node.on_event({"event": "progress", "what": "planned", "steps": [step(label) for label in labels]})
-    for label in labels:
-        node.on_event({"event": "progress", "what": "started", **step(label)})
-        if label == stop_in:
-            return
-        node.on_event({"event": "progress", "what": "finished", "seconds": 1.0, **step(label)})
-
-
-def finished_steps(output):
-    return [
-        tuple(line.split(": ")[:2]) for line in output.splitlines() if line.endswith(" s)") and line.count(":") == 2
-    ]
-
-
 def test_the_master_is_rebooted_and_the_upgrade_resumed(invoke, master):
     def run(node, _arguments):
-        if node.remote == "first boot":
-            send_progress(node, ["save", "install pi2", "reboot pi1", "wait pi1", "install pi4"], stop_in="reboot pi1")
-            return result("reboot_required")
-        send_progress(node, ["wait pi1", "install pi4"])
-        return result("completed")
+        node.on_event({"event": "progress", "what": f"step in the {node.remote}"})
+        return result("reboot_required" if node.remote == "first boot" else "completed")
 
     master.answers["upgrade.run"] = run
     done = invoke("docker", "--skip", "pi3", "--no-backup")
     assert done.exit_code == 0, done.output
-    expected = [("pi1", "save"), ("pi2", "install"), ("pi1", "reboot"), ("pi1", "wait"), ("pi4", "install")]
-    assert finished_steps(done.stdout) == expected
+    assert done.stdout.index("first boot") < done.stdout.index("reboot pi1") < done.stdout.index("second boot")
     site_file, first, second = master.sent
     assert (site_file, master.dry_runs) == (SiteFile(SITE), [False])
     assert first == second
@@ -87,23 +66,11 @@ def test_the_master_is_rebooted_and_the_upgrade_resumed(invoke, master):
     assert not master.options[0]["detach"], "a disconnect must stop the upgrade"
 
 
-@pytest.mark.parametrize(
-    ("error", "node"),
-    [(CallError("state_failed", "the disk is full", ""), "pi2"), (SshError("other", "connection lost", ""), "pi1")],
-)
-def test_an_error_is_reported_for_the_node_that_caused_it(invoke, master, error, node):
-    def run(connected, _arguments):
-        send_progress(connected, ["install pi3", "install pi2", "install pi4"], stop_in="install pi2")
-        connected.on_event({"event": "note", "text": "pi2 is back in service"})
-        return error
-
-    master.answers["upgrade.run"] = run
+@pytest.mark.parametrize("error", [CallError("state_failed", "pi2: disk full"), SshError("other", "lost", "")])
+def test_a_failed_call_fails_the_upgrade(invoke, master, error):
+    master.answers["upgrade.run"] = error
     done = invoke()
-    assert done.exit_code == 1
-    assert done.exception.__cause__.errors == {node: error}
-    assert "pi2 is back in service" in done.stdout
-    assert "pi3: done" in done.stdout
-    assert "pi4: done" not in done.stdout
+    assert (done.exit_code, done.exception.__cause__.errors) == (1, {"pi1": error})
 
 
 def test_an_interrupted_upgrade_is_not_a_success(invoke, master):
@@ -124,50 +91,14 @@ def test_a_dry_run_plans_with_the_local_site_file_and_fails_on_a_problem(invoke,
 
 
 def test_the_plan_lists_stopped_services_and_up_to_date_nodes():
-    steps = [PlannedStep("save", "", "first", {}), PlannedStep("drain", "pi2", "second", {"db": "local volume"})]
+    steps = [PlannedStep("drain", "pi2", "first", {"db": "local volume"}), PlannedStep("rebalance", "", "second", {})]
     assert format_plan(steps, ["pi2", "worker"]) == [
-        "save              first",
-        "drain     pi2     second",
+        "drain     pi2     first",
         "                  service db stops: local volume",
+        "rebalance         second",
         "          worker  nothing to do",
     ]
     assert format_plan([], ["pi1", "pi2"]) == ["nothing to do"]
-
-
-@pytest.mark.parametrize(
-    ("arguments", "expected"),
-    [([], [["pi1"], ["pi2", "pi3", "pi4"]]), (["--canary", "pi4", "--skip", "pi3"], [["pi1", "pi4"], ["pi2"]])],
-)
-def test_salt_is_upgraded_on_the_master_before_the_minions(invoke, monkeypatch, arguments, expected):
-    groups = []
-
-    def run(self, bulk):
-        groups.append(list(bulk.rows))
-        return bulk.run(lambda row: None, lambda: None)
-
-    monkeypatch.setattr(Bootstrap, "run", run)
-    assert invoke("salt", *arguments).exit_code == 0
-    assert groups == expected
-
-
-@pytest.mark.parametrize(
-    ("diffs", "summary"),
-    [
-        ({"salt": ["+Pin: version 3008.*", "salt 3007.1 -> 3008"], "sources": ["x"]}, "salt 3007.1 -> 3008"),
-        ({"salt": ["install salt-minion 3008"]}, "install salt-minion 3008"),
-        ({"sources": ["x"], "clock": ["y"]}, "sources, clock"),
-        ({}, "nothing to do"),
-    ],
-)
-def test_a_dry_run_shows_the_salt_change_of_each_node(invoke, monkeypatch, diffs, summary):
-    def run(self, bulk):
-        return bulk.run(lambda row: row.diffs.update(diffs), lambda: None)
-
-    monkeypatch.setattr(Bootstrap, "run", run)
-    done = invoke("salt", "--dry-run")
-    assert done.exit_code == 0
-    nodes = [line.split(":")[0] for line in done.stdout.splitlines() if line.endswith(summary)]
-    assert nodes == ["pi1", "pi2", "pi3", "pi4"]
 
 
 @pytest.mark.parametrize(
@@ -175,8 +106,6 @@ def test_a_dry_run_shows_the_salt_change_of_each_node(invoke, monkeypatch, diffs
     [
         (["docker", "--skip", "pi9"], "pi9"),
         (["kernel"], "kernel"),
-        (["--skip", "pi2", "--canary", "pi2"], "pi2"),
-        (["salt", "--skip", "pi1"], "pi1"),
     ],
 )
 def test_bad_arguments_are_refused_before_any_connection(invoke, monkeypatch, arguments, culprit):

@@ -1,18 +1,16 @@
 """`upgrade.run` as a job of `Node.call`: its events and results are those that the workstation reads."""
 
-import contextlib
 import fcntl
 import json
 import runpy
 from pathlib import Path
-from types import SimpleNamespace
 
 import pytest
 from salt.exceptions import CommandExecutionError
 from test_upgrade_run import NEW, OLD, Cluster
 
-from omega.core import job
-from omega.upgrade import journal, minions, report
+from omega.core import job, layout
+from omega.upgrade import journal, minions
 from rpiomega.actions.upgrade import UpgradeResult
 from rpiomega.node import schema
 
@@ -29,12 +27,9 @@ def run(cluster, monkeypatch, tmp_path):
     """`upgrade.run` on the master, with `tmp_path` as the job's directory."""
     function = runpy.run_path(str(MODULE), {"__opts__": {"id": "pi1"}})["run"]
     function.__wrapped__.__globals__.update(_site=lambda: cluster.site, _client=lambda: None)
-    stored = journal.Journal(SimpleNamespace(write=lambda key, value, index: index + 1), {}, 0)
-    reporter = report.Reporter(str(tmp_path / "upgrade.log"))
-    monkeypatch.setattr(journal, "upgrade_lock", lambda *_: contextlib.nullcontext(stored))
-    monkeypatch.setattr(journal, "read", lambda client: ({}, 0))
+    monkeypatch.setattr(layout, "UPGRADE_LOCK", str(tmp_path / "lock"))
+    monkeypatch.setattr(layout, "UPGRADE_JOURNAL", str(tmp_path / "journal.json"))
     monkeypatch.setattr(minions, "Minions", lambda: cluster.minions)
-    monkeypatch.setattr(report, "Reporter", lambda: reporter)
     monkeypatch.setenv(job.FOLDER_VARIABLE, str(tmp_path))
     return lambda *arguments, **keywords: schema.decode(UpgradeResult, function(*arguments, **keywords), "result")
 
@@ -45,12 +40,29 @@ def test_a_test_run_returns_the_plan_and_writes_nothing(run, tmp_path):
     assert list(tmp_path.iterdir()) == []
 
 
-def test_a_run_reports_each_step_to_the_job_and_the_log(run, tmp_path):
+def test_a_run_reports_the_start_and_the_end_of_each_step(run, tmp_path):
     result = run("docker")
-    events = [json.loads(line) for line in (tmp_path / "events").read_text().splitlines()]
-    finished = [(event["action"], event["node"]) for event in events if event.get("what") == "finished"]
-    assert (result.status, finished) == ("completed", [(step.action, step.node) for step in result.steps])
-    assert "install pi4" in (tmp_path / "upgrade.log").read_text()
+    lines = [json.loads(line)["what"] for line in (tmp_path / "events").read_text().splitlines()]
+    labels = [line.partition(":")[0] for line in lines]
+    assert result.status == "completed"
+    assert labels[::2] == labels[1::2] == [f"{step.action} {step.node}".strip() for step in result.steps]
+    assert run("docker").steps == []
+
+
+def test_a_second_run_is_refused_and_told_about_the_first(run):
+    with journal.upgrade_lock("eva@laptop", "consul") as first, pytest.raises(CommandExecutionError) as raised:
+        first.update(step="drain pi2")
+        run("docker")
+    assert raised.value.__cause__.kind == "locked"
+    assert all(detail in str(raised.value) for detail in ("eva@laptop", "consul", "drain pi2"))
+
+
+def test_the_journal_of_an_interrupted_run_is_resumed(run, cluster):
+    cluster.minions.version = dict.fromkeys(cluster.minions.version, NEW)
+    with journal.upgrade_lock("eva@laptop", "docker") as interrupted:
+        interrupted.update_node("pi2", boot_id="")
+    assert [(step.action, step.node) for step in run("docker").steps] == [("wait", "pi2")]
+    assert journal.read()["nodes"] == {}
 
 
 def test_a_disconnect_stops_the_run_before_its_next_step(run, cluster, monkeypatch, tmp_path):
@@ -76,7 +88,7 @@ def test_the_reboot_of_the_master_is_left_to_the_caller(run, cluster):
     assert run("os").status == "reboot_required"
 
 
-@pytest.mark.parametrize("arguments", [{"components": "kernel"}, {"skip": "pi9"}, {"skip": "pi2", "canary": "pi2"}])
+@pytest.mark.parametrize("arguments", [{"components": "kernel"}, {"skip": "pi9"}])
 def test_a_bad_request_is_refused(run, arguments):
     with pytest.raises(CommandExecutionError) as raised:
         run(**arguments)

@@ -21,11 +21,11 @@ def test_up_to_date_nodes_get_no_steps():
 
 def test_only_outdated_nodes_are_upgraded():
     result = labels(NodeState("pi1", manager=True), NodeState("pi2", NEWER, stops_engine=True, manager=True))
-    assert result == ["save", "drain pi2", "install pi2", "wait pi2", "undrain pi2", "rebalance"]
+    assert result == ["drain pi2", "install pi2", "wait pi2", "undrain pi2", "rebalance"]
 
 
 def test_a_node_whose_engine_keeps_running_is_not_drained():
-    assert labels(NodeState("pi1", {"b2": "5.0.1 -> 5.0.2"})) == ["save", "install pi1", "wait pi1"]
+    assert labels(NodeState("pi1", {"b2": "5.0.1 -> 5.0.2"})) == ["install pi1", "wait pi1"]
 
 
 def test_published_ports_are_checked_after_an_engine_restart():
@@ -41,10 +41,10 @@ def test_published_ports_are_checked_after_an_engine_restart():
 
 
 def test_a_single_node_is_not_drained():
-    assert labels(NodeState("pi1", NEWER, stops_engine=True, drainable=False)) == ["save", "install pi1", "wait pi1"]
+    assert labels(NodeState("pi1", NEWER, stops_engine=True, drainable=False)) == ["install pi1", "wait pi1"]
 
 
-def test_the_order_is_canary_managers_leaders_workers():
+def test_the_order_is_managers_leaders_workers():
     options = {"changes": NEWER, "stops_engine": True}
     nodes = [
         NodeState("master", manager=True, master=True, **options),
@@ -52,15 +52,14 @@ def test_the_order_is_canary_managers_leaders_workers():
         NodeState("worker", **options),
         NodeState("consul", manager=True, consul_leader=True, **options),
         NodeState("plain", manager=True, **options),
-        NodeState("canary", **options),
     ]
-    names = [node.name for node in order(nodes, "canary")]
-    assert names == ["canary", "plain", "master", "consul", "leader", "worker"]
+    names = [node.name for node in order(nodes)]
+    assert names == ["plain", "master", "consul", "leader", "worker"]
 
 
-def test_a_resumed_upgrade_finishes_its_node_first_and_takes_no_new_snapshot():
+def test_a_resumed_upgrade_finishes_its_node_first():
     resumed = NodeState("pi3", resumed=True, drained=True, manager=True)
-    result = labels(NodeState("pi1", NEWER, stops_engine=True, manager=True), resumed, canary="pi1", saved=True)
+    result = labels(NodeState("pi1", NEWER, stops_engine=True, manager=True), resumed)
     assert result[:3] == ["wait pi3", "undrain pi3", "drain pi1"]
 
 

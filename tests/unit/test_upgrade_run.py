@@ -2,19 +2,16 @@
 
 import contextlib
 import itertools
-import json
-import time
 from types import SimpleNamespace
 
 import pytest
 from salt.exceptions import AuthenticationError, SaltClientError
 
-from omega.consul.client import Entry
 from omega.consul.servers import Server
-from omega.upgrade import minions, preflight, save
+from omega.upgrade import minions, preflight
 from omega.upgrade import run as upgrade_run
 from omega.upgrade.errors import UpgradeError
-from omega.upgrade.journal import Journal, read
+from omega.upgrade.journal import Journal
 from omega.upgrade.run import Interrupted, MasterRebootRequired, RollingUpgrade, UpgradeRequest
 
 OLD, NEW = "28.5.1", "28.5.2"
@@ -107,9 +104,6 @@ class FakeMinions:
         ]
         return {"nodes": nodes, "services": dict(self.services)}
 
-    def upgrade_save_swarm(self, _name):
-        return "/swarm.tar.gz"
-
     def swarm_drain(self, _name, node, stop, reason="", by="", test=False):
         if not test:
             self.drained.add(node)
@@ -151,6 +145,11 @@ class FakeMinions:
         self.reboot_required.discard(name)
 
 
+class MemoryJournal(Journal):
+    def update(self, **changes):
+        self.content = {**self.content, **changes}
+
+
 class Cluster:
     """The minions with their journal. Each call of `run` stands for a new process on the master."""
 
@@ -160,33 +159,33 @@ class Cluster:
         roles = {name: ["manager" if name in NAMES[:managers] else "worker"] for name in NAMES}
         roles["pi1"].append("master")
         self.site = {"nodes": {name: {"roles": roles[name], "address": f"{name}.lan"} for name in NAMES}}
-        monkeypatch.setattr(save, "consul", lambda client: "/consul.snap")
         for name in ("CONNECT", "PREFLIGHT", "NETWORK", "RELEASE", "SERVICES", "BOOT"):
             monkeypatch.setattr(upgrade_run, f"{name}_TIMEOUT", 0)
         servers = [Server(name, "", True, name == "pi1", True, 1) for name in NAMES[:3]]
         monkeypatch.setattr(RollingUpgrade, "_consul_servers", lambda upgrade: servers)
 
     def upgrade(self, interrupted=lambda: False):
-        reporter = SimpleNamespace(
-            planned=lambda steps: None,
-            started=lambda step: self.started.append(step.label),
-            finished=lambda step, seconds: None,
-            note=self.notes.append,
-        )
-        return RollingUpgrade(self.site, None, self.minions, self.request, reporter, interrupted)
+        return RollingUpgrade(self.site, None, self.minions, self.request, self.report, interrupted)
+
+    def report(self, line):
+        if ": started" in line:
+            self.started.append(line.partition(":")[0])
+        elif ": done" not in line:
+            self.notes.append(line)
 
     def plan(self):
         return [step.label for step in self.upgrade().create_plan(self.journal).steps]
 
     def run(self, interrupted=lambda: False):
-        journal = Journal(SimpleNamespace(write=lambda key, value, index: index + 1), self.journal, 0)
+        journal = MemoryJournal(self.journal)
         try:
             return [step.label for step in self.upgrade(interrupted).run(journal)]
         finally:
-            self.journal = {} if journal.content.get("ended") and not journal.nodes else journal.content
+            self.journal = journal.content
 
     def is_upgraded(self):
-        return set(self.minions.version.values()) == {NEW} and not self.minions.drained and not self.journal
+        unfinished = self.journal.get("nodes") or self.journal.get("rebalance")
+        return set(self.minions.version.values()) == {NEW} and not self.minions.drained and not unfinished
 
 
 @pytest.fixture
@@ -206,9 +205,9 @@ def fails(kind, *details):
 
 def test_the_upgrade_runs_the_steps_of_the_dry_run(cluster):
     planned = cluster.plan()
-    assert planned[:3] == ["save", "drain pi3", "install pi3"]
+    assert planned[:2] == ["drain pi3", "install pi3"]
     assert cluster.minions.calls == []
-    assert cluster.upgrade().create_plan({}).steps[1].downtime == {"db": "local volume"}
+    assert cluster.upgrade().create_plan({}).steps[0].downtime == {"db": "local volume"}
     assert cluster.run() == planned == cluster.started
     assert cluster.is_upgraded()
     assert cluster.minions.max_drained == 1
@@ -237,7 +236,7 @@ def test_a_power_cut_after_any_call_is_resumed(monkeypatch):
         assert cluster.minions.max_drained == 1, count
 
 
-@pytest.mark.parametrize("count", range(1, 18))
+@pytest.mark.parametrize("count", range(1, 17))
 def test_an_interruption_before_any_step_leaves_no_node_drained(cluster, count):
     with pytest.raises(Interrupted):
         cluster.run(lambda: len(cluster.started) == count)
@@ -271,7 +270,7 @@ def test_the_caller_reboots_the_master_and_resumes(monkeypatch):
 
 
 def test_an_interruption_right_after_the_masters_reboot_undrains_the_master(cluster):
-    cluster.minions.drained, cluster.journal = {"pi1"}, {"nodes": {"pi1": {"drained": True}}, "saved": ["x"]}
+    cluster.minions.drained, cluster.journal = {"pi1"}, {"nodes": {"pi1": {"drained": True}}}
     with pytest.raises(Interrupted):
         cluster.run(lambda: True)
     assert cluster.minions.drained == set()
@@ -279,7 +278,7 @@ def test_an_interruption_right_after_the_masters_reboot_undrains_the_master(clus
 
 def test_a_reboot_that_an_interrupted_run_has_planned_is_resumed(monkeypatch):
     cluster = Cluster(monkeypatch, ("os",))
-    cluster.journal = {"nodes": {"pi3": {"boot_id": "boot 1", "drained": True}}, "saved": ["x"]}
+    cluster.journal = {"nodes": {"pi3": {"boot_id": "boot 1", "drained": True}}}
     assert cluster.plan() == ["drain pi3", "reboot pi3", "wait pi3", "undrain pi3", "rebalance"]
     cluster.minions.boots["pi3"] = 2
     assert cluster.plan() == ["wait pi3", "undrain pi3", "rebalance"]
@@ -309,7 +308,7 @@ def test_a_closed_port_blocks_the_upgrade_until_it_is_open_again(cluster):
 
 def test_a_resumed_run_knows_the_ports_that_were_open_before_the_install(cluster):
     cluster.minions.loses_ports = {"pi3"}
-    cluster.minions.crash_after = 4
+    cluster.minions.crash_after = 3
     with pytest.raises(PowerCut):
         cluster.run()
     assert cluster.minions.calls[-1] == "state.apply pi3 docker"
@@ -356,6 +355,14 @@ def test_the_upgrade_waits_for_a_minion_that_reconnects_late(cluster, monkeypatc
     assert cluster.is_upgraded()
 
 
+def test_the_plan_waits_for_a_swarm_that_starts_late(cluster, monkeypatch):
+    errors, status = ["ERROR: no leader"] * 3, cluster.minions.upgrade_swarm_status
+    monkeypatch.setattr(cluster.minions, "upgrade_swarm_status", lambda name: errors.pop() if errors else status(name))
+    monkeypatch.setattr(upgrade_run, "PREFLIGHT_TIMEOUT", 30)
+    monkeypatch.setattr("time.sleep", lambda seconds: None)
+    assert cluster.plan()[0] == "drain pi3"
+
+
 def test_an_offline_node_stops_the_upgrade_before_any_change(cluster):
     cluster.minions.offline = {"pi4"}
     with fails("no_response", "--skip pi4"):
@@ -392,7 +399,7 @@ def test_a_node_is_not_upgraded_during_its_backup(cluster):
 
 def test_a_run_that_was_interrupted_before_the_rebalance_is_resumed(cluster):
     cluster.run()
-    cluster.journal = {"nodes": {}, "saved": ["x"], "rebalance": True}
+    cluster.journal = {"nodes": {}, "rebalance": True}
     assert cluster.plan() == cluster.run() == ["rebalance"]
     assert cluster.is_upgraded()
 
@@ -406,7 +413,7 @@ def test_a_drained_node_is_undrained_when_a_preflight_check_fails(cluster, monke
 
 
 def test_the_journal_entry_of_a_removed_node_is_dropped(cluster):
-    cluster.journal = {"nodes": {"pi9": {"drained": True, "boot_id": "", "ports": {}}}, "saved": ["x"]}
+    cluster.journal = {"nodes": {"pi9": {"drained": True, "boot_id": "", "ports": {}}}}
     cluster.run()
     assert cluster.is_upgraded()
 
@@ -445,12 +452,10 @@ def test_services_must_recover_their_tasks_unless_the_owner_changed_them(cluster
         cluster.run()
 
 
-@pytest.mark.parametrize(("hours", "resumed"), [(1, True), (25, False)])
-def test_the_snapshots_of_an_interrupted_run_expire_after_a_day(hours, resumed):
-    value = {"nodes": {"pi3": {}}, "saved": ["x"], "started": 1, "updated": time.time() - hours * 3600}
-    entry = Entry("run", json.dumps(value).encode(), 7)
-    content, index = read(SimpleNamespace(get=lambda key: entry))
-    assert (index, content["nodes"], "saved" in content) == (7, {"pi3": {}}, resumed)
+def test_a_node_that_an_upgrade_has_drained_is_undrained_even_if_the_journal_is_lost(cluster):
+    cluster.minions.version, cluster.minions.drained = dict.fromkeys(NAMES, NEW), {"pi3"}
+    assert cluster.run() == ["wait pi3", "undrain pi3", "rebalance"]
+    assert cluster.is_upgraded()
 
 
 @pytest.fixture

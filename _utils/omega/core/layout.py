@@ -8,7 +8,8 @@ SITE_FILE = f"{PILLAR}/site.sls"
 STACK_FILES = "/srv/rpiomega/files"  # the owner's compose files, and the files that they refer to
 MASTER_CONFIG = "/etc/salt/master.d/rpiomega.conf"
 CONSUL_SNAPSHOTS = "/var/lib/rpiomega/consul-snapshots"
-UPGRADE_LOG = "/var/log/rpiomega/upgrade.log"
+UPGRADE_LOCK = "/run/rpiomega/upgrade/lock"
+UPGRADE_JOURNAL = "/var/lib/rpiomega/upgrade/journal.json"
 
 # On every node.
 SALT_VENV = "/opt/rpiomega/salt"  # if Salt was installed with pip

@@ -1,7 +1,7 @@
 """
 Compute the steps of an upgrade from the state of the nodes. All functions are pure.
 
-Nodes are upgraded one at a time: the node of an interrupted run, the canary, the managers, then the workers. Leaders
+Nodes are upgraded one at a time: the node of an interrupted run, the managers, then the workers. Leaders
 come last among the managers, so that the cluster holds only one election. The Salt master follows the other
 non-leaders, because its reboot interrupts the run. Nodes that are up to date are left out.
 """
@@ -14,7 +14,6 @@ STATE_COMPONENTS = ("docker", "consul", "b2")  # each is upgraded by the SLS of 
 OS = "os"  # the system's packages, which apt upgrades
 COMPONENTS = (*STATE_COMPONENTS, OS)
 
-SAVE = "save"
 DRAIN = "drain"
 INSTALL = "install"
 REBOOT = "reboot"
@@ -80,17 +79,15 @@ class UpgradeStep:
         return f"{self.action} {self.node}".strip()
 
 
-def order(nodes: list[NodeState], canary: str = "") -> list[NodeState]:
+def order(nodes: list[NodeState]) -> list[NodeState]:
     """Return the nodes that need an upgrade, in the order in which they are upgraded.
 
     :param nodes: in the order of the site file, which breaks ties
-    :param canary: name of the node to upgrade first
     """
 
     def rank(node: NodeState) -> tuple[bool, ...]:
         return (
             not (node.resumed or node.drained),
-            node.name != canary,
             not node.manager,
             node.swarm_leader,
             node.consul_leader,
@@ -100,19 +97,13 @@ def order(nodes: list[NodeState], canary: str = "") -> list[NodeState]:
     return sorted((node for node in nodes if node.needs_upgrade), key=rank)
 
 
-def steps(nodes: list[NodeState], canary: str = "", saved: bool = False, rebalance: bool = False) -> list[UpgradeStep]:
+def steps(nodes: list[NodeState], rebalance: bool = False) -> list[UpgradeStep]:
     """Return all steps of an upgrade; an empty list if every node is up to date.
 
     :param nodes: all nodes except the skipped ones
-    :param saved: the interrupted run has already saved the state of the swarm and Consul
     :param rebalance: the interrupted run has moved tasks
     """
-    ordered = order(nodes, canary)
-    result = []
-    if ordered and not saved:
-        result.append(UpgradeStep(SAVE, reason="snapshots of the swarm and Consul"))
-    for node in ordered:
-        result += _node_steps(node)
+    result = [step for node in order(nodes) for step in _node_steps(node)]
     if rebalance or any(step.action in (DRAIN, UNDRAIN) for step in result):
         result.append(UpgradeStep(REBALANCE, reason="move tasks back to the drained nodes"))
     return result

@@ -12,12 +12,11 @@ from omega.consul.client import Client, ConsulError, transient_or_denied
 from omega.core.errors import Failure
 from omega.core.polling import TimedOut, until, until_clear
 from omega.site import nodes as site_nodes
-from omega.upgrade import changes, overlay, plan, preflight, save
+from omega.upgrade import changes, overlay, plan, preflight
 from omega.upgrade.errors import RETRY, UpgradeError
 from omega.upgrade.journal import Journal
 from omega.upgrade.minions import QUERY_TIMEOUT, Minions, result_of
 from omega.upgrade.plan import NodeState, UpgradeStep
-from omega.upgrade.report import Reporter
 
 # All in seconds.
 CONNECT_TIMEOUT = 90  # minions reconnect some time after the master's reboot
@@ -49,7 +48,6 @@ class UpgradeRequest:
     """
 
     components: tuple[str, ...] = plan.COMPONENTS
-    canary: str = ""
     skip: tuple[str, ...] = ()
     reboot: bool = True
     backup: bool = True
@@ -83,6 +81,7 @@ class RollingUpgrade:
 
     :param site: the site file's content, merged with its defaults
     :param client: for the master's Consul agent, with the management token
+    :param report: called with a line for the user at the start and the end of each step
     :param interrupted: called before each step; returns whether to stop
     """
 
@@ -92,11 +91,11 @@ class RollingUpgrade:
         client: Client,
         minions: Minions,
         request: UpgradeRequest,
-        reporter: Reporter,
+        report: Callable[[str], None],
         interrupted: Callable[[], bool],
     ):
         self.site, self.client, self.minions, self.request = site, client, minions, request
-        self.reporter, self.interrupted = reporter, interrupted
+        self.report, self.interrupted = report, interrupted
         self.master = site_nodes.master(site)
         self.has_swarm = (site.get("swarm") or {}).get("enabled", True)
         self.names = [name for name in site_nodes.nodes(site) if name not in request.skip]
@@ -107,13 +106,15 @@ class RollingUpgrade:
     def create_plan(self, journal: dict[str, Any]) -> UpgradePlan:
         """Gather facts from all nodes and return the plan. Changes nothing except apt's package lists.
 
-        :param journal: the journal's content; empty unless an upgrade was interrupted
+        :param journal: the journal's content
         :raises UpgradeError: a node does not respond
         """
         self._wait_for_minions()
+        # After the master's reboot, Docker Engine and Consul may start long after Salt.
+        members, servers = until(
+            self._membership, PREFLIGHT_TIMEOUT, retry_on=_is_transient, pause=2, failure=lambda timeout: timeout.error
+        )
         summaries, facts = self._test_states(), self._gather_facts()
-        members = {member["id"]: member for member in self._swarm_status()["nodes"]}
-        servers = {server.name: server for server in self._consul_servers()}
         unfinished = journal.get("nodes") or {}
         nodes: list[NodeState] = []
         problems: list[UpgradeError] = []
@@ -131,13 +132,14 @@ class RollingUpgrade:
                 consul_leader=name in servers and servers[name].leader,
                 master=name == self.master,
                 resumed=name in unfinished,
-                drained=bool(entry.get("drained")),
+                # The maintenance record outlives the journal if the master's card is replaced.
+                drained=bool(entry.get("drained")) or member.get("maintenance") == MAINTENANCE_REASON,
             )
             nodes.append(node)
             problems += [_state_failed(name, failure) for failure in summary.failures]
             if node.changes or node.reboot_reason:
                 problems += preflight.check_node(name, facts[name], time.time(), self.request.backup)
-        steps = plan.steps(nodes, self.request.canary, bool(journal.get("saved")), bool(journal.get("rebalance")))
+        steps = plan.steps(nodes, bool(journal.get("rebalance")))
         for index, step in enumerate(steps):
             if step.action == plan.DRAIN:
                 try:
@@ -158,6 +160,11 @@ class RollingUpgrade:
 
         if names := until_clear(offline, CONNECT_TIMEOUT):
             raise _no_response(names, "test.ping")
+
+    def _membership(self) -> tuple[dict[str, Any], dict[str, consul_servers.Server]]:
+        """Return the swarm's nodes by NodeID, and the Consul servers by name."""
+        members = {member["id"]: member for member in self._swarm_status()["nodes"]}
+        return members, {server.name: server for server in self._consul_servers()}
 
     def _test_states(self) -> dict[str, changes.StateSummary]:
         if not self.request.states:
@@ -196,21 +203,18 @@ class RollingUpgrade:
             first, *others = upgrade.problems
             more = f" (and {len(others)} more, which --dry-run lists)" if others else ""
             raise UpgradeError(first.kind, f"{first.message}{more}; nothing was changed", first.hint)
-        self.reporter.planned(upgrade.steps)
         for step in upgrade.steps:
             try:
                 self._run_step(journal, upgrade, step)
             except (Failure, Interrupted):
                 self._release(journal, step.node)
                 raise
-        journal.update(ended=int(time.time()), step="")
         return upgrade.steps
 
     def _run_step(self, journal: Journal, upgrade: UpgradePlan, step: UpgradeStep) -> None:
         if self.interrupted():
             raise Interrupted
         actions = {
-            plan.SAVE: self._save,
             plan.DRAIN: self._drain,
             plan.INSTALL: self._install,
             plan.REBOOT: self._reboot,
@@ -221,11 +225,11 @@ class RollingUpgrade:
         node_steps = [other for other in upgrade.steps if other.node == step.node]
         started = time.monotonic()
         journal.update(step=step.label)
-        self.reporter.started(step)
+        self.report(f"{step.label}: started ({step.reason})" if step.reason else f"{step.label}: started")
         if step.node and step is node_steps[0]:
             self._begin_node(journal, upgrade, step.node)
         actions[step.action](journal, step.node)
-        self.reporter.finished(step, round(time.monotonic() - started, 1))
+        self.report(f"{step.label}: done ({time.monotonic() - started:.0f} s)")
         if step.node and step is node_steps[-1]:
             journal.remove_node(step.node)
 
@@ -280,19 +284,11 @@ class RollingUpgrade:
         except Failure as error:
             problem = str(error)
         if problem:
-            self.reporter.note(f"{name} stays drained until the upgrade is resumed: {problem}")
+            self.report(f"{name} stays drained until the upgrade is resumed: {problem}")
         else:
-            self.reporter.note(f"{name} is back in service")
+            self.report(f"{name} is back in service")
 
     # -- the steps -----------------------------------------------------------------------------------------
-
-    def _save(self, journal: Journal, _name: str) -> None:
-        paths = [f"{self.master}:{save.consul(self.client)}"]
-        if self.has_swarm:
-            manager = self._managers()[0]
-            paths.append(f"{manager}:{self.minions.call(manager, 'upgrade.save_swarm')}")
-        journal.update(saved=paths)
-        self.reporter.note(f"snapshots from before the upgrade: {', '.join(paths)}")
 
     def _drain(self, journal: Journal, name: str) -> None:
         journal.update(rebalance=True)
@@ -300,7 +296,7 @@ class RollingUpgrade:
         manager, by = self._managers(name)[0], journal.content.get("by", "")
         result = self.minions.call(manager, "swarm.drain", name, reason=MAINTENANCE_REASON, by=by, stop=True)
         for service, reason in result["late"].items():
-            self.reporter.note(f"service {service}, after the drain of {name}: {reason}")
+            self.report(f"service {service}, after the drain of {name}: {reason}")
 
     def _install(self, _journal: Journal, name: str) -> None:
         if self.request.states:
@@ -347,9 +343,10 @@ class RollingUpgrade:
         self._wait_for_ports(journal, name)  # now also those of the tasks that have returned to the node
         self._wait_for_overlay()
 
-    def _rebalance(self, _journal: Journal, _name: str) -> None:
+    def _rebalance(self, journal: Journal, _name: str) -> None:
         self.minions.call(self._managers()[0], "swarm.rebalance")
         self._wait_for_overlay()
+        journal.update(rebalance=False)
 
     # -- checks after a step -------------------------------------------------------------------------------
 

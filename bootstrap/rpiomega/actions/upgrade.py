@@ -6,25 +6,20 @@ connection the upgrade stops before its next step. The same command resumes it.
 
 from __future__ import annotations
 
-import functools
-import re
 import time
 from collections.abc import Iterable
-from concurrent.futures import Future
 from dataclasses import asdict, dataclass
 from typing import Any
 
-from omega.core import layout
-from rpiomega.errors import BadInput, CallError, ChecksFailed, NodeError, Stopped, about_node
+from rpiomega.errors import BadInput, ChecksFailed, NodeError, Stopped, about_node
 from rpiomega.node import schema
 from rpiomega.node.steps.formula import SiteFile
 from rpiomega.provision import preflight
-from rpiomega.provision.bootstrap import Bootstrap
 from rpiomega.provision.reboot import reboot
-from rpiomega.remote import report
 from rpiomega.remote.bulk import Row
 from rpiomega.remote.node import Event, Node
 from rpiomega.remote.phases import Phase, run_phases
+from rpiomega.remote.report import printable
 from rpiomega.remote.session import Session
 from rpiomega.site.load import unknown_node
 
@@ -34,10 +29,9 @@ VERSION_SECTIONS = {"docker", "consul", "b2"}
 
 @dataclass(frozen=True)
 class UpgradeOptions:
-    """The arguments of `upgrade.run`, which describes them. `components` may also be ``salt``."""
+    """The arguments of `upgrade.run`, which describes them."""
 
     components: str = "all"
-    canary: str = ""
     skip: tuple[str, ...] = ()
     reboot: bool = True
     backup: bool = True
@@ -75,17 +69,12 @@ class UpgradeResult:
 def upgrade(session: Session, options: UpgradeOptions) -> None:
     """Upgrade the nodes, or print the plan in a dry run.
 
-    :raises BadInput: the options name an unknown node or contradict each other
+    :raises BadInput: the options name an unknown node
     :raises NodeError, NodesFailed: a preflight check or a step failed; ChecksFailed in a dry run
     """
-    if problem := unknown_node(session.site, filter(None, (options.canary, *options.skip))):
+    if problem := unknown_node(session.site, options.skip):
         raise BadInput(problem)
-    if options.canary in options.skip:
-        raise BadInput(f"--canary and --skip both name {options.canary}")
-    if options.components == "salt":
-        run_phases(session, _salt_phases(session, options))
-    else:
-        run_phases(session, ClusterUpgrade(session, options).phases())
+    run_phases(session, ClusterUpgrade(session, options).phases())
 
 
 class ClusterUpgrade:
@@ -128,40 +117,31 @@ class ClusterUpgrade:
             raise ChecksFailed
 
     def _upgrade(self) -> None:
-        """Run the upgrade in the worker of the master's row. The other workers only wait for their node's outcome."""
-        session = self._session
-        bulk = session.bulk(session.select(), all_at_once=True)
-        progress = _Progress(bulk.rows, self._master)
+        # In a worker, so that the master's last lines are still printed after Ctrl-C.
+        self._session.run([self._master], self._run_to_completion, quiet=True).check()
+        self._session.say("upgrade complete")
 
-        def work(row: Row) -> None:
-            if row.name == self._master:
-                try:
-                    self._run_to_completion(row, progress)
-                except Exception as error:  # noqa: BLE001 - `wait` raises it in the row of the node that failed
-                    progress.fail(error)
-                else:
-                    progress.complete()
-            progress.wait(row.name)
-
-        bulk.run(work, session.pool.cancel)
-        session.say(*(f"note: {note}" for note in bulk.rows[self._master].notes))
-        bulk.check()
-        session.say(f"log: {layout.UPGRADE_LOG} on {self._master}")
-
-    def _run_to_completion(self, row: Row, progress: _Progress) -> None:
+    def _run_to_completion(self, row: Row) -> None:
         """Call `upgrade.run`, and call it again after the reboot of the master that it asks for."""
-        site = self._session.site
-        remote = self._session.node(self._master, row).remote
-        while True:
-            row.start("plan")
-            result = self._call(Node(remote, progress.handle))
-            if result.status == "completed":
-                return
-            if result.status != "reboot_required":
-                raise Stopped
+        session = self._session
+
+        def report(line: str) -> None:
+            row.log(line)
+            session.say(printable(line))
+
+        def on_event(event: Event) -> None:
+            if event["event"] == "progress":
+                report(str(event["what"]))
+            else:
+                row.event(event)
+
+        remote = session.node(self._master, row).remote
+        while (status := self._call(Node(remote, on_event)).status) == "reboot_required":
             started = time.monotonic()
-            remote = reboot(remote, site.master, site.network.manage)
-            progress.step_finished(self._master, "reboot", round(time.monotonic() - started, 1))
+            remote = reboot(remote, session.site.master, session.site.network.manage)
+            report(f"reboot {self._master}: done ({time.monotonic() - started:.0f} s)")
+        if status != "completed":
+            raise Stopped
 
     def _call(self, node: Node, **keywords: Any) -> UpgradeResult:
         arguments = {**asdict(self._options), "skip": ",".join(self._options.skip), "by": self._session.user}
@@ -171,70 +151,6 @@ class ClusterUpgrade:
         except ValueError as error:
             hint = "run `rpiomega apply`"
             raise NodeError(f"the master sent an invalid result: {error}", hint) from None
-
-
-class _Progress:
-    """Shows each event of `omega.upgrade.report` in the row of its node. Cluster-wide steps go to the master's row."""
-
-    def __init__(self, rows: dict[str, Row], master: str):
-        self._rows, self._master = rows, master
-        self._outcomes: dict[str, Future[None]] = {name: Future() for name in rows}
-        self._last_action: dict[str, str] = {}  # by node
-        self._current = master  # the node of the running step
-
-    def handle(self, event: Event) -> None:
-        """Handle an event of the call."""
-        if event["event"] in ("note", "log"):
-            self._rows[self._master].event(event)
-        elif event["event"] != "progress":
-            return
-        elif event["what"] == "planned":
-            self._last_action = {step["node"]: step["action"] for step in event["steps"]}
-            for name in self._rows.keys() - self._last_action.keys() - {self._master}:
-                self._end(name)
-        elif event["what"] == "started":
-            self._current = event["node"] or self._master
-            row = self._rows[self._current]
-            if not row.step:
-                row.began = time.monotonic()  # do not count the time that the node has waited for the others
-            row.start(event["action"])
-        elif event["what"] == "finished":
-            self.step_finished(self._current, event["action"], event["seconds"])
-
-    def step_finished(self, name: str, action: str, seconds: float) -> None:
-        """Show that a step has succeeded. A node's last step ends its row, but the master's row lasts until the end."""
-        done = {"event": "done", "step": action, "status": "done", "seconds": seconds, "diff": [], "notes": []}
-        self._rows[name].event(done)
-        self._current = self._master
-        if name != self._master and action == self._last_action.get(name):
-            self._end(name)
-
-    def complete(self) -> None:
-        """End all rows successfully."""
-        for name in self._rows:
-            self._end(name)
-
-    def fail(self, error: Exception) -> None:
-        """End the row of the running step with the error, and stop the unfinished rows."""
-        if isinstance(error, CallError) and not self._outcomes[self._current].done():
-            self._end(self._current, error)
-        else:
-            self._end(self._master, error)
-        for name in self._rows:
-            self._end(name, Stopped())
-
-    def wait(self, name: str) -> None:
-        """Block until a node's row has ended; raise its error."""
-        self._outcomes[name].result()
-
-    def _end(self, name: str, error: Exception | None = None) -> None:
-        outcome = self._outcomes[name]
-        if outcome.done():
-            return
-        if error:
-            outcome.set_exception(error)
-        else:
-            outcome.set_result(None)
 
 
 def format_plan(steps: list[PlannedStep], names: Iterable[str] = ()) -> list[str]:
@@ -253,40 +169,3 @@ def format_plan(steps: list[PlannedStep], names: Iterable[str] = ()) -> list[str
         rows += [("", "", f"service {service} stops: {reason}") for service, reason in step.downtime.items()]
     rows += [("", name, "nothing to do") for name in up_to_date]
     return [f"{action:<9} {node:<{width}}  {text}".rstrip() for action, node, text in rows]
-
-
-def _salt_phases(session: Session, options: UpgradeOptions) -> list[Phase]:
-    """Return the phases of a Salt upgrade, which the bootstrap performs: master and canary, then the other nodes."""
-    master = session.site.master.name
-    if master in options.skip:
-        raise BadInput(f"{master} cannot be skipped: no minion may run a newer Salt than the master")
-    first = session.select(filter(None, [master, options.canary]))
-    others = [name for name in session.site.nodes if name not in first and name not in options.skip]
-    return [
-        Phase(
-            f"Upgrade Salt ({', '.join(names)})",
-            functools.partial(_bootstrap, session, names),
-            read_only=session.dry_run,  # the bootstrap has its own dry run
-        )
-        for names in (first, others)
-        if names
-    ]
-
-
-def _bootstrap(session: Session, names: list[str]) -> None:
-    bulk = session.bulk(names, quiet=session.dry_run)
-    Bootstrap(session).run(bulk)
-    if session.dry_run:
-        session.say(*(f"{row.name}: {_salt_change(row)}" for row in bulk.rows.values() if row.state == "done"))
-    else:
-        session.say(*report.notes(bulk))
-    bulk.check()
-
-
-def _salt_change(row: Row) -> str:
-    """Summarize how a dry run of the bootstrap would change a node's Salt."""
-    if diff := row.diffs.get("salt"):
-        return next((line for line in diff if re.fullmatch(r"salt \S+ -> \S+", line)), diff[0])
-    if row.diffs:
-        return f"Salt is up to date, but the bootstrap would change: {', '.join(row.diffs)}"
-    return "nothing to do"

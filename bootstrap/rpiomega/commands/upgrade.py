@@ -8,27 +8,24 @@ from rpiomega.actions import upgrade as action
 from rpiomega.commands import options
 from rpiomega.remote.session import Session
 
-COMPONENTS = ("docker", "consul", "b2", "os", "all", "salt")
+COMPONENTS = ("docker", "consul", "b2", "os", "all")
 
 
 @click.command()
 @click.argument("component", type=click.Choice(COMPONENTS), default="all")
 @options.connection()
 @options.dry_run
-@click.option("--canary", metavar="NODE", default="", help="The node to upgrade first.")
 @click.option("--skip", metavar="NODE", multiple=True, help="A node to skip, such as a broken one.")
 @click.option("--no-reboot", is_flag=True, help="Do not reboot nodes, even if an update requires it.")
 @click.option("--no-backup", is_flag=True, help="Do not require a recent backup of each node.")
 @options.pass_session
-def upgrade(
-    session: Session, component: str, canary: str, skip: tuple[str, ...], no_reboot: bool, no_backup: bool
-) -> None:
+def upgrade(session: Session, component: str, skip: tuple[str, ...], no_reboot: bool, no_backup: bool) -> None:
     """Upgrade the nodes, one at a time.
 
     Installs the releases that the site file names. The argument selects a component: docker, consul, b2, or os for the
     system's packages. The default is all four. Each node is drained before its engine stops or it reboots, and must be
     healthy again before the next node starts. Run the command again to resume after an interruption.
 
-    salt is upgraded by the bootstrap: the master and the canary first, then the other nodes. No service stops.
+    To upgrade Salt, set `salt.version` and run `rpiomega up`.
     """
-    action.upgrade(session, action.UpgradeOptions(component, canary, skip, reboot=not no_reboot, backup=not no_backup))
+    action.upgrade(session, action.UpgradeOptions(component, skip, reboot=not no_reboot, backup=not no_backup))
