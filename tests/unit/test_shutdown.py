@@ -1,22 +1,19 @@
-"""`rpiomega shutdown`: order, quorum, and what is refused before anything is done."""
+"""`rpiomega shutdown`: the quorum check, the power-off, and refusals."""
 
-import threading
 from subprocess import CompletedProcess
 from types import SimpleNamespace
 
 import pytest
 from click.testing import CliRunner
+from fake_node import FakeNode
 
 from rpiomega.actions import shutdown
-from rpiomega.actions.waves import ClusterFacts, order
 from rpiomega.commands import cli
 from rpiomega.errors import NodeError
 from rpiomega.health.status.view import ClusterView, NodeEntry, Quorum
-from rpiomega.node.steps.cluster import ClusterStatus, Member, Swarm, SwarmNode
+from rpiomega.node.steps.cluster import ClusterStatus, Member, ReadClusterStatus, Swarm
 from rpiomega.remote import reach
-from rpiomega.remote.session import Session
 from rpiomega.remote.ssh_errors import SshError
-from rpiomega.site import load
 
 SITE = """\
 rpiomega:
@@ -37,26 +34,7 @@ def site_file(tmp_path):
     return path
 
 
-@pytest.fixture
-def site(site_file):
-    return load(site_file)
-
-
-def test_workers_go_first_the_leader_late_and_the_master_last(site):
-    assert order(site, list(site.nodes), "a") == [["w"], ["b"], ["a"], ["m"]]
-    assert order(site, list(site.nodes), "m") == [["w"], ["a", "b"], ["m"]]
-    assert order(site, ["m", "w"], "") == [["w"], ["m"]]
-
-
-def test_the_leader_is_found_by_its_node_id():
-    seen = ClusterFacts()
-    assert seen.leader == ""
-    nodes = [SwarmNode("2", leader=True), SwarmNode("1")]
-    seen.facts = {"a": ClusterStatus(Swarm(node_id="1"), nodes), "m": ClusterStatus(Swarm(node_id="2"))}
-    assert seen.leader == "m"
-
-
-def picture(up=3, total=3):
+def cluster_view(up=3, total=3):
     names = ["m", "a", "b"]
     seen = ClusterView(None, {}, {}, swarm=Quorum(total, up), consul=Quorum(total, up))
     seen.swarm_nodes = [NodeEntry(name=n, manager=True, reachable=names.index(n) < up) for n in names]
@@ -65,10 +43,10 @@ def picture(up=3, total=3):
 
 
 def test_one_of_three_managers_may_go_and_no_second_one():
-    assert shutdown.quorum_problem(picture(), ["a"]) == shutdown.quorum_problem(picture(2), ["w"]) == ""
-    assert shutdown.quorum_problem(picture(), ["a", "b"])
-    assert shutdown.quorum_problem(picture(2), ["a"])
-    assert shutdown.quorum_problem(picture(1), ["m"])
+    assert shutdown.quorum_problem(cluster_view(), ["a"]) == shutdown.quorum_problem(cluster_view(2), ["w"]) == ""
+    assert shutdown.quorum_problem(cluster_view(), ["a", "b"])
+    assert shutdown.quorum_problem(cluster_view(2), ["a"])
+    assert shutdown.quorum_problem(cluster_view(1), ["m"])
 
 
 @pytest.mark.parametrize("arguments", [("reset", "a"), ("reset", "--all"), ("shutdown",), ("remove", "gone")])
@@ -79,7 +57,7 @@ def test_without_a_terminal_no_node_is_contacted(site_file, arguments, monkeypat
 
 
 def test_the_master_cannot_be_removed(site_file):
-    done = CliRunner().invoke(cli.main, ["remove", "--replace", "--site", str(site_file), "m"])
+    done = CliRunner().invoke(cli.main, ["remove", "--site", str(site_file), "m"])
     assert (done.exit_code, "rpiomega move-master NODE" in done.output) == (2, True)
 
 
@@ -103,18 +81,21 @@ class Board:
     end_master = staticmethod(lambda: None)
 
 
-def test_each_wave_waits_for_the_one_before_also_where_a_board_fails(site, tmp_path):
-    sent, seen, pool = [], ClusterFacts(), SimpleNamespace(stop=threading.Event(), cancel=lambda: None)
-    seen.remotes = {name: Board(name, sent, code=int(name == "b")) for name in ("m", "a", "b")}
-    seen.errors = {"w": SshError("unreachable", "no route", "")}
-    seen.facts = {"a": ClusterStatus(Swarm(node_id="1"), [SwarmNode("1", leader=True)])}
-    session = Session(log_dir=tmp_path, jobs=1)
-    session.site, session.pool = site, pool
-    bulk = shutdown.power_off(session, list(site.nodes), seen)
-    assert sent == ["b", "a", "m"]
-    assert bulk.errors.keys() == {"w", "b"}
-    assert "Access denied" in bulk.errors["b"].message
-    assert all(seen.remotes[name].asked == [] for name in ("a", "m"))
+@pytest.mark.parametrize("off", [[], ["w"]])
+def test_all_reachable_nodes_are_powered_off_even_if_one_fails(site_file, tmp_path, monkeypatch, off):
+    sent = []
+    boards = {name: Board(name, sent, code=int(name == "b")) for name in "mabw" if name not in off}
+
+    def connected(_pool, _site, name, *_):
+        if name in off:
+            raise SshError("unreachable", "no route", "")
+        return boards[name]
+
+    monkeypatch.setattr(reach, "connected", connected)
+    FakeNode({ReadClusterStatus: ClusterStatus(Swarm())}).install(monkeypatch)
+    done = CliRunner().invoke(cli.main, ["shutdown", "--yes", "--site", str(site_file), "--log-dir", str(tmp_path)])
+    assert (done.exit_code, list(done.exception.__cause__.errors), sorted(sent)) == (1, ["b"], sorted(boards))
+    assert all(board.asked == [] for name, board in boards.items() if name != "b")
 
 
 def test_a_proxy_command_that_hides_the_power_state_is_reported(monkeypatch):

@@ -1,21 +1,22 @@
 """Powers off all nodes at nearly the same time, or some nodes if the others keep their quorums.
 
-The swarm reschedules a node's tasks about 15 s after its last heartbeat. So each wave starts as soon as the previous
-wave has accepted the command, and after the next boot the services are on the same nodes.
+The swarm reschedules a node's tasks about 15 s after its last heartbeat. So all nodes get the command at once, and
+after the next boot the services are on the same nodes.
 """
 
 from __future__ import annotations
 
 from omega.core.polling import NotYet, TimedOut, until
-from rpiomega.actions.waves import ClusterFacts, WaveBarrier, gather_facts, order
 from rpiomega.errors import ChecksFailed, NodeError, Refused
 from rpiomega.health.status.view import ClusterView, Quorum, compose
-from rpiomega.remote.bulk import Bulk, Row
+from rpiomega.node.steps.cluster import ClusterStatus, ReadClusterStatus
+from rpiomega.remote.bulk import Row
 from rpiomega.remote.report import count
 from rpiomega.remote.session import Session
 from rpiomega.remote.ssh import Remote, SshError
 
-POWEROFF_COMMAND = "systemd-run --quiet --collect --on-active=1 systemctl poweroff"
+# By default a timer may elapse up to a minute late (systemd.timer(5), AccuracySec).
+POWEROFF_COMMAND = "systemd-run --quiet --collect --on-active=1 --timer-property=AccuracySec=100ms systemctl poweroff"
 UNDETECTABLE = "cannot detect through the SSH ProxyCommand whether the node is off"
 POWEROFF_TIMEOUT = 150.0  # seconds for a board to power off; systemd alone gives each unit 90 to stop
 
@@ -29,23 +30,32 @@ def shutdown(session: Session, names: list[str] | None, force: bool) -> None:
     :raises NodesFailed, ChecksFailed: a node is not known to be off
     """
     session.require_confirmable()
-    site, cluster = session.site, gather_facts(session)
-    if names and not force and (cause := quorum_problem(compose(site, cluster.facts, cluster.errors), names)):
+    remotes: dict[str, Remote] = {}
+    facts: dict[str, ClusterStatus] = {}
+
+    def query(row: Row) -> None:
+        node = session.node(row.name, row)
+        remotes[row.name] = node.remote
+        facts[row.name] = node.step(ReadClusterStatus(), dry_run=True)
+
+    session.warn(f"querying {count(len(session.site.nodes), 'node')}...")
+    errors = session.run(session.site.nodes, query, quiet=True, all_at_once=True).errors
+    if names and not force and (cause := quorum_problem(compose(session.site, facts, errors), names)):
         hint = (
             "bring the other nodes back (`rpiomega status`), or add --force; `rpiomega shutdown` powers off all nodes"
         )
         raise Refused("quorum", f"{', '.join(names)}: not switched off: {cause}", hint)
-    ordered = [name for wave in order(site, names or list(site.nodes), cluster.leader) for name in wave]
-    session.say(f"to be powered off, in this order: {', '.join(ordered)}")
-    session.say(*(f"  {line}" for line in describe_impact(cluster, ordered, everything=names is None)))
-    unreachable = [name for name in ordered if name in cluster.errors]
-    session.warn(*(f"{name}: unreachable: {cluster.errors[name].message}" for name in unreachable))
-    reachable = [name for name in ordered if name in cluster.remotes]
+    targets = names or list(session.site.nodes)
+    session.say(f"to be powered off: {', '.join(targets)}")
+    session.say(*(f"  {line}" for line in describe_impact(facts, targets, everything=names is None)))
+    unreachable = [name for name in targets if name in errors]
+    session.warn(*(f"{name}: unreachable: {errors[name].message}" for name in unreachable))
+    reachable = [name for name in targets if name in remotes]
     if not reachable:
         raise ChecksFailed
     if not session.confirm():
         return
-    bulk = power_off(session, reachable, cluster)
+    bulk = session.run(reachable, lambda row: power_off(row, remotes[row.name]), all_at_once=True)
     summary = f"{count(len(reachable) - len(bulk.errors), 'node')} off"
     session.say(f"{summary}; not known to be off: {', '.join(unreachable)}" if unreachable else summary)
     bulk.check()
@@ -72,12 +82,10 @@ def _quorum_loss(quorum: Quorum, leaving: int) -> str:
     return f"would lose its quorum: {left} of {quorum.total} voters would remain, and {quorum.needed} are needed"
 
 
-def describe_impact(cluster: ClusterFacts, names: list[str], everything: bool) -> list[str]:
+def describe_impact(facts: dict[str, ClusterStatus], names: list[str], everything: bool) -> list[str]:
     """Return the lines that tell the user which containers and services will stop."""
-    services = sorted({name for fact in cluster.facts.values() for name in fact.deployed})
-    lines = [
-        f"{name}: {count(cluster.facts[name].swarm.running, 'container')}" for name in names if name in cluster.facts
-    ]
+    services = sorted({name for status in facts.values() for name in status.deployed})
+    lines = [f"{name}: {count(facts[name].swarm.running, 'container')}" for name in names if name in facts]
     if everything and services:
         lines.append(f"services: {', '.join(services)}")
     if not everything:
@@ -85,29 +93,15 @@ def describe_impact(cluster: ClusterFacts, names: list[str], everything: bool) -
     return lines
 
 
-def power_off(session: Session, names: list[str], cluster: ClusterFacts) -> Bulk:
-    """Power nodes off in waves, and wait until they are off. Raise Stopped if interrupted."""
-    barrier = WaveBarrier(order(session.site, names, cluster.leader), session.pool)
-
-    def send(row: Row) -> None:
-        if row.name not in cluster.remotes:
-            raise cluster.errors[row.name]
-        _request_poweroff(row, cluster.remotes[row.name])
-
-    def work(row: Row) -> None:
-        barrier.run(row, send)
-        row.start("waiting for power-off")
-        _wait_until_off(cluster.remotes[row.name])
-
-    return session.run(names, work, all_at_once=True)
-
-
-def _request_poweroff(row: Row, remote: Remote) -> None:
+def power_off(row: Row, remote: Remote) -> None:
+    """Power a node off, and wait until it is off. Raise NodeError if it refuses or stays on."""
     row.start("power off")
     done = remote.run(remote.as_root(POWEROFF_COMMAND), timeout=30)
     if done.returncode:
         last = done.stderr.decode(errors="replace").strip() or "no reason given"
         raise NodeError(f"cannot power off: {last}", "run `sudo systemctl poweroff` on the board")
+    row.start("waiting for power-off")
+    _wait_until_off(remote)
 
 
 def _wait_until_off(remote: Remote) -> None:

@@ -19,7 +19,7 @@ from rpiomega.remote.session import Session
 def shutdown(session: Session, nodes: tuple[str, ...], force: bool) -> None:
     """Power off the cluster or some of its nodes.
 
-    Workers go first, then managers; the swarm's leader and the master go last. Switch the nodes on in any order to
-    bring the cluster back with its services. The command refuses if the remaining nodes would lose a quorum.
+    Switch the nodes on in any order to bring the cluster back with its services. The command refuses if the remaining
+    nodes would lose a quorum.
     """
     action.shutdown(session, session.select(nodes) if nodes else None, force)
