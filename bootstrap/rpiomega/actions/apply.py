@@ -52,8 +52,8 @@ def up(session: Session, names: Sequence[str], reboot: bool) -> dict[str, states
     """
     boards = session.select([session.site.master.name, *names])
     run = Apply(session, session.select([*boards, *(node.name for node in session.site.managers)]))
-    phases = [bootstrap_phase(session, boards, reboot), accept_phase(session, boards), *run.phases()]
-    run_phases(session, phases)
+    check, _send, highstate = run.phases()  # the bootstrap sends the site file and the formula
+    run_phases(session, [bootstrap_phase(session, boards, reboot), accept_phase(session, boards), check, highstate])
     return run.results
 
 
