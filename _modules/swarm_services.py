@@ -4,7 +4,7 @@ Drain nodes, rebalance services and move them with their volumes. Run these func
 Part of the module `swarm`; see swarm.py for the conventions.
 """
 
-from omega.core import consul_agent, execution
+from omega.core import execution
 from omega.core import pillar as salt_pillar
 from omega.services import pinning
 from omega.services.drain import Drain
@@ -161,24 +161,6 @@ def end_maintenance(base_url=None):
     finally:  # a service that cannot be restarted must not keep a node in maintenance
         ended = swarm_maintenance.end_due(engine, store)
     return ended
-
-
-@execution.errors_of_node
-def plain_containers(base_url=None):
-    """
-    List this node's running standalone containers, which a drain does not move. Runs on any node.
-
-    :param base_url: the engine's socket; default: the minion option `swarm.docker_url`, or the local socket
-    :return: the containers' names, without the Consul agent
-    :raises CommandExecutionError: the engine is unreachable
-
-    CLI Example:
-
-    .. code-block:: bash
-
-        salt rpiomega-3 swarm.plain_containers
-    """
-    return _engine(base_url).plain_containers(but=consul_agent.CONTAINER)
 
 
 def _stacks():

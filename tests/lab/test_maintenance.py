@@ -102,8 +102,7 @@ def test_a_node_goes_and_comes_back_while_a_service_is_asked(cluster, asked_serv
     for client in asked.values():
         wait("the client to be answered", 60, lambda client=client: client.look()[0])
     (node,) = tasks("one")
-    ahead = rpiomega("maintenance", node, "--dry-run")
-    assert "moved without a pause: one, web" in ahead, ahead
+    assert json.loads(rpiomega("maintenance", node, "--dry-run", "--json"))["moves"] == ["one", "web"]
     rpiomega("maintenance", node, "--for", "2h", "--reason", "a new fan")
     assert node not in tasks("web") + tasks("one")
     assert "maintenance since" in rpiomega("status")

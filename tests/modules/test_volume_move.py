@@ -121,8 +121,7 @@ def test_a_service_goes_back_if_the_new_node_cannot_get_its_image(moving):
     assert list(moving.swarm.tasks("db").values()) == ["pi2"]
     had = len(moving.counted("pi2", "data"))
     until(lambda: counts_on(moving, "pi2", had + 5), 60, "it to go on")
-    moving.move("data", delete_old=True)
-    assert moving.counted("pi2", "data.moved") == []
+    moving.move("data")
     until(lambda: counts_on(moving, "pi3", had + 5), 60, "it to go on")
 
 

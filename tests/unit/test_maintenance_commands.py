@@ -34,7 +34,7 @@ def call(tmp_path, monkeypatch):
     monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path))
 
     def run(*arguments, off=(), **answers):
-        answers = {"swarm.is_manager": True, "swarm.plain_containers": ["dns"], **answers}
+        answers = {"swarm.is_manager": True, **answers}
         calls = []
 
         def connected(pool, site, name, *_):
@@ -60,11 +60,9 @@ def call(tmp_path, monkeypatch):
 
 
 def test_a_manager_drains_the_node_in_a_detached_job_and_reports_progress(call):
-    done, (drain, containers) = call(
-        "maintenance", "w", "--for", "1d12h", "--reason", "a #fan", **{"swarm.drain": DRAINED}
-    )
+    done, (drain,) = call("maintenance", "w", "--for", "1d12h", "--reason", "a #fan", **{"swarm.drain": DRAINED})
     assert done.exit_code == 0, done.output
-    assert (drain.node, drain.detach, containers.node) == ("m", True, "w")
+    assert (drain.node, drain.detach) == ("m", True)
     assert drain.arguments.pop("by")
     assert drain.arguments == {
         "node": "w",
@@ -74,13 +72,13 @@ def test_a_manager_drains_the_node_in_a_detached_job_and_reports_progress(call):
         "stop": False,
         "timeout": 600,
     }
-    for text in ("w: moving web", "db: its data", "dns", "rpiomega maintenance w --end"):
+    for text in ("w: moving web", "db: its data", "rpiomega maintenance w --end"):
         assert text in done.output
 
 
 def test_a_node_that_is_off_can_be_drained(call):
     done, _ = call("maintenance", "w", "--json", off=["w"], **{"swarm.drain": DRAINED})
-    assert (done.exit_code, json.loads(done.stdout)["containers"]) == (0, [])
+    assert (done.exit_code, json.loads(done.stdout)) == (0, DRAINED)
 
 
 @pytest.mark.parametrize(("options", "undo_hint"), [((), True), (("--dry-run",), False)])

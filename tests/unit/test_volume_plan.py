@@ -230,8 +230,8 @@ def test_consuls_own_volume_stays_where_it_is():
         find_source("rpiomega-consul", MoveRequest(("rpiomega-consul",), "b", "a"), look)
 
 
-def transfer(session=None, result=None, **options):
-    request = MoveRequest(("data",), "b", "a", **options)
+def transfer(session=None, result=None):
+    request = MoveRequest(("data",), "b", "a")
     return volumes.Transfer(session, request, facts(a=HERE, b=NONE), result or {})
 
 
@@ -288,13 +288,11 @@ def test_the_manager_gives_up_when_the_heartbeat_stops(monkeypatch, tmp_path):
         workstation.wait_for("start")
 
 
-@pytest.mark.parametrize(("late", "kept"), [("", ""), ("service db is not running on b", "data.moved")])
-def test_the_source_volume_is_deleted_only_if_the_services_run(late, kept):
-    node = FakeNode({ChangeVolume: "data.moved"})
-    result = {"late": late, "volumes": {"data": {}}}
-    transfer(types.SimpleNamespace(say=print, node=lambda name: node), result, delete_old=True)._retire_source("data")
-    assert result["volumes"]["data"]["kept"] == kept
-    assert (ChangeVolume("delete", "data.moved") in node.sent) == (not late)
+def test_the_source_volume_is_retired_before_the_copy_becomes_valid():
+    node, result = FakeNode({ChangeVolume: "data.moved"}), {"volumes": {"data": {}}}
+    transfer(types.SimpleNamespace(say=print, node=lambda name: node), result)._retire_source("data")
+    assert result["volumes"]["data"]["kept"] == "data.moved"
+    assert node.sent == [ChangeVolume("retire", "data"), ChangeVolume("finalize", "data")]
 
 
 SITE = "rpiomega:\n  cluster: omega\n  nodes:\n    a: {address: 192.168.1.10, roles: [master, manager]}\n"

@@ -196,13 +196,6 @@ class Engine:
         filters = {"node": node_id, "desired-state": "running"}
         return [task["ID"] for task in self._call("listing the tasks", self.api.tasks, filters)]
 
-    def plain_containers(self, but: str = "") -> list[str]:
-        """Return the sorted names of this node's running standalone containers, except the container `but`."""
-        found = self._call("listing the containers", self.api.containers, explain=False)
-        standalone = [item for item in found if "com.docker.swarm.task.id" not in (item.get("Labels") or {})]
-        names = {(item.get("Names") or [item["Id"][:12]])[0].lstrip("/") for item in standalone}
-        return sorted(names - {but})
-
     def worker_token(self) -> str:
         """Return the worker join token; managers only. It is a secret: never log it or return it to Salt."""
         return self._call("reading the swarm", self.api.inspect_swarm)["JoinTokens"]["Worker"]

@@ -5,8 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from rpiomega.actions.managers import connect_manager
-from rpiomega.errors import NodeError, about_node, on_interrupt
-from rpiomega.remote.report import printable
+from rpiomega.errors import about_node, on_interrupt
 from rpiomega.remote.session import Session
 
 
@@ -16,7 +15,7 @@ def drain(session: Session, node: str, duration: str, reason: str, stop: bool, t
     :param duration: end the maintenance after this time, such as ``2h``; empty: never
     :param stop: stop the services that no other node can run
     :param timeout: seconds for each service
-    :return: the result of `swarm.drain`, and ``containers``: the node's standalone containers, which keep running
+    :return: the result of `swarm.drain`
     """
     arguments = {
         "node": node,
@@ -27,8 +26,7 @@ def drain(session: Session, node: str, duration: str, reason: str, stop: bool, t
         "by": session.user,
     }
     with about_node(node):
-        result = _call(session, "swarm.drain", arguments, undo=f"rpiomega maintenance {node} --end")
-    return result | {"containers": _standalone_containers(session, node)}
+        return _call(session, "swarm.drain", arguments, undo=f"rpiomega maintenance {node} --end")
 
 
 def undrain(session: Session, node: str) -> dict[str, Any]:
@@ -58,13 +56,3 @@ def _call(session: Session, function: str, arguments: dict[str, Any], undo: str 
     with on_interrupt(hint):
         _, manager = connect_manager(session, avoid=arguments.get("node", ""))
         return manager.call(function, arguments, test=session.dry_run, detach=not session.dry_run)
-
-
-def _standalone_containers(session: Session, node: str) -> list[str]:
-    """Return the names of the node's containers that belong to no service; none if the node is already off."""
-    try:
-        names = session.node(node, wait=0).call("swarm.plain_containers")
-    except NodeError as error:
-        session.warn(f"{node}: cannot list standalone containers: {error.message}")
-        return []
-    return [printable(str(name)) for name in names] if isinstance(names, list) else []

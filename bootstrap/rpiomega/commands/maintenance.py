@@ -59,5 +59,3 @@ def _print_services(session: Session, result: dict[str, Any]) -> None:
     labels = {"waits": "stopped until the node is back", "pauses": "with a pause", "late": "not running again yet"}
     for key, label in labels.items():
         session.say(*(f"  {label}: {service}: {reason}" for service, reason in result[key].items()))
-    if result["containers"]:
-        session.say(f"  standalone containers, left running: {', '.join(result['containers'])}")

@@ -30,9 +30,8 @@ def volume() -> None:
 @options.yes
 @options.as_json
 @click.option("--pause", type=click.IntRange(1), default=1800, show_default=True, help="Maximum downtime in seconds.")
-@click.option("--delete-old", is_flag=True, help="Delete the old volume at the end.")
 @options.pass_session
-def move(session: Session, names: tuple[str, ...], target: str, source: str, pause: int, delete_old: bool) -> None:
+def move(session: Session, names: tuple[str, ...], target: str, source: str, pause: int) -> None:
     """Move local volumes and the services that use them to another node.
 
     The data is copied while the services run; they stop only while the last changes are copied and verified. After an
@@ -45,7 +44,7 @@ def move(session: Session, names: tuple[str, ...], target: str, source: str, pau
     if source == target:
         raise click.UsageError(f"--from and --to are both {target}")
     with on_interrupt("The services keep running. Run the same command again to resume."):
-        request = MoveRequest(tuple(dict.fromkeys(names)), target, source, pause, delete_old)
+        request = MoveRequest(tuple(dict.fromkeys(names)), target, source, pause)
         result = action.move(session, request)
     if session.as_json:
         options.print_json(result)

@@ -22,14 +22,12 @@ class MoveRequest:
 
     :param source: the node that has the volumes; empty: find it
     :param pause: maximum downtime of the services, in seconds
-    :param delete_old: delete the source volumes at the end, instead of renaming them
     """
 
     volumes: tuple[str, ...]
     target: str
     source: str = ""
     pause: int = 1800
-    delete_old: bool = False
 
 
 def find_source(name: str, request: MoveRequest, facts: VolumeFacts, unreachable: Collection[str] = ()) -> str:
@@ -107,5 +105,5 @@ def describe_move(request: MoveRequest, facts: VolumeFacts, plan: Mapping[str, A
         lines.append(f"services to stop for the final copy: {', '.join(plan['moves'])}")
     if plan["bind_mounts"]:
         lines.append(f"bind mounts that stay on {source}: {', '.join(sorted(set(plan['bind_mounts'])))}")
-    lines.append(f"the source volumes will be {'deleted' if request.delete_old else 'kept under another name'}")
+    lines.append("the source volumes will be kept under another name")
     return lines

@@ -166,14 +166,8 @@ class Transfer:
         return seconds
 
     def _retire_source(self, name: str) -> None:
-        """Rename the source volume. Delete it only on request, and only if the services run on the target node."""
-        source = self.session.node(self.source)
-        kept = source.step(ChangeVolume("retire", name))
+        """Rename the source volume, and make the copy the valid one."""
+        kept = self.result["volumes"][name]["kept"] = self.session.node(self.source).step(ChangeVolume("retire", name))
         self.session.node(self.target).step(ChangeVolume("finalize", name))
-        delete = self.request.delete_old and not self.result["late"]
-        self.result["volumes"][name]["kept"] = "" if delete else kept
-        if kept and delete:
-            source.step(ChangeVolume("delete", kept))
-            self.session.say(f"{name}: deleted on {self.source}")
-        elif kept:
+        if kept:
             self.session.say(f"{name}: kept as {kept}; to delete it, on {self.source}: sudo docker volume rm {kept}")

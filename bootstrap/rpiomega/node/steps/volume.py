@@ -8,7 +8,7 @@ from rpiomega.node.step import Diff, Step
 from rpiomega.node.volume import local
 from rpiomega.node.volume.local import VolumeState
 
-OPERATIONS = {"finalize": local.finalize, "retire": local.retire, "delete": local.delete}
+OPERATIONS = {"finalize": local.finalize, "retire": local.retire}
 
 
 @dataclass

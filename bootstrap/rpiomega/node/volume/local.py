@@ -191,11 +191,6 @@ def retire(name: str) -> str:
     return new_name
 
 
-def delete(name: str) -> None:
-    """Delete a retired volume with its data."""
-    _request("DELETE", f"/volumes/{quote(name)}", expected=(http.client.NOT_FOUND,))
-
-
 def _request(method: str, path: str, body: Any = None, expected: tuple[int, ...] = ()) -> tuple[int, Any]:
     """Return the engine's (status, body). Raise StepError for an error status that is not `expected`."""
     try:
