@@ -1,14 +1,10 @@
 """`rpiomega move-master`: which node is the working master, what remains to be done, and what is refused."""
 
 import json
-import subprocess
-import threading
-from types import SimpleNamespace
 
 import pytest
 from click.testing import CliRunner
 
-from rpiomega.actions.move_master import lock
 from rpiomega.actions.move_master.plan import MovePlan, check_site_change, plan_move
 from rpiomega.commands import cli
 from rpiomega.errors import Refused
@@ -129,29 +125,6 @@ def test_the_site_file_says_who_becomes_the_master(tmp_path):
     )
     done = CliRunner().invoke(cli.main, ["move-master", "b", "--yes", "--site", str(path)])
     assert (done.exit_code, "role to b" in done.output) == (2, True), done.output
-
-
-def test_a_second_run_is_refused_until_the_first_has_ended(tmp_path, monkeypatch):
-    class Remote:
-        at, pool = "b", SimpleNamespace(stop=threading.Event(), settings=None)
-
-        def as_root(self, script):
-            return script
-
-        def start(self, script):
-            pipes = dict.fromkeys(("stdin", "stdout", "stderr"), subprocess.PIPE)
-            return subprocess.Popen(["sh", "-c", script], **pipes)
-
-        def ended(self, process):
-            assert process.poll() is not None
-
-    monkeypatch.setattr(lock, "LOCK_FILE", str(tmp_path / "lock"))
-    with lock.move_lock(Remote(), "b", "me@laptop"):
-        second = lock.move_lock(Remote(), "b", "me@laptop")
-        with pytest.raises(Refused, match="me@laptop"):
-            second.__enter__()
-    with lock.move_lock(Remote(), "b", "me@laptop"):
-        pass
 
 
 def test_a_former_master_keeps_what_is_its_own(tmp_path):

@@ -44,7 +44,7 @@ def test_a_node_of_the_site_file_is_refused_with_its_line(site_file):
     assert f"{site_file}:5" in done.output
 
 
-@pytest.mark.parametrize("arguments", [("gone", "--replace"), ("m", "--replace"), ("a b",), ()])
+@pytest.mark.parametrize("arguments", [("m",), ("a b",), ()])
 def test_bad_input_fails_before_any_request(site_file, arguments):
     assert call(site_file, *arguments).exit_code == 2
 

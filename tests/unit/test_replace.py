@@ -7,6 +7,7 @@ import types
 
 import pytest
 from click.testing import CliRunner
+from fake_node import FakeNode
 
 from rpiomega.actions.replace import board, run
 from rpiomega.actions.replace.run import Replacement, ReplaceRequest
@@ -14,6 +15,7 @@ from rpiomega.backup import phrase
 from rpiomega.backup.archive import content, live
 from rpiomega.commands import cli
 from rpiomega.errors import BadInput, Refused
+from rpiomega.node.steps.keys import DeleteKey
 from rpiomega.node.steps.master_restore import MasterFile
 from rpiomega.node.steps.membership import Membership
 from rpiomega.remote import reach
@@ -184,11 +186,19 @@ def test_replace_waits_until_the_old_board_is_reported_as_down(monkeypatch, refu
     assert (len(seen), raised and raised.value.kind) == (probes, kind)
 
 
-def test_a_second_run_for_the_same_node_is_refused_before_it_looks_at_anything(monkeypatch, tmp_path):
-    """It took the states that the first one applied for failures."""
+def test_a_minion_key_that_changed_after_the_master_was_saved_is_replaced(monkeypatch):
+    fake, states = FakeNode().install(monkeypatch), ["accepted", "mismatch"]
+    monkeypatch.setattr(reach, "connected", lambda *_: types.SimpleNamespace(run=lambda script: None))
+    monkeypatch.setattr(Session, "bulk", lambda _session, names: names)
+    monkeypatch.setattr(run, "accept", lambda *_: [types.SimpleNamespace(name="w", state=states.pop())])
+    Replacement(session_of(site()), ReplaceRequest("m"), [])._accept_changed_keys(["w"])
+    assert (fake.sent, states) == ([DeleteKey("w")], [])
+
+
+def test_a_second_run_for_the_same_node_is_refused_before_it_contacts_the_board(monkeypatch, tmp_path):
     nodes = {name: {key: value for key, value in node.items() if key != "name"} for name, node in NODES.items()}
     (tmp_path / "site.sls").write_text(json.dumps({"rpiomega": {"cluster": "omega", "nodes": nodes}}))
-    lock = tmp_path / "omega/w.replace.lock"
+    lock = tmp_path / "omega/replace.w.lock"
     lock.parent.mkdir()
     monkeypatch.setattr(board, "probe", lambda *_: pytest.fail("the board was contacted"))
     with lock.open("a") as file:

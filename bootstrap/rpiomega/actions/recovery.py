@@ -11,7 +11,6 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from omega.core import consul_agent
-from rpiomega.actions.apply import accept_phase, bootstrap_phase
 from rpiomega.actions.backup import read_state
 from rpiomega.actions.states import apply_states
 from rpiomega.backup import restore
@@ -44,14 +43,6 @@ class Recovery:
     lost: list[str] = field(default_factory=list)  # one line for each item that was not restored
     down: list[str] = field(default_factory=list)  # one line for each service that is not running
     _restored: dict[str, dict[str, Any]] = field(default_factory=dict)
-
-    def bootstrap(self, names: Sequence[str]) -> Phase:
-        """Return the phase that bootstraps nodes, and reboots those that need it."""
-        return bootstrap_phase(self.session, names, reboot=True)
-
-    def accept(self, names: Sequence[str]) -> Phase:
-        """Return the phase that accepts the nodes' Salt keys by their fingerprints."""
-        return accept_phase(self.session, names)
 
     def install(self, names: Sequence[str], with_consul: Collection[str] = ()) -> NodePhase:
         """Return the phase that installs what a restore needs; on the nodes `with_consul`, Consul too."""

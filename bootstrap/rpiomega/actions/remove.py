@@ -6,11 +6,11 @@ The phases are derived from what the cluster still knows of the node, so the sam
 from __future__ import annotations
 
 import ipaddress
-import shlex
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
+from rpiomega.actions import states
 from rpiomega.actions.managers import connect_manager
 from rpiomega.errors import NodeError, Refused
 from rpiomega.node.steps.formula import SiteFile
@@ -133,7 +133,7 @@ def _describe_data(facts: RemovalFacts) -> str:
 
 
 class Removal:
-    """One removal. Pass `phases` to the phase runner, or call `preflight` and `revoke` from another action's phases."""
+    """One removal. Pass `phases` to the phase runner; for a replacement, call only `preflight` and `revoke`."""
 
     # Set by `gather`.
     facts: RemovalFacts
@@ -147,23 +147,19 @@ class Removal:
 
     def phases(self) -> list[Phase]:
         """Return the phases. Their errors are NodeError, and those of `check_removal`."""
-        request = self.request
-        check = Phase("Check that the node can be removed", self.preflight, read_only=True)
-        revoke = [
-            Phase("Revoke its Consul token and secrets", self._revoke_consul, done=lambda: not self.facts.in_consul),
-            Phase("Delete its Salt key", self._delete_key, done=lambda: not self.facts.has_key),
-        ]
-        if request.replace:
-            return [check, *revoke]
-        phases = [check]
-        if not request.reset:
+        phases = [Phase("Check that the node can be removed", self.preflight, read_only=True)]
+        if not self.request.reset:
             phases.append(Phase("Copy the site file to the master", self._copy_site, done=lambda: self.facts.removed))
         if self.site.swarm.enabled:
             phases.append(Phase("Drain the node and leave the swarm", self._leave_swarm, done=self._is_gone))
         phases.append(Phase("Leave Consul, and disable backups and the minion", self._leave, done=self._is_gone))
         if self.site.swarm.enabled:
             phases.append(Phase("Remove its swarm entry", self._remove_entry, done=lambda: not self.facts.in_swarm))
-        return [*phases, *revoke]
+        return [
+            *phases,
+            Phase("Revoke its Consul token and secrets", self._revoke_consul, done=lambda: not self.facts.in_consul),
+            Phase("Delete its Salt key", self._delete_key, done=lambda: not self.facts.has_key),
+        ]
 
     def gather(self) -> RemovalFacts:
         """Query the master, Consul and a manager about the node; set and return `facts`. Changes nothing."""
@@ -204,15 +200,7 @@ class Removal:
 
     def next_steps(self) -> list[str]:
         """Return the commands that the user must run after the removal, one per line."""
-        name, users = self.name, self.site.users
-        if self.request.replace:
-            known_hosts = self.session.site_file.parent / Path(users.known_hosts).expanduser()
-            option = f" -f {shlex.quote(str(known_hosts))}" if users.known_hosts else ""
-            hosts = [at if users.port == 22 else f"'[{at}]:{users.port}'" for at in self.site.nodes[name].destinations]
-            return [
-                *(f"ssh-keygen -R {host}{option}   # forget the dead board's host key" for host in hosts),
-                f"rpiomega up {name}   # restores its labels and removes its old swarm entry",
-            ]
+        name = self.name
         steps = ["rpiomega up   # removes its name from the other nodes"]
         if len(self.site.managers) == 2:
             steps.insert(0, TWO_MANAGERS)
@@ -256,12 +244,10 @@ class Removal:
 
     def _leave_swarm(self) -> None:
         assert self._node
-        states = self._node.call("state.single", fun="swarm.absent", name=self.site.cluster, detach=True)
-        # Salt returns a list of errors if it cannot run the state.
-        state = next(iter(states.values())) if isinstance(states, dict) and states else {"comment": states}
-        if state.get("result") is not True:
-            raise NodeError(printable(str(state["comment"])), "fix the cause, then run the same command again")
-        self.session.say(printable(str(state["comment"])))
+        run = states.parse(self._node.call("state.single", fun="swarm.absent", name=self.site.cluster, detach=True))
+        if run.failures:
+            raise NodeError(printable(run.failures[0].message), "fix the cause, then run the same command again")
+        self.session.say(*(printable(change.message) for change in run.changes))
 
     def _leave(self) -> None:
         assert self._node

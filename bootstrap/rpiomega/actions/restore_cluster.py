@@ -9,6 +9,7 @@ from typing import Any
 
 from omega.core.rfc3339 import seconds
 from rpiomega.actions import master_archive
+from rpiomega.actions.apply import accept_phase, bootstrap_phase
 from rpiomega.actions.recovery import Recovery
 from rpiomega.backup import restic_program
 from rpiomega.backup.archive import live
@@ -99,8 +100,8 @@ def phases(recovery: Recovery, files: list[MasterFile], new_swarm: bool, force: 
         result.append(NodePhase("Check the boards", nodes, lambda row: _check_board(recovery, row), read_only=True))
     result += [
         NodePhase("Restore the master's secrets and keys", [salt_master], restore_secrets),
-        recovery.bootstrap(nodes),
-        recovery.accept(nodes),
+        bootstrap_phase(session, nodes, reboot=True),
+        accept_phase(session, nodes),
     ]
     if site.backup.bucket:
         result += [

@@ -73,9 +73,9 @@ def check_site_change(before: Site, site: Site) -> None:
     if len(site.managers) < 3:
         cause = f"with fewer than three managers {old} is the only Consul server, and its data would be lost"
         raise Refused("single_consul_server", cause, "promote three managers first (docs/how-to/nodes.md)")
-    suitable = sorted(name for name in servers - {old} if set(_with_master(site, name).consul_servers) == servers)
     cause = f"with the master on {new} Consul's servers would be {', '.join(sorted(new_servers))}"
-    hint = f"choose {' or '.join(suitable) or 'a Consul server'}, so that the servers stay the same"
+    candidates = " or ".join(sorted(servers - {old}))
+    hint = f"choose {candidates}, and list the current servers first in the site file, so that they stay the same"
     raise Refused("consul_servers", cause, hint)
 
 
@@ -85,15 +85,6 @@ def _settings_without_master(site: Site) -> dict[str, object]:
     for name, node in settings.pop("nodes").items():
         settings[f"node {name}"] = node | {"roles": "manager" in node["roles"]}
     return settings
-
-
-def _with_master(site: Site, name: str) -> Site:
-    nodes = {
-        other: node.model_copy(update={"roles": [role for role in node.roles if role != "master"]})
-        for other, node in site.nodes.items()
-    }
-    nodes[name] = nodes[name].model_copy(update={"roles": ["master", *nodes[name].roles]})
-    return site.model_copy(update={"nodes": nodes})
 
 
 def _cluster_name(site_text: str) -> str:

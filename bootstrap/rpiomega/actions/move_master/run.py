@@ -7,7 +7,6 @@ requires a file in /run, which this action creates and a reboot removes. The new
 
 from __future__ import annotations
 
-import contextlib
 import json
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -17,8 +16,8 @@ from omega.core.errors import Failure
 from omega.core.process import last_line
 from omega.core.service_data import within
 from rpiomega.actions import states
-from rpiomega.actions.move_master.lock import move_lock
 from rpiomega.actions.move_master.plan import MovePlan, check_site_change, plan_move
+from rpiomega.actions.run_lock import run_lock
 from rpiomega.backup.archive import content, live
 from rpiomega.backup.archive.content import MINION_KEYS, SITE_FILE
 from rpiomega.errors import BadInput, NodeError, Refused, Stopped
@@ -54,17 +53,12 @@ DISABLE = (
 )
 # The master runs, and starts at boot.
 ENABLE = f"rm -f {HELD} && systemctl daemon-reload && systemctl start salt-master"
-NO_UPGRADE_RUNNING = "f=/run/rpiomega/upgrade/lock; [ ! -e $f ] || flock --nonblock --shared $f true"  # omega.upgrade
+NO_UPGRADE_RUNNING = f"[ ! -e {layout.UPGRADE_LOCK} ] || flock --nonblock --shared {layout.UPGRADE_LOCK} true"
 
 # The files of the archive that are not copied: the node has its own, and the bootstrap writes the new site file.
 NOT_COPIED = ("/etc/salt/pki/minion", "/etc/salt/minion.d", f"{layout.SECRETS}/swarm", SITE_FILE)
 # Copied in addition to the archive, without a size limit. Relative to /.
-DATA_PATHS = (
-    layout.STACK_FILES.lstrip("/"),
-    "var/lib/rpiomega/consul-snapshots",
-    "var/lib/rpiomega/upgrade",
-    "var/log/rpiomega/upgrade.log",
-)
+DATA_PATHS = [path.lstrip("/") for path in (layout.STACK_FILES, layout.CONSUL_SNAPSHOTS, layout.UPGRADE_JOURNAL)]
 # Arguments: address, ports. Prints a line for each port that accepts a connection.
 PROBE_PORTS = """
 import socket, sys
@@ -87,13 +81,9 @@ def move_master(session: Session, name: str) -> bool:
     if name != session.site.master.name:
         cause = f"{session.site_file} gives the role master to {session.site.master.name}"
         raise BadInput(cause, f"give that role to {name} in the site file first")
-    with contextlib.ExitStack() as locks:
-        locks.enter_context(move_lock(session.node(name).remote, name, session.user))
+    with run_lock(session, "move-master"):
         move = MasterMove(session)
         plan = move.plan()
-        if plan.old != name and plan.old in move.members:
-            # A concurrent run with another site file may have another new master.
-            locks.enter_context(move_lock(session.node(plan.old).remote, plan.old, session.user))
         if not plan.phases:
             session.say(f"{name} is the master, and all minions are connected to it: nothing to do")
             return False
@@ -243,6 +233,7 @@ class MasterMove:
 
         errors = self.session.run(self.site.nodes, read, quiet=True).errors
         if self.new in errors:
+            errors[self.new].subject = self.new
             raise errors[self.new]
         self.session.say(*(f"{name}: skipped: unreachable; run this command again when it is back" for name in errors))
 

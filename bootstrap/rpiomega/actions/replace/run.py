@@ -2,23 +2,23 @@
 
 from __future__ import annotations
 
-import contextlib
 import time
-from collections.abc import Iterator
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from omega.core import files as core_files
 from omega.core.polling import until
 from rpiomega.actions import master_archive, states
+from rpiomega.actions.apply import accept_phase, bootstrap_phase
 from rpiomega.actions.managers import connect_manager
 from rpiomega.actions.recovery import Recovery
 from rpiomega.actions.remove import Removal, RemovalRequest
 from rpiomega.actions.replace import board
+from rpiomega.actions.run_lock import run_lock
 from rpiomega.backup.archive import live
 from rpiomega.backup.archive.content import CONSUL_MARKER
 from rpiomega.backup.restore import BackupNotFound
 from rpiomega.errors import BadInput, NodeError, Refused
+from rpiomega.node.steps.keys import DeleteKey
 from rpiomega.node.steps.master_restore import MasterFile
 from rpiomega.provision.accept import accept
 from rpiomega.provision.keys import unresponsive_minions
@@ -26,7 +26,7 @@ from rpiomega.remote import reach, report
 from rpiomega.remote.bulk import Row
 from rpiomega.remote.phases import AnyPhase, NodePhase, Phase, run_phases
 from rpiomega.remote.session import Session
-from rpiomega.remote.ssh import Remote, shell
+from rpiomega.remote.ssh import Remote
 from rpiomega.site import Site, load
 from rpiomega.site.load import unknown_node
 
@@ -69,7 +69,7 @@ def replace(session: Session, request: ReplaceRequest) -> bool:
     _validate(session.site, request)
     session.site = board.with_host(session.site, request.name, request.host)
     replacement = Replacement(session, request, files)
-    with _run_lock(session, request.name):
+    with run_lock(session, "replace", request.name):
         if not run_phases(session, replacement.phases(), confirm=True):
             return False
     recovery = replacement.recovery
@@ -93,15 +93,6 @@ def _validate(site: Site, request: ReplaceRequest) -> None:
         raise BadInput("--new-swarm is only for a master with backups that was the only manager", "omit --new-swarm")
 
 
-@contextlib.contextmanager
-def _run_lock(session: Session, name: str) -> Iterator[None]:
-    """Refuse a second run for the same node on this machine."""
-    with (session.log_folder / f"{name}.replace.lock").open("a") as file:
-        cause = f"another run is replacing {name}"
-        core_files.lock(file, 1, lambda _: Refused("locked", cause, "wait until it ends, or interrupt it"))
-        yield
-
-
 class Replacement:
     """The phases of one replacement. `files`: those of the lost master, if the node is the master."""
 
@@ -119,12 +110,13 @@ class Replacement:
         site, recovery, nodes = self.site, self.recovery, [self.name]
         is_master = self.name == site.master.name
         trust = Phase("Trust the new board's host key", self._trust)
+        bootstrap = bootstrap_phase(self.session, nodes, reboot=True)
         phases: list[AnyPhase] = [Phase("Check the new board", self._check_board, read_only=True)]
         if is_master:
             phases += [
                 trust,
                 Phase("Restore the master's secrets and keys", self._restore_secrets),
-                recovery.bootstrap(nodes),
+                bootstrap,
                 Phase("Reconnect the other nodes to the master", self._reconnect_minions),
             ]
         else:
@@ -133,8 +125,8 @@ class Replacement:
                 Phase("Check that the old board is off", self._wait_offline, done=self._is_resumed, read_only=True),
                 Phase("Revoke the old board's Consul token, secrets and Salt key", self._revoke, done=self._is_resumed),
                 trust,
-                recovery.bootstrap(nodes),
-                recovery.accept(nodes),
+                bootstrap,
+                accept_phase(self.session, nodes),
             ]
         if site.backup.bucket:
             phases += [recovery.install(nodes), recovery.restore_data(nodes)]
@@ -226,10 +218,8 @@ class Replacement:
         if not stale:
             return
         session.say(f"{', '.join(stale)}: the Salt key has changed since the master was saved; accepting the new key")
-        session.master().remote.run(
-            Remote.as_root(shell("salt-key", "--yes", "--delete", ",".join(stale))), timeout=120
-        )
         for name in stale:
+            session.master().step(DeleteKey(name))
             session.node(name).remote.run(Remote.as_root("systemctl restart salt-minion"))
         accept(session, session.bulk(stale))
 

@@ -116,10 +116,7 @@ class MasterRestore(Step[MasterRestoreResult]):
             copy = self.board.path(self._replaced_files) + item.path
             os.makedirs(os.path.dirname(copy), mode=0o700, exist_ok=True)
             os.chmod(self.board.path(self._replaced_files), 0o700)
-            if _same_file_system(path, copy):
-                os.rename(path, copy)
-            else:
-                self.board.shell.must(["mv", "--", path, copy], "see `df -h` on the board")
+            self.board.shell.must(["mv", "--", path, copy], "see `df -h` on the board")
         _create_parents(os.path.dirname(path))
         if item.kind == "folder":
             os.mkdir(path, item.mode)
@@ -153,7 +150,3 @@ def _owner(item: MasterFile) -> tuple[int, int]:
         return user, grp.getgrnam(item.group).gr_gid
     except KeyError:
         return user, 0
-
-
-def _same_file_system(path: str, other: str) -> bool:
-    return os.lstat(path).st_dev == os.lstat(os.path.dirname(other)).st_dev

@@ -69,12 +69,8 @@ class MasterRetire(Step[None]):
 
     def _paths(self) -> list[str]:
         """Return the existing paths that only a master has, in the order in which they are moved."""
-        names = (
-            sorted(os.listdir(self.board.path(layout.SECRETS)))
-            if os.path.isdir(self.board.path(layout.SECRETS))
-            else []
-        )
-        paths = [f"{layout.SECRETS}/{name}" for name in names if name not in NODE_SECRETS]
+        secrets = sorted([*self.board.glob(f"{layout.SECRETS}/*"), *self.board.glob(f"{layout.SECRETS}/.*")])
+        paths = [path for path in secrets if os.path.basename(path) not in NODE_SECRETS]
         paths += ["/etc/salt/pki/master", os.path.dirname(layout.SITE_FILE), REGISTRY[1]]
         paths += CLUSTER_SECRETS
         paths += ["/etc/systemd/system/rpiomega-consul-snapshot.service"]
