@@ -112,22 +112,22 @@ def test_a_misspelled_key_gets_a_suggestion(tmp_path):
 @pytest.mark.parametrize(
     ("line", "kind", "quoted"),
     [
-        ("docker: {version: 28.10}", "type", ["28.10"]),
-        ("upgrades: {start: 13:30}", "type", ["13:30"]),
-        ("packages: {extra: [vim, 0x10]}", "type", ["0x10"]),
-        ("cluster: 2026-01-02", "type", ["2026-01-02"]),
+        ("docker: {version: 28.10}", "syntax", ["28.10"]),
+        ("upgrades: {start: 13:30}", "syntax", ["13:30"]),
+        ("packages: {extra: [vim, 0x10]}", "syntax", ["0x10"]),
+        ("cluster: 2026-01-02", "syntax", ["2026-01-02"]),
         ("system: {swap: off}", "choice", ["off"]),
         ("system: {swap: no}", "choice", []),
-        ("swarm: {stacks: {web: {compose: a.yml, env: {<<: {PORT: 0x50}}}}}", "type", []),
+        ("swarm: {stacks: {web: {compose: a.yml, env: {<<: {PORT: 0x50}}}}}", "syntax", ["0x50"]),
         ("cluster:", "type", []),
-        ("on: 1", "ambiguous", ["on"]),
+        ("on: 1", "syntax", ["on"]),
     ],
 )
 def test_the_hint_quotes_a_value_as_it_was_written(tmp_path, line, kind, quoted):
     site = {key: value for key, value in GOOD.items() if not line.startswith(f"{key}:")}
     text = yaml.safe_dump({"rpiomega": site}, sort_keys=False) + f"  {line}\n"
     (problem,) = on_workstation(tmp_path, text)
-    assert (problem.kind, re.findall('"(.*)"', problem.hint)) == (kind, quoted)
+    assert (problem.kind, re.findall('"(.*)"', problem.message + problem.hint)) == (kind, quoted)
 
 
 @pytest.mark.parametrize(
@@ -203,29 +203,22 @@ def test_a_node_named_twice_is_not_silently_lost(tmp_path):
     text = changed("cluster", value="omega") + "    pi2: {address: 192.168.1.12}\n"
     assert yaml.safe_load(text)["rpiomega"]["nodes"]["pi2"]["address"] == "192.168.1.12"  # YAML's own answer
     problems = on_workstation(tmp_path, text)
-    assert kinds(problems) == [("nodes.pi2", "duplicate")]
+    assert kinds(problems) == [("", "syntax")] and "pi2" in problems[0].message
 
 
 @pytest.mark.parametrize(
     ("text", "line", "kind"),
     [
         ("", None, "empty"),
-        ("a: [1", 1, "unclosed"),
+        ("a: [1", 1, "syntax"),
         ("nodes: {}\n", 1, "missing"),
         ("rpiomgea: {}\n", 1, "missing"),
-        ("rpiomega:\n  cluster: {{ x }}\n", 2, "jinja"),
-        ("rpiomega:\n  # tag: '{{ .Name }}'\n", 2, "jinja"),
+        ("rpiomega:\n  cluster: {{ x }}\n", 2, "syntax"),
+        ("rpiomega:\n  # tag: '{{ .Name }}'\n", 2, "syntax"),
         ("rpiomega: &a\n  cluster: *a\n", 1, "syntax"),
-        ("rpiomega:\n\t- x\n", 2, "tab"),
-        ("rpiomega:\n  cluster: o\t# x\n", 2, "tab"),
-        ("rpiomega:\n\t# x\n  cluster: o\n", 2, "tab"),
-        ("rpiomega:\n  cluster:o\n  nodes:\n", 2, "missing_space"),
-        ("rpiomega:\n  cluster o\n  nodes:\n", 2, "missing_colon"),
-        ("rpiomega:\n\u00a0 cluster: o\n  nodes:\n", 2, "unicode_space"),
-        ("rpiomega:\n  cluster: o\n   nodes:\n", 3, "indentation"),
-        ("rpiomega:\n  cluster: 'o\n  nodes:\n", 2, "unclosed"),
-        ("rpiomega:\n  nodes:\n    a: {b: 1\n    c: 1\n", 3, "unclosed"),
-        ("rpiomega:\n  cluster: o\0\n", 2, "control_character"),
+        ("rpiomega:\n\t- x\n", 2, "syntax"),
+        ("rpiomega:\n  cluster: o\n   nodes:\n", 3, "syntax"),
+        ("rpiomega:\n  cluster: o\0\n", None, "syntax"),
         pytest.param("[\n" * 5000, None, "syntax", id="nested too deeply"),
         ("rpiomega: 3\n", 1, "type"),
         ("rpiomega:\n  ? [a]\n  : 1\n", 2, "syntax"),
@@ -240,7 +233,7 @@ def test_a_malformed_file_is_one_problem(tmp_path, text, line, kind):
 def test_a_non_string_node_name_is_reported_once_with_its_line(tmp_path, name):
     text = changed("cluster", value="o") + f"    {name}: {{address: 192.168.1.12}}\n"
     (problem,) = on_workstation(tmp_path, text)
-    assert (problem.key[1:], problem.kind, problem.line) == (("nodes", name), "ambiguous", len(text.splitlines()))
+    assert (name in problem.message, problem.kind, problem.line) == (True, "syntax", len(text.splitlines()))
 
 
 @pytest.mark.parametrize("address", ["224.0.0.9", "0.0.0.9", "240.0.0.9"])

@@ -36,7 +36,6 @@ def test_a_label_that_yaml_would_convert_needs_quotes(tmp_path, value):
     line = len(HEAD.splitlines()) + 1
     for said in (here, there):
         assert f"site.sls:{line}: " in said and f'"{value}"' in said
-    assert ":7: rpiomega.nodes.pi1.labels.rack: " in here
     assert verdicts(tmp_path, LABEL.format(f'"{value}"')) == ("", "")
 
 
@@ -225,12 +224,6 @@ def test_one_host_in_two_spellings_is_one_host(tmp_path, one, two):
     assert kinds(on_workstation(tmp_path, text)) == [("nodes.pi-2.host", "duplicate")]
 
 
-@pytest.mark.parametrize("value", ["024", "0x18", "1_0"])
-def test_numeric_keys_get_no_quoting_hint(tmp_path, value):
-    path = tmp_path / "site.sls"
-    path.write_text(SHIFTED.replace("HOST", "192.168.1.60") + f"  network: {{prefix: {value}}}\n")
-    with pytest.raises(SiteError) as caught:
-        load(path)
-    (problem,) = caught.value.problems
-    assert problem.kind == "ambiguous"
-    assert '"' not in problem.hint
+def test_an_unclosed_bracket_is_reported_with_the_line_that_opens_it(tmp_path):
+    for message in verdicts(tmp_path, "  users: {admin: pi\n  system: {}\n"):
+        assert "line 7" in message

@@ -1,4 +1,4 @@
-"""Reads the site file on the master, rejecting YAML errors that Salt's renderer accepts or only logs."""
+"""Parses the site file for the master and the workstation, rejecting YAML errors that Salt's renderer accepts."""
 
 from __future__ import annotations
 
@@ -16,6 +16,14 @@ KEY_TAGS = ("tag:yaml.org,2002:str", plain_yaml.MERGE)
 CONVERTED_TYPES = ("int", "float", "timestamp")
 
 
+class InvalidYaml(ValueError):
+    """The text is not plain YAML. `line` counts from 1, and is None if the parser does not report it."""
+
+    def __init__(self, cause: str, line: int | None = None):
+        super().__init__(f"invalid YAML: {cause}")
+        self.line = line
+
+
 def read(folder: str) -> Any:
     """Return the value of the top-level key `rpiomega`, not yet validated against the schema.
 
@@ -25,37 +33,42 @@ def read(folder: str) -> Any:
     path = os.path.join(folder, NAME)
     try:
         with open(path, encoding="utf-8") as file:
-            data = _parse(file.read())
+            data = parse(file.read())
     except FileNotFoundError:
         raise ValueError(f"{path}: no such site file; {UPLOAD_HINT}, or `rpiomega init` without a master") from None
     except OSError as error:
         raise ValueError(f"{path}: cannot be read: {error.strerror}; {UPLOAD_HINT}") from None
     except UnicodeDecodeError:
         raise ValueError(f"{path}: invalid UTF-8; {UPLOAD_HINT}") from None
-    except yaml.MarkedYAMLError as error:
-        mark = error.problem_mark or error.context_mark
-        cause = " ".join(part for part in (error.context, error.problem) if part)
-        location = f"{path}:{mark.line + 1}" if mark else path
-        raise ValueError(f"{location}: invalid YAML: {cause}; correct the file, or {UPLOAD_HINT}") from None
-    except (yaml.YAMLError, ValueError, RecursionError) as error:
-        raise ValueError(f"{path}: invalid YAML: {' '.join(str(error).split())}; {UPLOAD_HINT}") from None
+    except InvalidYaml as error:
+        location = f"{path}:{error.line}" if error.line else path
+        raise ValueError(f"{location}: {error}; correct the file, or {UPLOAD_HINT}") from None
     if not isinstance(data, dict) or TOP not in data:
         raise ValueError(f"{path}: the top-level key `{TOP}` is missing; {UPLOAD_HINT}")
     return data[TOP]
 
 
-def _parse(text: str) -> Any:
-    """Return the parsed YAML. Raise MarkedYAMLError for the constructs that `rpiomega check` rejects."""
-    line = plain_yaml.jinja(text)
-    if line:
-        mark = yaml.Mark(NAME, 0, line - 1, 0, None, 0)
-        raise yaml.MarkedYAMLError(problem="Jinja is not supported", problem_mark=mark)
-    loader = yaml.SafeLoader(text)
-    node = loader.get_single_node()
-    if node is None:
-        return None
-    _walk(node, ())
-    return loader.construct_document(node)
+def parse(text: str) -> Any:
+    """Return the content of a site file; None if it is empty.
+
+    :raises InvalidYaml: a syntax error, Jinja, a duplicate key, or a value that YAML converts unexpectedly
+    """
+    if line := plain_yaml.jinja(text):
+        raise InvalidYaml("Jinja is not supported, because rpiomega also reads the file without Salt", line)
+    try:
+        loader = yaml.SafeLoader(text)
+        node = loader.get_single_node()
+        if node is None:
+            return None
+        _walk(node, ())
+        return loader.construct_document(node)
+    except yaml.MarkedYAMLError as error:
+        # Not str(error), which quotes the line: it may contain a secret.
+        context = error.context and error.context_mark and f"{error.context} on line {error.context_mark.line + 1}"
+        cause = f"{error.problem} ({context})" if context else str(error.problem)
+        raise InvalidYaml(cause, error.problem_mark.line + 1 if error.problem_mark else None) from None
+    except (yaml.YAMLError, ValueError, RecursionError) as error:
+        raise InvalidYaml(" ".join(str(error).split())) from None
 
 
 def _walk(node: yaml.Node, parents: tuple[yaml.Node, ...]) -> None:
@@ -78,7 +91,7 @@ def _walk(node: yaml.Node, parents: tuple[yaml.Node, ...]) -> None:
 
 
 def _check_conversion(node: yaml.ScalarNode) -> None:
-    """Reject scalars that YAML converts unexpectedly (010 is 8), like `rpiomega.site.document.implicit_value`."""
+    """Reject scalars that YAML converts unexpectedly (010 is 8). Source: yaml.org/type."""
     is_date = node.tag.endswith("timestamp")
     try:
         value = str(yaml.SafeLoader("").construct_object(node))
@@ -86,7 +99,8 @@ def _check_conversion(node: yaml.ScalarNode) -> None:
         value = plain_yaml.UNREADABLE[is_date]
     if value != node.value or is_date:
         source = node.value if len(node.value) <= 40 else f"{node.value[:37]}..."
-        raise _error(f'YAML reads `{source}` as {value}; quote it: "{source}"', node)
+        hint = "write a plain decimal number, or quote it" if node.tag.endswith("int") else "quote it"
+        raise _error(f'YAML reads `{source}` as {value}; {hint}: "{source}"', node)
 
 
 def _check_keys(node: yaml.MappingNode) -> None:

@@ -1,8 +1,7 @@
-"""Loads and validates the site file, reporting all problems at once."""
+"""Loads and validates the site file, reporting all schema errors at once."""
 
 from __future__ import annotations
 
-import datetime
 import difflib
 from collections.abc import Iterable
 from dataclasses import replace
@@ -52,15 +51,9 @@ def load(path: Path, files: bool = True) -> Site:
 def parse(text: str, path: Path, files: bool = True) -> Site:
     """Validate `text` as the content of the site file `path`. `files` and errors are as for `load`."""
     document = Document(text)
-    problems = list(document.problems)
-    site = None
-    if document.data is not None:
-        # Report each key once: syntax errors first, then schema errors, which name the expected type.
-        site, schema_problems = _validate(document.data, document.unquoted)
-        reported = {problem.key for problem in problems}
-        problems += [problem for problem in schema_problems if problem.key not in reported]
-        reported = {problem.key for problem in problems}
-        problems += [_adapt_hint(problem) for problem in document.ambiguous if _merged(problem.key) not in reported]
+    if document.problem:
+        raise SiteError(path, [document.problem])
+    site, problems = _validate(document.data, document.unquoted)
     if site and not problems:
         problems += [_under_top(problem) for problem in checks.problems(site, path.parent if files else None)]
     if problems or site is None:
@@ -89,18 +82,6 @@ def _validate(data: object, unquoted: dict[KeyPath, str]) -> tuple[Site | None, 
         details = _merge_union_errors([{**detail} for detail in error.errors(include_url=False)])
         problems += [_under_top(_translate(detail, unquoted.get((TOP, *detail["loc"])))) for detail in details]
         return None, problems
-
-
-def _adapt_hint(problem: Problem) -> Problem:
-    """Replace the hint to quote an ambiguous value if the key accepts only integers."""
-    if _spec_at(_merged(problem.key)[1:]).get("type") != "integer":
-        return problem
-    return replace(problem, hint="write a plain decimal number, such as 24")
-
-
-def _merged(key: KeyPath) -> KeyPath:
-    """Return the key path after merge keys (`<<`) are resolved."""
-    return tuple(part for part in key if part != "<<")
 
 
 def _top_level_hint(data: object) -> str:
@@ -146,7 +127,7 @@ def _with_line(problem: Problem, document: Document) -> Problem:
     # The `name` field is not in the file: report an invalid name at the node's key.
     if len(key) == 4 and key[1] == "nodes" and key[3] == "name" and problem.kind != "unknown_key":
         key = key[:3]
-    return replace(problem, key=key, line=problem.line or document.line(key))
+    return replace(problem, key=key, line=document.line(key))
 
 
 def _translate(detail: dict[str, Any], unquoted: str | None) -> Problem:
@@ -185,7 +166,7 @@ def _translate(detail: dict[str, Any], unquoted: str | None) -> Problem:
 
 
 def _quote_hint(value: object, unquoted: str | None) -> str:
-    """Return a hint to quote a scalar that YAML converted to a number, boolean or date; otherwise ""."""
+    """Return a hint to quote a scalar that YAML converted to a number or boolean; otherwise ""."""
     if value is None or isinstance(value, (str, list, dict)):
         return ""
     return f'; quote it: "{unquoted}"' if unquoted else "; quote it"
@@ -193,7 +174,7 @@ def _quote_hint(value: object, unquoted: str | None) -> str:
 
 def _display(value: object, key: KeyPath = ()) -> str:
     """Return a value for an error message: shortened, or withheld if it may contain a secret."""
-    text = value.isoformat() if isinstance(value, datetime.date) else repr(value)
+    text = repr(value)
     if _spec_at(key).get("sensitive") or mask.may_have_login(text):
         return "the value"
     return text if len(text) < 40 else text[:37] + "..."
