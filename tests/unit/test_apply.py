@@ -179,6 +179,7 @@ def test_the_same_failure_on_several_nodes_is_one_entry_without_its_dependents(c
         "out of memory": ["pi3"],
     }
     assert runs["pi1"].skipped == 1
+    assert "2 failed" in states.summary(runs)
 
 
 def test_the_row_of_a_node_with_a_failed_state_ends_as_failed(cluster):

@@ -158,11 +158,14 @@ def lines(runs: dict[str, StateRun], dry_run: bool = False) -> list[str]:
 
 
 def summary(runs: dict[str, StateRun], dry_run: bool = False) -> str:
-    """Return the totals of all nodes: ``3 nodes, 160 states: 2 changed, 0 failed``."""
+    """Return the totals of all nodes: ``3 nodes, 160 states: 2 changed, 0 failed``.
+
+    A failure that several nodes share counts once, as in `lines`: for example, every manager reports a stack's error.
+    """
     results = runs.values()
     counts = [
         f"{sum(len(run.changes) for run in results)} {'would change' if dry_run else 'changed'}",
-        f"{sum(len(run.failures) for run in results)} failed",
+        f"{len(group(runs, lambda run: run.failures))} failed",
     ]
     if skipped := sum(run.skipped for run in results):
         counts.append(f"{skipped} skipped")
