@@ -5,8 +5,6 @@ that is repaired. The state `repo` follows the formula's repository: by schedule
 """
 
 import json
-import subprocess
-import sys
 
 import pytest
 import yaml
@@ -138,17 +136,8 @@ def test_an_account_of_b2_holds_where_owner_and_root_have_the_same(looker):
     assert {check: (one.result, one.message) for check, one in found.items()} == dict.fromkeys(checks, ("ok", ""))
 
 
-def test_through_salt_all_holds_as_well_and_no_secret_stays_in_the_job_cache(looker):
-    command = [sys.executable, "-m", "rpiomega", "verify", "--salt", "--install", "--json"]
-    command += ["--site", str(looker.lab.site_file)]
-    done = subprocess.run(command, capture_output=True, text=True, timeout=1200, check=False)
-    report = json.loads(done.stdout)
-    broken = {
-        name: [each for each in node["checks"] if each["result"] == "failed"] for name, node in report["nodes"].items()
-    }
-    assert broken == {name: [] for name in looker.names}
-    assert report["ok"], report
-    # The secrets' files are the patterns, so that no secret gets into an argument list here either.
+def test_no_secret_is_in_the_job_cache(looker):
+    # The secrets' files are the patterns, so that no secret gets into an argument list.
     search = (
         "for secret in $(find /etc/rpiomega/secrets -name token -o -name '*.token' -o -name gossip.key);"
         " do grep -rlaF -f $secret /var/cache/salt/master/jobs; done; true"

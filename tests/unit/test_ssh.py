@@ -197,7 +197,7 @@ def test_refused_takes_precedence_over_unreachable(sshd, pool):
 
 
 def login_with(sshd, pool, monkeypatch, key, agent=""):
-    """Return the error for a login with a key (None: the default keys of ~/.ssh, which has none)."""
+    """Return the error for a login with a key."""
     sshd.start()
     monkeypatch.setenv("SSH_AUTH_SOCK", agent)
     config = sshd.folder / "config"
@@ -205,23 +205,10 @@ def login_with(sshd, pool, monkeypatch, key, agent=""):
     return refusal(pool(sshd.settings(identity=key, config=config)).remote([HERE]))
 
 
-def test_missing_key_suggests_ssh_keygen(sshd, pool, monkeypatch):
-    error = login_with(sshd, pool, monkeypatch, None)
-    assert error.kind == "auth" and "no SSH key" in error.message
-    assert "`ssh-copy-id" in error.hint
-
-
 def test_a_key_that_others_can_read_is_reported(sshd, pool, monkeypatch):
     (sshd.folder / "key").chmod(0o644)
     error = login_with(sshd, pool, monkeypatch, sshd.folder / "key")
-    assert error.kind == "auth" and f"chmod 600 {sshd.folder}/key" in error.hint
-    assert error.hint == f"chmod 600 {sshd.folder}/key"
-
-
-def test_a_public_key_as_identity_is_reported(sshd, pool, monkeypatch):
-    error = login_with(sshd, pool, monkeypatch, sshd.folder / "key.pub")
-    assert f"{sshd.folder}/key.pub" in error.message and "public key" in error.message
-    assert error.hint.endswith(f"private key, {sshd.folder}/key")
+    assert error.kind == "auth" and f"{sshd.folder}/key: bad permissions" in error.message
 
 
 def test_invalid_key_file_is_reported(sshd, pool, monkeypatch):
@@ -235,8 +222,7 @@ def test_encrypted_key_requires_the_agent(sshd, pool, monkeypatch):
     key = sshd.folder / "key"
     subprocess.run(["ssh-keygen", "-q", "-p", "-P", "", "-N", "secret", "-f", key], check=True, capture_output=True)
     error = login_with(sshd, pool, monkeypatch, key)
-    assert str(key) in error.message and "passphrase" in error.message
-    assert f"`ssh-add {key}`" in error.hint
+    assert error.kind == "auth" and "ssh-add" in error.hint
     socket, askpass = str(sshd.folder / "agent"), sshd.folder / "secret"
     askpass.write_text("#!/bin/sh\necho secret\n")
     askpass.chmod(0o700)

@@ -19,14 +19,10 @@ from rpiomega.remote.session import Session
 @options.connection(wait=15)
 @options.as_json
 @click.option("--only", default="", metavar="WORDS", help="Run only the checks that match, as with pytest's -k.")
-@click.option("--salt", is_flag=True, help="Run the checks through Salt on the master, instead of SSH to every node.")
-@click.option("--install", is_flag=True, help="With --salt: install the test tools on the master if they are missing.")
 @click.option("--verbose", "-v", is_flag=True, help="Also list the checks that passed.")
 @click.option("--list", "as_list", is_flag=True, help="Only print the table of all checks.")
 @options.pass_session
-def verify(
-    session: Session, nodes: tuple[str, ...], only: str, salt: bool, install: bool, verbose: bool, as_list: bool
-) -> None:
+def verify(session: Session, nodes: tuple[str, ...], only: str, verbose: bool, as_list: bool) -> None:
     """Check that the nodes match the site file.
 
     Tests what the bootstrap and the states set up, on all nodes or on those named. Changes nothing. Exits with 1 if a
@@ -42,7 +38,7 @@ def verify(
             checks.listed(only)
     except NodeError as error:
         raise click.UsageError(f"--only: {error}") from None
-    results, finished = run_checks(session, session.select(nodes), only, salt, install)
+    results, finished = run_checks(session, session.select(nodes), only)
     if session.as_json:
         click.echo(render.as_json(results))
     else:

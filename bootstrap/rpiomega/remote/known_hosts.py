@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import subprocess
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -20,20 +19,20 @@ def keys(name: str, paths: list[str]) -> Keys:
 
 
 def _keys(name: str, path: str) -> Keys:
-    found = _keygen("-F", name, "-f", path).stdout
+    found = ssh_config.run("ssh-keygen", "-F", name, "-f", path).stdout
     lines = [line.split() for line in found.splitlines() if line and not line.startswith(("#", "@"))]
     return {(words[1], words[2]) for words in lines if len(words) > 2}
 
 
 def fingerprint(path: Path) -> str:
     """Return the fingerprint of the first key in a file of known hosts ("SHA256:..."), empty if there is none."""
-    words = _keygen("-l", "-f", str(path)).stdout.split()
+    words = ssh_config.run("ssh-keygen", "-l", "-f", str(path)).stdout.split()
     return next((word for word in words if word.startswith("SHA256:")), "")
 
 
 def forget(name: str, path: str) -> None:
     """Remove all keys of a name from a file of known hosts."""
-    _keygen("-R", name, "-f", path)
+    ssh_config.run("ssh-keygen", "-R", name, "-f", path)
 
 
 def remember_address(remote: Remote, address: str) -> None:
@@ -75,14 +74,3 @@ def _append(path: str, lines: list[str]) -> None:
         if stream.read(1) not in (b"", b"\n"):  # the last line has no newline
             stream.write(b"\n")
         stream.write("".join(lines).encode())
-
-
-def _keygen(*arguments: str) -> subprocess.CompletedProcess[str]:
-    return subprocess.run(
-        ["ssh-keygen", *arguments],
-        env=ssh_config.environment(),
-        capture_output=True,
-        text=True,
-        timeout=15,
-        check=False,
-    )

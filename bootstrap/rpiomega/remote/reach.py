@@ -199,7 +199,7 @@ class Board(Remote):
             "CheckHostIP": "no",
             "ControlMaster": "no",
             "ControlPath": "none",
-            **ssh_config.no_key_command(),
+            "KnownHostsCommand": "none",
         }
         try:
             found, error = parse_machine(self.ask(IDENTIFY, address, timeout, options)), None

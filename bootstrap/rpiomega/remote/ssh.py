@@ -16,7 +16,7 @@ from typing import Any
 
 from omega.core.polling import TimedOut, until
 from rpiomega.errors import NodeError, Stopped
-from rpiomega.remote import ssh_config, ssh_key
+from rpiomega.remote import ssh_config
 from rpiomega.remote.ssh_config import Settings
 from rpiomega.remote.ssh_errors import SshError, classify, classify_jump, most_relevant
 
@@ -156,7 +156,7 @@ class Remote:
             "ControlPath": self.control_path(at),
             "ControlPersist": 60,
             "LogLevel": "ERROR",
-            **ssh_config.plain(),
+            **ssh_config.NON_INTERACTIVE,
         }
         if self._discards_host_keys(config):
             self.pool.warn(NO_HOST_KEYS_WARNING.format(at=at))
@@ -270,8 +270,7 @@ class Remote:
             # A ProxyCommand may exit without a message, usually because it cannot reach the board.
             silent = SshError("silent", error.message, error.hint)
             error = classify_jump(jump, again.stderr.decode(errors="replace"), at, settings) or silent
-        explanation = error.kind == "auth" and ssh_key.explain(stderr, self.argv(at=at), at, settings.user)
-        raise SshError("auth", *explanation) if explanation else error
+        raise error
 
     def run(self, script: str, stdin: bytes | None = None, timeout: float = 60) -> subprocess.CompletedProcess[bytes]:
         """Run a POSIX shell script on the board; return its exit code and output (bytes). Raise SshError, Stopped."""

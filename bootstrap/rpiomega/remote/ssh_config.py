@@ -2,15 +2,14 @@
 
 from __future__ import annotations
 
-import functools
 import os
 import subprocess
 from dataclasses import dataclass
 from pathlib import Path
 
 # Overrides for interactive settings (ssh_config(5)) that would replace our commands, run extra commands, or fail
-# because a forwarded local port is in use.
-_PLAIN = {
+# because a forwarded local port is in use. The last three need OpenSSH 8.7.
+NON_INTERACTIVE = {
     "RemoteCommand": "none",
     "RequestTTY": "no",
     "PermitLocalCommand": "no",
@@ -19,9 +18,10 @@ _PLAIN = {
     "Tunnel": "no",
     "NoHostAuthenticationForLocalhost": "no",
     "EscapeChar": "none",
+    "SessionType": "default",
+    "StdinNull": "no",
+    "ForkAfterAuthentication": "no",
 }
-# Available since OpenSSH 8.7; older versions exit on an unknown option.
-_NEWER = {"SessionType": "default", "StdinNull": "no", "ForkAfterAuthentication": "no"}
 # Values of UserKnownHostsFile with which ssh stores no host keys.
 _NOWHERE = {"/dev/null", "none"}
 
@@ -37,27 +37,19 @@ class Settings:
     config: Path | None = None
 
 
-def environment(**more: str) -> dict[str, str]:
+def environment() -> dict[str, str]:
     """Return the environment for ssh and its tools: `ssh_errors` knows their messages in English only."""
-    return {**os.environ, "LC_ALL": "C", **more}
+    return {**os.environ, "LC_ALL": "C"}
 
 
-@functools.cache
-def plain() -> dict[str, str]:
-    """Return the options that disable the user's settings for interactive logins."""
-    return _PLAIN | (_NEWER if _supported(_NEWER) else {})
-
-
-@functools.cache
-def no_key_command() -> dict[str, str]:
-    """Return the options that keep KnownHostsCommand from running, where this ssh knows it (OpenSSH 8.5)."""
-    option = {"KnownHostsCommand": "none"}
-    return option if _supported(option) else {}
-
-
-def _supported(options: dict[str, str]) -> bool:
-    words = [word for key, value in options.items() for word in ("-o", f"{key}={value}")]
-    return run("ssh", "-F", "/dev/null", "-G", *words, "--", "localhost").returncode == 0
+def run(*argv: str) -> subprocess.CompletedProcess[str]:
+    """Run ssh or one of its tools locally. The exit code is 1 if it cannot be run."""
+    try:
+        return subprocess.run(
+            argv, env=environment(), stdin=subprocess.DEVNULL, capture_output=True, text=True, timeout=15, check=False
+        )
+    except (OSError, subprocess.TimeoutExpired):
+        return subprocess.CompletedProcess(argv, 1, "", "")
 
 
 def effective(argv: list[str]) -> dict[str, list[str]]:
@@ -118,14 +110,3 @@ def path_value(path: Path) -> str:
         return text
     quoted = text.replace("\\", "\\\\").replace('"', '\\"')
     return f'"{quoted}"'
-
-
-def run(*argv: str, **more: str) -> subprocess.CompletedProcess[str]:
-    """Run ssh or one of its tools, with `more` in its environment; exit code 1 if it cannot be run."""
-    env = environment(**more)
-    try:
-        return subprocess.run(
-            argv, env=env, stdin=subprocess.DEVNULL, capture_output=True, text=True, timeout=15, check=False
-        )
-    except (OSError, subprocess.TimeoutExpired):
-        return subprocess.CompletedProcess(argv, 1, "", "")

@@ -31,10 +31,17 @@ _CAUSES = [
         "name the right key in users.identity of the site file",
     ),
     (
+        r'Load key "(?P<key>.+)": (?P<reason>[^\r\n]+)[\s\S]*Permission denied',
+        "auth",
+        "ssh cannot use the key {key}: {reason}",
+        "set users.identity in the site file to a private key with mode 600",
+    ),
+    (
         r"Permission denied",
         "auth",
         "{at} refuses the key login of user {user}",
-        "check users.admin and users.identity of the site file; `ssh-copy-id {user}@{at}` installs your key",
+        "check users.admin and users.identity of the site file; `ssh-copy-id {user}@{at}` installs your key; a key "
+        "with a passphrase needs `ssh-add`",
     ),
     (
         r"Could not resolve hostname",
@@ -105,10 +112,10 @@ def classify(stderr: str, at: str, settings: Settings, name: str = "") -> SshErr
     file = str(settings.known_hosts or "") or (held[1] if held else "")
     known = f" -f {shlex.quote(file)}" if file else ""
     for pattern, kind, cause, hint in _CAUSES:
-        if re.search(pattern, stderr):
+        if match := re.search(pattern, stderr):
             known_as = name or (at if settings.port == 22 else f"[{at}]:{settings.port}")
             values = {"at": at, "user": settings.user, "known": known, "name": shlex.quote(known_as)}
-            return SshError(kind, cause.format(**values), hint.format(**values))
+            return SshError(kind, cause.format(**values, **match.groupdict()), hint.format(**values))
     lines = [line for line in stderr.splitlines() if line.strip()]
     if lines:
         hint = f"try `ssh {settings.user}@{at}` by hand"

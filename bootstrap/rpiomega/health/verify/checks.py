@@ -1,42 +1,22 @@
-"""Runs the checks of `suite`: over SSH with one pytest process per node, or through Salt on the master."""
+"""Runs the checks of `suite` over SSH, with one pytest process per node."""
 
 from __future__ import annotations
 
 import json
 import os
-import shlex
 import subprocess
 import sys
 import tempfile
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from omega.core import layout
 from rpiomega.errors import NodeError
 from rpiomega.remote.ssh import Remote
-from rpiomega.remote.ssh_config import known_as, path_value, plain, value
-from rpiomega.site import Node, Site
+from rpiomega.remote.ssh_config import NON_INTERACTIVE, known_as, path_value, value
+from rpiomega.site import Node
 
 FOLDER = Path(__file__).parent / "suite"
 TIMEOUT = 900.0
-# On the master. Salt's Python runs the checks; pytest has its own folder, so that it survives an upgrade of Salt.
-TOOLS = "/opt/rpiomega/verify"
-PYTHONS = (f"{layout.SALT_VENV}/bin/python", "/opt/saltstack/salt/bin/python3")
-THROUGH_SALT = """
-for python in {pythons}; do [ -x "$python" ] && break; done
-export PYTHONPATH={tools}:{formula}/bootstrap:{formula}/_utils SALT_MASTER_CONFIG=/etc/salt/master
-if ! "$python" -c 'import pytest, testinfra' 2>/dev/null; then
-  [ {install} = yes ] || exit 94
-  "$python" -m pip install --quiet --disable-pip-version-check --target {tools} pytest pytest-testinfra >&2 || exit 94
-fi
-report=$(mktemp) && trap 'rm -f "$report"' EXIT
-cd {formula}
-"$python" -m pytest tests/verify --rootdir=tests/verify --hosts={hosts} --site={site} --report="$report" {options} >&2
-code=$?
-cat "$report"
-exit $code
-"""
-NO_TOOLS = 94
 OPTIONS = ["-q", "-p", "no:cacheprovider", "--tb=line"]
 # pytest's exit codes after a complete run: all passed, some failed, none selected.
 COMPLETED = (0, 1, 5)
@@ -117,7 +97,7 @@ def ssh_config(remote: Remote, name: str) -> str:
     lines = [f"Host {name}", f"    HostName {remote.at}", f"    User {settings.user}"]
     lines += [f"    Port {value(effective, 'port', '22')}", f"    HostKeyAlias {known_as(effective)}"]
     lines += [f'    ControlPath "{remote.control_path(remote.at)}"', "    BatchMode yes", "    LogLevel ERROR"]
-    lines += [f"    {key} {setting}" for key, setting in plain().items()]
+    lines += [f"    {key} {setting}" for key, setting in NON_INTERACTIVE.items()]
     for key in ("ProxyJump", "ProxyCommand"):
         lines += [f"    {key} {value(effective, key.lower())}"] if value(effective, key.lower()) else []
     if settings.identity:
@@ -126,37 +106,6 @@ def ssh_config(remote: Remote, name: str) -> str:
     include = settings.config or Path.home() / ".ssh" / "config"
     lines += [f'Include "{include}"'] if include.exists() else []
     return "\n".join(lines) + "\n"
-
-
-def through_salt(site: Site, remote: Remote, names: list[str], only: str = "", install: bool = False) -> list[Check]:
-    """Run the checks on the nodes `names` through Salt on the master, and return their results.
-
-    :param remote: the connection to the master
-    :param install: install pytest and testinfra on the master if they are missing
-    :raises NodeError: if the checks could not run
-    """
-    options = [*OPTIONS, *(["-k", shlex.quote(only)] if only else [])]
-    all_nodes = set(names) == set(site.nodes)
-    script = THROUGH_SALT.format(
-        pythons=" ".join(PYTHONS),
-        tools=TOOLS,
-        install="yes" if install else "no",
-        formula=layout.FORMULA,
-        hosts="'salt://*'" if all_nodes else ",".join(f"salt://{name}" for name in names),
-        site=layout.SITE_FILE,
-        options=" ".join(options),
-    )
-    process = remote.run(remote.as_root(script), timeout=TIMEOUT)
-    if process.returncode == NO_TOOLS:
-        hint = "rpiomega verify --salt --install" if not install else "see the output above"
-        raise NodeError(f"pytest and testinfra are not installed in {TOOLS} on the master", hint, "verify")
-    text = process.stdout.decode(errors="replace")
-    if process.returncode not in COMPLETED:
-        last = (process.stderr.decode(errors="replace").strip().splitlines() or ["no output"])[-1]
-        raise NodeError(
-            f"the checks did not run on the master: {last}", "docs/reference/verify.md has the command", "verify"
-        )
-    return _parse_report(text)
 
 
 def _pytest(arguments: list[str]) -> tuple[subprocess.CompletedProcess[str], list[Check]]:
@@ -169,11 +118,8 @@ def _pytest(arguments: list[str]) -> tuple[subprocess.CompletedProcess[str], lis
             )
         except subprocess.TimeoutExpired:
             raise NodeError(f"the checks took more than {TIMEOUT:.0f} s", "rpiomega doctor", "verify") from None
-        return process, _parse_report(Path(report.name).read_text(encoding="utf-8"))
-
-
-def _parse_report(text: str) -> list[Check]:
-    return [Check(**json.loads(line)) for line in text.splitlines() if line.startswith("{")]
+        lines = Path(report.name).read_text(encoding="utf-8").splitlines()
+        return process, [Check(**json.loads(line)) for line in lines]
 
 
 def _last_line(process: subprocess.CompletedProcess[str]) -> str:

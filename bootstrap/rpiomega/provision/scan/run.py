@@ -116,7 +116,7 @@ def scan(networks: list[str], timeout: float, login: SshLogin, site: Site | None
 def _gather_facts(host: ScannedHost, login: SshLogin, site: Site | None = None) -> None:
     """Log in with the owner's key and fill in the host's model, operating system and node name."""
     options = {
-        **ssh_config.plain(),
+        **ssh_config.NON_INTERACTIVE,
         "BatchMode": "yes",
         "ConnectTimeout": 4,
         "StrictHostKeyChecking": "no",

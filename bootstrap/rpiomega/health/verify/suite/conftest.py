@@ -1,8 +1,6 @@
 """The options and fixtures of `pytest tests/verify --hosts=…`: the site file, each host's node, the report.
 
     pytest tests/verify --site pillar/site.sls --hosts=ssh://pi@192.168.1.10,ssh://pi@192.168.1.11 --sudo
-    pytest tests/verify --site /srv/rpiomega/pillar/site.sls --hosts='salt://*'      # on the master:
-    docs/reference/verify.md
 
 Each file has the checks of one state (`test_docker.py`: `docker`). A check's name is its description in the report.
 The marker `hint`, on a function or a file, says what to do if the check fails. `--report FILE` receives one JSON line
@@ -130,8 +128,7 @@ def consul(host, site):
     """A function that runs `consul` in the agent's container with the node's token, and returns its output."""
 
     def run(arguments):
-        # The token is read on the node, so that it appears in no argument list, test output or job cache.
-        # The script must not begin with NAME=: Salt would take it for a keyword argument.
+        # The token is read on the node, so that it appears in no argument list or test output.
         script = (
             "export CONSUL_HTTP_TOKEN=$(python3 -c \"import json;print(json.load(open('{dir}/consul.json'))"
             "['acl']['tokens']['agent'])\") && docker exec -e CONSUL_HTTP_TOKEN {container} consul {arguments}"
