@@ -1,5 +1,7 @@
 """`rpiomega doctor` on virtual Pis that are broken in as many ways as it knows, then repaired."""
 
+import errno
+import os
 import subprocess
 import sys
 
@@ -12,28 +14,11 @@ from rpiomega_lab import remote
 pytestmark = pytest.mark.long
 # Each breaks one thing for real on rpiomega-2; `finds` is what the doctor must say of it.
 BREAKS = {
-    "cmdline": ("printf 'console=tty1 rootwait\\n#root=/dev/mmcblk0p2\\n' > /boot/firmware/cmdline.txt", "error"),
-    "machine-id": ("cp /root/other-machine-id /etc/machine-id", "error"),
-    "host-key": ("cp /root/other-key.pub /etc/ssh/ssh_host_ed25519_key.pub", "error"),
-    "package-source": (
-        "echo 'deb http://deb.debian.org/debian nosuchrelease main' > /etc/apt/sources.list.d/broken.list",
-        "error",
-    ),
+    "clone": ("cp /root/other-machine-id /etc/machine-id", "error"),
     "throttled": ("printf '#!/bin/sh\\necho throttled=0x50005\\n' > /usr/local/bin/vcgencmd", "error"),
-    "docker-firewall": ("", "error"),
-    "docker-live-restore": (
-        "mkdir -p /etc/docker && "
-        'echo \'{"firewall-backend": "nftables", "live-restore": true}\' > /etc/docker/daemon.json',
-        "error",
-    ),
     "vxlan": (
         'printf \'#!/bin/sh\\ncase "$*" in *vxlan*) echo Operation not supported; exit 2;; esac\\n'
         'exec /usr/sbin/ip "$@"\\n\' > /usr/local/sbin/ip',
-        "error",
-    ),
-    "iptables": (
-        'printf \'#!/bin/sh\\ncase "$*" in --version) echo iptables v1.8.11 \\(legacy\\);; '
-        "*) echo table nat is missing; exit 3;; esac\\n' > /usr/local/sbin/iptables",
         "error",
     ),
     "read-only": ("", "error"),
@@ -43,32 +28,24 @@ BREAKS = {
         " && mount -o remount,ro /var/lib/docker",
         "error",
     ),
-    "leftover": ("touch /usr/local/bin/k3s", "warning"),
-    "minion-id": ("", "error"),
-    "minion-master": (
-        "touch /usr/local/bin/salt-minion && mkdir -p /etc/salt/minion.d && "
-        "printf 'master: 10.9.9.9\\nid: unknown\\n' > /etc/salt/minion.d/old.conf",
-        "error",
-    ),
-    "two-consuls": (
-        "printf '[Service]\\nExecStart=/bin/sleep 1\\n' > /etc/systemd/system/consul.service && "
+    "conflict": ("touch /usr/local/bin/k3s", "warning"),
+    "salt-minion": (
+        "printf '[Service]\\nExecStart=/bin/sleep 1\\n' > /etc/systemd/system/salt-minion.service && "
         "systemctl daemon-reload",
-        "warning",
+        "error",
     ),
 }
 REPAIR = """
-printf 'console=tty1 root=/dev/mmcblk0p2 rootwait\\n' > /boot/firmware/cmdline.txt
-cp /root/own-machine-id /etc/machine-id; cp /root/own-key.pub /etc/ssh/ssh_host_ed25519_key.pub
+cp /root/own-machine-id /etc/machine-id
 umount /var/lib/docker
-rm -rf /etc/apt/sources.list.d/broken.list /usr/local/bin/* /usr/local/sbin/ip /usr/local/sbin/iptables
-rm -rf /etc/docker /etc/salt /etc/systemd/system/consul.service; systemctl daemon-reload
+rm -rf /usr/local/bin/* /usr/local/sbin/ip /etc/systemd/system/salt-minion.service; systemctl daemon-reload
 """
 RULES = {
     ("tcp", 7946): ("-j DROP", "dropped"),
     ("tcp", 8301): ("-j REJECT --reject-with tcp-reset", "rejected"),
     ("udp", 8301): ("-j REJECT", "rejected"),
     ("udp", 4789): ("-j DROP", "dropped"),
-    ("udp", 7946): ("-j DROP", "target_firewall"),
+    ("udp", 7946): ("-j DROP", "dropped"),
 }
 # Holds the port as the real service would, and answers nobody.
 BUSY = (
@@ -79,15 +56,11 @@ BUSY = (
 
 @pytest.fixture(scope="module")
 def pair(make_lab):
-    """Two virtual Pis with the names of the site file."""
+    """Two virtual Pis."""
     lab = make_lab("doctor", 2)
-    for node in lab.node_names():
-        root(lab, node, f"echo {node} > /etc/hostname; hostname {node}")
-    key = remote.run(lab, "rpiomega-master", "cat /etc/ssh/ssh_host_ed25519_key.pub")
     machine = remote.run(lab, "rpiomega-master", "cat /etc/machine-id")
-    root(lab, "rpiomega-2", f"echo '{key}' > /root/other-key.pub; echo {machine} > /root/other-machine-id")
+    root(lab, "rpiomega-2", f"echo {machine} > /root/other-machine-id")
     root(lab, "rpiomega-2", "cp /etc/machine-id /root/own-machine-id")
-    root(lab, "rpiomega-2", "cp /etc/ssh/ssh_host_ed25519_key.pub /root/own-key.pub")
     return lab
 
 
@@ -96,9 +69,9 @@ def root(lab, node, script, check=True):
     return remote.run(lab, node, remote.quote("sudo", "sh", "-c", script), check=check)
 
 
-def examine(lab, *arguments, site=None):
+def examine(lab, site=None):
     """Run `rpiomega doctor --json`; return its exit code and report."""
-    command = [sys.executable, "-m", "rpiomega", "doctor", "--json", "--site", str(site or lab.site_file), *arguments]
+    command = [sys.executable, "-m", "rpiomega", "doctor", "--json", "--site", str(site or lab.site_file)]
     done = subprocess.run(command, capture_output=True, text=True, timeout=commands.TIMEOUT, check=False)
     return done.returncode, commands.parsed(done)
 
@@ -111,10 +84,10 @@ def severities(report, node="rpiomega-2"):
 def blocked(report):
     """Return (source node, protocol, port) -> how it is blocked."""
     return {
-        (node, probe["protocol"], probe["port"]): probe["blocked"]
+        (node, probe["protocol"], probe["port"]): probe["result"]
         for node, probes in report["ports"].items()
         for probe in probes
-        if probe["blocked"]
+        if probe["result"] != "open"
     }
 
 
@@ -144,26 +117,17 @@ def test_everything_that_is_broken_is_named(pair):
     for script, _ in BREAKS.values():
         if script:
             root(pair, "rpiomega-2", script)
-    root(pair, "rpiomega-2", "chmod 755 /usr/local/bin/* /usr/local/sbin/ip /usr/local/sbin/iptables")
+    root(pair, "rpiomega-2", "chmod 755 /usr/local/bin/* /usr/local/sbin/ip")
     code, report = examine(pair)
     found = severities(report)
     assert {check: found.get(check) for check in BREAKS} == {check: severity for check, (_, severity) in BREAKS.items()}
-    assert {"machine-id", "host-key"} <= set(severities(report, "rpiomega-master"))
+    assert "clone" in severities(report, "rpiomega-master")
     assert code == 1
     for finding in report["findings"]:
         assert finding["message"] and finding["hint"]
     root(pair, "rpiomega-2", REPAIR)
     code, report = examine(pair)
     assert not set(severities(report)) & set(BREAKS)
-
-
-def test_fix_leaves_lines_that_do_not_boot_as_they_are(pair):
-    old = "console=tty1 root=/dev/x rootwait\n#console=tty1 root=/dev/old"
-    root(pair, "rpiomega-2", f"cat > /boot/firmware/cmdline.txt <<'END'\n{old}\nEND\n")
-    _, report = examine(pair, "--fix")
-    assert report["fixed"] == {}  # in a container its host decides about the memory cgroup
-    assert "cmdline" not in severities(report)
-    assert remote.run(pair, "rpiomega-2", "cat /boot/firmware/cmdline.txt") == old
 
 
 def test_every_kind_of_firewall_is_seen_from_the_other_node(pair, wait):
@@ -175,7 +139,7 @@ def test_every_kind_of_firewall_is_seen_from_the_other_node(pair, wait):
 
     def only_the_own_firewall_named():
         found = blocked(examine(pair)[1])
-        return found == {("rpiomega-master", "udp", 7946): "source_firewall"} or print(found)
+        return found == {("rpiomega-master", "udp", 7946): os.strerror(errno.EPERM)} or print(found)
 
     root(pair, "rpiomega-2", BUSY)
     # As real rule sets do, and so that connections are tracked.
@@ -234,11 +198,3 @@ def test_a_node_that_is_down_is_a_finding_and_holds_up_nobody(pair, docker):
         container.start()
         pi.wait_booted(pair, "rpiomega-2", container)
         pi.wait_login(pair, "rpiomega-2")
-
-
-def test_a_duplicate_name_is_reported_for_both(pair):
-    root(pair, "rpiomega-2", "echo rpiomega-master > /etc/hostname; hostname rpiomega-master")
-    code, report = examine(pair)
-    root(pair, "rpiomega-2", "echo rpiomega-2 > /etc/hostname; hostname rpiomega-2")
-    assert code == 1
-    assert severities(report)["unique-name"] == severities(report, "rpiomega-master")["unique-name"] == "error"

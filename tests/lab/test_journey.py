@@ -87,6 +87,7 @@ def test_back_up(cluster):
     cluster.must("verify")
     status = commands.parsed(cluster.rpiomega("status", "--json"))
     assert status["findings"] == []
+    assert {service["name"]: service["running"] for service in status["services"]}["household_db"] == 1
     assert (status["swarm"]["voters"], status["swarm"]["up"], status["swarm"]["quorum"]) == (3, 3, True)
     household.check(cluster.lab)
 
@@ -103,12 +104,13 @@ def test_power_cut_of_the_databases_node(cluster, docker):
 
     try:
         poll("the end of the power cut", 2 * POWER_CUT, time_is_up)
-        status = cluster.rpiomega("status")
+        status = cluster.rpiomega("status", "--json")
     finally:
         board.start()
         pi.wait_booted(cluster.lab, node, board)
     assert status.returncode == 1
-    assert "household_db" in status.stdout
+    findings = json.loads(status.stdout)["findings"]
+    assert any("household_db" in finding["message"] for finding in findings), findings
     household.check(cluster.lab, timeout=240)
     assert cluster.node_of("db") == node
     cluster.wait_healthy()

@@ -7,7 +7,7 @@ import subprocess
 import pytest
 
 from omega.core import apt_sources, pki
-from rpiomega.health.doctor import system
+from rpiomega.health.doctor import storage as findings
 from rpiomega.node.board import Board
 from rpiomega.node.doctor import storage
 
@@ -63,8 +63,8 @@ def test_states_that_write_fail_in_one_line(call, card, monkeypatch):
 
 def named(board, **arguments):
     """Return {(check, severity): message} for a board's file systems."""
-    found = storage.read(board, arguments)["file_systems"]
-    return {(one.check, one.severity): one.message for one in system.file_systems("pi1", found)}
+    found = storage.file_systems(board, **arguments)
+    return {(one.check, one.severity): one.message for one in findings.file_systems("pi1", found)}
 
 
 @pytest.fixture

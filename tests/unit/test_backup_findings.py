@@ -18,7 +18,6 @@ from rpiomega.health.doctor import backup as findings
 from rpiomega.health.status.render import backup_cells
 from rpiomega.node import backup, backup_kit
 from rpiomega.node.board import Board
-from rpiomega.node.doctor import collect
 from rpiomega.remote.report import age, size
 from rpiomega.site import Site
 
@@ -192,14 +191,6 @@ def test_a_corrupt_state_is_not_a_success(board):
     seen = found(board)["backup"]
     assert seen.severity == "error"
     assert f"{backup.STATE} is damaged" in seen.message
-
-
-def test_doctor_gets_the_same_facts_or_the_error(board):
-    state(board)
-    sent = json.loads(json.dumps(collect._one(collect.READERS["backup"], board, {})))
-    assert replace(findings.decode_facts(sent), now=0) == replace(backup.read(board), now=0)
-    assert findings.decode_facts({"error": "OSError: no card", "seconds": 0.1}).problem == "OSError: no card"
-    assert findings.decode_facts({}) is None
 
 
 def test_a_node_without_settings_is_not_set_up_and_a_site_without_a_bucket_is_silent(board):

@@ -23,7 +23,7 @@ from rpiomega.node.step import Step
 from rpiomega.node.steps.backup import ReadBackupState
 from rpiomega.node.steps.clock import Clock
 from rpiomega.node.steps.cluster import ClusterStatus, ReadClusterStatus
-from rpiomega.node.steps.doctor import Connect, Target
+from rpiomega.node.steps.doctor import Endpoint, ProbePorts
 from rpiomega.node.steps.inventory import Inventory, ReadInventory, SaltSpec, ServedFile
 from rpiomega.node.steps.keys import ReadFingerprint
 from rpiomega.node.steps.machineid import Identity, ReadIdentity
@@ -273,7 +273,7 @@ def test_requests_round_trip_to_the_board():
         Clock(),
         Network("10.0.0.1", 24, dns=["10.0.0.2"], wifi=wifi),
         ReadInventory(SaltSpec("3008", "auto", repository), [ServedFile("a", "b", 1)]),
-        Connect([Target("pi2", "10.0.0.2", "tcp", 22, True)]),
+        ProbePorts("10.0.0.1", [], [Endpoint("pi2", "10.0.0.2", "tcp", 22)]),
     ]
     assert [Step.from_json(json.loads(json.dumps(step.to_json()))) for step in steps] == steps
 

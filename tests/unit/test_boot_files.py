@@ -10,7 +10,6 @@ from rpiomega.node.board import Board
 from rpiomega.node.errors import StepError
 from rpiomega.node.kernel_line import FLAGS
 from rpiomega.node.steps.cmdline import Cmdline
-from rpiomega.node.steps.doctor import collect
 
 LINE = "console=serial0,115200 console=tty1 root=PARTUUID=deadbeef-02 rootfstype=ext4 rootwait"
 WITH = f"{LINE} {' '.join(FLAGS)}"
@@ -54,7 +53,6 @@ def test_only_the_first_line_of_cmdline_txt_changes_and_a_copy_is_kept(board):
     found = board({"boot/firmware/cmdline.txt": old, "proc/cmdline": LINE})
     assert changed(found) == {"/boot/firmware/cmdline.txt": old.replace(LINE, WITH)}
     assert found.read("/boot/firmware/cmdline.txt.before-rpiomega") == old
-    assert collect.boot.read(found, {})["cmdline"]["ignored"] == ["root=/dev/sda2"]
 
 
 @pytest.mark.parametrize(
@@ -80,7 +78,6 @@ def test_a_corrupt_cmdline_txt_is_refused_with_its_name(board, text):
     found = board({"boot/firmware/cmdline.txt": text})
     with pytest.raises(StepError, match="/boot/firmware/cmdline.txt .*(empty|NUL)"):
         Cmdline().on(found).check()
-    assert collect.boot.read(found, {})["problem"][0].startswith("/boot/firmware/cmdline.txt")
 
 
 def test_an_overlong_command_line_is_refused(board, monkeypatch):

@@ -8,8 +8,6 @@ import pytest
 from fake_node import FakeNode
 
 from rpiomega.errors import NodeError, Stopped
-from rpiomega.health.doctor.fix import Fixer
-from rpiomega.health.finding import Finding
 from rpiomega.node.steps.clock import Clock
 from rpiomega.node.steps.inventory import Inventory, ReadInventory, SaltKind, ServedFile
 from rpiomega.node.steps.machineid import Identity, ReadIdentity
@@ -124,15 +122,6 @@ def test_a_user_who_stops_while_the_master_is_asked_sees_no_traceback(monkeypatc
     run = Bootstrap(session(load(SITE), SimpleNamespace(cancel=lambda: None)), cache=CACHE)
     run._read_master_fingerprint()
     assert isinstance(run.master_fingerprint.exception(), Stopped)
-
-
-def test_the_doctor_runs_only_the_steps_that_its_findings_name(sent, monkeypatch):
-    monkeypatch.setattr(reach, "board", lambda *_, **__: SimpleNamespace(connect=lambda wait: ""))
-    site = load(SITE)
-    name = site.master.name
-    fixer = Fixer(site, None, [Finding(name, "memory-cgroup", "error", "message", "hint", fix="cmdline")])
-    fixer._fix_node(SimpleNamespace(name=name, log=None, event=None))
-    assert ([step.step_name for step in sent.steps], fixer.changed) == (["cmdline"], {name: []})
 
 
 def test_password_logins_come_back_where_a_new_login_hangs(monkeypatch):

@@ -6,12 +6,10 @@ import sys
 from pathlib import Path
 
 import pytest
-import yaml
 
 from omega.core import dropin
 from rpiomega.node import dropin_salt, dropin_sshd, salt_onedir, service
 from rpiomega.node.board import Board
-from rpiomega.node.doctor import identity
 from rpiomega.node.errors import StepError
 from rpiomega.node.files import File
 from rpiomega.node.salt_onedir import Repository
@@ -315,27 +313,3 @@ def test_an_include_inside_a_match_block_is_conditional(ssh):
 def test_absent_drop_in_has_no_overrides(board):
     assert lost(board, "/etc/apt/apt.conf.d/80rpiomega-proxy") == []
     assert not File("/etc/nothing", None).diff(board)
-
-
-# -- the doctor --------------------------------------------------------------------------------------------
-
-
-@pytest.mark.parametrize(
-    "text, wanted",
-    [
-        ("  master: 10.9.9.9  # old\n  id: a\n", {"master": "10.9.9.9", "id": "a"}),
-        (
-            "master:\n  - 10.9.9.8\n  - '10.9.9.9'\nfile_client: local\n",
-            {"master": "10.9.9.8, 10.9.9.9", "file_client": "local"},
-        ),
-        ("---\nmaster:\n- 10.9.9.8\nid: 'b'\n", {"master": "10.9.9.8", "id": "b"}),
-        ('"master": [m1, "m2"]\n', {"master": "m1, m2"}),
-        ("#master: salt\ngrains:\n  id: inner\n  master: inner\n", {}),
-    ],
-)
-def test_the_doctor_reads_a_minions_file_as_salt_does(text, wanted):
-    assert identity.settings(text) == wanted
-    loaded = yaml.safe_load(text)
-    assert {key: loaded.get(key) for key in wanted} == {
-        key: value.split(", ") if isinstance(loaded[key], list) else value for key, value in wanted.items()
-    }

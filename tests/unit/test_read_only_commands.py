@@ -90,16 +90,13 @@ def test_a_dry_run_of_an_upgrade_exits_when_interrupted(start, tmp_path, program
     assert stdout.startswith("[1/2]")
 
 
-@pytest.mark.parametrize(
-    ("command", "summary"), [("verify", "interrupted before a check ran"), ("doctor", "interrupted, 0 nodes examined")]
-)
-def test_an_interrupted_check_reports_no_findings(start, tmp_path, command, summary):
+@pytest.mark.parametrize("command", ["verify", "doctor"])
+def test_an_interrupted_check_reports_no_findings(start, tmp_path, command):
     process = start(command, "--wait", "100", DOWN="yes")
     until((tmp_path / "contacted").exists, 120, pause=0.1)
     process.send_signal(signal.SIGTERM)
     stdout, stderr = process.communicate(timeout=40)
     assert process.returncode == 130, stderr
-    assert summary in stdout
     assert "minion" not in stdout and "no problems" not in stdout
 
 

@@ -169,6 +169,17 @@ def test_a_service_with_missing_tasks_is_reported(site, facts, running, severity
         assert "sudo docker service ps --no-trunc web" in finding.hint
 
 
+def test_services_are_listed_with_their_replicas_and_nodes(site, facts):
+    facts["a"]["deployed"] = {"web": {"running": 2, "desired": 2, "nodes": ["id-w", "id-b"]}}
+    cluster, findings = evaluate_facts(site, facts)
+    out = io.StringIO()
+    render.text(Console(file=out, width=200), cluster, [])
+    assert findings == {}
+    assert ["web", "2/2", "b,", "w"] in [line.split() for line in out.getvalue().splitlines()]
+    (service,) = json.loads(render.as_json(cluster, []))["services"]
+    assert service == {"name": "web", "running": 2, "desired": 2, "nodes": ["b", "w"]}
+
+
 def test_an_unreachable_node_has_the_hint_of_its_error(site, facts):
     _, findings = evaluate_facts(site, facts, take_offline(facts, "w"))
     assert findings["w", "unreachable"].hint == "switch it on; if the board is lost: rpiomega replace w"

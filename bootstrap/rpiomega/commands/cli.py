@@ -30,7 +30,7 @@ SECTIONS = {
         "roster": "Print a roster for salt-ssh.",
     },
     "Inspect": {
-        "status": "Show nodes, quorums and problems, such as services that are down.",
+        "status": "Show nodes, quorums, services and problems.",
         "doctor": "Diagnose hardware, network and software problems.",
         "verify": "Check that the nodes match the site file.",
     },

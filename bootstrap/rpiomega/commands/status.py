@@ -25,7 +25,7 @@ WATCH_INTERVAL = 5.0  # seconds
 @click.option("--watch", is_flag=True, help=f"Refresh every {WATCH_INTERVAL:g} seconds, until Ctrl-C.")
 @options.pass_session
 def status(session: Session, nodes: tuple[str, ...], watch: bool) -> None:
-    """Show nodes, quorums and problems, such as services that are down.
+    """Show nodes, quorums, services and problems.
 
     Changes nothing, and works without a quorum, without Salt and with nodes offline. Exits with 1 if it finds an error;
     warnings do not change the exit code.

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
-from dataclasses import asdict, dataclass, field
+from dataclasses import asdict, dataclass
 
 from rich.console import Console
 from rich.text import Text
@@ -22,7 +22,6 @@ class Finding:
     :param severity: a key of SEVERITIES; only errors make a command fail
     :param message: what is wrong, in one line
     :param hint: what to type or do
-    :param fix: the board step with which `doctor --fix` repairs the problem; empty if the owner must decide
     """
 
     node: str
@@ -30,7 +29,6 @@ class Finding:
     severity: str
     message: str
     hint: str
-    fix: str = field(default="", kw_only=True)
 
     def as_dict(self) -> dict[str, str]:
         """Return the finding as JSON data."""

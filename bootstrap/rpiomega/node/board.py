@@ -43,7 +43,7 @@ class Board:
         self.log = log or (lambda line: None)
         self.tell = tell or (lambda event, **values: None)
         self.cancelled = cancelled or threading.Event()
-        self.acknowledged = threading.Event()  # set when the workstation has received the event `result`
+        self.acknowledged = threading.Event()  # set when the workstation has handled the event `result` or `barrier`
         self.shell = Shell(self.log, self.cancelled)
         self.shared: dict[str, Any] = {}  # state shared by the steps of a job
 

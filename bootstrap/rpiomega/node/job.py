@@ -84,7 +84,7 @@ def main() -> int:
 
 
 def _watch(board: Board) -> None:
-    """Read standard input: a line acknowledges a result; the end of input, as on a lost connection, cancels the job."""
+    """Read standard input: a line acknowledges an event; the end of input, as on a lost connection, cancels the job."""
     with contextlib.suppress(OSError, ValueError):
         while sys.stdin.readline():
             board.acknowledged.set()

@@ -159,8 +159,8 @@ def _listen(
         elif kind == "failed":
             failed = NodeError(event["message"], event["hint"], event["step"])
         on_event(event)
-        if kind == "result":
-            _send(process, b"\n")  # acknowledge it, see rpiomega.node.steps.call
+        if kind in ("result", "barrier"):
+            _send(process, b"\n")  # acknowledge it, see the steps `Call` and `ProbePorts`
     return done, failed
 
 

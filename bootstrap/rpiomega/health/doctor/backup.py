@@ -8,7 +8,6 @@ from typing import Any
 
 from omega.core.errors import steps
 from rpiomega.health.finding import Finding, apply_hint
-from rpiomega.node import schema
 from rpiomega.node.backup import BackupState
 from rpiomega.remote.report import age
 from rpiomega.site import Site
@@ -25,14 +24,6 @@ TIMERS = {
     DRILL_TIMER: "no scheduled restore drills run",
     FORGET_TIMER: "old snapshots are never deleted",
 }
-
-
-def decode_facts(facts: dict[str, Any]) -> BackupState | None:
-    """Return the backup state in the doctor's facts, or None if there is none. A read error becomes its `problem`."""
-    if "error" in facts:
-        return BackupState(problem=facts["error"])
-    values = {key: value for key, value in facts.items() if key != "seconds"}
-    return schema.decode(BackupState, values, "backup") if values else None
 
 
 def check(name: str, facts: BackupState | None, site: Site) -> Iterator[Finding]:

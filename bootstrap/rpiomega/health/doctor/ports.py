@@ -6,15 +6,13 @@ developer.hashicorp.com/consul/docs/install/ports (8300 to 8302).
 
 from __future__ import annotations
 
-import errno
 import itertools
-import os
 from collections.abc import Iterator
-from dataclasses import dataclass, field
-from typing import Any
+from dataclasses import dataclass
 
 from rpiomega.health.finding import Finding
-from rpiomega.node.steps.doctor import HoldResult, ListenResult
+from rpiomega.node.doctor.ports import Endpoint
+from rpiomega.node.steps.doctor import BoardFacts, ProbePorts
 from rpiomega.site import Site
 
 PURPOSES = {
@@ -27,15 +25,6 @@ PURPOSES = {
     8301: "Consul gossip",
     8302: "Consul WAN gossip",
 }
-# How a port is blocked -> the cause in a finding.
-CAUSES = {
-    "rejected": "a firewall rejects the packets",
-    "dropped": "a firewall drops the packets",
-    "source_firewall": "this node's own firewall drops the packets",
-    "not_delivered": "the packets do not arrive; the network or this node's firewall drops them",
-    "target_firewall": "the firewall of {to} drops the packets",
-    "error": "{result}",
-}
 
 
 @dataclass(frozen=True)
@@ -46,39 +35,6 @@ class Connection:
     target: str
     protocol: str
     port: int
-
-
-@dataclass
-class PortResults:
-    """The results of the port test, each by node.
-
-    :param listeners: the ports that the node opened (step `listen`)
-    :param probes: its connection attempts to the other nodes (step `connect`)
-    :param captures: the packets that arrived at the node (step `hold`)
-    """
-
-    listeners: dict[str, ListenResult] = field(default_factory=dict)
-    probes: dict[str, list[dict[str, Any]]] = field(default_factory=dict)
-    captures: dict[str, HoldResult] = field(default_factory=dict)
-
-    def blocked(self, source: str, probe: dict[str, Any]) -> str:
-        """Return how a probe from node `source` was blocked, as a key of CAUSES; "" if it was not."""
-        result = probe["result"]
-        if result != "silent":
-            known = {"open": "", "refused": "rejected", os.strerror(errno.EPERM): "source_firewall"}
-            return known.get(result, "error")
-        if probe["protocol"] == "tcp" or not probe.get("busy"):
-            return "dropped"
-        # The real UDP service has the port and ignores unknown senders, so only the target's capture can tell.
-        capture = self.captures.get(probe["to"])
-        if capture is None:
-            return ""
-        flows = [[item["address"], probe["sport"], probe["port"]] for item in self.listeners[source].addresses]
-        if not any(list(flow) in flows for flow in capture.seen):
-            return "not_delivered"
-        if capture.passed is not None and not any(list(flow) in flows for flow in capture.passed):
-            return "target_firewall"
-        return ""
 
 
 def required_connections(site: Site) -> list[Connection]:
@@ -103,29 +59,36 @@ def required_connections(site: Site) -> list[Connection]:
     ]
 
 
-def inbound_ports(site: Site, node: str) -> list[tuple[str, int]]:
-    """Return the (protocol, port) pairs that other nodes must reach on a node."""
-    return sorted({(item.protocol, item.port) for item in required_connections(site) if item.target == node})
+def plan(site: Site, facts: dict[str, BoardFacts]) -> dict[str, ProbePorts]:
+    """Return each node's step for testing the required connections between the examined nodes."""
+    steps = {}
+    for name, board in facts.items():
+        # A board that is not bootstrapped yet does not have the site file's address.
+        configured, assigned = site.nodes[name].address, [item["address"] for item in board.addresses]
+        if assigned:
+            steps[name] = ProbePorts(configured if configured in assigned else assigned[0], [], [])
+    for connection in required_connections(site):
+        if connection.source in steps and connection.target in steps:
+            target = steps[connection.target]
+            endpoint = Endpoint(connection.target, target.address, connection.protocol, connection.port)
+            steps[connection.source].outbound.append(endpoint)
+            if endpoint not in target.inbound:
+                target.inbound.append(endpoint)
+    return steps
 
 
-def evaluate(results: PortResults) -> Iterator[Finding]:
-    """Yield a finding for each port that is blocked or could not be tested."""
-    for source, probes in results.probes.items():
-        for probe in probes:
-            if kind := results.blocked(source, probe):
-                target = f"{probe['to']} at {probe['port']}/{probe['protocol']} ({PURPOSES[probe['port']]})"
-                message = f"cannot reach {target}: {CAUSES[kind].format_map(probe)}"
-                yield Finding(source, "port", "error", message, _hint(source, probe, kind))
-    for node, listener in results.listeners.items():
-        for protocol, port, cause in listener.problems:
-            message = f"cannot test {port}/{protocol} ({PURPOSES[port]}): {cause}"
-            yield Finding(node, "port", "warning", message, f"on {node}: `ss -lnp | grep :{port}`")
-
-
-def _hint(source: str, probe: dict[str, Any], kind: str) -> str:
-    if kind == "source_firewall":
-        return f"on {source}: find the rule in the OUTPUT chain with `sudo iptables -S OUTPUT; sudo nft list ruleset`"
-    if kind == "error" and any(words in probe["result"].lower() for words in ("host", "network is")):
-        return f"check the route to {probe['address']}: `ping {probe['address']}`, `ip route`"
-    allow = f"sudo ufw allow {probe['port']}/{probe['protocol']}"
-    return f"on {probe['to']}: {allow}, or find the rule with `sudo iptables -S; sudo nft list ruleset`"
+def evaluate(probes: dict[str, dict[Endpoint, str]]) -> Iterator[Finding]:
+    """Yield a finding for each failed probe. `probes`: source node -> endpoint -> result."""
+    for source, results in probes.items():
+        for endpoint, result in results.items():
+            if result == "open":
+                continue
+            port = f"{endpoint.port}/{endpoint.protocol}"
+            if result in ("dropped", "rejected"):
+                cause = f"the packets are {result}"
+                hint = f"on {endpoint.node}: sudo ufw allow {port}, or find the rule with `sudo nft list ruleset`"
+            else:
+                cause = result
+                hint = f"on {source}: ping {endpoint.address}, and look for an outbound rule: sudo nft list ruleset"
+            message = f"cannot reach {endpoint.node} at {port} ({PURPOSES[endpoint.port]}): {cause}"
+            yield Finding(source, "port", "error", message, hint)

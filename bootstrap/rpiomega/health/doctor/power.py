@@ -7,9 +7,9 @@ raspberrypi.com/documentation/computers/os.html.
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import Any
 
 from rpiomega.health.finding import Finding
+from rpiomega.node.doctor.system import PowerFacts
 
 CONDITIONS = {0: "under-voltage", 1: "CPU frequency capped", 2: "throttled", 3: "soft temperature limit"}
 SINCE_BOOT_SHIFT = 16  # bits 16 to 19: the same conditions have occurred since boot
@@ -23,9 +23,9 @@ def decode(mask: int) -> tuple[list[str], list[str]]:
     return active, past
 
 
-def check(node: str, facts: dict[str, Any]) -> Iterator[Finding]:
+def check(node: str, facts: PowerFacts) -> Iterator[Finding]:
     """Check for under-voltage, throttling and overheating."""
-    mask, celsius = facts["power"].get("throttled") or 0, facts["power"].get("celsius")
+    mask, celsius = facts.throttled, facts.celsius
     active, past = decode(mask)
     for conditions, when, severity in ((active, "now", "error"), (past, "since boot", "warning")):
         if not conditions:

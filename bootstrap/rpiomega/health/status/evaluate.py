@@ -5,7 +5,7 @@ from __future__ import annotations
 import time
 from collections.abc import Iterator
 
-from rpiomega.health.doctor import backup, system
+from rpiomega.health.doctor import backup, storage
 from rpiomega.health.finding import Finding, apply_hint, ordered
 from rpiomega.health.status import services
 from rpiomega.health.status.view import ClusterView, NodeEntry, Quorum
@@ -39,7 +39,7 @@ def _node(cluster: ClusterView, name: str) -> Iterator[Finding]:
     """Yield the findings of one node, except those that only follow from a missing bootstrap or apply."""
     facts = cluster.facts[name]
     # Warnings about file systems are left to `rpiomega doctor`.
-    yield from (finding for finding in system.file_systems(name, facts.file_systems) if finding.severity == "error")
+    yield from (finding for finding in storage.file_systems(name, facts.file_systems) if finding.severity == "error")
     if facts.blank:
         return
     yield from _salt_services(cluster, name)

@@ -7,17 +7,18 @@ from typing import Any
 
 from rich.console import Console
 from rich.table import Table
+from rich.text import Text
 
 from rpiomega.health.doctor.backup import MAX_CLOCK_SKEW
 from rpiomega.health.finding import Finding, print_findings
 from rpiomega.health.status.view import ClusterView, Quorum
 from rpiomega.node.backup import BackupState
 from rpiomega.node.steps.cluster import ClusterStatus
-from rpiomega.remote.report import age, count
+from rpiomega.remote.report import age, count, printable
 
 
 def text(out: Console, cluster: ClusterView, findings: list[Finding]) -> None:
-    """Print the node table, the two quorums, and each finding with its hint."""
+    """Print the node table, the two quorums, the service table, and each finding with its hint."""
     node_rows = rows(cluster)
     backup_columns = ("BACKUP", "PROVEN") if cluster.site.backup.bucket else ()
     table = Table(box=None, pad_edge=False, header_style="bold")
@@ -39,14 +40,25 @@ def text(out: Console, cluster: ClusterView, findings: list[Finding]) -> None:
     out.print(f"{f'swarm {cluster.cluster_id}'.strip()}: {_swarm_summary(cluster)}", highlight=False)
     stale = " (cached by the agents, may be stale)" if cluster.consul_stale else ""
     out.print(f"Consul: {_consul_summary(cluster)}{stale}", highlight=False)
+    if cluster.services:
+        out.print("", _service_table(cluster), "")
     print_findings(out, findings)
 
 
+def _service_table(cluster: ClusterView) -> Table:
+    table = Table("SERVICE", "REPLICAS", "NODES", box=None, pad_edge=False, header_style="bold")
+    for row in service_rows(cluster):
+        cells = (row["name"], f"{row['running']}/{row['desired']}", ", ".join(row["nodes"]))
+        table.add_row(*(Text(printable(cell)) for cell in cells))  # not markup: the nodes send the names
+    return table
+
+
 def as_json(cluster: ClusterView, findings: list[Finding]) -> str:
-    """Return one JSON document with ``nodes`` (see `rows`), ``swarm``, ``consul`` and ``findings``."""
+    """Return one JSON document with ``nodes``, ``services``, ``swarm``, ``consul`` and ``findings``."""
     return json.dumps(
         {
             "nodes": rows(cluster),
+            "services": service_rows(cluster),
             "swarm": {"cluster_id": cluster.cluster_id, **_quorum_json(cluster.swarm, cluster.swarm_leader)},
             "consul": {"stale": cluster.consul_stale, **_quorum_json(cluster.consul, cluster.consul_leader)},
             "findings": [finding.as_dict() for finding in findings],
@@ -77,6 +89,19 @@ def rows(cluster: ClusterView) -> list[dict[str, Any]]:
             row["backup"], row["proven"] = backup_cells(cluster.backups.get(name))
         result.append(row)
     return result
+
+
+def service_rows(cluster: ClusterView) -> list[dict[str, Any]]:
+    """Return one dict per service, sorted by name: name, running and desired (numbers of tasks), nodes."""
+    return [
+        {
+            "name": name,
+            "running": cluster.running_tasks(service),
+            "desired": service.desired,
+            "nodes": sorted(node.name for node in cluster.nodes_of(service)),
+        }
+        for name, service in sorted(cluster.services.items())
+    ]
 
 
 def backup_cells(facts: BackupState | None) -> tuple[str, str]:

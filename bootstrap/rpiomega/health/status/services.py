@@ -29,9 +29,7 @@ def waits_for_maintenance(service: Service, record: dict[str, str]) -> bool:
 
 def _missing_tasks(cluster: ClusterView, name: str, service: Service) -> Iterator[Finding]:
     """Yield a finding if a service runs fewer tasks than desired."""
-    # The swarm notices an offline node a few seconds later than SSH does, and still counts its tasks.
-    nodes = _entries(cluster, service.nodes)
-    running = service.running - sum(node.name in cluster.unreachable and node.state != "ready" for node in nodes)
+    running = cluster.running_tasks(service)
     if running >= service.desired:
         return
     node, cause, hint = _diagnose(cluster, name, service)
@@ -96,7 +94,7 @@ def _unpinned_data(cluster: ClusterView, name: str, service: Service) -> Iterato
     local_data = [data for data in service.data if data.kind != ANONYMOUS]
     if not (local_data and service.movable):
         return
-    nodes = _entries(cluster, service.nodes)
+    nodes = cluster.nodes_of(service)
     if cluster.site.swarm.stacks.get(service.stack):
         hint = apply_hint()
     else:
@@ -123,7 +121,7 @@ def _volume_copies(cluster: ClusterView) -> Iterator[Finding]:
         if holder and holder.data[data.label] == MISSING:
             continue  # the other copy is the only one, and `_missing_tasks` offers it
         with_data = {name for name, facts in cluster.facts.items() if volume in facts.volumes}
-        in_use = {node.name for service in services for node in _entries(cluster, service.nodes)}
+        in_use = {node.name for service in services for node in cluster.nodes_of(service)}
         if holder:
             in_use.add(holder.name)
         extra = sorted(with_data - in_use)
@@ -153,10 +151,6 @@ def _anonymous_volumes(cluster: ClusterView) -> Iterator[Finding]:
             f"if it is disposable, add `{LABEL}: {DISPOSABLE}:{paths[0]}` to its `labels:`"
         )
         yield Finding(node, "anonymous-volume", "warning", message, hint)
-
-
-def _entries(cluster: ClusterView, node_ids: list[str]) -> list[NodeEntry]:
-    return [node for node in cluster.swarm_nodes if node.id in node_ids]
 
 
 def _holder(cluster: ClusterView, data: Data) -> NodeEntry | None:

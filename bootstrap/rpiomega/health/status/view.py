@@ -90,6 +90,18 @@ class ClusterView:
         """Return the swarm's services by name."""
         return self.facts[self.reporting_manager].deployed if self.reporting_manager else {}
 
+    def nodes_of(self, service: Service) -> list[NodeEntry]:
+        """Return the nodes that run a task of a service."""
+        return [node for node in self.swarm_nodes if node.id in service.nodes]
+
+    def running_tasks(self, service: Service) -> int:
+        """Return the number of a service's running tasks.
+
+        The swarm notices an offline node a few seconds later than SSH does, and counts its tasks until then.
+        """
+        offline = [node for node in self.nodes_of(service) if node.name in self.unreachable and node.state != "ready"]
+        return service.running - len(offline)
+
     def maintenance_expired(self, name: str) -> bool:
         """Return whether the planned end of a node's maintenance has passed."""
         end = self.maintenance.get(name, {}).get("until", "")

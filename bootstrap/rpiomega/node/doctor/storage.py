@@ -3,9 +3,12 @@
 from __future__ import annotations
 
 import os
+import statistics
 import tempfile
 import time
-from typing import Any
+from collections.abc import Sequence
+from dataclasses import dataclass
+from typing import Optional
 
 from omega.core import layout
 from rpiomega.node.board import Board
@@ -18,14 +21,32 @@ WRITES = 24
 TIMEOUT = 3.0
 
 
-def read(board: Board, args: dict[str, Any]) -> dict[str, Any]:
-    """Return per file system free and total MB and free inodes in percent, and whether it is read-only.
+@dataclass(frozen=True)
+class FileSystem:
+    """`inodes`: the free inodes in percent; None for FAT and btrfs, which do not count them."""
 
-    ``args["folders"]`` lists additional paths, such as Docker's data root. A directory with its own read-only mount is
-    listed separately from its file system.
+    free_mb: int
+    total_mb: int
+    inodes: Optional[int]
+    read_only: bool
+
+
+@dataclass(frozen=True)
+class WriteLatency:
+    """The duration of small synchronous writes, or the `error` that prevented them."""
+
+    median_ms: float = 0.0
+    slowest_ms: float = 0.0
+    error: str = ""
+
+
+def file_systems(board: Board, folders: Sequence[str] = ()) -> dict[str, FileSystem]:
+    """Return the file systems by path. A directory with its own read-only mount is listed separately.
+
+    :param folders: paths in addition to FOLDERS, such as Docker's data root
     """
-    found, seen = {}, set()
-    for folder in (*FOLDERS, *args.get("folders", ())):
+    by_path, seen = {}, set()
+    for folder in (*FOLDERS, *folders):
         path = board.path(folder)
         if not os.path.isdir(path):
             continue
@@ -35,14 +56,13 @@ def read(board: Board, args: dict[str, Any]) -> dict[str, Any]:
         if key in seen:
             continue
         seen.add(key)
-        found[folder] = {
-            "free_mb": state.f_bavail * state.f_frsize // 1_000_000,
-            "total_mb": state.f_blocks * state.f_frsize // 1_000_000,
-            # FAT and btrfs count no inodes.
-            "inodes": round(100 * state.f_favail / state.f_files) if state.f_files else None,
-            "read_only": read_only,
-        }
-    return {"file_systems": found}
+        by_path[folder] = FileSystem(
+            free_mb=state.f_bavail * state.f_frsize // 1_000_000,
+            total_mb=state.f_blocks * state.f_frsize // 1_000_000,
+            inodes=round(100 * state.f_favail / state.f_files) if state.f_files else None,
+            read_only=read_only,
+        )
+    return by_path
 
 
 def _options(path: str) -> set[str]:
@@ -60,24 +80,19 @@ def _options(path: str) -> set[str]:
     return found[1]
 
 
-def latency(board: Board, args: dict[str, Any]) -> dict[str, Any]:
-    """Write 4 KiB and fsync, at most 24 times and 3 s; return the median and the worst in milliseconds.
+def write_latency(board: Board) -> WriteLatency:
+    """Write 4 KiB and fsync, at most WRITES times and TIMEOUT seconds.
 
-    /var/tmp is on the card also where /tmp is in memory. The file has no name: nothing is left behind.
+    /var/tmp is on the card even if /tmp is in memory. The file has no name, so nothing is left behind.
     """
-    taken, deadline = [], time.monotonic() + TIMEOUT
-    with tempfile.TemporaryFile(dir=board.path("/var/tmp")) as stream:
-        for _ in range(WRITES):
-            began = time.monotonic()
-            stream.write(BLOCK)
-            stream.flush()
-            os.fsync(stream.fileno())
-            taken.append(time.monotonic() - began)
-            if time.monotonic() > deadline:
-                break
-    taken.sort()
-    return {
-        "median_ms": round(taken[len(taken) // 2] * 1000, 1),
-        "worst_ms": round(taken[-1] * 1000, 1),
-        "writes": len(taken),
-    }
+    durations: list[float] = []  # seconds
+    try:
+        with tempfile.TemporaryFile(dir=board.path("/var/tmp"), buffering=0) as stream:
+            while len(durations) < WRITES and sum(durations) < TIMEOUT:
+                began = time.monotonic()
+                stream.write(BLOCK)
+                os.fsync(stream.fileno())
+                durations.append(time.monotonic() - began)
+    except OSError as error:
+        return WriteLatency(error=error.strerror or str(error))
+    return WriteLatency(round(statistics.median(durations) * 1000, 1), round(max(durations) * 1000, 1))

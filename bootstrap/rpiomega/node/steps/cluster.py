@@ -96,7 +96,7 @@ class ClusterStatus:
     :param services: systemd unit -> whether it is active
     :param b2: the version of the b2 command
     :param saved: see `rpiomega.node.saved`
-    :param file_systems: see `rpiomega.node.doctor.storage`
+    :param file_systems: by path
     :param blank: whether the board was never bootstrapped
     :param site: the site file that the node serves as Salt master
     :param volumes: the names of its non-empty volumes
@@ -110,7 +110,7 @@ class ClusterStatus:
     services: dict[str, bool] = field(default_factory=dict)
     b2: str = ""
     saved: dict[str, Any] = field(default_factory=dict)
-    file_systems: dict[str, Any] = field(default_factory=dict)
+    file_systems: dict[str, storage.FileSystem] = field(default_factory=dict)
     blank: bool = False
     site: str = ""
     volumes: list[str] = field(default_factory=list)
@@ -141,8 +141,8 @@ class ReadClusterStatus(Step[ClusterStatus]):
             b2=_b2(self.board.path(B2)),
             saved=saved.state(self.board),
             site=served_site(self.board),
+            file_systems=storage.file_systems(self.board, folders),
             **(_volumes(self.board) if info else {}),
-            **storage.read(self.board, {"folders": folders}),
         )
 
     def _consul(self) -> Consul:

@@ -1,119 +1,104 @@
-"""The read-only steps of `rpiomega doctor`: gather facts, listen on ports, and probe other nodes."""
+"""The read-only steps of `rpiomega doctor`: gather a board's facts, and probe the ports of the other nodes."""
 
 from __future__ import annotations
 
-import dataclasses
-import os
-import time
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
-from typing import Any, Optional
+from typing import Any
 
-from rpiomega.node.doctor import collect, ports
-from rpiomega.node.doctor.identity import addresses
+from rpiomega.node.doctor import identity, ports, storage, system
+from rpiomega.node.doctor.ports import Endpoint
+from rpiomega.node.doctor.storage import FileSystem, WriteLatency
+from rpiomega.node.doctor.system import BootFacts, ClockFacts, PowerFacts
 from rpiomega.node.step import Step
 
-HOLD_TIMEOUT = 40.0
+BARRIER_TIMEOUT = 120.0  # seconds to wait for the slowest node
 
 
 @dataclass(frozen=True)
-class Target:
-    """A port of another node to probe; `busy`: a service already listens on it."""
+class BoardFacts:
+    """The result of `Examine`. The functions in `rpiomega.node.doctor` describe the values.
 
-    to: str
-    address: str
-    protocol: str
-    port: int
-    busy: bool
-
-
-@dataclass(frozen=True)
-class ListenResult:
-    """The result of `Listen`.
-
-    :param busy: [protocol, port, program] for each port in use
-    :param problems: [protocol, port, error] for each port that could not be opened
-    :param addresses: see `rpiomega.node.doctor.identity.addresses`
+    :param container: whether the board is a container, which has its host's kernel and clock
     """
 
-    busy: list[list[Any]]
-    problems: list[list[Any]]
+    container: bool
+    machine_id: str
+    host_keys: dict[str, str]
     addresses: list[dict[str, Any]]
-
-
-@dataclass(frozen=True)
-class HoldResult:
-    """The UDP probes received, each as [source address, source port, port].
-
-    :param seen: the probes that reached the interface
-    :param passed: the probes that also passed the firewall; None without connection tracking
-    """
-
-    seen: list[list[Any]]
-    passed: Optional[list[list[Any]]]
+    boot: BootFacts
+    memory_mb: int
+    power: PowerFacts
+    clock: ClockFacts
+    file_systems: dict[str, FileSystem]
+    latency: WriteLatency
+    dns_error: str
+    vxlan_error: str
+    has_ipvs: bool
+    stopped_units: dict[str, str]
+    conflicting_software: list[str]
 
 
 @dataclass
-class Examine(Step[dict[str, Any]]):
-    """Returns the doctor's facts, see `rpiomega.node.doctor.collect`.
+class Examine(Step[BoardFacts]):
+    """Returns the facts that `rpiomega doctor` evaluates.
 
-    :param apt_proxy: of the site, or empty
+    :param apt_proxy: the site's apt proxy, or ""
     """
 
     step_name = "examine"
 
     apt_proxy: str = ""
 
-    def result(self) -> dict[str, Any]:
-        # If the name server is down, each lookup takes 10 s by default (resolv.conf(5)).
-        os.environ["RES_OPTIONS"] = "timeout:2 attempts:1"
-        return collect.facts(self.board, dataclasses.asdict(self))
-
-
-@dataclass
-class Listen(Step[ListenResult]):
-    """Opens the ports that are free.
-
-    :param ports: [protocol, port] each
-    """
-
-    step_name = "listen"
-
-    ports: list[list[Any]]
-
-    def result(self) -> ListenResult:
-        listeners = ports.Listeners([(protocol, port) for protocol, port in self.ports])
-        self.board.shared["listeners"] = listeners
-        return ListenResult(
-            busy=[[*key, who] for key, who in listeners.busy.items()],
-            problems=[[*key, why] for key, why in listeners.problems.items()],
-            addresses=addresses(self.board),
+    def result(self) -> BoardFacts:
+        board = self.board
+        return BoardFacts(
+            container=board.container(),
+            machine_id=(board.read("/etc/machine-id") or "").strip(),
+            host_keys=identity.host_keys(board),
+            addresses=identity.addresses(board),
+            boot=system.boot(board),
+            memory_mb=system.memory_mb(),
+            power=system.power(board),
+            clock=system.clock(board),
+            file_systems=storage.file_systems(board),
+            latency=storage.write_latency(board),
+            dns_error=system.dns_error(board, self.apt_proxy),
+            vxlan_error=system.vxlan_error(board),
+            has_ipvs=system.has_ipvs(board),
+            stopped_units=system.stopped_units(board),
+            conflicting_software=system.conflicting_software(board),
         )
 
 
 @dataclass
-class Hold(Step[HoldResult]):
-    """Keeps the ports of `Listen` open until the workstation closes standard input, at most HOLD_TIMEOUT seconds."""
+class ProbePorts(Step[list[str]]):
+    """Probes other nodes while it answers their probes; returns the result of `ports.probe` for each of `outbound`.
 
-    step_name = "hold"
+    All nodes run this step at the same time. Before and after its probes, each node sends the event `barrier`, which
+    the workstation acknowledges when all nodes have sent it.
 
-    def result(self) -> HoldResult:
-        listeners = self.board.shared["listeners"]
-        self.board.cancelled.wait(HOLD_TIMEOUT)
-        own = addresses(self.board)
-        # Replies to the last packets are still under way.
-        time.sleep(0.1)
-        found = HoldResult(**listeners.report(own[0]["address"] if own else ""))
-        listeners.close()
-        return found
+    :param address: this node's address
+    :param inbound: this node's ports that the other nodes probe
+    """
 
+    step_name = "ports"
 
-@dataclass
-class Connect(Step[list[dict[str, Any]]]):
-    """Tries ports of other nodes; returns the results of `rpiomega.node.doctor.ports.connect`."""
+    address: str
+    inbound: list[Endpoint]
+    outbound: list[Endpoint]
 
-    step_name = "connect"
+    def result(self) -> list[str]:
+        with ports.answering(self.address, self.inbound), ThreadPoolExecutor(max_workers=64) as pool:
+            self._wait_for_other_nodes()
+            results = list(pool.map(ports.probe, self.outbound))
+            self._wait_for_other_nodes()
+        return results
 
-    targets: list[Target]
-
-    def result(self) -> list[dict[str, Any]]:
-        return ports.connect([dataclasses.asdict(target) for target in self.targets])
+    def _wait_for_other_nodes(self) -> None:
+        acknowledged = self.board.acknowledged
+        acknowledged.clear()
+        self.board.tell("barrier")
+        self.board.wait(
+            "the other nodes", lambda: (acknowledged.is_set(), ""), BARRIER_TIMEOUT, "run the command again"
+        )

@@ -12,9 +12,10 @@ import tempfile
 import uuid
 from dataclasses import dataclass
 
-from rpiomega.node import files
+from omega.core import dockerd
+from rpiomega.node import api, files
 from rpiomega.node.board import Board
-from rpiomega.node.doctor import engine, identity
+from rpiomega.node.doctor import identity
 from rpiomega.node.errors import StepError
 from rpiomega.node.step import Diff, Step
 
@@ -45,9 +46,9 @@ class ReadIdentity(Step[Identity]):
 
 def in_swarm(board: Board) -> bool:
     """Return whether the board is a swarm member. Falls back to Docker's state file if the engine is down."""
-    found = engine.read(board, {})
-    if found["info"]:
-        return found["swarm"]["state"] != "inactive"
+    info, _ = api.docker_info(board)
+    if info:
+        return dockerd.swarm_state(info.get("Swarm") or {}) != "inactive"
     return board.exists(SWARM)
 
 

@@ -45,7 +45,6 @@ KEPT = {
     "/etc/ssh/sshd_config.d/10-rpiomega.conf": "disables SSH password logins",
     "/var/lib/rpiomega/network": "the network configuration before the static address",
     "/etc/cloud/cloud.cfg.d/*rpiomega*": "keeps cloud-init from changing the board's settings",
-    "/etc/modules-load.d/rpiomega.conf": "loads kernel modules",
     "/etc/rpi/swap.conf.d/90-rpiomega.conf": "swap settings",
     "/usr/*bin/dockerd": "the Docker Engine, which has containers or was not installed by rpiomega",
     "/etc/apt/sources.list.d/docker.sources": "the source of Docker's updates",
