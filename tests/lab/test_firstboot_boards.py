@@ -25,7 +25,6 @@ def blank(docker, tmp_path, request):
     entry = wanted["nodes"].pop(NODE)
     wanted["nodes"]["kitchen"] = {**entry, "address": lab.address(77)}
     wanted["users"]["admin"] = "omega"
-    wanted["system"] = {"timezone": "Europe/Berlin", "locale": "de_DE.UTF-8"}
     path = lab.folder / "firstboot.sls"
     path.write_text(yaml.safe_dump(site))
     yield lab, path, pi.find(docker, lab, NODE)
@@ -77,21 +76,18 @@ def check_board(lab):
     assert on_board(lab, "hostname") == on_board(lab, "cat /etc/hostname") == "kitchen"
     assert on_board(lab, "sudo -n id -un") == "root"
     assert on_board(lab, "getent hosts kitchen").split()[0] in ("127.0.1.1", "::1")
-    assert on_board(lab, "readlink /etc/localtime").endswith("Europe/Berlin")
     assert on_board(lab, "sudo passwd -S omega").split()[1] in ("L", "P", "NP")
     assert on_board(lab, "sudo getent shadow omega").split(":")[1] in ("!", "*", "!*")
     assert "passwordauthentication no" in on_board(lab, "sudo sshd -T")
     assert f"via {lab.address(1)}" in on_board(lab, "ip route show default")
     assert "nameserver" in on_board(lab, "cat /etc/resolv.conf")
-    assert "LANG=de_DE.UTF-8" in on_board(lab, "cat /etc/default/locale").replace('"', "").split()
-    assert "de_DE.utf8" in on_board(lab, "locale -a").split()
     groups = set(on_board(lab, "getent group | cut -d: -f1").split())
     assert groups & set(settings.GROUPS) <= set(on_board(lab, "id -nG omega").split())
     assert "gpio" in groups  # else nothing was shown
 
 
 def as_on_raspberry_pi_os(container):
-    """Give the board what its image has for the first boot: groups of the hardware, locales, a radio that is off."""
+    """Give the board what its image has for the first boot: groups of the hardware, a radio that is off."""
     engine.run(container, "for group in gpio i2c spi; do groupadd -f -r $group && usermod -aG $group pi; done")
     engine.run(container, "mkdir -p /var/lib/NetworkManager /usr/lib/userconf-pi")
     engine.run(container, "systemctl stop NetworkManager")

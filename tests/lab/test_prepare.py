@@ -87,17 +87,17 @@ def test_the_copy_that_is_a_swarm_member_is_not_the_one_to_change():
 
 def test_password_logins_are_disabled_and_key_login_works(lab, connected):
     node = connected("rpiomega-2")
-    prepare.harden(node, "pi")
+    prepare.harden(node)
     assert "passwordauthentication no" in root(lab, "rpiomega-2", "sshd -T")
     assert prepare.prove_key(node.remote)
     # Nobody's key is there: hardening must refuse, and change nothing.
-    node.step(Sshd("keep", "pi"))
+    node.step(Sshd("keep"))
     assert "passwordauthentication yes" in root(lab, "rpiomega-2", "sshd -T")
     root(lab, "rpiomega-2", "mv /home/pi/.ssh/authorized_keys /home/pi/.ssh/away")
     try:
         assert not prepare.prove_key(node.remote)
         with pytest.raises(NodeError, match="could not be verified"):
-            prepare.harden(node, "pi")
+            prepare.harden(node)
         assert "passwordauthentication yes" in root(lab, "rpiomega-2", "sshd -T")
     finally:
         root(lab, "rpiomega-2", "mv /home/pi/.ssh/away /home/pi/.ssh/authorized_keys")
@@ -110,7 +110,7 @@ def test_hardening_that_breaks_key_login_is_rolled_back(lab, connected):
     root(lab, "rpiomega-2", later)
     try:
         with pytest.raises(NodeError, match="they are on again"):
-            prepare.harden(node, "pi")
+            prepare.harden(node)
         assert "passwordauthentication yes" in root(lab, "rpiomega-2", "sshd -T")
     finally:
         root(lab, "rpiomega-2", "rm /etc/ssh/sshd_config.d/20-own.conf; systemctl reload ssh")

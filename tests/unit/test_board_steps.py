@@ -1,5 +1,6 @@
 """Time zone, locale, swap, SSH and identity on trees of Raspberry Pi OS bookworm and trixie, Armbian and Ubuntu."""
 
+import contextlib
 import os
 import stat
 from pathlib import Path
@@ -8,15 +9,13 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from rpiomega.node import boards
 from rpiomega.node.board import Board
 from rpiomega.node.errors import StepError
+from rpiomega.node.shell import Result
 from rpiomega.node.steps import sshd
-from rpiomega.node.steps.hostname import Hostname
 from rpiomega.node.steps.locale import Locale, edit_default, edit_gen
 from rpiomega.node.steps.machineid import MachineId
 from rpiomega.node.steps.master import Master
-from rpiomega.node.steps.minion import CONF, Minion
 from rpiomega.node.steps.sshd import Sshd
 from rpiomega.node.steps.swap import Swap, edit_fstab
 from rpiomega.node.steps.timezone import Timezone
@@ -35,7 +34,6 @@ TREES = {
         "proc/device-tree/model": "Raspberry Pi 4 Model B Rev 1.4\0",
         "etc/default/locale": "LANG=en_GB.UTF-8\n",
         "etc/timezone": "Europe/London\n",
-        "etc/dphys-swapfile": "#CONF_SWAPFILE=/var/swap\nCONF_SWAPSIZE=512\n",
     },
     "trixie": {
         "etc/os-release": 'ID=debian\nVERSION_CODENAME=trixie\nPRETTY_NAME="Debian GNU/Linux 13"\n',
@@ -98,18 +96,6 @@ def contents(root):
     return found
 
 
-def test_profile_of_each_board(tmp_path):
-    found = {kind: boards.find(plant(tmp_path / kind, kind)) for kind in TREES}
-    assert {kind: profile["name"] for kind, profile in found.items()} == {
-        "bookworm": "Raspberry Pi OS",
-        "trixie": "Raspberry Pi OS",
-        "armbian": "Armbian",
-        "ubuntu": "Ubuntu",
-    }
-    assert found["armbian"]["rootfs"][0] == "armbian"
-    assert boards.find(Board(str(tmp_path)))["name"] == "Debian"
-
-
 def test_time_zone(tree):
     assert settle(Timezone, tree, timezone="Europe/Berlin")[0] == "time zone Europe/London -> Europe/Berlin"
     assert os.readlink(tree.path("/etc/localtime")) == "/usr/share/zoneinfo/Europe/Berlin"
@@ -139,9 +125,8 @@ def test_a_locale_is_found_by_its_fields(line):
 
 
 def test_swap_is_disabled_through_its_manager(tree):
-    assert settle(Swap, tree, swap="off")
+    settle(Swap, tree, swap="off")
     texts = "".join(contents(tree.root).values())
-    assert ("CONF_SWAPSIZE=0" in texts) == tree.exists("/etc/dphys-swapfile")
     assert ("Mechanism=none" in texts) == tree.exists("/etc/rpi/swap.conf")
     assert ("\nSWAP=false" in texts) == tree.exists("/etc/default/armbian-zram-config")
     assert "\n/swap.img" not in texts
@@ -155,42 +140,26 @@ def test_zram_is_configured_through_its_manager(tmp_path):
 
 def test_without_a_zram_manager_only_disk_swap_is_removed(tmp_path):
     tree = plant(tmp_path, "ubuntu")
-    step = Swap(swap="zram").on(tree)
-    step.check()
-    assert any("no compressed swap yet" in note for note in step.notes)
     settle(Swap, tree, swap="zram")
     assert "\n/swap.img" not in tree.read("/etc/fstab")
 
 
 def test_password_logins_are_disabled_only_after_a_verified_key_login(tree):
-    step = Sshd(passwords="off", user="pi", proven=False).on(tree)
+    step = Sshd(passwords="off", proven=False).on(tree)
     assert step.check()
     with pytest.raises(StepError, match="could not be verified"):
         step.apply()
     assert not tree.exists("/etc/ssh/sshd_config.d/10-rpiomega.conf")
-    settle(Sshd, tree, passwords="off", user="pi", proven=True)
+    settle(Sshd, tree, passwords="off", proven=True)
     assert "PasswordAuthentication no" in tree.read("/etc/ssh/sshd_config.d/10-rpiomega.conf")
-    settle(Sshd, tree, passwords="keep", user="pi")
+    settle(Sshd, tree, passwords="keep")
     assert not tree.exists("/etc/ssh/sshd_config.d/10-rpiomega.conf")
-
-
-@pytest.mark.parametrize(("owner", "root"), [
-    ("PermitRootLogin no", False), ("permitrootlogin=forced-commands-only", False), ("PermitRootLogin yes", True),
-    ("PermitRootLogin without-password", True), ("#PermitRootLogin no", True),
-    ("Match User bob\n  PermitRootLogin no", True),
-])  # fmt: skip
-def test_stricter_root_login_setting_is_preserved(tree, owner, root):
-    """Our file is read first, so it would take precedence."""
-    with open(tree.path("/etc/ssh/sshd_config"), "a") as stream:
-        stream.write(f"{owner}\n")
-    settle(Sshd, tree, passwords="off", user="pi", proven=True)
-    assert ("PermitRootLogin" in tree.read("/etc/ssh/sshd_config.d/10-rpiomega.conf")) is root
 
 
 def test_interrupted_sshd_reload_is_repeated(tmp_path, monkeypatch):
     tree = plant(tmp_path, "trixie")
     for passwords in ("off", "keep"):
-        step = Sshd(passwords=passwords, user="pi", proven=True).on(tree)
+        step = Sshd(passwords=passwords, proven=True).on(tree)
         with monkeypatch.context() as once:
             once.setattr(sshd.os, "unlink", lambda path: 1 / 0 if "reload" in path else os.remove(path))
             with pytest.raises(ZeroDivisionError):
@@ -200,10 +169,16 @@ def test_interrupted_sshd_reload_is_repeated(tmp_path, monkeypatch):
         assert step.check().lines == []
 
 
-def test_sshd_config_without_include_is_refused(tree):
-    Path(tree.path("/etc/ssh/sshd_config")).write_text("")
-    with pytest.raises(StepError, match="does not include"):
-        Sshd(passwords="off", user="pi", proven=True).on(tree).check()
+@pytest.mark.parametrize("value", ["no", "yes"])
+def test_an_overridden_sshd_setting_is_reported(tmp_path, monkeypatch, value):
+    tree = plant(tmp_path, "trixie")
+    settle(Sshd, tree, passwords="off", proven=True)
+    effective = Result(0, f"passwordauthentication {value}\nkbdinteractiveauthentication no\n")
+    monkeypatch.setattr(tree.shell, "run", lambda argv, **_: effective)
+    monkeypatch.setattr(tree, "path", lambda absolute: f"{tmp_path}{absolute}")
+    monkeypatch.setattr(tree, "root", "/")
+    with pytest.raises(StepError, match="PasswordAuthentication") if value == "yes" else contextlib.nullcontext():
+        assert not Sshd("off").on(tree).check()
 
 
 def test_unique_identity_is_preserved(tree):
@@ -253,22 +228,6 @@ def test_a_swarm_member_keeps_its_identity_by_default(tree):
     with pytest.raises(StepError, match="a member of a swarm"):
         MachineId(machine_id="rpiomega-3").on(tree).check()
     assert MachineId(machine_id="rpiomega-3", force=True).on(tree).check()
-
-
-def test_a_member_of_the_swarm_keeps_its_name_until_it_is_removed(tmp_path):
-    board = plant(tmp_path, "trixie")
-    (conf,) = Minion(id="rpiomega-3", master="192.168.1.10", kind="onedir").on(board)._files()
-    Path(board.path(CONF)).parent.mkdir(parents=True)
-    Path(board.path(CONF)).write_text(conf.text)
-    assert Hostname(name="attic").on(board).check(), "it is in no swarm yet"
-    os.makedirs(board.path("/var/lib/docker/swarm"))
-    Path(board.path("/var/lib/docker/swarm/docker-state.json")).touch()
-    with pytest.raises(StepError) as refused:
-        Hostname(name="attic").on(board).check()
-    assert "rpiomega-3" in refused.value.message and "attic" in refused.value.message
-    assert "rpiomega remove rpiomega-3" in refused.value.hint
-    assert Hostname(name="rpiomega-3").on(board).check()
-    assert Hostname(name="attic", renew=True).on(board).check()
 
 
 LINES = st.text(alphabet="abE_#= .-UTF8\t/\n", max_size=200)

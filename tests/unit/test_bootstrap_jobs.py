@@ -136,5 +136,5 @@ def test_password_logins_come_back_where_a_new_login_hangs(monkeypatch):
     node = FakeNode({Sshd: Outcome("changed", [], "", None)}, SimpleNamespace(log=lambda line: None))
     monkeypatch.setattr(prepare, "prove_key", prove_key)
     with pytest.raises(NodeError, match="they are on again"):
-        prepare.harden(node, "omega")
+        prepare.harden(node)
     assert [step.passwords for step in node.sent] == ["off", "keep"]

@@ -45,18 +45,18 @@ def run(site_file, folder, *arguments, node="pi-1"):
 
 
 def test_cloud_init_files_set_the_hostname_and_key_only_login(site, tmp_path):
-    done = run(site(system={"timezone": "Europe/Berlin"}), tmp_path / "card")
+    done = run(site(), tmp_path / "card")
     assert done.exit_code == 0, done.output
     assert "log in: ssh omega@192.168.1.11\n" in done.output
     user = yaml.safe_load((tmp_path / "card/user-data").read_text())
-    assert (user["hostname"], user["timezone"], user["ssh_pwauth"]) == ("pi-1", "Europe/Berlin", False)
+    assert (user["hostname"], user["ssh_pwauth"]) == ("pi-1", False)
     assert user["user"]["ssh_authorized_keys"] == [KEY] and user["user"]["lock_passwd"] is True
     network = yaml.safe_load((tmp_path / "card/network-config").read_text())
     assert network["ethernets"]["eth0"]["addresses"] == ["192.168.1.11/24"]
     assert {stat.S_IMODE(path.stat().st_mode) for path in (tmp_path / "card").iterdir()} == {0o600}
 
 
-@pytest.mark.parametrize("release", ["trixie", "ubuntu", "bookworm", "bullseye"])
+@pytest.mark.parametrize("release", ["trixie", "ubuntu", "bookworm"])
 def test_wifi_key_is_derived_private_and_announced(site, tmp_path, release):
     (tmp_path / "wifi").write_text(f"{SECRET}\n")
     (tmp_path / "wifi").chmod(0o600)
@@ -71,7 +71,7 @@ def test_wifi_key_is_derived_private_and_announced(site, tmp_path, release):
     assert "CH" in texts[holder] or "CH" in texts["user-data"]
 
 
-@pytest.mark.parametrize("release", ["trixie", "ubuntu", "bookworm", "bullseye"])
+@pytest.mark.parametrize("release", ["trixie", "ubuntu", "bookworm"])
 def test_wifi_scans_for_the_ssid(site, tmp_path, release):
     """A hidden one is found in no other way, and such a board has no cable."""
     (tmp_path / "wifi").write_text(SECRET)
@@ -82,7 +82,7 @@ def test_wifi_scans_for_the_ssid(site, tmp_path, release):
         assert network["wifis"]["wlan0"]["access-points"][SSID]["hidden"] is True
     else:
         script = (tmp_path / "card/firstrun.sh").read_text()
-        assert "\nhidden=true\n" in script and "\n\tscan_ssid=1\n" in script
+        assert "\nhidden=true\n" in script
 
 
 @pytest.mark.parametrize("release", ["trixie", "bookworm"])
@@ -206,7 +206,7 @@ def test_editing_a_boot_partition_makes_a_backup_and_is_idempotent(site, tmp_pat
     for _ in range(2):
         assert run(site(), card, "--release", "bookworm").exit_code == 0
     line = (card / "cmdline.txt").read_text()
-    assert line == f"console=tty1 root=PARTUUID=1-02 rootwait {firstrun.arguments('/boot/firmware')}\n"
+    assert line == f"console=tty1 root=PARTUUID=1-02 rootwait {firstrun.ARGUMENTS}\n"
     assert (card / "cmdline.txt.before-rpiomega").read_text() == "console=tty1 root=PARTUUID=1-02 rootwait\n"
 
 
@@ -231,17 +231,17 @@ def test_the_script_is_valid_shell(site, tmp_path):
     (tmp_path / "wifi").write_text(f"{SECRET}\n")
     (tmp_path / "wifi").chmod(0o600)
     wifi = {"ssid": SSID, "country": "CH", "secret_file": "wifi"}
-    path = site(system={"timezone": "Europe/Berlin", "locale": "de_DE.UTF-8"}, network={"wifi": wifi})
+    path = site(network={"wifi": wifi})
     run(path, tmp_path / "card", "--release", "bookworm")
     subprocess.run([shutil.which("bash"), "-n", str(tmp_path / "card/firstrun.sh")], check=True)
 
 
 @given(st.lists(st.text(alphabet="abc=./-_019", min_size=1, max_size=12), max_size=8))
 def test_command_line_keeps_every_word_and_is_stable(words):
-    once = firstrun.edit_line(" ".join(words), "/boot/firmware")
+    once = firstrun.edit_line(" ".join(words))
     kernel = words[: words.index("--") if "--" in words else None]
-    assert once.split() == kernel + firstrun.arguments("/boot/firmware").split() + words[len(kernel) :]
-    assert firstrun.edit_line(once, "/boot/firmware") == once
+    assert once.split() == kernel + firstrun.ARGUMENTS.split() + words[len(kernel) :]
+    assert firstrun.edit_line(once) == once
 
 
 IMAGER = "systemd.run=/boot/firstrun.sh systemd.run_success_action=reboot systemd.unit=kernel-command-line.target"
@@ -250,7 +250,7 @@ IMAGER = "systemd.run=/boot/firstrun.sh systemd.run_success_action=reboot system
 def test_a_foreign_first_boot_script_is_replaced_and_owner_arguments_are_kept():
     line = f"root=x systemd.unit=multi-user.target systemd.run=/opt/mine {IMAGER}"
     kept = "root=x systemd.unit=multi-user.target systemd.run=/opt/mine"
-    assert firstrun.edit_line(line, "/boot/firmware") == f"{kept} {firstrun.arguments('/boot/firmware')}"
+    assert firstrun.edit_line(line) == f"{kept} {firstrun.ARGUMENTS}"
 
 
 def card(tmp_path, **files):
@@ -293,18 +293,16 @@ def test_an_empty_command_line_is_refused_and_nothing_written(site, tmp_path):
     assert sorted(path.name for path in folder.iterdir()) == ["cmdline.txt"]
 
 
-@pytest.mark.parametrize("release", ["bookworm", "bullseye"])
-def test_the_script_removes_only_itself_from_the_command_line(site, tmp_path, release):
+def test_the_script_removes_only_itself_from_the_command_line(site, tmp_path):
     old = f"root=x systemd.unit=multi-user.target rootwait\n#root=y {IMAGER}\n"
     folder = card(tmp_path, **{"config.txt": "cmdline=mine\n", "mine": old})
     (folder / "user-data").unlink()
-    assert run(site(), folder, "--release", release).exit_code == 0
+    assert run(site(), folder, "--release", "bookworm").exit_code == 0
     assert (folder / "mine").read_text() != old
     script = (folder / "firstrun.sh").read_text()
     end = script[script.index("# --- clean up ---") :]
     # What looks for the script's own path does so below this directory here.
-    boot = {"bookworm": "/boot/firmware", "bullseye": "/boot"}[release]
-    end = end.replace('"systemd\\.run=$boot/', f'"systemd\\.run={boot}/')
+    end = end.replace('"systemd\\.run=$boot/', f'"systemd\\.run={firstrun.BOOT}/')
     subprocess.run([shutil.which("bash"), "-c", f"boot={folder}\n{end}"], check=True)
     assert (folder / "mine").read_text() == old
     assert not (folder / "firstrun.sh").exists()
@@ -338,7 +336,7 @@ def test_command_line_settings_that_override_our_files_are_replaced(site, tmp_pa
     assert [word for word in words if word not in ours] == kept
     assert ("removed " in done.output) is said
     # The same settings are the same instance, others are another one.
-    run(site(system={"timezone": "Europe/Berlin"}), folder)
+    run(site(users={"port": 2222}), folder)
     assert identity not in (folder / "cmdline.txt").read_text() + (folder / "meta-data").read_text()
 
 
@@ -350,16 +348,10 @@ def test_foreign_files_are_backed_up_once_and_their_first_boot_is_reported(site,
     assert "custom.toml" in done.output
 
 
-@pytest.mark.parametrize(("mount", "right", "wrong"), [("/boot", "bullseye", "bookworm"),
-                                                       ("/boot/firmware", "bookworm", "bullseye")])  # fmt: skip
-def test_the_script_is_not_written_where_the_board_will_not_find_it(site, tmp_path, mount, right, wrong):
+@pytest.mark.parametrize(("mount", "exit_code"), [("/boot", 1), ("/boot/firmware", 0)])
+def test_the_script_is_not_written_where_the_board_will_not_find_it(site, tmp_path, mount, exit_code):
     """With a systemd.run= that names no file the board would reboot for ever."""
-    card, line = tmp_path / "card", "console=tty1 root=PARTUUID=deadbeef-02 rootwait\n"
-    card.mkdir()
-    (card / "config.txt").write_text(f"# Additional overlays and parameters are documented {mount}/overlays/README\n")
-    (card / "cmdline.txt").write_text(line)
-    for release in (wrong, "trixie"):
-        done = run(site(), card, "--release", release)
-        assert done.exit_code == 1 and f"--release {right}" in done.output
-        assert (card / "cmdline.txt").read_text() == line and not (card / "firstrun.sh").exists()
-    assert run(site(), card, "--release", right).exit_code == 0
+    folder = card(tmp_path, **{"config.txt": f"# Additional overlays are documented {mount}/overlays/README\n"})
+    (folder / "user-data").unlink()
+    assert run(site(), folder, "--release", "bookworm").exit_code == exit_code
+    assert ("systemd.run=" in (folder / "cmdline.txt").read_text()) == (exit_code == 0)

@@ -1,13 +1,12 @@
-"""`swap: off`: no boot file starts swap, as the parsers of util-linux, systemd and the shell read it."""
+"""`swap: off`: no boot file or service starts swap, and swap in use is ended if its content fits into memory."""
 
 import subprocess
 from pathlib import Path
 
 import pytest
 
-from rpiomega.node import fstab
 from rpiomega.node.board import Board
-from rpiomega.node.errors import StepError
+from rpiomega.node.shell import Result
 from rpiomega.node.steps.swap import Swap, edit_fstab
 
 ROOT = "PARTUUID=deadbeef-02 / ext4 defaults,noatime 0 1\n"
@@ -62,10 +61,6 @@ def test_zram_entries_stay_in_fstab_in_zram_mode():
     ]
 
 
-def test_octal_escapes_are_decoded():
-    assert fstab.parse("/my\\040files/a\\011b none swap").device == "/my files/a\tb"
-
-
 @pytest.fixture
 def board(tmp_path):
     """A board's directory with fstab."""
@@ -80,55 +75,23 @@ def put(board, path, text):
     Path(board.path(path)).write_text(text, encoding="utf-8")
 
 
-def systemctl(board, *words):
-    """Ask systemd of the units in the board's directory."""
-    command = ["systemctl", f"--root={board.root}", *words]
-    return subprocess.run(command, capture_output=True, text=True, check=False).stdout
+@pytest.mark.parametrize(("used", "fits"), [(1000, True), (400_000, False)])
+def test_dphys_swapfile_is_disabled_and_its_swap_ended_if_it_fits_into_memory(board, monkeypatch, used, fits):
+    heading, commands = "Filename Type Size Used Priority\n", []
+    put(board, "/proc/swaps", f"{heading}/var/swap file 524284 {used} -2\n")
+    put(board, "/proc/meminfo", "MemAvailable:     500000 kB\n")
 
+    def run(argv, **_):
+        commands.append(argv)
+        if argv == ["swapoff", "/var/swap"]:
+            put(board, "/proc/swaps", heading)
+        is_disabled = any("disable" in command for command in commands)
+        return Result(1 if "is-enabled" in argv and is_disabled else 0, "")
 
-def settle(board, wanted):
-    """Check, apply, verify; a fresh step finds nothing. Return the lines of the first check."""
-    step = Swap(swap=wanted).on(board)
-    lines = step.check().lines
+    monkeypatch.setattr(board, "has", lambda command: command == "dphys-swapfile")
+    monkeypatch.setattr(board.shell, "run", run)
+    step = Swap("off").on(board)
+    assert step.check().lines == ["disable dphys-swapfile", "swapoff /var/swap"]
     step.apply()
     step.verify()
-    assert not Swap(swap=wanted).on(board).check()
-    return lines
-
-
-def test_swap_units_and_services_are_disabled_for_the_next_boot(board):
-    put(board, "/etc/systemd/system/swap.target", "[Unit]\nDescription=Swap\n")
-    install = "[Install]\nWantedBy=swap.target\n"
-    put(board, "/etc/systemd/system/srv-swapfile.swap", f"[Swap]\nWhat=/srv/swapfile\n{install}")
-    put(board, "/usr/lib/systemd/system/zramswap.service", f"[Service]\nExecStart=/usr/sbin/zramswap start\n{install}")
-    put(board, "/usr/lib/systemd/system/dev-sdb1.swap", f"[Swap]\nWhat=/dev/sdb1\n{install}")
-    systemctl(board, "enable", "srv-swapfile.swap", "zramswap.service")
-    assert settle(board, "off") == ["disable zramswap.service", "disable srv-swapfile.swap"]
-    listed = systemctl(board, "list-unit-files", "--no-legend")
-    assert "enabled" not in [line.split()[1] for line in listed.splitlines() if "swap." in line or "zram" in line]
-    assert board.read("/etc/systemd/system/srv-swapfile.swap"), "the owner's file stays"
-
-
-def test_compressed_swap_may_start_again(board):
-    put(board, "/usr/lib/systemd/system/dev-zram0.swap", "[Swap]\nWhat=/dev/zram0\n")
-    systemctl(board, "mask", "dev-zram0.swap")
-    assert settle(board, "zram") == ["unmask dev-zram0.swap"]
-    assert "masked" not in systemctl(board, "list-unit-files", "--no-legend")
-
-
-def test_an_overriding_rpi_swap_file_is_reported(board):
-    put(board, "/etc/rpi/swap.conf", "[Main]\n#Mechanism=auto\n")
-    put(board, "/etc/rpi/swap.conf.d/80-mine.conf", "[Main]\nMechanism=swapfile\n")
-    settle(board, "off")
-    put(board, "/etc/rpi/swap.conf.d/99-mine.conf", "[Main]\nMechanism = zram+file\n")
-    with pytest.raises(StepError) as refused:
-        Swap(swap="off").on(board).check()
-    assert "it is zram+file instead of none (/etc/rpi/swap.conf.d/99-mine.conf sets it)" in refused.value.message
-
-
-@pytest.mark.parametrize("line", ["  CONF_SWAPSIZE=512", "export CONF_SWAPSIZE=512", "\tCONF_SWAPSIZE='512'"])
-def test_settings_that_a_shell_reads_are_set_once(board, line):
-    put(board, "/etc/dphys-swapfile", f"#CONF_SWAPFILE=/var/swap\n{line}\n")
-    settle(board, "off")
-    shell = ["sh", "-c", f". {board.path('/etc/dphys-swapfile')}; echo $CONF_SWAPSIZE"]
-    assert subprocess.run(shell, capture_output=True, text=True, check=True).stdout == "0\n"
+    assert (["swapoff", "/var/swap"] in commands, bool(step.reboot)) == (fits, not fits)

@@ -85,7 +85,7 @@ def settings(text: str) -> list[tuple[str, str]]:
 
 
 def _systemd_file(path: str, match: re.Match[str], run: Run, root: str) -> list[Override]:
-    """Check a file that `systemd-analyze cat-config` can resolve, including rpi-swap's (swap.conf(5))."""
+    """Check a file that `systemd-analyze cat-config` can resolve."""
     where = [] if root == "/" else [f"--root={root}"]
     return _systemd(path, match[1], root, run(["systemd-analyze", *where, "cat-config", match[1]], {}))
 
@@ -188,9 +188,9 @@ def _last_line(output: str, code: int) -> str:
     return lines[-1] if lines else f"exit code {code}, no output"
 
 
-# (pattern of the drop-in's path, check). The checks for sshd and Salt are in dropin_sshd.py and dropin_salt.py.
+# (pattern of the drop-in's path, check).
 KINDS = (
-    (r"^/etc/(systemd/(?:journald|timesyncd|resolved)\.conf|rpi/swap\.conf)\.d/[^/]+\.conf$", _systemd_file),
+    (r"^/etc/(systemd/(?:journald|timesyncd|resolved)\.conf)\.d/[^/]+\.conf$", _systemd_file),
     (r"^/etc/(systemd/zram-generator\.conf)$", _systemd_file),
     (r"^/etc/systemd/system/([^/]+)\.d/[^/]+\.conf$", _systemd_unit),
     (r"^/etc/systemd/system/([^/]+\.(?:service|timer))$", _systemd_unit),

@@ -88,17 +88,14 @@ def _ready(board: Board) -> None:
     """Wait for other package managers to exit, then repair an interrupted dpkg run."""
 
     def free() -> tuple[bool, str]:
-        for path in LOCKS:
-            holder = _holder(path)
-            if holder:
-                return False, f"{path} is held by {holder}"
-        return True, ""
+        held = [path for path in LOCKS if _is_locked(path)]
+        return not held, f"locked: {', '.join(held)}"
 
     board.wait(
         "the package manager's lock",
         free,
         LOCK_TIMEOUT,
-        "wait for that process to exit; it may be the first-boot update",
+        "wait for the process that `sudo lslocks` shows; it may be the first-boot update",
     )
     if apt_rules.interrupted():
         command = [*apt_rules.DPKG, "--configure", "-a"]
@@ -107,31 +104,14 @@ def _ready(board: Board) -> None:
             raise _error("repairing an interrupted installation", result)
 
 
-def _holder(path: str) -> str:
-    """Return ``process 12 (apt-get)`` if a process holds the lock, an empty string otherwise."""
+def _is_locked(path: str) -> bool:
+    """Return whether another process holds the lock on a file."""
     try:
         with open(path, "r+b") as handle:
-            try:
-                fcntl.lockf(handle, fcntl.LOCK_EX | fcntl.LOCK_NB)
-                return ""
-            except OSError:
-                inode = os.fstat(handle.fileno()).st_ino
-    except OSError:
-        return ""
-    with open("/proc/locks", encoding="ascii") as locks:
-        for line in locks:
-            words = line.split()
-            if len(words) > 5 and words[5].endswith(f":{inode}"):
-                return f"process {words[4]} ({_command(words[4])})"
-    return "a process that just ended"
-
-
-def _command(pid: str) -> str:
-    try:
-        with open(f"/proc/{pid}/comm", encoding="utf-8") as handle:
-            return handle.read().strip()
-    except OSError:
-        return "gone"
+            fcntl.lockf(handle, fcntl.LOCK_EX | fcntl.LOCK_NB)
+    except OSError as error:
+        return isinstance(error, BlockingIOError)
+    return False
 
 
 def _error(doing: str, result: Result) -> StepError:

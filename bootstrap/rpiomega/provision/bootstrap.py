@@ -146,7 +146,7 @@ class Bootstrap:
         if duplicates or not identity.machine_id or not identity.host_keys:
             reason = prepare.renew(node, duplicates, self.options.renew_identity, self.session.dry_run).reboot
         if self.site.system.ssh_passwords == "off":
-            prepare.harden(node, self.site.users.admin, self.session.dry_run)
+            prepare.harden(node, self.session.dry_run)
         return reason
 
     def _address(self, remote: Remote, row: Row, node: SiteNode) -> Remote:
@@ -164,7 +164,7 @@ class Bootstrap:
             upload.inventory_step(self.session) if node is site.master else ReadInventory(upload.salt_spec(site))
         )
         return [
-            Hostname(node.name, site.cluster, nodes, self.options.renew_identity),
+            Hostname(node.name, site.cluster, nodes),
             Cmdline(),
             ReadIdentity(),
             # Both must precede any step that may install a package.

@@ -30,7 +30,7 @@ def steps(site: Site) -> list[Step[Any]]:
     system = site.system
     found: list[Step[Any]] = [Rootfs(), Swap(system.swap), Timezone(system.timezone)]
     if system.ssh_passwords == "keep":
-        found.append(Sshd("keep", site.users.admin))
+        found.append(Sshd("keep"))
     return [*found, Locale(system.locale)]
 
 
@@ -91,20 +91,20 @@ def renew(node: Node, same: dict[str, str], force: bool, dry_run: bool = False) 
     return outcome
 
 
-def harden(node: Node, user: str, dry_run: bool = False) -> None:
+def harden(node: Node, dry_run: bool = False) -> None:
     """Switch password logins off; test key login over a new connection before and after.
 
     If it fails after the change, undo that over the connection that is still open, and raise NodeError.
     """
     remote = node.remote
-    if node.steps([Sshd("off", user, prove_key(remote))], dry_run)[Sshd].status != "changed":
+    if node.steps([Sshd("off", prove_key(remote))], dry_run)[Sshd].status != "changed":
         return
     try:
         if prove_key(remote):
             return
     except SshError as error:
         remote.log(f"the new login failed: {error}")
-    node.step(Sshd("keep", user))
+    node.step(Sshd("keep"))
     cause = "key login did not work once password logins were off; they are on again"
     raise NodeError(cause, "see `journalctl -u ssh` on the board", "sshd")
 

@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import base64
-import hashlib
+import functools
 import tempfile
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
+from omega.core import files as core_files
 from rpiomega.errors import BadInput
 from rpiomega.node.salt_onedir import Repository
 from rpiomega.node.step import Step
@@ -88,9 +89,14 @@ def served_files(session: Session) -> dict[Path, ServedFile]:
     if not session.site.consul.archive:
         return {}
     path = session.site_file.parent / Path(session.site.consul.archive).expanduser()
-    with path.open("rb") as stream:
-        digest = hashlib.file_digest(stream, "sha256").hexdigest()
-    return {path: ServedFile(path.name, digest, path.stat().st_size)}
+    status = path.stat()
+    return {path: ServedFile(path.name, _sha256(path, status.st_mtime_ns), status.st_size)}
+
+
+@functools.cache
+def _sha256(path: Path, _mtime_ns: int) -> str:
+    """Return a file's checksum, computed once for each modification time: a run needs it twice."""
+    return core_files.sha256(str(path))
 
 
 def ca_bundle(session: Session) -> str:

@@ -68,7 +68,7 @@ def zipapp() -> bytes:
     sources = {"__main__.py": package / "node" / "__main__.py"}
     for root, folder in ((package, "node"), (formula, "core")):
         sources[f"{root.name}/__init__.py"] = root / "__init__.py"
-        for path in sorted([*(root / folder).rglob("*.py"), *(root / folder).rglob("*.json")]):
+        for path in sorted((root / folder).rglob("*.py")):
             sources[f"{root.name}/{path.relative_to(root)}"] = path
     buffer = io.BytesIO()
     with zipfile.ZipFile(buffer, "w", zipfile.ZIP_DEFLATED) as archive:

@@ -12,14 +12,15 @@ from rpiomega.node.step import Diff, Step
 
 GEN = "/etc/locale.gen"
 DEFAULT = "/etc/default/locale"
+BUILT_IN = ("C", "POSIX", "C.UTF-8")  # part of the C library
 
 
 def edit_gen(text: str, name: str) -> str:
     """Return locale.gen(5) with the line of `name` enabled; other lines are preserved."""
-    line = gen_line(name)
+    charset = name.partition(".")[2].partition("@")[0] or "ISO-8859-1"  # without the modifier of de_DE.UTF-8@euro
     # The package's own line knows the charset: de_DE@euro has ISO-8859-15.
     known = re.search(rf"^#?[ \t]*({re.escape(name)}[ \t]+\S+)[ \t]*$", text, re.MULTILINE)
-    line = known[1] if known else line
+    line = known[1] if known else f"{name} {charset}"
     lines = text.splitlines()
     if any(old.split() == line.split() for old in lines):
         return "\n".join(lines) + "\n"
@@ -28,11 +29,6 @@ def edit_gen(text: str, name: str) -> str:
             lines[index] = line
             return "\n".join(lines) + "\n"
     return "\n".join([*lines, line]) + "\n"
-
-
-def gen_line(name: str) -> str:
-    """Return the line of locale.gen(5) for a locale; a modifier (``de_DE.UTF-8@euro``) is no part of the charset."""
-    return f"{name} {name.partition('.')[2].partition('@')[0] or 'ISO-8859-1'}"
 
 
 def edit_default(text: str, name: str) -> str:
@@ -81,21 +77,16 @@ class Locale(Step[None]):
 
     def _files(self, name: str) -> list[File]:
         files = [File(DEFAULT, edit_default(self.board.read(DEFAULT) or "", name))]
-        if not built_in(name):
+        if name not in BUILT_IN:
             files.insert(0, File(GEN, edit_gen(self.board.read(GEN) or "", name)))
         return files
 
     def _is_generated(self, name: str) -> bool:
         listed = self.board.shell.run(["locale", "-a"], timeout=10).output.split()
-        return plain(name) in map(plain, listed)
+        return _normalized(name) in map(_normalized, listed)
 
 
-def built_in(name: str) -> bool:
-    """Return whether a locale is part of the C library."""
-    return name in ("C", "POSIX", "C.UTF-8")
-
-
-def plain(name: str) -> str:
+def _normalized(name: str) -> str:
     """Return a name as glibc compares it: en_GB.utf8 is en_GB.UTF-8."""
     language, dot, charset = name.partition(".")
     return language + dot + charset.lower().replace("-", "")

@@ -5,9 +5,10 @@ from __future__ import annotations
 import os
 import re
 from dataclasses import dataclass, field
+from typing import Any
 
 from omega.core import layout
-from rpiomega.node import dropin_salt, saltkeys, service
+from rpiomega.node import salt_config, saltkeys, service
 from rpiomega.node.errors import StepError
 from rpiomega.node.files import File, apply_all
 from rpiomega.node.step import Diff, Step
@@ -94,7 +95,8 @@ class Master(Step[str]):
         path = self.board.path(layout.SECRETS)
         if not os.path.isdir(path):
             diff.add(f"create {layout.SECRETS}, readable only by the master")
-        self._check_overrides()
+        if not diff:
+            self._effective_settings()
         diff += service.check(self.board, UNIT)
         if not diff:
             service.check_program(self.board, UNIT, service.PROGRAMS[self.kind].format("salt-master"))
@@ -102,10 +104,10 @@ class Master(Step[str]):
         return diff
 
     def apply(self) -> None:
-        self._secrets()
         if any(file.diff(self.board) for file in self._files()):
             service.restart_later(self.board, UNIT)
             apply_all(self.board, self._files())
+        self._create_secrets_folder(self._effective_settings().get("user", "root"))
         service.ensure(self.board, UNIT)
 
         def key() -> tuple[str, str]:
@@ -128,33 +130,24 @@ class Master(Step[str]):
         desired = [File(layout.MASTER_CONFIG, text)]
         return desired + service.unit_files(self.board, self.kind, UNIT, "Salt master", "salt-master")
 
-    def _check_overrides(self) -> str:
-        """Return the user that the master runs as (root until Salt is installed).
-
-        Raise StepError if another file overrides a setting that the formula requires.
-        """
-        program = dropin_salt.python(self.board, self.kind)
-        if not program:
-            return "root"
-        keys = [*ESSENTIAL, "fileserver_backend", "user"]
-        found = dropin_salt.read(self.board, program, "master", layout.MASTER_CONFIG, self._files()[0].text, keys)
-        for item in dropin_salt.overrides(found, ESSENTIAL, layout.MASTER_CONFIG):
-            raise dropin_salt.override_error(item, layout.MASTER_CONFIG)
-        if "roots" not in found["values"]["fileserver_backend"]:
-            by = [path for path, names, _ in found["files"] if "fileserver_backend" in names]
-            cause = f"the master cannot serve the formula: fileserver_backend of {by[-1]} lacks roots"
-            raise StepError(cause, f"add roots to it in {by[-1]}, then run the bootstrap again")
-        return found["values"]["user"]
+    def _effective_settings(self) -> dict[str, Any]:
+        """Return the master's essential settings and `user`. Raise StepError if another file breaks the formula."""
+        settings = salt_config.check_effective(
+            self.board, self.kind, "master", [*ESSENTIAL, "fileserver_backend", "user"]
+        )
+        if settings and "roots" not in settings["fileserver_backend"]:
+            cause = "the master cannot serve the formula: fileserver_backend lacks roots"
+            raise StepError(cause, salt_config.remove_hint("master", "fileserver_backend"))
+        return settings
 
     def _supports(self, option: str) -> bool:
         """Return whether the installed Salt supports a master option; it warns about unknown options."""
         paths = self.board.glob(f"{PREFIXES[self.kind]}/lib/python3.*/site-packages/salt/config/__init__.py")
         return any(f'"{option}"' in (self.board.read(path) or "") for path in paths)
 
-    def _secrets(self) -> None:
+    def _create_secrets_folder(self, user: str) -> None:
         os.makedirs(layout.SECRETS, mode=0o700, exist_ok=True)
         os.chmod(layout.SECRETS, 0o700)
-        user = self._check_overrides()
         if user != "root":
             # Salt's packages run the master as an unprivileged user, who has to write the secrets.
             hint = f"check that the user {user} (Salt's `user` option) exists"

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 from dataclasses import dataclass
 
-from rpiomega.node import dropin_salt, mark, saltkeys, service
+from rpiomega.node import mark, salt_config, saltkeys, service
 from rpiomega.node.errors import StepError
 from rpiomega.node.files import File, apply_all
 from rpiomega.node.step import Diff, Step
@@ -56,21 +56,19 @@ class Minion(Step[str]):
             diff.add(f"forget the key of another master ({self._other_master()[:23]}...)")
         for path in saltkeys.damaged(self.board):
             diff.add(f"remove {path}: a key file is empty, so Salt must regenerate its keys")
-        for path in self._leftovers():
-            diff.add(f"move {path} away: it is left over from an earlier setup")
+        if not diff:
+            self._check_overrides()
         diff += service.check(self.board, UNIT)
         if not diff:
             service.check_program(self.board, UNIT, service.PROGRAMS[self.kind].format("salt-minion"))
         return diff
 
     def apply(self) -> None:
-        leftovers, damaged = self._leftovers(), saltkeys.damaged(self.board)
-        if any(file.diff(self.board) for file in self._files()) or self._other_master() or leftovers or damaged:
+        damaged = saltkeys.damaged(self.board)
+        if any(file.diff(self.board) for file in self._files()) or self._other_master() or damaged:
             service.restart_later(self.board, UNIT)
             apply_all(self.board, self._files())
-        for path in leftovers:
-            kept = dropin_salt.retire(self.board, path)
-            self.notes.append(f"{path} overrode the master settings, and was renamed to {kept}")
+        self._check_overrides()
         for path in damaged:
             os.unlink(self.board.path(path))
         if saltkeys.MINION_KEY in damaged:
@@ -101,22 +99,8 @@ class Minion(Step[str]):
         )
         raise StepError(cause, "to move it to this master, run the bootstrap with --new-master")
 
-    def _leftovers(self) -> list[str]:
-        """Return the files left over from an earlier setup that override ours.
-
-        Raise StepError if any other file overrides an essential setting.
-        """
-        program = dropin_salt.python(self.board, self.kind)
-        if not program:
-            return []
-        text = self._files()[0].text
-        found = dropin_salt.read(self.board, program, "minion", CONF, text, ESSENTIAL)
-        overridden = dropin_salt.overrides(found, ESSENTIAL, CONF)
-        gone = dropin_salt.leftovers(found, overridden, CONF)
-        for item in overridden:
-            if item.file not in gone:
-                raise dropin_salt.override_error(item, CONF)
-        return gone
+    def _check_overrides(self) -> None:
+        salt_config.check_effective(self.board, self.kind, "minion", ESSENTIAL)
 
     def _files(self) -> list[File]:
         text = (

@@ -14,7 +14,6 @@ from typing import Any
 import yaml
 
 from rpiomega.node import kernel_line
-from rpiomega.node.steps.locale import built_in, gen_line
 from rpiomega.provision.firstboot import radio
 from rpiomega.provision.firstboot.settings import GROUPS, SSHD_PORT_FILE, FirstBoot
 
@@ -91,15 +90,6 @@ def _user_data(settings: FirstBoot) -> dict[str, Any]:
         },
         "ssh_pwauth": False,
     }
-    if settings.timezone:
-        data["timezone"] = settings.timezone
-    if settings.locale:
-        data["locale"] = settings.locale
-    if settings.locale and not built_in(settings.locale):
-        # cloud-init runs `locale-gen NAME`; Debian's takes no name and generates what this file lists.
-        line = gen_line(settings.locale)
-        script = f"grep -qx '{line}' /etc/locale.gen || echo '{line}' >> /etc/locale.gen"
-        data["bootcmd"] = [["cloud-init-per", "instance", "rpiomega-locale", "sh", "-c", script]]
     hosts = f"grep -qw {settings.name} /etc/hosts || printf '127.0.1.1\\t%s\\n' {settings.name} >> /etc/hosts"
     groups = (
         f"for group in {' '.join(GROUPS)}; do "
@@ -112,7 +102,7 @@ def _user_data(settings: FirstBoot) -> dict[str, Any]:
     if settings.wifi:
         # As early as possible, and again at the end: NetworkManager may still be starting during bootcmd.
         script = radio.script(settings.wifi.country)
-        data.setdefault("bootcmd", []).append(["cloud-init-per", "instance", "rpiomega-radio", "sh", "-c", script])
+        data["bootcmd"] = [["cloud-init-per", "instance", "rpiomega-radio", "sh", "-c", script]]
         commands.append(script)
     if settings.port != 22:
         data["write_files"] = [{"path": SSHD_PORT_FILE, "content": f"Port {settings.port}\n"}]

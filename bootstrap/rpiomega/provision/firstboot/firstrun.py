@@ -1,4 +1,4 @@
-"""firstrun.sh, which systemd runs once from the kernel command line: Raspberry Pi OS bookworm and bullseye.
+"""firstrun.sh, which systemd runs once from the kernel command line: Raspberry Pi OS bookworm.
 
 Sources: systemd.run= of kernel-command-line(7), systemd-run-generator(8); the settings of NetworkManager's
 keyfiles: nm-settings-keyfile(5); userconf of RPi-Distro/userconf-pi, which Raspberry Pi Imager calls as well.
@@ -9,12 +9,17 @@ from __future__ import annotations
 import re
 import shlex
 
-from rpiomega.node import firmware, kernel_line
-from rpiomega.node.steps.locale import built_in, gen_line, plain
+from rpiomega.node import kernel_line
 from rpiomega.provision.firstboot import radio
 from rpiomega.provision.firstboot.settings import GROUPS, SSHD_PORT_FILE, FirstBoot
 
 NAME = "firstrun.sh"
+BOOT = "/boot/firmware"  # the mount point of the boot partition on the board
+# The parameters to append to the kernel command line.
+ARGUMENTS = (
+    f"systemd.run={BOOT}/{NAME} systemd.run_success_action=reboot systemd.run_failure_action=reboot "
+    "systemd.unit=kernel-command-line.target"
+)
 USERCONF = "/usr/lib/userconf-pi/userconf"
 
 SCRIPT = """#!/bin/bash
@@ -58,7 +63,6 @@ systemctl disable --now userconfig 2>/dev/null
 systemctl enable getty@tty1 2>/dev/null
 
 # --- host name ---
-old=$(cat /etc/hostname)
 echo {name} >/etc/hostname
 hostname {name}
 sed -i "s/^127\\.0\\.1\\.1[[:space:]].*/127.0.1.1\\t{name}/" /etc/hosts
@@ -68,7 +72,7 @@ grep -qw {name} /etc/hosts || printf '127.0.1.1\\t{name}\\n' >>/etc/hosts
 mkdir -p /etc/ssh/sshd_config.d
 echo 'PasswordAuthentication no' >/etc/ssh/sshd_config.d/20-rpiomega-firstboot.conf
 {port}systemctl enable ssh
-{network}{time}
+{network}
 # --- clean up ---
 # The firmware may use a file other than cmdline.txt, or one in a subdirectory (os_prefix in config.txt).
 for file in {names} "$boot"/*.txt "$boot"/*/*.txt; do
@@ -81,49 +85,21 @@ exit 0
 
 NETWORK = """
 # --- network ---
-if [ -d /etc/NetworkManager/system-connections ]; then
-    target=/etc/NetworkManager/system-connections/rpiomega-{interface}.nmconnection
-    (umask 077; cat >"$target") <<'NM'
+target=/etc/NetworkManager/system-connections/rpiomega-{interface}.nmconnection
+(umask 077; cat >"$target") <<'NM'
 {keyfile}NM
-    chmod 600 "$target"
-else
-    cat >>/etc/dhcpcd.conf <<'DHCPCD'
-{dhcpcd}DHCPCD
-{supplicant}fi
+chmod 600 "$target"
 {radio}
 """
 
-SUPPLICANT = """    (umask 077; cat >/etc/wpa_supplicant/wpa_supplicant.conf) <<'WPA'
-{country}ctrl_interface=DIR=/var/run/wpa_supplicant GROUP=netdev
-update_config=1
-network={{
-	ssid={ssid}
-	scan_ssid=1
-	psk={psk}
-}}
-WPA
-"""
 
-LOCALE = """
-# --- locale ---
-sed -i 's/^# *\\({name} [^ ]*\\) *$/\\1/' /etc/locale.gen
-grep -q '^{name} ' /etc/locale.gen || echo '{line}' >>/etc/locale.gen
-locale-gen
-if locale -a | tr A-Z a-z | tr -d - | grep -qx '{plain}'; then
-    touch /etc/default/locale
-    sed -i --follow-symlinks '/^LANG=/d;/^LC_ALL=/d' /etc/default/locale
-    echo LANG={name} >>/etc/default/locale
-fi
-"""
+def files(settings: FirstBoot, lines: list[str]) -> dict[str, str]:
+    """Return file name -> text.
 
-
-def files(settings: FirstBoot, boot: str, lines: tuple[str, ...] = (firmware.DEFAULT,)) -> dict[str, str]:
-    """Return file name -> text; `boot` is the mount point of the boot partition on the board.
-
-    `lines` names the kernel command line files on that partition; the script removes itself from them.
+    `lines` names the kernel command line files on the boot partition; the script removes itself from them.
     """
     script = SCRIPT.format(
-        boot=boot,
+        boot=BOOT,
         user=shlex.quote(settings.user),
         userconf=USERCONF,
         groups=" ".join(GROUPS),
@@ -131,59 +107,38 @@ def files(settings: FirstBoot, boot: str, lines: tuple[str, ...] = (firmware.DEF
         keys="\n".join(settings.keys),
         port=f"echo 'Port {settings.port}' >{SSHD_PORT_FILE}\n" if settings.port != 22 else "",
         network=_network(settings),
-        time=_time_zone(settings) + _locale(settings),
         names=" ".join(f'"$boot"/{shlex.quote(name)}' for name in lines),
-        clean=shlex.quote(_cleanup_script(boot)),
+        clean=shlex.quote(_cleanup_script()),
         script=NAME,
     )
     return {NAME: script, "ssh": ""}
 
 
-def arguments(boot: str) -> str:
-    """Return the parameters to append to the kernel command line."""
-    return (
-        f"systemd.run={boot}/{NAME} systemd.run_success_action=reboot systemd.run_failure_action=reboot "
-        "systemd.unit=kernel-command-line.target"
-    )
-
-
-def _cleanup_script(boot: str) -> str:
-    """Return the sed script that removes `arguments(boot)` from the command line and preserves comments."""
-    words = [word.replace(".", r"\.").replace("/", r"\/") for word in arguments(boot).split()]
+def _cleanup_script() -> str:
+    """Return the sed script that removes ARGUMENTS from the command line and preserves comments."""
+    words = [word.replace(".", r"\.").replace("/", r"\/") for word in ARGUMENTS.split()]
     drop = "".join(rf"s/[[:space:]]*{word}\([[:space:]]\|$\)/\1/;" for word in words)
     return f"/^[[:space:]]*#/b;/{words[0]}/{{{drop}}}"
 
 
-def edit_line(line: str, boot: str) -> str:
+def edit_line(line: str) -> str:
     """Return a command line that starts the script.
 
     Existing parameters for a script of this name, from an earlier run or another tool, are replaced.
     """
-    parameters = set(arguments(boot).split())
+    parameters = set(ARGUMENTS.split())
 
     def is_stale(word: str) -> bool:
         return word in parameters or re.fullmatch(rf"systemd\.run=\S*/{re.escape(NAME)}", word) is not None
 
-    return kernel_line.replace(kernel_line.replace(line, is_stale), lambda _: False, arguments(boot))
+    return kernel_line.replace(kernel_line.replace(line, is_stale), lambda _: False, ARGUMENTS)
 
 
 def _network(settings: FirstBoot) -> str:
     if not settings.static and not settings.wifi:
         return ""
     commands = radio.script(settings.wifi.country) if settings.wifi else ""
-    supplicant = ""
-    if settings.wifi:
-        # Releases before bookworm configure Wi-Fi in wpa_supplicant. A hexadecimal SSID needs no quoting.
-        country = f"country={settings.wifi.country}\n" if settings.wifi.country else ""
-        ssid = settings.wifi.ssid.encode().hex()
-        supplicant = SUPPLICANT.format(country=country, ssid=ssid, psk=settings.wifi.psk)
-    return NETWORK.format(
-        interface=settings.interface,
-        keyfile=_keyfile(settings),
-        dhcpcd=_dhcpcd(settings),
-        radio=commands,
-        supplicant=supplicant,
-    )
+    return NETWORK.format(interface=settings.interface, keyfile=_keyfile(settings), radio=commands)
 
 
 def _keyfile(settings: FirstBoot) -> str:
@@ -201,32 +156,3 @@ def _keyfile(settings: FirstBoot) -> str:
     else:
         lines.append("[ipv4]\nmethod=auto\n")
     return "\n".join(lines)
-
-
-def _dhcpcd(settings: FirstBoot) -> str:
-    if not settings.static:
-        return ""
-    return (
-        f"\ninterface {settings.interface}\nstatic ip_address={settings.address}/{settings.prefix}\n"
-        f"static routers={settings.gateway}\nstatic domain_name_servers={' '.join(settings.dns)}\n"
-    )
-
-
-def _time_zone(settings: FirstBoot) -> str:
-    if not settings.timezone:
-        return ""
-    zone = shlex.quote(settings.timezone)
-    return (
-        f"\n# --- time zone ---\nif [ -e /usr/share/zoneinfo/{zone} ]; then\n"
-        f"    ln -sf /usr/share/zoneinfo/{zone} /etc/localtime\n    echo {zone} >/etc/timezone\nfi\n"
-    )
-
-
-def _locale(settings: FirstBoot) -> str:
-    """Return commands that generate the locale and make it the default once it exists."""
-    if not settings.locale:
-        return ""
-    name = settings.locale
-    if built_in(name):
-        return f"\n# --- locale ---\necho LANG={name} >/etc/default/locale\n"
-    return LOCALE.format(line=gen_line(name), plain=plain(name).lower().replace("-", ""), name=name)

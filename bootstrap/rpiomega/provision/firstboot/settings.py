@@ -34,8 +34,6 @@ class FirstBoot:
     gateway: str = ""
     dns: list[str] = field(default_factory=list)
     wifi: Wifi | None = field(default=None, repr=False)
-    timezone: str = ""
-    locale: str = ""
     port: int = 22  # of sshd
 
     @property
@@ -73,8 +71,6 @@ def for_node(site: Site, node: Node, base: Path, key_file: Path | None = None) -
         gateway=str(network.gateway or ""),
         dns=list(network.dns),
         wifi=wifi,
-        timezone=site.system.timezone,
-        locale=site.system.locale,
         port=site.users.port,
     )
 

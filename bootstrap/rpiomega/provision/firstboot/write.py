@@ -2,28 +2,22 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from pathlib import Path
 
 from omega.core.files import BACKUP_SUFFIX, TEMPORARY, replacing
 from rpiomega.errors import NodeError
-from rpiomega.node import boot_files, firmware, kernel_line
+from rpiomega.node import boot_files, kernel_line
 from rpiomega.node.errors import StepError
 from rpiomega.provision.firstboot import cloudinit, firstrun
 from rpiomega.provision.firstboot.settings import FirstBoot
 
-# Release -> (first boot mechanism, mount point of the boot partition on the board)
-RELEASES = {
-    "trixie": ("cloud-init", "/boot/firmware"),
-    "ubuntu": ("cloud-init", "/boot/firmware"),
-    "bookworm": ("firstrun", "/boot/firmware"),
-    "bullseye": ("firstrun", "/boot"),
-}
+# Release -> first boot mechanism
+RELEASES = {"trixie": "cloud-init", "ubuntu": "cloud-init", "bookworm": "firstrun"}
 ADDITION = "cmdline.txt.addition"
-# A comment in Raspberry Pi OS's config.txt reveals the partition's mount point (pi-gen, stage1/00-boot-files).
-_MOUNT = re.compile(r"^# .*\s(/boot(?:/firmware)?)/overlays/README\s*$", re.MULTILINE)
+# Before bookworm, this comment in config.txt names the partition's mount point (pi-gen, stage1/00-boot-files).
+_OLD_MOUNT_POINT = " /boot/overlays/README"
 # First boot configuration files of other tools.
 CONFLICTING_FILES = ("rpi-preseed.toml", "custom.toml", "userconf.txt", "userconf", "wpa_supplicant.conf")
 
@@ -45,22 +39,21 @@ def write(settings: FirstBoot, release: str, folder: Path) -> WriteResult:
     :param release: a key of RELEASES
     :raises NodeError: the partition belongs to another release or is damaged, or writing fails
     """
-    mechanism, boot = RELEASES[release]
     result = WriteResult([])
     try:
         folder.mkdir(parents=True, exist_ok=True)
-        lines = firmware.command_lines(lambda name: _read(folder / name))
+        lines = boot_files.command_lines(lambda name: _read(folder / name))
         result.mounted = bool(lines)
         if result.mounted:
             _check_release(folder, release)
             conflicts = [name for name in CONFLICTING_FILES if (folder / name).exists()]
             result.notes += [f"{name} on this card also configures the first boot: delete it" for name in conflicts]
-        if mechanism == "firstrun":
-            contents = firstrun.files(settings, boot, tuple(lines) or (firmware.DEFAULT,))
+        if RELEASES[release] == "firstrun":
+            contents = firstrun.files(settings, lines or [boot_files.CMDLINE])
             if lines:
-                contents |= _edited(folder, lines, lambda line: firstrun.edit_line(line, boot))
+                contents |= _edited(folder, lines, firstrun.edit_line)
             else:
-                contents[ADDITION] = firstrun.arguments(boot) + "\n"
+                contents[ADDITION] = firstrun.ARGUMENTS + "\n"
         else:
             contents = cloudinit.files(settings)
             identity = cloudinit.instance_id(settings)
@@ -82,18 +75,15 @@ def write(settings: FirstBoot, release: str, folder: Path) -> WriteResult:
 
 def _check_release(folder: Path, release: str) -> None:
     """Raise NodeError if the image on the boot partition `folder` does not match `release`."""
-    mechanism, boot = RELEASES[release]
-    mount = next(iter(_MOUNT.findall(_read(folder / firmware.CONFIG) or "")), "")
-    hint = f"use --release {'bullseye' if mount == '/boot' else 'bookworm'}"
-    if mechanism == "cloud-init":
+    if RELEASES[release] == "cloud-init":
         if not _has_cloud_init(folder):
-            raise NodeError(f"the image in {folder} does not use cloud-init", hint, "firstboot")
+            raise NodeError(f"the image in {folder} does not use cloud-init", "use --release bookworm", "firstboot")
     elif (folder / "user-data").exists():
         raise NodeError(f"the image in {folder} uses cloud-init", "use --release trixie (or ubuntu)", "firstboot")
-    elif mount not in ("", boot):
+    elif _OLD_MOUNT_POINT in (_read(folder / boot_files.CONFIG) or ""):
         # systemd.run= would refer to a missing file, and the board would reboot endlessly.
-        cause = f"the image in {folder} mounts its boot partition at {mount}, but {release} uses {boot}"
-        raise NodeError(cause, hint, "firstboot")
+        cause = f"the image in {folder} is older than bookworm"
+        raise NodeError(cause, "write a current image to the card", "firstboot")
 
 
 def _edited(folder: Path, names: list[str], change: Callable[[str], str]) -> dict[str, str]:

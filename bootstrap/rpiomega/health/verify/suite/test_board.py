@@ -2,7 +2,7 @@
 
 import pytest
 
-from rpiomega.node import firmware, kernel_line
+from rpiomega.node import boot_files, kernel_line
 
 MINION = "rpiomega bootstrap {node}, or on the node: sudo systemctl enable --now salt-minion"
 MASTER = "on the master: sudo systemctl start salt-master; elsewhere: sudo systemctl disable --now salt-master"
@@ -44,7 +44,7 @@ def test_the_kernel_command_line_has_a_root_and_the_memory_cgroup(host):
     def read(name):
         return content(host, f"{folder}/{name}") if host.file(f"{folder}/{name}").is_file else None
 
-    for name in firmware.command_lines(read, host.run("cat /proc/device-tree/model").stdout.rstrip("\0")):
+    for name in boot_files.command_lines(read):
         words = kernel_line.words(kernel_line.split(read(name))[1])
         assert any(word.startswith("root=") for word in words), f"the first line of {folder}/{name} names no root"
         assert kernel_line.holds(words, "cgroup_enable=memory"), f"{folder}/{name} lacks cgroup_enable=memory"
