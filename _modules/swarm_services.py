@@ -13,7 +13,6 @@ from omega.services.volume.move import VolumeMove, Workstation
 from omega.services.volume.restart import restart_abandoned
 from omega.swarm import maintenance as swarm_maintenance
 from omega.swarm import minion
-from omega.swarm.stack.declared import declared
 from omega.swarm.stack.tasks import restart_stopped
 
 __virtualname__ = "swarm"
@@ -168,16 +167,8 @@ def _stacks():
 
 
 def _volume_move(volumes, source, target, base_url):
-    engine = _engine(base_url)
     names = [str(name) for name in (volumes if isinstance(volumes, list) else [volumes])]
-
-    def fetch(url, path):
-        return __salt__["cp.get_file"](url, path, makedirs=True)
-
-    def read_declared(services):
-        return declared(engine, services, _stacks(), fetch)
-
-    return VolumeMove(engine, _store(), names, source, target, read_declared)
+    return VolumeMove(_engine(base_url), _store(), names, source, target, _stacks())
 
 
 @execution.errors_of_node

@@ -137,7 +137,7 @@ services:
     deploy:
       placement:
         constraints:
-          - node.hostname == {node}
+          - {constraint}
 volumes: {{data: }}
 networks: {{host: {{external: true}}}}
 """
@@ -147,7 +147,7 @@ networks: {{host: {{external: true}}}}
 def test_the_label_of_a_stacks_volume_moves_with_it(moving, monkeypatch):
     swarm, label = moving.swarm, "rpiomega.volume.shop_data"
     monkeypatch.setitem(swarm.site.pillar["rpiomega"], "swarm", {"stacks": {"shop": {"compose": "shop.yml"}}})
-    text = COMPOSE.format(image=services_site.IMAGE, node="").replace("node.hostname == ", "node.role == manager")
+    text = COMPOSE.format(image=services_site.IMAGE, constraint="node.role == manager")
     (swarm.site.root / "pi1" / "states" / "shop.yml").write_text(text)
 
     def deploy():
@@ -162,23 +162,20 @@ def test_the_label_of_a_stacks_volume_moves_with_it(moving, monkeypatch):
 
 
 @pytest.mark.cluster
-def test_a_stack_of_the_site_moves_once_its_file_says_so(moving, monkeypatch):
+def test_a_stack_of_the_site_moves_once_its_file_names_no_node(moving, monkeypatch):
     swarm = moving.swarm
     file = swarm.site.root / "pi1" / "states" / "db.yml"
     monkeypatch.setitem(swarm.site.pillar["rpiomega"], "swarm", {"stacks": {"web": {"compose": "db.yml"}}})
 
-    def write(node):
-        file.write_text(COMPOSE.format(image=services_site.IMAGE, node=node))
-
     def deploy(test=False):
         return swarm.minion.state("swarm.stack", "web", test, compose="db.yml", resolve_image="never")
 
-    write("pi2")
+    file.write_text(COMPOSE.format(image=services_site.IMAGE, constraint="node.hostname == pi2"))
     assert deploy()["result"] is True
     plan = swarm.minion.call("swarm.volume_plan", ["web_data"], "pi2", "pi3")
-    said = "for service web_db in pillar/files/db.yml:12, change `node.hostname == pi2` to `node.hostname == pi3`"
-    assert said in plan["refused"]["web_db"]
-    write("pi3")
+    assert list(plan["refused"]) == ["web_db"]
+    file.write_text(COMPOSE.format(image=services_site.IMAGE, constraint="node.role == manager"))
+    assert (deploy()["result"], list(swarm.tasks("web_db").values())) == (True, ["pi2"])
     plan = swarm.minion.call("swarm.volume_plan", ["web_data"], "pi2", "pi3")
     assert (plan["moves"], plan["refused"], plan["on_target"]) == (["web_db"], {}, False)
     workstation = moving_site.InstantWorkstation()

@@ -16,7 +16,6 @@ from omega.services.volume import move as manager_side
 from omega.services.volume import plan as volume_plan
 from omega.services.volume.markers import READY, STOPPED, MoveMarker
 from omega.swarm.api import Node, SwarmError
-from omega.swarm.stack.declared import Declared
 from rpiomega.actions.volume import run as volumes
 from rpiomega.actions.volume.manager_job import ManagerJob
 from rpiomega.actions.volume.plan import MoveRequest, check_move, find_source
@@ -68,9 +67,9 @@ def view(*services):
     return SwarmView(known, nodes, made)
 
 
-def planned(*services, names=("data",), declared=None):
+def planned(*services, names=("data",)):
     now = view(*services)
-    return volume_plan.plan_move(now, names, now.nodes["id-a"], now.nodes["id-b"], declared or {})
+    return volume_plan.plan_move(now, names, now.nodes["id-a"], now.nodes["id-b"], ["shop"])
 
 
 @pytest.mark.parametrize(
@@ -109,18 +108,18 @@ def test_what_cannot_move_is_named(node, constraints, names, more, why):
     assert why in planned(("db", node, constraints, names, more)).refused["db"]
 
 
-def test_a_service_of_the_sites_stacks_moves_as_its_file_says():
-    service = ("db", "a", ["node.hostname==a"], ["data"], {})
-
-    def refused(*constraints, lines=()):
-        return planned(service, declared={"db": Declared("web.yml", constraints, lines)}).refused.get("db", "")
-
-    assert refused() == ""
-    said = refused("node.hostname==a", lines=[("web.yml:7", "- node.hostname==a")])
-    assert "for service db in web.yml:7, change `node.hostname==a` to `node.hostname == b`" in said
-    said = refused("node.hostname==a", lines=[("web.yml:5", "- node.hostname==a"), ("web.yml:7", "- ${DB_NODE}")])
-    assert "in web.yml, change" in said, "line 5 may be another service's, whose volume stays"
-    assert refused("node.hostname == b") == ""
+@pytest.mark.parametrize(
+    ("stack", "constraint", "refused"),
+    [
+        ("shop", "node.hostname == a", True),
+        ("shop", "node.id==id-a", True),
+        ("shop", PIN, False),
+        ("deployed-by-hand", "node.hostname == a", False),
+    ],
+)
+def test_a_service_that_the_next_apply_would_move_back_is_refused(stack, constraint, refused):
+    plan = planned(("db", "a", [constraint], ["data"], {"Labels": {"com.docker.stack.namespace": stack}}))
+    assert bool(plan.refused) == refused
 
 
 def test_a_service_that_runs_on_the_new_node_has_arrived():

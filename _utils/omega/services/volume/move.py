@@ -11,7 +11,7 @@ from __future__ import annotations
 import contextlib
 import math
 import time
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from typing import Any, cast
 
 from omega.consul import lock as consul_lock
@@ -26,7 +26,6 @@ from omega.services.volume.restart import LOCK_PREFIX, restart_services
 from omega.swarm import maintenance
 from omega.swarm.api import Change, Engine, Node, SwarmError
 from omega.swarm.record import PREFIX, Membership, Store
-from omega.swarm.stack.declared import Declared
 from omega.swarm.waits import reconnecting, retried
 
 HEARTBEAT_TIMEOUT = 90.0  # seconds; sshd may take hours to notice that the workstation has lost power
@@ -87,32 +86,22 @@ class VolumeMove:
     :param engine: a manager's engine
     :param source: name of the node that has the volumes
     :param target: name of the node that receives them
-    :param read_declared: takes services as the Engine API returns them; returns their compose constraints by name
+    :param stacks: the names of the stacks in the site file
     :raises SwarmError: "not_found" if the swarm has no such node
     """
 
     def __init__(
-        self,
-        engine: Engine,
-        store: Store,
-        volumes: Iterable[str],
-        source: str,
-        target: str,
-        read_declared: Callable[[list[dict[str, Any]]], Mapping[str, Declared]],
+        self, engine: Engine, store: Store, volumes: Iterable[str], source: str, target: str, stacks: Collection[str]
     ) -> None:
-        self.engine, self.store, self.read_declared = engine, store, read_declared
+        self.engine, self.store, self.stacks = engine, store, stacks
         self.volumes = tuple(sorted(volumes))
         published = store.snapshot().published
         self.source, self.target = self._find_node(published, source), self._find_node(published, target)
 
     def plan(self) -> MovePlan:
         """Return the plan for the current state of the swarm."""
-
-        def attempt() -> MovePlan:
-            declared = self.read_declared(self._services())
-            return plan_move(read_view(self.engine), self.volumes, self.source, self.target, declared)
-
-        return retried(attempt, self.engine)
+        view = retried(lambda: read_view(self.engine), self.engine)
+        return plan_move(view, self.volumes, self.source, self.target, self.stacks)
 
     def run(self, workstation: Workstation, pause: float) -> None:
         """

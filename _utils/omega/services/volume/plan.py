@@ -8,13 +8,13 @@ from typing import Any
 
 from omega.core import constraints, service_data
 from omega.core.constraints import constraints_of
+from omega.core.dockerd import STACK_NAME
 from omega.core.service_data import VOLUME, Data
 from omega.docker import marks
 from omega.services import scheduler
 from omega.services.view import Service, SwarmView
 from omega.swarm import maintenance
 from omega.swarm.api import Node
-from omega.swarm.stack.declared import Declared
 from omega.swarm.stack.tasks import UPDATING
 
 
@@ -53,12 +53,12 @@ class MovePlan:
 
 
 def plan_move(
-    view: SwarmView, volumes: Collection[str], source: Node, target: Node, declared: Mapping[str, Declared]
+    view: SwarmView, volumes: Collection[str], source: Node, target: Node, stacks: Collection[str]
 ) -> MovePlan:
     """
     Return the plan for moving volumes from `source` to `target`.
 
-    :param declared: the constraints in the site's compose files, by service name
+    :param stacks: the names of the stacks in the site file
     """
     plan, loads = MovePlan(), view.loads()
     raw_source, raw_target = view.raw_nodes[source.id], view.raw_nodes[target.id]
@@ -69,8 +69,7 @@ def plan_move(
             continue
         before = tuple(item for item in constraints_of(service.spec) if not maintenance.is_constraint(item))
         on_target = _meets_all(before, raw_target) and not _meets_all(before, raw_source)
-        compose = declared.get(service.name)
-        user_constraints = compose.constraints if compose else _retarget(before, raw_source, raw_target)
+        user_constraints = _retarget(before, raw_source, raw_target)
         after = user_constraints
         if not any(constraints.names(item, raw_target) for item in user_constraints):
             after += tuple(sorted(Data(VOLUME, name).constraint for name in used))
@@ -78,8 +77,8 @@ def plan_move(
         problem = _stop_problem(service, view, source, on_target)
         if not problem and not on_target:
             problem = _data_left_behind(service, volumes)
-        if not problem and compose:
-            problem = _compose_conflict(service, compose, view, source, target)
+        if not problem and (service.spec.get("Labels") or {}).get(STACK_NAME) in stacks:
+            problem = _compose_conflict(before, raw_source)
         if not problem and not on_target:
             service.constraints = list(user_constraints)
             problem = scheduler.rejection(service, target, raw_target, loads[target.id])
@@ -152,17 +151,10 @@ def _data_left_behind(service: Service, volumes: Collection[str]) -> str:
     return f"its {', '.join(map(str, left))} would stay behind; {hint}"
 
 
-def _compose_conflict(service: Service, compose: Declared, view: SwarmView, source: Node, target: Node) -> str:
-    """Return how to change a compose file whose constraints exclude the target node; "" if they allow it."""
-    if _meets_all(compose.constraints, view.raw_nodes[target.id]):
-        return ""
-    pin = next((item for item in compose.constraints if constraints.names(item, view.raw_nodes[source.id])), "")
-    # Name a line only if it is unambiguous: changing another service's line would separate that service from its data.
-    location = compose.lines[0][0] if pin and len(compose.lines) == 1 else compose.file
-    change = f"change the constraints to allow {target.hostname}"
-    if pin:
-        change = f"change `{pin}` to `node.hostname == {target.hostname}`"
-    return (
-        f"the next apply would move it off {target.hostname}; on the master, for service {service.name} in {location}, "
-        f"{change}, then run this again before you apply"
-    )
+def _compose_conflict(current: Iterable[str], source: dict[str, Any]) -> str:
+    """Describe a constraint by which the next apply would move a stack's service back to `source`; "" if none does."""
+    for constraint in current:
+        if constraints.names(constraint, source):
+            hint = "remove it from the Compose file and run `rpiomega apply`, which keeps the service with its data"
+            return f"it has the constraint `{constraint}`; {hint}"
+    return ""
