@@ -17,7 +17,7 @@ from omega.site import nodes as site_nodes
 from omega.swarm import minion
 from omega.upgrade import facts as upgrade_facts
 from omega.upgrade import journal as upgrade_journal
-from omega.upgrade import minions, overlay, plan, ports, system
+from omega.upgrade import minions, overlay, plan, ports, save, system
 from omega.upgrade import run as upgrade_run
 from omega.upgrade.errors import RETRY, UpgradeError
 
@@ -243,6 +243,20 @@ def overlay_endpoints():
         salt rpiomega-2 upgrade.overlay_endpoints
     """
     return overlay.endpoints(_engine())
+
+
+@execution.errors
+def save_swarm():
+    """
+    Archive this manager's swarm state; return the path of the archive, which only root can read.
+
+    CLI Example:
+
+    .. code-block:: bash
+
+        salt rpiomega-2 upgrade.save_swarm
+    """
+    return save.swarm(_engine())
 
 
 @execution.errors

@@ -8,7 +8,7 @@ import pytest
 from salt.exceptions import AuthenticationError, SaltClientError
 
 from omega.consul.servers import Server
-from omega.upgrade import minions, preflight
+from omega.upgrade import minions, preflight, save
 from omega.upgrade import run as upgrade_run
 from omega.upgrade.errors import UpgradeError
 from omega.upgrade.journal import Journal
@@ -32,9 +32,10 @@ class FakeMinions:
         self.reboot_required, self.drained, self.offline, self.contacted = set(), set(), set(), set()
         self.pings_until_connected = 0  # of pi4
         self.probes_until_healthy = 0
-        self.calls = []  # without those of `gather`, previews and preflight checks
+        self.calls = []  # without those of `gather`, previews, snapshots and preflight checks
         self.crash_after = None  # number of `calls`
         self.max_drained = 0
+        self.saved = []  # the versions at each snapshot
         self.failing_node = ""
         self.backup_running = False
         self.open_ports = {name: {"8080": "web"} for name in NAMES}
@@ -50,7 +51,7 @@ class FakeMinions:
 
     def call(self, name, function, *arguments, timeout=0, **keywords):
         result = self.respond(name, function, arguments, keywords)
-        if keywords.get("test") or function == "upgrade.backup_running":
+        if keywords.get("test") or function in ("upgrade.backup_running", "upgrade.save_swarm"):
             return result
         self.calls.append(" ".join([function, name, *arguments]))
         if len(self.calls) == self.crash_after:
@@ -134,6 +135,10 @@ class FakeMinions:
         broken = name in self.loses_endpoints and self.version[name] == NEW
         return {"network": ["10.0.1.4"] if broken else ["10.0.1.3", "10.0.1.4"]}
 
+    def upgrade_save_swarm(self, _name):
+        self.saved.append(dict(self.version))
+        return "/swarm.tar.gz"
+
     def upgrade_install_packages(self, _name):
         return True
 
@@ -159,6 +164,7 @@ class Cluster:
         roles = {name: ["manager" if name in NAMES[:managers] else "worker"] for name in NAMES}
         roles["pi1"].append("master")
         self.site = {"nodes": {name: {"roles": roles[name], "address": f"{name}.lan"} for name in NAMES}}
+        monkeypatch.setattr(save, "consul", lambda client: "/consul.snap")
         for name in ("CONNECT", "PREFLIGHT", "NETWORK", "RELEASE", "SERVICES", "BOOT"):
             monkeypatch.setattr(upgrade_run, f"{name}_TIMEOUT", 0)
         servers = [Server(name, "", True, name == "pi1", True, 1) for name in NAMES[:3]]
@@ -201,6 +207,15 @@ def fails(kind, *details):
     assert raised.value.kind == kind, raised.value
     for detail in details:
         assert detail in str(raised.value)
+
+
+def test_one_snapshot_is_saved_before_the_first_change(cluster):
+    cluster.minions.crash_after = 2
+    with pytest.raises(PowerCut):
+        cluster.run()
+    cluster.run()
+    cluster.run()
+    assert cluster.minions.saved == [dict.fromkeys(NAMES, OLD)]
 
 
 def test_the_upgrade_runs_the_steps_of_the_dry_run(cluster):

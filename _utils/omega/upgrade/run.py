@@ -12,7 +12,7 @@ from omega.consul.client import Client, ConsulError, transient_or_denied
 from omega.core.errors import Failure
 from omega.core.polling import TimedOut, until, until_clear
 from omega.site import nodes as site_nodes
-from omega.upgrade import changes, overlay, plan, preflight
+from omega.upgrade import changes, overlay, plan, preflight, save
 from omega.upgrade.errors import RETRY, UpgradeError
 from omega.upgrade.journal import Journal
 from omega.upgrade.minions import QUERY_TIMEOUT, Minions, result_of
@@ -203,6 +203,8 @@ class RollingUpgrade:
             first, *others = upgrade.problems
             more = f" (and {len(others)} more, which --dry-run lists)" if others else ""
             raise UpgradeError(first.kind, f"{first.message}{more}; nothing was changed", first.hint)
+        if upgrade.steps and not journal.nodes:  # a resumed upgrade has saved its snapshots already
+            self._save_snapshots()
         for step in upgrade.steps:
             try:
                 self._run_step(journal, upgrade, step)
@@ -210,6 +212,14 @@ class RollingUpgrade:
                 self._release(journal, step.node)
                 raise
         return upgrade.steps
+
+    def _save_snapshots(self) -> None:
+        """Save the state of Consul and the swarm, because neither can be downgraded."""
+        paths = [f"{self.master}:{save.consul(self.client)}"]
+        if self.has_swarm:
+            manager = self._managers()[0]
+            paths.append(f"{manager}:{self.minions.call(manager, 'upgrade.save_swarm')}")
+        self.report(f"snapshots from before the upgrade: {', '.join(paths)}")
 
     def _run_step(self, journal: Journal, upgrade: UpgradePlan, step: UpgradeStep) -> None:
         if self.interrupted():
