@@ -25,7 +25,9 @@ def reboot(remote: Remote, node: SiteNode, managed: bool = True, timeout: float 
     Raise NodeError if it does not come back, has a different name, or lacks its static address (only if `managed`).
     """
     before = identity(remote)
-    done = remote.run(remote.as_root("systemd-run --quiet --collect --on-active=1 systemctl reboot"), timeout=30)
+    # By default a timer may elapse up to a minute late (systemd.timer(5), AccuracySec).
+    command = "systemd-run --quiet --collect --on-active=1 --timer-property=AccuracySec=100ms systemctl reboot"
+    done = remote.run(remote.as_root(command), timeout=30)
     if done.returncode:
         cause = f"cannot reboot {node.name}: {last_line(done.stderr)}"
         raise NodeError(cause, "run `sudo systemctl reboot` on the board", "reboot")
