@@ -70,10 +70,9 @@ def swarm(at=None, dry_run=False, force=False):
         salt-call cluster_restore.swarm dry_run=True
     """
     engine, store, managers = _swarm_context()
-    keyring = minion.keyring(__opts__, __pillar__)
     options = RestoreOptions(at, bool(dry_run), bool(force))
     swarm_restore = recovery_swarm.SwarmRestore(
-        restic.node_repository(), engine, store, managers, options, settings.BackupDirs(), keyring
+        restic.node_repository(), engine, store, managers, options, settings.BackupDirs()
     )
     return swarm_restore.run()
 

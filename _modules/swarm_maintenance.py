@@ -44,12 +44,11 @@ def _newest_site():
 
 
 @execution.errors_of_node
-def promote_waiting(base_url=None):
+def promote_waiting():
     """
     Promote every node that has the role manager in the site file, has joined as a worker, and has published its NodeID.
     Safe to call at any time.
 
-    :param base_url: the engine's socket; default: the minion setting `swarm.docker_url`, or the local socket
     :return: dict: promoted (names), waiting (names that cannot be promoted yet), comment
     :raises CommandExecutionError: the engine or Consul is unreachable; the swarm has no leader, or is not the recorded
         swarm; the pillar has errors
@@ -60,7 +59,7 @@ def promote_waiting(base_url=None):
 
         salt rpiomega-master swarm.promote_waiting
     """
-    engine = _engine(base_url)
+    engine = _engine()
     local = engine.local()
     if not local.control:
         return {"promoted": [], "waiting": [], "comment": api.describe(local)}
@@ -70,12 +69,11 @@ def promote_waiting(base_url=None):
 
 
 @execution.errors_of_node
-def removal(node, base_url=None):
+def removal(node):
     """
     Return the entries and data that a node still has in the swarm; on a manager.
 
     :param node: the node's name
-    :param base_url: the engine's socket; default: the minion setting `swarm.docker_url`, or the local socket
     :return: dict: cluster_id, published (its NodeID, "" if it has left, None if Consul has no key for it), entries
         (list of dicts: id, state, role, availability, recorded, refused: why it cannot be demoted, or ""), data
         ({service: description} of data that exists only on this node)
@@ -88,11 +86,11 @@ def removal(node, base_url=None):
 
         salt rpiomega-master swarm.removal rpiomega-4
     """
-    return swarm_removal.inspect(_engine(base_url), _store(), str(node))
+    return swarm_removal.inspect(_engine(), _store(), str(node))
 
 
 @execution.errors_of_node
-def drop(node, dead=False, timeout=60, base_url=None):
+def drop(node, dead=False, timeout=60):
     """
     Remove the entries and Consul keys of a node that has left with `swarm.absent`; on a manager.
 
@@ -102,7 +100,6 @@ def drop(node, dead=False, timeout=60, base_url=None):
     :param node: the node's name
     :param dead: the node is permanently lost, so also remove the entry with its current NodeID
     :param timeout: seconds to wait until the swarm sees the node as down
-    :param base_url: the engine's socket; default: the minion setting `swarm.docker_url`, or the local socket
     :return: list of the NodeIDs whose entries were removed
     :raises CommandExecutionError: the engine is unreachable; this node is not a manager; the swarm has no leader;
         Consul is unreachable; the node has not left or is not down in time; the quorum would be lost
@@ -113,11 +110,11 @@ def drop(node, dead=False, timeout=60, base_url=None):
 
         salt rpiomega-master swarm.drop rpiomega-4 dead=True
     """
-    return swarm_removal.drop(_engine(base_url), _store(), str(node), dead, timeout)
+    return swarm_removal.drop(_engine(), _store(), str(node), dead, timeout)
 
 
 @execution.errors_of_node
-def reconcile_nodes(base_url=None):
+def reconcile_nodes():
     """
     Promote waiting nodes, then run `swarm.worker_token_published`, `swarm.nodes_managed` and
     `swarm.join_tokens_rotated` without waiting.
@@ -125,7 +122,6 @@ def reconcile_nodes(base_url=None):
     The master's reactor calls this on the managers when a node has joined or its token was rejected. Safe to call at
     any time: the tokens are not rotated while other nodes are still joining.
 
-    :param base_url: the engine's socket; default: the minion setting `swarm.docker_url`, or the local socket
     :return: dict: result (False on failure), promoted and waiting (names), changes (dict), comment
     :raises CommandExecutionError: as `swarm.promote_waiting`
 
@@ -135,11 +131,11 @@ def reconcile_nodes(base_url=None):
 
         salt '*' swarm.reconcile_nodes
     """
-    done = promote_waiting(base_url)
-    if not _engine(base_url).local().control:
+    done = promote_waiting()
+    if not _engine().local().control:
         return {"result": True, **done, "changes": {}}
     site = _newest_site()
-    engine, store = _engine(base_url), _store()
+    engine, store = _engine(), _store()
     confirm = functools.partial(pinning.confirm, engine, store, pinning.Peers.of_minion(globals(), store))
     runs = [
         tokens.WorkerTokenPublisher(engine, store, site),
@@ -182,7 +178,7 @@ def bootstrap_takeover(node):
 
 
 @execution.errors_of_node
-def force_new_cluster(confirm, base_url=None):
+def force_new_cluster(confirm):
     """
     Restart the swarm with this node as its only manager, after all other managers are permanently lost.
 
@@ -195,7 +191,6 @@ def force_new_cluster(confirm, base_url=None):
     empty volume. The engine is restarted if it does not listen on the gossip port afterwards.
 
     :param confirm: the swarm's ClusterID, as shown by `swarm.info`
-    :param base_url: the engine's socket; default: the minion setting `swarm.docker_url`, or the local socket
     :return: dict: cluster_id, fence ({"old", "new"}), lost_managers (NodeIDs), removed (hostnames removed from the node
         list), left (hostnames still listed because services wait for their data: see `rpiomega replace` and `rpiomega
         remove`)
@@ -208,7 +203,7 @@ def force_new_cluster(confirm, base_url=None):
         salt rpiomega-2 swarm.force_new_cluster 3r2dgmckb8y29xdxrmqveo21n
     """
     spec = member_run.member_spec(salt_pillar.site(__pillar__), __opts__["id"])
-    engine, consul = _engine(base_url), functools.partial(client.from_salt, __opts__, __pillar__)
+    engine, consul = _engine(), functools.partial(client.from_salt, __opts__, __pillar__)
     restart = functools.partial(engine_lock.restart_unhealthy, __opts__["id"], consul, engine.base_url)
     pin = functools.partial(pinning.pin_in_place, engine)
     return recover.QuorumRecovery(engine, _store(), spec.others, restart=restart, pin=pin).run(confirm)

@@ -26,7 +26,7 @@ def __virtual__():
 
 
 @execution.errors_of_node
-def drain(node, reason="", until="", timeout=600, stop=False, by="", test=False, base_url=None):
+def drain(node, reason="", until="", timeout=600, stop=False, by="", test=False):
     """
     Drain a node for maintenance, without failed requests where possible.
 
@@ -42,7 +42,6 @@ def drain(node, reason="", until="", timeout=600, stop=False, by="", test=False,
     :param stop: stop the services that no other node can run; by default they make the call fail
     :param by: who requested the maintenance; default: this minion
     :param test: only return the plan
-    :param base_url: the engine's socket; default: the minion option `swarm.docker_url`, or the local socket
     :return: dict: node, result (True; None with `test`), comment, record, moves (services that move without downtime),
         and as {service: reason}: waits (stopped until the node is back), pauses (stopped, then started elsewhere),
         late (not running elsewhere yet)
@@ -60,13 +59,11 @@ def drain(node, reason="", until="", timeout=600, stop=False, by="", test=False,
         "until": swarm_maintenance.parse_end(str(until or "")),
         "by": by or __opts__["id"],
     }
-    return Drain(_engine(base_url), _store(), str(node), details, timeout, stop).run(
-        test or __opts__.get("test", False)
-    )
+    return Drain(_engine(), _store(), str(node), details, timeout, stop).run(test or __opts__.get("test", False))
 
 
 @execution.errors_of_node
-def undrain(node, test=False, base_url=None):
+def undrain(node, test=False):
     """
     Return a node to service, with the availability that it had before `swarm.drain`.
 
@@ -74,7 +71,6 @@ def undrain(node, test=False, base_url=None):
 
     :param node: the node's name
     :param test: only return what would be done
-    :param base_url: the engine's socket; default: the minion option `swarm.docker_url`, or the local socket
     :return: dict: node, result (True; None with `test`), comment, availability, waits (services that wait because the
         node is not ready yet; the managers finish the job once it is)
     :raises CommandExecutionError: the engine or Consul is unreachable; another call is moving tasks
@@ -85,7 +81,7 @@ def undrain(node, test=False, base_url=None):
 
         salt rpiomega-master swarm.undrain rpiomega-3
     """
-    return swarm_maintenance.undrain(_engine(base_url), _store(), str(node), test or __opts__.get("test", False))
+    return swarm_maintenance.undrain(_engine(), _store(), str(node), test or __opts__.get("test", False))
 
 
 @execution.errors_of_node
@@ -106,7 +102,7 @@ def maintenance():
 
 
 @execution.errors_of_node
-def rebalance(all=False, timeout=600, test=False, base_url=None):
+def rebalance(all=False, timeout=600, test=False):
     """
     Spread the tasks of replicated services evenly over the nodes, without failed requests.
 
@@ -116,7 +112,6 @@ def rebalance(all=False, timeout=600, test=False, base_url=None):
     :param all: include services whose `update_config.order` is not start-first; they briefly run an extra task
     :param timeout: seconds for each task that moves
     :param test: only return the plan
-    :param base_url: the engine's socket; default: the minion option `swarm.docker_url`, or the local socket
     :return: dict: result (True; None if `test` finds tasks to move), comment, moves ({service: number of tasks}),
         stays ({unbalanced service: why it is not moved})
     :raises CommandExecutionError: a service does not start on another node; the engine or Consul is unreachable;
@@ -128,11 +123,11 @@ def rebalance(all=False, timeout=600, test=False, base_url=None):
 
         salt rpiomega-master swarm.rebalance test=True
     """
-    return Rebalance(_engine(base_url), _store(), all, timeout).run(test or __opts__.get("test", False))
+    return Rebalance(_engine(), _store(), all, timeout).run(test or __opts__.get("test", False))
 
 
 @execution.errors_of_node
-def end_maintenance(base_url=None):
+def end_maintenance():
     """
     End the maintenances that are due, and restart services. The managers' schedule calls this; it is safe at any time.
 
@@ -140,7 +135,6 @@ def end_maintenance(base_url=None):
     restarted services are those of an abandoned volume move, those whose missing data has been restored, and those of
     the site's stacks with `restart_policy: on-failure` that a reboot stopped after more than an hour of uptime.
 
-    :param base_url: the engine's socket; default: the minion option `swarm.docker_url`, or the local socket
     :return: the names of the nodes that are back in service
     :raises CommandExecutionError: the engine or Consul is unreachable
 
@@ -150,7 +144,7 @@ def end_maintenance(base_url=None):
 
         salt rpiomega-master swarm.end_maintenance
     """
-    engine, store = _engine(base_url), _store()
+    engine, store = _engine(), _store()
     try:
         restart_abandoned(engine, store)
         if engine.local().control:
@@ -166,20 +160,19 @@ def _stacks():
     return (salt_pillar.site(__pillar__).get("swarm") or {}).get("stacks") or {}
 
 
-def _volume_move(volumes, source, target, base_url):
+def _volume_move(volumes, source, target):
     names = [str(name) for name in (volumes if isinstance(volumes, list) else [volumes])]
-    return VolumeMove(_engine(base_url), _store(), names, source, target, _stacks())
+    return VolumeMove(_engine(), _store(), names, source, target, _stacks())
 
 
 @execution.errors_of_node
-def volume_plan(volumes, source, target, base_url=None):
+def volume_plan(volumes, source, target):
     """
     Report which services would move with local volumes, and what prevents the move. Changes nothing.
 
     :param volumes: a volume's name, or a list of names
     :param source: name of the node that has the volumes
     :param target: name of the node that receives them
-    :param base_url: the engine's socket; default: the minion option `swarm.docker_url`, or the local socket
     :return: dict: moves (service names), refused ({service: reason}), on_target (the services are already constrained
         to the target), bind_mounts (directories that stay on the source), images (that the target needs)
     :raises CommandExecutionError: the swarm has no such node; the engine or Consul is unreachable
@@ -190,11 +183,11 @@ def volume_plan(volumes, source, target, base_url=None):
 
         salt rpiomega-master swarm.volume_plan db_data rpiomega-2 rpiomega-3
     """
-    return _volume_move(volumes, source, target, base_url).plan().to_json()
+    return _volume_move(volumes, source, target).plan().to_json()
 
 
 @execution.errors_of_node
-def volume_move(volumes, source, target, pause=1800, base_url=None):
+def volume_move(volumes, source, target, pause=1800):
     """
     Stop the services of volumes for their final copy, and start them on the target node.
 
@@ -205,7 +198,6 @@ def volume_move(volumes, source, target, pause=1800, base_url=None):
     :param source: name of the node that has the volumes
     :param target: name of the node that receives them
     :param pause: maximum seconds for the final copy; afterwards the services restart on the source node
-    :param base_url: the engine's socket; default: the minion option `swarm.docker_url`, or the local socket
     :return: True, once the caller has disconnected
     :raises CommandExecutionError: the move failed; the services are running again, or the managers restart them within
         5 minutes
@@ -216,5 +208,5 @@ def volume_move(volumes, source, target, pause=1800, base_url=None):
 
         rpiomega volume move db_data --to rpiomega-3
     """
-    _volume_move(volumes, source, target, base_url).run(Workstation(), float(pause))
+    _volume_move(volumes, source, target).run(Workstation(), float(pause))
     return True

@@ -27,7 +27,7 @@ from omega.removal import node as removal_node
 from omega.services import pinning
 from omega.site import nodes as site_nodes
 from omega.swarm import absent as swarm_absent
-from omega.swarm import minion, returns, tokens
+from omega.swarm import manager, minion, returns, tokens
 from omega.swarm.api import WORKER
 from omega.swarm.member import loop, plan
 from omega.swarm.member import run as member_run
@@ -41,17 +41,7 @@ def __virtual__():
     return "swarm"
 
 
-def initialized(
-    name,
-    timeouts=None,
-    min_free_mb=500,
-    listen_addr=None,
-    data_path_addr=None,
-    data_path_port=None,
-    default_addr_pool=None,
-    subnet_size=None,
-    base_url=None,
-):
+def initialized(name, timeouts=None, min_free_mb=500, default_addr_pool=None):
     """
     Ensure that the cluster has exactly one swarm, and publish its first worker token.
 
@@ -62,12 +52,7 @@ def initialized(
     :param name: name of the cluster; informational
     :param timeouts: as for `swarm.member`
     :param min_free_mb: MiB that must be free in the engine's data directory
-    :param listen_addr: address or interface on which the engine listens for swarm traffic; default: all
-    :param data_path_addr: address or interface for traffic between containers
-    :param data_path_port: UDP port for that traffic; default: 4789
-    :param default_addr_pool: list of subnets for overlay networks
-    :param subnet_size: prefix length of each overlay network
-    :param base_url: as for `swarm.member`
+    :param default_addr_pool: list of subnets for overlay networks; it cannot be changed later
     :return: state return; on the winner, changes has `swarm`
 
     .. code-block:: yaml
@@ -77,17 +62,11 @@ def initialized(
             - name: omega
             - timeouts: {bootstrap: 600}
     """
-    settings = {
-        "listen_address": listen_addr,
-        "data_path_addr": data_path_addr,
-        "data_path_port": data_path_port,
-        "default_addr_pool": default_addr_pool,
-        "subnet_size": subnet_size,
-    }
-    return _converge(name, timeouts, base_url, goal=plan.swarm_initialized, swarm=settings, min_free_mb=min_free_mb)
+    pool = tuple(default_addr_pool or ())
+    return _converge(name, timeouts, goal=plan.swarm_initialized, address_pool=pool, min_free_mb=min_free_mb)
 
 
-def joined(name, timeouts=None, min_free_mb=500, listen_addr=None, data_path_addr=None, base_url=None):
+def joined(name, timeouts=None, min_free_mb=500):
     """
     Ensure that this node has joined the swarm, with the worker token fetched from Consul.
 
@@ -99,9 +78,6 @@ def joined(name, timeouts=None, min_free_mb=500, listen_addr=None, data_path_add
     :param name: name of the cluster; informational
     :param timeouts: as for `swarm.member`
     :param min_free_mb: as for `swarm.initialized`
-    :param listen_addr: as for `swarm.initialized`
-    :param data_path_addr: as for `swarm.initialized`
-    :param base_url: as for `swarm.member`
     :return: state return; after a join, changes has `swarm` and `published`
 
     .. code-block:: yaml
@@ -112,45 +88,26 @@ def joined(name, timeouts=None, min_free_mb=500, listen_addr=None, data_path_add
             - require:
               - swarm: swarm.initialized
     """
-    settings = {"listen_address": listen_addr, "data_path_addr": data_path_addr}
-    return _converge(name, timeouts, base_url, goal=plan.node_joined, swarm=settings, min_free_mb=min_free_mb)
+    return _converge(name, timeouts, goal=plan.node_joined, min_free_mb=min_free_mb)
 
 
 def member(
-    name,
-    role=None,
-    node=None,
-    address=None,
-    managers=None,
-    base_url=None,
-    timeouts=None,
-    listen_addr=None,
-    data_path_addr=None,
-    data_path_port=None,
-    default_addr_pool=None,
-    subnet_size=None,
-    min_free_mb=500,
-    readdress=False,
-    rejoin=False,
-    unlock_key_file=None,
+    name, role=None, address=None, timeouts=None, default_addr_pool=None, min_free_mb=500, readdress=False, rejoin=False
 ):
     """
     Ensure that this node is a healthy member of the cluster's swarm, in its role.
 
-    A manager promotes the nodes that wait for it, and steps down if its role is now worker. A locked manager is
-    unlocked with its stored key, and a node whose entry was removed from the node list leaves and rejoins. Because a
-    repair can need it, this state also does the work of `swarm.initialized` and `swarm.joined` when necessary.
+    A manager promotes the nodes that wait for it, and steps down if its role is now worker. A node whose entry was
+    removed from the node list leaves and rejoins. Because a repair can need it, this state also does the work of
+    `swarm.initialized` and `swarm.joined` when necessary.
 
-    Nothing is forced. The state fails with a hint if the node is in another swarm, its swarm state is broken, its
-    address has changed, its certificate has expired, or its demotion would lose the quorum. After a timeout, the next
-    run continues where this one stopped.
+    Nothing is forced. The state fails with a hint if the node is in another swarm, its swarm state is locked or broken,
+    its address has changed, its certificate has expired, or its demotion would lose the quorum. After a timeout, the
+    next run continues where this one stopped.
 
     :param name: name of the cluster; informational
     :param role: `manager` or `worker`; default: from the node's roles in the pillar
-    :param node: name of this node, which must equal the engine's hostname; default: the minion ID
     :param address: advertise address; default: the node's address in the pillar
-    :param managers: {name: address} of all nodes with the role manager; default: from the pillar
-    :param base_url: the engine's socket; default: the minion setting `swarm.docker_url`, or unix:///var/run/docker.sock
     :param timeouts: mapping of seconds to wait, with any of these keys (defaults in parentheses):
 
         - bootstrap (300): for another node to initialise the swarm
@@ -165,18 +122,12 @@ def member(
           Consul prove that its clock is behind
         - notice (20): for the engine of a demoted manager to notice the demotion, before it is restarted
 
-    :param listen_addr: as for `swarm.initialized`
-    :param data_path_addr: as for `swarm.initialized`
-    :param data_path_port: as for `swarm.initialized`
     :param default_addr_pool: as for `swarm.initialized`
-    :param subnet_size: as for `swarm.initialized`
     :param min_free_mb: MiB that must be free in the engine's data directory before this node joins or is promoted
     :param readdress: let a node whose address has changed leave and rejoin with a new NodeID. A manager is demoted
         first, and only while all other managers are reachable
     :param rejoin: let a node whose certificate has expired leave and rejoin with a new NodeID. A manager does so only
         while the other managers have a quorum
-    :param unlock_key_file: file with the unlock key, readable by root only; default: the minion setting
-        `swarm.unlock_key_file`, or /etc/rpiomega/secrets/swarm/unlock-key
     :return: state return; changes can have swarm, published, role, promoted and others, each {old, new} or a list of
         node names
 
@@ -191,30 +142,19 @@ def member(
 
         salt rpiomega-3 state.single swarm.member omega readdress=True
     """
-    settings = {
-        "listen_address": listen_addr,
-        "data_path_addr": data_path_addr,
-        "data_path_port": data_path_port,
-        "default_addr_pool": default_addr_pool,
-        "subnet_size": subnet_size,
-    }
     return _converge(
         name,
         timeouts,
-        base_url,
-        node=node,
-        unlock_key_file=unlock_key_file,
         role=role,
         address=address,
-        managers=managers,
-        swarm=settings,
+        address_pool=tuple(default_addr_pool or ()),
         readdress=readdress,
         rejoin=rejoin,
         min_free_mb=min_free_mb,
     )
 
 
-def worker_token_published(name, timeout=30, base_url=None):
+def worker_token_published(name, timeout=manager.TIMEOUT):
     """
     Ensure that Consul has the swarm's current worker token, so that new nodes can join.
 
@@ -224,7 +164,6 @@ def worker_token_published(name, timeout=30, base_url=None):
 
     :param name: name of the cluster; informational
     :param timeout: seconds to retry while the engine or Consul is unreachable
-    :param base_url: as for `swarm.member`
     :return: state return; changes can have `worker token`, which never contains the token
 
     .. code-block:: bash
@@ -233,12 +172,12 @@ def worker_token_published(name, timeout=30, base_url=None):
     """
 
     def create():
-        return tokens.WorkerTokenPublisher(_engine(base_url), _store(), salt_pillar.site(__pillar__), timeout)
+        return tokens.WorkerTokenPublisher(_engine(), _store(), salt_pillar.site(__pillar__), timeout)
 
     return returns.run_state(__opts__, name, create)
 
 
-def join_tokens_rotated(name, timeout=30, base_url=None):
+def join_tokens_rotated(name, timeout=manager.TIMEOUT):
     """
     Ensure that the join tokens were rotated after the last change of the swarm's membership.
 
@@ -252,7 +191,6 @@ def join_tokens_rotated(name, timeout=30, base_url=None):
 
     :param name: name of the cluster; informational
     :param timeout: seconds to retry while the engine or Consul is unreachable
-    :param base_url: as for `swarm.member`
     :return: state return; changes can have `rotated`, the list of roles whose tokens were rotated
 
     .. code-block:: yaml
@@ -265,12 +203,12 @@ def join_tokens_rotated(name, timeout=30, base_url=None):
     """
 
     def create():
-        return tokens.JoinTokenRotator(_engine(base_url), _store(), salt_pillar.site(__pillar__), timeout)
+        return tokens.JoinTokenRotator(_engine(), _store(), salt_pillar.site(__pillar__), timeout)
 
     return returns.run_state(__opts__, name, create)
 
 
-def nodes_managed(name, node=None, base_url=None, gather_timeout=20, timeout=30):
+def nodes_managed(name, gather_timeout=20, timeout=manager.TIMEOUT):
     """
     Ensure that the swarm's node list matches the site file. Managers do the work, and can all do so at once.
 
@@ -284,8 +222,6 @@ def nodes_managed(name, node=None, base_url=None, gather_timeout=20, timeout=30)
     - A node whose entry is missing is marked in Consul, so that its `swarm.member` rejoins. The state fails there.
 
     :param name: name of the cluster; informational
-    :param node: name of this node; default: the minion ID
-    :param base_url: as for `swarm.member`
     :param gather_timeout: seconds to wait for nodes that are still joining, so that one apply covers all of them
     :param timeout: seconds to retry while the engine or Consul is unreachable
     :return: state return; changes can have availability and labels by node, `removed`, `promoted`, `forgotten in
@@ -301,14 +237,14 @@ def nodes_managed(name, node=None, base_url=None, gather_timeout=20, timeout=30)
     """
 
     def create():
-        engine, store = _engine(base_url), _store(node)
+        engine, store = _engine(), _store()
         confirm = functools.partial(pinning.confirm, engine, store, pinning.Peers.of_minion(globals(), store))
         return nodes_run.Reconciler(engine, store, salt_pillar.site(__pillar__), gather_timeout, timeout, confirm)
 
-    return returns.run_state(__opts__, name, create, node=node)
+    return returns.run_state(__opts__, name, create)
 
 
-def absent(name, node=None, base_url=None, drain_timeout=120, demote_timeout=60):
+def absent(name, drain_timeout=120, demote_timeout=60):
     """
     Ensure that this node is in no swarm. Only `swarm.clean` includes this state; a plain `state.apply` never does.
 
@@ -316,8 +252,6 @@ def absent(name, node=None, base_url=None, drain_timeout=120, demote_timeout=60)
     managers keep the quorum; the last manager is refused. Nothing is forced.
 
     :param name: name of the cluster; informational
-    :param node: name of this node; default: the minion ID
-    :param base_url: as for `swarm.member`
     :param drain_timeout: seconds to wait until a manager's tasks have moved to other nodes
     :param demote_timeout: seconds to wait until a manager's demotion has taken effect
     :return: state return; changes can have availability, role, published and swarm
@@ -328,25 +262,24 @@ def absent(name, node=None, base_url=None, drain_timeout=120, demote_timeout=60)
     """
 
     def create():
-        store = Store(removal_node.clients(__opts__, __pillar__), node or __opts__["id"])
-        return swarm_absent.LeaveRun(_engine(base_url), store, drain_timeout, demote_timeout)
+        store = Store(removal_node.clients(__opts__, __pillar__), __opts__["id"])
+        return swarm_absent.LeaveRun(_engine(), store, drain_timeout, demote_timeout)
 
-    return returns.run_state(__opts__, name, create, node=node)
+    return returns.run_state(__opts__, name, create)
 
 
-def _converge(name, timeouts, base_url, goal=lambda facts: "", node=None, unlock_key_file=None, **desired):
+def _converge(name, timeouts, goal=lambda facts: "", **desired):
     """Run the membership loop up to `goal` (default: to its end). `desired` overrides the pillar's values."""
 
     def create():
-        spec = member_run.member_spec(salt_pillar.site(__pillar__), node or __opts__["id"], **desired)
+        spec = member_run.member_spec(salt_pillar.site(__pillar__), __opts__["id"], **desired)
         return member_run.MemberRun(
-            _engine(base_url),
-            _store(spec.node),
+            _engine(),
+            _store(),
             spec,
             timeouts=member_run.Timeouts.parse(timeouts),
             notify=_notify_managers,
-            keyring=minion.keyring(__opts__, __pillar__, unlock_key_file),
-            restart=functools.partial(_restart_engine, base_url),
+            restart=_restart_engine,
             goal=goal,
             shared=__context__.setdefault("swarm.progress", member_run.SharedProgress()),
         )
@@ -361,7 +294,7 @@ def _converge(name, timeouts, base_url, goal=lambda facts: "", node=None, unlock
             _notify_managers(run.spec.node)
         return result
 
-    return returns.run_state(__opts__, name, create, execute, node)
+    return returns.run_state(__opts__, name, create, execute)
 
 
 def _notify_managers(node):
@@ -372,7 +305,7 @@ def _notify_managers(node):
     __salt__["event.send"](member_run.JOINED_EVENT, {"node": node, "managers": managers})
 
 
-def _restart_engine(base_url, node):
+def _restart_engine(node):
     """Restart this node's engine; return an error message or None."""
     consul = functools.partial(client.from_salt, __opts__, __pillar__)
-    return engine_lock.restart_unhealthy(node, consul, minion.url(__opts__, __pillar__, base_url))
+    return engine_lock.restart_unhealthy(node, consul, minion.url(__opts__, __pillar__))

@@ -22,7 +22,6 @@ def stack(
     timeout=300,
     docker="docker",
     home="/root",
-    base_url=None,
 ):
     """
     Ensure that a stack runs as its compose files specify. Apply this state to managers.
@@ -46,7 +45,6 @@ def stack(
     :param timeout: seconds to wait for other managers, and for the services
     :param docker: name or path of the Docker CLI
     :param home: the directory whose .docker/config.json has the registry credentials
-    :param base_url: the engine's UNIX socket, as for `swarm.member`
     :return: a state result. ``changes`` maps each service, network, config or secret to {old, new}, or an updated
         service to its changed fields. After a failure it lists the changes that were applied
 
@@ -61,14 +59,14 @@ def stack(
     options.update(env=env, wait=wait, timeout=timeout, docker=docker, home=home)
 
     def create_operation():
-        engine, store = _engine(base_url), _store()
+        engine, store = _engine(), _store()
         placement = pinning.Pinning(engine, store, pinning.Peers.of_minion(globals(), store))
         return stack_run.StackDeployment(engine, store, name, compose, _fetch, placement, **options)
 
     return returns.run_state(__opts__, name, create_operation)
 
 
-def stack_absent(name, timeout=300, base_url=None):
+def stack_absent(name, timeout=300):
     """
     Ensure that a stack is absent, and wait until its last task has stopped. Apply this state to managers.
 
@@ -76,7 +74,6 @@ def stack_absent(name, timeout=300, base_url=None):
 
     :param name: the stack's name
     :param timeout: seconds to wait for other managers, and for the removal
-    :param base_url: the engine's socket, as for `swarm.member`
     :return: a state result; ``changes`` maps each removed resource to {old, new}
 
     .. code-block:: yaml
@@ -84,7 +81,7 @@ def stack_absent(name, timeout=300, base_url=None):
         web:
           swarm.stack_absent: []
     """
-    return returns.run_state(__opts__, name, lambda: stack_run.StackRemoval(_engine(base_url), _store(), name, timeout))
+    return returns.run_state(__opts__, name, lambda: stack_run.StackRemoval(_engine(), _store(), name, timeout))
 
 
 def _fetch(source, path):

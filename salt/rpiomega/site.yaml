@@ -90,25 +90,12 @@ site:
       promote: 120
     min_free_mb: 500
     readdress: false
-    data_path_addr: ''
-    data_path_port: null
     default_addr_pool: []
-    subnet_size: null
     spec:
-      autolock: null
-      unlock: keep
       task_history: null
-      heartbeat_tick: null
       election_tick: null
-      snapshot_interval: null
-      keep_old_snapshots: null
-      log_entries_for_slow_followers: null
       dispatcher_heartbeat: null
       cert_expiry: null
-      external_cas: null
-      ca_force_rotate: null
-      labels: {}
-      labels_state: merge
     stacks: {}
     labels: merge
   sources:

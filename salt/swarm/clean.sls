@@ -15,7 +15,3 @@ swarm.clean.schedule:
   schedule.absent:
     - name: rpiomega-maintenance
 {% endif %}
-
-swarm.clean.unlock_key:
-  file.absent:
-    - name: /etc/rpiomega/secrets/swarm

@@ -1,11 +1,5 @@
 {% from 'rpiomega/map.jinja' import omega, roles with context %}
 {% set swarm = omega.swarm %}
-{#- Immutable once the node is in the swarm; `swarm.cluster` warns if the site file later differs. -#}
-{% macro immutable(keys=['data_path_addr', 'data_path_port', 'default_addr_pool', 'subnet_size']) %}
-    {%- for key in keys if swarm[key] %}
-    - {{ key }}: {{ swarm[key] | json }}
-    {%- endfor %}
-{%- endmacro %}
 
 include:
   - consul
@@ -16,7 +10,7 @@ swarm.initialized:
     - name: {{ omega.cluster | json }}
     - timeouts: {{ swarm.timeouts | json }}
     - min_free_mb: {{ swarm.min_free_mb }}
-    {{- immutable() }}
+    - default_addr_pool: {{ swarm.default_addr_pool | json }}
     - require:
       - consul_agent: consul.ready
 
@@ -26,7 +20,6 @@ swarm.joined:
     - name: {{ omega.cluster | json }}
     - timeouts: {{ swarm.timeouts | json }}
     - min_free_mb: {{ swarm.min_free_mb }}
-    {{- immutable(['data_path_addr']) }}
     - require:
       - swarm: swarm.initialized
 
@@ -37,7 +30,7 @@ swarm.member:
     - timeouts: {{ swarm.timeouts | json }}
     - min_free_mb: {{ swarm.min_free_mb }}
     - readdress: {{ swarm.readdress }}
-    {{- immutable() }}
+    - default_addr_pool: {{ swarm.default_addr_pool | json }}
     - require:
       - swarm: swarm.joined
 {%- if 'manager' in roles %}
@@ -63,7 +56,6 @@ swarm.join_tokens_rotated:
     - name: {{ omega.cluster | json }}
     - require:
       - swarm: swarm.nodes_managed
-{%- endif %}
 
 swarm.cluster:
   swarm.cluster:
@@ -71,9 +63,10 @@ swarm.cluster:
     {%- for key, value in swarm.spec.items() if value is not none %}
     - {{ key }}: {{ value | json }}
     {%- endfor %}
-    {{- immutable() }}
+    - default_addr_pool: {{ swarm.default_addr_pool | json }}
     - require:
       - swarm: swarm.member
+{%- endif %}
 {#- Ends each maintenance at its scheduled time, even if no states are applied. #}
 {%- if 'manager' in roles and not opts.get('rpiomega_masterless') %}
 

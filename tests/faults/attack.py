@@ -304,7 +304,7 @@ def master_internals():
 @attempt
 def engine():
     """the engine: manager calls, its swarm directory, a demand for promotion"""
-    requests = [["GET", path] for path in ("/swarm", "/swarm/unlockkey", "/nodes", "/secrets", "/configs", "/tasks")]
+    requests = [["GET", path] for path in ("/swarm", "/nodes", "/secrets", "/configs", "/tasks")]
     requests += [["POST", "/nodes/self/update?version=1", {"Role": "manager"}]]
     found = [probe.ask("docker", *request) for request in requests]
     script = "docker swarm join-token -q manager; docker node promote self; docker swarm ca; find /var/lib/docker/swarm"

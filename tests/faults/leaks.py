@@ -16,14 +16,12 @@ FILES = ("/etc", "/srv", "/root", "/run", "/tmp", "/home", "/opt/rpiomega/incomi
 DATA = ("/var/cache", "/var/lib", "/var/spool", "/var/tmp", "/var/lib/docker", "/var/lib/containerd")
 QUICKLY = ("/etc", "/root", "/run", "/tmp")
 
-SWARMS = ("manager token", "worker token", "unlock key")
-REQUESTS = (["docker", "GET", "/swarm"], ["docker", "GET", "/swarm/unlockkey"])
+SWARMS = ("manager token", "worker token")
 PERIOD = 4.0  # seconds between polls of the swarm's secrets
 
 # Allowed locations of secrets, unless world-readable; any other location is a leak.
 AGENT = "/etc/rpiomega/consul/"  # an agent's own token and TLS key, and the key that all agents share
 STORE = "/var/lib/docker/volumes/rpiomega-consul/"  # a Consul server's data: all tokens, and the swarm's worker token
-UNLOCK = "/etc/rpiomega/secrets/swarm/"  # managers keep the unlock key
 # The master generates Consul's secrets, distributes them by pillar, and caches the pillar in a root-only directory.
 MADE = ("/etc/rpiomega/secrets/consul/", "/var/cache/salt/master/pillar/", AGENT)
 
@@ -39,7 +37,7 @@ def current(cluster: Cluster, timeout: float = 60) -> dict[str, str]:
         # After a network fault the leader may change once more.
         return cluster.wait(f"{path} of the swarm", timeout, lambda: cluster.docker(cluster.leading(), "GET", path))
 
-    found = _of_swarm(ask("/swarm"), ask("/swarm/unlockkey"))
+    found = _of_swarm(ask("/swarm"))
     script = (
         "import json, pathlib; top = pathlib.Path('/etc/rpiomega/secrets/consul'); "
         "print(json.dumps({str(p.relative_to(top)): p.read_text().strip() for p in top.rglob('*') if p.is_file()}))"
@@ -65,9 +63,8 @@ def note(cluster: Cluster, timeout: float = 60) -> dict[str, str]:
     return found
 
 
-def _of_swarm(swarm: dict, unlock: dict) -> dict[str, str]:
-    values = (swarm["JoinTokens"]["Manager"], swarm["JoinTokens"]["Worker"], unlock.get("UnlockKey"))
-    return {name: value for name, value in zip(SWARMS, values, strict=True) if value}
+def _of_swarm(swarm: dict) -> dict[str, str]:
+    return {"manager token": swarm["JoinTokens"]["Manager"], "worker token": swarm["JoinTokens"]["Worker"]}
 
 
 def _keep(cluster: Cluster, found: dict[str, str]) -> None:
@@ -76,18 +73,18 @@ def _keep(cluster: Cluster, found: dict[str, str]) -> None:
 
 
 def follow(cluster: Cluster) -> None:
-    """Keep recording the join tokens and the unlock key when they change: applies rotate tokens."""
+    """Keep recording the join tokens when they change: applies rotate tokens."""
 
     def look() -> None:
         while True:
             for node in cluster.managers:
                 time.sleep(PERIOD)
                 try:
-                    swarm, unlock = cluster.ask(node, *REQUESTS)
+                    (swarm,) = cluster.ask(node, ["docker", "GET", "/swarm"])
                 except TROUBLE:
                     continue  # no power
-                if swarm[0] == 200 == unlock[0]:
-                    _keep(cluster, _of_swarm(swarm[1], unlock[1]))
+                if swarm[0] == 200:
+                    _keep(cluster, _of_swarm(swarm[1]))
 
     threading.Thread(target=look, daemon=True).start()
 
@@ -117,7 +114,7 @@ def allowed(cluster: Cluster, node: str, name: str) -> tuple[str, ...]:
     """Return the path prefixes where a secret is allowed on a node."""
     places = [] if foreign(node, name) else [AGENT]
     if node in cluster.managers:
-        places += [STORE, *([UNLOCK] if name == "unlock key" else [])]
+        places += [STORE]
     elif name == "gossip key":
         places += [STORE]  # every agent keeps its keyring there
     return (*places, *(MADE if node == cluster.master and name not in SWARMS else []))

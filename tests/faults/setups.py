@@ -14,7 +14,7 @@ systemctl disable --now {UNITS} 2>/dev/null
 docker swarm leave --force >/dev/null 2>&1
 docker rm -f {CONSUL} >/dev/null 2>&1
 docker volume rm {CONSUL} >/dev/null 2>&1
-rm -rf {CONFIG} {SECRETS}/swarm {SECRETS}/consul {SNAPSHOTS}
+rm -rf {CONFIG} {SECRETS}/consul {SNAPSHOTS}
 test -z "$(docker volume ls -q --filter name=^{CONSUL}$)" && test ! -e {CONFIG}
 """
 

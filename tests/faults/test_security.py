@@ -6,7 +6,6 @@ import leaks
 import pytest
 from cluster import SERVICE
 from nodes import FOLDER, HERE, SALT_PYTHON
-from test_swarm import set_cluster, unlocked
 
 # Positive controls: an attempt that lacks this output proves nothing. The test fills in {…}.
 CONTROLS = {
@@ -38,11 +37,8 @@ def test_f38_root_on_a_worker_obtains_no_foreign_secret(fault, cluster):
     Each attempt must also return data that a worker may read (CONTROLS), to prove that it ran.
     """
     worker, other = cluster.workers[0], cluster.managers[-1]
-    unlocked(fault, cluster)
-    assert set_cluster(cluster, "autolock=True")["result"] is True
-    cluster.must_apply(*cluster.managers, sls="swarm")  # they keep the key; and there are jobs of others
+    cluster.must_apply(*cluster.managers, sls="swarm")  # so that there are jobs of other nodes
     leaks.note(cluster)
-    assert "unlock key" in cluster.secrets
     rights = seats(cluster)
     kept = {key: cluster.ask(other, ["consul", "GET", f"/v1/kv/rpiomega/swarm/{key}?raw"])[0] for key in KEYS}
     for name in ("probe.py", "attack.py"):
@@ -52,7 +48,7 @@ def test_f38_root_on_a_worker_obtains_no_foreign_secret(fault, cluster):
     fault.undo_later("the rogue server's seat", lambda: unseat(cluster))
     denied = f"/etc/salt/pki/master/minions_denied/{other}"  # what the master keeps of the attempt with that name
     fault.undo_later("the key that was refused", lambda: cluster.run(cluster.master, f"rm -f {denied}"))
-    fault.begins("root on a worker tries every way in tests/faults/attack.py, with autolock on")
+    fault.begins("root on a worker tries every way in tests/faults/attack.py")
     holder = fault.holder(other, "rpiomega/swarm/faults/lock", hold=400)
     address = cluster.address(cluster.master)
     session = cluster.wait("the lock to be held", 60, lambda: [one for one in holder.lines() if one["event"] == "held"])

@@ -4,9 +4,7 @@ import json
 import re
 from pathlib import Path
 
-import leaks
 import setups
-from leaks import UNLOCK
 from nodes import FOLDER, SALT_PYTHON
 
 SPREAD = "faults-spread"
@@ -120,8 +118,6 @@ def test_f30_a_demotion_that_would_break_the_quorum_is_refused(fault, cluster):
     fault.seconds = round(fault.since() - began, 1)
     assert result["result"] is False
     assert "1 of 2 managers" in result["comment"], result["comment"]
-    done = cluster.call(cluster.master, "swarm.demote", last, check=False)
-    assert "1 of 2 managers" in str(done), done
     seen = {one["name"]: one["role"] for one in cluster.nodes_seen()}
     assert seen[last] == "manager"
     assert fault.seconds < fault.timeout
@@ -142,25 +138,13 @@ def set_cluster(cluster, *arguments):
     return cluster.single(cluster.master, "swarm.cluster", *arguments)
 
 
-def unlocked(fault, cluster):
-    """Disable autolock on healing, and record the unlock key for the secret search."""
-
-    def off():
-        leaks.note(cluster)
-        assert set_cluster(cluster, "autolock=False")["result"] is True
-
-    fault.undo_later("autolock", off)
-
-
 def test_f32_changing_one_setting_preserves_the_others(fault, cluster):
-    unlocked(fault, cluster)
-    fault.undo_later("settings", lambda: set_cluster(cluster, "cert_expiry=90d", "task_history=5", "heartbeat_tick=1"))
-    wanted = ("autolock=True", "cert_expiry=1000h", "heartbeat_tick=2", "labels={faults: yes}")
-    first = set_cluster(cluster, *wanted)
-    assert first["result"] is True, first["comment"]
+    defaults = "docker swarm update --cert-expiry 2160h --task-history-limit 5 --max-snapshots 0"
+    fault.undo_later("settings", lambda: cluster.run(cluster.leading(), defaults, 60))
+    cluster.run(cluster.leading(), "docker swarm update --cert-expiry 1000h --max-snapshots 2", 60)
     before = spec(cluster)
-    assert before["EncryptionConfig"]["AutoLockManagers"] is True
-    fault.begins("with autolock on, only the task history changed through swarm.cluster")
+    assert before["Raft"]["KeepOldSnapshots"] == 2
+    fault.begins("after other settings were changed by hand, only the task history changed through swarm.cluster")
     result = set_cluster(cluster, "task_history=3")
     fault.seconds = round(fault.since(), 1)
     assert result["result"] is True, result["comment"]
@@ -188,25 +172,21 @@ def test_f29_locked_error_and_pending_states_are_distinguished(fault, cluster):
     result = cluster.member(node)
     assert (result["result"], "broken" in result["comment"]) == (False, True), result["comment"]
     fault.seconds = round(fault.since(), 1)
-    unlocked(fault, cluster)
-    assert set_cluster(cluster, "autolock=True")["result"] is True
+    off = "docker swarm update --autolock=false"
+    fault.undo_later("autolock", lambda: cluster.run(cluster.leading(), off, 60))
+    cluster.run(cluster.leading(), "docker swarm update --autolock=true >/dev/null", 60)
     key = cluster.docker(cluster.leading(), "GET", "/swarm/unlockkey")["UnlockKey"]
-    kept = cluster.call(manager, "state.apply", "swarm", check=False)
+    encrypted = "grep ENCRYPTED /var/lib/docker/swarm/certificates/swarm-node.key"
+    cluster.wait("the manager to encrypt its key", 60, lambda: cluster.run(manager, encrypted, check=False).out)
     fault.restart_docker(manager)
     cluster.wait("the manager to be locked", 60, lambda: cluster.look([manager])[manager]["state"] == "locked")
-    hidden = f"{FOLDER}/hidden"
-    fault.undo_later("the kept key", lambda: cluster.run(manager, f"test ! -e {hidden} || mv {hidden}/* {UNLOCK}", 20))
-    cluster.run(manager, f"mkdir -m 700 {hidden} && mv {UNLOCK}* {hidden}/")
     result = cluster.member(manager)
-    assert (result["result"], "locked" in result["comment"]) == (False, True), result["comment"]
-    assert "docker swarm unlock" in result["comment"] and "\n" not in result["comment"], result["comment"]
-    assert cluster.look([manager])[manager]["state"] == "locked"
-    cluster.run(manager, f"mv {hidden}/* {UNLOCK} && rmdir {hidden}")
+    cluster.run(manager, f"echo {key} | docker swarm unlock", 120)
+    assert (result["result"], "docker swarm unlock" in result["comment"]) == (False, True), result["comment"]
+    assert "\n" not in result["comment"], result["comment"]
     repaired = cluster.member(manager)
     assert repaired["result"] is True, repaired["comment"]
-    assert cluster.look([manager])[manager]["state"] == "active"
-    fault.measured["a locked manager"] = "stays locked without the kept key, is unlocked with it"
-    assert key not in str(kept) + str(result) + str(repaired)
+    fault.measured["a manager that its owner autolocked"] = "fails until `docker swarm unlock`"
 
 
 # -- entries of the node list ---------------------------------------------------------------------------------

@@ -168,11 +168,8 @@ def typed(cluster, line):
     return cluster.rpiomega(*words[1:], timeout=2400)
 
 
-def test_all_blank_boards_and_the_kit_make_the_same_cluster_again_with_autolock(cluster):
-    """By the commands of the document. The journey does the same without autolock."""
-    cluster.edit_site(swarm={"spec": {"autolock": True}})
-    cluster.must("bootstrap")
-    assert failed(cluster.apply()) == {}
+def test_all_blank_boards_and_the_kit_make_the_same_cluster_again(cluster):
+    """By the commands of the document."""
     cluster.must("backup", "now")
     cluster.new_cards(*cluster.names)
     cluster.forget_host_keys(*cluster.names)
@@ -181,7 +178,6 @@ def test_all_blank_boards_and_the_kit_make_the_same_cluster_again_with_autolock(
         done = typed(cluster, line)
         assert done.returncode == 0, done.stdout + done.stderr
     household.check(cluster.lab)
-    assert "SWMKEY" in cluster.on(cluster.master, "docker swarm unlock-key")
     assert (cluster.swarm_id(), cluster.on(cluster.master, CA)) == (cluster.id, cluster.ca)
     cluster.wait_healthy()
     cluster.assert_converged()

@@ -17,7 +17,6 @@ class Minion:
 
     def __init__(self, site, name: str, **changed) -> None:
         self.name, self.site, self.changed = name, site, changed
-        self.grains: dict = {"ip_interfaces": {}}
         self.options = {**yaml.safe_load((site.root / name / "minion").read_text()), **changed}
 
     def _loaded(self, folder: str, test: bool, file: str):
@@ -29,7 +28,6 @@ class Minion:
         module.__opts__ = {**self.options, "test": test}
         module.__pillar__ = self.site.pillar
         module.__context__ = {}
-        module.__grains__ = self.grains
         module.__salt__ = files
         spec.loader.exec_module(module)
         return module

@@ -158,7 +158,7 @@ class Site:
     def form(self, **settings) -> None:
         """Form the swarm as `apply` does but without salt-call, as setup for other tests.
 
-        :param settings: for `swarm init`
+        :param settings: fields of MemberSpec
         """
         with ThreadPoolExecutor(len(self.roles)) as pool:
             for done, comment in pool.map(lambda name: self._form(name, settings), self.roles):
@@ -166,7 +166,7 @@ class Site:
 
     def _form(self, name: str, settings: dict) -> tuple[bool, str]:
         store = Store(consul_client.connect(self.consul_url, self.tokens[name]), name)
-        spec = member_run.member_spec(self.pillar["rpiomega"], name, swarm=settings)
+        spec = member_run.member_spec(self.pillar["rpiomega"], name, **settings)
         return loop.apply(member_run.MemberRun(Engine(self.dockerds[name].base_url), store, spec))
 
     def sockets(self) -> dict[str, str]:

@@ -1,4 +1,4 @@
-"""Restoring a lost cluster's shared state from one node's backup: Consul's data and an autolocked swarm."""
+"""Restoring a lost cluster's shared state from one node's backup: Consul's data and the swarm."""
 
 import pytest
 import stack_site
@@ -14,14 +14,13 @@ from swarm_site import Site, until
 from omega.backup import run as backup_run
 from omega.backup.restore import RestoreOptions
 from omega.consul import snapshot
+from omega.core.dockerd import autolocked
 from omega.core.service_data import VOLUME, Data
 from omega.recovery import consul as recovery_consul
 from omega.recovery import swarm as recovery_swarm
 from omega.swarm import check, maintenance
 from omega.swarm.api import Engine
-from omega.swarm.certificate import autolocked
 from omega.swarm.record import Store
-from omega.swarm.settings.key import Keyring
 
 pytestmark = pytest.mark.cluster
 
@@ -67,7 +66,7 @@ def test_a_new_consul_gets_the_lost_clusters_data_but_not_its_agents(tmp_path, m
 class Unit:
     """Docker's unit, of a daemon of the tests.
 
-    :param deaf: the gossip port is closed after its first two starts, as after moby#36860
+    :param deaf: the gossip port is closed after its first start, as after moby#36860
     """
 
     def __init__(self, daemon, deaf=False):
@@ -75,7 +74,7 @@ class Unit:
 
     def restart(self):
         self.starts += 1
-        if self.deaf and self.starts in (1, 3):
+        if self.deaf and self.starts in (1, 2):
             (self.daemon.block if self.starts == 1 else self.daemon.unblock)(check.GOSSIP)
         self.daemon.restart()
 
@@ -93,7 +92,7 @@ def hand_made_database(engine, daemons, node):
 
 
 @pytest.mark.skipif(bool(missing()), reason=missing())
-def test_an_autolocked_swarm_is_restored_from_one_managers_state(tmp_path, monkeypatch):
+def test_a_swarm_is_restored_from_one_managers_state(tmp_path, monkeypatch):
     monkeypatch.setattr(check, "GOSSIP_TIMEOUT", 3)
     names = ["pi1", "pi2", "pi3"]
     with Dockerds(names) as daemons, ConsulServer("pi1", acl=True, address=f"{daemons.subnet}.1") as consul:
@@ -101,9 +100,6 @@ def test_an_autolocked_swarm_is_restored_from_one_managers_state(tmp_path, monke
         site.form()
         engine = Engine(daemons["pi1"].base_url)
         cluster_id = engine.local().cluster_id
-        engine.update_swarm(lambda spec: {**spec, "EncryptionConfig": {"AutoLockManagers": True}})
-        until(lambda: autolocked(engine.local().data_root), 30, "the locked key")
-        key = engine.unlock_key()
         engine.api.create_secret("word", b"x")
         data = hand_made_database(engine, daemons, "pi2")
         node = Node(tmp_path / "node", daemons["pi1"]).init()
@@ -112,27 +108,21 @@ def test_an_autolocked_swarm_is_restored_from_one_managers_state(tmp_path, monke
             daemon.wipe()
 
         others = {name: daemons[name].address for name in names[1:]}
-        store, keyring = Store(consul.client(timeout=20), "pi1"), Keyring(str(tmp_path / "key"))
+        store = Store(consul.client(timeout=20), "pi1")
         engine = Engine(daemons["pi1"].base_url)
         unit = Unit(daemons["pi1"], deaf=True)
 
         def restore(**how):
-            work = (node.repository, engine, store, others, RestoreOptions(**how), node.dirs, keyring, unit)
+            work = (node.repository, engine, store, others, RestoreOptions(**how), node.dirs, unit)
             return recovery_swarm.SwarmRestore(*work).run()
 
-        with restore_fails("not_restored"):
-            restore()
-        assert engine.local().state == "inactive"
-        keyring.keep(key)
         assert "only manager" in restore(dry_run=True)["actions"][-1]
         assert engine.local().state == "inactive"
         restore()
         assert engine.local().cluster_id == cluster_id
         assert [one["Spec"]["Name"] for one in engine.api.secrets()] == ["word"]
-        until(lambda: autolocked(engine.local().data_root), 30, "the key to be locked again")
-        assert engine.unlock_key() == key
         assert check.manager_unreachable(daemons["pi1"].address) == ""
-        starts = unit.starts  # three, or more if an unlock met the real race
+        starts = unit.starts
         assert (restore()["snapshot"], unit.starts) == ("", starts)
         assert [one.hostname for one in engine.nodes() if data.label in one.labels] == ["pi2"]
         # Here no event of the master's calls a manager whose run ended before the others had joined.
@@ -167,7 +157,7 @@ def test_an_abandoned_swarm_is_recreated_and_the_losses_are_reported(tmp_path):
         assert give_up() == ("skip:", [])
         daemons["pi1"].wipe()
         # A sole manager's state makes it the leader again with no further steps.
-        work = (node.repository, engine, store, {}, RestoreOptions(), node.dirs, Keyring(str(tmp_path / "key")))
+        work = (node.repository, engine, store, {}, RestoreOptions(), node.dirs)
         recovery_swarm.SwarmRestore(*work, Unit(daemons["pi1"])).run()
         assert (site.clusters(), [one["Spec"]["Name"] for one in engine.api.secrets()]) == ({old}, ["word"])
 
@@ -178,4 +168,22 @@ def test_an_abandoned_swarm_is_recreated_and_the_losses_are_reported(tmp_path):
         assert store.record() is None
         assert site.apply()["pi1"]["result"]
         assert site.clusters() - {old, ""}
+        node.close()
+
+
+@pytest.mark.skipif(bool(missing()), reason=missing())
+def test_a_manually_autolocked_swarm_fails_its_backup_and_its_restore(tmp_path):
+    with Dockerds(["pi1"]) as daemons, ConsulServer("pi1", acl=True, address=f"{daemons.subnet}.1") as consul:
+        Site(daemons, {"pi1": "manager"}, consul, tmp_path / "site", inside=True).form()
+        engine, store = Engine(daemons["pi1"].base_url), Store(consul.client(timeout=20), "pi1")
+        engine.update_swarm(lambda spec: {**spec, "EncryptionConfig": {"AutoLockManagers": True}})
+        until(lambda: autolocked(engine.local().data_root), 30, "the encrypted key")
+        node = Node(tmp_path / "node", daemons["pi1"]).init()
+        report = node.run()
+        assert (report["ok"], entry(report, "autolock")["ok"], entry(report, "swarm")["ok"]) == (False, False, True)
+        daemons["pi1"].wipe()
+        unit = Unit(daemons["pi1"])
+        with restore_fails("not_restored"):
+            recovery_swarm.SwarmRestore(node.repository, engine, store, {}, RestoreOptions(), node.dirs, unit).run()
+        assert (engine.local().state, unit.starts) == ("inactive", 0)
         node.close()

@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
+from omega.core.dockerd import autolocked
 from omega.swarm.api import LocalNode, local_of
-from omega.swarm.certificate import autolocked
 from omega.swarm.check import (
     address_towards,
     answering,

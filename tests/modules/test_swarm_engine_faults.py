@@ -18,14 +18,11 @@ from swarm_site import Site, until
 from omega.consul import client as consul_client
 from omega.core.dockerd import STACK_NAME
 from omega.services.drain import Drain
-from omega.swarm import absent, maintenance, removal, waits
+from omega.swarm import absent, maintenance, removal, settings, waits
 from omega.swarm.api import Engine, SwarmError
 from omega.swarm.member import loop
 from omega.swarm.member import run as member_run
 from omega.swarm.record import NODES, PREFIX, RECORD, TOKEN, Store
-from omega.swarm.settings import run as settings_run
-from omega.swarm.settings import spec
-from omega.swarm.settings.key import Keyring
 from omega.swarm.stack import run as stack_run
 
 pytestmark = [pytest.mark.long, pytest.mark.skipif(bool(missing()), reason=missing() or "runs")]
@@ -155,7 +152,7 @@ class Restarting(Engine):
         return super()._call(what, *args, **kwargs)
 
 
-def test_polling_continues_while_the_engine_restarts(site, tmp_path):
+def test_polling_continues_while_the_engine_restarts(site):
     made(member(site, "pi1"))
     made(member(site, "pi2"))
     stores = {name: Store(consul_client.connect(site.consul_url, site.tokens[name]), name) for name in ROLES}
@@ -172,9 +169,8 @@ def test_polling_continues_while_the_engine_restarts(site, tmp_path):
     settled.api.create_service(template, name="web_app", labels={STACK_NAME: "web"})
     made(stack_run.StackRemoval(Restarting(pi1, "listing the tasks"), store, "web", 30))
 
-    wanted = {**dict.fromkeys(spec.NAMES), "labels_state": "merge", "task_history": 3}
-    engine, keyring = Restarting(pi1, "inspecting the swarm"), Keyring(str(tmp_path / "key"))
-    made(settings_run.SettingsRun(engine, wanted, keyring, store))
+    engine = Restarting(pi1, "inspecting the swarm")
+    made(settings.SettingsRun(engine, store, site.pillar["rpiomega"], {"task_history": 3}))
     assert settled.cluster()["Spec"]["Orchestration"]["TaskHistoryRetentionLimit"] == 3
 
 
@@ -335,11 +331,9 @@ def test_manager_consensus_timeouts_are_retried_and_reported():
         ("swarm.worker_token_published", NO_DOCKER, "once Docker"),
         ("swarm.join_tokens_rotated", NO_DOCKER, "once Docker"),
         ("swarm.nodes_managed", NO_DOCKER, "once Docker"),
-        ("swarm.node", NO_DOCKER, "once Docker"),
         ("swarm.absent", NO_DOCKER, "once Docker"),
         ("swarm.absent", NO_CONSUL, "once Consul"),
         ("swarm.cluster", NO_DOCKER, "once Docker"),
-        ("swarm.cluster", {}, "swarm.member"),
         ("swarm.stack", NO_DOCKER, "once Docker"),
         ("swarm.stack", {}, "swarm.member"),
         ("swarm.stack_absent", {}, "swarm.member"),
@@ -361,7 +355,7 @@ def test_force_new_cluster_keeps_the_managers_addresses(site):
     pi1, engine = site.dockerds["pi1"], engine_of(site, "pi1")
     pi1.run("ip", "address", "add", "192.0.2.1/24", "dev", "eth0")
     file = pi1.root / "data" / "swarm" / "docker-state.json"
-    engine.init(pi1.address, listen_address=pi1.address, data_path_addr="192.0.2.1", data_path_port=4790)
+    engine.api.init_swarm(pi1.address, listen_addr=pi1.address, data_path_addr="192.0.2.1", data_path_port=4790)
     engine.force_new_cluster(engine.local())
     after = json.loads(file.read_text())
     assert {key: after[key] for key in ("ListenAddr", "AdvertiseAddr", "DataPathAddr", "DataPathPort")} == {

@@ -549,21 +549,10 @@ def test_f30_a_demotion_that_breaks_the_quorum_is_refused_before_the_call(formed
     formed.set_role("pi3", "worker")
     result = formed.apply("pi3")["pi3"]
     assert (result["result"], "1 of 2 managers" in result["comment"]) == (False, True), result["comment"]
-    with pytest.raises(AssertionError, match="1 of 2 managers"):
-        formed.call("pi1", "swarm.demote", "pi3").result()
     assert writes(formed) == before
 
 
 # -- the execution module -----------------------------------------------------------------------------------
-
-
-@pytest.mark.long
-def test_node_update_preserves_unspecified_fields(formed):
-    first = formed.call("pi1", "swarm.node_update", "pi4", labels={"disk": "ssd"}, availability="drain").result()
-    assert first["availability"] == {"old": "active", "new": "drain"}
-    formed.call("pi2", "swarm.node_update", "pi4", labels={"zone": "attic"}).result()
-    spec = formed.call("pi3", "swarm.node_inspect", "pi4").result()["Spec"]
-    assert spec == {"Role": "worker", "Availability": "drain", "Labels": {"disk": "ssd", "zone": "attic"}}
 
 
 @pytest.mark.long

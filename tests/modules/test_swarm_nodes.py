@@ -320,14 +320,15 @@ def test_an_election_is_waited_for_and_a_lost_quorum_reported(site, kv, monkeypa
         assert (result, "no leader" in comment) == (False, True), comment
         monkeypatch.setattr(waits, "RETRY_TIMEOUT", 120)
         minion = Minion(site, "pi1")
-        states = (("swarm.node", "pi4"), ("swarm.absent", "omega"), ("swarm.stack_absent", "web"))
+        states = (("swarm.absent", "omega"), ("swarm.stack_absent", "web"))
         with ThreadPoolExecutor(5) as pool:
             runs = [pool.submit(patient.run), pool.submit(ahead.run, test=True)]
             others = [pool.submit(minion.state, *state) for state in states]
-            until(lambda: patient._failing_since and ahead._failing_since, 60, "both to wait for a leader")
+            until(
+                lambda: patient._retries.failing_since and ahead._retries.failing_since, 60, "both to wait for a leader"
+            )
             site.dockerds["pi2"].start()
-            node, leaving, stack = (run.result() for run in others)
-            assert (node["result"], node["changes"]) == (True, {})
+            leaving, stack = (run.result() for run in others)
             assert (leaving["result"], "1 of 2" in leaving["comment"]) == (False, True)
             assert (stack["result"], stack["changes"]) == (True, {})
             assert [run.result()[0] for run in runs] == [True, True], [run.result() for run in runs]
@@ -337,15 +338,6 @@ def test_an_election_is_waited_for_and_a_lost_quorum_reported(site, kv, monkeypa
             site.dockerds[name].stop()
             site.dockerds[name].start()
         until(lambda: all(node.ready for node in Engine(pi_url(site)).nodes()), 90, "all nodes to be back")
-
-
-@pytest.mark.long
-def test_without_a_swarm_test_mode_predicts_and_a_real_run_fails(site):
-    outside = Minion(site, "pi4", **{"swarm.docker_url": site.dockerds[UNKNOWN].base_url})
-    ahead = outside.state("swarm.node", "pi1", test=True, availability="drain")
-    assert (ahead["result"], ahead["changes"]) == (None, {}), ahead
-    refused = outside.state("swarm.node", "pi1", availability="drain")
-    assert (refused["result"], refused["changes"]) == (False, {}), refused
 
 
 @pytest.mark.long

@@ -368,12 +368,6 @@ CASES = {
         "1 of 2",
     ),
     # damaged memberships
-    "locked, with a kept key": (at("pi2", local=LocalNode("locked"), unlock="ready"), "unlock", ""),
-    "locked, and the key's file is open to all": (
-        at("pi2", local=LocalNode("locked"), unlock="is not used"),
-        "refuse",
-        "not",
-    ),
     "a manager whose engine has just started": (
         member(
             "pi2",

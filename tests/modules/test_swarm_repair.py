@@ -367,41 +367,6 @@ def test_f34_a_manager_stays_if_the_others_have_no_quorum(formed):
     refused(formed, "pi3", "1 of 3", "2377/tcp", rejoin=True)
 
 
-# -- F29: locked --------------------------------------------------------------------------------------------
-
-
-def lock(site, name):
-    """Autolock on, and the node's engine restarted; returns the unlock key."""
-    seen = engine(site, name)
-    seen.update_swarm(lambda spec: {**spec, "EncryptionConfig": {"AutoLockManagers": True}})
-    key, file = seen.unlock_key(), site.dockerds[name].root / "data/swarm/certificates/swarm-node.key"
-    until(lambda: "ENCRYPTED" in file.read_text(), 60, f"{name} to encrypt its key")
-    site.dockerds[name].restart()
-    assert site.dockerds[name].info()["LocalNodeState"] == "locked"
-    return key
-
-
-def test_f29_a_locked_manager_is_unlocked_with_the_stored_key(formed, tmp_path):
-    file = tmp_path / "unlock-key"
-    key = lock(formed, "pi3")
-    refused(formed, "pi3", "locked", "docker swarm unlock", str(file), unlock_key_file=str(file))
-    file.write_text(key)
-    file.chmod(0o644)
-    refused(formed, "pi3", str(file), "chmod 600", unlock_key_file=str(file))
-    file.chmod(0o600)
-    file.write_text("SWMKEY-1-" + "A" * 43)
-    wrong = formed.apply("pi3", unlock_key_file=str(file))["pi3"]
-    assert (wrong["result"], str(file) in wrong["comment"]) == (False, True), wrong["comment"]
-    file.write_text(key)
-    ahead = formed.apply("pi3", unlock_key_file=str(file), test=True)["pi3"]
-    done = formed.apply("pi3", unlock_key_file=str(file))["pi3"]
-    assert (ahead["result"], done["result"]) == (None, True), done["comment"]
-    assert set(ahead["changes"]) == set(done["changes"]) == {"swarm state"}
-    assert formed.dockerds["pi3"].info()["LocalNodeState"] == "active"
-    said = str([ahead, done, wrong]) + formed.logs()
-    assert "SWMKEY" not in said
-
-
 # -- F20, F42: preflight checks -----------------------------------------------------------------------------
 
 

@@ -15,22 +15,7 @@ NODES = {
     "pi1": {"address": "192.0.2.1", "roles": ["master", "manager"]},
     "pi2": {"address": "192.0.2.2", "roles": ["worker"]},
 }
-EVERY_SETTING = {
-    "autolock": True,
-    "unlock": "never",
-    "task_history": 3,
-    "heartbeat_tick": 2,
-    "election_tick": 20,
-    "snapshot_interval": 1,
-    "keep_old_snapshots": 0,
-    "log_entries_for_slow_followers": 0,
-    "dispatcher_heartbeat": "9s",
-    "cert_expiry": "30d",
-    "external_cas": [],
-    "ca_force_rotate": 0,
-    "labels": {"a": "b"},
-    "labels_state": "replace",
-}
+EVERY_SETTING = {"task_history": 3, "election_tick": 20, "dispatcher_heartbeat": "9s", "cert_expiry": "30d"}
 STACK = {
     "compose": "web/compose.yml",
     "overrides": ["web/more.yml"],
@@ -87,32 +72,25 @@ def test_unset_site_keys_are_not_passed_to_the_state(render):
     made = render("pi1")
     assert [name for name in made if name.startswith("swarm.stack")] == []
     given = made["swarm.cluster"][1]
-    assert given == {
-        "name": "omega",
-        "unlock": "keep",
-        "labels": {},
-        "labels_state": "merge",
-        "require": [{"swarm": "swarm.member"}],
-    }
-    assert not {"data_path_addr", "data_path_port", "default_addr_pool", "subnet_size"} & set(made["swarm.member"][1])
+    assert given == {"name": "omega", "default_addr_pool": [], "require": [{"swarm": "swarm.member"}]}
 
 
 def test_managers_publish_and_rotate_the_tokens_and_every_node_joins(render, states):
-    manager, worker = render("pi1", timeouts={"promote": 45}, data_path_addr="eth1", subnet_size=26), render("pi2")
+    manager, worker = render("pi1", timeouts={"promote": 45}), render("pi2")
     order = ["initialized", "joined", "member", "worker_token_published", "nodes_managed", "join_tokens_rotated"]
     assert [function for function, _ in manager.values()][:6] == [f"swarm.{state}" for state in order]
-    assert list(worker) == ["swarm.initialized", "swarm.joined", "swarm.member", "swarm.nodes_managed", "swarm.cluster"]
+    assert list(worker) == ["swarm.initialized", "swarm.joined", "swarm.member", "swarm.nodes_managed"]
     for function, given in list(manager.values())[:6]:
         assert set(given) - {"require"} <= set(inspect.signature(states[function]).parameters)
     for state in order[:3]:
         given = manager[f"swarm.{state}"][1]
-        assert (given["timeouts"], given["data_path_addr"]) == ({"bootstrap": 300, "promote": 45}, "eth1")
+        assert given["timeouts"] == {"bootstrap": 300, "promote": 45}
 
 
 def test_every_site_setting_maps_to_a_state_argument(render, states):
     schema = yaml.safe_load((ROOT / "salt" / "rpiomega" / "site.yaml").read_text())["site"]["swarm"]
     assert set(EVERY_SETTING) == set(schema["spec"])
-    fixed = {"data_path_addr": "eth1", "data_path_port": 4790, "default_addr_pool": ["10.1.0.0/16"], "subnet_size": 26}
+    fixed = {"default_addr_pool": ["10.1.0.0/16"]}
     made = render("pi1", spec=EVERY_SETTING, stacks={"web": STACK, "old": {"compose": "x", "state": "absent"}}, **fixed)
     for name, function in (("swarm.member", "member"), ("swarm.cluster", "cluster")):
         given = made[name][1]
@@ -127,7 +105,6 @@ def test_every_site_setting_maps_to_a_state_argument(render, states):
     assert set(given) - {"require"} <= set(inspect.signature(states["swarm.stack"]).parameters)
     assert made["swarm.stack.old"][0] == "swarm.stack_absent"
     worker = render("pi2", stacks={"web": STACK})
-    assert "swarm.cluster" in worker
     assert "swarm.stack.web" not in worker
 
 
@@ -136,7 +113,7 @@ def test_every_function_and_state_is_documented(states, load_modules):
     functions = {name: loaded[name] for name in loaded if name.startswith("swarm.")}
     assert {"swarm.info", "swarm.rotate_ca", "swarm.reconcile_nodes"} < set(functions)
     named = ["initialized", "joined", "member", "worker_token_published", "join_tokens_rotated", "nodes_managed"]
-    named += ["absent", "cluster", "node", "stack", "stack_absent"]
+    named += ["absent", "cluster", "stack", "stack_absent"]
     for function in [*functions.values(), *(states[f"swarm.{name}"] for name in named)]:
         own = [f":param {parameter}:" for parameter in inspect.signature(function).parameters]
         more = ["CLI Example:", ":raises CommandExecutionError:"] if function in functions.values() else []

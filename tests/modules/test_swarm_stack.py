@@ -297,7 +297,7 @@ def test_a_failure_omits_the_clis_own_notices():
 
 
 @pytest.mark.cluster
-def test_wrong_names_and_options_are_reported(minions, monkeypatch):
+def test_wrong_names_and_options_are_reported(site, minions, monkeypatch):
     for kwargs, said in (
         ({"name": "Web!"}, "stack 'Web!'"),
         ({"name": "web", "resolve_image": "often"}, "resolve_image 'often': must be one of always, changed, never"),
@@ -307,7 +307,8 @@ def test_wrong_names_and_options_are_reported(minions, monkeypatch):
         assert (refused["result"], refused["changes"]) == (False, {})
         assert said in refused["comment"]
     monkeypatch.setattr(waits, "RETRY_TIMEOUT", 0)
-    outside = minions["pi1"].state("swarm.stack", "web", compose=small(), base_url="unix:///no/docker.sock")
+    without_docker = Minion(site, "pi1", **{"swarm.docker_url": "unix:///no/docker.sock"})
+    outside = without_docker.state("swarm.stack", "web", compose=small())
     assert "no Docker Engine answers at unix:///no/docker.sock" in outside["comment"]
 
 

@@ -106,9 +106,8 @@ RELATIVE = "volume ./html:/x: this path is relative to salt://"
         ("['${HOME}/html:/x']", "volume ~/html:/x: `~` and ${HOME}"),
         ("[{type: bind, source: ~/html, target: /x}]", "`~` and ${HOME}"),
         ("['C:\\data:/x']", "volume C:\\data:/x: not an absolute"),
-        ("['v:/x']\nvolumes: {v: {}}", "Windows drive"),
+        ("['v:/x']\nvolumes: {v: {}}", "must begin with /"),
         ("['/srv/html:x']", "volume /srv/html:x: the path in the container must begin with /"),
-        ("['/a:/x', '/b:/x']", "two volumes have the path /x in the container"),
         (
             "['vol:/x']\nvolumes: {vol: {driver_opts: {type: none, o: bind, device: ./d}}}",
             "device ./d: not an absolute",
@@ -218,16 +217,10 @@ def test_env_file_lines_appear_in_no_message(site, minion, put, content):
     ("rest", "said"),
     [
         ("  built: {build: .}\n", ("service web_built: it has no image", "no image specified")),
-        ("  bad: {image: 'Bad_Image:1'}\n", ("'Bad_Image:1' is not a valid image", "must be lowercase")),
-        ("  bad: {image: 'nginx:${TAG}'}\n", ("'nginx:' is not a valid image", "invalid reference format")),
-        (f"  {'x' * 60}: {{image: x}}\n", ("at most 63",)),
-        ("  a.b: {image: x}\n", ("letters, digits, - and _",)),
         (
             "  one: {image: x, ports: ['80:80']}\n  two: {image: x, ports: ['80:81']}\n",
             ("port 80/tcp is published by",),
         ),
-        ("configs: {e: {file: ./empty}}\n", ("config web_e: its file has 0 bytes",)),
-        ("secrets: {e: {file: ./big}}\n", ("secret web_e: its file has 512000 bytes",)),
         ("configs: {e: {file: ../../../gone}}\n", ("file roots",)),
         ("configs: {e: {file: /gone/too}}\n", ("open /gone/too: no such file or directory",)),
         ("configs: {e: {file: ./folder}}\n", ("folder (named in salt://",)),
@@ -244,22 +237,14 @@ def test_env_file_lines_appear_in_no_message(site, minion, put, content):
             ("network web_lan has the driver bridge,",),
         ),
         ("  s: {image: x, networks: [lan]}\nnetworks: {lan: {driver: macvlan}}\n", ("has the driver macvlan",)),
-        ("  s: {image: x, ports: [{target: 80, published: 80, mode: hots}]}\n", ("port 80: mode hots",)),
-        ("  s: {image: x, ports: ['80:80'], deploy: {endpoint_mode: dnsrr}}\n", ("can publish it with `mode: host`",)),
-        ("  s: {image: x, deploy: {resources: {limits: {memory: 1M}}}}\n", ("limits: below the minimum",)),
-        ("  s: {image: x, deploy: {resources: {reservations: {cpus: '0.0001'}}}}\n", ("0.001 of cpus",)),
         (
             "  s: {image: x, deploy: {restart_policy: {condition: always}}}\n",
             ("restart_policy.condition always",),
         ),
-        (
-            "  s: {image: x, deploy: {update_config: {failure_action: stop}}}\n",
-            ("update_config.failure_action stop",),
-        ),
     ],
 )
 def test_errors_that_would_cause_a_partial_deployment_are_caught_first(site, minion, put, rest, said):
-    folder = put({"c.yml": HEAD + rest, "empty": "", "big": "x" * 512000, "folder/x": "1"})
+    folder = put({"c.yml": HEAD + rest, "folder/x": "1"})
     for result in predicted(site, minion, f"{folder}/c.yml"):
         assert (result["result"], result["changes"]) == (False, {}), result["comment"]
         assert [clause for clause in said if clause in result["comment"]], result["comment"]

@@ -264,6 +264,13 @@ def test_managers_save_the_swarm_and_the_master_its_secrets_and_consul():
     assert named(result)["salt"].paths == ("/etc/salt", "/etc/rpiomega/secrets")
 
 
+@pytest.mark.parametrize("unlocked", [True, False])
+def test_autolock_fails_the_backup_because_the_swarm_cannot_be_restored(unlocked):
+    result = plan(facts(paths={"/docker/swarm": FOLDER}, manager=unlocked, autolocked=True), BackupSettings("pi1"))
+    assert [item.name for item in result.failed] == ["autolock"]
+    assert ("swarm" in named(result)) is unlocked
+
+
 def test_the_repositorys_own_password_is_never_saved():
     assert "/etc/rpiomega/backup" in named(plan(facts(), BackupSettings("pi1")))["files"].exclude
 

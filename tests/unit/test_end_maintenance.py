@@ -22,7 +22,7 @@ def test_a_service_that_cannot_be_started_keeps_no_node_in_maintenance(monkeypat
     def restart_abandoned(engine, store):
         raise SwarmError("refused", "service db: its label cannot be read")
 
-    monkeypatch.setattr(module, "_engine", lambda base_url: None)
+    monkeypatch.setattr(module, "_engine", lambda: None)
     monkeypatch.setattr(module, "_store", lambda: None)
     monkeypatch.setattr(module, "restart_abandoned", restart_abandoned)
     monkeypatch.setattr(maintenance, "end_due", lambda engine, store: ended.append("rpiomega-3") or ended)

@@ -130,7 +130,6 @@ def test_the_site_file_says_who_becomes_the_master(tmp_path):
 def test_a_former_master_keeps_what_is_its_own(tmp_path):
     files = {
         "etc/rpiomega/secrets/consul/ca-key.pem": 0,
-        "etc/rpiomega/secrets/swarm/unlock-key": 1,
         "etc/rpiomega/node.json": 1,
         "etc/salt/pki/master/master.pem": 0,
         "etc/salt/pki/minion/minion.pem": 1,

@@ -6,9 +6,7 @@ import pytest
 from fake_node import FakeNode
 
 from omega.backup.restore import RestoreOptions
-from omega.core import secretbox
 from omega.recovery import consul
-from omega.swarm import unlocked
 from rpiomega.actions.restore_cluster import files_for_new_boards, refuse_live_node
 from rpiomega.actions.states import apply_states
 from rpiomega.backup.archive.content import MasterArchive, parse_site
@@ -17,48 +15,6 @@ from rpiomega.node.steps import services
 from rpiomega.node.steps.master_restore import MasterFile
 from rpiomega.node.steps.membership import Membership
 from rpiomega.node.steps.services import Service
-
-# Of NaCl's own tests (tests/secretbox.c): firstkey, nonce, m, c.
-KEY = "1b27556473e985d462cd51197a9a46c76009549eac6474f206c4ee0844f68389"
-NONCE = "69696ee955b62b73cd62bda875fc73d68219e0036b7a0b37"
-TEXT = (
-    "be075fc53c81f2d5cf141316ebeb0c7b5228c52a4c62cbd44b66849b64244ffce5ecbaaf33bd751a1ac728d45e6c61296cdc3c01233561f4"
-    "1db66cce314adb310e3be8250c46f06dceea3a7fa1348057e2f6556ad6b1318a024a838f21af1fde048977eb48f59ffd4924ca1c60902e52"
-    "f0a089bc76897040e082f937763848645e0705"
-)
-BOX = (
-    "f3ffc7703f9400e52a7dfb4b3d3305d98e993b9f48681273c29650ba32fc76ce48332ea7164d96a4476fb8c531a1186ac0dfc17c98dce87b"
-    "4da7f011ec48c97271d2c20f9b928fe2270d6fb863d51738b48eeee314a7cc8ab932164548e526ae90224368517acfeabd6bb3732bc0e9da"
-    "99832b61ca01b6de56244a9e88d5f9b37973f622a43d14a6599b1f654cb45a74e355a5"
-)
-# A file of a manager with autolock, and its key; the swarm is gone.
-LOCKED = """\
------BEGIN ENCRYPTED PRIVATE KEY-----
-kek-version: 0
-raft-dek: CAESMKOIxPiRkOYpvmrwAbvlkjHmNaSYJ+YtGnX+90WsJ/SrILrM4PHu5YhVSMxUiCl9UxoYphqchB6DSOmgcKi1IRmfTSLVhU9gEX+N
-
-MIHeMEkGCSqGSIb3DQEFDTA8MBsGCSqGSIb3DQEFDDAOBAio2GD1RUMm9gICCAAw
-HQYJYIZIAWUDBAEqBBBuyrKPVZg+ck4L8fvsxzByBIGQvWL4P5bRy0JQR3Lhn6ot
-zGdfPPfbct8O64BhY5H+VKeACNFoelD5sW6gpDNWIVaVI5YJwHgCdWdl/BbEeX8n
-i7QX5XlVjlrd5pBtprf8HBuveFBhoYotfnIk+81pD1at62xTB6J1ZRb0C9biMwWA
-RaAvSSnV4jhqLL5wDyiea3tHb9mS9ue4qQpnSurMrzJv
------END ENCRYPTED PRIVATE KEY-----
-"""
-UNLOCK_KEY = "SWMKEY-1-i93nQVF2nxaXVcaRkKM6psFIERi/WpkoVBVf97fqDm8"
-
-
-def test_a_secretbox_is_opened_by_its_key_alone():
-    key, nonce, box = map(bytes.fromhex, (KEY, NONCE, BOX))
-    assert secretbox.decrypt(key, nonce, box).hex() == TEXT
-    assert secretbox.decrypt(key[::-1], nonce, box) is None
-    assert secretbox.decrypt(key, nonce, box[:-1] + b"x") is None
-
-
-def test_the_key_of_a_locked_manager_is_decrypted_by_the_unlock_key():
-    plain = unlocked.decrypted(LOCKED, f"{UNLOCK_KEY}\n")
-    assert plain.startswith("-----BEGIN PRIVATE KEY-----\nkek-version: 0\nraft-dek: EiA1BWjQvCYcvEmgLLd8")
-    assert unlocked.decrypted(LOCKED, UNLOCK_KEY.replace("i93", "j93")) == ""
-    assert unlocked.decrypted(LOCKED, "no key") == ""
 
 
 def test_new_boards_get_no_keys_of_lost_minions_and_no_mark_of_a_lost_consul():

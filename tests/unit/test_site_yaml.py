@@ -96,8 +96,6 @@ REFUSED = [
     "  time: {servers: ['192.168.1.1:123']}\n",
     "  swarm: {stacks: {web: {compose: a.yml, env: {PORT: 8080}}}}\n",
     "  swarm: {cert_expiry: 90}\n",
-    "  swarm: {spec: {external_cas: [{url: 'http://ca.lan/'}]}}\n",
-    "  swarm: {spec: {external_cas: [{url: ''}]}}\n",
     "  packages: &a {extra: *a}\n",
     LABEL.format("="),
     LABEL.format("<<"),

@@ -15,6 +15,7 @@ from omega.backup.errors import RestoreError
 from omega.backup.facts import Volume, mount_name, volume_path
 from omega.consul import snapshot as consul_snapshot
 from omega.consul.client import ConsulError
+from omega.core import dockerd
 from omega.docker.engine import EngineError, api_errors
 
 if TYPE_CHECKING:
@@ -182,6 +183,9 @@ def _validate_consul(root: str, paths: list[str]) -> None:
 def _validate_swarm(root: str, paths: list[str]) -> None:
     """Check that a manager could start from the restored state: it needs its certificate and the Raft log."""
     for path in (path for path in paths if os.path.basename(path) == "swarm"):
+        if dockerd.autolocked(root + os.path.dirname(path)):
+            hint = "run `docker swarm update --autolock=false` on a manager"
+            raise RestoreError("damaged", "an autolocked swarm cannot be restored", hint, "swarm")
         for name in _MANAGER_FILES:
             restored = f"{root}{path}/{name}"
             non_empty = (

@@ -9,7 +9,7 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any
 
-from omega.core import service_data
+from omega.core import dockerd, service_data
 from omega.core.mounts import known as mounted
 from omega.core.mounts import plain
 from omega.docker import engine
@@ -71,6 +71,7 @@ class BackupFacts:
     fstab_mounts: tuple[str, ...] = ()  # mount points that /etc/fstab mounts at boot
     docker_root: str = ""
     manager: bool = False
+    autolocked: bool = False  # the swarm state is encrypted; a manager that is still locked has `manager` False
     engine_problem: str = ""  # why Docker could not be queried; "" if it was, or if it is not installed
 
 
@@ -122,6 +123,7 @@ def gather(
         ),
         docker_root=root,
         manager=manager,
+        autolocked=bool(root and dockerd.autolocked(root)),
         engine_problem=engine_problem,
     )
 

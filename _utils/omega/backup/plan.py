@@ -134,6 +134,9 @@ def plan(
         draft.failed.append(FailedItem("volumes", DEFAULT_MODE, facts.engine_problem))
     if facts.manager:
         _add_required_group(draft, facts, "swarm", [os.path.join(facts.docker_root, "swarm")])
+    if facts.autolocked:
+        hint = "run `docker swarm update --autolock=false` on a manager, after `docker swarm unlock` if it is locked"
+        draft.failed.append(FailedItem("autolock", "hot", "an autolocked swarm cannot be restored", hint))
     if settings.master:
         present = [path for path in MASTER_PATHS if facts.paths.get(path, PathInfo("missing")).kind != "missing"]
         _add_required_group(draft, facts, "salt", present)

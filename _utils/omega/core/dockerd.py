@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import Iterable, Mapping
 from typing import Any
 
@@ -52,3 +53,19 @@ def ends_at_once(service: Mapping[str, Any], tasks: Iterable[Mapping[str, Any]])
     return "paused" in message and any(
         task["Status"]["State"] == "complete" and task["ID"] in message for task in tasks
     )
+
+
+def autolocked(root_dir: str) -> bool | None:
+    """
+    Return whether a node's swarm key is encrypted, which means that autolock is on; None if it cannot be read.
+
+    The PEM label shows the encryption (measured on 20.10).
+
+    :param root_dir: the engine's data directory
+    """
+    try:
+        with open(os.path.join(root_dir, "swarm", "certificates", "swarm-node.key"), encoding="ascii") as file:
+            label = file.readline().strip()
+    except (OSError, ValueError):
+        return None
+    return "ENCRYPTED" in label if label.startswith("-----BEGIN ") else None

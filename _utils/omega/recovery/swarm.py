@@ -5,7 +5,6 @@ The cluster ID, services, networks, configs and secrets exist only in a manager'
 
 from __future__ import annotations
 
-import contextlib
 import functools
 import os
 import tempfile
@@ -13,25 +12,22 @@ import time
 from collections.abc import Iterable, Mapping
 from typing import Any
 
-from omega.backup import catalog, fetch, manifest, restic, swap
+from omega.backup import catalog, fetch, manifest, swap
 from omega.backup.errors import RestoreError
 from omega.backup.restic import Repository
 from omega.backup.restore import RestoreOptions, disk_errors, progress_callback, run_lock
 from omega.backup.settings import BackupDirs
 from omega.core import files
+from omega.core.dockerd import autolocked
 from omega.core.polling import NotYet, until
 from omega.docker.service import Service
 from omega.recovery import source
 from omega.services import pinning
 from omega.swarm import check
-from omega.swarm.api import Engine, LocalNode, SwarmError, describe
-from omega.swarm.certificate import autolocked
+from omega.swarm.api import Engine, LocalNode, describe
 from omega.swarm.record import PREFIX, READY, Store
 from omega.swarm.recover import QuorumRecovery, ensure_gossip
-from omega.swarm.settings.key import KEY_FILE, Keyring
-from omega.swarm.unlocked import unlock
 
-MAX_RUN_DURATION = 86400.0  # maximum seconds between the snapshots of one run
 START_TIMEOUT = 180.0  # seconds for Docker to load a manager's state; it first waits 20 s for a leader
 _NEW_SWARM_HINT = "add --new-swarm to create a new swarm and list what is lost"
 
@@ -40,7 +36,6 @@ class SwarmRestore:
     """One restore of the swarm on a node that was a manager.
 
     :param managers: {name: address} of the site's other managers, none of which may be running
-    :param keyring: this node's store for the unlock key of an autolocked swarm
     :param service: Docker's systemd unit
     """
 
@@ -52,18 +47,16 @@ class SwarmRestore:
         managers: Mapping[str, str],
         options: RestoreOptions,
         dirs: BackupDirs,
-        keyring: Keyring | None = None,
         service: Service | None = None,
     ):
         self.repository, self.engine, self.store, self.managers = repository, engine, store, managers
         self.options, self.dirs, self.service = options, dirs, service or Service()
-        self.keyring, self.autolock = keyring or Keyring(), False
-        self._keys = list(self.keyring.keys())
 
     def run(self) -> dict[str, Any]:
         """Restore the swarm, or complete an interrupted restore. Return a report, see `source.new_report`.
 
-        :raises RestoreError: the swarm record or the backup is missing, or this node is in another swarm
+        :raises RestoreError: the swarm record or the backup is missing, this node is in another swarm, or
+            the backup is autolocked
         :raises SwarmError: another manager is running, or a Docker request failed
         :raises ResticError, ConsulError: the repository or Consul cannot be read
         """
@@ -90,12 +83,8 @@ class SwarmRestore:
             self._pin(report)
             return self._verify(report)
         self.store.client.wait_ready(START_TIMEOUT)  # the Consul agent was restarted along with Docker
-        # After an interrupted restore, only the stored unlock key shows that the swarm is autolocked.
-        locked = self.autolock or self.keyring.exists()
         pin = functools.partial(self._pin, report)
-        survivor = QuorumRecovery(
-            self.engine, self.store, self.managers, autolock=locked, restart=self._restart, pin=pin
-        )
+        survivor = QuorumRecovery(self.engine, self.store, self.managers, restart=self.service.restart, pin=pin)
         report["actions"].append(f"remove {len(survivor.run(cluster_id)['lost_managers'])} lost managers")
         self.store.client.wait_ready(START_TIMEOUT)  # the recovery may have restarted Docker
         return report
@@ -108,21 +97,10 @@ class SwarmRestore:
 
     def _verify(self, report: dict[str, Any]) -> dict[str, Any]:
         """Make sure that other nodes can join, then return the report."""
-        if ensure_gossip(self.engine, self._restart, START_TIMEOUT):
+        if ensure_gossip(self.engine, self.service.restart, START_TIMEOUT):
             report["actions"].append("restart Docker, which was not listening on the gossip port")
         self.store.client.wait_ready(START_TIMEOUT)
         return report
-
-    def _restart(self) -> str | None:
-        """Restart Docker and unlock the manager if it is autolocked. Return an error message or None."""
-        problem = self.service.restart()
-        self.engine.close()
-        if not problem and self.engine.local().state == "locked":
-            for key in self._keys:
-                with contextlib.suppress(SwarmError):
-                    self.engine.unlock(key)
-                    break
-        return problem
 
     def _recorded_cluster_id(self) -> str:
         record = self.store.record()
@@ -149,19 +127,13 @@ class SwarmRestore:
                 restored = fetch.restore_into(
                     self.repository, snapshot, saved, staging, progress_callback(self.dirs, "swarm", size["bytes"])
                 )
-                self._unlock_state(staging, catalog.time_of(snapshot))
+                if autolocked(staging):  # `force-new-cluster` fails on such a manager (moby#36852)
+                    hint = f"choose a backup from before autolock was turned on with --at, or {_NEW_SWARM_HINT}"
+                    raise RestoreError("not_restored", "the swarm in the backup is autolocked", hint, "swarm")
                 report["kept"] = self._swap_state(restored, target)
             finally:
                 files.remove_tree(staging)
         return report
-
-    def _unlock_state(self, folder: str, at: float) -> None:
-        self.autolock = bool(autolocked(folder))
-        self._keys += self._backed_up_keys(at, folder)
-        if not unlock(folder, self._keys):
-            hint = f"write the swarm's unlock key to {self.keyring.path} on this node, or {_NEW_SWARM_HINT}"
-            cause = "the swarm in the backup is autolocked, and this node has no matching unlock key"
-            raise RestoreError("not_restored", cause, hint, "swarm")
 
     def _swap_state(self, restored: str, target: str) -> str:
         """Swap in the restored state while Docker is stopped. Return the path of the previous state, or ""."""
@@ -174,21 +146,6 @@ class SwarmRestore:
             self.engine.close()
             self._raise_if(self.service.restart())
         return kept
-
-    def _backed_up_keys(self, at: float, scratch: str) -> list[str]:
-        """Return the three most recent unlock keys in this node's backups."""
-        keys: list[str] = []
-        for snapshot in restic.snapshots(self.repository, [catalog.TAG]):
-            if (
-                catalog.group_of(snapshot) in ("salt", "files")
-                and catalog.time_of(snapshot) <= at + MAX_RUN_DURATION
-                and catalog.covers(snapshot, KEY_FILE)
-            ):
-                with contextlib.suppress(RestoreError):
-                    path = fetch.restore_into(self.repository, snapshot, KEY_FILE, os.path.join(scratch, "key"))
-                    keys = [(files.read(path) or "").strip(), *keys][:3]
-                    files.remove(path)
-        return keys
 
     @staticmethod
     def _raise_if(problem: str | None) -> None:

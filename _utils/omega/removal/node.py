@@ -183,33 +183,34 @@ def leave_consul(client: Client, container: str, base_url: str = engine.SOCKET, 
 
 def leave_clock(units: str = UNITS) -> tuple[list[str], list[str]]:
     """
-    Remove the drop-ins by which this node's boot and Docker Engine wait for a synchronised clock; returns (their paths,
-    the services that waited and must be disabled: without its drop-in such a wait has no timeout).
+    Remove the drop-ins that make this node's boot and Docker Engine wait for a synchronised clock.
+
+    :return: (the removed paths, the services to disable, because without its drop-in such a wait has no timeout)
     """
     waits = _unit_files(units, *CLOCK_DROP_INS)
-    engines = os.path.join(units, "docker.service.d", "rpiomega-clock.conf")
-    there = [*([engines] if os.path.lexists(engines) else []), *waits]
-    for path in there:
+    paths = [*_unit_files(units, "docker.service.d/rpiomega-clock.conf"), *waits]
+    for path in paths:
         os.unlink(path)
-    return there, [os.path.basename(os.path.dirname(path)).removesuffix(".service.d") for path in waits]
+    return paths, [os.path.basename(os.path.dirname(path)).removesuffix(".service.d") for path in waits]
 
 
 def backup_units(units: str = UNITS) -> list[str]:
-    """Return the names of this node's units of backups, the timers first: nothing starts again what is stopped."""
+    """Return the names of this node's backup units, in the order in which to stop them."""
     return [os.path.basename(path) for path in _unit_files(units, *BACKUP_UNITS)]
 
 
 def leave_backup(units: str = UNITS, folder: str = layout.BACKUP_CONFIG) -> list[str]:
     """
-    Remove the units of this node's backups, which must be off, and the files with its key; its repository and
-    what the node recorded of its runs stay. Returns the paths.
+    Remove this node's stopped backup units and their credentials; return the removed paths.
+
+    The repository and the results of earlier runs are kept.
     """
-    there = _unit_files(units, *BACKUP_UNITS, "rpiomega-backup*.d")
-    for path in there:
+    paths = _unit_files(units, *BACKUP_UNITS, "rpiomega-backup*.d")
+    for path in paths:
         files.remove_tree(path)  # also a folder, in which `systemctl edit` keeps the owner's changes
     secrets = config_files.diff(folder, {}) if os.path.isdir(folder) else {}
     config_files.apply(folder, {}, secrets)
-    return [*there, *secrets]
+    return [*paths, *secrets]
 
 
 def _unit_files(units: str, *patterns: str) -> list[str]:

@@ -16,7 +16,7 @@ from __future__ import annotations
 
 import copy
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from omega.core import dockerd
@@ -45,7 +45,7 @@ SOCKET = docker_engine.SOCKET
 INFO_TIMEOUT = 25
 JOIN_TIMEOUT = 40  # the engine answers `join` and `init` within 20 s
 CONFLICT_RETRIES = 5
-PORT = 2377
+LISTEN_ADDRESS = "0.0.0.0:2377"
 
 T = TypeVar("T")
 Change = Callable[[dict[str, Any]], dict[str, Any]]  # takes a decoded spec, returns the new one
@@ -139,13 +139,13 @@ class Engine:
         """Return the decoded description of the node with this NodeID; managers only."""
         return self._call(f"inspecting node {node_id}", self.api.inspect_node, node_id)
 
-    def find(self, name: str | int) -> Node:
+    def find(self, name: str) -> Node:
         """
         Return the node with this NodeID or hostname; managers only.
 
         :raises SwarmError: "not_found"; "refused" if several nodes have the hostname
         """
-        name, nodes = str(name), self.nodes()  # Salt's command line passes digits as a number
+        nodes = self.nodes()
         found = [node for node in nodes if node.id == name] or [node for node in nodes if node.hostname == name]
         if not found:
             raise SwarmError("not_found", f"the swarm has no node {name}")
@@ -202,73 +202,49 @@ class Engine:
 
     # -- changes ---------------------------------------------------------------------------------------------
 
-    def unlock(self, key: str) -> None:
-        """Unlock this manager's swarm state. The key is masked in error messages."""
-        try:
-            self._post("unlocking the swarm state", "/swarm/unlock", {"UnlockKey": key}, explain=True)
-        except SwarmError as error:
-            raise SwarmError(error.kind, str(error).replace(key, "[key]")) from None
-
-    def _post(self, what: str, path: str, body: dict[str, Any], explain: bool = False) -> None:
+    def _post(self, what: str, path: str, body: dict[str, Any]) -> None:
         # After a failed init or join /info only reports "inactive", so the cause must be taken from the response.
         def send() -> None:
             url = self.api._url(path)
             answer = self.api._post_json(url, body, timeout=JOIN_TIMEOUT)
             self.api._raise_for_status(answer)
 
-        return self._call(what, send, explain=explain)
+        return self._call(what, send, explain=False)
 
-    def init(self, address: str, **settings: Any) -> None:
+    def init(self, address: str, availability: str = "", address_pool: Sequence[str] = ()) -> None:
         """
         Initialise a new swarm with this node as its first manager.
 
         :param address: advertise address, host or host:port; it cannot be changed later (swarmkit#642)
-        :param settings: data_path_addr, data_path_port, default_addr_pool, subnet_size, listen_address, availability,
-            spec (a decoded swarm spec)
+        :param availability: of this node; default: active
+        :param address_pool: subnets for overlay networks; default: the engine's
         """
         body = {
-            "ListenAddr": settings.get("listen_address") or f"0.0.0.0:{PORT}",
+            "ListenAddr": LISTEN_ADDRESS,
             "AdvertiseAddr": address,
-            "DataPathAddr": settings.get("data_path_addr") or "",
-            "DataPathPort": int(settings.get("data_path_port") or 0),
-            "DefaultAddrPool": list(settings.get("default_addr_pool") or []),
-            "SubnetSize": int(settings.get("subnet_size") or 0),
-            "Spec": settings.get("spec") or {},
-            "ForceNewCluster": False,
-            "AutoLockManagers": False,
-            "Availability": settings.get("availability") or "",
+            "DefaultAddrPool": list(address_pool),
+            "Availability": availability,
         }
         self._post("initialising the swarm", "/swarm/init", body)
 
-    def force_new_cluster(self, local: LocalNode, autolock: bool = False) -> None:
+    def force_new_cluster(self, local: LocalNode) -> None:
         """
         Restart the swarm with this node as its only manager, keeping the ClusterID, nodes and services.
 
         The caller must ensure that no other manager is alive, or the swarm splits in two. The engine keeps its
         advertise address (docker/for-linux#523) but not its other addresses, so those are sent again.
-
-        :param autolock: whether autolock is enabled; the engine would otherwise disable it
         """
         former = started_with(local.data_root)
         body = {
-            "ListenAddr": former.get("ListenAddr") or f"0.0.0.0:{PORT}",
+            "ListenAddr": former.get("ListenAddr") or LISTEN_ADDRESS,
             "AdvertiseAddr": local.address,
             "DataPathAddr": former.get("DataPathAddr") or "",
             "DataPathPort": former.get("DataPathPort") or 0,
-            "Spec": {"EncryptionConfig": {"AutoLockManagers": autolock}},
             "ForceNewCluster": True,
         }
         self._post("forcing a new cluster", "/swarm/init", body)
 
-    def join(
-        self,
-        manager: str,
-        token: str,
-        address: str,
-        data_path_addr: str | None = "",
-        listen_address: str | None = "",
-        availability: str | None = "",
-    ) -> None:
+    def join(self, manager: str, token: str, address: str, availability: str = "") -> None:
         """
         Join the swarm through one manager; the engine would use only the first of several (moby#26646).
 
@@ -276,12 +252,11 @@ class Engine:
             `local` tells the two apart
         """
         body = {
-            "ListenAddr": listen_address or f"0.0.0.0:{PORT}",
+            "ListenAddr": LISTEN_ADDRESS,
             "AdvertiseAddr": address,
-            "DataPathAddr": data_path_addr or "",
             "RemoteAddrs": [manager],
             "JoinToken": token,
-            "Availability": availability or "",
+            "Availability": availability,
         }
         self._post(f"joining through {manager}", "/swarm/join", body)
 
@@ -311,7 +286,7 @@ class Engine:
             self._call(f"updating node {node_id}", self.api.update_node, node_id, attrs["Version"]["Index"], after)
             return before, after
 
-        return _retry_conflicts(update, CONFLICT_RETRIES)
+        return _retry_conflicts(update)
 
     def inspect_service(self, service_id: str) -> dict[str, Any]:
         """Return the decoded description of the service with this ID or name."""
@@ -343,18 +318,17 @@ class Engine:
             self._call(f"updating service {before['Name']}", send)
             return before, after
 
-        return _retry_conflicts(update, CONFLICT_RETRIES)
+        return _retry_conflicts(update)
 
     def update_swarm(
-        self, change: Change, retries: int = CONFLICT_RETRIES, what: str = "updating the swarm", **rotate: bool
+        self, change: Change, what: str = "updating the swarm", **rotate: bool
     ) -> tuple[dict[str, Any], dict[str, Any]]:
         """
         Update the swarm's spec by read-modify-write.
 
         :param change: takes a copy of the decoded spec and returns the complete new spec
-        :param retries: total number of attempts
         :param what: description of the operation, for error messages
-        :param rotate: rotateWorkerToken, rotateManagerToken or rotateManagerUnlockKey, set to True
+        :param rotate: rotateWorkerToken or rotateManagerToken, set to True
         :return: (old spec, new spec); no request is sent if they are equal and nothing is rotated
         :raises SwarmError: "conflict" if every attempt collided with a concurrent update
         """
@@ -373,21 +347,17 @@ class Engine:
             self._call(what, send)
             return before, after
 
-        return _retry_conflicts(update, retries)
+        return _retry_conflicts(update)
 
     def rotate_token(self, role: str) -> None:
         """Rotate the join token of `role` (manager or worker), which revokes the previous token."""
         rotate: dict[str, Any] = {f"rotate{role.capitalize()}Token": True}
         self.update_swarm(lambda spec: spec, what=f"rotating the {role} token", **rotate)
 
-    def unlock_key(self) -> str:
-        """Return the unlock key, or "" without autolock; managers only. Never log it or return it to Salt."""
-        return self._call("reading the unlock key", self.api.get_unlock_key).get("UnlockKey") or ""
 
-
-def _retry_conflicts(update: Callable[[], T], attempts: int) -> T:
+def _retry_conflicts(update: Callable[[], T]) -> T:
     """Return the result of `update()`, retrying when it collides with a concurrent update."""
-    for attempt in range(1, attempts):
+    for attempt in range(1, CONFLICT_RETRIES):
         try:
             return update()
         except SwarmError as error:

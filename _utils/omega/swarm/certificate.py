@@ -1,4 +1,4 @@
-"""Read the swarm files in the engine's data directory: node certificate, key encryption and start parameters."""
+"""Read the swarm files in the engine's data directory: node certificate and start parameters."""
 
 from __future__ import annotations
 
@@ -75,17 +75,3 @@ def started_with(root_dir: str) -> dict[str, Any]:
     except (OSError, ValueError):
         return {}
     return found if isinstance(found, dict) else {}
-
-
-def autolocked(root_dir: str) -> bool | None:
-    """
-    Return whether the node's key is encrypted, which means that autolock is enabled; None if it cannot be read.
-
-    The PEM label shows the encryption (measured on 20.10).
-    """
-    try:
-        with open(_path(root_dir, "swarm-node.key"), encoding="ascii") as file:
-            label = file.readline().strip()
-    except (OSError, ValueError):
-        return None
-    return "ENCRYPTED" in label if label.startswith("-----BEGIN ") else None

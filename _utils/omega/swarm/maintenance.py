@@ -31,8 +31,7 @@ from omega.swarm import owner
 from omega.swarm.api import Change, Engine, Node, SwarmError
 from omega.swarm.nodes import labels
 from omega.swarm.record import PREFIX, Membership, Store
-from omega.swarm.settings.node import AVAILABILITIES
-from omega.swarm.settings.spec import seconds
+from omega.swarm.settings import seconds
 from omega.swarm.waits import reconnecting, retried
 
 log = logging.getLogger(__name__)
@@ -128,7 +127,7 @@ def parse_records(entries: Iterable[Entry]) -> dict[str, Maintenance]:
             if (
                 record.state not in MANAGED_AVAILABILITIES
                 or not record.node_id
-                or record.availability not in AVAILABILITIES
+                or record.availability not in (labels.ACTIVE, labels.PAUSE, labels.DRAIN)
             ):
                 raise ValueError("a value is missing")
             if record.until:

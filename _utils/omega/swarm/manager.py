@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import abc
-import logging
 import time
 from typing import Any
 
@@ -11,9 +10,9 @@ from omega.consul.client import ConsulError, Entry
 from omega.site import nodes as site_nodes
 from omega.swarm.api import MANAGER, Engine, LocalNode, SwarmError, describe
 from omega.swarm.record import PREFIX, READY, Store, StoreSnapshot, snapshot_of
-from omega.swarm.waits import POLL_INTERVAL, missing_service
+from omega.swarm.waits import Retries, StepFailed, missing_service
 
-log = logging.getLogger(__name__)
+TIMEOUT = 40.0  # seconds; the default for `ManagerRun.timeout`
 
 
 class Skipped(Exception):
@@ -32,12 +31,12 @@ class ManagerRun(abc.ABC):
     :param timeout: seconds to retry while the engine or Consul is unreachable, or the swarm elects a leader
     """
 
-    def __init__(self, engine: Engine, store: Store, site: dict[str, Any], timeout: float = 30) -> None:
+    def __init__(self, engine: Engine, store: Store, site: dict[str, Any], timeout: float = TIMEOUT) -> None:
         self.engine, self.store, self.site, self.timeout = engine, store, site, timeout
         self.changes: dict[str, Any] = {}
         self.warnings: list[str] = []
         self._entries: dict[str, Entry] = {}  # the swarm's keys in Consul, as last read
-        self._failing_since: float | None = None
+        self._retries = Retries(engine, store.node)
 
     def run(self, test: bool = False) -> tuple[bool | None, str]:
         """
@@ -51,6 +50,8 @@ class ManagerRun(abc.ABC):
             if skipped.warn:
                 self.warnings.append(str(skipped))
             return skipped.result, f"{self.store.node}: {skipped}"
+        except StepFailed as error:
+            return False, str(error)
         except (SwarmError, ConsulError) as error:
             if test:
                 raise
@@ -64,28 +65,17 @@ class ManagerRun(abc.ABC):
 
     def _until_finished(self, test: bool) -> tuple[bool | None, str]:
         while True:
+            began = time.monotonic()
             try:
                 outcome = self._attempt(test)
             except (SwarmError, ConsulError) as error:
                 if test and missing_service(error):
                     raise
-                self._pause(error)
+                self._retries.pause(error, began, self.timeout)
                 continue
             if outcome:
                 return outcome
-            self._failing_since = None
-
-    def _pause(self, error: SwarmError | ConsulError) -> None:
-        """Sleep before a retry; raise the error if it is permanent or has lasted for the timeout."""
-        if not error.transient and error.kind not in ("lost", "conflict"):
-            raise error
-        if self._failing_since is None:
-            self._failing_since = time.monotonic()
-        if time.monotonic() - self._failing_since > self.timeout:
-            raise type(error)(error.kind, f"{error} (tried for {self.timeout:g} s)")
-        log.info("%s: %s; trying again", self.store.node, error)
-        self.engine.close()
-        time.sleep(POLL_INTERVAL)
+            self._retries.reset()
 
     def _preflight(self) -> tuple[str, StoreSnapshot]:
         """Return the ClusterID and Consul's keys. Raise Skipped unless this node manages the recorded swarm."""

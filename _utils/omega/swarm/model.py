@@ -125,7 +125,10 @@ def _parse_time(text: Any) -> datetime.datetime | None:
 def describe(local: LocalNode) -> str:
     """Describe this node's swarm state for a message, with a hint if the state is unhealthy."""
     if local.state == "locked":
-        return "the swarm state of this node is locked: run `docker swarm unlock` on this node with the unlock key"
+        return (
+            "the swarm state of this node is locked: run `docker swarm unlock` on it, then turn autolock off with "
+            "`docker swarm update --autolock=false`"
+        )
     if local.state == "error":
         return (
             f"the engine reports its swarm state as broken: {local.error or 'no cause given'}; see "

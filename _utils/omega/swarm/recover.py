@@ -14,16 +14,15 @@ from collections.abc import Callable, Collection, Mapping
 from typing import Any, NoReturn, Optional
 
 from omega.core import service_data
+from omega.core.dockerd import autolocked
 from omega.core.polling import until_clear
 from omega.swarm import check
 from omega.swarm.api import MANAGER, Engine, LocalNode, Node, SwarmError, describe
-from omega.swarm.certificate import autolocked
 from omega.swarm.record import INITIALIZING, READY, VACANT, Store, SwarmRecord
 from omega.swarm.waits import wait_for_leader
 
 log = logging.getLogger(__name__)
 
-MAX_RESTARTS = 5
 Restart = Callable[[], Optional[str]]
 
 
@@ -33,29 +32,31 @@ def _refuse(text: str) -> NoReturn:
 
 def ensure_gossip(engine: Engine, restart: Restart, timeout: float) -> bool:
     """
-    Restart this manager's engine until it listens on the gossip port; return whether a restart was needed.
+    Restart this manager's engine unless it listens on the gossip port; return whether a restart was needed.
 
-    `force-new-cluster` and `unlock` stop the engine's swarm node and immediately start a new one. On a busy CPU
-    libnetwork can handle the stop after the start, which ends its event loop permanently (moby#36860;
-    libnetwork/controller.go, SetClusterProvider and clusterAgentInit). The swarm then has a leader but no working
-    overlay network. Measured on 26.1.5 with GOMAXPROCS=1: 2 of 25 forced clusters and 19 of 73 unlocks, so with
-    autolock one restart is not always enough.
+    `force-new-cluster` stops the engine's swarm node and immediately starts a new one. On a busy CPU libnetwork can
+    handle the stop after the start, which ends its event loop permanently (moby#36860; libnetwork/controller.go,
+    SetClusterProvider and clusterAgentInit). The swarm then has a leader but no working overlay network. Measured on
+    26.1.5 with GOMAXPROCS=1: 2 of 25 forced clusters.
 
-    :param restart: restarts the engine and unlocks it if necessary; returns an error message or None
-    :param timeout: seconds to wait for a leader after each restart
+    :param restart: restarts the engine; returns an error message or None
+    :param timeout: seconds to wait for a leader after the restart
     :raises SwarmError: "error" if the port stays closed
     """
-    address, restarts = engine.local().address, 0
-    while closed := check.gossip_closed(address):
-        log.warning("%s after %d restarts of the engine", closed, restarts)
-        problem = closed if restarts == MAX_RESTARTS else restart()
-        if problem:
-            hint = "`sudo systemctl restart docker` on this node, then see `journalctl -u docker`"
-            raise SwarmError("error", f"this manager leads the swarm, but no node can join it: {problem}", hint)
-        restarts += 1
+    address = engine.local().address
+    closed = check.gossip_closed(address)
+    if not closed:
+        return False
+    log.warning("%s: restarting the engine", closed)
+    problem = restart()
+    if not problem:
         engine.close()
         wait_for_leader(engine, timeout, "a restart of the engine", functools.partial(SwarmError, "no_leader"))
-    return restarts > 0
+        problem = check.gossip_closed(address)
+    if problem:
+        hint = "`sudo systemctl restart docker` on this node, then see `journalctl -u docker`"
+        raise SwarmError("error", f"this manager leads the swarm, but no node can join it: {problem}", hint)
+    return True
 
 
 def take_over(store: Store, node: str, address: str | None) -> tuple[SwarmRecord, SwarmRecord]:
@@ -84,7 +85,6 @@ class QuorumRecovery:
 
     :param managers: {name: address} of the other managers in the site file
     :param timeout: seconds to wait until this manager is the leader
-    :param autolock: autolock is enabled, and this manager's key has been decrypted (omega.swarm.unlocked)
     :param restart: restarts this node's engine; returns an error message or None
     :param pin: pins services with local data to their nodes before the swarm can reschedule them
     """
@@ -95,12 +95,11 @@ class QuorumRecovery:
         store: Store,
         managers: Mapping[str, str],
         timeout: float = 120,
-        autolock: bool = False,
         restart: Restart = lambda: "no restart function is configured",
         pin: Callable[[], object] = lambda: None,
     ) -> None:
         self.engine, self.store, self.managers, self.timeout = engine, store, managers, timeout
-        self.autolock, self.restart, self.pin = autolock, restart, pin
+        self.restart, self.pin = restart, pin
 
     def run(self, confirm: str) -> dict[str, Any]:
         """
@@ -118,7 +117,7 @@ class QuorumRecovery:
             after = self.store.raise_fence(lock, before, [node_id for node_id, _ in others if node_id])
             lock.check()
             try:
-                self.engine.force_new_cluster(local, self.autolock)
+                self.engine.force_new_cluster(local)
             except SwarmError as error:
                 if error.kind == "api":  # the engine rejected the request, so the other managers are still members
                     self.store.reset_lost(lock, after, before.lost)
@@ -145,7 +144,9 @@ class QuorumRecovery:
         if not restarted and (local.state != "active" or not local.control):
             _refuse(f"{describe(local)}; run this on a surviving manager")
         if not restarted and not local.leaderless:
-            _refuse(f"swarm {confirm} has a leader and needs no recovery; remove single managers with swarm.demote")
+            _refuse(
+                f"swarm {confirm} has a leader and needs no recovery; remove single managers with `rpiomega remove`"
+            )
         locks = autolocked(local.data_root)
         if locks or locks is None:
             why = "autolock is on" if locks else f"cannot read the autolock state in {local.data_root}"

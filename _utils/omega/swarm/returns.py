@@ -14,7 +14,6 @@ def run_state(
     name: str,
     create: Callable[[], Any],
     execute: Callable[[Any], tuple[bool | None, str]] | None = None,
-    node: str | None = None,
 ) -> dict[str, Any]:
     """
     Execute a run and return the state's return dictionary. Changes are reported even if the run fails.
@@ -22,7 +21,6 @@ def run_state(
     :param opts: the state module's __opts__
     :param create: returns the run, an object with `changes` and `warnings`
     :param execute: takes the run and returns (result, comment); default: `run.run(test)`
-    :param node: node name for error messages; default: the minion ID
     """
     ret: dict[str, Any] = {"name": name, "result": False, "changes": {}, "comment": ""}
     try:
@@ -32,15 +30,10 @@ def run_state(
         finally:
             ret["changes"] = run.changes
     except ClassifiedFailure as error:
-        return failed(opts, ret, node or opts["id"], error)
+        # With test=True a missing Docker or Consul is no failure, because earlier states would install it.
+        if opts["test"] and (missing := waits.missing_service(error)):
+            return {**ret, "result": None, "comment": f"{opts['id']}: would be done once {missing} runs ({error})"}
+        return {**ret, "comment": f"{opts['id']}: {error}"}
     if run.warnings:
         ret["warnings"] = run.warnings
     return ret
-
-
-def failed(opts: Mapping[str, Any], ret: dict[str, Any], node: str, error: ClassifiedFailure) -> dict[str, Any]:
-    """Return `ret` with the error. With test=True a missing Docker or Consul is no failure: earlier states add it."""
-    missing = opts["test"] and waits.missing_service(error)
-    if missing:
-        return {**ret, "result": None, "comment": f"{node}: would be done once {missing} runs ({error})"}
-    return {**ret, "comment": f"{node}: {error}"}

@@ -20,7 +20,7 @@ from omega.consul.lock import Lock
 from omega.site import nodes as site_nodes
 from omega.swarm import owner
 from omega.swarm.api import MANAGER, WORKER, Engine, Node, SwarmError, describe
-from omega.swarm.manager import ManagerRun
+from omega.swarm.manager import TIMEOUT, ManagerRun
 from omega.swarm.record import PREFIX, TOKEN, Membership, Store
 
 ROTATION = PREFIX + "rotation"  # the JSON value of a Rotation
@@ -102,7 +102,12 @@ class JoinTokenRotator(ManagerRun):
     """
 
     def __init__(
-        self, engine: Engine, store: Store, site: dict[str, Any], timeout: float = 30, defer_while_joining: bool = False
+        self,
+        engine: Engine,
+        store: Store,
+        site: dict[str, Any],
+        timeout: float = TIMEOUT,
+        defer_while_joining: bool = False,
     ) -> None:
         super().__init__(engine, store, site, timeout)
         self.defer_while_joining = defer_while_joining

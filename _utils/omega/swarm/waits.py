@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import logging
+import time
 from collections.abc import Callable, Iterator
 from typing import TypeVar
 
@@ -18,11 +19,44 @@ T = TypeVar("T")
 
 POLL_INTERVAL = 0.5  # seconds
 RETRY_TIMEOUT = 30.0  # seconds to retry while the engine restarts or the swarm elects a leader
+LONGEST_CALL = 5  # seconds that a request to an unresponsive daemon takes, rounded up
 LOCK_ATTEMPT_TIMEOUT = 5.0  # seconds per attempt to acquire the election lock; the record is read again in between
 
 
 class StepFailed(Failure):
-    """A step of `swarm.member` failed or timed out, and retrying in this run would not help."""
+    """A step of a state failed or timed out, and retrying in this run would not help."""
+
+
+class Retries:
+    """The retries of a state's control loop on `node`. The engine and Consul each have their own timeout."""
+
+    def __init__(self, engine: Engine, node: str) -> None:
+        self.engine, self.node = engine, node
+        self.failing_since: dict[str, float] = {}  # {"engine" or "consul": monotonic time of the first failure}
+
+    def pause(self, error: SwarmError | ConsulError, began: float, timeout: float) -> None:
+        """
+        Sleep before the next attempt, or raise `error` if it is permanent.
+
+        :param began: monotonic time at which the failed attempt started
+        :param timeout: seconds for which the engine or Consul may keep failing
+        :raises StepFailed: another attempt of the same duration would exceed the timeout
+        """
+        # After a lost lock or a concurrent write, the decision is made again from fresh facts.
+        if not error.transient and error.kind not in ("lost", "conflict"):
+            raise error
+        now = time.monotonic()
+        took = min(now - began, LONGEST_CALL)  # in a longer attempt, only the last request has failed
+        since = self.failing_since.setdefault("engine" if isinstance(error, SwarmError) else "consul", now - took)
+        if now + took - since > timeout:
+            raise StepFailed(f"{self.node}: {error} (tried for {now - since:.0f} s)")
+        log.info("%s: %s; trying again", self.node, error)
+        self.engine.close()
+        time.sleep(2 * POLL_INTERVAL)
+
+    def reset(self) -> None:
+        """Restart the timeouts after a successful attempt."""
+        self.failing_since.clear()
 
 
 def missing_service(error: ClassifiedFailure) -> str:

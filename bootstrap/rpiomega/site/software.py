@@ -181,16 +181,7 @@ class Swarm(Section):
     readdress: bool = Field(
         False, description="Let a node whose address changed leave the swarm and rejoin with a new node ID."
     )
-    data_path_addr: str = Field(
-        "", description="Interface for overlay traffic, such as eth1; empty: the interface of the node's address."
-    )
-    data_path_port: int | None = Field(
-        None, ge=1024, le=49151, description="UDP port for overlay traffic (new swarm only); none: 4789."
-    )
     default_addr_pool: list[Subnet] = Field([], description="Address pools for overlay networks (new swarm only).")
-    subnet_size: int | None = Field(
-        None, ge=8, le=29, description="Prefix length of each overlay network (new swarm only); none: 24."
-    )
     spec: SwarmSpec = SwarmSpec()
     stacks: Stacks = Field({}, description="Stacks to deploy.")
     labels: Literal["merge", "replace"] = Field(

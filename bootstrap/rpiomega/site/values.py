@@ -128,9 +128,6 @@ Url = _string(
     "example: http://HOST:PORT/; put apt credentials in /etc/apt/auth.conf.d on each node",
     sensitive=True,
 )
-HttpsUrl = _string(
-    rf"https://{_AUTHORITY}(/\S*)?", "an HTTPS URL without credentials", "example: https://HOST/", sensitive=True
-)
 Folder = _string(
     r"|(/[A-Za-z0-9._@+-]+)+", "an absolute directory path", "start with a slash and omit the trailing slash"
 )

@@ -42,7 +42,7 @@ def _is_final_or_foreign(record: SwarmRecord | None, facts: MemberFacts) -> bool
 
 def _init(run: MemberRun, lock: Lock, record: SwarmRecord) -> None:
     try:
-        run.engine.init(run.spec.address, **run.spec.swarm)
+        run.engine.init(run.spec.address, run.spec.availability, run.spec.address_pool)
     except SwarmError as error:
         if error.kind != "api":  # no response: the engine may still initialise the swarm, so the intent must stay
             raise

@@ -28,7 +28,8 @@ class MemberSpec:
     role: str
     address: str
     managers: dict[str, str]  # {name: address}
-    swarm: dict[str, Any] = field(default_factory=dict)  # settings for `swarm init` and a join
+    availability: str = ""  # sent with `swarm init` or the join; "" means active
+    address_pool: tuple[str, ...] = ()  # subnets for overlay networks, for `swarm init`
     readdress: bool = False  # a node whose address has changed may leave and join again
     rejoin: bool = False  # a node whose certificate has expired may leave and join again
     min_free_mb: int = 0  # MiB that must be free before the node joins or is promoted
@@ -63,7 +64,6 @@ class MemberFacts:
     has_address: bool | None = None  # whether an interface has `address`; None if unknown
     source_address: str = ""  # source address towards the managers, if the node lacks `address`
     problem: str = ""  # why the node must not be promoted
-    unlock: str = ""  # if locked: "ready" when a stored key is available, otherwise why none is
 
     # Consul.
     record: SwarmRecord | None = None

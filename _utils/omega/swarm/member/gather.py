@@ -9,7 +9,6 @@ from dataclasses import replace
 from typing import TYPE_CHECKING
 
 from omega.consul.client import ConsulError
-from omega.core import files
 from omega.swarm import check, clock
 from omega.swarm.api import MANAGER, WORKER, LocalNode
 from omega.swarm.member import plan, repair_plan
@@ -21,7 +20,6 @@ from omega.swarm.waits import StepFailed
 
 if TYPE_CHECKING:
     from omega.swarm.member.run import MemberRun
-    from omega.swarm.settings.key import Keyring
 
 
 def gather_facts(run: MemberRun) -> MemberFacts:
@@ -68,8 +66,6 @@ def _source_address(spec: MemberSpec) -> str:
 def _add_repair_facts(run: MemberRun, facts: MemberFacts) -> MemberFacts:
     """Add the facts that a repair needs, if the node's membership is damaged."""
     local = facts.local
-    if local.state == "locked":
-        facts = replace(facts, unlock=_unlock_state(run.keyring))
     if facts.has_address is False:
         facts = replace(facts, source_address=_source_address(run.spec))
     if local.leaderless:
@@ -79,16 +75,6 @@ def _add_repair_facts(run: MemberRun, facts: MemberFacts) -> MemberFacts:
     else:
         return facts
     return replace(facts, reachability=check.managers_unreachable(managers))
-
-
-def _unlock_state(keyring: Keyring | None) -> str:
-    """Return "ready" if a stored unlock key is available, otherwise why none is."""
-    if not keyring or not keyring.keys():
-        where = f" (no key is stored in {keyring.path})" if keyring else ""
-        return f"to get the key, run `docker swarm unlock-key` on another manager{where}"
-    if (files.mode_of(keyring.path) or 0) & 0o077:
-        return f"{keyring.path} is ignored because other users can read it: chmod 600 it and run again"
-    return "ready"
 
 
 def _add_optional_facts(run: MemberRun, facts: MemberFacts, token: str) -> MemberFacts:

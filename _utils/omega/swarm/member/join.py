@@ -84,8 +84,7 @@ def _join_through(run: MemberRun, address: str, token: str) -> str:
     """Join through one manager; return the reason for a failure, or ""."""
     try:
         run.join_address = address
-        settings = (run.spec.swarm.get(key) for key in ("data_path_addr", "listen_address", "availability"))
-        run.engine.join(address, token, run.spec.address, *settings)
+        run.engine.join(address, token, run.spec.address, run.spec.availability)
         return ""
     except SwarmError as error:
         if error.kind not in ("api", "timeout"):

@@ -7,7 +7,6 @@ has its own timeout, and a restarting engine or a Consul election is retried wit
 
 from __future__ import annotations
 
-import logging
 import time
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any
@@ -18,15 +17,11 @@ from omega.swarm.member import plan
 from omega.swarm.member import predict as prediction
 from omega.swarm.member.gather import gather_facts
 from omega.swarm.member.steps import STEPS, ActionHandler
-from omega.swarm.waits import POLL_INTERVAL, StepFailed, best_effort, missing_service
+from omega.swarm.waits import Retries, StepFailed, best_effort, missing_service
 
 if TYPE_CHECKING:
     from omega.swarm.member.facts import MemberFacts, MemberStep
     from omega.swarm.member.run import MemberRun
-
-log = logging.getLogger(__name__)
-
-LONGEST_CALL = 5  # seconds that a request to an unresponsive daemon takes, rounded up
 
 
 def apply(run: MemberRun) -> tuple[bool, str]:
@@ -74,6 +69,7 @@ def _facts_for_prediction(run: MemberRun) -> MemberFacts:
     """Return the facts that the preceding state predicted, or else gather them, waiting out restarts and elections."""
     if run.shared.predicted:
         return replace(run.shared.predicted, readdress=run.spec.readdress, rejoin=run.spec.rejoin)
+    retries = Retries(run.engine, run.spec.node)
     while True:
         began = time.monotonic()
         try:
@@ -85,10 +81,11 @@ def _facts_for_prediction(run: MemberRun) -> MemberFacts:
         except (SwarmError, ConsulError) as error:
             if missing_service(error):
                 raise
-            _pause(run, error, began)
+            retries.pause(error, began, run.timeouts.for_error(error))
 
 
 def _apply(run: MemberRun) -> tuple[bool, str]:
+    retries = Retries(run.engine, run.spec.node)
     while True:
         began = time.monotonic()
         try:
@@ -109,10 +106,9 @@ def _apply(run: MemberRun) -> tuple[bool, str]:
             last = STEPS[step.kind].do(run, facts, step)
             if last:
                 return last.kind == "done", _comment(run, last, facts)
-            run.since.pop("engine", None)
-            run.since.pop("consul", None)
+            retries.reset()
         except (SwarmError, ConsulError) as error:
-            _pause(run, error, began)
+            retries.pause(error, began, run.timeouts.for_error(error))
 
 
 def _comment(run: MemberRun, step: MemberStep, facts: MemberFacts) -> str:
@@ -120,23 +116,6 @@ def _comment(run: MemberRun, step: MemberStep, facts: MemberFacts) -> str:
     if facts.stale:
         text += " (stale read: Consul has no leader, bring its servers back)"
     return "; ".join([text, *run.notes])
-
-
-def _pause(run: MemberRun, error: SwarmError | ConsulError, began: float) -> None:
-    """Sleep before a retry. Raise StepFailed if another attempt of the same duration would exceed the timeout."""
-    # After a lost lock or a concurrent write, the decision is made again from fresh facts.
-    if not error.transient and error.kind not in ("lost", "conflict"):
-        raise error
-    kind = "engine" if isinstance(error, SwarmError) else "consul"
-    timeout = getattr(run.timeouts, "election" if kind == "consul" and error.kind == "no_leader" else kind)
-    now = time.monotonic()
-    took = min(now - began, LONGEST_CALL)  # in a longer step, only the last request has failed
-    since = run.since.setdefault(kind, now - took)
-    if now + took - since > timeout:
-        raise StepFailed(f"{run.spec.node}: {error} (tried for {now - since:.0f} s)")
-    log.info("%s: %s; trying again", run.spec.node, error)
-    run.engine.close()
-    time.sleep(2 * POLL_INTERVAL)
 
 
 def _show_presence(run: MemberRun, facts: MemberFacts) -> None:

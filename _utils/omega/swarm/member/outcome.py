@@ -110,11 +110,6 @@ def demoted(facts: MemberFacts, _step: MemberStep) -> MemberFacts:
     return replace(facts, local=replace(facts.local, control=False, certified=WORKER))
 
 
-def unlocked(facts: MemberFacts, _step: MemberStep) -> MemberFacts:
-    """This node is an unlocked manager."""
-    return replace(facts, local=replace(facts.local, state="active", control=True))
-
-
 def abandoned(facts: MemberFacts, _step: MemberStep) -> MemberFacts:
     """This node is in no swarm."""
     return replace(facts, local=LocalNode(hostname=facts.local.hostname))

@@ -43,7 +43,7 @@ def _decide(facts: MemberFacts) -> MemberStep:
     if facts.record is not None and local.node_id in facts.record.lost:
         return repair_plan.removed_manager(facts)
     if local.state == "locked":
-        return repair_plan.locked(facts)
+        return MemberStep("refuse", describe(local))
     if repair_plan.certificate_invalid(facts):
         return repair_plan.expired(facts)
     if repair_plan.not_listed(facts):

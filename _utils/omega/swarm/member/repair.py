@@ -5,7 +5,6 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import TYPE_CHECKING, cast
 
-from omega.swarm import check
 from omega.swarm.api import SwarmError
 from omega.swarm.member import plan, waiting
 from omega.swarm.member.gather import gather_facts
@@ -18,33 +17,8 @@ if TYPE_CHECKING:
 
     from omega.swarm.member.facts import MemberFacts, MemberStep
     from omega.swarm.member.run import MemberRun
-    from omega.swarm.settings.key import Keyring
 
 NEW_MEMBERSHIP = "of a new membership"
-
-
-def unlock(run: MemberRun, facts: MemberFacts, _step: MemberStep) -> None:
-    """Unlock the swarm state with a stored key."""
-    keyring = cast("Keyring", run.keyring)  # this step is chosen only when there is a keyring
-    refused = "no key"
-    for key in keyring.keys() if keyring else ():
-        try:
-            run.engine.unlock(key)
-        except SwarmError as error:
-            if error.kind not in ("api", "locked"):
-                raise
-            refused = str(error)
-            continue
-        run.changes["swarm state"] = {"old": "locked", "new": f"unlocked with the key in {keyring.path}"}
-        problem = check.gossip_closed(run.spec.address)  # see recover.ensure_gossip for the cause
-        if problem:
-            hint = "run `sudo systemctl restart docker` there, then apply again"
-            run.warnings.append(f"no overlay network works on {facts.node} after the unlock ({problem}): {hint}")
-        return
-    raise StepFailed(
-        f"{facts.node}: the key in {keyring.path} does not unlock the swarm state ({refused}); get the current key "
-        "with `docker swarm unlock-key` on another manager, then run `docker swarm unlock` on this node"
-    )
 
 
 def rejoin(run: MemberRun, facts: MemberFacts, _step: MemberStep) -> None:

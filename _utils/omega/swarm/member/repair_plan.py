@@ -1,5 +1,5 @@
 """
-Decisions for a damaged membership: locked state, expired certificate, changed address, lost quorum, removed node.
+Decisions for a damaged membership: broken state, expired certificate, changed address, lost quorum, removed node.
 
 Engine behaviour (measured on 20.10 unless a source is given):
 
@@ -27,16 +27,6 @@ from omega.swarm.record import READY
 
 DEMOTION = "demotion"  # value of Membership.request
 MANUAL = "docs/how-to/troubleshooting.md"
-
-
-# -- locked -------------------------------------------------------------------------------------------------
-
-
-def locked(facts: MemberFacts) -> MemberStep:
-    """Return the step for a manager whose swarm state is locked."""
-    if facts.unlock == "ready":
-        return MemberStep("unlock", "unlock the swarm state with the stored unlock key")
-    return MemberStep("refuse", "; ".join(filter(None, [describe(facts.local), facts.unlock])))
 
 
 # -- broken -------------------------------------------------------------------------------------------------

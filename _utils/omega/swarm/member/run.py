@@ -6,6 +6,7 @@ import time
 from dataclasses import dataclass, field, fields
 from typing import TYPE_CHECKING, Any, Callable
 
+from omega.consul.client import ConsulError
 from omega.core import clock as core_clock
 from omega.site import nodes as site_nodes
 from omega.swarm import check
@@ -15,10 +16,7 @@ from omega.swarm.nodes.labels import KEEP
 from omega.swarm.waits import StepFailed
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping
-
     from omega.swarm.record import Store
-    from omega.swarm.settings.key import Keyring
 
 JOINED_EVENT = "rpiomega/swarm/joined"
 
@@ -57,6 +55,12 @@ class Timeouts:
                 raise SwarmError("refused", f"timeouts.{key} {seconds!r}: must be a number of seconds, 0 or more")
         return cls(**given)
 
+    def for_error(self, error: SwarmError | ConsulError) -> float:
+        """Return the seconds for which a transient error is retried."""
+        if isinstance(error, SwarmError):
+            return self.engine
+        return self.election if error.kind == "no_leader" else self.consul
+
 
 @dataclass
 class SharedProgress:
@@ -67,19 +71,12 @@ class SharedProgress:
 
 
 def member_spec(
-    site: dict[str, Any],
-    node: str,
-    role: str | None = None,
-    address: str | None = None,
-    managers: Mapping[str, str] | None = None,
-    swarm: Mapping[str, Any] | None = None,
-    **allowed: Any,
+    site: dict[str, Any], node: str, role: str | None = None, address: str | None = None, **options: Any
 ) -> MemberSpec:
     """
     Return the desired membership of `node` from the pillar. Arguments that are given override the pillar.
 
-    :param swarm: settings for `swarm init` and for a join
-    :param allowed: readdress, rejoin and min_free_mb, as in MemberSpec
+    :param options: address_pool, readdress, rejoin and min_free_mb, as in MemberSpec
     :raises SwarmError: "refused", naming the missing pillar key
     """
     entry = site_nodes.nodes(site).get(node) or {}
@@ -89,15 +86,13 @@ def member_spec(
             what = "has both roles manager and worker" if found else "has neither role manager nor worker"
             raise SwarmError("refused", f"{node} {what} in rpiomega:nodes:{node}:roles of the site's pillar")
         role = found[0]
-    if managers is None:
-        managers = {name: site_nodes.address(site, name) for name in site_nodes.with_role(site, MANAGER)}
+    managers = {name: site_nodes.address(site, name) for name in site_nodes.with_role(site, MANAGER)}
     address = address or entry.get("address")
     if not address:
         raise SwarmError("refused", f"no address for {node}: rpiomega:nodes:{node}:address of the site's pillar")
     # Sent with the join, so that a drained or paused node gets no task before a manager sets its availability.
-    availability = entry.get("availability")
-    swarm = {**(swarm or {}), "availability": "" if availability == KEEP else availability}
-    return MemberSpec(node=node, role=role, address=str(address), managers=dict(managers), swarm=swarm, **allowed)
+    availability = entry.get("availability") or KEEP
+    return MemberSpec(node, role, str(address), managers, "" if availability == KEEP else availability, **options)
 
 
 @dataclass
@@ -110,7 +105,6 @@ class MemberRun:
     timeouts: Timeouts = field(default_factory=Timeouts)
     # Called with this node's name when it is waiting for a manager; best effort.
     notify: Callable[[str], None] = lambda node: None
-    keyring: Keyring | None = None  # stored unlock keys
     # Called with this node's name to restart its engine; returns an error message or None.
     restart: Callable[[str], str | None] = lambda node: "no restart function is configured"
     synchronised: Callable[[], bool | None] = core_clock.synchronised

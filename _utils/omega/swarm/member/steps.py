@@ -132,9 +132,6 @@ STEPS: dict[str, ActionHandler | WaitHandler] = {
     ),
     "await_successor": WaitHandler("promote", outcome.successors_promoted, expired=waiting.decide_without_successors),
     # Repairs.
-    "unlock": ActionHandler(
-        repair.unlock, outcome.unlocked, lambda facts, step: _changed("swarm state", "locked", "unlocked")
-    ),
     "abandon": ActionHandler(
         repair.abandon,
         outcome.abandoned,

@@ -16,7 +16,7 @@ from typing import Any
 from omega.swarm import maintenance, tokens
 from omega.swarm import removal as swarm_removal
 from omega.swarm.api import Engine, LocalNode, SwarmError
-from omega.swarm.manager import ManagerRun, Skipped
+from omega.swarm.manager import TIMEOUT, ManagerRun, Skipped
 from omega.swarm.member import run as member_run
 from omega.swarm.member.roles import promote_waiting
 from omega.swarm.nodes import labels, plan
@@ -41,7 +41,7 @@ class Reconciler(ManagerRun):
         store: Store,
         site: dict[str, Any],
         gather: float = 20,
-        timeout: float = 30,
+        timeout: float = TIMEOUT,
         confirm_data: Callable[[], tuple[dict[str, Any], list[str]]] = lambda: ({}, []),
     ) -> None:
         super().__init__(engine, store, site, timeout)

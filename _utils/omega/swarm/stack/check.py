@@ -1,16 +1,14 @@
 """
 Validate a stack before it is deployed. All functions are pure.
 
-The Docker CLI accepts these mistakes; the engine then rejects them halfway through the deployment, or every task fails.
-The limits are swarmkit's (manager/controlapi/service.go, config.go, secret.go), checked against engine 20.10.
+These are the mistakes that ordinary compose files bring to a swarm, and that the Docker CLI accepts: the engine would
+reject them halfway through the deployment, or every task would fail. The engine itself reports other invalid values.
 """
 
 from __future__ import annotations
 
-import base64
 import json
 import os
-import re
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any
 
@@ -18,18 +16,9 @@ if TYPE_CHECKING:
     from omega.swarm.stack.files import Files
     from omega.swarm.stack.proxy import Mutation
 
-MAX_NAME = 63
-MAX_DATA = {"config": 1024000, "secret": 512000}  # bytes, exclusive
-# The smallest limits and reservations that swarmkit accepts (manager/controlapi/service.go, validateResources).
-MINIMUM = {"MemoryBytes": (4 << 20, "4M of memory"), "NanoCPUs": (1000000, "0.001 of cpus")}
 LOCAL_DRIVERS = ("bridge", "host", "ipvlan", "macvlan", "none", "null")
-MODES = ("ingress", "host")
-# moby daemon/cluster/convert/service.go
-CONDITIONS, ACTIONS = ("none", "on-failure", "any"), ("pause", "continue", "rollback")
-_SERVICE = re.compile(r"[a-zA-Z0-9]([a-zA-Z0-9_-]*[a-zA-Z0-9])?")
-_TAG = re.compile(r"[\w][\w.-]{0,127}", re.ASCII)
-_PATH = re.compile(r"[a-z0-9]+((\.|_|__|-+)[a-z0-9]+)*")
-_HOST = re.compile(r"[a-zA-Z0-9.\[\]:-]+")
+# moby daemon/cluster/convert/service.go; `always` and `unless-stopped` exist only for the key `restart`.
+CONDITIONS = ("none", "on-failure", "any")
 
 
 def problems(mutations: list[Mutation], services: list[dict[str, Any]], files: Files) -> list[str]:
@@ -48,68 +37,35 @@ def problems(mutations: list[Mutation], services: list[dict[str, Any]], files: F
         if item.verb == "remove":
             continue
         if item.kind == "services":
-            messages += _service_problems(item.body, files)
-            messages += _spec_problems(item.body, local)
-        elif item.kind in ("configs", "secrets"):
-            messages += _size_problems(item.kind[:-1], item.body)
+            messages += _service_problems(item.body, local, files)
         messages += _temporary_path_problems(item.kind[:-1], item.body, files)
     return list(dict.fromkeys(messages + _port_conflicts(mutations, services)))
 
 
-def _service_problems(body: dict[str, Any], files: Files) -> Iterator[str]:
-    name = body.get("Name") or "?"
-    container = (body.get("TaskTemplate") or {}).get("ContainerSpec") or {}
-    image = container.get("Image") or ""
-    if len(name) > MAX_NAME or not _SERVICE.fullmatch(name):
-        yield (
-            f"service {name}: a name may have letters, digits, - and _, and at most {MAX_NAME} characters including "
-            "the stack's name; rename the service"
-        )
-    if not image:
+def _service_problems(body: dict[str, Any], local: dict[str | None, str], files: Files) -> Iterator[str]:
+    """
+    Yield the problems of one service spec.
+
+    :param local: {name: driver} of the node-local networks that the stack creates
+    """
+    name, task = body.get("Name") or "?", body.get("TaskTemplate") or {}
+    container = task.get("ContainerSpec") or {}
+    if not container.get("Image"):
         yield (
             f"service {name}: it has no image, and a swarm does not build one; build it (`docker buildx build --push`) "
             "and name it with `image:`"
         )
-    elif not image_is_valid(image):
-        yield f"service {name}: {image!r} is not a valid image name; use NAME:TAG, and set the variables in it"
-    seen = set()
     for mount in container.get("Mounts") or []:
-        target = mount.get("Target") or ""
-        if target in seen:
-            yield f"service {name}: two volumes have the path {target} in the container; remove one"
-        seen.add(target)
-        yield from _mount_problems(f"service {name}: volume {_display_source(mount, files)}:{target}", mount, files)
-
-
-def _spec_problems(body: dict[str, Any], local: dict[str | None, str]) -> Iterator[str]:
-    """
-    Yield the values in a service spec that swarmkit or the engine rejects.
-
-    :param local: {name: driver} of the node-local networks that the stack creates
-    """
-    name, task, endpoint = body.get("Name") or "?", body.get("TaskTemplate") or {}, body.get("EndpointSpec") or {}
+        where = f"service {name}: volume {_display_source(mount, files)}:{mount.get('Target') or ''}"
+        yield from _mount_problems(where, mount, files)
     for target in sorted({item.get("Target") for item in task.get("Networks") or []} & set(local)):
         yield (
             f"service {name}: network {target} has the driver {local[target]}, which is local to one node; use "
             "`driver: overlay`, or omit the driver"
         )
-    for port in endpoint.get("Ports") or []:
-        where, mode = f"service {name}: port {port.get('TargetPort')}", port.get("PublishMode") or "ingress"
-        if mode not in MODES:
-            yield f"{where}: mode {mode}; use `mode: ingress` or `mode: host`"
-        elif mode == "ingress" and endpoint.get("Mode") == "dnsrr":
-            yield f"{where}: a service with `endpoint_mode: dnsrr` can publish it with `mode: host` only"
-    for kind, value in (task.get("Resources") or {}).items():
-        for key, minimum in MINIMUM.items():
-            if 0 < ((value or {}).get(key) or 0) < minimum[0]:
-                yield f"service {name}: {kind.lower()}: below the minimum; use at least {minimum[1]}"
-    for where, value, allowed in (
-        ("restart_policy.condition", (task.get("RestartPolicy") or {}).get("Condition"), CONDITIONS),
-        ("update_config.failure_action", (body.get("UpdateConfig") or {}).get("FailureAction"), ACTIONS),
-        ("rollback_config.failure_action", (body.get("RollbackConfig") or {}).get("FailureAction"), ACTIONS[:2]),
-    ):
-        if value and value not in allowed:
-            yield f"service {name}: {where} {value}; use one of {', '.join(allowed)}"
+    condition = (task.get("RestartPolicy") or {}).get("Condition")
+    if condition and condition not in CONDITIONS:
+        yield f"service {name}: restart_policy.condition {condition}; use one of {', '.join(CONDITIONS)}"
 
 
 def _display_source(mount: dict[str, Any], files: Files) -> str:
@@ -131,9 +87,7 @@ def _mount_problems(where: str, mount: dict[str, Any], files: Files) -> Iterator
         yield from _host_path_problems(
             f"{where}: device {_display_source({'Source': options.get('device')}, files)}", options.get("device"), files
         )
-    if re.match("[a-zA-Z]:/", target) and not source:
-        yield f"{where}: Docker reads `{target[0]}:` as a Windows drive; give the volume a longer name"
-    elif target and not target.startswith("/"):
+    if target and not target.startswith("/"):
         yield f"{where}: the path in the container must begin with /"
 
 
@@ -164,32 +118,6 @@ def _temporary_path_problems(kind: str, body: dict[str, Any], files: Files) -> I
             f"{kind} {body.get('Name') or '?'}: it uses ${{PWD}}, ${{HOME}} or a relative path, which refer to a "
             "temporary directory when Salt deploys; use an absolute path, or set PWD or HOME in `env`"
         )
-
-
-def _size_problems(kind: str, body: dict[str, Any]) -> Iterator[str]:
-    size = len(base64.b64decode(body.get("Data") or ""))
-    if not body.get("Driver") and not 0 < size < MAX_DATA[kind]:
-        yield (
-            f"{kind} {body.get('Name') or '?'}: its file has {size} bytes, but Swarm accepts 1 to "
-            f"{MAX_DATA[kind] - 1}; correct the file"
-        )
-
-
-def image_is_valid(image: str) -> bool:
-    """Return whether `image` has the form [HOST[:PORT]/]NAME[:TAG][@DIGEST] (distribution/reference)."""
-    rest, at, digest = image.partition("@")
-    if at and not re.fullmatch(r"[a-z0-9+._-]+:[0-9a-fA-F]{32,}", digest):
-        return False
-    head, slash, path = rest.rpartition("/")
-    path, colon, tag = path.partition(":")
-    if colon and not _TAG.fullmatch(tag):
-        return False
-    parts = [*(head.split("/") if slash else []), path]
-    first = parts[0]
-    host = set(".:") & set(first) or first == "localhost" or first != first.lower()
-    if len(parts) > 1 and host and _HOST.fullmatch(first):
-        parts = parts[1:]
-    return all(_PATH.fullmatch(part) for part in parts)
 
 
 def moved_ports(mutations: list[Mutation], services: list[dict[str, Any]]) -> dict[str, list[dict[str, Any]]]:

@@ -48,7 +48,7 @@ class Command:
         if resolve_image not in RESOLVE:
             raise SwarmError("refused", f"resolve_image {resolve_image!r}: must be one of {', '.join(RESOLVE)}")
         self.name, self.binary, self.home = name, docker, home
-        self.files: Files  # set by `lay_out`
+        self.files: Files  # set by `prepare_files`
         self.env = {str(key): _env_value(value) for key, value in (env or {}).items()}
         self._options = ["--resolve-image", resolve_image]
         self._options += ["--prune"] if prune else []

@@ -30,11 +30,7 @@ _MISSING = re.compile(r"(?:open|stat|lstat) (/.+?): no such file or directory")
 
 
 def check_name(name: str) -> None:
-    """
-    Raise SwarmError ("refused") if `name` is not a valid stack name.
-
-    :raises SwarmError: "refused" if a stack cannot be called so
-    """
+    """Raise SwarmError ("refused") if `name` is not a valid stack name."""
     if not _NAME.fullmatch(str(name)):
         raise SwarmError("refused", f"stack {name!r}: a name may have up to 63 lower-case letters, digits, - and _")
 

@@ -56,7 +56,7 @@ ENABLE = f"rm -f {HELD} && systemctl daemon-reload && systemctl start salt-maste
 NO_UPGRADE_RUNNING = f"[ ! -e {layout.UPGRADE_LOCK} ] || flock --nonblock --shared {layout.UPGRADE_LOCK} true"
 
 # The files of the archive that are not copied: the node has its own, and the bootstrap writes the new site file.
-NOT_COPIED = ("/etc/salt/pki/minion", "/etc/salt/minion.d", f"{layout.SECRETS}/swarm", SITE_FILE)
+NOT_COPIED = ("/etc/salt/pki/minion", "/etc/salt/minion.d", SITE_FILE)
 # Copied in addition to the archive, without a size limit. Relative to /.
 DATA_PATHS = [path.lstrip("/") for path in (layout.STACK_FILES, layout.CONSUL_SNAPSHOTS, layout.UPGRADE_JOURNAL)]
 # Arguments: address, ports. Prints a line for each port that accepts a connection.
@@ -274,7 +274,7 @@ class MasterMove:
         remote = self._remote(self.new)
         written = Node(remote).step(MasterRestore(files, force=True)).written
         # An earlier run may have copied files that the old master has deleted since, such as the key of a removed node.
-        find = f"find {layout.SECRETS} {MINION_KEYS} -path {layout.SECRETS}/swarm -prune -o -type f -print0"
+        find = f"find {layout.SECRETS} {MINION_KEYS} -type f -print0"
         present = remote.run(remote.as_root(find)).stdout.decode(errors="surrogateescape").split("\0")
         obsolete = sorted({*filter(None, present)} - {item.path for item in files})
         if obsolete:

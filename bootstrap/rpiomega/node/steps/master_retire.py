@@ -19,8 +19,6 @@ UNITS = {
     "docker-registry.service": "/etc/systemd/system/docker-registry.service.d/rpiomega.conf",
 }
 REGISTRY = ("rpiomega-registry", "/etc/docker/registry/rpiomega.yml")
-# Folders in layout.SECRETS that stay: every manager may store the swarm's unlock key.
-NODE_SECRETS = ("swarm",)
 # The pillars that Salt has rendered for all nodes, and Consul's snapshots, which contain its tokens.
 CLUSTER_SECRETS = ["/var/cache/salt/master", layout.CONSUL_SNAPSHOTS]
 
@@ -69,9 +67,7 @@ class MasterRetire(Step[None]):
 
     def _paths(self) -> list[str]:
         """Return the existing paths that only a master has, in the order in which they are moved."""
-        secrets = sorted([*self.board.glob(f"{layout.SECRETS}/*"), *self.board.glob(f"{layout.SECRETS}/.*")])
-        paths = [path for path in secrets if os.path.basename(path) not in NODE_SECRETS]
-        paths += ["/etc/salt/pki/master", os.path.dirname(layout.SITE_FILE), REGISTRY[1]]
+        paths = [layout.SECRETS, "/etc/salt/pki/master", os.path.dirname(layout.SITE_FILE), REGISTRY[1]]
         paths += CLUSTER_SECRETS
         paths += ["/etc/systemd/system/rpiomega-consul-snapshot.service"]
         paths += [marker for marker in UNITS.values() if marker != layout.MASTER_CONFIG]

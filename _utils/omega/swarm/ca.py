@@ -73,24 +73,13 @@ def wait(engine: Engine, timeout: float) -> str:
             raise NotYet(seen)
         return seen
 
-    hint = "it continues in the background: check it with swarm.ca_status, and remove lost nodes with swarm.remove_node"
+    hint = "it continues in the background: check it with swarm.ca_status, and apply the states once it has finished"
     late = SwarmError("refused", f"the CA rotation has not finished within {timeout:g} s", hint)
     # The leader is briefly unavailable while it renews its own certificate.
     return until(reconnecting(finished, engine), timeout, failure=late)
 
 
-def refuse_if_down(engine: Engine, even_if_down: bool = False) -> None:
-    """Raise SwarmError("refused") if a node is down, unless `even_if_down` is set."""
-    missing = [] if even_if_down else down(engine)
-    if missing:
-        raise SwarmError(
-            "refused",
-            f"cannot rotate the CA while nodes are down ({', '.join(missing)}), because the rotation would not finish; "
-            "bring them back, remove them (swarm.remove_node), or pass even_if_down=True",
-        )
-
-
-def rotate_ca(engine: Engine, store: Store, timeout: float = 600, even_if_down: bool = False) -> tuple[str, str]:
+def rotate_ca(engine: Engine, store: Store, timeout: float = 600) -> tuple[str, str]:
     """
     Rotate the CA, wait for every node, and publish the new worker token, which contains the CA's digest.
 
@@ -98,7 +87,9 @@ def rotate_ca(engine: Engine, store: Store, timeout: float = 600, even_if_down: 
     :raises SwarmError: "refused" if the swarm is not the recorded one, a node is down, or `timeout` seconds pass
     :raises ConsulError: Consul is unavailable; nothing has been changed
     """
-    refuse_if_down(engine, even_if_down)
+    if missing := down(engine):
+        cause = f"cannot rotate the CA while nodes are down ({', '.join(missing)}), because it would not finish"
+        raise SwarmError("refused", cause, "bring them back, or remove them with `rpiomega remove`")
     cluster_id = tokens.recorded_cluster_id(engine, store)
     before = fingerprint(root_of(engine.cluster()))
 
