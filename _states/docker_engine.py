@@ -101,73 +101,53 @@ def configured(
     mirrors=None,
     insecure_registries=None,
     data_root="",
-    move_data=False,
-    defaults=None,
+    log_defaults=None,
     swarm=None,
     base_url=docker_engine.SOCKET,
 ):
     """
     Ensure that the engine runs with these settings, merged with the owner's own.
 
-    Precedence: these settings, then daemon.json and the unit's flags, then `defaults`. dockerd validates the result
-    before anything is written. The engine is restarted only if a reload is not enough, and the settings are rolled back
-    if it does not start.
+    Precedence: these settings, then daemon.json, then `log_defaults`. dockerd validates the result before anything is
+    written. The engine is restarted only if a reload is not enough. The settings are rolled back if the engine does not
+    start, or if its log settings keep containers from starting.
 
     :param name: path of daemon.json
     :param settings: mappings are merged with those in the file, other values replace the file's; null keeps the file's
     :param mirrors: list of registry mirrors
     :param insecure_registries: list of registries without a trusted certificate
-    :param data_root: a directory on a separate disk; empty: the file's value, or /var/lib/docker
-    :param move_data: copy existing data to a changed data root; if False, the state fails instead
-    :param defaults: settings that apply unless the site or the owner sets the key or a coupled key
+    :param data_root: a directory on a separate disk, for containerd's root too; empty: the file's value, or
+        /var/lib/docker. The state fails if the current root has data
+    :param log_defaults: log-driver and log-opts; they apply unless the site or the owner configures logging differently
     :param swarm: whether the node joins a swarm, for the compatibility check; None skips that check
     :param base_url: the engine's socket
-    :return: a state result; ``changes`` maps settings to ``{old, new}``, and ``engine`` to "restart" or "reload"
+    :return: a state result; ``changes`` maps settings to ``{old, new}``, and ``engine`` to the action, such as "reload"
     """
     ret = {"name": name, "result": True, "changes": {}, "comment": "the engine runs with these settings"}
     site = dict(settings or {})
     shortcuts = {"registry-mirrors": mirrors, "insecure-registries": insecure_registries, "data-root": data_root}
     site.update({key: value for key, value in shortcuts.items() if value})
     try:
-        info = _info(base_url) if data_root else None
-        change = docker_settings.Settings(name, site, Service(), move_data, defaults=defaults, swarm=swarm, info=info)
+        change = docker_settings.Settings(name, site, Service(), log_defaults or {})
         if __opts__["test"] and change.program is None:
-            return {
-                **ret,
-                "result": None,
-                "changes": change.changes,
-                "comment": "would be written once Docker is installed",
-            }
-        has_work = change.check()
+            comment = "would be written once Docker is installed"
+            return {**ret, "result": None, "changes": change.changes, "comment": comment}
+        if not change.check(swarm):
+            return ret
     except (config.ConfigError, data.DataError) as error:
         return {**ret, "result": False, "comment": str(error)}
-    ret["changes"] = {
-        **change.changes,
-        **({"engine": change.pending} if change.pending and change.service.active() else {}),
-    }
-    ret["comment"] += change.remark
-    if not has_work:
-        return ret
+    ret["changes"] = change.changes
     if __opts__["test"]:
-        return {**ret, "result": None, "comment": "the settings would change"} if ret["changes"] else ret
-    try:
-        if change.pending == "restart" and (change.service.active() or change.copies):
-            problem = _with_engine_lock(lambda: change.write() and change.restart(base_url), base_url)
-        else:
-            problem = change.reload(base_url) if change.write() else None
-    except config.ConfigError as error:
-        problem = str(error)
+        return {**ret, "result": None, "comment": "the settings would change"} if change.changes else ret
+    if change.action in (docker_settings.RESTART, docker_settings.RESTART_WITH_CONTAINERD):
+        problem = _with_engine_lock(lambda: change.apply(base_url), base_url)
+    else:
+        problem = change.apply(base_url)
     if problem:
         return {**ret, "result": False, "changes": {}, "comment": problem}
-    return {**ret, "comment": f"the engine runs with the new settings{change.remark}"} if ret["changes"] else ret
-
-
-def _info(base_url):
-    """Return the engine's /info, or None if no engine answers."""
-    try:
-        return docker_engine.info(base_url)
-    except docker_engine.EngineError:
-        return None
+    if change.backup_path:
+        ret["comment"] += f"; the previous {name} was saved as {change.backup_path}"
+    return ret
 
 
 def _predicted_changes(packages, conflicting, version, installed):

@@ -7,8 +7,7 @@ docker.config:
     - mirrors: {{ docker.mirrors | json }}
     - insecure_registries: {{ docker.insecure_registries | json }}
     - data_root: '{{ docker.data_root }}'
-    - move_data: {{ docker.move_data }}
-    - defaults: {{ docker.daemon_defaults | json }}
+    - log_defaults: {{ docker.log_defaults | json }}
     - swarm: {{ omega.swarm.enabled }}
     - require:
       - docker_engine: docker.install

@@ -12,7 +12,7 @@ packages:
 
 docker:
   # Defaults for daemon.json: without rotation, container logs fill the SD card.
-  daemon_defaults:
+  log_defaults:
     log-driver: json-file
     log-opts: {max-size: 10m, max-file: '3'}
   # {code name: directory in Docker's repository}, for derivatives of Debian and Ubuntu.

@@ -35,7 +35,6 @@ site:
     mirrors: []
     insecure_registries: []
     data_root: ''
-    move_data: false
     daemon: {}
     unused_images: 30
   consul:

@@ -217,16 +217,22 @@ def test_the_source_changes_in_both_directions_and_nothing_is_lost(whole):
     whole.site(allow_downgrade=None)
 
 
-def test_the_data_root_moves_to_its_disk_and_the_engine_does_not_start_without_it(whole):
+def test_data_is_moved_by_hand_and_the_engine_does_not_start_without_it(whole):
     whole.site(data_root="/mnt/ssd/docker")
     assert "no disk is mounted" in whole.apply()["docker.config"]["comment"]
     whole.run("sudo mkdir -p /mnt/ssd && sudo mount -t tmpfs -o size=1g tmpfs /mnt/ssd")
-    assert "move_data: true" in whole.apply()["docker.config"]["comment"]
-    whole.site(move_data=True)
+    refused = whole.apply()["docker.config"]
+    assert (refused["result"], refused["changes"]) == (False, {})
+    assert "/var/lib/docker/ /mnt/ssd/docker/" in refused["comment"]
+    assert whole.engine() == whole.before
+    # Unlike a board, a virtual Pi has a volume at /var/lib/docker, which cannot be renamed.
+    whole.run("sudo systemctl stop docker.socket docker containerd")
+    whole.run("sudo cp -aT /var/lib/docker /mnt/ssd/docker && sudo find /var/lib/docker -mindepth 1 -delete")
     done = whole.apply()["docker.config"]
     assert done["result"] is True, done["comment"]
     assert whole.engine() == whole.before
     assert whole.run("sudo docker info --format '{{.DockerRootDir}}'") == "/mnt/ssd/docker"
-    whole.run("sudo systemctl stop docker.socket docker && sudo umount /mnt/ssd")
+    assert whole.run("sudo ls /mnt/ssd/docker/containerd-images")
+    whole.run("sudo systemctl stop docker.socket docker containerd && sudo umount /mnt/ssd")
     assert whole.run("sudo systemctl start docker && echo started", check=False) == ""
     assert whole.run("ls /mnt/ssd") == ""

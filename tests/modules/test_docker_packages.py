@@ -137,10 +137,10 @@ def test_a_hung_program_is_reported():
     assert service.active() is False
 
 
-def test_an_engine_that_is_starting_is_waited_for(tmp_path, monkeypatch):
-    """It may have read its former settings already: without a restart it would keep them."""
+def test_the_units_flags_are_read_without_variables(tmp_path, monkeypatch):
+    command = "/usr/sbin/dockerd -H fd:// --containerd=/run/containerd/containerd.sock $DOCKER_OPTS"
     program = tmp_path / "systemctl"
-    program.write_text(f"#!/bin/sh\nmkdir {tmp_path}/asked 2>/dev/null || exec echo active\necho activating\nexit 3\n")
+    program.write_text(f"#!/bin/sh\necho '{{ path=/usr/sbin/dockerd ; argv[]={command} ; ignore_errors=no }}'\n")
     program.chmod(0o755)
     monkeypatch.setenv("PATH", f"{tmp_path}:{os.environ['PATH']}")
-    assert docker_service.Service().active() is True
+    assert docker_service.Service().program() == ("/usr/sbin/dockerd", command.split()[1:-1])

@@ -1,23 +1,25 @@
-"""Images that an engine keeps in containerd follow the data root, with a real containerd and its own configuration."""
+"""
+`docker.data_root` sets the roots of Docker and containerd, and never leaves data behind. containerd reads its file.
+"""
 
 import contextlib
 import json
 import os
+import re
 import shutil
 import subprocess
 
-import docker
 import pytest
-import tiny_image
 
-from omega.docker import data, engine, store
+from omega.core import layout
+from omega.docker import data, store
 from omega.docker import service as docker_service
 from omega.docker import settings as docker_settings
 from omega.swarm.api import local_of
 from omega.swarm.check import host_problems
 
 pytestmark = [
-    pytest.mark.long,
+    pytest.mark.cluster,
     pytest.mark.skipif(
         os.geteuid() != 0 or not shutil.which("containerd") or not shutil.which("dockerd"),
         reason="needs root, containerd",
@@ -44,190 +46,140 @@ disabled_plugins = ["cri"]
 """
 
 
-class Containerd:
-    """A containerd of this test, with the configuration that a test gives it."""
-
-    def __init__(self, folder, config):
-        self.config, self.socket, self.state = config, folder / "c.sock", folder / "state"
-        self.process = None
-
-    def start(self):
-        command = ["containerd", "--config", self.config, "--address", self.socket, "--state", self.state]
-        self.process = subprocess.Popen(command, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
-
-        def answers():
-            asked = subprocess.run(["ctr", "-a", self.socket, "version"], capture_output=True, check=False)
-            return None if asked.returncode == 0 else asked.stderr.decode()
-
-        assert engine.wait(answers, 30) is None
-
-    def stop(self):
-        if self.process:
-            self.process.terminate()
-            self.process.wait(timeout=30)
-            self.process = None
-
-    def ctr(self, *arguments, **options):
-        command = ["ctr", "-a", self.socket, "-n", "moby", *arguments]
-        return subprocess.run(command, capture_output=True, check=True, **options).stdout.decode()
+BLOB = f"{data.CONTAINERD_CONTENT[0]}/0f"
+VOLUME = "volumes/db/_data/file"
 
 
 class Systemd(docker_service.Service):
-    """A fake systemd for containerd and an engine."""
+    """A fake systemd that records its calls. The next restart of the engine fails with `error`."""
 
-    def __init__(self, containerd, refuses=""):
-        self.containerd, self.refuses, self.texts, self.did = containerd, refuses, {}, []
+    def __init__(self):
+        self.calls, self.error = [], None
 
     def program(self):
         return "/usr/sbin/dockerd", []
 
-    def active(self):
-        return True
+    def daemon_reload(self):
+        self.calls.append("daemon-reload")
 
     def stop(self):
-        self.did.append("stop")
+        self.calls.append("stop")
+
+    def restart_containerd(self):
+        self.calls.append("containerd")
 
     def restart(self):
-        self.did.append("start")
-        refuses, self.refuses = self.refuses, ""
-        return refuses or None
-
-    def mount_dropin(self):
-        return self.texts.get("docker")
-
-    def set_mount_dropin(self, text):
-        self.texts["docker"] = text
-
-    def set_containerd_mount_dropin(self, text):
-        self.texts["containerd"] = text
-
-    def stop_containerd(self):
-        self.containerd.stop()
-
-    def start_containerd(self):
-        self.containerd.stop()
-        self.containerd.start()
+        self.calls.append("start")
+        error, self.error = self.error, None
+        return error
 
 
-@pytest.fixture
-def containerd(short_folder, monkeypatch):
-    """A running containerd that has an image, below a root that its configuration names."""
-    config = short_folder / "config.toml"
-    config.write_text(f'root = "{short_folder}/old"\n{DEBIANS}')
-    monkeypatch.setattr(store, "CONFIG", str(config))
-    monkeypatch.setattr(data, "check_mounted", lambda path: None)
-    made = Containerd(short_folder, config)
-    made.start()
-    client = docker.from_env()
-    try:
-        with tiny_image.on_host(client) as tag:
-            made.tag = tag
-            archive = b"".join(client.images.get(tag).save(named=True))
-            made.ctr("images", "import", "--snapshotter", "native", "-", input=archive)
-        yield made
-    finally:
-        made.stop()
-        client.close()
+class Node:
+    """The files of a node whose engine has been installed and started, and that has a disk at `ssd`."""
+
+    def __init__(self, folder):
+        self.folder, self.etc, self.service = folder, folder / "etc", Systemd()
+        self.ssd = folder / "ssd/docker"
+        self.put("docker/volumes/metadata.db")
+        self.put("containerd/io.containerd.metadata.v1.bolt/meta.db")
+        self.put("etc/config.toml", f'root = "{folder}/containerd"\n{DEBIANS}')
+
+    def put(self, name, text="content"):
+        (self.folder / name).parent.mkdir(parents=True, exist_ok=True)
+        (self.folder / name).write_text(text)
+
+    def config(self):
+        return {path.name: path.read_text() for path in self.etc.iterdir()}
+
+    def apply(self, root):
+        """Return the changes, or the error message after a rollback."""
+        site = {"data-root": str(root)} if root else {}
+        settings = docker_settings.Settings(str(self.etc / "daemon.json"), site, self.service, {})
+        return (settings.check(None) and settings.apply("")) or settings.changes
 
 
 @pytest.fixture
-def settings(containerd, short_folder):
-    """The settings of a node whose site names a data root, and the unit it runs with."""
-    service = Systemd(containerd)
-    daemon_json = short_folder / "daemon.json"
-
-    def made(info=IN_CONTAINERD, move_data=True, root=None, found=None):
-        old = short_folder / "docker"
-        (old / "volumes/one").mkdir(parents=True, exist_ok=True)
-        if not daemon_json.exists():
-            daemon_json.write_text(json.dumps({"data-root": str(old), **(found or {})}))
-        site = {"data-root": str(root or short_folder / "ssd")}
-        record = str(short_folder / "record")
-        return docker_settings.Settings(str(daemon_json), site, service, move_data, record=record, info=info)
-
-    made.service = service
-    return made
+def node(tmp_path, monkeypatch):
+    monkeypatch.setattr(layout, "DEFAULT_DOCKER_ROOT", f"{tmp_path}/docker")
+    monkeypatch.setattr(layout, "DEFAULT_CONTAINERD_ROOT", f"{tmp_path}/containerd")
+    monkeypatch.setattr(layout, "DOCKER_RECORD", f"{tmp_path}/etc/record")
+    monkeypatch.setattr(store, "CONFIG", f"{tmp_path}/etc/config.toml")
+    monkeypatch.setattr(docker_settings, "MOUNT_DROP_INS", (f"{tmp_path}/etc/docker", f"{tmp_path}/etc/containerd"))
+    monkeypatch.setattr(data, "mount_of", lambda path: f"{tmp_path}/ssd")
+    return Node(tmp_path)
 
 
-def carried_out(wanted):
-    assert wanted.check() is True
-    return wanted.write() and wanted.restart()
+def test_a_new_node_gets_both_roots_on_the_disk_and_back(node):
+    assert node.apply(node.ssd)["engine"] == docker_settings.RESTART_WITH_CONTAINERD
+    assert node.service.calls == ["daemon-reload", "stop", "containerd", "start"]
+    assert json.loads(node.config()["daemon.json"]) == {"data-root": str(node.ssd)}
+    assert store.root() == f"{node.ssd}/containerd-images"
+    for unit in ("docker", "containerd"):
+        assert f"AssertPathIsMountPoint={node.folder}/ssd\n" in node.config()[unit]
+    assert node.apply(node.ssd) == {}
+
+    node.apply("")
+    assert store.root() == layout.DEFAULT_CONTAINERD_ROOT
+    assert sorted(node.config()) == ["config.toml", "daemon.json", "record"]
+    assert node.apply("") == {}
 
 
-def test_images_follow_the_data_root_and_containerd_shows_them_there(settings, containerd, short_folder):
-    assert containerd.tag in containerd.ctr("images", "ls")
-    first = settings()
-    assert carried_out(first) is None
-    new = f"{short_folder}/ssd/containerd-images"
-    assert first.changes["images"] == {"old": f"{short_folder}/old", "new": new}
-    assert store.root() == new
-    shutil.rmtree(short_folder / "old")
-    assert containerd.tag in containerd.ctr("images", "ls")
-    containerd.ctr("images", "check")
-    assert data.mount_of(new) in settings.service.texts["containerd"]
-    assert not data.incomplete(new)
-    assert settings.service.did == ["stop", "start"]
-
-    again = settings()
-    assert again.check() is False
-    assert again.images is None
-    assert "features" not in again.desired, "the engine would not find its images any more"
+@pytest.mark.parametrize("content", [f"docker/{VOLUME}", "docker/swarm/state.json", f"containerd/{BLOB}"])
+def test_a_node_with_data_is_refused_and_unchanged(node, content):
+    node.put(content)
+    before = node.config()
+    with pytest.raises(data.DataError, match=f"rsync .* {node.folder}/{content.split('/')[0]}/ "):
+        node.apply(node.ssd)
+    assert (node.config(), node.service.calls) == (before, [])
 
 
-def test_images_below_a_data_root_move_along_with_it(settings, containerd, short_folder):
-    assert carried_out(settings()) is None
-    assert carried_out(settings(root=short_folder / "other")) is None
-    shutil.rmtree(short_folder / "ssd")
-    assert store.root() == f"{short_folder}/other/containerd-images"
-    assert containerd.tag in containerd.ctr("images", "ls")
+@pytest.mark.skipif(not shutil.which("rsync"), reason="needs rsync")
+def test_the_commands_in_the_hint_move_the_data_in_both_directions(node):
+    node.put(f"docker/{VOLUME}")
+    node.put(f"containerd/{BLOB}")
+    for root in (node.ssd, ""):
+        with pytest.raises(data.DataError) as refused:
+            node.apply(root)
+        commands = re.search(r"`systemctl stop [^&]* && (.*)`", refused.value.hint)[1]
+        subprocess.run(commands, shell=True, check=True)
+        assert "data-root" in node.apply(root)
+        assert os.path.exists(f"{root or layout.DEFAULT_DOCKER_ROOT}/{VOLUME}")
+        assert os.path.exists(f"{store.root()}/{BLOB}")
 
 
-@pytest.mark.usefixtures("containerd")
-def test_nothing_is_moved_without_permission(settings, short_folder):
-    before = (short_folder / "config.toml").read_text()
-    wanted = settings(move_data=False)
-    shutil.rmtree(short_folder / "docker/volumes")  # which the state reports first
-    with pytest.raises(data.DataError, match=f"images in containerd, below {short_folder}/old.*move_data"):
-        wanted.check()
-    assert (short_folder / "config.toml").read_text() == before
+def test_no_copy_is_suggested_over_other_data_or_into_the_source(node):
+    node.put(f"docker/{VOLUME}")
+    node.put(f"ssd/docker/{VOLUME}")
+    for root in (node.ssd, node.folder / "docker/data"):
+        with pytest.raises(data.DataError) as refused:
+            node.apply(root)
+        assert "rsync" not in refused.value.hint
 
 
-@pytest.mark.usefixtures("containerd")
-def test_an_engine_with_a_store_of_its_own_leaves_containerd_alone(settings):
-    wanted = settings(info=OWN)
-    assert wanted.check() is True
-    assert wanted.images is None
-    assert wanted.desired["features"] == {"containerd-snapshotter": False}
+def test_a_symlink_to_the_new_data_root_needs_no_copy(node):
+    """Guides for a Pi with an SSD suggest `ln -s /mnt/ssd/docker /var/lib/docker`."""
+    node.put(f"ssd/docker/{VOLUME}")
+    shutil.rmtree(node.folder / "docker")
+    (node.folder / "docker").symlink_to(node.ssd)
+    assert "data-root" in node.apply(node.ssd)
 
 
-@pytest.mark.parametrize("at", ["copy", "write_config"])
-def test_a_power_cut_leaves_containerd_its_old_directory(settings, containerd, short_folder, monkeypatch, at):
-    def power_cut(*_arguments, **_options):
+def test_all_files_are_rolled_back_if_the_engine_fails_to_start(node):
+    before, node.service.error = node.config(), "no space left on device"
+    assert "no space left on device" in node.apply(node.ssd)
+    assert node.config() == before
+    assert node.service.calls == ["daemon-reload", "stop", "containerd", "start"] * 2
+
+
+def test_an_interrupted_run_still_restarts_containerd(node, monkeypatch):
+    def interrupt():
         raise KeyboardInterrupt
 
-    with monkeypatch.context() as once:
-        once.setattr(store.ImageMove, at, power_cut)
-        with pytest.raises(KeyboardInterrupt):
-            carried_out(settings())
-    assert json.loads((short_folder / "daemon.json").read_text())["data-root"] == f"{short_folder}/docker"
-    assert store.root() == f"{short_folder}/old"
-    containerd.stop()
-    containerd.start()
-    assert containerd.tag in containerd.ctr("images", "ls")
-    assert carried_out(settings()) is None
-    assert store.root() == f"{short_folder}/ssd/containerd-images"
-    assert containerd.tag in containerd.ctr("images", "ls")
-
-
-def test_the_image_move_is_rolled_back_if_the_engine_fails_to_start(settings, containerd, short_folder):
-    before = (short_folder / "config.toml").read_text()
-    settings.service.refuses = "no space left on device"
-    said = carried_out(settings())
-    assert "no space left on device" in said
-    assert "rolled back" in said
-    assert (short_folder / "config.toml").read_text() == before
-    assert settings.service.texts == {"docker": None, "containerd": None}
-    assert containerd.tag in containerd.ctr("images", "ls")
+    with monkeypatch.context() as once, pytest.raises(KeyboardInterrupt):
+        once.setattr(node.service, "stop", interrupt)
+        node.apply(node.ssd)
+    assert node.apply(node.ssd) == {"engine": docker_settings.RESTART_WITH_CONTAINERD}
+    assert "containerd" in node.service.calls
 
 
 @pytest.mark.parametrize("text", [DEBIANS, VENDORS, None, "", 'root = "/a"\nstate = "/b"\n', "'root'='/a'\n"], ids=repr)

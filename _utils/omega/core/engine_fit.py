@@ -26,7 +26,7 @@ def problems(
 
     The Swarm checks follow IsSwarmCompatible in moby daemon/config/config_linux.go.
 
-    :param settings: daemon.json merged with the unit's flags
+    :param settings: the content of daemon.json
     :param info: the running engine's /info, whose settings are checked too; None if no engine is running
     :param swarm: whether the node joins a swarm
     """
@@ -50,9 +50,6 @@ def problems(
     if settings.get("ip-forward") is False and info.get("IPv4Forwarding") is False:
         reason = "published ports do not work while `sysctl net.ipv4.ip_forward` is 0"
         conflicts.append(("ip-forward", reason, "remove it, or set the sysctl to 1"))
-    for key in ("cluster-store", "cluster-advertise", "cluster-store-opts"):
-        if settings.get(key):
-            conflicts.append((key, "it belongs to Classic Swarm, and is incompatible with swarm mode", "remove it"))
     return conflicts
 
 

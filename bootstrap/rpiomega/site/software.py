@@ -91,7 +91,6 @@ class Docker(Section):
     data_root: Folder = Field(
         "", description="Directory for images, containers and volumes, on a separate disk; empty: /var/lib/docker."
     )
-    move_data: bool = Field(False, description="Move existing data when `data_root` changes; false: refuse the change.")
     daemon: dict[str, DaemonValue] = Field(
         {},
         description="Settings merged into /etc/docker/daemon.json; null leaves a key unmanaged. Logs default to "

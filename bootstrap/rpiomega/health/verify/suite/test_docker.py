@@ -99,13 +99,12 @@ def test_docker_starts_after_the_clock_is_set(host):
         )
 
 
-def test_daemon_settings_are_correct_and_logs_are_rotated(host, settings, docker, written):
+def test_daemon_settings_are_correct_and_logs_are_rotated(settings, docker, written):
     difference = missing(docker["daemon"], settings) or missing(written, settings)
     assert not difference, f"in /etc/docker/daemon.json {difference}"
-    # Log rotation may come from the site file, daemon.json, the unit's command line, or the formula's default.
+    # Log rotation may come from the site file, daemon.json, or the formula's default.
     log_settings = {"log-driver", "log-opts"} & {*settings, *docker["daemon"]}
-    command = host.check_output("systemctl show docker --property=ExecStart")
-    assert log_settings or "--log-" in command, "logs are not rotated: neither log-driver nor log-opts in daemon.json"
+    assert log_settings, "logs are not rotated: neither log-driver nor log-opts in daemon.json"
 
 
 def test_docker_uses_the_configured_log_driver(docker_info, docker, settings):
