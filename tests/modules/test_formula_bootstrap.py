@@ -196,7 +196,7 @@ def test_a_bootstrapped_commit_is_not_a_local_change(bootstrap, person, srv, mon
     bootstrap()
     person.git("commit", "-q", "--amend", "-m", "other")
     with monkeypatch.context() as full:
-        full.setattr(step.releases, "worktree_path", lambda *_: (_ for _ in ()).throw(StepError("no space", "")))
+        full.setattr(step.releases.Releases, "check_out", lambda *_: (_ for _ in ()).throw(StepError("no space", "")))
         with pytest.raises(StepError, match="no space"):
             bootstrap()
     assert bootstrap() == head(srv / "formula")

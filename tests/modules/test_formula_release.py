@@ -5,8 +5,8 @@ import subprocess
 
 import pytest
 
-from omega.formula import repository as git
-from omega.formula.release import REF, Releases
+from omega.core import git
+from omega.core.releases import REF, Releases
 
 
 @pytest.fixture
@@ -18,56 +18,54 @@ def releases(tmp_path):
     def commit():
         command = ["git", "-C", remote, *options, "commit", "-q", "--allow-empty", "-m", "change"]
         subprocess.run(command, check=True)
-        return git.head(remote)
+        return git.run(remote, "rev-parse", "HEAD")
 
     subprocess.run(["git", "init", "-q", "-b", "main", remote], check=True)
     made, first = Releases(tree), commit()
-    made.prepare(remote)
-    assert git.fetch(made.store, remote, "refs/heads/main") == first
+    assert made.fetch(remote, "refs/heads/main") == first
     made.switch(made.check_out(first), first, "main")
     made.remote, made.old, made.new = remote, first, commit()
-    assert git.head(tree) == first
+    assert made.head() == first
     return made
 
 
 def test_a_stale_git_lock_does_not_discard_the_store(releases, tmp_path):
     (tmp_path / "srv/formula.releases/store.git/config.lock").touch()
     with pytest.raises(git.GitFailed, match="could not lock config file"):
-        releases.prepare(releases.remote)
-    assert git.head(releases.tree) == releases.old
+        releases.fetch(releases.remote, "refs/heads/main")
+    assert releases.head() == releases.old
 
 
 def test_a_revision_that_cannot_be_recorded_is_not_activated(releases, tmp_path):
-    releases.prepare(releases.remote)
-    assert git.fetch(releases.store, releases.remote, "refs/heads/main") == releases.new
+    assert releases.fetch(releases.remote, "refs/heads/main") == releases.new
     path = releases.check_out(releases.new)
     lock = tmp_path / f"srv/formula.releases/store.git/{REF}.lock"
     lock.touch()
     with pytest.raises(git.GitFailed, match="File exists"):
         releases.switch(path, releases.new, "main")
-    assert git.head(releases.tree) == releases.old
+    assert releases.head() == releases.old
     lock.unlink()
     releases.switch(path, releases.new, "main")
-    assert (git.head(releases.tree), releases.applied()) == (releases.new, (releases.new, "main"))
+    assert (releases.head(), releases.followed_rev()) == (releases.new, "main")
 
 
 def test_a_ref_that_a_power_cut_has_emptied_is_fetched_again(releases, tmp_path):
     store = tmp_path / "srv/formula.releases/store.git"
-    assert git.fetch(releases.store, releases.remote, "refs/heads/main") == releases.new
+    assert releases.fetch(releases.remote, "refs/heads/main") == releases.new
     (store / "refs/tags/v1").touch()
     (store / "refs/remotes/origin/main").write_text("")
     lock = store / "packed-refs.lock"
     lock.touch()
     os.utime(lock, (0, 0))
-    assert git.fetch(releases.store, releases.remote, "refs/heads/main") == releases.new
+    assert releases.fetch(releases.remote, "refs/heads/main") == releases.new
     assert not lock.exists()
 
 
 def test_a_power_cut_after_a_small_fetch_leaves_no_empty_objects(releases, tmp_path):
     """The kernel may lose data that git has not synced, which leaves an empty file."""
-    assert git.fetch(releases.store, releases.remote, "refs/heads/main") == releases.new
+    assert releases.fetch(releases.remote, "refs/heads/main") == releases.new
     for single in (tmp_path / "srv/formula.releases/store.git/objects").glob("??/*"):
         single.chmod(0o600)
         single.write_bytes(b"")
-    assert git.fetch(releases.store, releases.remote, "refs/heads/main") == releases.new
-    assert git.head(releases.check_out(releases.new)) == releases.new
+    assert releases.fetch(releases.remote, "refs/heads/main") == releases.new
+    assert git.run(releases.check_out(releases.new), "rev-parse", "HEAD") == releases.new

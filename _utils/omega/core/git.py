@@ -59,6 +59,14 @@ def run(folder: str, *arguments: str, timeout: float = TIMEOUT, environment: Map
     return out.strip()
 
 
+def query(folder: str, *arguments: str) -> str:
+    """Like `run`, but return "" on failure, as for a ref or a repository that does not exist."""
+    try:
+        return run(folder, *arguments)
+    except GitFailed:
+        return ""
+
+
 def _environment() -> dict[str, str]:
     kept = {name: value for name, value in os.environ.items() if not name.startswith("GIT_")}
     return {

@@ -1,5 +1,5 @@
 """
-The layout of the formula's revisions, and the atomic switch between them. Used by the bootstrap and by Salt.
+Fetch the formula's revisions, and switch between them atomically. Used by the bootstrap and by Salt.
 
 The formula `/srv/rpiomega/formula` is a symlink into `/srv/rpiomega/formula.releases`::
 
@@ -12,10 +12,14 @@ to a complete revision.
 
 from __future__ import annotations
 
+import contextlib
 import os
+import shutil
 import time
+from collections.abc import Iterator
 
-from omega.core import files
+from omega.core import files, git
+from omega.core.git import FormulaError, GitFailed
 
 # The ref of the last activated commit, and the git config key of its branch or tag.
 REF, CONFIG = "refs/rpiomega/applied", "rpiomega.rev"
@@ -25,16 +29,123 @@ REFSPEC = "+refs/heads/*:refs/remotes/origin/*"
 # core.fsync), and every later fetch would then fail.
 PACKED = ("-c", "fetch.unpackLimit=1")
 STALE_LOCK_AGE = 3600.0  # seconds; an older lock file belongs to a killed git process
+FETCH_TIMEOUT = 600
+LOCK_TIMEOUT = 60
 
 
-def folder(tree: str) -> str:
-    """Return the releases directory of the formula at ``tree``."""
-    return f"{tree.rstrip('/')}.releases"
+class Releases:
+    """
+    The revisions of a formula. A failed git command raises `omega.core.git.GitFailed`.
+
+    :param tree: path of the formula's symlink
+    """
+
+    def __init__(self, tree: str) -> None:
+        self.tree = tree.rstrip("/")
+        self.folder = f"{self.tree}.releases"
+        self.store = os.path.join(self.folder, "store.git")
+
+    def head(self) -> str:
+        """Return the active commit, or "" if the tree is not a checkout."""
+        return git.query(self.tree, "rev-parse", "--verify", "--quiet", "HEAD^{commit}")
+
+    def followed_rev(self) -> str:
+        """Return the branch or tag of the last switch, or the branch of a checkout that was cloned by hand."""
+        return git.query(self.store, "config", CONFIG) or git.query(self.tree, "branch", "--show-current")
+
+    def has_local_commits(self) -> bool:
+        """Return whether the active commit was created in the checkout, so that a switch could lose it."""
+        # The last activated commit came from a remote, even if the remote no longer has it.
+        if self.head() == git.query(self.store, "rev-parse", "--verify", "--quiet", REF):
+            return False
+        return git.query(self.tree, "rev-list", "--count", "HEAD", "--not", "--remotes", "--tags") != "0"
+
+    @contextlib.contextmanager
+    def locked(self) -> Iterator[None]:
+        """Context manager that locks the directory against concurrent updates, such as the scheduled one."""
+        os.makedirs(self.folder, exist_ok=True)
+        with open(os.path.join(self.folder, ".lock"), "w", encoding="utf-8") as lock:
+            cause = f"another run has been updating {self.tree} for more than {LOCK_TIMEOUT} s"
+            files.lock(lock, LOCK_TIMEOUT, FormulaError(cause, "retry when it has finished"))
+            yield
+
+    def fetch(self, remote: str, ref: str) -> str:
+        """
+        Fetch a `ref` from `tip` into the store, which is created if necessary. Return its commit.
+
+        :raises FormulaError: the transfer failed
+        """
+        os.makedirs(self.folder, exist_ok=True)
+        repair(self.store)
+        git.run(self.folder, "init", "--quiet", "--bare", self.store)
+        git.run(self.store, "config", "remote.origin.url", remote)
+        git.run(self.store, "config", "remote.origin.fetch", REFSPEC)
+        local = ref.replace("refs/heads/", "refs/remotes/origin/")
+        try:
+            fetch = (*PACKED, "fetch", "--quiet", "--no-tags", "origin", f"+{ref}:{local}")
+            git.run(self.store, *fetch, timeout=FETCH_TIMEOUT)
+        except GitFailed as error:
+            raise FormulaError(f"fetching from {remote} failed ({error})", "check the network, then retry") from None
+        return git.run(self.store, "rev-parse", f"{local}^{{commit}}")
+
+    def check_out(self, commit: str) -> str:
+        """Check out ``commit`` in a new worktree, replacing leftovers of an earlier run. Return its path."""
+        path = os.path.join(self.folder, commit[:12])
+        if os.path.realpath(path) == os.path.realpath(self.tree):
+            path += ".again"
+        self._remove(path)
+        git.run(self.store, "worktree", "add", "--quiet", "--detach", path, commit, timeout=FETCH_TIMEOUT)
+        return path
+
+    def switch(self, path: str, commit: str, rev: str) -> str | None:
+        """
+        Activate the worktree `path` of `commit`, and remove all worktrees but this one and the previous one.
+
+        :param rev: the commit's branch or tag
+        :return: the new path of a directory that was in the symlink's place, such as a checkout cloned by hand; else
+            None. After a power failure between the two renames, `rpiomega bootstrap` creates the symlink
+        """
+        keep = {os.path.realpath(folder) for folder in (path, self.tree, self.store)}
+        # Steps that can fail, for example on a full disk, come before the atomic switch.
+        git.run(self.store, "update-ref", REF, commit)
+        git.run(self.store, "config", CONFIG, rev)
+        os.sync()  # the worktree must be on disk before the symlink
+        moved = None
+        if os.path.isdir(self.tree) and not os.path.islink(self.tree):
+            moved = files.free_name(f"{self.tree}.before")
+            os.rename(self.tree, moved)
+        files.link(self.tree, os.path.relpath(path, os.path.dirname(self.tree)))
+        files.sync_folder(os.path.dirname(self.tree))
+        with contextlib.suppress(GitFailed):  # the next switch prunes as well
+            for entry in os.scandir(self.folder):
+                if entry.is_dir() and os.path.realpath(entry.path) not in keep:
+                    self._remove(entry.path)
+        return moved
+
+    def _remove(self, path: str) -> None:
+        shutil.rmtree(path, ignore_errors=True)
+        git.run(self.store, "worktree", "prune")
 
 
-def store(home: str) -> str:
-    """Return the bare repository in the releases directory ``home``."""
-    return os.path.join(home, "store.git")
+def tip(remote: str, rev: str) -> tuple[str, str]:
+    """
+    Return ``(commit, ref)`` of a remote branch or tag.
+
+    :raises FormulaError: the remote is unreachable, or `rev` is missing or ambiguous
+    """
+    branch, tag = f"refs/heads/{rev}", f"refs/tags/{rev}"
+    try:
+        output = git.run("/", "ls-remote", "--", remote, branch, tag, f"{tag}^{{}}")
+    except GitFailed as error:
+        hint = "check the network, the SSH key, and formula.remote in the site file"
+        raise FormulaError(f"{remote} cannot be reached ({error})", hint) from None
+    commits = {ref: commit for commit, ref in (line.split() for line in output.splitlines())}
+    if branch in commits and tag in commits:
+        raise FormulaError(f"{remote} has both a branch and a tag {rev}", "rename one of them")
+    if branch not in commits and tag not in commits:
+        raise FormulaError(f"{remote} has no branch or tag {rev}", "check formula.branch in the site file")
+    ref = branch if branch in commits else tag
+    return commits.get(f"{ref}^{{}}") or commits[ref], ref
 
 
 def repair(repository: str) -> None:
@@ -48,27 +159,3 @@ def repair(repository: str) -> None:
         stale_lock = path.endswith(".lock") and time.time() - status.st_mtime > STALE_LOCK_AGE
         if stale_lock or (path in refs and not status.st_size):
             os.unlink(path)
-
-
-def worktree_path(tree: str, home: str, commit: str) -> str:
-    """Return a path in ``home`` for a worktree of ``commit`` that differs from the active worktree."""
-    path = os.path.join(home, commit[:12])
-    return f"{path}.again" if os.path.realpath(tree) == os.path.realpath(path) else path
-
-
-def switch(tree: str, path: str) -> str | None:
-    """Make the link ``tree`` name the folder ``path``.
-
-    :return: the new path of a folder that was in the link's place, such as a checkout cloned by hand; else None.
-        After a power cut between the two renames `rpiomega bootstrap` makes the link
-    """
-    os.sync()  # the worktree must be on disk before the symlink
-    link, kept = f"{tree}.next", None
-    files.remove(link)
-    os.symlink(os.path.relpath(path, os.path.dirname(tree)), link)
-    if os.path.isdir(tree) and not os.path.islink(tree):
-        kept = files.free_name(f"{tree}.before")
-        os.rename(tree, kept)
-    os.replace(link, tree)
-    files.sync_folder(os.path.dirname(tree))
-    return kept

@@ -6,7 +6,7 @@ during an apply. `state.apply NAME` does not sync, so without this script a node
 `jobs.active` asks the minions, so it also lists what the workstation runs with ``salt-call``, such as a drain.
 `formula.followed` starts it in a transient unit (systemd-run(1)), whose journal has the output::
 
-      python -I omega/formula/finish.py MASTER_CONFIG [SERVICE]
+      python -I omega/formula/finish.py MASTER_CONFIG SERVICE
 """
 
 from __future__ import annotations
@@ -20,8 +20,8 @@ POLL_INTERVAL = 3
 SYNC_TIMEOUT = 60
 
 
-def main(master_config: str, service: str = "") -> None:
-    """Wait until two consecutive polls find no running job, sync the minions, then restart `service` if given."""
+def main(master_config: str, service: str) -> None:
+    """Wait until two consecutive polls find no running job, sync the minions, then restart `service`."""
     deadline, idle_polls = time.monotonic() + IDLE_TIMEOUT, 0
     while idle_polls < 2:
         running = active_jobs(master_config)
@@ -32,8 +32,7 @@ def main(master_config: str, service: str = "") -> None:
         print(f"waiting until no job runs: {running or 'none'}", flush=True)
         time.sleep(POLL_INTERVAL)
     print(f"modules synced on: {', '.join(sync_minions(master_config)) or 'no minion'}", flush=True)
-    if service:
-        os.execvp("systemctl", ["systemctl", "restart", service])
+    os.execvp("systemctl", ["systemctl", "restart", service])
 
 
 def active_jobs(master_config: str) -> dict[str, str]:

@@ -9,7 +9,7 @@ from dataclasses import dataclass, field
 
 from omega.core import files as core_files
 from omega.core import layout, releases, served
-from omega.core.git import PGP, FormulaError, check_signature
+from omega.core.git import PGP, FormulaError, GitFailed, check_signature
 from rpiomega.node import apt, files, service
 from rpiomega.node.errors import StepError
 from rpiomega.node.files import File
@@ -96,11 +96,7 @@ class Formula(Step[None]):
 
     def _head(self) -> str:
         """Return the checked-out commit, or "" if the tree is missing or not a checkout."""
-        return self._commit(layout.FORMULA, "HEAD") if self.board.has("git") else ""
-
-    def _commit(self, folder: str, name: str) -> str:
-        result = self.board.shell.run(["git", "-C", folder, "rev-parse", "--verify", "--quiet", f"{name}^{{commit}}"])
-        return "" if result.code else result.output.strip()
+        return releases.Releases(layout.FORMULA).head()
 
     def _fetch_bundle(self) -> None:
         if commit(self.board, self.branch) == self.commit:
@@ -127,48 +123,28 @@ class Formula(Step[None]):
                 f"{layout.FORMULA} has uncommitted changes",
                 f"commit or discard them (`git -C {layout.FORMULA} status`)",
             )
-        only_here = self.board.shell.run([*git, "rev-list", "--count", "HEAD", "--not", "--remotes"]).output.strip()
-        # The revision that was checked out here last came from a branch, even if that branch no longer contains it.
-        if only_here != "0" and head != self._commit(releases.store(releases.folder(layout.FORMULA)), releases.REF):
-            raise StepError(f"{layout.FORMULA} has {only_here} unpushed commits", "push them, then reset the checkout")
+        if releases.Releases(layout.FORMULA).has_local_commits():
+            raise StepError(f"{layout.FORMULA} has unpushed commits", "push them, then reset the checkout")
         # A running master keeps using the modules that it has imported from _pillar and _utils.
         service.restart_later(self.board, "salt-master.service")
 
     def _switch(self) -> None:
         """Replace the tree by a link to a new worktree, as the state `formula.followed` does later."""
-        home, branch = releases.folder(layout.FORMULA), self.branch
-        store = releases.store(home)
-        if not self._head():
-            shutil.rmtree(store, ignore_errors=True)  # incomplete or damaged, and no revision in use depends on it
-        os.makedirs(home, exist_ok=True)
-        releases.repair(store)
-        self.board.shell.must(["git", "init", "--quiet", "--bare", store], LOG)
-        self._git("config", "remote.origin.url", self._origin())
-        self._git("config", "remote.origin.fetch", releases.REFSPEC)
-        hint = "check formula.remote and formula.branch in the site file"
-        self._git(*releases.PACKED, "fetch", "--quiet", "--tags", "--force", "origin", hint=hint)
-        names = (f"refs/remotes/origin/{branch}", f"refs/tags/{branch}")
-        desired = self.commit or next(filter(None, (self._commit(store, name) for name in names)), "")
-        if not desired:
-            raise StepError(f"{self._origin()} has no branch or tag {branch}", hint)
-        if self.signers:
-            try:
-                check_signature(store, desired, self.signers)
-            except FormulaError as error:
-                raise StepError(error.message, error.hint) from None
-        path = releases.worktree_path(layout.FORMULA, home, desired)
-        shutil.rmtree(path, ignore_errors=True)
-        self._git("worktree", "prune")
-        self._git("worktree", "add", "--quiet", "--detach", path, desired)
-        self._git("update-ref", releases.REF, desired)
-        self._git("config", releases.CONFIG, branch)
-        kept = releases.switch(layout.FORMULA, path)
-        if kept:
-            self.notes.append(f"the formula's first checkout is kept as {kept}")
-
-    def _git(self, *arguments: str, hint: str = LOG) -> None:
-        command = ["git", "-C", releases.store(releases.folder(layout.FORMULA)), *arguments]
-        self.board.shell.must(command, hint, timeout=600, env={"GIT_TERMINAL_PROMPT": "0"})
+        formula = releases.Releases(layout.FORMULA)
+        if not formula.head():
+            shutil.rmtree(formula.store, ignore_errors=True)  # incomplete or damaged, and no active revision needs it
+        try:
+            _, ref = releases.tip(self._origin(), self.branch)
+            desired = formula.fetch(self._origin(), ref)
+            if self.signers:
+                check_signature(formula.store, desired, self.signers)
+            moved = formula.switch(formula.check_out(desired), desired, self.branch)
+        except FormulaError as error:
+            raise StepError(error.message, error.hint) from None
+        except GitFailed as error:
+            raise StepError(f"{layout.FORMULA} cannot be updated: {error}", "check `df` on this node") from None
+        if moved:
+            self.notes.append(f"the formula's first checkout is kept as {moved}")
 
     def _place(self, item: ServedFile) -> None:
         os.makedirs(SERVED, exist_ok=True)
