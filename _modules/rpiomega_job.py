@@ -1,8 +1,9 @@
-"""Run scheduled jobs with the present code of the formula, although the minion started before its last update.
+"""
+Run scheduled jobs with the formula's current code, even if the minion started before the last update.
 
-A job's process begins with the Python modules that the minion has imported. The minion imports the module of each
-function in its schedule, with all that this one imports: after an update a job would run a mixture of old and new code.
-So the schedule calls no function but ``run``, and this module imports nothing of the package `omega`.
+A job's process inherits the minion's imported modules, and the minion imports the module of every scheduled function.
+After an update a job would run a mix of old and new code. Schedules therefore call only ``run``, and this module does
+not import `omega`.
 """
 
 import os
@@ -13,9 +14,9 @@ def run(function, **arguments):
     """
     Call another execution function in this job's process.
 
-    :param function: its name, as ``swarm.end_maintenance``
-    :param arguments: what it is called with
-    :return: what it returns
+    :param function: the function's name, such as ``swarm.end_maintenance``
+    :param arguments: its keyword arguments
+    :return: the function's result
 
     CLI Example:
 
@@ -29,10 +30,10 @@ def run(function, **arguments):
 
 def forget():
     """
-    Drop the formula's Python modules that this job got from the minion, so that it imports the present ones. Each
-    `state.apply` begins with this.
+    Unload the formula's Python modules that this job has inherited from the minion. Each `state.apply` calls this
+    first.
 
-    :return: names of the dropped modules
+    :return: names of the unloaded modules
 
     CLI Example:
 
@@ -41,7 +42,7 @@ def forget():
         salt rpiomega-3 rpiomega_job.forget
     """
     folder = os.path.join(__opts__["extension_modules"], "utils", "")
-    old = [name for name, one in sys.modules.items() if (getattr(one, "__file__", "") or "").startswith(folder)]
+    old = [name for name, module in sys.modules.items() if (getattr(module, "__file__", "") or "").startswith(folder)]
     for name in old:
         del sys.modules[name]
     return sorted(old)

@@ -40,7 +40,7 @@ backup.clean.files:
       - service: backup.clean.units
 
 backup.clean.reload:
-  cmd.run:
-    - name: systemctl daemon-reload
+  module.run:
+    - service.systemctl_reload: []
     - onchanges:
       - file: backup.clean.files

@@ -33,7 +33,7 @@ consul.clean.files:
     - require:
       - service: consul.clean.units
       - cmd: consul.clean.volume
-  cmd.run:
-    - name: systemctl daemon-reload
+  module.run:
+    - service.systemctl_reload: []
     - onchanges:
       - file: consul.clean.files

@@ -54,7 +54,7 @@ docker.clean.key:
 {% endif %}
 
 docker.clean.reload:
-  cmd.run:
-    - name: systemctl daemon-reload
+  module.run:
+    - service.systemctl_reload: []
     - onchanges:
       - file: docker.clean.*

@@ -1,7 +1,8 @@
 journal.clean.config:
   file.absent:
     - name: /etc/systemd/journald.conf.d/zz-rpiomega.conf
-  cmd.run:
-    - name: systemctl try-restart systemd-journald
+  module.run:
+    - service.restart:
+      - name: systemd-journald
     - onchanges:
       - file: journal.clean.config

@@ -26,7 +26,7 @@ registry.clean.files:
       - {{ registry.config }}
     - require:
       - service: registry.clean.service
-  cmd.run:
-    - name: systemctl daemon-reload
+  module.run:
+    - service.systemctl_reload: []
     - onchanges:
       - file: registry.clean.files

@@ -25,7 +25,7 @@ upgrades.clean.files:
     - require:
       - service: upgrades.clean.reboot
       - pkg: upgrades.clean.package
-  cmd.run:
-    - name: systemctl daemon-reload
+  module.run:
+    - service.systemctl_reload: []
     - onchanges:
       - file: upgrades.clean.files

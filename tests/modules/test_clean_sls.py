@@ -29,7 +29,7 @@ PROBES = {
     "cmd.run_stdout": "active",
     "cmd.retcode": 0,
 }
-SALTS_OWN = {"cmd", "file", "pkg", "schedule", "service"}
+SALTS_OWN = {"cmd", "file", "module", "pkg", "schedule", "service"}
 SYSTEM_SERVICES = {"apt-daily.timer", "apt-daily-upgrade.timer", "chrony", "systemd-timesyncd"}
 
 
