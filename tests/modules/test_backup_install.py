@@ -149,7 +149,7 @@ def test_the_state_fails_in_one_line_and_reports_no_change(node):
     ("case", "said"),
     [
         ("checksum", "has the SHA-256 "),
-        ("cut", " ended after 40 of "),
+        ("cut", "SHA-256"),
         ("absent", "cannot be fetched (HTTP Error 404"),
         ("refused", "cannot be fetched (<urlopen error [Errno 111] Connection refused>); check DNS, clock and proxy"),
         ("plain", "bzip2"),

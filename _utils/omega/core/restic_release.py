@@ -9,7 +9,7 @@ import os
 import ssl
 import urllib.request
 
-from omega.core import process
+from omega.core import files, process
 from omega.core.errors import Failure
 
 OLDEST = (0, 17, 0)  # --stdin-from-command and the exit codes 10 to 12 came with 0.17
@@ -25,8 +25,7 @@ SHA256 = {
 }
 ARCHITECTURES = {"amd64": "amd64", "arm64": "arm64", "armhf": "arm", "armel": "arm"}  # {Debian's name: restic's name}
 READ_TIMEOUT = 60  # seconds
-MAX_SIZE = 256 << 20  # bytes, unpacked; 0.19.1 has 30 MB
-CHUNK = 1 << 18
+MAX_SIZE = 64 << 20  # bytes that are read of a download; a longer file fails the checksum
 
 
 class InstallError(Failure):
@@ -45,59 +44,27 @@ def download(url: str, sha256: str, version: str, folder: str) -> str:
     :param sha256: of the .bz2 file
     :raises InstallError: the download failed, the checksum does not match, or the executable does not run
     """
-    archive, program = os.path.join(folder, "restic.bz2"), os.path.join(folder, "restic")
-    _fetch(url, sha256, archive)
-    _unpack(url, archive, program)
+    try:
+        with urllib.request.urlopen(url, timeout=READ_TIMEOUT, context=ssl.create_default_context()) as response:
+            archive = response.read(MAX_SIZE)
+    except (OSError, ValueError, http.client.HTTPException) as error:
+        hint = "check DNS, clock and proxy of this node, or set backup.restic.mirror"
+        raise InstallError(f"{url} cannot be fetched ({error})", hint) from None
+    if (digest := hashlib.sha256(archive).hexdigest()) != sha256:
+        hint = (
+            "the download was cut short, or a proxy or mirror sent another file: retry, and check backup.restic.mirror"
+        )
+        raise InstallError(f"{url} has the SHA-256 {digest}, not {sha256}", hint)
+    try:
+        content = bz2.decompress(archive)
+    except (OSError, ValueError) as error:
+        raise InstallError(f"{url} is not a bzip2 file ({error})", "check backup.restic.sha256") from None
+    program = os.path.join(folder, "restic")
+    with files.replacing(program) as file:
+        file.write(content)
     os.chmod(program, 0o755)
     _check_version(program, url, version)
     return program
-
-
-def _fetch(url: str, sha256: str, path: str) -> None:
-    digest, received, length = hashlib.sha256(), 0, 0
-    hint = "check DNS, clock and proxy of this node, or set backup.restic.mirror"
-    with open(path, "wb") as file:
-        try:
-            response = urllib.request.urlopen(url, timeout=READ_TIMEOUT, context=ssl.create_default_context())
-        except (OSError, ValueError, http.client.HTTPException) as error:
-            raise InstallError(f"{url} cannot be fetched ({error})", hint) from None
-        with response:
-            length = int(response.headers.get("Content-Length") or 0)
-            while True:
-                try:
-                    chunk = response.read(CHUNK)
-                except (OSError, http.client.HTTPException) as error:
-                    raise InstallError(f"{url} ended after {received} bytes ({error})", hint) from None
-                if not chunk:
-                    break
-                received += len(chunk)
-                digest.update(chunk)
-                file.write(chunk)
-                if received > MAX_SIZE:
-                    raise InstallError(f"{url} is too large to be restic", "check backup.restic.mirror")
-    if received < length:
-        raise InstallError(f"{url} ended after {received} of {length} bytes", hint)
-    if digest.hexdigest() != sha256:
-        cause = f"{url} has the SHA-256 {digest.hexdigest()}, not {sha256}"
-        raise InstallError(cause, "a portal, proxy or mirror answered with another file: check backup.restic.mirror")
-
-
-def _unpack(url: str, archive: str, path: str) -> None:
-    size = 0
-    with bz2.open(archive) as packed, open(path, "wb") as file:
-        while True:
-            try:
-                part = packed.read(CHUNK)
-            except (OSError, EOFError) as error:
-                raise InstallError(f"{url} is not a bzip2 file ({error})", "check backup.restic.sha256") from None
-            if not part:
-                break
-            size += len(part)
-            if size > MAX_SIZE:
-                raise InstallError(f"{url} is too large to be restic", "check backup.restic.mirror")
-            file.write(part)
-        file.flush()
-        os.fsync(file.fileno())
 
 
 def _check_version(program: str, url: str, version: str) -> None:
