@@ -133,11 +133,7 @@ def _source_error(output, uri):
     # An unreadable source list breaks every apt call, so it counts even if the faulty entry is not ours.
     if not lines and "list of sources could not be read" not in output:
         return ""
-    known = apt_rules.explain("\n".join(lines)) or apt_rules.explain(output)
-    if known:
-        return "; ".join(known)
-    errors = apt_rules.errors("\n".join(lines) or output)
-    return f"{errors[0]}; see `apt-get update` on this node"
+    return apt_rules.summary("\n".join(lines) or output)
 
 
 def _mentions(line, uri):

@@ -252,7 +252,7 @@ def test_all_changes_are_rolled_back_if_apt_rejects_the_new_entry(apt, server, t
     assert update() == ""
     answer = apt(f"{server}/mirror", "forky")
     assert (answer["result"], answer["changes"]) == (False, {}), answer
-    assert f"{server}/mirror has no suite forky; check" in answer["comment"]
+    assert f"{server}/mirror forky Release" in answer["comment"]
     assert answer["comment"].endswith("restored")
     assert everything(tmp_path) == before
     assert update() == ""
@@ -262,7 +262,7 @@ def test_an_already_broken_sources_list_is_reported_and_no_files_are_left(apt, s
     (tmp_path / "sources/other.list").write_text("nonsense\n")
     answer = apt(server, "trixie")
     assert (answer["result"], answer["changes"]) == (False, {}), answer
-    assert f"apt cannot read {tmp_path}/sources/other.list; correct that file" in answer["comment"]
+    assert f"{tmp_path}/sources/other.list" in answer["comment"]
     assert [path.name for path in everything(tmp_path)] == ["other.list"]
 
 
@@ -304,7 +304,7 @@ def test_a_repository_rejected_by_apt_is_rolled_back_and_reported(apt, server, t
     answer = apt(server, "no-such-suite")
     assert (answer["result"], answer["changes"]) == (False, {}), answer
     assert f"rejects {server} no-such-suite" in answer["comment"]
-    assert f"{server} has no suite no-such-suite; check the address and the suite" in answer["comment"]
+    assert f"{server} no-such-suite Release" in answer["comment"]
     assert "\n" not in answer["comment"]
     assert list((tmp_path / "sources").iterdir()) == []
     subprocess.run(["apt-get", "update"], check=True, capture_output=True)
@@ -340,5 +340,5 @@ def test_errors_of_other_sources_are_ignored(apt, server, tmp_path):
     (tmp_path / "sources/other.list").write_text("deb file:/no/such/repository trixie main\n")
     answer = apt(server, "trixie")
     assert answer["result"] is True, answer
-    assert "another source: file:/no/such/repository has no suite trixie" in answer["comment"]
+    assert "file:/no/such/repository trixie" in answer["comment"]
     assert list(answer["changes"])

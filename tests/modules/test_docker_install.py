@@ -126,7 +126,7 @@ def test_unsatisfiable_dependencies_are_rejected_before_anything_stops(repositor
     update()
     answer = install("29")
     assert (answer["result"], answer["changes"]) == (False, {})
-    assert "docker-ce needs containerd.io (>= 2.1.5)" in answer["comment"]
+    assert "docker-ce : Depends: containerd.io (>= 2.1.5)" in answer["comment"]
     assert "\n" not in answer["comment"]
     assert installed()["docker-ce"] == OLD
 
@@ -203,8 +203,8 @@ def test_a_hung_dpkg_is_reported(states, monkeypatch, other_dpkg):
     with states() as real:
         done = real["dpkg.configured"]("x")
     assert (done["result"], done["changes"]) == (False, {})
-    assert f"process {other_dpkg.pid} holds the dpkg frontend lock" in done["comment"]
-    assert f"`ps -p {other_dpkg.pid}`" in done["comment"] and "\n" not in done["comment"]
+    assert f"pid {other_dpkg.pid}" in done["comment"]
+    assert "`pgrep -a dpkg`" in done["comment"] and "\n" not in done["comment"]
 
 
 @pytest.mark.parametrize("test", [False, True])
@@ -299,8 +299,8 @@ def test_a_hung_apt_is_reported(repository, install, tmp_path, monkeypatch):
     answer = install()
     downloads.file.close()
     assert (answer["result"], answer["changes"]) == (False, {})
-    assert f"archives/lock (process {os.getpid()} (" in answer["comment"]
-    assert "wait for it" in answer["comment"]
+    assert f"archives/lock. It is held by process {os.getpid()} " in answer["comment"]
+    assert "`pgrep -a apt`" in answer["comment"]
     assert installed() == {}
 
 
@@ -315,5 +315,5 @@ def test_an_unavailable_engine_is_reported_with_the_sources_searched(repository,
 def test_lists_that_cannot_be_fetched_are_one_line(repository, install):
     answer = install()
     assert (answer["result"], answer["changes"]) == (False, {})
-    assert "the package lists cannot be fetched: the package source copy:" in answer["comment"]
+    assert "Failed to fetch copy:" in answer["comment"]
     assert "\n" not in answer["comment"]

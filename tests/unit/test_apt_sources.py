@@ -62,7 +62,7 @@ CONFLICTING = {
     "deb822": ("a.sources", f"Types: deb\nURIs: {URI}/\nSuites: trixie\nComponents: stable\nSigned-By: {THEIRS}\n"),
     "deb822, odd": (
         "a.sources",
-        f"# Docker\n\nTYPES: deb deb-src\nuris:\n http://deb.debian.org/debian\n# why\n {URI}\nSuites: trixie\n"
+        f"# Docker\n\nTYPES: deb deb-src\nuris:\n# why\n {URI}\nSuites: trixie\n"
         f" bookworm\nComponents: stable\nsigned-by: {THEIRS}\nEnabled: yes\n",
     ),
     "deb822, several": (

@@ -125,14 +125,14 @@ def test_source_rejected_by_apt_is_rolled_back(site, tmp_path, trouble):
         apt_box.publish(site.www, site.gpg, site.key, "stable", Components="main")
         site.gpg("--faked-system-time", "1600000060", "--quick-set-expire", site.key, "1d")
         (tmp_path / "key.asc").write_bytes(site.gpg.export(site.key, armor=True))
-        expected = "fetching package lists: the signing key of .*/www has expired; .*which fetches the key"
+        expected = "fetching package lists: .*/www .*the signing key has expired"
     elif trouble == "suite":
         more["uri"] = f"file:{tmp_path}/debian"
         (site.parts / "mirror.list").write_text(leftover)
-        expected = "fetching package lists: .*/debian has no suite stable; check"
+        expected = "fetching package lists: .*/debian stable Release"
     else:
         more["uri"] = "http://127.0.0.1:9/salt"
-        expected = "package source http://127.0.0.1:9/.* does not answer"
+        expected = "Failed to fetch http://127.0.0.1:9/"
     before = site.files()
     with pytest.raises(StepError, match=expected):
         site.onedir(**more)._configure_repository()

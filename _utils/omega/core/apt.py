@@ -71,12 +71,8 @@ def repair() -> bool:
 
 
 def problem(result: Result) -> str:
-    """Return a one-line error message for a failed process, with a hint if the error is known."""
-    known = rules.explain(result.stdout + result.stderr)
-    if known:
-        return "; ".join(known)
-    lines = rules.errors(result.stderr) or rules.errors(result.stdout)
-    return lines[0] if lines else f"exit code {result.returncode}"
+    """Return a one-line error message with a hint for a failed process."""
+    return rules.summary(result.stdout + result.stderr)
 
 
 def run(*command: str) -> Result:

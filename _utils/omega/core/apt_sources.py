@@ -195,18 +195,13 @@ def _edit(
     changed, foreign = False, []
     for entry in entries(name, text):
         ours = own_key is not None and entry.fields.get("signed-by") == own_key
-        match = (
-            [uri for uri in entry.uris if same_repository is not None and same_repository(uri)] if entry.enabled else []
-        )
-        if ours or (match and len(match) == len(entry.uris)):
+        # apt itself reports a conflict with a stanza that also has the URIs of other repositories.
+        same = same_repository is not None and entry.enabled and entry.uris and all(map(same_repository, entry.uris))
+        if ours or same:
             lines[entry.first : entry.end] = [None] * (entry.end - entry.first)
-        elif match:
-            lines[entry.first : entry.end] = _without(text.splitlines(keepends=True)[entry.first : entry.end], match)
-        else:
-            continue
-        changed = True
-        if not (ours and _is_unmodified(entry, stanza)):
-            foreign.append((entry, match or entry.uris))
+            changed = True
+            if not (ours and _is_unmodified(entry, stanza)):
+                foreign.append(entry)
     if not changed:
         return
     rest = "".join(line for line in lines if line is not None)
@@ -217,8 +212,8 @@ def _edit(
         # apt silently ignores *.save (`apt-config dump Dir::Ignore-Files-Silently`).
         copy = files.free_name(f"{name}{files.BACKUP_SUFFIX}", ".save", exists)
         change.files[copy], change.copies[copy] = text, name
-        for entry, uris in foreign:
-            source = mask.masked(f"{' '.join(uris)} {' '.join(entry.suites)}".strip())
+        for entry in foreign:
+            source = mask.masked(f"{' '.join(entry.uris)} {' '.join(entry.suites)}".strip())
             change.remarks.append(f"the entry for {source} is removed from {name}, and the old file is kept as {copy}")
 
 
@@ -230,19 +225,3 @@ def _is_unmodified(entry: Entry, stanza: str | None) -> bool:
     return set(entry.fields) == set(expected.fields) and entry.fields.get("components") == expected.fields.get(
         "components"
     )
-
-
-def _without(lines: list[str], uris: list[str]) -> list[str | None]:
-    """Return the lines of a stanza without these addresses in its field URIs; None for a line to remove."""
-    inside = False
-    result: list[str | None] = []
-    for line in lines:
-        match = _FIELD.match(line) if line[0] not in " \t#" else None
-        inside = match[1].lower() == "uris" if match else inside
-        if inside and not line.startswith("#"):
-            head, value = (f"{match[1]}:", match[2]) if match else ("", line)
-            words = [word for word in value.split() if word not in uris]
-            result.append(f"{head} {' '.join(words)}".rstrip() + "\n" if match or words else None)
-        else:
-            result.append(line)
-    return result

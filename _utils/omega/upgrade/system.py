@@ -29,8 +29,8 @@ def pending() -> dict[str, str]:
     :raises omega.core.apt.AptError: a repository is unreachable, or apt cannot resolve the dependencies
     """
     if output := apt.update():
-        cause = "; ".join(apt_rules.explain(output) or apt_rules.errors(output)[:1] or ["no reason given"])
-        raise apt.AptError(f"cannot update the package lists: {cause}", "see `apt-get update`")
+        cause, hint = apt_rules.explain(output)
+        raise apt.AptError(f"cannot update the package lists: {cause}", hint)
     return parse_simulation(_upgrade(simulate=True))
 
 

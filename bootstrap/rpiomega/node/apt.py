@@ -115,5 +115,5 @@ def _is_locked(path: str) -> bool:
 
 
 def _error(doing: str, result: Result) -> StepError:
-    cause, hint = apt_rules.explain(result.output) or (result.last, "see this node's log")
+    cause, hint = apt_rules.explain(result.output)
     return StepError(f"{doing}: {cause}", hint)
