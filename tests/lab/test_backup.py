@@ -102,6 +102,7 @@ def test_status_is_no_error_then_and_has_its_columns(saved):
     found = json.loads(done.stdout)
     assert done.returncode == 0, found["findings"]
     assert {one["check"] for one in found["findings"]} <= {"drill-never", "backup-kit"}
+    assert all(node["stored"] for node in found["nodes"].values())
     header, *rows = saved.must("status").splitlines()
     assert header.split()[-2:] == ["BACKUP", "PROVEN"]
     assert all(" min" in row for row in rows[:3])

@@ -333,6 +333,7 @@ HOSTILE = "a\x1b]0;title\x07\x1b[2Jb\n[bold]c[/bold]\u202e"
     [
         ({"success": "yesterday"}, "success"),
         ({"proven": True}, "proven"),
+        ({"stored": "much"}, "stored"),
         ({"last": "none"}, "last"),
         ({"last": {"groups": ["files"]}}, "last"),
         ({"last": {"groups": [{"ok": True}]}}, "last"),

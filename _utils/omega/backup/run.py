@@ -14,7 +14,7 @@ from collections.abc import Callable, Collection
 from dataclasses import asdict, replace
 from typing import TYPE_CHECKING, Any
 
-from omega.backup import catalog, plan, quiesce, restic, save, state, stored
+from omega.backup import catalog, plan, quiesce, restic, save, state
 from omega.backup import facts as node_facts
 from omega.backup.errors import ResticError, RestoreError
 from omega.backup.progress import Progress
@@ -35,6 +35,7 @@ _FATAL_KINDS = frozenset(
     {"unreachable", "denied", "wrong_password", "no_repository", "capped", "clock", "missing", "busy"}
 )
 _RECHECK_TIMEOUT = 60  # seconds for the store to respond after a group's containers were unpaused
+_QUERY_TIMEOUT = 1800  # seconds to read the repository's size or keys
 _DUMP_IDLE_TIMEOUT = 3600  # seconds that a dump command may stay silent
 
 
@@ -65,7 +66,7 @@ def run(
         report: dict[str, Any] = {"id": run_id, "started": int(time.time()), "ok": False, "message": "", "hint": ""}
         report.update(groups=[], skipped=[])
         progress = Progress(dirs.progress, run_id)
-        repository = stored.with_key_hint(repository, dirs)
+        repository = replace(repository, key=state.read(dirs.state_file).get("key") or "")
         try:
             _save_groups(
                 save.RunContext(run_id, settings, dirs, repository, progress, consul=consul),
@@ -92,7 +93,7 @@ def run(
             progress.close()
         _ping(settings, "" if report["ok"] else "/fail")
         if any(item["ok"] for item in report["groups"]):
-            stored.record(dirs, repository)
+            _record_repository_facts(dirs, repository)
         return report
 
 
@@ -195,6 +196,19 @@ def _save_groups(
     if not report["groups"]:
         report["message"] = "nothing to back up"
         report["hint"] = "see `salt-call backup.plan`"
+
+
+def _record_repository_facts(dirs: BackupDirs, repository: restic.Repository) -> None:
+    """Record the repository's size and the ID of this node's key. After a failure, the previous values stay."""
+    with contextlib.suppress(ResticError):
+        # Without a lock, so that the backup does not wait for the master's prune.
+        for event in restic.run(repository, ["stats", "--mode", "raw-data", "--no-lock"], timeout=_QUERY_TIMEOUT):
+            if "total_size" in event:
+                state.update(dirs.state_file, stored=event["total_size"])
+        if not repository.key:
+            for key in restic.run(repository, ["key", "list", "--no-lock"], timeout=_QUERY_TIMEOUT):
+                if key.get("current"):
+                    state.update(dirs.state_file, key=key["id"])
 
 
 def _reachable_after_unpause(context: save.RunContext, item: plan.BackupGroup, error: ResticError) -> bool:

@@ -57,7 +57,7 @@ def record_start(path: str, run: str, repository: str = "") -> None:
     """
     reset: dict[str, Any] = {}
     if read(path).get("repository") not in (None, repository):
-        reset = {"success": None, "proven": None, "drill": None, "files": {}, "stored": None}
+        reset = {"success": None, "proven": None, "drill": None, "files": {}, "stored": None, "key": ""}
     update(path, current={"id": run, "started": int(time.time())}, repository=repository, **reset)
 
 

@@ -14,6 +14,10 @@ def _is_time(value: Any) -> bool:
     return value is None or isinstance(value, (int, float)) and not isinstance(value, bool)
 
 
+def _is_size(value: Any) -> bool:
+    return value is None or isinstance(value, int) and 0 <= value < 1 << 63
+
+
 def _is_result(value: Any) -> bool:
     rows = [(value or {}).get(key) or [] for key in ("groups", "checks")] if isinstance(value or {}, dict) else [None]
     return all(isinstance(row, list) and all(isinstance(item, dict) and "name" in item for item in row) for row in rows)
@@ -31,17 +35,6 @@ def _is_str_mapping(value: Any) -> bool:
     return isinstance(value, dict) and all(isinstance(item, str) for item in value.values())
 
 
-def _is_storage_report(value: Any) -> bool:
-    if value is None:
-        return True
-    nodes = value.get("nodes", {}) if isinstance(value, dict) else None
-    return isinstance(nodes, dict) and all(isinstance(item, dict) and _is_node_totals(item) for item in nodes.values())
-
-
-def _is_node_totals(totals: dict[str, Any]) -> bool:
-    return all(isinstance(item, str if key == "key" else int) for key, item in totals.items())
-
-
 _VALIDATORS = {
     "last": _is_result,
     "drill": _is_result,
@@ -49,6 +42,7 @@ _VALIDATORS = {
     "proven": _is_time,
     "current": _is_current_run,
     "files": _is_int_mapping,
-    "stored": _is_storage_report,
+    "stored": _is_size,
+    "key": lambda value: isinstance(value, str),
     "binds": _is_str_mapping,
 }

@@ -10,7 +10,6 @@ from rich.console import Console
 from rich.table import Table
 from rich.text import Text
 
-from rpiomega.backup.sizes import StoredSize
 from rpiomega.health.finding import Finding, print_findings
 from rpiomega.health.status.render import backup_cells
 from rpiomega.node.backup import BackupState
@@ -18,25 +17,17 @@ from rpiomega.remote.report import count, printable, size
 
 BACKUP_TIMER = "rpiomega-backup.timer"
 States = dict[str, BackupState]  # by node name; an unreachable node is missing
-Sizes = dict[str, StoredSize]
 
 
-def status_json(names: list[str], states: States, findings: list[Finding], sizes: Sizes | None = None) -> str:
-    """Return the status as a JSON document with the keys ``nodes``, ``stored`` and ``findings``."""
+def status_json(names: list[str], states: States, findings: list[Finding]) -> str:
+    """Return the status as a JSON document with the keys ``nodes`` and ``findings``."""
     nodes = {name: _node_status(states.get(name)) for name in names}
-    stored = {
-        name: {"bytes": entry.bytes, "hidden_bytes": entry.hidden_bytes, "problem": entry.problem}
-        for name, entry in (sizes or {}).items()
-    }
-    document = {"nodes": nodes, "stored": stored, "findings": [finding.as_dict() for finding in findings]}
-    return json.dumps(document, indent=2)
+    return json.dumps({"nodes": nodes, "findings": [finding.as_dict() for finding in findings]}, indent=2)
 
 
-def print_status(
-    console: Console, names: list[str], states: States, findings: list[Finding], sizes: Sizes | None = None
-) -> None:
-    """Print a row for each node, the groups of its last backup, the repository sizes, and the findings."""
-    table = _table("NODE", "BACKUP", "PROVEN", "NEXT", "ADDED", "TOTAL", "GROUPS")
+def print_status(console: Console, names: list[str], states: States, findings: list[Finding]) -> None:
+    """Print a row for each node, the groups of its last backup, and the findings."""
+    table = _table("NODE", "BACKUP", "PROVEN", "NEXT", "ADDED", "TOTAL", "GROUPS", "STORED")
     nodes = {name: _node_status(states.get(name)) for name in names}
     for name, node in nodes.items():
         groups = (node.get("last") or {}).get("groups") or []
@@ -44,13 +35,12 @@ def print_status(
         totals = ["", "", ""]
         if groups:
             totals = [size(node["bytes_added"]), size(node["bytes_total"]), f"{_count_ok(groups)}/{len(groups)}"]
-        table.add_row(name, *backup_cells(states.get(name)), next_run, *totals)
+        stored = size(node["stored"]) if node.get("stored") else ""
+        table.add_row(name, *backup_cells(states.get(name)), next_run, *totals, stored)
     console.print(table)
     for name, node in nodes.items():
         for line in group_lines(node.get("last") or {}):
-            _print_plain(console, f"{name}: {line}")
-    if sizes and states:
-        _print_sizes(console, sizes)
+            console.print(f"{name}: {line}", markup=False, highlight=False, soft_wrap=True)
     print_findings(console, findings)
 
 
@@ -99,7 +89,7 @@ def summary(job: str, result: dict[str, Any]) -> str:
 
 
 def _node_status(backup: BackupState | None) -> dict[str, Any]:
-    """Return a node's status as JSON data. Times are in seconds since 1970; None means never or unknown."""
+    """Return a node's status as JSON data. Times are Unix time, sizes are bytes; None means never or unknown."""
     if not backup:
         return {"known": False, "error": "the node was not reached"}
     state = backup.state
@@ -116,6 +106,7 @@ def _node_status(backup: BackupState | None) -> dict[str, Any]:
         "next": (backup.units.get(BACKUP_TIMER) or {}).get("next") or None,
         "bytes_added": _total(groups, "bytes_added"),
         "bytes_total": _total(groups, "bytes_total"),
+        "stored": state.get("stored"),
         "last": last or None,
         "drill": state.get("drill") or None,
     }
@@ -123,20 +114,6 @@ def _node_status(backup: BackupState | None) -> dict[str, Any]:
 
 def _table(*columns: str) -> Table:
     return Table(*columns, box=None, pad_edge=False, header_style="bold")
-
-
-def _print_plain(console: Console, line: str) -> None:
-    console.print(printable(line), markup=False, highlight=False, soft_wrap=True)
-
-
-def _print_sizes(console: Console, sizes: Sizes) -> None:
-    table = _table("REPOSITORY", "STORED", "HIDDEN")
-    for name, stored in sizes.items():
-        if stored.problem:
-            table.add_row(Text(printable(name)), Text(printable(f"unknown: {stored.problem}")))
-        else:
-            table.add_row(Text(printable(name)), size(stored.bytes or 0), size(stored.hidden_bytes or 0))
-    console.print(table)
 
 
 def _describe_group(group: dict[str, Any]) -> str:

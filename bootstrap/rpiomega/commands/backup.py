@@ -14,7 +14,6 @@ from rpiomega.actions import kit as kits
 from rpiomega.actions import master_archive
 from rpiomega.backup import render
 from rpiomega.backup.account import read_key_file
-from rpiomega.backup.sizes import stored_sizes
 from rpiomega.commands import options
 from rpiomega.errors import BadInput, ChecksFailed, on_interrupt
 from rpiomega.remote import report
@@ -82,11 +81,10 @@ def status(session: Session, nodes: tuple[str, ...]) -> None:
     """
     names = session.select(nodes)
     facts, findings = backups.status(session, names)
-    sizes = stored_sizes(names, facts, session.site)
     if session.as_json:
-        click.echo(render.status_json(names, facts, findings, sizes))
+        click.echo(render.status_json(names, facts, findings))
     else:
-        render.print_status(session.console, names, facts, findings, sizes)
+        render.print_status(session.console, names, facts, findings)
     if any(finding.severity == "error" for finding in findings):
         raise ChecksFailed
 
