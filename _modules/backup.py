@@ -1,4 +1,4 @@
-"""Back up this node with restic, and inspect its backups.
+"""Back up this node with restic, list its snapshots and, on the master, apply the retention policy.
 
 The configuration comes from ``/etc/rpiomega/backup``, which the state ``backup`` writes, so ``salt-call --local`` works
 without a Salt master. No function takes or returns a secret. Errors are raised as ``CommandExecutionError`` with one
@@ -9,12 +9,12 @@ from dataclasses import asdict, replace
 
 from salt.exceptions import CommandExecutionError
 
-from omega.backup import progress, restic
+from omega.backup import catalog, restic, retention
 from omega.backup import run as backup_run
 from omega.backup import settings as backup_settings
-from omega.backup import state as backup_state
+from omega.backup.restore import disk_errors
 from omega.consul import client as consul_client
-from omega.core import consul_agent, layout
+from omega.core import consul_agent, execution, layout
 from omega.core.errors import Failure
 
 __virtualname__ = "backup"
@@ -29,25 +29,20 @@ def __virtual__():
 
 def _dirs():
     """Return the backup directories: the defaults, or `backup.*_dir` from the minion configuration."""
-    opts = globals().get("__opts__") or {}
     names = {"settings": "backup.settings_dir", "state": "backup.state_dir", "run": "backup.run_dir"}
-    return backup_settings.BackupDirs(**{key: opts[name] for key, name in names.items() if opts.get(name)})
+    return backup_settings.BackupDirs(**{key: __opts__[name] for key, name in names.items() if __opts__.get(name)})
 
 
 def _load_config():
     """Return this node's (directories, settings, repository)."""
     dirs = _dirs()
     repository = restic.node_repository(dirs.settings)
-    program = (globals().get("__opts__") or {}).get("backup.restic")
+    program = __opts__.get("backup.restic")
     return dirs, backup_settings.load(dirs.settings), replace(repository, program=program or repository.program)
 
 
-def _failed(error):
-    return CommandExecutionError(str(error))
-
-
 def _consul_snapshot(folder):
-    token = (globals().get("__opts__") or {}).get("backup.consul_token_file") or _MANAGEMENT_TOKEN
+    token = __opts__.get("backup.consul_token_file") or _MANAGEMENT_TOKEN
     result = __salt__["consul.snapshot_rotate"](path=folder, keep=1, token_file=token)
     if not result.get("res"):
         raise Failure(f"cannot take a Consul snapshot: {result.get('message')}", "see `consul members`")
@@ -58,6 +53,7 @@ def _consul():
     return consul_client.from_salt(__opts__, __pillar__, token=consul_agent.own_token())
 
 
+@execution.errors_of_node
 def run(groups=None):
     """Back up this node. The timer ``rpiomega-backup`` calls this function.
 
@@ -80,16 +76,15 @@ def run(groups=None):
         salt-call --local backup.run groups=volume:db_data
     """
     only = groups.split(",") if isinstance(groups, str) else groups or ()
-    try:
+    with disk_errors("backup"):
         dirs, settings, repository = _load_config()
         report = backup_run.run(dirs, settings, repository, only, _consul_snapshot, consul=_consul)
-    except (Failure, OSError) as error:
-        raise _failed(error) from None
     if not report["ok"]:
         __context__["retcode"] = 1
     return report
 
 
+@execution.errors_of_node
 def plan():
     """Return what a backup would save, skip and fail on, without changing anything.
 
@@ -103,11 +98,9 @@ def plan():
 
         salt-call --local backup.plan
     """
-    try:
+    with disk_errors("backup"):
         dirs, settings, _ = _load_config()
         backup_plan, client = backup_run.current_plan(dirs, settings)
-    except (Failure, OSError) as error:
-        raise _failed(error) from None
     if client is not None:
         client.close()
     groups = [
@@ -127,57 +120,33 @@ def plan():
     }
 
 
-def list_(group=None, latest=0):
+@execution.errors_of_node
+def list_(volume=""):
     """Return the snapshots in this node's repository, oldest first.
 
-    :param group: return only the snapshots of this group
-    :param latest: maximum number of snapshots per path set; 0 for all
-    :return: list of dicts: ``id``, ``time``, ``group``, ``mode``, ``run``, ``paths``, ``files``, ``bytes``
+    :param volume: return only the snapshots that contain this volume or bind mount
+    :return: list of dicts: ``id``, ``time`` (Unix time), ``group``, ``mode``, ``run``, ``paths``
     :raises CommandExecutionError: the repository cannot be read
 
     CLI Example:
 
     .. code-block:: bash
 
-        salt-call --local backup.list group=files
+        salt-call --local backup.list volume=db_data
     """
-    try:
-        tags = ["rpiomega", *([f"group={group}"] if group else [])]
-        snapshots = restic.snapshots(_load_config()[2], tags, int(latest))
-    except (Failure, OSError) as error:
-        raise _failed(error) from None
-    return [_summarize(item) for item in snapshots]
+    return [
+        {
+            "id": snapshot["short_id"],
+            "time": catalog.time_of(snapshot),
+            **{name: catalog.tag(snapshot, name) for name in ("group", "mode", "run")},
+            "paths": catalog.data_paths(snapshot),
+        }
+        for snapshot in restic.snapshots(_load_config()[2], [catalog.TAG])
+        if not volume or catalog.has_volume(snapshot, str(volume))
+    ]
 
 
-def _summarize(snapshot):
-    tags = dict(tag.split("=", 1) for tag in snapshot.get("tags") or [] if "=" in tag)
-    summary = snapshot.get("summary") or {}
-    return {
-        "id": snapshot["short_id"],
-        "time": snapshot["time"],
-        **{key: tags.get(key, "") for key in ("group", "mode", "run")},
-        "paths": snapshot.get("paths") or [],
-        "files": summary.get("total_files_processed"),
-        "bytes": summary.get("total_bytes_processed"),
-    }
-
-
-def status():
-    """Return the results of the last backup and drill, and the progress of a running one. Reads only local files.
-
-    :return: dict: ``last`` (see `run`), ``success`` (Unix time of the last successful backup), ``drill``, ``proven``
-        (Unix time of the last successful drill) and ``now`` (progress); each is None if there is none
-
-    CLI Example:
-
-    .. code-block:: bash
-
-        salt-call --local backup.status
-    """
-    dirs = _dirs()
-    return {**backup_state.read(dirs.state_file), "now": progress.read(dirs.progress)}
-
-
+@execution.errors_of_node
 def release():
     """Clean up after a killed backup: unpause the containers that it paused and record it as interrupted.
 
@@ -193,11 +162,38 @@ def release():
 
         salt-call --local backup.release
     """
-    try:
+    with disk_errors("backup"):
         dirs = _dirs()
         result = backup_run.release(dirs, backup_settings.load(dirs.settings))
-    except (Failure, OSError) as error:
-        raise _failed(error) from None
     if result["problems"]:
         __context__["retcode"] = 1
     return result
+
+
+@execution.errors_of_node
+def forget(folder=layout.BACKUP_CONFIG, record=layout.RETENTION_RECORD, program="restic"):
+    """Forget the snapshots that ``backup.keep`` does not retain, and prune the repository of each node.
+
+    The timer ``rpiomega-backup-forget`` calls this function on the master.
+
+    A repository with a snapshot dated in the future is skipped and reported, because restic counts back from the latest
+    snapshot and would expire all others. Pruned data stays hidden in the bucket for ``backup.hidden_days`` days.
+
+    :param folder: configuration directory that the state ``backup`` writes on the master
+    :param record: file to write the result to
+    :param program: the restic executable
+    :return: dict: node -> snapshot counts ``{"kept", "removed"}``
+    :raises CommandExecutionError: this node is not the master, or a repository failed (one line each; the others are
+        still processed)
+
+    CLI Example:
+
+    .. code-block:: bash
+
+        salt-call --local backup.forget
+    """
+    results = retention.forget_all(folder, record, program)
+    errors = [f"{node}: {item['message']}; {item['hint']}" for node, item in results.items() if not item["ok"]]
+    if errors:
+        raise CommandExecutionError("\n".join(errors))
+    return {node: {"kept": item["kept"], "removed": item["removed"]} for node, item in results.items()}

@@ -18,7 +18,7 @@ def __virtual__():
 
 
 @execution.errors_of_node
-def file(path, to=None, at=None, dry_run=False, force=False):
+def file(path, to=None, at=None, dry_run=False):
     """Restore a file or directory. If the current version differs, it is kept as NAME.before-restore-DATE.
 
     :param path: absolute path at the time of the backup
@@ -26,7 +26,6 @@ def file(path, to=None, at=None, dry_run=False, force=False):
     :param at: use the latest backup up to this time (2026-11-28, '2026-11-28 14:00' or Unix time); by default, the
         latest
     :param dry_run: report the actions without performing them
-    :param force: do not keep the current version
     :return: dict: what, snapshot (ID), time (Unix time), target, kept (path or ""), files, bytes, actions (one line per
         step), seconds
     :raises CommandExecutionError: no snapshot contains the path; a running container uses it; not enough space; another
@@ -38,11 +37,8 @@ def file(path, to=None, at=None, dry_run=False, force=False):
 
         salt-call --local backup_restore.file /home/pi/notes.txt at='2026-11-28 14:00'
     """
-    options = restore.RestoreOptions(at, bool(dry_run), bool(force))
-    with contextlib.ExitStack() as stack:
-        client = None
-        with contextlib.suppress(engine.EngineError):  # without Docker, no container can be using the path
-            client = stack.enter_context(_engine())
+    options = restore.RestoreOptions(at, bool(dry_run))
+    with _optional_engine() as (client, _):  # without Docker, no container can be using the path
         return restore.restore_file(
             restic.node_repository(), str(path), options, to, settings.BackupDirs(), client
         ).as_dict()
@@ -52,7 +48,7 @@ def file(path, to=None, at=None, dry_run=False, force=False):
 def volume(name, at=None, dry_run=False, force=False):
     """Restore a Docker volume or bind mount on this node.
 
-    The data is written to a staging directory, verified against the snapshot's manifest and swapped with the current
+    The data is written to a staging directory, verified and swapped with the current
     data, which is kept as _data.before-restore-DATE. A dump is loaded with the command in the label
     rpiomega.backup.restore: in the running container, after dumping its database to the file `kept`, or otherwise in a
     temporary container without a network.
@@ -105,20 +101,11 @@ def node(at=None, dry_run=False, force=False, only=()):
 
         salt-call --local backup_restore.node dry_run=True
     """
-    node_settings = settings.load()
-    try:
-        client, problem = engine.connect(node_settings.docker_url, timeout=300), ""
-    except engine.EngineError as error:
-        client, problem = None, error.message
-    try:
-        options = restore.RestoreOptions(at, bool(dry_run), bool(force))
-        node_restore = restore_node.NodeRestore(
-            restic.node_repository(), client, node_settings.node, options, settings.BackupDirs(), problem, only or ()
-        )
-        report = node_restore.run()
-    finally:
-        if client is not None:
-            client.close()
+    options = restore.RestoreOptions(at, bool(dry_run), bool(force))
+    with _optional_engine() as (client, problem):
+        report = restore_node.NodeRestore(
+            restic.node_repository(), client, settings.load().node, options, settings.BackupDirs(), problem, only or ()
+        ).run()
     if report["stopped"] or any(item["failed"] for item in report["left"]):
         __context__["retcode"] = 1
     return report
@@ -152,7 +139,7 @@ def drill():
     Restores the latest snapshot of each group into a scratch directory, compares it with its manifest, runs the
     services' check commands on it, and has restic verify a subset of the repository.
 
-    :return: dict: started and ended (Unix time), ok, cause, checks (list of name, ok, cause, hint, seconds)
+    :return: dict: started and ended (Unix time), ok, message, checks (list of name, ok, message, hint, note, seconds)
     :raises CommandExecutionError: backups are not configured; another backup, restore or drill is running
 
     CLI Example:
@@ -161,27 +148,23 @@ def drill():
 
         salt-call --local backup_restore.drill
     """
-    node_settings = settings.load()
-    try:
-        client = engine.connect(node_settings.docker_url, timeout=1000)
-    except engine.EngineError:
-        client = None  # reported by the checks that need an engine
-    try:
-        report = drills.Drill(
-            restic.node_repository(), settings.BackupDirs(), client, download=node_settings.download
-        ).run()
-    finally:
-        if client is not None:
-            client.close()
+    with _optional_engine(timeout=1000) as (client, _):  # the checks that need Docker report its absence
+        report = drills.Drill(restic.node_repository(), settings.BackupDirs(), client).run()
     if not report["ok"]:
         __context__["retcode"] = 1
     return report
 
 
+def _engine(timeout=300):
+    return contextlib.closing(engine.connect(settings.load().docker_url, timeout=timeout))
+
+
 @contextlib.contextmanager
-def _engine():
-    client = engine.connect(settings.load().docker_url, timeout=300)
-    try:
-        yield client
-    finally:
-        client.close()
+def _optional_engine(timeout=300):
+    """Yield (Docker client, ""), or (None, cause) if Docker does not respond."""
+    with contextlib.ExitStack() as stack:
+        try:
+            client, problem = stack.enter_context(_engine(timeout)), ""
+        except engine.EngineError as error:
+            client, problem = None, error.message
+        yield client, problem

@@ -30,19 +30,11 @@ def _pending(ret, comment):
 
 @core_files.disk_errors_returned
 def restic_installed(
-    name,
-    source="auto",
-    version=restic_release.NEWEST_TESTED,
-    sha256=None,
-    mirror="",
-    program=install.PROGRAM,
-    stamp=install.STAMP,
+    name, version=restic_release.NEWEST_TESTED, sha256=None, mirror="", program=install.PROGRAM, stamp=install.STAMP
 ):
-    """Ensure that a recent enough restic is on the PATH.
+    """Ensure that restic is installed: the distribution's package if it is recent enough, else the vendor's binary.
 
     :param name: state name; not used
-    :param source: ``distribution`` for the package, ``vendor`` for the vendor's binary, or ``auto`` for the package if
-        it is recent enough and the binary otherwise
     :param version: version of the vendor's binary
     :param sha256: {architecture (amd64, arm64, arm): SHA-256 of the .bz2 file}, for a version unknown to the formula
     :param mirror: base URL of a mirror of the vendor's releases; empty for GitHub
@@ -53,16 +45,15 @@ def restic_installed(
 
         backup.restic:
           backup.restic_installed:
-            - source: auto
+            - version: 0.19.1
     """
     ret = _ret(name, "restic is installed")
     try:
-        distribution = source != "vendor"
-        facts = install.gather_facts(program, stamp, distribution)
-        if distribution and not facts.packaged and not facts.offered and not __opts__["test"]:
+        facts = install.gather_facts(program, stamp)
+        if not facts.packaged and not facts.offered and not __opts__["test"]:
             apt.update()  # a new node has no package lists
             facts = install.gather_facts(program, stamp)
-        install_plan = install.plan(source, version, sha256 or {}, mirror, facts)
+        install_plan = install.plan(version, sha256 or {}, mirror, facts)
         if not install_plan.changes:
             return ret
         ret["changes"] = install_plan.changes
@@ -146,10 +137,10 @@ def repositories_present(name=FOLDER, program="restic"):
     ret = _ret(name, "all repositories exist")
     recovery = os.path.join(name, config_files.MAINTENANCE, "recovery")
     try:
-        restic.version(program)
+        restic.require_recent(program)
         configured_repositories = repositories.all_repositories(name, program)
     except restic.ResticError as error:
-        if __opts__["test"] and error.kind in ("missing", "version", "bad_request"):
+        if __opts__["test"] and error.kind in ("missing", "bad_request"):
             # A real run would have installed restic and written the files by now.
             comment = "would create missing repositories once restic and its settings are installed"
             return _pending(ret, f"{comment} ({error})")

@@ -22,7 +22,6 @@
 {% if has_secrets and enabled %}
 backup.restic:
   backup.restic_installed:
-    - source: {{ omega.backup.restic.source | json }}
     - version: {{ omega.backup.restic.version | json }}
     - sha256: {{ omega.backup.restic.sha256 | json }}
     - mirror: {{ omega.backup.restic.mirror | json }}

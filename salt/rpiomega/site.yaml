@@ -65,12 +65,10 @@ site:
     hidden_days: 30
     max_age: 36
     upload: 0
-    download: 0
     drill:
       every: weekly
     ping: ''
     restic:
-      source: auto
       version: 0.19.1
       sha256: {}
       mirror: ''

@@ -108,15 +108,11 @@ def test_status_is_no_error_then_and_has_its_columns(saved):
     assert all(" min" in row for row in rows[:3])
 
 
-def test_list_shows_the_snapshots_of_a_volume_up_to_a_moment(saved):
+def test_list_shows_the_snapshots_of_a_volume(saved):
     shown = json.loads(saved.must("backup", "list", "--volume", "household_notes", "--json"))
     assert [node for node, snapshots in shown.items() if snapshots] == [saved.node]
     mine = shown[saved.node]
     assert {one["group"] for one in mine} == {"volume:household_notes"}
-    at = time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(mine[0]["time"] + 1))
-    before = json.loads(saved.must("backup", "list", saved.node, "--at", at, "--json"))[saved.node]
-    assert mine[0]["id"] in {one["id"] for one in before}
-    assert json.loads(saved.must("backup", "list", saved.node, "--at", "2020-01-01", "--json"))[saved.node] == []
 
 
 def test_a_run_goes_on_without_the_command_that_started_it_and_another_follows_it(saved, wait):

@@ -41,7 +41,7 @@ class Saved:
         return run.run(self.dirs, self.settings, self.repository, synchronised=lambda: None)
 
     def drill(self):
-        return drill.Drill(self.repository, self.dirs, None, secrets=str(self.root / "none")).run()
+        return drill.Drill(self.repository, self.dirs, None).run()
 
     def of_the_master(self, board):
         """Return the repository as the master opens it for pruning: with another key and a separate cache."""

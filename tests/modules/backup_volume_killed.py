@@ -7,7 +7,7 @@ import signal
 import sys
 
 sys.path.insert(0, str(pathlib.Path(__file__).resolve().parents[2] / "_utils"))
-from omega.backup import quiesce, restic, restore_volume, swap
+from omega.backup import fetch, quiesce, restic, restore_volume, swap
 from omega.backup.restore import RestoreOptions
 from omega.backup.settings import BackupDirs
 from omega.docker import engine
@@ -28,7 +28,13 @@ def after(module, name):
 
 
 def during_the_restore():
-    restore_volume._manifest_warnings = die
+    restore_into = fetch.restore_into
+
+    def die_after_the_data(*arguments):
+        path = restore_into(*arguments)
+        return die() if swap.STAGING in path else path
+
+    fetch.restore_into = die_after_the_data
 
 
 def after_the_journal():

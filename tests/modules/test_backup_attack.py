@@ -3,7 +3,6 @@
 import datetime
 import functools
 import hashlib
-import json
 import os
 import pathlib
 import subprocess
@@ -214,10 +213,6 @@ def test_a_kit_is_read_back_from_page_and_code():
         (lambda page, made: page.replace(made["recovery"], made["recovery"].rpartition(" ")[0]), "word_count"),
         (lambda page, made: page.replace("bucket:", "bukcet:"), "missing_field"),
         (lambda page, made: page.replace("pi1 pi2", "pi1 -rf"), "invalid_field"),
-        (lambda page, made: "{" + page, "invalid_json"),
-        (lambda page, made: json.dumps({**made, "nodes": "pi1"}), "invalid_json"),
-        (lambda page, made: json.dumps({**made, "recovery": 7}), "invalid_json"),
-        (lambda page, made: json.dumps({**made, "nodes": [["pi1"]]}), "invalid_json"),
     ],
 )
 def test_a_typo_in_a_kit_is_reported(change, kind):

@@ -131,7 +131,7 @@ def test_a_recipe_dumps_restores_and_verifies(node, databases, name):
     assert report["ok"], report
     assert entry(report, database.group)["mode"] == "dump"
 
-    proven = drill.Drill(node.repository, node.dirs, node.client, parts=1, secrets="/none").run()
+    proven = drill.Drill(node.repository, node.dirs, node.client, parts=1).run()
     assert proven["ok"], proven
     # Dropped, and damaged: it comes back as it was. The client of an application that stays is no obstacle.
     database.ask("drop table notes")

@@ -1,12 +1,9 @@
 """The drill passes for an intact backup, and fails with a distinct cause for each kind of damage."""
 
-import json
 import os
 import pathlib
 import shutil
 import sqlite3
-import stat
-import time
 import uuid
 
 import backup_repository
@@ -15,7 +12,6 @@ from backup_repository import restore_fails
 
 from omega.backup import check, compare, drill, manifest, restic, state
 from omega.backup.settings import BackupDirs
-from omega.core import recovery_kit
 
 pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="owners are set by root")
 
@@ -48,16 +44,15 @@ class Node:
         volumes = [{"name": "db", "driver": "local", "options": {}, "path": str(self.volume), "containers": [service]}]
         head = {"group": group, "mode": mode, "volumes": volumes if mode == "pause" else []}
         at = manifest.path(self.dirs.run, group)
-        canary = manifest.write(at, head, survey["sample"], survey["counts"])
+        manifest.write(at, head, survey["sample"], survey["counts"])
         row = self.repo.save(path, at, group=group, mode=mode, time=time)
         if tell:
-            self.saved[group] = {"name": group, "ok": True, "snapshot": row["id"], "canary": canary}
+            self.saved[group] = {"name": group, "ok": True, "snapshot": row["id"]}
             state.update(self.dirs.state_file, last={"groups": list(self.saved.values())})
         return row
 
-    def drill(self, client=None, **more):
-        more = {"parts": 1, "secrets": str(self.folder / "secrets"), **more}
-        report = drill.Drill(self.repo.repository, self.dirs, client, **more).run()
+    def drill(self, client=None):
+        report = drill.Drill(self.repo.repository, self.dirs, client, parts=1).run()
         assert state.read(self.dirs.state_file)["drill"] == report
         self.nothing_left(client)
         return report
@@ -98,20 +93,12 @@ def failed(report):
     return {one["name"]: one["message"] for one in report["checks"] if not one["ok"]}
 
 
-def test_an_intact_backup_passes_with_evidence(node, client):
+def test_an_intact_backup_passes(node, client):
     report = node.drill(client)
     assert report["message"] == ""
     assert [one["name"] for one in report["checks"]] == ["snapshots", "files", "volume:db", "repository"]
     assert state.read(node.dirs.state_file)["proven"] == report["ended"]
-    (evidence,) = pathlib.Path(node.dirs.state, "drills").iterdir()
-    assert stat.S_IMODE(evidence.stat().st_mode) == 0o600
-    notes = {one["name"]: one["notes"] for one in json.loads(evidence.read_text())["checks"]}
-    assert notes["volume:db"]["commands"] == [f"db.1: {node.command}"]
-    assert notes["volume:db"]["compared"] == 2
-    assert notes["volume:db"]["canary"] == notes["files"]["canary"] == "equal"
-    assert notes["files"]["restored"] == "all"
-    assert notes["repository"]["part"] == "1/1"
-    assert "proven" in state.read(node.dirs.state_file)
+    assert [one["note"] for one in report["checks"]] == [""] * 4
 
 
 def test_a_flipped_byte_in_a_pack(node, client):
@@ -121,26 +108,26 @@ def test_a_flipped_byte_in_a_pack(node, client):
     pack.chmod(0o600)
     pack.write_bytes(content)
     causes = failed(node.drill(client))
-    assert causes["repository"] == f"pack {pack.name[:8]} is damaged"
+    assert "repository" in causes
     assert state.read(node.dirs.state_file)["proven"] is None
 
 
 def test_a_missing_pack(node, client):
     pack = node.repo.packs()[0]
     pack.unlink()
-    assert failed(node.drill(client))["repository"] == f"pack {pack.name[:8]} is missing"
+    assert "repository" in failed(node.drill(client))
 
 
 def test_an_old_snapshot_passed_off_as_new(node, client):
-    old = node.save(tell=False, time="2030-01-01 00:00:00")
+    node.save(tell=False, time="2030-01-01 00:00:00")
     causes = failed(node.drill(client))
-    assert list(causes) == ["volume:db"]
-    assert old["id"][:8] in causes["volume:db"]
+    assert list(causes) == ["snapshots"]
+    assert "volume:db" in causes["snapshots"]
 
 
 def test_a_missing_snapshot(node, client):
     restic.run(node.repo.repository, ["forget", node.saved["volume:db"]["snapshot"]])
-    assert list(failed(node.drill(client))) == ["last run"]
+    assert list(failed(node.drill(client))) == ["snapshots"]
 
 
 def test_a_check_command_that_fails(node, client):
@@ -217,12 +204,9 @@ def test_an_empty_source_is_not_verified(node, client):
 
 def test_a_group_larger_than_the_free_space_is_verified_by_sample(node, client, monkeypatch):
     monkeypatch.setattr(drill, "MAX_SPACE_FRACTION", 0.0)
-    assert node.drill(client)["message"] == ""
-    evidence = sorted(pathlib.Path(node.dirs.state, "drills").iterdir())[-1]
-    notes = {one["name"]: one["notes"] for one in json.loads(evidence.read_text())["checks"]}
-    assert notes["volume:db"]["restored"] == "sample"
-    assert notes["volume:db"]["compared"] == 2
-    assert "free space" in notes["volume:db"]["check"]
+    report = node.drill(client)
+    assert report["message"] == ""
+    assert [one["name"] for one in report["checks"] if one["note"]] == ["files", "volume:db"]
 
 
 def test_weekly_subsets_cover_the_entire_repository(node, monkeypatch):
@@ -230,44 +214,11 @@ def test_weekly_subsets_cover_the_entire_repository(node, monkeypatch):
     monkeypatch.setattr(restic, "run", lambda repository, arguments, **_: asked.append(arguments) or [])
     monkeypatch.setattr(restic, "snapshots", lambda *arguments: [])
     for week in range(drill.CHECK_PARTS):
-        drill.Drill(node.repo.repository, node.dirs, now=1.8e9 + week * 7 * 86400, secrets="/none").run()
+        drill.Drill(node.repo.repository, node.dirs, now=1.8e9 + week * 7 * 86400).run()
     asked = [arguments[-1] for arguments in asked if arguments[0] == "check"]
     assert sorted(asked) == [
         f"--read-data-subset={part}/{drill.CHECK_PARTS}" for part in range(1, drill.CHECK_PARTS + 1)
     ]
-
-
-def test_a_stale_kit(node, client):
-    secrets = node.folder / "secrets"
-    (secrets / "nodes/pi1").mkdir(parents=True)
-    try:
-        bucket = {
-            "cluster": "home",
-            "bucket": "home-1",
-            "endpoint": "https://s3.example",
-            "region": "x",
-            "bucket_id": "b",
-        }
-        (secrets / "bucket.json").write_text(json.dumps(bucket))
-        (secrets / "reader").write_text("key_id: 001\nkey: 'K001'\n")
-        (secrets / "recovery").write_text("eight words\n")
-        (secrets / "nodes/pi1/key").write_text("key_id: 1\nkey: 2\n")
-        assert kit_of(node.drill(client)) == "", "a kit that was never checked is the status' finding"
-        now = {"hash": recovery_kit.digest(recovery_kit.fields(str(secrets))), "checked": int(time.time())}
-        (secrets / "kit.json").write_text(json.dumps({"version": 1, **now}))
-        assert kit_of(node.drill(client)) == ""
-        (secrets / "recovery").write_text("eight other words\n")
-        report = node.drill(client)
-        assert set(failed(report)) == {"kit"}
-        assert "stale" in kit_of(report)
-        (secrets / "reader").unlink()
-        assert "is missing or damaged" in kit_of(node.drill(client))
-    finally:
-        shutil.rmtree(secrets)
-
-
-def kit_of(report):
-    return next(one["message"] for one in report["checks"] if one["name"] == "kit")
 
 
 def test_a_wrong_password_is_reported_once(node):
@@ -286,19 +237,22 @@ def test_leftovers_of_a_killed_drill_are_removed(node, client):
 
 
 def test_changed_files_are_tolerated_only_in_hot_mode(tmp_path):
-    (tmp_path / "data").mkdir()
+    data, root = tmp_path / "data", tmp_path / "root"
+    data.mkdir()
     for number in range(10):
-        (tmp_path / f"data/{number}").write_text(str(number))
-    survey = manifest.scan([str(tmp_path / "data")])
-    (tmp_path / "data/3").write_text("changed later")
-    (tmp_path / "data/4").unlink()
-    for mode, problems in (("hot", 0), ("pause", 2)):
-        found = compare.with_manifest({"mode": mode, **survey}, "", paths=[str(tmp_path / "data")])
-        assert len(found.problems) == problems
-        assert (found.matching, found.changed) == (8, 2)
-    for number in (5, 6, 7, 8):
-        (tmp_path / f"data/{number}").unlink()
-    (problem,) = compare.with_manifest({"mode": "hot", **survey}, "", paths=[str(tmp_path / "data")]).problems
+        (data / str(number)).write_text(str(number))
+    survey = manifest.scan([str(data)])
+    restored = shutil.copytree(data, pathlib.Path(f"{root}{data}"))
+
+    def problems(mode):
+        return compare.with_manifest({"mode": mode, **survey}, str(root), [str(data)])
+
+    (restored / "3").write_text("changed later")
+    (restored / "4").unlink()
+    assert (len(problems("hot")), len(problems("pause"))) == (0, 2)
+    for name in "5678":
+        (restored / name).unlink()
+    (problem,) = problems("hot")
     assert "4 of 10" in problem
 
 

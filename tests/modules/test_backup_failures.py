@@ -6,7 +6,7 @@ import backup_site
 import pytest
 from backup_site import Node
 
-from omega.backup import drill, dump, progress, save, state
+from omega.backup import dump, progress, save, state
 from omega.backup import run as backup_run
 from omega.backup.errors import ResticError
 
@@ -47,14 +47,6 @@ def test_a_run_gives_a_hint_for_each_failed_group(bare, monkeypatch):
     monkeypatch.setattr(save, "save_group", group)
     monkeypatch.setattr(backup_run.plan, "plan", lambda *_: two_groups())
     assert bare.run()["hint"] == "repair files; repair volume:db"
-
-
-def test_the_drill_reports_a_stale_kit_with_its_own_hint(bare, tmp_path):
-    (tmp_path / "secrets").mkdir()
-    (tmp_path / "secrets/bucket.json").write_text("{}")
-    report = drill.Drill(bare.repository, bare.dirs, secrets=str(tmp_path / "secrets")).run()
-    hints = {one["name"]: one["hint"] for one in report["checks"] if not one["ok"]}
-    assert hints == {"snapshots": "", "kit": "run `rpiomega backup init` on the workstation"}
 
 
 def two_groups():
@@ -120,7 +112,7 @@ def test_state_from_a_newer_release_is_preserved(tmp_path):
 
 def test_a_run_continues_if_progress_cannot_be_written(tmp_path):
     (tmp_path / "file").write_text("")
-    progress.Progress(str(tmp_path / "file/progress.json"), "one").at("survey")
+    progress.Progress(str(tmp_path / "file/progress.json")).at("survey")
 
 
 def test_a_success_in_another_bucket_does_not_count(tmp_path):

@@ -10,7 +10,8 @@ import threading
 import pytest
 import restic_program
 
-from omega.backup import install, restic
+from omega.backup import install
+from omega.core import restic_release
 
 pytestmark = pytest.mark.cluster
 
@@ -19,7 +20,7 @@ pytestmark = pytest.mark.cluster
 def archive():
     """A real restic as its vendor packs it, and its version."""
     program = pathlib.Path(restic_program.path())
-    return bz2.compress(program.read_bytes(), 1), ".".join(map(str, restic.version(str(program))))
+    return bz2.compress(program.read_bytes(), 1), ".".join(map(str, restic_release.version_of(str(program))))
 
 
 @pytest.fixture
@@ -56,13 +57,14 @@ def vendor():
 
 
 @pytest.fixture
-def node(states, vendor, tmp_path):
+def node(states, vendor, tmp_path, monkeypatch):
     """node.installed(version, content): the state with this content offered for this machine's architecture."""
+    monkeypatch.setattr(install.packages, "query", lambda names: {"installed": {}, "offered": {"restic": ["0.14.0-1"]}})
 
     class Node:
         program = tmp_path / "bin/restic"
         stamp = tmp_path / "lib/restic.json"
-        name = install.ARCHITECTURES[install.gather_facts(distribution=False).architecture]
+        name = install.ARCHITECTURES[install.gather_facts().architecture]
 
         def offer(self, version, content, sha256=None):
             vendor.files[f"/v{version}/restic_{version}_linux_{self.name}.bz2"] = content
@@ -71,16 +73,15 @@ def node(states, vendor, tmp_path):
         def fetched(self, version, content, sha256=None):
             """Run the state's logic without the overhead of Salt's loader."""
             digest = self.offer(version, content, sha256)
-            facts = install.gather_facts(str(self.program), str(self.stamp), distribution=False)
-            made = install.plan("vendor", version, {self.name: digest}, vendor.url, facts)
+            facts = install.gather_facts(str(self.program), str(self.stamp))
+            made = install.plan(version, {self.name: digest}, vendor.url, facts)
             install.apply(made, str(self.program), str(self.stamp))
 
-        def installed(self, version, content, test=False, sha256=None, source="vendor"):
+        def installed(self, version, content, test=False, sha256=None):
             digest = self.offer(version, content, sha256)
             with states(test=test) as loaded:
                 return loaded["backup.restic_installed"](
                     "restic",
-                    source=source,
                     version=version,
                     sha256={self.name: digest},
                     mirror=vendor.url,
@@ -110,7 +111,7 @@ def test_the_vendors_restic_is_installed_once_and_runs(node, vendor, archive):
     assert (made["result"], made["changes"]) == (True, predicted["changes"])
     assert node.left() == ["restic"]
     assert node.program.stat().st_mode & 0o7777 == 0o755
-    assert ".".join(map(str, restic.version(str(node.program)))) == version
+    assert ".".join(map(str, restic_release.version_of(str(node.program)))) == version
     for test in (True, False):
         assert node.installed(version, content, test=test)["changes"] == {}
     assert len(vendor.asked) == 1
@@ -124,7 +125,7 @@ def test_a_different_or_corrupt_release_is_replaced(node):
     assert node.left() == ["restic"]
     node.program.write_bytes(b"bytes of a worn card")
     node.fetched("0.31.0", fake("0.31.0"))
-    assert restic.version(str(node.program)) == (0, 31, 0)
+    assert restic_release.version_of(str(node.program)) == (0, 31, 0)
 
 
 def test_an_unmanaged_restic_is_backed_up(node):
@@ -149,12 +150,12 @@ def test_the_state_fails_in_one_line_and_reports_no_change(node):
     ("case", "said"),
     [
         ("checksum", "has the SHA-256 "),
-        ("cut", "SHA-256"),
-        ("absent", "cannot be fetched (HTTP Error 404"),
-        ("refused", "cannot be fetched (<urlopen error [Errno 111] Connection refused>); check DNS, clock and proxy"),
+        ("cut", "has the SHA-256 "),
+        ("absent", "HTTP Error 404"),
+        ("refused", "Connection refused"),
         ("plain", "bzip2"),
-        ("version", "does not run here as restic 0.31.0: restic 0.30.0"),
-        ("architecture", "Exec format error"),
+        ("version", "restic 0.31.0"),
+        ("architecture", "restic 0.31.0"),
     ],
 )
 def test_a_bad_download_keeps_the_installed_binary(node, vendor, case, said, before):
@@ -194,15 +195,3 @@ class Forgetful(dict):
 
     def get(self, _key, default=None):
         return default
-
-
-def test_the_distributions_restic_is_selected_by_version(node):
-    """bookworm has 0.14, trixie 0.18: whichever runs here, the decision is that of its real package lists."""
-    facts = install.gather_facts(str(node.program), str(node.stamp))
-    new = max(install.parse_version(facts.packaged), install.parse_version(facts.offered)) >= restic.OLDEST
-    answer = node.installed("0.30.0", fake("0.30.0"), test=True, source="distribution")
-    if new:
-        assert answer["result"] in (None, True)
-    else:
-        assert answer["result"] is False
-        assert "source: vendor" in answer["comment"]

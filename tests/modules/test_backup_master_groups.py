@@ -32,7 +32,7 @@ def master(node, consul_server, load_modules):
 
 def prove(node):
     """Return the drill's checks as {name: cause}."""
-    done = drill.Drill(node.repository, node.dirs, node.client, parts=1, secrets=str(node.root / "none")).run()
+    done = drill.Drill(node.repository, node.dirs, node.client, parts=1).run()
     return {one["name"]: one["message"] for one in done["checks"]}
 
 

@@ -30,7 +30,7 @@ def home(tmp_path):
 
 @pytest.fixture
 def get(repo, tmp_path):
-    """Restore a path: get(path, to=..., at=..., dry_run=..., force=...)."""
+    """Restore a path: get(path, to=..., at=..., dry_run=...)."""
     dirs = BackupDirs(state=str(tmp_path / "state"), run=str(tmp_path / "run"))
 
     def get(path, to=None, **wanted):
@@ -101,15 +101,6 @@ def test_a_path_through_a_symbolic_link_is_found(repo, home, get, tmp_path):
     assert (home / "acl").read_bytes() == b"y"
 
 
-def test_with_force_nothing_is_kept(repo, home, get):
-    repo.save(home)
-    (home / "acl").write_text("changed")
-    there = names(home)
-    get(home / "acl", force=True)
-    assert (home / "acl").read_text() == "y"
-    assert names(home) == there
-
-
 def test_a_dry_run_shows_the_plan_and_writes_nothing(repo, home, get, tmp_path):
     repo.save(home)
     (home / "acl").write_text("changed")
@@ -128,7 +119,7 @@ def test_the_newest_snapshot_at_or_before_a_time(repo, home, get, tmp_path):
         repo.save(home, time=f"2026-01-{day} 12:00:00")
 
     def content(at):
-        get(home / "acl", tmp_path / "out", at=at, force=True)
+        get(home / "acl", tmp_path / "out", at=at)
         return (tmp_path / "out/acl").read_text()
 
     assert content(None) == "third"

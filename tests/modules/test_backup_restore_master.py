@@ -61,7 +61,7 @@ root, cluster, node = (given.pop(name) for name in ("root", "cluster", "node"))
 dirs = settings.BackupDirs(*(f"{root}/{name}" for name in ("etc", "var", "run")))
 dirs.create()
 own = settings.BackupSettings(node=node, cluster=cluster, master=True)
-context = save.RunContext("1", own, dirs, restic.Repository(**given), Progress(dirs.progress, "1"))
+context = save.RunContext("1", own, dirs, restic.Repository(**given), Progress(dirs.progress))
 paths = tuple(path for path in plan.MASTER_PATHS if os.path.exists(path))
 print(json.dumps(save.save_group(context, plan.BackupGroup("salt", "hot", paths, exclude=plan.ALWAYS_EXCLUDED))))
 """

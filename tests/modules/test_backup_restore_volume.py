@@ -13,6 +13,7 @@ import pytest
 from backup_repository import restore_fails
 
 from omega.backup import fetch, manifest, restore_volume
+from omega.backup.errors import ResticError
 from omega.backup.restore import RestoreOptions
 from omega.backup.settings import BackupDirs
 from omega.core import files
@@ -37,12 +38,12 @@ class Box:
         self.saved = backup_repository.picture(self.data)
         self.row = self.save()
 
-    def save(self, canary=None, **head):
+    def save(self, **head):
         survey = manifest.scan([str(self.data)])
         at = manifest.path(self.dirs.run, f"volume:{self.name}")
         volume = {"name": self.name, "driver": "local", "options": {}, "labels": {"of": "test"}, "path": str(self.data)}
         content = {"group": f"volume:{self.name}", "mode": "pause", "volumes": [volume], **head}
-        self.canary = manifest.write(at, content, survey["sample"], survey["counts"])
+        manifest.write(at, content, survey["sample"], survey["counts"])
         return self.repo.save(self.data, at, group=f"volume:{self.name}", mode="pause")
 
     def run(self, command="while :; do sleep 1; done", **more):
@@ -156,21 +157,18 @@ def test_a_missing_volume_is_created_from_the_manifest(box):
     assert box.client.api.inspect_volume(box.name)["Labels"] == {"of": "test"}
 
 
-def test_data_that_differs_from_the_manifest_is_restored_with_a_warning(box, monkeypatch):
-    box.empty()
-    real = fetch.restore_into
-
-    def other(*arguments, **keywords):
-        at = real(*arguments, **keywords)
-        if at.endswith("_data"):
-            found = os.stat(f"{at}/acl")
-            pathlib.Path(at, "acl").write_text("z")
-            os.utime(f"{at}/acl", ns=(found.st_atime_ns, found.st_mtime_ns))
-        return at
-
-    monkeypatch.setattr(fetch, "restore_into", other)
-    assert [line for line in box.restore().actions if line.startswith("warning") and "acl" in line]
-    assert (box.data / "acl").read_text() == "z"
+def test_a_damaged_backup_leaves_the_volume_unchanged(box):
+    changed = box.empty()
+    packs = {pack: pack.read_bytes() for pack in box.repo.packs()}
+    for pack, content in packs.items():
+        pack.write_bytes(bytes(len(content)))
+    try:
+        with pytest.raises(ResticError):
+            box.restore()
+    finally:
+        for pack, content in packs.items():
+            pack.write_bytes(content)
+    assert (box.picture(), box.beside()) == (changed, [])
 
 
 def test_no_space(box, monkeypatch):

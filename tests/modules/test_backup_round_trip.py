@@ -13,7 +13,7 @@ daemon, node = backup_site.daemon, backup_site.node
 
 
 def prove(node):
-    return drill.Drill(node.repository, node.dirs, node.client, parts=1, secrets=str(node.root / "none")).run()
+    return drill.Drill(node.repository, node.dirs, node.client, parts=1).run()
 
 
 def test_a_run_is_verified_and_restored(node):

@@ -263,7 +263,7 @@ def forget(load_modules, present, site, program, caplog):
     def forget():
         arguments = {"folder": str(site / "etc"), "record": str(site / "var/forget.json"), "program": program}
         try:
-            return modules["backup_retention.forget"](**arguments)
+            return modules["backup.forget"](**arguments)
         finally:
             assert not [key for key, secret in SECRETS.items() if secret in caplog.text]
 
@@ -341,5 +341,5 @@ def test_retention_applies_the_policy_per_group_over_two_months(forget, site):
 def test_retention_is_refused_on_a_node_other_than_the_master(load_modules, apply, site, program):
     apply("configured", "pi2", settings=SETTINGS)
     with pytest.raises(CommandExecutionError, match="maintenance/nodes"):
-        load_modules()["backup_retention.forget"](folder=str(site / "etc"), record=str(site / "r"), program=program)
+        load_modules()["backup.forget"](folder=str(site / "etc"), record=str(site / "r"), program=program)
     assert not os.path.exists(site / "r")

@@ -6,7 +6,7 @@ import urllib.request
 
 import pytest
 
-from omega.backup import install, restored, retention, run, state
+from omega.backup import install, retention, run, state
 from omega.backup.errors import ResticError
 from omega.backup.restic import Repository
 from omega.backup.settings import BackupDirs, BackupSettings
@@ -22,7 +22,6 @@ def facts(**changed):
     """A Raspberry Pi with bookworm and nothing of restic."""
     bare = {
         "architecture": "arm64",
-        "suite": "bookworm",
         "packaged": "",
         "offered": "0.14.0-1+b1",
         "stamp": {},
@@ -31,8 +30,8 @@ def facts(**changed):
     return install.InstallFacts(**{**bare, **changed})
 
 
-def decide(source="auto", version="0.19.1", sha256=None, mirror="", **changed):
-    return install.plan(source, version, sha256 or {}, mirror, facts(**changed))
+def decide(version="0.19.1", sha256=None, mirror="", **changed):
+    return install.plan(version, sha256 or {}, mirror, facts(**changed))
 
 
 OURS = {"stamp": {"version": "0.19.1", "archive": restic_release.SHA256["0.19.1"]["arm64"], "binary": B}, "binary": B}
@@ -51,7 +50,7 @@ OURS = {"stamp": {"version": "0.19.1", "archive": restic_release.SHA256["0.19.1"
         ({**OURS, "sha256": {"arm64": A}}, {"restic": "vendor binary 0.19.1"}),
         ({"binary": A}, {"restic": "vendor binary 0.19.1", install.PROGRAM: "kept as a copy, replaced"}),
         # trixie: its package
-        ({"suite": "trixie", "offered": "0.18.0-1+b2"}, {"restic": "package 0.18.0-1+b2"}),
+        ({"offered": "0.18.0-1+b2"}, {"restic": "package 0.18.0-1+b2"}),
         ({"packaged": "0.18.0-1+b2", "offered": "0.18.0-1+b2"}, {}),
         ({"packaged": "0.18.0-1+b2", "offered": ""}, {}),
         ({"packaged": "0.14.0-1", "offered": "0.18.0-1~bpo12+1"}, {"restic": "package 0.18.0-1~bpo12+1"}),
@@ -61,8 +60,6 @@ OURS = {"stamp": {"version": "0.19.1", "archive": restic_release.SHA256["0.19.1"
             {"binary": A, "packaged": "0.18.0-1", "offered": "0.18.0-1"},
             {install.PROGRAM: "kept as a copy, replaced"},
         ),
-        ({"source": "vendor", "packaged": "0.18.0-1", "offered": "0.18.0-1"}, {"restic": "vendor binary 0.19.1"}),
-        ({"source": "distribution", "packaged": "0.18.0-1"}, {}),
     ],
 )
 def test_restic_source_selection(given, wanted):
@@ -72,12 +69,6 @@ def test_restic_source_selection(given, wanted):
 @pytest.mark.parametrize(
     ("given", "said"),
     [
-        (
-            {"source": "distribution"},
-            "0.14.0-1+b1",
-        ),
-        ({"source": "distribution", "packaged": "0.16.4-1"}, "0.16.4-1"),
-        ({"source": "distribution", "offered": ""}, "source: vendor"),
         ({"architecture": "riscv64"}, "riscv64"),
         ({"version": "0.18.1"}, "backup.restic.sha256"),
         ({"version": "0.18.1", "sha256": {"arm": A}}, "backup.restic.sha256"),
@@ -165,10 +156,10 @@ def test_a_slow_clock_is_reported_with_the_snapshot_count():
 
 def test_a_restored_node_reports_its_source_backup_until_its_first_own(tmp_path):
     path = str(tmp_path / "state.json")
-    restored.record(path, "a1", 1_000, [])
+    state.record_restore(path, "a1", 1_000, [])
     assert state.read(path)["success"] == 1_000
     state.record_result(path, {"ended": 2_000, "ok": True, "groups": []})
-    restored.record(path, "a1", 1_000, ["volume db"])
+    state.record_restore(path, "a1", 1_000, ["volume db"])
     assert state.read(path)["success"] == 2_000
 
 

@@ -12,8 +12,8 @@ from pathlib import Path
 import pytest
 from rich.console import Console
 
-from omega.core import layout, rfc3339
-from rpiomega.backup import render, snapshots
+from omega.core import layout
+from rpiomega.backup import render
 from rpiomega.health.doctor import backup as findings
 from rpiomega.health.status.render import backup_cells
 from rpiomega.node import backup, backup_kit
@@ -288,29 +288,6 @@ def test_a_kit_that_was_not_checked_since_it_changed_is_reported(board, checked,
     assert KIT["recovery"].strip() not in str(seen)
 
 
-LISTED = [
-    {"id": "a", "time": "2026-11-27T02:00:00.123456789+01:00", "group": "files", "mode": "hot", "run": "1"},
-    {"id": "b", "time": "2026-11-28T02:00:00Z", "group": "files", "mode": "hot", "run": "2"},
-    {"id": "c", "time": "2026-11-27T02:00:05Z", "group": "volume:db", "paths": ["/x/volumes/db", "/x/volumes/db_log"]},
-]
-
-
-@pytest.mark.parametrize(
-    ("volume", "until", "ids"),
-    [
-        ("", None, "acb"),
-        ("", "2026-11-27T23:59:59Z", "ac"),
-        ("", "2026-11-29T00:00:00Z", "cb"),
-        ("db", None, "c"),
-        ("db_log", None, "c"),
-        ("other", None, ""),
-    ],
-)
-def test_snapshots_are_chosen_by_volume_and_time(volume, until, ids):
-    chosen = snapshots.select(LISTED, volume, rfc3339.seconds(until) if until else None)
-    assert "".join(one["id"] for one in chosen) == ids
-
-
 @pytest.mark.parametrize(
     ("seconds", "text"), [(-5, "0 min"), (300, "5 min"), (7 * HOUR, "7 h"), (47 * HOUR, "47 h"), (3 * DAY, "3 d")]
 )
@@ -368,8 +345,8 @@ def test_remote_text_cannot_inject_terminal_escapes(board):
     facts, out = {"w": backup.read(board)}, io.StringIO()
     console = Console(file=out, width=4000, force_terminal=True, color_system=None)
     render.print_status(console, ["w"], facts, list(found(board).values()))
-    rows = [{"id": HOSTILE, "time": "2026-11-28T14:30:00Z", "group": HOSTILE, "mode": HOSTILE, "run": HOSTILE}]
-    render.print_snapshots(console, {"w": snapshots.select(rows)})
+    rows = [{"id": HOSTILE, "time": NOW, "group": HOSTILE, "mode": HOSTILE, "run": HOSTILE}]
+    render.print_snapshots(console, {"w": rows})
     shown = out.getvalue()
     # What is left are rich's own attributes of text (bold, reset).
     plain = re.sub(r"\x1b\[[0-9;]*m", "", shown)

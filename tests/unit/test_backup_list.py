@@ -29,7 +29,7 @@ class Board:
             raise SshError("unreachable", "no route", "switch it on")
 
 
-@pytest.mark.parametrize("names", [["--node", "a"], []])
+@pytest.mark.parametrize("names", [["a"], []])
 def test_an_offline_node_is_not_reported_as_having_no_snapshots(tmp_path, monkeypatch, names):
     monkeypatch.setattr(reach, "board", lambda pool, site, node, log: Board(node.name))
     FakeNode({"backup.list": []}).install(monkeypatch)

@@ -1,7 +1,6 @@
 """The backup plan: which data is saved, skipped or refused. Pure decisions, without an engine."""
 
 import datetime
-import json
 import shutil
 from dataclasses import replace
 
@@ -12,7 +11,6 @@ from omega.backup import facts as node_facts
 from omega.backup.errors import RetryLimit, classify, timeout_error
 from omega.backup.facts import BackupFacts, Container, PathInfo, Volume
 from omega.backup.plan import plan
-from omega.backup.restic import Repository
 from omega.backup.settings import BackupSettings
 from omega.core import files
 
@@ -559,27 +557,6 @@ def test_groups_of_anonymous_volumes_expire(days, more, forgotten):
     assert any("rpiomega,group=volume:db" in call for call in calls)
 
 
-def test_pruning_starts_with_the_nodes_the_last_run_did_not_reach(tmp_path, monkeypatch):
-    """It was terminated before the last nodes each week, and recorded nothing."""
-    nodes, asked, left = dict.fromkeys(("a", "b", "c", "d"), Repository("", "")), [], iter((3, 99))
-
-    def forget(repository, keep):
-        asked.append(len(asked))
-        if len(asked) > limit:
-            raise KeyboardInterrupt
-        return {"kept": 1, "removed": 0}
-
-    monkeypatch.setattr(retention.repositories, "read_settings", lambda folder: {"keep": {}})
-    monkeypatch.setattr(retention.repositories, "all_repositories", lambda folder, program: nodes)
-    monkeypatch.setattr(retention, "forget", forget)
-    record, limit = tmp_path / "forget.json", next(left)
-    with pytest.raises(KeyboardInterrupt):
-        retention.forget_all("", str(record))
-    assert list(json.loads(record.read_text())["nodes"]) == ["a", "b", "c"]
-    limit = next(left)
-    assert next(iter(retention.forget_all("", str(record)))) == "d"
-
-
 def test_fstab_is_read_as_mount_reads_it(tmp_path):
     (tmp_path / "fstab").write_text("LABEL=usb /mnt/usb/ ext4 defaults,nofail 0 2\nnas:/a /mnt/nas nfs noauto 0 0\n")
     assert node_facts._read_fstab(str(tmp_path / "fstab")) == {"/mnt/usb": ("ext4", ["defaults", "nofail"])}
@@ -604,7 +581,7 @@ def test_a_restored_link_to_the_present_data_proves_nothing(tmp_path):
     (root / str(live)[1:] / "data").symlink_to(live / "data")
     entry = {"path": f"{live}/data/book", "size": 100, "sha256": files.sha256(str(live / "data/book"))}
     made = {"mode": "pause", "sample": [entry], "counts": {"files": 1, "bytes": 100}}
-    assert "symlink" in compare.with_manifest(made, str(root), f"{live}/data").problems[0]
+    assert "symlink" in compare.with_manifest(made, str(root), [f"{live}/data"])[0]
 
 
 def test_a_home_on_another_disk_is_compared_at_its_link_target(tmp_path):
@@ -615,11 +592,12 @@ def test_a_home_on_another_disk_is_compared_at_its_link_target(tmp_path):
     (live / "home").symlink_to(live / "ssd")
     saved = root / str(live)[1:]
     shutil.copytree(live, saved, symlinks=True)
-    entry = {"path": f"{live}/home/book", "size": 100, "sha256": files.sha256(str(live / "ssd/book"))}
+    (entry,) = manifest.scan([f"{live}/home"])["sample"]
     made = {"mode": "pause", "sample": [entry], "counts": {"files": 1, "bytes": 100}}
-    assert compare.with_manifest(made, str(root), paths=[f"{live}/home"]).problems == ()
+    assert compare.with_manifest(made, str(root), [f"{live}/home"]) == []
     (saved / "ssd/book").write_text("y" * 100)
-    assert "checksum" in compare.with_manifest(made, str(root), paths=[f"{live}/home"]).problems[0]
+    shutil.copystat(live / "ssd/book", saved / "ssd/book")
+    assert "checksum" in compare.with_manifest(made, str(root), [f"{live}/home"])[0]
 
 
 @pytest.mark.parametrize(

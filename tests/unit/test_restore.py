@@ -263,7 +263,6 @@ def test_a_node_is_restored_and_skipped_paths_are_listed(run, node):
 @pytest.mark.parametrize("text", ["0001-01-01", "yesterday", "2026-13-01", "\x1b[2J", "2026-11-28T25:00", "1764345600"])
 def test_an_invalid_time_exits_2_in_every_command(tmp_path, text):
     for line in (
-        ["backup", "list"],
         ["restore", "file", "pi1:/etc"],
         ["backup", "past", "pi1", "--into", str(tmp_path)],
     ):

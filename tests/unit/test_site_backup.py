@@ -56,7 +56,6 @@ def text_of(backup, **others):
         ({"restic": {"version": "0.18.1"}}, "restic.version", "missing"),
         ({"restic": {"version": "0.18.1", "sha256": {"mips": "0" * 64}}}, "restic.sha256.mips", "choice"),
         ({"restic": {"version": "0.18.1", "sha256": {"arm": "zz"}}}, "restic.sha256.arm", "format"),
-        ({"restic": {"sha256": {"arm": "0" * 64}}}, "restic.sha256", "unused"),
         ({"buckt": "x"}, "buckt", "unknown_key"),
     ],
 )
@@ -77,7 +76,6 @@ def test_each_problem_has_its_key_and_kind(tmp_path, backup, path, kind):
         {"immutable": 30},
         {"immutable": 60, "hidden_days": 60},
         {"restic": {"version": "0.18.1", "sha256": {"arm64": "a" * 64}}},
-        {"restic": {"source": "distribution", "version": "0.18.1"}},
         {"ping": "https://hc.example.com/ping/1234"},
     ],
 )

@@ -10,6 +10,7 @@ from datetime import datetime, timezone
 from typing import Any
 
 from omega.backup.errors import RestoreError
+from omega.backup.manifest import NAME as MANIFEST
 from omega.core import rfc3339
 from omega.core.service_data import within
 
@@ -75,6 +76,11 @@ def escape_tag(text: str) -> str:
 def has_volume(snapshot: dict[str, Any], name: str) -> bool:
     """Return whether a snapshot contains a volume or its dump."""
     return f"volume={escape_tag(name)}" in (snapshot.get("tags") or ())
+
+
+def data_paths(snapshot: dict[str, Any]) -> list[str]:
+    """Return the paths that a snapshot contains, except its manifest."""
+    return [path for path in snapshot.get("paths") or () if not path.endswith(f"/{MANIFEST}")]
 
 
 def covers(snapshot: dict[str, Any], path: str) -> bool:

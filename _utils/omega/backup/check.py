@@ -10,7 +10,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
-from omega.backup import dump, plan
+from omega.backup import compare, dump, plan
 from omega.backup.errors import RestoreError
 from omega.backup.facts import Volume, mount_name, volume_path
 from omega.consul import snapshot as consul_snapshot
@@ -222,11 +222,5 @@ def _read_magic(path: str) -> bytes:
 
 
 def _regular_files(root: str, paths: list[str]) -> Iterator[str]:
-    for top in paths:
-        if os.path.isfile(root + top):
-            yield root + top
-        for folder, _, names in os.walk(root + top):
-            for name in sorted(names):
-                path = os.path.join(folder, name)
-                if os.path.isfile(path) and not os.path.islink(path):
-                    yield path
+    for path in paths:
+        yield from compare.regular_files(root + path)

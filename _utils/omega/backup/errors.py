@@ -25,7 +25,7 @@ class RestoreError(ClassifiedFailure):
 class ResticError(ClassifiedFailure):
     """A backup operation failed.
 
-    `kind` is one of: missing, version, no_repository, locked, wrong_password, denied, unreachable, busy, capped, clock,
+    `kind` is one of: missing, no_repository, locked, wrong_password, denied, unreachable, busy, capped, clock,
     no_space, unreadable, missing_path, dump_failed, damaged, killed, bad_request, future (a snapshot is dated in the
     future).
 
@@ -65,7 +65,7 @@ _MESSAGES = (
     (
         "damaged",
         r"contains errors|ciphertext verification|invalid data returned|not found in (the )?(index|repository)"
-        r"|damaged|does not match|checksum|no matching ID|unable to load|broken",
+        r"|damaged|Unexpected content|Invalid file size|does not match|checksum|no matching ID|unable to load|broken",
     ),
     # restic also prints this question after every object store error.
     ("no_repository", r"Is there a repository at"),
@@ -98,14 +98,15 @@ def classify(code: int, lines: list[str], events: list[dict[str, Any]]) -> Resti
     :param lines: stderr lines that are not JSON
     :param events: JSON objects from stdout and stderr
     """
-    missing = _missing_paths(lines, events)
+    messages = [*lines, *(text for text in map(_event_message, events) if text)]
+    # restic skips a missing path with exit code 0 until 0.18, and 3 since 0.19.
+    missing = sorted({match[1] for text in messages if (match := re.match(r"(.+) does not exist, skipping", text))})
     if missing:
         return ResticError(
             "missing_path", f"no such path: {_abbreviate(missing)}", "correct `backup.paths` in the site file"
         )
     if code == 0:
         return None
-    messages = [*lines, *(text for text in map(_event_message, events) if text)]
     cause = _cause(messages, events, code)
     if code < 0:
         return ResticError("killed", f"restic was killed by signal {-code}", _HINTS["killed"])
@@ -175,20 +176,6 @@ def timeout_error(seconds: float, lines: list[str]) -> ResticError:
     kind = kind_of(" ".join(messages[-3:])) or "killed"
     last = f"; last: {_clean(messages[-1])}" if messages else ""
     return ResticError(kind, f"restic timed out after {seconds:g} s{last}", _HINTS.get(kind, ""))
-
-
-def _missing_paths(lines: list[str], events: list[dict[str, Any]]) -> list[str]:
-    """Return the paths that restic skipped because they do not exist (exit code 0 until 0.18, 3 since 0.19)."""
-    paths = [match[1] for match in (re.match(r"(.+) does not exist, skipping", line) for line in lines) if match]
-    for event in events:
-        match = (
-            re.match(r"(.+) does not exist, skipping", _event_message(event))
-            if event.get("message_type") == "error"
-            else None
-        )
-        if match:
-            paths.append(match[1])
-    return list(dict.fromkeys(paths))
 
 
 def _event_message(event: dict[str, Any]) -> str:

@@ -7,6 +7,7 @@ import json
 import os
 import re
 import shutil
+import tempfile
 from collections.abc import Callable
 from typing import Any
 
@@ -15,6 +16,7 @@ from omega.backup.catalog import format_time, time_of
 from omega.backup.errors import ResticError, RestoreError
 from omega.backup.manifest import NAME as MANIFEST
 from omega.backup.restic import Repository
+from omega.core import files
 
 MARGIN = 32 << 20  # bytes to leave free on the disk
 
@@ -61,7 +63,8 @@ def restore_into(
 ) -> str:
     """Restore one path of a snapshot into the directory `target`, and return the restored path.
 
-    Owner, mode, timestamps, extended attributes, ACLs, hard links and sparse regions are preserved.
+    Owner, mode, timestamps, extended attributes, ACLs, hard links and sparse regions are preserved. restic reads each
+    restored file again and verifies its content.
 
     :param on_event: called with each of restic's status messages
     :raises RestoreError: not_found
@@ -69,7 +72,9 @@ def restore_into(
     """
     os.makedirs(target, mode=0o700, exist_ok=True)
     try:
-        restic.run(repository, [*restore_arguments(snapshot, path), "--sparse", "--target", target], on_event)
+        restic.run(
+            repository, [*restore_arguments(snapshot, path), "--sparse", "--verify", "--target", target], on_event
+        )
     except ResticError as error:
         raise _as_not_found(error, snapshot, path) or error from None
     restored = os.path.join(target, os.path.basename(path))
@@ -78,26 +83,20 @@ def restore_into(
     return restored
 
 
-def read_manifest(repository: Repository, snapshot: dict[str, Any], scratch: str) -> dict[str, Any] | None:
-    """Return the manifest of a snapshot, or None if it has none.
+def read_manifest(repository: Repository, snapshot: dict[str, Any]) -> dict[str, Any]:
+    """Return the manifest of a snapshot, or {} if it has none.
 
-    :param scratch: a writable temporary directory
     :raises RestoreError: damaged: the manifest is not a JSON object
     """
-    manifest_path = next((path for path in snapshot.get("paths") or () if path.endswith(f"/{MANIFEST}")), None)
-    if not manifest_path:
-        return None
-    restored = restore_into(repository, snapshot, manifest_path, os.path.join(scratch, "manifest"))
+    path = next((path for path in snapshot.get("paths") or () if path.endswith(f"/{MANIFEST}")), None)
+    if not path:
+        return {}
+    with tempfile.TemporaryDirectory(prefix="rpiomega-") as scratch:
+        text = files.read(restore_into(repository, snapshot, path, scratch))
     try:
-        with open(restored, encoding="utf-8", errors="surrogateescape") as file:
-            content = json.load(file)
-        if not isinstance(content, dict):
-            raise ValueError("not a JSON object")
-    except ValueError as error:
+        return dict(json.loads(text or ""))
+    except (ValueError, TypeError) as error:
         raise RestoreError("damaged", f"cannot read the manifest ({error})", "", _describe(snapshot)) from None
-    finally:
-        shutil.rmtree(os.path.join(scratch, "manifest"), ignore_errors=True)
-    return content
 
 
 def require_space(folder: str, required: int, subject: str) -> None:

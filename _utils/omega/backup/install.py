@@ -4,19 +4,17 @@ from __future__ import annotations
 
 import json
 import os
-import re
 import tempfile
 from collections.abc import Mapping
 from dataclasses import dataclass
 
 from omega.core import apt, files, restic_release
 from omega.core.files import BACKUP_SUFFIX
-from omega.core.restic_release import ARCHITECTURES, OLDEST, SHA256, InstallError
+from omega.core.restic_release import ARCHITECTURES, OLDEST, SHA256, InstallError, parse_version
 from omega.docker import packages
 
 PROGRAM = "/usr/local/bin/restic"
 STAMP = "/usr/local/lib/rpiomega/restic.json"  # version and checksums of the binary that this module installed
-_USE_VENDOR_HINT = "set `backup: {restic: {source: vendor}}` in the site file"
 
 
 @dataclass(frozen=True)
@@ -24,7 +22,6 @@ class InstallFacts:
     """The restic versions that are installed on and available to this node."""
 
     architecture: str  # dpkg architecture
-    suite: str
     packaged: str  # version of the installed package; "" if none
     offered: str  # newest version available from apt; "" if none
     stamp: Mapping[str, str]  # content of STAMP: version, and SHA-256 of archive and binary; {} if missing
@@ -55,25 +52,20 @@ class InstallPlan:
         return changes
 
 
-def plan(source: str, version: str, sha256: Mapping[str, str], mirror: str, facts: InstallFacts) -> InstallPlan:
+def plan(version: str, sha256: Mapping[str, str], mirror: str, facts: InstallFacts) -> InstallPlan:
     """Return the plan that installs a recent enough restic.
 
-    :param source: auto, distribution or vendor
     :param version: version of the vendor's binary
     :param sha256: {architecture: SHA-256 of the .bz2 file}, for a version that is not in SHA256
     :param mirror: base URL of a mirror of the vendor's releases; "" for the vendor's own
-    :raises InstallError: the distribution's package is too old, or no binary or checksum is known
+    :raises InstallError: the distribution's package is too old, and no binary or checksum is known
     """
     managed = bool(facts.binary) and facts.stamp.get("binary") == facts.binary
     unmanaged = bool(facts.binary) and not managed
-    if source != "vendor" and max(parse_version(facts.packaged), parse_version(facts.offered)) >= OLDEST:
+    if max(parse_version(facts.packaged), parse_version(facts.offered)) >= OLDEST:
         # PROGRAM precedes /usr/bin on the PATH and would shadow the package.
         package = facts.offered if parse_version(facts.packaged) < OLDEST else ""
         return InstallPlan(package=package, remove=managed, retire=unmanaged)
-    if source == "distribution":
-        newest = facts.packaged or facts.offered
-        available = f"{facts.suite} has restic {newest}" if newest else f"{facts.suite} has no restic package"
-        raise InstallError(f"{available}, but {'.'.join(map(str, OLDEST))} or newer is needed", _USE_VENDOR_HINT)
     name = ARCHITECTURES.get(facts.architecture, "")
     if not name:
         known = ", ".join(ARCHITECTURES)
@@ -88,23 +80,11 @@ def plan(source: str, version: str, sha256: Mapping[str, str], mirror: str, fact
     return InstallPlan(version=version, url=url, archive=archive, retire=unmanaged)
 
 
-def parse_version(version: str) -> tuple[int, ...]:
-    """Return (0, 18, 0) for "0.18.0-1+b2", or () if the text is not a version."""
-    match = re.match(r"(\d+)\.(\d+)\.(\d+)", version)
-    return tuple(int(part) for part in match.groups()) if match else ()
-
-
-def gather_facts(program: str = PROGRAM, stamp: str = STAMP, distribution: bool = True) -> InstallFacts:
-    """Gather the facts of this node.
-
-    :param distribution: also query apt, which takes several seconds
-    """
-    state = packages.query(["restic"]) if distribution else {"installed": {}, "offered": {}}
-    release = files.read("/etc/os-release") or ""
-    suite = re.search(r'^VERSION_CODENAME="?([a-z]+)', release, re.MULTILINE)
+def gather_facts(program: str = PROGRAM, stamp: str = STAMP) -> InstallFacts:
+    """Gather the facts of this node."""
+    state = packages.query(["restic"])
     return InstallFacts(
         architecture=apt.run("dpkg", "--print-architecture").stdout.strip(),
-        suite=suite[1] if suite else "this system",
         packaged=state["installed"].get("restic", ""),
         offered=max(state["offered"].get("restic", []), key=parse_version, default=""),
         stamp=_read_stamp(stamp),

@@ -102,18 +102,15 @@ def touch_recent(paths: Iterable[str], parent_time: float, exclude: Iterable[str
                 os.fchmod(file.fileno(), stat.S_IMODE(os.fstat(file.fileno()).st_mode))
 
 
-def write(target: str, metadata: dict[str, Any], sample: list[dict[str, Any]], counts: dict[str, int]) -> str:
-    """Write a manifest and return the SHA-256 of its random canary.
+def write(target: str, metadata: dict[str, Any], sample: list[dict[str, Any]], counts: dict[str, int]) -> None:
+    """Write a manifest.
 
     :param target: the result of `path`
-    :param metadata: node, cluster, group, mode, time, volumes and, if applicable, dump
+    :param metadata: node, cluster, group, mode, volumes and, if applicable, dump
     """
-    canary = secrets.token_hex(32)
-    content = {"version": 1, **metadata, "canary": canary, "sample": sample, "counts": counts}
-    folder = os.path.dirname(target)
-    os.makedirs(folder, mode=0o700, exist_ok=True)
+    content = {"version": 1, **metadata, "sample": sample, "counts": counts}
+    os.makedirs(os.path.dirname(target), mode=0o700, exist_ok=True)
     files.write(target, json.dumps(content, indent=1, sort_keys=True) + "\n", 0o600)
-    return hashlib.sha256(canary.encode()).hexdigest()
 
 
 def exclude_matcher(patterns: Iterable[str]) -> Callable[[str], bool]:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import contextlib
 import json
-import os
 import time
 from typing import Any
 
@@ -16,10 +15,9 @@ WRITE_INTERVAL = 0.5  # seconds
 class Progress:
     """The file `progress.json` of one run. A run that `Node.call` started also reports to its caller."""
 
-    def __init__(self, path: str, run: str) -> None:
+    def __init__(self, path: str) -> None:
         self.path = path
-        self.content: dict[str, Any] = {"id": run, "what": "", "group": "", "percent": 0}
-        self.content.update(bytes_done=0, bytes_total=0, files_done=0, since=int(time.time()))
+        self.content: dict[str, Any] = {"what": "", "group": "", "percent": 0, "bytes_done": 0, "bytes_total": 0}
         self._written = 0.0
         self._reported: tuple[str, str, int] | None = None
 
@@ -29,16 +27,15 @@ class Progress:
         :param what: clock, repository, plan, survey, dump, prepare, save, restore or drill
         :param total: bytes that the stage reads or restores; 0 if unknown
         """
-        self.content.update(what=what, group=group, percent=0, bytes_done=0, files_done=0, bytes_total=total)
+        self.content.update(what=what, group=group, percent=0, bytes_done=0, bytes_total=total)
         self._write(force=True)
 
     def event(self, status: dict[str, Any]) -> None:
         """Record a status line of restic. Its total may be missing or too low, because restic runs without a scan."""
-        done = int(status.get("bytes_done") or 0)
+        done = int(status.get("bytes_done") or status.get("bytes_restored") or 0)
         total = max(int(self.content["bytes_total"]), int(status.get("total_bytes") or 0))
         share = min(100, 100 * done // total) if total else 0
-        files_done = int(status.get("files_done") or 0)
-        self.content.update(percent=share, bytes_done=done, bytes_total=total, files_done=files_done)
+        self.content.update(percent=share, bytes_done=done, bytes_total=total)
         self._write()
 
     def _write(self, force: bool = False) -> None:
@@ -51,17 +48,3 @@ class Progress:
             self._written = now
             with contextlib.suppress(OSError):  # it is only for display: a full /run does not end the run
                 files.write(self.path, json.dumps(self.content), 0o600)
-
-    def close(self) -> None:
-        """Remove the file."""
-        files.remove(self.path)
-
-
-def read(path: str) -> dict[str, Any] | None:
-    """Return the progress of the current run, or None if the file is missing or damaged."""
-    if not os.path.exists(path):
-        return None
-    try:
-        return dict(json.loads(files.read(path) or "{}"))
-    except ValueError:
-        return None

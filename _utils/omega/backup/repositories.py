@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import os
 from collections.abc import Iterable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any
 
 from omega.backup import restic
@@ -49,7 +49,7 @@ def all_repositories(folder: str, program: str = "restic") -> dict[str, Reposito
     region = read_settings(folder)["region"]
     return {
         name: Repository(
-            url=_read_config(os.path.join(nodes, name, "repository")).strip(),
+            url=restic.read_config(os.path.join(nodes, name, "repository")).strip(),
             password_file=os.path.join(nodes, name, "password"),
             aws_file=os.path.join(folder, MAINTENANCE, "aws"),
             region=region,
@@ -64,14 +64,7 @@ def read_settings(folder: str) -> dict[str, Any]:
 
     :raises ResticError: bad_request: the file is missing
     """
-    content: dict[str, Any] = json.loads(_read_config(os.path.join(folder, "settings.json")))
-    return content
-
-
-def _read_config(path: str) -> str:
-    content = files.read(path)
-    if content is None:
-        raise ResticError("bad_request", f"there is no file {path}", f"{path} does not exist")
+    content: dict[str, Any] = json.loads(restic.read_config(os.path.join(folder, "settings.json")))
     return content
 
 
@@ -118,7 +111,7 @@ def probe(repository: Repository, recovery: str) -> RepositoryStatus:
             raise _wrong_password_error(repository) from None
         raise
     try:
-        _open(Repository(**{**vars(repository), "password_file": recovery}))
+        _open(replace(repository, password_file=recovery))
     except ResticError as error:
         if error.kind != "wrong_password":
             raise

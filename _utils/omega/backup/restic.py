@@ -11,19 +11,17 @@ import signal
 import subprocess
 import threading
 import time
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import Any
 
 from omega.backup.errors import ResticError, RetryLimit, classify, lock_refused, timeout_error
-from omega.core import layout
-from omega.core.process import run as run_program
-from omega.core.restic_release import OLDEST
+from omega.core import layout, restic_release
 
 # With these settings, a backup of 922 MB in 8,153 files used 94 MB of memory instead of 168 MB.
 _ENVIRONMENT = {"GOGC": "20", "GOMAXPROCS": "1", "RESTIC_PROGRESS_FPS": "2", "LC_ALL": "C.UTF-8"}
 _OPTIONS = ("-o", "s3.connections=2", "--pack-size", "8", "--retry-lock", "30m", "--json")
-_UPGRADE_HINT = "set `backup.restic.source: vendor` in the site file, and apply the state `backup`"
+_APPLY_HINT = "apply the state `backup` on this node"
 _LIBC = ctypes.CDLL(None)  # loaded before forking: the child of a threaded process must not take locks
 _PR_SET_PDEATHSIG = 1  # prctl(2)
 _READ_ONLY_COMMANDS = ("snapshots", "ls", "restore", "dump", "cat", "stats")
@@ -68,8 +66,8 @@ def node_repository(folder: str | None = None) -> Repository:
     :raises ResticError: bad_request: a file is missing or unreadable
     """
     directory = folder or layout.BACKUP_CONFIG
-    url = _read(os.path.join(directory, "repository")).strip()
-    settings = json.loads(_read(os.path.join(directory, "settings.json"), "{}") or "{}")
+    url = read_config(os.path.join(directory, "repository")).strip()
+    settings = json.loads(read_config(os.path.join(directory, "settings.json"), "{}") or "{}")
     aws = os.path.join(directory, "aws")
     return Repository(
         url=url,
@@ -88,8 +86,7 @@ def run(
     """Run a restic command and return the JSON objects that it printed, except status messages.
 
     restic is stopped when it retries a request for longer than `RetryLimit` allows. A read-only command is repeated
-    without a lock if the store refuses to write the lock file, as B2 does at its storage cap. A line that is not JSON
-    is returned as ``{"text": line}``.
+    without a lock if the store refuses to write the lock file, as B2 does at its storage cap.
 
     :param arguments: the subcommand and its options, such as ``["backup", "/home"]``
     :param on_event: called with each status message, at most twice per second
@@ -125,39 +122,24 @@ def _run(
             preexec_fn=_exit_with_parent,
         )
     except OSError as error:
-        raise _start_error(repository.program, error) from None
+        raise ResticError("missing", f"cannot start {repository.program} ({error.strerror})", _APPLY_HINT) from None
     return _follow(process, on_event, timeout, lock_optional)
 
 
-def version(program: str = "restic") -> tuple[int, int, int]:
-    """Return restic's version.
-
-    :raises ResticError: missing: restic cannot be started; version: it is older than OLDEST or prints no version
-    """
-    result = run_program([program, "version"], 60)
-    if result.aborted:
-        raise ResticError("missing", result.error, "apply the state `backup` on this node")
-    match = re.search(r"restic (\d+)\.(\d+)\.(\d+)", result.stdout)
-    if not match:
-        raise ResticError("version", f"`{program} version` did not print a version", _UPGRADE_HINT)
-    numbers = (int(match[1]), int(match[2]), int(match[3]))
-    if numbers < OLDEST:
-        installed, required = (".".join(map(str, item)) for item in (numbers, OLDEST))
-        raise ResticError("version", f"restic {installed} is too old; {required} or newer is required", _UPGRADE_HINT)
-    return numbers
+def require_recent(program: str) -> None:
+    """Raise ResticError (missing) unless `program` is a restic that is recent enough."""
+    if restic_release.version_of(program) < restic_release.OLDEST:
+        raise ResticError("missing", f"{restic_release.REQUIREMENT} is not installed", _APPLY_HINT)
 
 
-def snapshots(repository: Repository, tags: Iterable[str] = (), latest: int = 0) -> list[dict[str, Any]]:
+def snapshots(repository: Repository, tags: Sequence[str] = ()) -> list[dict[str, Any]]:
     """Return the output of `restic snapshots --json`, oldest first.
 
     :param tags: return only snapshots that have all of these tags
-    :param latest: maximum number of snapshots per host and path set; 0 for all
     """
-    required = list(tags)
-    options = ["--tag", ",".join(required)] if required else []
-    options += ["--latest", str(latest)] if latest else []
-    found = [item for item in run(repository, ["snapshots", *options]) if "time" in item]
-    return sorted(found, key=lambda item: str(item["time"]))
+    options = ["--tag", ",".join(tags)] if tags else []
+    listed = [item for item in run(repository, ["snapshots", *options]) if "time" in item]
+    return sorted(listed, key=lambda item: str(item["time"]))
 
 
 def unlock(repository: Repository) -> None:
@@ -178,29 +160,25 @@ def _exit_with_parent() -> None:
     _LIBC.prctl(_PR_SET_PDEATHSIG, signal.SIGINT)
 
 
-def _start_error(program: str, error: Exception) -> ResticError:
-    if isinstance(error, FileNotFoundError):
-        return ResticError("missing", f"{program} is not installed", "apply the state `backup` on this node")
-    return ResticError("missing", f"cannot start {program} ({error})", "apply the state `backup` on this node")
+def read_config(path: str, default: str | None = None) -> str:
+    """Return the content of a file that the state `backup` writes, or `default` if the file is missing.
 
-
-def _read(path: str, default: str | None = None) -> str:
+    :raises ResticError: bad_request: the file is unreadable, or it is missing and there is no default
+    """
     try:
         with open(path, encoding="utf-8") as file:
             return file.read()
     except FileNotFoundError:
         if default is not None:
             return default
-        raise ResticError(
-            "bad_request", f"backups are not configured on this node: {path} is missing", "apply the state `backup`"
-        ) from None
+        raise ResticError("bad_request", f"backups are not configured: {path} is missing", _APPLY_HINT) from None
     except OSError as error:
         raise ResticError("bad_request", f"cannot read {path} ({error.strerror})", f"see `ls -l {path}`") from None
 
 
 def _environment(repository: Repository) -> dict[str, str]:
     for path in filter(None, (repository.password_file, repository.aws_file)):
-        _read(path)  # fail early with a better message than restic's
+        read_config(path)  # fail early with a better message than restic's
     # Pass on no other variables: the caller's environment could select another repository or contain a secret.
     environment = {key: os.environ[key] for key in ("HOME", "PATH", "TMPDIR", "SSL_CERT_FILE") if key in os.environ}
     environment.update(_ENVIRONMENT, RESTIC_REPOSITORY=repository.url, RESTIC_PASSWORD_FILE=repository.password_file)
@@ -260,19 +238,12 @@ def _follow(
 
 
 def _read_events(stream: Any, events: list[dict[str, Any]], on_event: Callable[[dict[str, Any]], Any] | None) -> None:
-    unparsed: list[str] = []
     for line in stream:
-        objects = _parse_objects(line)
-        if objects is None:
-            unparsed.append(line)  # `restic cat config` prints one object over several lines
-            continue
-        for event in objects:
+        for event in _parse_objects(line):
             if event.get("message_type") != "status":
                 events.append(event)
             elif on_event:
                 on_event(event)
-    document = _parse_objects("".join(unparsed)) if unparsed else None
-    events += document if document is not None else [{"text": line.rstrip("\n")} for line in unparsed if line.strip()]
 
 
 def _read_errors(
@@ -298,16 +269,13 @@ def _read_errors(
         del lines[:-_MAX_ERROR_LINES], errors[:-_MAX_ERROR_LINES]
 
 
-def _parse_objects(text: str) -> list[dict[str, Any]] | None:
-    """Parse a JSON object or list of objects. Return [] for `null`, and None for anything else."""
+def _parse_objects(line: str) -> list[dict[str, Any]]:
+    """Parse a JSON object or list of objects. Return [] for any other line."""
     try:
-        value = json.loads(text)
+        value = json.loads(line)
     except ValueError:
-        return None
-    if value is None:
         return []
-    objects = value if isinstance(value, list) else [value]
-    return objects if all(isinstance(item, dict) for item in objects) else None
+    return [item for item in (value if isinstance(value, list) else [value]) if isinstance(item, dict)]
 
 
 def _expire(process: subprocess.Popen[str], expired: threading.Event) -> None:

@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterator
 from dataclasses import asdict, dataclass, field
 from typing import TYPE_CHECKING, Any
 
-from omega.backup import catalog, fetch, restic, restored, ssh_keys, swap
+from omega.backup import catalog, fetch, restic, ssh_keys, state, swap
 from omega.backup.errors import RestoreError
 from omega.backup.facts import mount_name
 from omega.backup.progress import Progress
@@ -33,7 +33,7 @@ class RestoreOptions:
 
     at: str | float | None = None  # restore the latest backup up to this time; see `catalog.parse_time`
     dry_run: bool = False  # report the actions without performing them
-    force: bool = False
+    force: bool = False  # restore data that is in use; does not apply to files
 
 
 @dataclass
@@ -69,7 +69,7 @@ def restore_file(
 ) -> RestoreReport:
     """Restore a file or directory.
 
-    If the current version differs, it is kept as NAME.before-restore-DATE, or deleted with `force`. The current
+    If the current version differs, it is kept as NAME.before-restore-DATE. The current
     `authorized_keys` lines are merged into the restored files.
 
     :param path: absolute path at the time of the backup
@@ -93,14 +93,15 @@ def restore_file(
     if client:
         _refuse_in_use(client, target, swap.existing_paths(target, catalog.excluded_below(snapshot, path)))
     fetch.require_space(folder, size["bytes"], path)
-    if os.path.lexists(target) and not options.force:
+    if os.path.lexists(target):
         report.kept = swap.kept_path(target, catalog.file_timestamp(time.time()))
-    report.actions = _file_actions(report, folder, options.force)
+    report.actions = _file_actions(report, folder)
     if options.dry_run:
         return report
     with run_lock(dirs), disk_errors(path):
-        if not os.path.isdir(folder):
-            os.makedirs(folder)
+        os.makedirs(folder, exist_ok=True)
+        if os.path.lexists(target) and not report.kept:  # created while this restore waited for the lock
+            report.kept = swap.kept_path(target, catalog.file_timestamp(time.time()))
         staging = swap.clear_staging(target)
         try:
             restored_path = fetch.restore_into(
@@ -114,11 +115,8 @@ def restore_file(
             preserved = swap.existing_paths(target, catalog.excluded_below(snapshot, path))
             if preserved and os.path.isdir(restored_path) and not os.path.islink(restored_path):
                 # For example a service's bind mount inside a home directory: it is in use and has its own snapshot.
-                aside = report.kept or swap.kept_path(target, "replaced")
-                swap.apply_renames(swap.plan_renames(restored_path, target, aside, preserved))
-                if not report.kept:
-                    files.remove_tree(aside)
-                report.kept = aside if os.path.lexists(aside) else ""
+                swap.apply_renames(swap.plan_renames(restored_path, target, report.kept, preserved))
+                report.kept = report.kept if os.path.lexists(report.kept) else ""
                 report.actions += [*key_actions, *(f"skip {item}: excluded from this snapshot" for item in preserved)]
             elif report.kept and swap.identical(restored_path, target):
                 report.kept, report.actions = "", [f"skip {target}: matches the backup"]
@@ -128,7 +126,7 @@ def restore_file(
         finally:
             files.remove_tree(staging)
         if not to:
-            restored.clear_failure(dirs.state_file, path)
+            state.clear_restore_failure(dirs.state_file, path)
     report.seconds = round(time.monotonic() - start, 1)
     return report
 
@@ -174,34 +172,24 @@ def _find_path(repository: Repository, path: str, at: float | None) -> tuple[dic
     def covers(snapshot: dict[str, Any]) -> bool:
         return any(catalog.covers(snapshot, name) for name in names)
 
-    def first_with_path(candidates: list[dict[str, Any]]) -> dict[str, Any] | None:
-        return next(
-            (snapshot for snapshot in candidates if any(fetch.contains(repository, snapshot, name) for name in names)),
-            None,
-        )
-
     older = catalog.select(snapshots, covers, path, at)
     for name in names:
         with contextlib.suppress(RestoreError):
             return older[0], name, fetch.measure(repository, older[0], name)
     cause = f"not in the snapshot from {catalog.format_time(catalog.time_of(older[0]))}"
-    newer = catalog.select(snapshots, covers, path, None)[: -len(older)][::-1]
-    hint = f"see `rpiomega backup list`; up to {SEARCH_DEPTH} earlier and later snapshots do not contain it either"
-    for which, candidates in (("last", older[1:]), ("first", newer)):
-        if found := first_with_path(candidates[:SEARCH_DEPTH]):
-            when = catalog.format_time(catalog.time_of(found)).replace("Z", "+00:00")
-            hint = f"use --at '{when}', the {which} snapshot that contains it"
+    hint = f"see `rpiomega backup list`; up to {SEARCH_DEPTH} earlier snapshots do not contain it either"
+    for snapshot in older[1 : SEARCH_DEPTH + 1]:
+        if any(fetch.contains(repository, snapshot, name) for name in names):
+            hint = f"use --at '{catalog.format_time(catalog.time_of(snapshot))}', the last snapshot that contains it"
             break
     raise RestoreError("not_found", cause, hint, path)
 
 
-def _file_actions(report: RestoreReport, folder: str, force: bool) -> list[str]:
+def _file_actions(report: RestoreReport, folder: str) -> list[str]:
     actions = [] if os.path.isdir(folder) else [f"create directory {folder}"]
     if report.kept:
         condition = ", if it differs" if report.dry_run else ""
         actions.append(f"keep {report.target} as {report.kept}{condition}")
-    elif os.path.lexists(report.target) and force:
-        actions.append(f"replace {report.target} without keeping a copy")
     size = f"{report.files} {'entry' if report.files == 1 else 'entries'}, {report.bytes} bytes"
     actions.append(f"restore {report.target} ({size}) from the snapshot of {catalog.format_time(report.time)}")
     return actions
@@ -237,18 +225,8 @@ def disk_errors(subject: str) -> Iterator[None]:
         raise fetch.disk_error(error, subject) from error
 
 
-def progress_callback(
-    dirs: BackupDirs, group: str, total: int = 0, what: str = "restore"
-) -> Callable[[dict[str, Any]], None]:
-    """Return a function that takes restic's status lines of a restore for progress.json.
-
-    :param total: bytes that are restored
-    """
-    progress = Progress(dirs.progress, str(int(time.time())))
-    progress.at(what, group, total)
-
-    def event(status: dict[str, Any]) -> None:
-        done = {"bytes_done": status.get("bytes_restored"), "files_done": status.get("files_restored")}
-        progress.event({**done, "total_bytes": status.get("total_bytes")})
-
-    return event
+def progress_callback(dirs: BackupDirs, group: str, total: int) -> Callable[[dict[str, Any]], None]:
+    """Start reporting the progress of a restore of `total` bytes. Return the callback for restic's status messages."""
+    progress = Progress(dirs.progress)
+    progress.at("restore", group, total)
+    return progress.event

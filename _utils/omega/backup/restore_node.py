@@ -9,15 +9,13 @@ from __future__ import annotations
 import contextlib
 import os
 import re
-import tempfile
 import time
 from collections.abc import Iterable, Iterator
 from typing import TYPE_CHECKING, Any
 
-from omega.backup import catalog, fetch, restic, restore, restore_volume, restored, ssh_keys, state
+from omega.backup import catalog, fetch, restic, restore, restore_volume, ssh_keys, state
 from omega.backup.errors import ResticError, RestoreError
 from omega.backup.facts import is_bind, probe_path, volume_path
-from omega.backup.manifest import NAME as MANIFEST
 from omega.backup.restic import Repository
 from omega.backup.restore import RestoreOptions, RestoreReport
 from omega.backup.settings import BackupDirs
@@ -75,7 +73,7 @@ def select_run(
 
 def split_paths(snapshot: dict[str, Any]) -> tuple[list[str], list[str]]:
     """Split the paths of a `files` snapshot into (paths to restore, board-specific paths)."""
-    paths = [path for path in snapshot.get("paths") or () if not path.endswith(f"/{MANIFEST}")]
+    paths = catalog.data_paths(snapshot)
     # A parent of a board path, such as /var, also contains system state and lacks Docker's data.
     board_paths = [
         path
@@ -128,7 +126,7 @@ class NodeRestore:
             name, groups = select_run(snapshots, catalog.parse_time(self.options.at), first)
         except RestoreError as error:
             if error.kind == "not_found" and not self.options.dry_run and not self.only:
-                restored.record(self.dirs.state_file, "", 0.0, [])  # lets a cluster restore continue
+                state.record_restore(self.dirs.state_file, "", 0.0, [])  # lets a cluster restore continue
             raise
         any_snapshot = groups.get("files") or next(iter(groups.values()))
         self.report = {
@@ -151,12 +149,10 @@ class NodeRestore:
             self._list_unrestored(groups, snapshots)
         if self._read_error:
             for name in sorted(self.only - self._matched):
-                self._not_restored(
-                    name, self._read_error.message, f"rpiomega backup list --node {self.node}", failed=True
-                )
+                self._not_restored(name, self._read_error.message, f"rpiomega backup list {self.node}", failed=True)
         if not self.options.dry_run:
             failed = [item["name"] for item in self.report["left"] if item["failed"]]
-            restored.record(self.dirs.state_file, name, self.report["time"], failed)
+            state.record_restore(self.dirs.state_file, name, self.report["time"], failed)
         self.report["seconds"] = round(time.monotonic() - start, 1)
         return self.report
 
@@ -237,9 +233,8 @@ class NodeRestore:
     def _restore_volumes(self, group: str, snapshot: dict[str, Any]) -> None:
         if self.only and not any(name.startswith("volume") for name in self.only):
             return
-        with self._recording_failure(group, f"rpiomega backup list --node {self.node}"):
-            with tempfile.TemporaryDirectory(prefix="rpiomega-") as scratch:
-                manifest = fetch.read_manifest(self.repository, snapshot, scratch) or {}
+        with self._recording_failure(group, f"rpiomega backup list {self.node}"):
+            manifest = fetch.read_manifest(self.repository, snapshot)
             names = [volume["name"] for volume in manifest.get("volumes") or ()] or [group.partition(":")[2]]
             if manifest.get("dump"):
                 names = names[:1]  # the dump covers all volumes of the group

@@ -13,8 +13,6 @@ from __future__ import annotations
 import contextlib
 import json
 import os
-import shutil
-import tempfile
 import time
 from collections import Counter
 from collections.abc import Collection, Iterable, Iterator
@@ -24,12 +22,10 @@ from urllib.parse import quote, unquote
 
 from omega.backup import (
     catalog,
-    compare,
     dump_restore,
     fetch,
     quiesce,
     restic,
-    restored,
     ssh_keys,
     standalone,
     state,
@@ -98,7 +94,7 @@ def restore_volume(
                 _restore_dump(repository, client, backup, users, report, dirs)
             else:
                 _restore_files(repository, client, backup, name, report, dirs)
-            restored.clear_failure(dirs.state_file, f"volume {name}")
+            state.clear_restore_failure(dirs.state_file, f"volume {name}")
             report.stopped = _stopped_services(client, names, users)
     report.seconds = round(time.monotonic() - start, 1)
     return report
@@ -175,8 +171,7 @@ def _find_backup(repository: Repository, client: DockerClient, name: str, at: fl
         return catalog.has_volume(snapshot, name) or bool(data and data in (snapshot.get("paths") or ()))
 
     snapshot = catalog.select(snapshots, matches, f"volume {name}", at)[0]
-    with tempfile.TemporaryDirectory(prefix="rpiomega-") as scratch:
-        manifest = fetch.read_manifest(repository, snapshot, scratch) or {}
+    manifest = fetch.read_manifest(repository, snapshot)
     entry = next((item for item in manifest.get("volumes") or () if item["name"] == name), None)
     saved = _parse_volume(entry) if entry else None
     source = catalog.volume_path(snapshot, name) or (volume_path(saved) if saved else data)
@@ -213,7 +208,7 @@ def _plan_report(
         size = fetch.measure(repository, snapshot, backup.source)
         report.files, report.bytes = size["files"], size["bytes"]
         totals = f"{report.files} entries, {report.bytes} bytes"
-        action = f"restore the data ({totals}) from the snapshot of {when} and verify it against the manifest"
+        action = f"restore the data ({totals}) from the snapshot of {when} and verify it"
     if not backup.data:
         _refuse_unmounted_disk(backup.volume or Volume(name))
         report.actions.append(f"create volume {name}")
@@ -248,7 +243,6 @@ def _restore_files(
         restored_path = fetch.restore_into(
             repository, backup.snapshot, backup.source, staging, progress_callback(dirs, report.what, report.bytes)
         )
-        report.actions += _manifest_warnings(backup, restored_path)
         report.actions += ssh_keys.merge(target, restored_path) if is_bind(name) else []
     report.target = _install(client, backup.volume or Volume(name), restored_path, report.kept, dirs, preserved)
 
@@ -374,24 +368,6 @@ def _install(
     return data
 
 
-def _manifest_warnings(backup: VolumeBackup, restored_path: str) -> list[str]:
-    """Return a warning if the restored data differs from the manifest. Not an error: restic verified the content."""
-    if not backup.manifest:
-        return []
-    # The manifest uses the original paths, so link the restored directory to its original path below `view`.
-    view = tempfile.mkdtemp(prefix="rpiomega-")
-    try:
-        target = view + backup.source
-        os.makedirs(os.path.dirname(target))
-        os.symlink(restored_path, target)
-        only_volume = len(backup.manifest.get("volumes") or ()) == 1
-        result = compare.with_manifest(backup.manifest, view, backup.source, complete=only_volume)
-    finally:
-        shutil.rmtree(view)
-    more = f" and {len(result.problems) - 1} more" if len(result.problems) > 1 else ""
-    return [f"warning: restored as stored in the snapshot, but {problem}{more}" for problem in result.problems[:1]]
-
-
 def _restart_containers(client: DockerClient, name: str, inode: int) -> None:
     """Restart the containers that still have the old data mounted: a mount follows its directory through a rename."""
     swapped_at = time.time()
@@ -503,7 +479,7 @@ def _parse_volume(item: dict[str, Any]) -> Volume:
         fields.get("options") or {},
         fields.get("labels") or {},
         fields.get("path") or "",
-        fields.get("data") or "",  # where it is in a snapshot; manifests of before 0.2 have its device alone
+        fields.get("data") or "",
         fields.get("disk") or "",
     )
 

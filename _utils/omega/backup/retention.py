@@ -7,7 +7,6 @@ attacker, would expire all others. Nothing is therefore forgotten in a repositor
 
 from __future__ import annotations
 
-import datetime
 import json
 import os
 import time
@@ -19,7 +18,7 @@ from omega.backup.catalog import TAG
 from omega.backup.errors import ResticError
 from omega.backup.restic import Repository
 from omega.backup.save import PRECOPY_TAG
-from omega.core import files, layout, rfc3339
+from omega.core import files
 from omega.core.service_data import is_anonymous
 
 MAX_CLOCK_SKEW = 3600  # seconds
@@ -27,7 +26,7 @@ PRECOPY_MAX_AGE = 86400  # seconds after which a pre-copy snapshot is considered
 
 
 def plan(
-    snapshots: Sequence[Mapping[str, Any]], keep: Mapping[str, int], now: float, command: str = "restic"
+    snapshots: Sequence[dict[str, Any]], keep: Mapping[str, int], now: float, command: str = "restic"
 ) -> list[list[str]]:
     """Return the argument lists of the `restic forget` calls for one repository, one call per group.
 
@@ -39,10 +38,10 @@ def plan(
     :param command: shell command prefix for this repository, used in hints
     :raises ResticError: future: a snapshot is more than MAX_CLOCK_SKEW ahead of `now`
     """
-    future = [snapshot for snapshot in snapshots if rfc3339.seconds(str(snapshot["time"])) > now + MAX_CLOCK_SKEW]
+    future = [snapshot for snapshot in snapshots if catalog.time_of(snapshot) > now + MAX_CLOCK_SKEW]
     if future:
-        newest = max(future, key=lambda snapshot: rfc3339.seconds(str(snapshot["time"])))
-        clock = datetime.datetime.fromtimestamp(now, datetime.timezone.utc).strftime("%Y-%m-%d %H:%M UTC")
+        newest = max(future, key=catalog.time_of)
+        clock = catalog.format_time(now)
         name, more = str(newest["id"])[:8], f", with {len(future) - 1} more" if len(future) > 1 else ""
         cause = (
             f"snapshot {name} of {newest.get('hostname', 'unknown')} is dated {str(newest['time'])[:16]}{more}, "
@@ -59,7 +58,7 @@ def plan(
     policy += ["--keep-within-monthly", f"{keep['monthly']}m"] if keep.get("monthly") else []
     names = groups(snapshots)
     obsolete = [*stale_precopies(snapshots, now), *expired_anonymous(snapshots, keep, now)]
-    handled = {catalog.group_of(dict(snapshot)) for snapshot in snapshots if snapshot["id"] in obsolete}
+    handled = {catalog.group_of(snapshot) for snapshot in snapshots if snapshot["id"] in obsolete}
     calls = [
         ["forget", "--tag", f"{TAG},group={name}", "--group-by", "host", *policy]
         for name in names
@@ -68,40 +67,39 @@ def plan(
     return [*calls, ["forget", *obsolete]] if obsolete else calls
 
 
-def groups(snapshots: Sequence[Mapping[str, Any]]) -> list[str]:
+def groups(snapshots: Sequence[dict[str, Any]]) -> list[str]:
     """Return the group names of rpiomega's snapshots. Snapshots created by other programs are ignored."""
-    names = [catalog.group_of(dict(snapshot)) for snapshot in snapshots if TAG in (snapshot.get("tags") or [])]
+    names = [catalog.group_of(snapshot) for snapshot in snapshots if TAG in (snapshot.get("tags") or [])]
     return sorted({group for group in names if group})
 
 
-def stale_precopies(snapshots: Sequence[Mapping[str, Any]], now: float) -> list[str]:
+def stale_precopies(snapshots: Sequence[dict[str, Any]], now: float) -> list[str]:
     """Return the IDs of the pre-copy snapshots that interrupted backups left behind."""
     return [
         str(snapshot["id"])
         for snapshot in snapshots
-        if PRECOPY_TAG in (snapshot.get("tags") or [])
-        and rfc3339.seconds(str(snapshot["time"])) < now - PRECOPY_MAX_AGE
+        if PRECOPY_TAG in (snapshot.get("tags") or []) and catalog.time_of(snapshot) < now - PRECOPY_MAX_AGE
     ]
 
 
-def expired_anonymous(snapshots: Sequence[Mapping[str, Any]], keep: Mapping[str, int], now: float) -> list[str]:
+def expired_anonymous(snapshots: Sequence[dict[str, Any]], keep: Mapping[str, int], now: float) -> list[str]:
     """Return the snapshot IDs of anonymous volumes whose latest snapshot is older than the longest period in `keep`.
 
     Each deployment creates a new anonymous volume, and `--keep-within` counts from the latest snapshot of a group, so
     restic would keep them forever. Age is measured from the node's latest snapshot, so an offline node loses none.
     """
     span = 86400 * max(keep["daily"], 7 * keep.get("weekly", 0), 31 * keep.get("monthly", 0))
-    by_group: dict[str, list[Mapping[str, Any]]] = {}
+    by_group: dict[str, list[dict[str, Any]]] = {}
     for snapshot in snapshots:
-        if catalog.group_of(dict(snapshot)).startswith("volume:"):
-            by_group.setdefault(catalog.group_of(dict(snapshot)), []).append(snapshot)
-    end = min(now, max((rfc3339.seconds(str(item["time"])) for item in snapshots), default=now))
+        if catalog.group_of(snapshot).startswith("volume:"):
+            by_group.setdefault(catalog.group_of(snapshot), []).append(snapshot)
+    end = min(now, max((catalog.time_of(item) for item in snapshots), default=now))
     anonymous = [group for group in by_group.values() if all(map(_only_anonymous, group))]
-    expired = [group for group in anonymous if max(rfc3339.seconds(str(item["time"])) for item in group) < end - span]
+    expired = [group for group in anonymous if max(catalog.time_of(item) for item in group) < end - span]
     return [str(item["id"]) for group in expired for item in group]
 
 
-def _only_anonymous(snapshot: Mapping[str, Any]) -> bool:
+def _only_anonymous(snapshot: dict[str, Any]) -> bool:
     """Return whether a snapshot contains only anonymous volumes."""
     names = [str(tag).partition("=")[2] for tag in snapshot.get("tags") or () if str(tag).startswith("volume=")]
     return bool(names) and all(map(is_anonymous, names))
@@ -110,8 +108,7 @@ def _only_anonymous(snapshot: Mapping[str, Any]) -> bool:
 def forget(repository: Repository, keep: Mapping[str, int], now: float | None = None) -> dict[str, int]:
     """Forget and prune in one repository. Return the snapshot counts {"kept", "removed"}.
 
-    :raises ResticError: see `plan`
-    :raises ResticError: restic failed
+    :raises ResticError: restic failed; see also `plan`
     """
     restic.unlock(repository)
     before = restic.snapshots(repository)
@@ -124,39 +121,21 @@ def forget(repository: Repository, keep: Mapping[str, int], now: float | None = 
     return {"kept": after, "removed": len(before) - after}
 
 
-def forget_all(
-    folder: str = layout.BACKUP_CONFIG, record: str = layout.RETENTION_RECORD, program: str = "restic"
-) -> dict[str, dict[str, Any]]:
+def forget_all(folder: str, record: str, program: str = "restic") -> dict[str, dict[str, Any]]:
     """Forget and prune in the repositories of all nodes. A failed repository does not stop the others.
 
     :param folder: the master's /etc/rpiomega/backup
     :param record: file that receives ``{"version": 1, "ended": Unix time, "nodes": the return value}``
-    :return: node -> ``{"ok": True, "kept", "removed", "at"}`` or ``{"ok": False, "kind", "message", "hint", "at"}``,
-        where ``at`` is the Unix time of the last success, or 0
+    :return: node -> ``{"ok": True, "kept", "removed"}`` or ``{"ok": False, "kind", "message", "hint"}``
     :raises ResticError: bad_request: this node is not the master
     """
     keep = repositories.read_settings(folder)["keep"]
-    previous = _read_record(record).get("nodes") or {}
     results: dict[str, dict[str, Any]] = {}
-    os.makedirs(os.path.dirname(record), mode=0o700, exist_ok=True)
-    nodes = repositories.all_repositories(folder, program)
-    # Least recently pruned first, recording each result at once, so that the next run continues an interrupted one.
-    for name in sorted(nodes, key=lambda node: (previous.get(node, {}).get("at", 0), node)):
-        result: dict[str, Any]
+    for node, repository in repositories.all_repositories(folder, program).items():
         try:
-            result = {"ok": True, **forget(nodes[name], keep)}
+            results[node] = {"ok": True, **forget(repository, keep)}
         except ResticError as error:
-            result = {"ok": False, "kind": error.kind, "message": error.message, "hint": error.hint}
-        now = int(time.time())
-        results[name] = {**result, "at": now if result["ok"] else previous.get(name, {}).get("at", 0)}
-        merged = {node: results.get(node) or previous[node] for node in nodes if node in results or node in previous}
-        text = json.dumps({"version": 1, "ended": now, "nodes": merged})
-        files.write(record, text + "\n", 0o600)
+            results[node] = {"ok": False, "kind": error.kind, "message": error.message, "hint": error.hint}
+    os.makedirs(os.path.dirname(record), mode=0o700, exist_ok=True)
+    files.write(record, json.dumps({"version": 1, "ended": int(time.time()), "nodes": results}) + "\n", 0o600)
     return results
-
-
-def _read_record(path: str) -> dict[str, Any]:
-    try:
-        return dict(json.loads(files.read(path) or "{}"))
-    except (ValueError, TypeError):
-        return {}

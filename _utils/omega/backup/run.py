@@ -65,7 +65,7 @@ def run(
         _ping(settings, "/start")
         report: dict[str, Any] = {"id": run_id, "started": int(time.time()), "ok": False, "message": "", "hint": ""}
         report.update(groups=[], skipped=[])
-        progress = Progress(dirs.progress, run_id)
+        progress = Progress(dirs.progress)
         repository = replace(repository, key=state.read(dirs.state_file).get("key") or "")
         try:
             _save_groups(
@@ -90,7 +90,6 @@ def run(
                 report["hint"] = steps((item.get("hint", "") for item in failed), "rpiomega backup status")
             report["ok"] = not report["message"] and bool(report["groups"])
             state.record_result(dirs.state_file, report, all_groups=not only)
-            progress.close()
         _ping(settings, "" if report["ok"] else "/fail")
         if any(item["ok"] for item in report["groups"]):
             _record_repository_facts(dirs, repository)
@@ -157,7 +156,7 @@ def _save_groups(
     _wait_for_clock(synchronised, clock_timeout)
     state.record_first_run(dirs.state_file, time.time())
     context.progress.at("repository")
-    restic.version(context.repository.program)
+    restic.require_recent(context.repository.program)
     restic.unlock(context.repository)
     snapshots = tuple(restic.snapshots(context.repository, [catalog.TAG]))
     context.progress.at("plan")

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import datetime
 import os
 import shutil
 import time
@@ -73,13 +72,9 @@ def _save_files(context: RunContext, item: BackupGroup, paths: tuple[str, ...]) 
     # The other modes continue below even without containers, to detect a container that starts during the backup.
     if item.mode == "hot" or context.client is None:
         _force_reread(item, catalog.time_of(parent) if parent else None)
-        canary_hash = _write_manifest(
-            context, item, manifest.without_mapped_files(scan["sample"]), scan["counts"], extra
-        )
+        _write_manifest(context, item, manifest.without_mapped_files(scan["sample"]), scan["counts"], extra)
         problem = _exclude_problem(context, item, paths, scan["counts"])
-        return _report_entry(
-            item, _backup(context, item, paths, parent, scan["counts"]["bytes"]), canary_hash, problem=problem
-        )
+        return _report_entry(item, _backup(context, item, paths, parent, scan["counts"]["bytes"]), problem)
     precopy, started = None, time.time()
     if scan["changed"] > PRECOPY_THRESHOLD and (item.containers or item.mode == "stop"):
         context.progress.at("prepare", item.name, scan["counts"]["bytes"])
@@ -91,7 +86,7 @@ def _save_files(context: RunContext, item: BackupGroup, paths: tuple[str, ...]) 
             with consistency.quiesced(
                 context.client, item, journal, context.run, node, context.consul, PAUSE_TIMEOUT
             ) as quiesced:
-                canary_hash = _write_manifest(context, item, manifest.rehash(scan["sample"]), scan["counts"])
+                _write_manifest(context, item, manifest.rehash(scan["sample"]), scan["counts"])
                 timeout = PAUSE_TIMEOUT if quiesced.containers or quiesced.services else None
                 summary = _backup(context, item, paths, precopy or parent, scan["counts"]["bytes"], timeout)
             break
@@ -104,7 +99,7 @@ def _save_files(context: RunContext, item: BackupGroup, paths: tuple[str, ...]) 
         # Harmless if it fails: retention removes stale pre-copy snapshots.
         with contextlib.suppress(ResticError):
             restic.run(context.repository, ["forget", precopy["id"]], timeout=300)
-    entry = {**_report_entry(item, summary, canary_hash, quiesced.problem), **quiesced.report()}
+    entry = {**_report_entry(item, summary, quiesced.problem), **quiesced.report()}
     if precopy:
         entry["bytes_prepared"] = precopy["added"]  # uploaded before the pause
         entry["bytes_added"] += precopy["added"]
@@ -152,9 +147,9 @@ def _save_dump(context: RunContext, item: BackupGroup) -> dict[str, Any]:
         status = os.lstat(written["path"])
         sample = [{**{key: written[key] for key in ("path", "size", "sha256")}, "mtime": status.st_mtime_ns}]
         container = standalone.describe(context.client, item.containers[0].id)
-        canary_hash = _write_manifest(context, item, sample, counts, {"dump": written, "container": container})
+        _write_manifest(context, item, sample, counts, {"dump": written, "container": container})
         parent = _latest_snapshot(context, item.name)
-        return _report_entry(item, _backup(context, item, (written["path"],), parent, written["size"]), canary_hash)
+        return _report_entry(item, _backup(context, item, (written["path"],), parent, written["size"]))
     finally:
         shutil.rmtree(folder, ignore_errors=True)
         files.remove(manifest.path(context.dirs.run, item.name))  # contains the container's secrets
@@ -182,7 +177,7 @@ def _write_manifest(
     sample: list[dict[str, Any]],
     counts: dict[str, int],
     extra: dict[str, Any] | None = None,
-) -> str:
+) -> None:
     volumes = [
         {
             "name": volume.name,
@@ -206,17 +201,14 @@ def _write_manifest(
         for volume in item.volumes
     ]
     settings = context.settings
-    metadata = {"node": settings.node, "cluster": settings.cluster, "group": item.name, "mode": item.mode}
-    now = datetime.datetime.now(datetime.timezone.utc).isoformat(timespec="seconds")
-    content = {
-        **metadata,
-        "run": context.run,
-        "time": now,
-        "paths": list(item.paths),
-        "volumes": volumes,
-        **(extra or {}),
+    metadata: dict[str, Any] = {
+        "node": settings.node,
+        "cluster": settings.cluster,
+        "group": item.name,
+        "mode": item.mode,
     }
-    return manifest.write(manifest.path(context.dirs.run, item.name), content, sample, counts)
+    metadata |= {"volumes": volumes, **(extra or {})}
+    manifest.write(manifest.path(context.dirs.run, item.name), metadata, sample, counts)
 
 
 def _arguments(
@@ -241,9 +233,8 @@ def _backup(
 ) -> dict[str, Any]:
     context.progress.at("save", item.name, total)
     tags = [catalog.TAG, f"group={item.name}", f"run={context.run}", f"mode={item.mode}"]
-    tags += [
-        f"volume={catalog.escape_tag(volume.name)}" for volume in item.volumes
-    ]  # a dump's path does not name its volumes
+    # A dump's path does not name its volumes.
+    tags += [f"volume={catalog.escape_tag(volume.name)}" for volume in item.volumes]
     flags = [part for tag in tags for part in ("--tag", tag)]
     all_paths = (*paths, manifest.path(context.dirs.run, item.name))
     flags += ["--retry-lock", "10s"] if timeout else []
@@ -276,7 +267,7 @@ def _summary(events: list[dict[str, Any]]) -> dict[str, Any]:
     return next((event for event in events if event.get("message_type") == "summary"), {})
 
 
-def _report_entry(item: BackupGroup, summary: dict[str, Any], canary_hash: str, problem: str = "") -> dict[str, Any]:
+def _report_entry(item: BackupGroup, summary: dict[str, Any], problem: str = "") -> dict[str, Any]:
     causes = [problem] if problem else []
     if not summary.get("snapshot_id"):
         causes.append("restic created no snapshot")
@@ -292,5 +283,4 @@ def _report_entry(item: BackupGroup, summary: dict[str, Any], canary_hash: str, 
         "ok": not causes,
         "message": "; ".join(causes),
         "warnings": [*item.warnings],
-        "canary": canary_hash,
     }

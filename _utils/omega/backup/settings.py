@@ -60,7 +60,6 @@ class BackupSettings:
     exclude: tuple[str, ...] = ()
     volumes: dict[str, str] = field(default_factory=dict)
     upload: int = 0  # bandwidth limit in KiB/s; 0 is unlimited
-    download: int = 0
     ping: str = ""
     docker_url: str = SOCKET
 
@@ -90,7 +89,6 @@ def load(folder: str | None = None) -> BackupSettings:
         exclude=tuple(content.get("exclude") or ()),
         volumes=dict(content.get("volumes") or {}),
         upload=int(content.get("upload") or 0),
-        download=int(content.get("download") or 0),
         ping=str(content.get("ping") or ""),
         docker_url=str(content.get("docker_url") or BackupSettings.docker_url),
     )

@@ -1,4 +1,4 @@
-"""Reads and atomically updates state.json, the persistent record of this node's last backup and last drill."""
+"""Reads and atomically updates state.json, the persistent record of this node's last backup, drill and restore."""
 
 from __future__ import annotations
 
@@ -90,3 +90,21 @@ def record_interruption(path: str) -> bool:
     hint = "see `journalctl -u rpiomega-backup` and `dmesg`; the next backup starts over"
     record_result(path, {**report, "message": INTERRUPTED, "hint": hint, "groups": [], "skipped": []})
     return True
+
+
+def record_restore(path: str, run: str, run_time: float, failed: list[str]) -> None:
+    """Record the run that the node was restored from. It counts as the last successful backup until there is a new one.
+
+    :param path: path of state.json
+    :param run_time: Unix time of that run
+    :param failed: items that could not be restored, such as ``volume db_data``
+    """
+    last_success = read(path)["success"] or run_time or None
+    update(path, restored={"run": run, "time": run_time, "failed": sorted(failed)}, success=last_success)
+
+
+def clear_restore_failure(path: str, name: str) -> None:
+    """Remove `name` from the list of items that could not be restored."""
+    entry: dict[str, Any] = read(path).get("restored") or {}
+    if name in (entry.get("failed") or ()):
+        record_restore(path, entry["run"], entry["time"], [item for item in entry["failed"] if item != name])

@@ -6,13 +6,14 @@ import bz2
 import hashlib
 import http.client
 import os
-import ssl
+import re
 import urllib.request
 
 from omega.core import files, process
 from omega.core.errors import Failure
 
 OLDEST = (0, 17, 0)  # --stdin-from-command and the exit codes 10 to 12 came with 0.17
+REQUIREMENT = f"restic {OLDEST[0]}.{OLDEST[1]} or newer"
 RELEASES = "https://github.com/restic/restic/releases/download"
 NEWEST_TESTED = "0.19.1"
 # Checksums of the .bz2 files, from the release's SHA256SUMS.
@@ -37,6 +38,17 @@ def address(version: str, architecture: str, mirror: str = "") -> str:
     return f"{(mirror or RELEASES).rstrip('/')}/v{version}/restic_{version}_linux_{architecture}.bz2"
 
 
+def parse_version(text: str) -> tuple[int, ...]:
+    """Return the first version in a text, such as (0, 18, 0) for "0.18.0-1+b2", or () if there is none."""
+    match = re.search(r"(\d+)\.(\d+)\.(\d+)", text)
+    return tuple(map(int, match.groups())) if match else ()
+
+
+def version_of(program: str) -> tuple[int, ...]:
+    """Return the version of a restic executable, or () if it does not run."""
+    return parse_version(process.run([program, "version"], 60).stdout)
+
+
 def download(url: str, sha256: str, version: str, folder: str) -> str:
     """
     Download a release into the temporary directory `folder`, and return the path of the executable.
@@ -45,32 +57,24 @@ def download(url: str, sha256: str, version: str, folder: str) -> str:
     :raises InstallError: the download failed, the checksum does not match, or the executable does not run
     """
     try:
-        with urllib.request.urlopen(url, timeout=READ_TIMEOUT, context=ssl.create_default_context()) as response:
+        with urllib.request.urlopen(url, timeout=READ_TIMEOUT) as response:
             archive = response.read(MAX_SIZE)
     except (OSError, ValueError, http.client.HTTPException) as error:
-        hint = "check DNS, clock and proxy of this node, or set backup.restic.mirror"
-        raise InstallError(f"{url} cannot be fetched ({error})", hint) from None
-    if (digest := hashlib.sha256(archive).hexdigest()) != sha256:
-        hint = (
-            "the download was cut short, or a proxy or mirror sent another file: retry, and check backup.restic.mirror"
-        )
+        hint = "check DNS, clock and proxy, or set backup.restic.mirror"
+        raise InstallError(f"cannot download {url} ({error})", hint) from None
+    digest = hashlib.sha256(archive).hexdigest()
+    if digest != sha256:
+        hint = "the download was interrupted, or a proxy or mirror sent another file: try again"
         raise InstallError(f"{url} has the SHA-256 {digest}, not {sha256}", hint)
     try:
-        content = bz2.decompress(archive)
+        executable = bz2.decompress(archive)
     except (OSError, ValueError) as error:
         raise InstallError(f"{url} is not a bzip2 file ({error})", "check backup.restic.sha256") from None
     program = os.path.join(folder, "restic")
     with files.replacing(program) as file:
-        file.write(content)
+        file.write(executable)
     os.chmod(program, 0o755)
-    _check_version(program, url, version)
+    if version_of(program) != parse_version(version):
+        hint = "check backup.restic.sha256 and the architecture (`dpkg --print-architecture`)"
+        raise InstallError(f"{url} does not run here as restic {version}", hint)
     return program
-
-
-def _check_version(program: str, url: str, version: str) -> None:
-    """Raise InstallError unless the executable runs and reports the expected version."""
-    result = process.run([program, "version"], 60)
-    output = (result.stdout or result.stderr).replace(program, "restic").strip()  # not its temporary path
-    if f"restic {version} " not in f"{output} ":
-        cause = f"{url} does not run here as restic {version}: {output[:80] or 'no output'}"
-        raise InstallError(cause, "check backup.restic.sha256 and the architecture (`dpkg --print-architecture`)")

@@ -11,7 +11,7 @@ import os
 import tempfile
 from typing import Any
 
-from omega.backup import fetch, manifest
+from omega.backup import catalog, fetch
 from omega.backup.errors import RestoreError
 from omega.backup.restic import Repository
 from omega.backup.restore import RestoreOptions
@@ -95,8 +95,7 @@ def _deregister_all(client: Client, node: str) -> list[str]:
 
 
 def _download_snapshot(repository: Repository, backup: dict[str, Any], scratch: str) -> str:
-    folder = next((path for path in backup.get("paths") or () if not path.endswith(f"/{manifest.NAME}")), "")
-    restored = fetch.restore_into(repository, backup, folder, scratch)
+    restored = fetch.restore_into(repository, backup, catalog.data_paths(backup)[0], scratch)
     names = sorted(os.listdir(restored))
     if not names:
         raise RestoreError(

@@ -7,12 +7,11 @@ from __future__ import annotations
 
 import functools
 import os
-import tempfile
 import time
 from collections.abc import Iterable, Mapping
 from typing import Any
 
-from omega.backup import catalog, fetch, manifest, swap
+from omega.backup import catalog, fetch, swap
 from omega.backup.errors import RestoreError
 from omega.backup.restic import Repository
 from omega.backup.restore import RestoreOptions, disk_errors, progress_callback, run_lock
@@ -112,7 +111,7 @@ class SwarmRestore:
     def _restore_state(self, local: LocalNode) -> dict[str, Any]:
         """Restore the swarm directory in Docker's data root, keeping the current one."""
         snapshot = source.select_snapshot(self.repository, "swarm", self.options, self.dirs)
-        saved = next(path for path in snapshot["paths"] if not path.endswith(f"/{manifest.NAME}"))
+        saved = catalog.data_paths(snapshot)[0]
         target = os.path.join(local.data_root, "swarm")
         size = fetch.measure(self.repository, snapshot, saved)
         report = source.new_report("swarm", self.options, snapshot)
@@ -210,8 +209,7 @@ def _lost_objects(
         snapshot = source.select_snapshot(repository, "swarm", options, dirs)
     except RestoreError:
         snapshot = {}
-    with tempfile.TemporaryDirectory(prefix="rpiomega-") as scratch:
-        names = ((fetch.read_manifest(repository, snapshot, scratch) if snapshot else None) or {}).get("swarm")
+    names = fetch.read_manifest(repository, snapshot).get("swarm")
     if not names:
         why = "the backup does not list the swarm's objects"
         return [_lost_entry("services and docker secrets", why, "deploy your stacks again")]

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from rpiomega.backup import runs, snapshots
+from rpiomega.backup import runs
 from rpiomega.backup.account import Account
 from rpiomega.backup.init import BackupSetup
 from rpiomega.errors import NodeError
@@ -14,6 +14,8 @@ from rpiomega.node.backup import BackupState
 from rpiomega.node.steps.backup import ReadBackupState
 from rpiomega.remote.bulk import Bulk, Row
 from rpiomega.remote.session import Session
+
+LIST_TIMEOUT = 900.0  # seconds
 
 
 def init(session: Session, admin_key: tuple[str, str], rotate: bool, change_bucket: bool) -> bool:
@@ -60,15 +62,15 @@ def status(session: Session, names: list[str]) -> tuple[dict[str, BackupState], 
     return states, ordered(findings)
 
 
-def list_snapshots(
-    session: Session, names: list[str], volume: str, at: float | None
-) -> tuple[dict[str, list[dict[str, Any]]], Bulk]:
-    """Return the snapshots of each reachable node (see `snapshots.select`), and the Bulk, for the caller to check."""
+def list_snapshots(session: Session, names: list[str], volume: str) -> tuple[dict[str, list[dict[str, Any]]], Bulk]:
+    """Return the snapshots of each reachable node (see `backup.list`), and the Bulk, for the caller to check."""
     session.require_backups()
     listed: dict[str, list[dict[str, Any]]] = {}
 
     def query(row: Row) -> None:
-        listed[row.name] = snapshots.select(snapshots.fetch(session.node(row.name, row)), volume, at)
+        node = session.node(row.name, row)
+        # Detached, so that Ctrl-C does not wait for a slow repository.
+        listed[row.name] = node.call("backup.list", {"volume": volume}, local=True, detach=True, timeout=LIST_TIMEOUT)
 
     bulk = session.run(names, query, quiet=True)
     return {name: listed[name] for name in names if name in listed}, bulk

@@ -41,7 +41,6 @@ rpiomega recovery kit of cluster {cluster}, {date}
 Anyone with this page can read every backup, but cannot delete any. Keep it on paper, away from the boards.
 
 {lines}
-check: {check}
 
 Test the kit now, and after each change of keys or nodes:
     rpiomega backup kit --check FILE        (or `-`, and type the lines above)
@@ -129,31 +128,29 @@ def render_page(kit: Kit, now: float, install: str = "") -> str:
     :param now: seconds since 1970
     :param install: from `install_instructions`; by default those of this checkout
     """
-    values = kit | {"nodes": " ".join(kit["nodes"])}
     return PAGE.format(
         **{name: kit[name] for name in ("cluster", "key_id", "region", "bucket", "endpoint")},
         date=time.strftime("%Y-%m-%d", time.localtime(now)),
-        lines="\n".join(f"{label + ':':<17}{values[field]}" for label, field in LABELS.items()),
-        check=_checksum(kit),
+        lines=_format_lines(kit),
         first=kit["nodes"][0] if kit["nodes"] else "NODE",
         install=install or install_instructions(),
     )
 
 
 def render_qr_code(kit: Kit) -> str:
-    """Return the kit as a QR code in SVG. It encodes JSON that `parse` accepts."""
+    """Return the kit as a QR code in SVG. It encodes the lines from `cluster` to `check`."""
     output = io.BytesIO()
-    text = json.dumps(kit | {"check": _checksum(kit)}, separators=(",", ":"))
-    segno.make(text, error="m", micro=False).save(output, kind="svg", scale=4, title=f"rpiomega kit {kit['cluster']}")
+    code = segno.make(_format_lines(kit), error="m", micro=False)
+    code.save(output, kind="svg", scale=4, title=f"rpiomega kit {kit['cluster']}")
     return output.getvalue().decode()
 
 
 def parse(text: str) -> Kit:
     """Return the kit in a page, in lines typed from a page, or in the text of a QR code. No error quotes a secret.
 
-    :raises Refused: ``missing_field``, ``invalid_field``, ``invalid_json``, ``checksum``; see also `phrase.parse`
+    :raises Refused: ``missing_field``, ``invalid_field``, ``checksum``; see also `phrase.parse`
     """
-    kit = _parse_json(text) if text.lstrip().startswith("{") else _parse_lines(text)
+    kit = _parse_lines(text)
     for label, field in LABELS.items():
         if not kit.get(field):
             raise Refused(
@@ -185,17 +182,10 @@ def _without_credentials(url: str) -> str:
     return url.partition("?")[0]
 
 
-def _parse_json(text: str) -> Kit:
-    try:
-        data = json.loads(text)
-        kit = {name: data[name] for name in backup_kit.FIELDS}
-        values = [value for name, value in kit.items() if name != "nodes"] + kit["nodes"]
-        if not all(isinstance(value, str) for value in values):
-            raise TypeError
-    except (ValueError, KeyError, TypeError, RecursionError):
-        hint = "scan the code again, or type the lines of the page"
-        raise Refused("invalid_json", "this is not the text of a kit's QR code", hint) from None
-    return kit | {"check": str(data.get("check") or "")}
+def _format_lines(kit: Kit) -> str:
+    values = kit | {"nodes": " ".join(kit["nodes"])}
+    lines = [f"{label + ':':<17}{values[field]}" for label, field in LABELS.items()]
+    return "\n".join([*lines, f"check: {_checksum(kit)}"])
 
 
 def _parse_lines(text: str) -> Kit:

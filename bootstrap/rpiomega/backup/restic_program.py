@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 import platform
-import re
 import shutil
 import subprocess
 import tempfile
@@ -14,7 +13,7 @@ from pathlib import Path
 from omega.core import restic_release
 from omega.core.errors import Failure
 from omega.core.process import last_line
-from omega.core.restic_release import NEWEST_TESTED, OLDEST
+from omega.core.restic_release import NEWEST_TESTED, OLDEST, REQUIREMENT
 from rpiomega import paths
 from rpiomega.errors import NodeError
 
@@ -22,7 +21,6 @@ DEBIAN_RELEASE = "trixie"  # the first release with a recent enough restic
 DEBIAN_MIRROR = "http://deb.debian.org/debian"
 APT_TIMEOUT = 600  # seconds
 _ARCHITECTURES = {"x86_64": "amd64", "aarch64": "arm64", "armv7l": "arm", "armv6l": "arm"}  # uname -m -> restic's name
-_REQUIREMENT = f"restic {OLDEST[0]}.{OLDEST[1]} or newer"
 
 
 def debian_mirror() -> str:
@@ -40,13 +38,13 @@ def path(say: Callable[[str], object] = lambda line: None) -> str:
     """
     if override := os.environ.get("RPIOMEGA_RESTIC"):
         if not _is_recent(override):
-            raise NodeError(f"RPIOMEGA_RESTIC={override} is not {_REQUIREMENT}", "correct or unset the variable")
+            raise NodeError(f"RPIOMEGA_RESTIC={override} is not {REQUIREMENT}", "correct or unset the variable")
         return override
     cached = paths.cache() / f"restic-{platform.machine()}" / "restic"
     for program in (shutil.which("restic"), str(cached)):
         if program and _is_recent(program):
             return program
-    say(f"this machine has no {_REQUIREMENT}: downloading it to {cached}")
+    say(f"this machine has no {REQUIREMENT}: downloading it to {cached}")
     causes = []
     for source in (_from_vendor, _from_debian):
         try:
@@ -57,26 +55,19 @@ def path(say: Callable[[str], object] = lambda line: None) -> str:
         except (Failure, OSError, subprocess.SubprocessError) as error:
             causes.append(error.message if isinstance(error, Failure) else str(error))
     hint = "install it (https://restic.net), or set RPIOMEGA_RESTIC or RPIOMEGA_DEBIAN_MIRROR"
-    raise NodeError(f"this machine has no {_REQUIREMENT}, and cannot download it: {'; '.join(causes)}", hint)
+    raise NodeError(f"this machine has no {REQUIREMENT}, and cannot download it: {'; '.join(causes)}", hint)
 
 
 def _is_recent(program: str) -> bool:
-    try:
-        process = subprocess.run([program, "version"], capture_output=True, text=True, check=False, timeout=60)
-    except (OSError, subprocess.TimeoutExpired):
-        return False
-    match = re.search(r"restic (\d+)\.(\d+)\.(\d+)", process.stdout)
-    return match is not None and tuple(map(int, match.groups())) >= OLDEST
+    return restic_release.version_of(program) >= OLDEST
 
 
 def _from_vendor(folder: Path) -> str:
     architecture = _ARCHITECTURES.get(platform.machine())
     if platform.system() != "Linux" or not architecture:
         raise Failure(f"no release is pinned for {platform.system()} on {platform.machine()}")
-    url, sha256 = (
-        restic_release.address(NEWEST_TESTED, architecture),
-        restic_release.SHA256[NEWEST_TESTED][architecture],
-    )
+    url = restic_release.address(NEWEST_TESTED, architecture)
+    sha256 = restic_release.SHA256[NEWEST_TESTED][architecture]
     return restic_release.download(url, sha256, NEWEST_TESTED, str(folder))
 
 

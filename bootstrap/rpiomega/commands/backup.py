@@ -93,16 +93,11 @@ def status(session: Session, nodes: tuple[str, ...]) -> None:
 @options.nodes
 @options.connection(wait=QUERY_WAIT)
 @options.as_json
-@click.option("--node", "named", multiple=True, metavar="NODE", help="Only this node. The same as NODE.")
 @click.option("--volume", default="", metavar="NAME", help="Only snapshots that contain this volume.")
-@click.option("--at", type=options.Moment(), help="Only the newest up to this time: 2026-11-28, or '2026-11-28 14:30'.")
 @options.pass_session
-def list_(session: Session, nodes: tuple[str, ...], named: tuple[str, ...], volume: str, at: float | None) -> None:
-    """List the snapshots of all nodes, or of those named, oldest first.
-
-    --at shows the snapshots that a restore with the same --at would use.
-    """
-    snapshots, bulk = backups.list_snapshots(session, session.select(nodes + named), volume, at)
+def list_(session: Session, nodes: tuple[str, ...], volume: str) -> None:
+    """List the snapshots of all nodes, or of those named, oldest first."""
+    snapshots, bulk = backups.list_snapshots(session, session.select(nodes), volume)
     if session.as_json:
         options.print_json(snapshots)
     else:

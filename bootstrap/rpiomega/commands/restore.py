@@ -34,9 +34,8 @@ def restore() -> None:
 @options.as_json
 @_at
 @click.option("--to", default="", metavar="FOLDER", help="Restore into this folder on the node instead.")
-@click.option("--force", is_flag=True, help="Do not keep a copy of the current files.")
 @options.pass_session
-def file(session: Session, source: str, at: float, to: str, force: bool) -> None:
+def file(session: Session, source: str, at: float, to: str) -> None:
     """Restore a file or a folder on a node.
 
     A current file that differs is kept as NAME.before-restore-DATE.
@@ -47,7 +46,7 @@ def file(session: Session, source: str, at: float, to: str, force: bool) -> None
         raise click.UsageError(str(error)) from None
     if to and not to.startswith("/"):
         raise click.UsageError(f"--to must be an absolute path on {node}, not {to}")
-    _restore(session, node, RestoreRequest("file", path=path, to=to, at=at, dry_run=session.dry_run, force=force))
+    _restore(session, node, RestoreRequest("file", path=path, to=to, at=at, dry_run=session.dry_run))
 
 
 @restore.command()
@@ -63,7 +62,7 @@ def file(session: Session, source: str, at: float, to: str, force: bool) -> None
 def volume(session: Session, name: str, at: float, node: str, force: bool) -> None:
     """Restore a Docker volume, or a bind mount by its path.
 
-    The data is restored to a staging folder, verified against the snapshot's manifest, then swapped in. The current
+    The data is restored to a staging folder, verified, then swapped in. The current
     data is kept as _data.before-restore-DATE, and containers that use the volume are restarted. Before a dump is loaded
     into a running database, that database is dumped to a file on the node.
     """

@@ -35,13 +35,8 @@ class Drill(Section):
 
 
 class Restic(Section):
-    """The restic installation (0.17 or newer)."""
+    """The upstream restic binary, which is installed if the distribution's package is older than 0.17."""
 
-    source: Literal["auto", "distribution", "vendor"] = Field(
-        "auto",
-        description="`distribution`: Debian's package; `vendor`: the upstream binary in /usr/local/bin; `auto`: the "
-        "package if it is recent enough.",
-    )
     version: ResticVersion = Field("0.19.1", description="Version of the upstream binary.")
     sha256: dict[Literal["amd64", "arm64", "arm"], Sha256] = Field(
         {},
@@ -94,7 +89,6 @@ class Backup(Section):
         36, ge=26, le=8760, description="Hours without a new snapshot after which a backup is overdue."
     )
     upload: int = Field(0, ge=0, le=10_000_000, description="Upload limit in KiB/s; 0: unlimited.")
-    download: int = Field(0, ge=0, le=10_000_000, description="Download limit in KiB/s; 0: unlimited.")
     drill: Drill = Drill()
     ping: Url = Field(
         "",

@@ -20,14 +20,10 @@ def problems(site: Site) -> Iterator[Problem]:
     if backup.immutable > backup.hidden_days:
         cause = f"{backup.hidden_days} is less than backup.immutable, before which B2 cannot delete a file"
         yield Problem(("backup", "hidden_days"), "range", cause, f"use at least {backup.immutable}")
-    if backup.restic.version != Restic().version and backup.restic.source != "distribution":
-        if not backup.restic.sha256:
-            cause = f"no checksum is known for restic {backup.restic.version}"
-            hint = "set backup.restic.sha256 to {arm64: ...} from the release's SHA256SUMS"
-            yield Problem(("backup", "restic", "version"), "missing", cause, hint)
-    elif backup.restic.sha256:
-        cause = "checksums apply only to a non-default version of the upstream binary"
-        yield Problem(("backup", "restic", "sha256"), "unused", cause, "remove the key, or set backup.restic.version")
+    if backup.restic.version != Restic().version and not backup.restic.sha256:
+        cause = f"no checksum is known for restic {backup.restic.version}"
+        hint = "set backup.restic.sha256 to {arm64: ...} from the release's SHA256SUMS"
+        yield Problem(("backup", "restic", "version"), "missing", cause, hint)
 
 
 def _backup_paths(site: Site) -> Iterator[tuple[KeyPath, str]]:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import base64
-import hashlib
 import json
 import posixpath
 from dataclasses import dataclass
@@ -63,7 +62,7 @@ def find(repositories: Repositories, master: str, at: float) -> Snapshot:
 
 
 def read(repositories: Repositories, snapshot: Snapshot) -> MasterArchive:
-    """Return the archive in a snapshot, verified against the snapshot's manifest and the kit.
+    """Return the archive in a snapshot, after checking that it belongs to the kit's cluster. restic verifies the data.
 
     :raises Refused: ``other_cluster``, ``damaged``, or as `content.create`
     :raises RepositoryError: the repository cannot be read
@@ -75,7 +74,6 @@ def read(repositories: Repositories, snapshot: Snapshot) -> MasterArchive:
     _expect(manifest, {"cluster": kit["cluster"], "node": snapshot.node, "group": "salt"}, "the manifest", origin)
     files = [item for folder in DUMPED_FOLDERS for item in _read_folder(repositories, snapshot, folder)]
     files += _read_stack_files(repositories, snapshot)
-    _verify_checksums(manifest, files, origin)
     archive = content.create(files, snapshot.time, origin)
     bucket = _parse_json(archive.read(BUCKET_FILE), BUCKET_FILE, origin)
     _expect(bucket, {"cluster": kit["cluster"], "bucket": kit["bucket"]}, BUCKET_FILE, origin)
@@ -133,18 +131,3 @@ def _expect(actual: dict[str, Any], expected: dict[str, str], name: str, origin:
         if actual.get(key) != value:
             cause = printable(f"{name} has {key} {actual.get(key)}, expected {value}")
             raise Refused("other_cluster", cause, "use the kit and the site file of the same cluster", origin)
-
-
-def _verify_checksums(manifest: dict[str, Any], files: list[MasterFile], origin: str) -> None:
-    """Raise Refused (``damaged``) if files do not match the sample of checksums in the manifest."""
-    contents = {item.path: base64.b64decode(item.content) for item in files if item.kind == "file"}
-    sample = [entry for entry in manifest.get("sample") or () if entry["path"] in contents]
-    mismatches = [entry for entry in sample if hashlib.sha256(contents[entry["path"]]).hexdigest() != entry["sha256"]]
-    for entry in mismatches:
-        # A file may be written during the backup. Then its size differs, or it is a file that the owner edits.
-        if len(contents[entry["path"]]) == entry["size"] and not entry["path"].startswith(
-            (layout.PILLAR, layout.STACK_FILES)
-        ):
-            raise Refused("damaged", printable(f"{entry['path']} does not match its checksum"), OTHER_BACKUP, origin)
-    if sample and mismatches == sample:
-        raise Refused("damaged", "no file matches its checksum", OTHER_BACKUP, origin)
