@@ -9,6 +9,7 @@ from backup_site import Node
 from omega.backup import dump, progress, save, state
 from omega.backup import run as backup_run
 from omega.backup.errors import ResticError
+from omega.backup.groups import BackupGroup, BackupPlan
 
 daemon, node = backup_site.daemon, backup_site.node
 
@@ -51,7 +52,7 @@ def test_a_run_gives_a_hint_for_each_failed_group(bare, monkeypatch):
 
 def two_groups():
     names = ("files", "volume:db")
-    return backup_run.plan.BackupPlan(tuple(backup_run.plan.BackupGroup(name, "hot") for name in names))
+    return BackupPlan(tuple(BackupGroup(name, "hot") for name in names))
 
 
 # -- configuration errors -----------------------------------------------------------------------------------

@@ -54,7 +54,7 @@ FILES = {
 
 SAVE = """
 import json, os, sys
-from omega.backup import plan, restic, save, settings
+from omega.backup import groups, restic, save, settings
 from omega.backup.progress import Progress
 given = json.loads(sys.argv[1])
 root, cluster, node = (given.pop(name) for name in ("root", "cluster", "node"))
@@ -62,8 +62,8 @@ dirs = settings.BackupDirs(*(f"{root}/{name}" for name in ("etc", "var", "run"))
 dirs.create()
 own = settings.BackupSettings(node=node, cluster=cluster, master=True)
 context = save.RunContext("1", own, dirs, restic.Repository(**given), Progress(dirs.progress))
-paths = tuple(path for path in plan.MASTER_PATHS if os.path.exists(path))
-print(json.dumps(save.save_group(context, plan.BackupGroup("salt", "hot", paths, exclude=plan.ALWAYS_EXCLUDED))))
+paths = tuple(path for path in groups.MASTER_PATHS if os.path.exists(path))
+print(json.dumps(save.save_group(context, groups.BackupGroup("salt", "hot", paths, exclude=groups.ALWAYS_EXCLUDED))))
 """
 
 

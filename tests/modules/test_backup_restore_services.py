@@ -17,7 +17,7 @@ from backup_repository import restore_fails
 from dockerds import missing
 from test_backup_databases import recipes
 
-from omega.backup import dump_restore, restore_node, restore_volume
+from omega.backup import dump_restore, fetch, restore_node, restore_volume, swap
 from omega.backup.errors import RestoreError
 from omega.backup.restore import RestoreOptions
 from omega.core.polling import until
@@ -144,10 +144,15 @@ def test_a_restore_that_fails_leaves_no_volume(node, monkeypatch, mode):
     app.burn()
     before = inventory(node)
 
-    def damaged(*_):
-        raise RestoreError("damaged", "by the test")
+    restore_into = fetch.restore_into
 
-    monkeypatch.setattr(restore_volume, "_manifest_warnings", damaged)
+    def damaged(*arguments):
+        path = restore_into(*arguments)
+        if swap.STAGING in path and path.endswith("/_data"):
+            raise RestoreError("damaged", "by the test")
+        return path
+
+    monkeypatch.setattr(fetch, "restore_into", damaged)
     monkeypatch.setattr(dump_restore, "ACCEPT_TIMEOUT", 0)
     assert [one["name"] for one in restore_all(node)["left"] if one["failed"]] == [f"volume {app.volume}"]
     assert inventory(node) == before

@@ -262,7 +262,16 @@ def test_the_node_and_all_managers_killed_at_random_moments(swarm):
 def test_a_consul_outage_fails_at_most_the_backup(swarm):
     service = swarm.service("db")
     process = swarm.request("db", node="pi4")
-    with swarm.server.frozen():
-        time.sleep(20)
+
+    def expired(lock):
+        try:
+            lock.check()
+        except ConsulError:
+            return True
+        return False
+
+    # This lock has the same TTL as the requester's, so the outage lasts until such a lock counts as lost.
+    with consul_lock.hold(swarm.consul("pi3"), f"{STOP}pi3", "pi3") as lock, swarm.server.frozen():
+        until(lambda: expired(lock), BACK, "the lock to expire")
     finish(process)
     back_within(swarm, service, 2)

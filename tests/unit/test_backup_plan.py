@@ -166,7 +166,6 @@ DISK = {"type": "none", "o": "bind", "device": "/mnt/usb/db"}
     ("made", "more"),
     [
         (volume("db", options=DISK), {"paths": {"/mnt/usb/db": PathInfo("folder", empty=True)}}),
-        (volume("db"), {"paths": {"/docker/volumes/db/_data": PathInfo("folder", empty=True, real="/mnt/usb/db")}}),
         (volume("db"), {"mounts": {"/": "ext4", "/docker/volumes/db/_data": "ext4"}}),
     ],
 )
@@ -177,6 +176,11 @@ def test_a_volume_on_a_disk_that_had_files_and_is_empty_now_fails(made, more):
         "its last snapshot has 7 files"
         in named(plan(here, BackupSettings("pi1"), {"volume:db": 7}))["volume:db"].message
     )
+
+
+def test_a_volume_whose_directory_is_a_symlink_fails_instead_of_saving_only_the_link():
+    here = facts([volume("db")], paths={"/docker/volumes/db/_data": PathInfo("folder", real="/mnt/usb/db")})
+    assert [item.name for item in plan(here, BackupSettings("pi1")).failed] == ["volume:db"]
 
 
 def test_a_volume_in_dockers_own_directory_may_be_empty_now():

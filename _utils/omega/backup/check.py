@@ -10,7 +10,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
-from omega.backup import compare, dump, plan
+from omega.backup import compare, dump, modes
 from omega.backup.errors import RestoreError
 from omega.backup.facts import Volume, mount_name, volume_path
 from omega.consul import snapshot as consul_snapshot
@@ -60,7 +60,7 @@ def service_checks(manifest: dict[str, Any]) -> list[ServiceCheck]:
         for container in volume.get("containers") or ():
             labels = container.get("labels") or {}
             command = labels.get(LABEL)
-            if command and ("dump" in manifest or labels.get(plan.LABEL) != "dump"):
+            if command and ("dump" in manifest or labels.get(modes.LABEL) != "dump"):
                 service = ServiceCheck(
                     container["name"], container.get("image", ""), container.get("image_id", ""), command
                 )

@@ -9,7 +9,7 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any
 
 from omega.backup import quiesce
-from omega.backup.plan import BackupGroup
+from omega.backup.groups import BackupGroup
 from omega.backup.stopping import requester
 from omega.consul.client import Client, ConsulError
 

@@ -27,9 +27,7 @@ class Volume:
     options: dict[str, str] = field(default_factory=dict)
     labels: dict[str, str] = field(default_factory=dict)
     path: str = ""
-    bind_target: str = (
-        ""  # volume with `o=bind`: its device with symlinks resolved, because restic does not follow them
-    )
+    bind_target: str = ""  # volume with `o=bind`: its device with symlinks resolved, which restic does not follow
     disk: str = ""  # bind mount: the mount point of its file system
 
 
@@ -44,9 +42,7 @@ class Container:
     image_id: str = ""
     labels: dict[str, str] = field(default_factory=dict)
     volumes: tuple[str, ...] = ()  # names of its volumes and writable bind mounts
-    exempt: dict[str, str] = field(
-        default_factory=dict
-    )  # {name: "disposable" or "shared"}, from the rpiomega.data label
+    exempt: dict[str, str] = field(default_factory=dict)  # {name: "disposable" or "shared"}; label rpiomega.data
     serves_dns: bool = False  # pausing the container may prevent this node from resolving the object store
 
 
@@ -74,9 +70,39 @@ class BackupFacts:
     autolocked: bool = False  # the swarm state is encrypted; a manager that is still locked has `manager` False
     engine_problem: str = ""  # why Docker could not be queried; "" if it was, or if it is not installed
 
+    def path_info(self, path: str) -> PathInfo:
+        """Return the state of a path. A path that was not probed counts as missing."""
+        return self.paths.get(path, PathInfo("missing"))
+
+    def file_system_type(self, path: str) -> str:
+        """Return the type of the file system that contains `path`."""
+        return self.mounts.get(mount_point(path, self.mounts), "")
+
+    def unmounted(self, path: str) -> tuple[str, list[str]]:
+        """Return the unmounted fstab mount point that contains `path` ("" if none), and those below `path`."""
+        points = [point for point in self.fstab_mounts if point != "/" and point not in self.mounts]
+        above = next((point for point in points if service_data.within(path, point)), "")
+        return above, paths_below(path, points)
+
 
 # FUSE file systems are local (mergerfs, ntfs-3g, gocryptfs) unless they are listed here.
 _REMOTE_FUSE = ("rclone", "s3fs", "gcsfuse", "goofys", "juicefs", "ceph-fuse", "curlftpfs", "smbnetfs")
+_VIRTUAL_FILE_SYSTEMS = (
+    "proc",
+    "sysfs",
+    "cgroup",
+    "cgroup2",
+    "devtmpfs",
+    "devpts",
+    "overlay",
+    "autofs",
+    "nsfs",
+    "squashfs",
+    "mqueue",
+    "fuse.gvfsd-fuse",
+    "fuse.portal",
+    "fuse.lxcfs",
+)
 AUTOMOUNT = "x-systemd.automount"
 # Images of DNS servers. With host networking, the published ports do not reveal a DNS server.
 _DNS_IMAGES = re.compile(
@@ -152,6 +178,23 @@ def mount_name(mount: Mapping[str, Any]) -> str:
 def is_remote(kind: str) -> bool:
     """Return whether a file system type stores its data on another machine."""
     return kind.removeprefix("fuse.") in (*service_data.NETWORK_FILE_SYSTEMS, *_REMOTE_FUSE)
+
+
+def remote_reason(kind: str) -> str:
+    """Return the reason for skipping a remote file system type, or "" for a local type."""
+    return f"on another machine ({kind}): back it up there" if is_remote(kind) else ""
+
+
+def unsupported_reason(kind: str) -> str:
+    """Return the reason for skipping a remote or non-persistent file system type, or "" for a local disk."""
+    if kind in (*_VIRTUAL_FILE_SYSTEMS, *service_data.MEMORY_FILE_SYSTEMS):
+        return f"on a non-persistent file system ({kind})"
+    return remote_reason(kind)
+
+
+def paths_below(folder: str, paths: Iterable[str]) -> list[str]:
+    """Return those of `paths` that are inside `folder`, sorted."""
+    return sorted({path for path in paths if path != folder and service_data.within(path, folder)})
 
 
 def mount_point(path: str, mounts: Iterable[str]) -> str:

@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Any
 from omega.backup import catalog, plan, quiesce, restic, save, state
 from omega.backup import facts as node_facts
 from omega.backup.errors import ResticError, RestoreError
+from omega.backup.groups import BackupGroup, BackupPlan
 from omega.backup.progress import Progress
 from omega.backup.restore import run_lock
 from omega.backup.settings import BackupDirs, BackupSettings
@@ -132,7 +133,7 @@ def _clean_up(dirs: BackupDirs, settings: BackupSettings) -> dict[str, Any]:
     return {"unpaused": names, "problems": problems, "interrupted": state.record_interruption(dirs.state_file)}
 
 
-def current_plan(dirs: BackupDirs, settings: BackupSettings) -> tuple[plan.BackupPlan, DockerClient | None]:
+def current_plan(dirs: BackupDirs, settings: BackupSettings) -> tuple[BackupPlan, DockerClient | None]:
     """Return this node's current backup plan and a Docker client (None without Docker), which the caller must close."""
     client, problem = _connect_docker(settings)
     previous = state.read(dirs.state_file)
@@ -210,7 +211,7 @@ def _record_repository_facts(dirs: BackupDirs, repository: restic.Repository) ->
                     state.update(dirs.state_file, key=key["id"])
 
 
-def _reachable_after_unpause(context: save.RunContext, item: plan.BackupGroup, error: ResticError) -> bool:
+def _reachable_after_unpause(context: save.RunContext, item: BackupGroup, error: ResticError) -> bool:
     """Return whether the store was unreachable only during the pause, as when a paused container serves DNS."""
     if error.kind != "unreachable" or item.mode != "pause" or not item.containers:
         return False
@@ -221,7 +222,7 @@ def _reachable_after_unpause(context: save.RunContext, item: plan.BackupGroup, e
     return True
 
 
-def _error_entry(item: plan.BackupGroup, error: Exception) -> dict[str, Any]:
+def _error_entry(item: BackupGroup, error: Exception) -> dict[str, Any]:
     cause, hint = _cause_and_hint(error)
     entry = {**_failed_entry(item.name, item.mode, cause, hint), "warnings": [*item.warnings]}
     if isinstance(error, ResticError):  # keep an incomplete snapshot, but report the group as failed

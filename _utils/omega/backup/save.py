@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any
 from omega.backup import catalog, consistency, dump, manifest, raft, restic, standalone
 from omega.backup.errors import ResticError
 from omega.backup.facts import volume_path
-from omega.backup.plan import BackupGroup
+from omega.backup.groups import BackupGroup
 from omega.backup.progress import Progress
 from omega.backup.settings import BackupDirs, BackupSettings
 from omega.core import files

@@ -1,0 +1,104 @@
+"""The backup plan of a node: the groups to save, the skipped items and the items that cannot be saved."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+
+from omega.backup import manifest
+from omega.backup.facts import BackupFacts, Container, Volume, is_remote, paths_below, unsupported_reason
+from omega.backup.settings import BackupSettings
+from omega.core import layout
+from omega.core.service_data import within
+
+# Backed up on the master as the group `salt`.
+MASTER_PATHS = ("/etc/salt", "/var/lib/salt", layout.SECRETS, "/srv/rpiomega")
+# The repository's own credentials, caches and temporary dumps.
+ALWAYS_EXCLUDED = (layout.BACKUP_CONFIG, "/var/cache/rpiomega", layout.BACKUP_STATE)
+# Never service data, even if a container mounts them: restored on another board, they could lock the owner out.
+NODE_PATHS = (
+    *ALWAYS_EXCLUDED,
+    "/etc/ssh",
+    "/etc/salt",
+    "/etc/rpiomega",
+    "/var/lib/salt",
+    "/opt/rpiomega",
+    "/opt/saltstack",
+)
+
+
+@dataclass(frozen=True)
+class BackupGroup:
+    """The content of one snapshot: the data that is saved while the same containers are stopped or paused."""
+
+    name: str
+    mode: str  # hot, pause, stop, dump
+    paths: tuple[str, ...] = ()
+    volumes: tuple[Volume, ...] = ()
+    exclude: tuple[str, ...] = ()
+    containers: tuple[Container, ...] = ()  # the containers that use the volumes
+    dump: str = ""  # dump command
+    warnings: tuple[str, ...] = ()  # reported to the user; the group is still saved
+
+
+@dataclass(frozen=True)
+class SkippedItem:
+    """An item that is not backed up. A `hint` makes it a finding: the user did not opt out of backing it up."""
+
+    name: str
+    why: str
+    hint: str = ""
+
+
+@dataclass(frozen=True)
+class FailedItem:
+    """An item that should be backed up but cannot be."""
+
+    name: str
+    mode: str
+    message: str
+    hint: str = ""
+
+
+@dataclass(frozen=True)
+class BackupPlan:
+    """The groups to save, the skipped items and the items that cannot be saved."""
+
+    groups: tuple[BackupGroup, ...] = ()
+    skipped: tuple[SkippedItem, ...] = ()
+    failed: tuple[FailedItem, ...] = ()
+    binds: dict[str, str] = field(default_factory=dict)  # {bind mount: mount point of its disk}, kept for the next run
+
+
+@dataclass
+class PlanDraft:
+    """The input of the planning, and the BackupPlan so far."""
+
+    facts: BackupFacts
+    settings: BackupSettings
+    binds: dict[str, str]
+    groups: list[BackupGroup] = field(default_factory=list)
+    skipped: list[SkippedItem] = field(default_factory=list)
+    failed: list[FailedItem] = field(default_factory=list)
+    separate: list[str] = field(default_factory=list)  # paths of volume groups, which the group `files` excludes
+    opted_out: list[str] = field(default_factory=list)  # bind mounts that the user excluded from backups
+
+    def skip_foreign_mounts(self, folder: str, separate: list[str]) -> list[str]:
+        """Record the remote and virtual mount points below a backed-up directory as skipped, and return them.
+
+        :param separate: paths below the directory that are already excluded
+        """
+        points, mounts, excluded = [], self.facts.mounts, manifest.exclude_matcher(self.settings.exclude)
+        for point in paths_below(folder, mounts):
+            reason = unsupported_reason(mounts[point])
+            if reason and not any(within(point, path) for path in (self.facts.docker_root, *separate)):
+                unexpected = is_remote(mounts[point]) and not excluded(point)
+                self.skipped.append(
+                    SkippedItem(point, reason, f"add {point} to `backup.exclude`" if unexpected else "")
+                )
+                points.append(point)
+        return points
+
+
+def mount_hint(point: str) -> str:
+    """Return the hint for a disk that is not mounted."""
+    return f"run `mount {point}` and check `dmesg`"

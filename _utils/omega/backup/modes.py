@@ -1,0 +1,96 @@
+"""Chooses the backup mode of a volume from the site file and the labels. Performs no I/O."""
+
+from __future__ import annotations
+
+from omega.backup import manifest
+from omega.backup.facts import BackupFacts, Container, Volume, is_bind, volume_path
+from omega.backup.settings import BackupSettings
+from omega.core import dockerd, service_data
+from omega.core.service_data import is_anonymous
+from omega.docker.containers import LABEL as MANAGED_LABEL
+
+LABEL = "rpiomega.backup"
+MODES = ("stop", "dump", "pause", "hot")  # in order of precedence, if the containers of a volume disagree
+DEFAULT_MODE = "pause"
+
+
+def mode_of(
+    volume: Volume, users: tuple[Container, ...], facts: BackupFacts, settings: BackupSettings
+) -> tuple[str, tuple[str, ...]]:
+    """Return (mode, warnings) for a volume that the containers `users` mount."""
+    mode, warnings = _requested_mode(volume, users, settings)
+    inherited = not (is_anonymous(volume.name) or volume.name in settings.volumes or LABEL in volume.labels)
+    if mode != "dump" or not inherited or not _has_other_folder(volume, users, facts, settings):
+        return mode, warnings
+    # The dumped container has several mounts, any of which may be the database.
+    if facts.path_info(volume_path(volume)).kind == "file":
+        return "hot", ()  # a configuration file
+    hint = f"in `backup.volumes`, set {volume.name} to dump if it holds the database, otherwise to hot"
+    return "dump", (f"only the dump is backed up, not the files of {volume.name}: {hint}",)
+
+
+def opt_out_reason(volume: Volume, mode: str, users: tuple[Container, ...], settings: BackupSettings) -> str:
+    """Return why a volume is deliberately not backed up, or "" if it must be backed up."""
+    if mode == "no":
+        return "backup mode is `no`"
+    if volume.name in settings.volumes:
+        return ""
+    if users and all(volume.name in item.exempt for item in users):
+        return f"{users[0].exempt[volume.name]} (label {service_data.LABEL})"
+    if managed_by_rpiomega(users):
+        return "data of the Consul agent, which must not be paused; backed up as the group `consul`"
+    absolute_patterns = [pattern for pattern in settings.exclude if pattern.lstrip("!").startswith("/")]
+    if is_bind(volume.name) and manifest.exclude_matcher(absolute_patterns)(volume.name):
+        return "in `backup.exclude`"
+    return ""
+
+
+def managed_by_rpiomega(users: tuple[Container, ...]) -> bool:
+    """Return whether all of these containers were created by rpiomega's states, like the Consul agent."""
+    return bool(users) and all(MANAGED_LABEL in item.labels for item in users)
+
+
+def _requested_mode(
+    volume: Volume, users: tuple[Container, ...], settings: BackupSettings
+) -> tuple[str, tuple[str, ...]]:
+    """Return (mode, warnings) according to the site file and the labels.
+
+    The site file takes precedence over the volume's label, and that over its containers' labels. If containers
+    disagree, the first mode in MODES wins; `no` applies only if all labelled containers agree. An invalid value counts
+    as DEFAULT_MODE and produces a warning.
+    """
+    if volume.name in settings.volumes:
+        requested = [(settings.volumes[volume.name], "the site file")]
+    elif LABEL in volume.labels:
+        requested = [(volume.labels[LABEL], f"volume {volume.name}")]
+    else:
+        requested = [(item.labels[LABEL], _label_source(item)) for item in users if LABEL in item.labels]
+    dns_server = next((item for item in users if item.serves_dns), None)
+    if dns_server and not requested:
+        reason = f"{_label_source(dns_server)} serves DNS, so it is backed up without a pause"
+        return "hot", (f"{reason} (set the label {LABEL}={DEFAULT_MODE} to pause it anyway)",)
+    # A dict removes the duplicates that come from the tasks of one service.
+    invalid = {request: None for request in requested if request[0] not in (*MODES, "no")}
+    modes = [DEFAULT_MODE if request in invalid else request[0] for request in requested]
+    chosen = next((mode for mode in (*MODES, "no") if mode in modes), DEFAULT_MODE)
+    return chosen, tuple(
+        f"invalid label {LABEL}={ascii(value)[1:-1][:40]} on {source} (expected hot, pause, dump, stop or no): "
+        f"using mode {chosen}"
+        for value, source in invalid
+    )
+
+
+def _has_other_folder(
+    volume: Volume, users: tuple[Container, ...], facts: BackupFacts, settings: BackupSettings
+) -> bool:
+    """Return whether the volume's containers have another data directory that the dump might represent instead."""
+    names = {name for item in users for name in item.volumes if not (name in item.exempt or is_anonymous(name))}
+    names = {name for name in names if settings.volumes.get(name, "dump") == "dump"}
+    others = [volume_path(other) for other in facts.volumes if other.name in names - {volume.name}]
+    return any(facts.path_info(path).kind == "folder" for path in others)
+
+
+def _label_source(container: Container) -> str:
+    """Return the name to use in messages about a container's label: its service if it has one, else the container."""
+    service = container.labels.get(dockerd.SERVICE_NAME)
+    return f"service {service}" if service else f"container {container.name}"

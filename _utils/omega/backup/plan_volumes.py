@@ -1,0 +1,288 @@
+"""The part of the backup plan for volumes and bind mounts: which are saved, and which share a snapshot."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Mapping
+from dataclasses import replace
+
+from omega.backup import catalog, swap
+from omega.backup.facts import (
+    BackupFacts,
+    Container,
+    Volume,
+    is_bind,
+    is_remote,
+    mount_point,
+    paths_below,
+    remote_reason,
+    unsupported_reason,
+    volume_path,
+)
+from omega.backup.groups import MASTER_PATHS, NODE_PATHS, BackupGroup, FailedItem, PlanDraft, SkippedItem, mount_hint
+from omega.backup.modes import LABEL, managed_by_rpiomega, mode_of, opt_out_reason
+from omega.backup.restic import escape_pattern
+from omega.core import dockerd
+from omega.core.service_data import MEMORY_FILE_SYSTEMS, bound_folder, is_anonymous, within
+
+_Database = tuple[tuple[str, ...], str, str]  # see `_database_key`
+_Users = dict[str, tuple[Container, ...]]  # {volume name: the containers that mount it}
+
+
+def plan_volumes(draft: PlanDraft) -> None:
+    """Add each volume and bind mount to the draft: in a group, as skipped or as failed."""
+    facts, settings = draft.facts, draft.settings
+    users = {
+        volume.name: tuple(item for item in facts.containers if volume.name in item.volumes) for volume in facts.volumes
+    }
+    ready: list[tuple[Volume, str, tuple[str, ...]]] = []
+    for volume in sorted(facts.volumes, key=lambda item: item.name):
+        path, containers = volume_path(volume), users[volume.name]
+        if is_bind(volume.name) and not _is_service_data(volume, containers, facts, draft):
+            draft.binds.pop(volume.name, None)
+            continue
+        mode, warnings = mode_of(volume, containers, facts, settings)
+        if reason := opt_out_reason(volume, mode, containers, settings):
+            draft.skipped.append(SkippedItem(_group_name(volume), reason))
+            draft.binds.pop(volume.name, None)
+            # A home directory or an entry of `backup.paths` holds more than the data of the service that mounts it.
+            requested = os.path.dirname(volume.name) == "/home" or any(
+                within(other, volume.name) for other in settings.paths
+            )
+            if is_bind(volume.name) and not requested:
+                draft.opted_out.append(path)
+        elif skipped := _skip_non_local(volume, containers, facts):
+            draft.skipped.append(skipped)
+        elif problem := _volume_problem(volume, mode, facts, draft):
+            draft.failed.append(FailedItem(_group_name(volume), mode, *problem))
+        else:
+            ready.append((volume, mode, warnings))
+            if is_bind(volume.name):
+                draft.binds[volume.name] = volume.disk
+    _add_volume_groups(ready, users, draft)
+
+
+def _group_name(volume: Volume) -> str:
+    return f"volume:{catalog.escape_tag(volume.name)}"
+
+
+def _is_service_data(bind: Volume, users: tuple[Container, ...], facts: BackupFacts, draft: PlanDraft) -> bool:
+    """Return whether a bind mount holds service data that is, or should be, on this node."""
+    kind = facts.path_info(bind.path).kind
+    if (
+        kind == "special"
+        or managed_by_rpiomega(users)
+        or any(within(bind.path, path) for path in (*NODE_PATHS, facts.docker_root))
+    ):
+        return False
+    in_use = any(item.status in ("running", "paused") for item in users)
+    disk_absent = bind.name in draft.binds and draft.binds[bind.name] not in facts.mounts
+    return kind != "missing" or in_use or disk_absent
+
+
+def _skip_non_local(volume: Volume, users: tuple[Container, ...], facts: BackupFacts) -> SkippedItem | None:
+    """Return a SkippedItem if a volume's data is not on this node's disks, otherwise None."""
+    name, kind = _group_name(volume), volume.options.get("type", "")
+    hint = f'if it is backed up elsewhere or not needed, set `backup.volumes` to {{{volume.name}: "no"}}'
+    if volume.driver != "local":
+        return SkippedItem(name, f"uses the volume driver {volume.driver}, so its data is not on this node", hint)
+    if is_remote(kind):
+        return SkippedItem(name, remote_reason(kind))  # declared as a network volume, so no hint is needed
+    fs_type = facts.file_system_type(volume_path(volume))
+    if kind in MEMORY_FILE_SYSTEMS or (is_bind(volume.name) and fs_type in MEMORY_FILE_SYSTEMS):
+        return SkippedItem(name, f"in memory ({kind or fs_type})")
+    if reason := remote_reason(fs_type):
+        return SkippedItem(name, reason, hint)
+    device = volume.options.get("device", "")
+    if device and not bound_folder(volume.options) and volume.path not in facts.mounts:
+        return SkippedItem(name, f"on {device}, which Docker mounts only while a container uses it", hint)
+    if is_anonymous(volume.name) and not users:
+        return SkippedItem(name, "anonymous and unused")
+    return None
+
+
+def _volume_problem(volume: Volume, mode: str, facts: BackupFacts, draft: PlanDraft) -> tuple[str, str] | None:
+    """Return (cause, hint) if a volume cannot be backed up, otherwise None."""
+    path = volume_path(volume)
+    info, disk = facts.path_info(path), draft.binds.get(volume.name, "")
+    if disk and disk not in facts.mounts and (info.empty or info.kind == "missing"):
+        hint = f'{mount_hint(disk)}; if the data no longer exists, set `backup.volumes` to {{{volume.name}: "no"}}'
+        return f"its disk is not mounted at {disk}", hint
+    if mode == "dump":
+        return None
+    if info.kind == "missing":
+        hint = "restart its container" if is_bind(volume.name) else f"see `docker volume inspect {volume.name}`"
+        return f"its directory {path} is missing", hint
+    if info.problem:
+        return f"cannot read {path}: {info.problem}", ""
+    if info.real:
+        hint = f"move the data back, or use {info.real} as a bind mount"
+        return f"its directory {path} is a symlink, so restic would save only the link", hint
+    above, below = facts.unmounted(path)
+    point = above or next(iter(below), "")
+    return (f"{point} is in /etc/fstab but is not mounted", mount_hint(point)) if point else None
+
+
+def _add_volume_groups(ready: list[tuple[Volume, str, tuple[str, ...]]], users: _Users, draft: PlanDraft) -> None:
+    """Add the groups for the volumes to back up, given as (volume, mode, warnings)."""
+    facts = draft.facts
+    for volume, mode, warnings in [*ready]:
+        for disk in _disks_below(volume, facts, draft) if is_bind(volume.name) and mode != "dump" else ():
+            if not any(volume_path(other) == disk.path for other, _, _ in ready):
+                ready.append((disk, mode, warnings))
+                users[disk.name] = users[volume.name]
+    draft.separate = [
+        volume_path(member) for member, _, _ in ready if not within(volume_path(member), facts.docker_root)
+    ]
+    # Data below a bind mount gets its own snapshot if it has a different mode or is on a different disk.
+    kinds = {volume_path(member): (mode, mount_point(volume_path(member), facts.mounts)) for member, mode, _ in ready}
+    separate = {path: [sub for sub in paths_below(path, draft.separate) if kinds[sub] != kinds[path]] for path in kinds}
+    for mode in ("dump", "stop", "pause", "hot"):
+        for joined in _connected_volumes(
+            [member for member, member_mode, _ in ready if member_mode == mode], {} if mode == "hot" else users
+        ):
+            group_warnings = tuple(
+                dict.fromkeys(message for volume, _, messages in ready if volume in joined for message in messages)
+            )
+            if mode == "dump":
+                _add_dump_groups(joined, users, group_warnings, draft)
+                continue
+            # restic cannot exclude a directory from one path of a snapshot and include it as another path.
+            excluded = {path for volume in joined for path in separate[volume_path(volume)]}
+            depth = {member.name: sum(within(volume_path(member), path) for path in excluded) for member in joined}
+            for level in sorted({*depth.values()}):
+                _add_group(
+                    [member for member in joined if depth[member.name] == level], mode, users, group_warnings, draft
+                )
+    draft.groups = [replace(group, exclude=_excludes(group, separate, draft)) for group in draft.groups]
+
+
+def _disks_below(bind: Volume, facts: BackupFacts, draft: PlanDraft) -> list[Volume]:
+    """Return the disks mounted below a bind mount as bind mounts, so that each is restored on its own file system."""
+    excluded = (facts.docker_root, *NODE_PATHS, *draft.opted_out)
+    points = [point for point in paths_below(bind.path, facts.mounts) if not unsupported_reason(facts.mounts[point])]
+    return [
+        Volume(mount, path=mount, disk=mount) for mount in points if not any(within(mount, path) for path in excluded)
+    ]
+
+
+def _connected_volumes(volumes: list[Volume], users: _Users) -> list[list[Volume]]:
+    """Partition volumes into groups. Volumes that share a container or have nested paths belong to the same group."""
+    groups: list[tuple[set[str], list[Volume]]] = []
+    for volume in volumes:
+        outer = {path for path in map(volume_path, volumes) if within(volume_path(volume), path)}
+        keys, members = {item.id for item in users.get(volume.name, ())} | outer, [volume]
+        for other in [group for group in groups if group[0] & keys]:
+            groups.remove(other)
+            keys, members = keys | other[0], [*other[1], *members]
+        groups.append((keys, members))
+    # The first volume names the group. Anonymous volumes sort last because their names change with each deployment.
+    return [
+        sorted(component, key=lambda item: (is_anonymous(item.name), is_bind(item.name), item.name))
+        for _, component in groups
+    ]
+
+
+def _excludes(group: BackupGroup, separate: Mapping[str, list[str]], draft: PlanDraft) -> tuple[str, ...]:
+    """Return the restic exclude patterns for data below a volume group's paths that does not belong to the group."""
+    facts = draft.facts
+    patterns: list[str] = []
+    for path in group.paths:
+        others = [
+            *separate[path],
+            *paths_below(path, [*NODE_PATHS, *MASTER_PATHS, facts.docker_root, *draft.opted_out]),
+        ]
+        patterns += map(escape_pattern, [*others, *draft.skip_foreign_mounts(path, others)])
+        # Use only patterns that name this directory: `*.log` is meant for home directories and would break a database.
+        patterns += paths_below(path, draft.settings.exclude)
+        patterns += [f"{escape_pattern(path)}/{name}*" for name in (swap.STAGING, swap.KEPT) if path in facts.mounts]
+    return tuple(dict.fromkeys(patterns))
+
+
+def _add_dump_groups(members: list[Volume], users: _Users, warnings: tuple[str, ...], draft: PlanDraft) -> None:
+    """Add one group per running database.
+
+    A database's dump replaces the volumes that no other database uses. A volume that several databases share, such as
+    one with certificates, is in none of their dumps, so its files are saved.
+    """
+    databases: dict[_Database, set[str]] = {}  # {database: its volumes}; a service's tasks count once
+    for item in {item.id: item for volume in members for item in users[volume.name]}.values():
+        if item.labels.get(f"{LABEL}.dump") and item.status == "running":
+            databases.setdefault(_database_key(item), set()).update(item.volumes)
+    holders = {
+        volume.name: [database for database, names in databases.items() if volume.name in names] for volume in members
+    }
+    shared = [volume for volume in members if len(holders[volume.name]) > 1]
+    others = [volume for volume in members if not holders[volume.name] and not is_anonymous(volume.name)]
+    if not databases or (len(databases) == 1 and not others):
+        _add_group(members, "dump", users, warnings, draft)
+        return
+    for database in sorted(databases):
+        exclusive = [volume for volume in members if holders[volume.name] == [database]]
+        if not exclusive:  # all its volumes are shared: the first unclaimed volume names the group
+            exclusive = [volume for volume in shared if volume.name in databases[database]][:1]
+            shared = [volume for volume in shared if volume not in exclusive]
+        containers = {
+            volume.name: tuple(item for item in users[volume.name] if _belongs_to(item, database))
+            for volume in exclusive
+        }
+        if exclusive:
+            _add_group(exclusive, "dump", containers, warnings, draft)
+        else:
+            volumes = ", ".join(database[0])
+            message = f"dump command `{database[1]}` was not run: other dumps cover all its volumes ({volumes})"
+            draft.failed.append(FailedItem(f"dump:{volumes}", "dump", message, "give the database its own volume"))
+    for volume in shared:
+        message = f"several containers with a dump command share volume {volume.name}, so its files are also backed up"
+        _add_group([volume], "hot", users, (*warnings, message), draft)
+    for volume in others:
+        _add_group([volume], "dump", users, warnings, draft)
+
+
+def _database_key(container: Container) -> _Database:
+    """Return a key that is equal for all tasks of one database: named volumes, dump command and service."""
+    named = tuple(sorted(name for name in container.volumes if not is_anonymous(name)))
+    # A standalone container that may keep its data in an anonymous volume counts as a separate database.
+    fallback = container.name if len(named) < len(container.volumes) else ""
+    return named, container.labels.get(f"{LABEL}.dump", ""), container.labels.get(dockerd.SERVICE_NAME) or fallback
+
+
+def _belongs_to(container: Container, database: _Database) -> bool:
+    """Return whether a container belongs to this database, or has no dump command."""
+    return not container.labels.get(f"{LABEL}.dump") or _database_key(container) == database
+
+
+def _add_group(members: list[Volume], mode: str, users: _Users, warnings: tuple[str, ...], draft: PlanDraft) -> None:
+    name = _group_name(members[0])
+    containers = tuple({item.id: item for volume in members for item in users[volume.name]}.values())
+    if mode != "dump":
+        all_paths = dict.fromkeys(map(volume_path, members))
+        paths = tuple(path for path in all_paths if not any(paths_below(other, [path]) for other in all_paths))
+        draft.groups.append(BackupGroup(name, mode, paths, tuple(members), containers=containers, warnings=warnings))
+        return
+    dumpable = [item for item in containers if item.labels.get(f"{LABEL}.dump")]
+    running = [item for item in dumpable if item.status == "running"]
+    if not dumpable:
+        cause = f"the mode is dump, but no container that uses the volume has the label {LABEL}.dump"
+        draft.failed.append(
+            FailedItem(name, mode, cause, "add the label with a command that writes the dump to stdout")
+        )
+    elif not any(item.status == "running" for item in containers):
+        # Nothing writes to the volume, so its files are as consistent as a dump.
+        message = f"container {dumpable[0].name} is {dumpable[0].status}: backing up files instead of a dump"
+        _add_group(members, "pause", users, (*warnings, message), draft)
+    elif not running:
+        cause = f"container {dumpable[0].name} is {dumpable[0].status}, so its dump command cannot run"
+        draft.failed.append(FailedItem(name, mode, cause, "start it, or set `pause` for the volume in the site file"))
+    else:
+        draft.groups.append(
+            BackupGroup(
+                name,
+                mode,
+                (),
+                tuple(members),
+                containers=(running[0],),
+                dump=running[0].labels[f"{LABEL}.dump"],
+                warnings=warnings,
+            )
+        )
