@@ -42,8 +42,9 @@ def test_a_test_run_returns_the_plan_and_writes_nothing(run, tmp_path):
 
 def test_a_run_reports_the_start_and_the_end_of_each_step(run, tmp_path):
     result = run("docker")
-    lines = [json.loads(line)["what"] for line in (tmp_path / "events").read_text().splitlines()]
+    saved, *lines = [json.loads(line)["what"] for line in (tmp_path / "events").read_text().splitlines()]
     labels = [line.partition(":")[0] for line in lines]
+    assert "pi1:/swarm.tar.gz" in saved
     assert result.status == "completed"
     assert labels[::2] == labels[1::2] == [f"{step.action} {step.node}".strip() for step in result.steps]
     assert run("docker").steps == []
