@@ -127,7 +127,7 @@ class Swarm:
 
         def all_run():
             services = [one for one in view.read_view(self.engine).services.values() if one.name not in but]
-            enough = [len(one.desired_tasks) >= one.replicas or one.mode == "global" for one in services]
+            enough = [len(one.desired_tasks) >= one.replicas for one in services]  # 1 for a global service
             return all(enough) and all(len(one.running_tasks()) == len(one.desired_tasks) for one in services)
 
         until(all_run, 60, "all tasks to run")

@@ -249,6 +249,13 @@ def test_a_paused_node_gets_the_service_back_whose_data_it_has(swarm):
 
 
 @pytest.mark.cluster
+def test_a_task_that_never_reached_the_node_does_not_hold_up_its_drain(swarm):
+    swarm.create("large", global_=True, memory=1 << 50, wait=False)
+    until(lambda: "pi3" in swarm.tasks("large", running=False).values(), 30, "a pending task for pi3")
+    assert swarm.minion.call("swarm.drain", "pi3", timeout=20)["result"] is True
+
+
+@pytest.mark.cluster
 def test_the_managers_give_a_node_back_whose_record_is_lost(swarm):
     swarm.create("web", 2)
     swarm.minion.call("swarm.drain", "pi3")

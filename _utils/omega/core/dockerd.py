@@ -14,6 +14,9 @@ NO_VOLUME = "ListVolumes"
 SERVICE_NAME = "com.docker.swarm.service.name"  # the engine's label of a service's container
 STACK_NAME = "com.docker.stack.namespace"  # the label of everything that `docker stack deploy` creates
 ONE_SHOT = 5.0  # seconds; a task that exits with code 0 sooner is considered a one-shot task
+# Task states, from swarmkit's api/types.proto.
+_UNASSIGNED = ("new", "pending")
+_TERMINAL = ("complete", "shutdown", "failed", "rejected", "remove", "orphaned")
 
 
 def swarm_state(swarm: dict[str, Any]) -> str:
@@ -35,6 +38,17 @@ def replicas(spec: Mapping[str, Any]) -> int:
     """Return the number of replicas in a service spec; 1 if it is not set."""
     count = ((spec.get("Mode") or {}).get("Replicated") or {}).get("Replicas")
     return 1 if count is None else int(count)
+
+
+def task_is_over(task: Mapping[str, Any]) -> bool:
+    """
+    Return whether a task has no running container, and will never have one.
+
+    A task that is shut down before the scheduler has assigned it stays "pending" forever, because no agent reports on
+    it (swarmkit, manager/orchestrator/taskreaper: taskWillNeverRun).
+    """
+    state = (task.get("Status") or {}).get("State")
+    return state in _TERMINAL or (state in _UNASSIGNED and task["DesiredState"] in ("shutdown", "remove"))
 
 
 def lifetime(task: Mapping[str, Any]) -> float:

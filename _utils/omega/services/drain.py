@@ -17,9 +17,10 @@ from omega.consul import servers
 from omega.consul.client import ConsulError
 from omega.core import job
 from omega.core.constraints import constraints_of
+from omega.core.dockerd import task_is_over
 from omega.core.polling import NotYet, TimedOut, until, until_clear
 from omega.services.drain_plan import DrainPlan, consul_quorum_problem, plan_drain, swarm_quorum_problem
-from omega.services.view import TERMINAL_STATES, Service, read_view
+from omega.services.view import Service, read_view
 from omega.swarm import maintenance
 from omega.swarm.api import Engine, Node, SwarmError, describe
 from omega.swarm.maintenance import DRAINED, DRAINING, ENDING, Maintenance
@@ -199,10 +200,11 @@ class Drain:
             retried(lambda: self.engine.update_service(service_id, change), self.engine)
 
     def _is_empty(self, node: Node) -> bool:
-        tasks = self.engine.listed("tasks", {"node": node.id})
-        services = {task["ServiceID"] for task in tasks if task["Status"]["State"] not in TERMINAL_STATES}
-        if services:
-            raise NotYet(f"tasks of {len(services)} services are still running")
+        tasks = [task for task in self.engine.listed("tasks", {"node": node.id}) if not task_is_over(task)]
+        if tasks:
+            names = {service["ID"]: service["Spec"]["Name"] for service in self.engine.services()}
+            states = [f"{names.get(task['ServiceID'], task['ID'])} is {task['Status']['State']}" for task in tasks]
+            raise NotYet(", ".join(sorted(set(states))))
         return True
 
     def _not_restarted(self, plan: DrainPlan) -> dict[str, str]:

@@ -12,7 +12,6 @@ from omega.swarm.api import Engine, Node
 from omega.swarm.stack import tasks as stack_tasks
 
 START_FIRST = "start-first"
-TERMINAL_STATES = ("complete", "shutdown", "failed", "rejected", "remove", "orphaned")  # of a task
 
 
 class Service(stack_tasks.Service):

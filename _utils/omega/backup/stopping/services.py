@@ -16,8 +16,6 @@ LABEL = "rpiomega.backup"
 # Label of a stopped service. It is written in the same update that scales the service to 0, so the previous replica
 # count cannot be lost. If `docker service rollback` brings the label back, the managers start the service again.
 MARK = marks.BACKUP
-# Task states from swarmkit, api/types.proto.
-TERMINAL_STATES = ("complete", "shutdown", "failed", "rejected", "orphaned")
 
 
 @dataclass(frozen=True)
@@ -105,8 +103,7 @@ def from_api(
     running = {
         task.get("NodeID") or ""
         for task in tasks
-        if (task.get("Status") or {}).get("State") not in TERMINAL_STATES
-        and not _is_down(by_id.get(task.get("NodeID") or "", {}))
+        if not dockerd.task_is_over(task) and not _is_down(by_id.get(task.get("NodeID") or "", {}))
     }
     constraints = (template.get("Placement") or {}).get("Constraints") or []
     eligible = _hostnames(

@@ -16,9 +16,9 @@ from typing import Any, cast
 
 from omega.consul import lock as consul_lock
 from omega.core import job
-from omega.core.dockerd import STACK_NAME
+from omega.core.dockerd import STACK_NAME, task_is_over
 from omega.core.polling import NotYet, TimedOut, until
-from omega.services.view import TERMINAL_STATES, read_view
+from omega.services.view import read_view
 from omega.services.volume import markers as move_markers
 from omega.services.volume.markers import READY, MoveMarker
 from omega.services.volume.plan import MovePlan, ServiceMove, mount_sources, plan_move
@@ -170,7 +170,7 @@ class VolumeMove:
             if workstation:
                 workstation.check()
             tasks = [task for service_id in markers for task in self.engine.listed("tasks", {"service": service_id})]
-            running = [task for task in tasks if task["Status"]["State"] not in TERMINAL_STATES]
+            running = [task for task in tasks if not task_is_over(task)]
             if running:
                 raise NotYet(f"{len(running)} tasks are still running")
             return True
