@@ -172,7 +172,7 @@ def close(cluster, found, before) -> list[str]:
         problems = [f"not healed: {text}" for text in found.heal()]
         found.join_network_again()
         whole = cluster.wait_healthy(HEAL_TIMEOUT)
-        found.measured.setdefault("whole again after healing, s", round(whole, 1))
+        found.measured.setdefault("healthy after healing, s", round(whole, 1))
         problems += invariants.check(cluster, before, found.touched, found.operator, found.timeout)
         return problems + (invariants.check_group(cluster) if found.thoroughly else [])
     except TROUBLE as error:

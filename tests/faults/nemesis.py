@@ -276,7 +276,7 @@ class Nemesis:
                 "minutes": minutes,
                 "episodes": len(taken),
                 "struck": {kind: struck.count(kind) for kind in KINDS if kind in struck},
-                "whole again, s": {"worst": round(max(good, default=0), 1), "of": len(good)},
+                "healthy again, s": {"worst": round(max(good, default=0), 1), "of": len(good)},
                 "lock": {"held": locks.count("held"), "writes": locks.count("written")},
                 "problems": found,
             },

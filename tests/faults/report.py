@@ -65,11 +65,11 @@ def others(known: dict[str, dict]) -> list[str]:
         if key.startswith("after "):
             found.append(f"- {key}: {GROUP}: {outcome}, in {entry['took']} s{problems}")
         elif key.startswith("nemesis"):
-            whole, lock = entry["whole again, s"], entry["lock"]
+            whole, lock = entry["healthy again, s"], entry["lock"]
             struck = ", ".join(f"{count} {kind}" for kind, count in entry["struck"].items())
             found.append(
                 f"- {key}, {entry['minutes']:g} minutes: {outcome}; {entry['episodes']} episodes ({struck}), "
-                f"whole again after {whole['worst']:g} s at worst; the lock held {lock['held']} times, "
+                f"healthy again after {whole['worst']:g} s at worst; the lock held {lock['held']} times, "
                 f"{lock['writes']} writes under it{problems}"
             )
     return found

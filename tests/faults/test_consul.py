@@ -50,12 +50,12 @@ def test_f08_the_raft_leader_dies_and_the_holder_keeps_its_lock(fault, cluster):
     if seen["event"] == "lost":
         age = float(re.search(r"no renewal for ([0-9.]+) s", seen["text"])[1])
         assert 12 <= age < 15, seen  # the last write before the timeout has its own 2 s, and a pause comes after it
-        fault.measured["gave up, last renewal ago, s"] = age
+        fault.measured["lock lost, last renewal age, s"] = age
     else:
         fault.measured["longest write, s"] = max(line["seconds"] for line in events(holder, "written"))
     assert {line["fence"] for line in events(holder, "written")} == {events(holder, "held")[0]["fence"]}
     cluster.wait("Consul to have another leader", fault.timeout, lambda: cluster.consul_leader() not in ("", leader))
-    fault.measured["another leader, s"] = round(time.time() - killed, 1)
+    fault.measured["new leader, s"] = round(time.time() - killed, 1)
 
 
 def test_f09_decisions_fail_closed_without_quorum(fault, cluster):

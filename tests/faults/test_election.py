@@ -111,7 +111,7 @@ def test_f17_a_partitioned_holder_stops_before_its_successor_starts(fault, clust
     )
     fault.recovers("the holder to give up", lambda: events(jobs[first], "lost"))
     lost = events(jobs[first], "lost")[0]["at"]
-    fault.measured["holder gave up after, s"] = round(lost - began, 1)
+    fault.measured["holder released the lock, s"] = round(lost - began, 1)
     assert lost - began <= 30
     line = follow(fault, cluster, first, jobs, began)
     assert lost < line["at"], "two holders at the same time"
@@ -120,6 +120,6 @@ def test_f17_a_partitioned_holder_stops_before_its_successor_starts(fault, clust
     assert not [one for one in events(jobs[first], "written") if one["at"] > line["at"]]
     fault.join_network_again()
     cluster.wait_healthy(HEAL_TIMEOUT)
-    fault.measured["whole again, s"] = round(time.time() - began, 1)
+    fault.measured["healthy again, s"] = round(time.time() - began, 1)
     again = cluster.member(first)
     assert again["result"] is True, again["comment"]

@@ -81,7 +81,7 @@ def both(fault, cluster):
     assert set(failures(returned)) == {*others, *cluster.workers}
     assert states(cluster) == {"inactive"}
     fault.measured["the others refuse after, s"] = refused_after
-    fault.begins(f"{first} killed between init and ready, power cut, and given back")
+    fault.begins(f"{first} killed between init and ready, power cut and restored")
     fault.power_on(first)
     cluster.wait_salt(cluster.names)
     returned = cluster.apply(sls="swarm")
@@ -95,7 +95,7 @@ def test_f01_all_managers_start_simultaneously(fault, cluster):
     seconds = []
     for number in range(REPEAT):
         unmade(fault, cluster)
-        fault.begins(f"`state.apply swarm` on all nodes at once, {REPEAT} times from nothing")
+        fault.begins(f"`state.apply swarm` on all nodes at once, {REPEAT} times without a swarm")
         returned = cluster.apply(sls="swarm")
         assert failures(returned) == {}, (number, failures(returned))
         fault.recovers("one swarm of three managers", lambda: not cluster.problems())
@@ -119,7 +119,7 @@ def test_g01_the_managers_are_unreachable_while_a_node_joins(fault, cluster):
     cluster.wait("60 s to pass", 90, lambda: fault.since() >= 60)
     fault.join_network_again()
     result = next(iter(returned_by(run.result(APPLY_TIMEOUT)).values()))
-    fault.measured["the run that met it"] = "joined" if result["result"] else "failed"
+    fault.measured["interrupted join"] = "joined" if result["result"] else "failed"
     assert "docker swarm leave" not in result["comment"], result["comment"]
     cluster.must_apply(sls="swarm")
     fault.recovers("all nodes in the one swarm", lambda: not cluster.problems())
@@ -132,7 +132,9 @@ def test_g04_the_worker_token_is_rotated_manually_while_nodes_join(fault, cluste
         "the swarm on record", 120, lambda: cluster.record().get("state") == "ready" and cluster.record()
     )
     cluster.run(record["by"], "docker swarm join-token --quiet --rotate worker >/dev/null", 60)
-    fault.begins(f"`docker swarm join-token --rotate worker` by hand on {record['by']}, which has just made the swarm")
+    fault.begins(
+        f"`docker swarm join-token --rotate worker` by hand on {record['by']}, which has just created the swarm"
+    )
     returned = documents(run.result(APPLY_TIMEOUT).out)
     assert failures(returned) == {}, failures(returned)
     fault.recovers("all nodes in the one swarm", lambda: not cluster.problems())

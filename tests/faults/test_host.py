@@ -36,7 +36,7 @@ def test_f45_all_nodes_lose_power_and_come_back_in_any_order(fault, cluster):
     skew = random.Random(45)
     delays = {node: skew.uniform(0, 60) for node in cluster.names}
     fault.power_off(*cluster.names)
-    fault.begins("power of all nodes cut, given back after " + ", ".join(f"{d:.0f} s" for d in delays.values()))
+    fault.begins("power of all nodes cut, restored after " + ", ".join(f"{d:.0f} s" for d in delays.values()))
 
     def later(node):
         time.sleep(delays[node])
@@ -49,7 +49,7 @@ def test_f45_all_nodes_lose_power_and_come_back_in_any_order(fault, cluster):
         thread.join()
     last = max(delays.values())
     fault.recovers("the cluster to be whole, without an apply", lambda: not cluster.problems())
-    fault.measured["after the last node got power, s"] = round(fault.seconds - last, 1)
+    fault.measured["after the last power-on, s"] = round(fault.seconds - last, 1)
     assert {node: fact["node_id"] for node, fact in cluster.look().items()} == ids
 
 
@@ -69,7 +69,7 @@ def test_g13_a_cluster_that_was_switched_off_starts_in_any_order(fault, cluster)
             cluster.container(node).start()
             time.sleep(order.uniform(0, 10))
         fault.power_on(names[-1])
-        fault.begins(f"`rpiomega shutdown --yes` {STARTS} times, power given back in random order")
+        fault.begins(f"`rpiomega shutdown --yes` {STARTS} times, power restored in random order")
         fault.recovers("the cluster to be whole, without an apply", lambda: not cluster.problems())
         took.append(fault.seconds)
         assert {node: fact["node_id"] for node, fact in cluster.look().items()} == ids, names
@@ -175,7 +175,7 @@ def test_f44_no_memory_cgroup_or_no_vxlan(fault, cluster):
     assert result["result"] is True, result["comment"]
     # A fake cgroup file does not work: runc requires the real ones. Many containers have no memory cgroup.
     if cluster.docker(node, "GET", "/info")["MemoryLimit"]:
-        fault.measured["no memory cgroup"] = "not to be had here; tests/modules/test_swarm_check.py, -k f44"
+        fault.measured["no memory cgroup"] = "not testable here; see tests/modules/test_swarm_check.py, -k f44"
         return
     said = " ".join([result["comment"], *result.get("warnings", [])])
     assert "cgroup_enable=memory cgroup_memory=1" in said and "reboot" in said, said
@@ -220,7 +220,7 @@ def test_g08_an_engine_started_with_a_wrong_clock(fault, cluster):
     cluster.wait("the engine's verdict", 60, lambda: cluster.look([node])[node]["state"] == "error")
     cluster.run(node, f"cp -p {FOLDER}/kept.crt {CERTIFICATES}/swarm-node.crt")
     fault.begins(
-        f"the engine of {node} started with a clock by which its certificate is not valid; then the clock is right"
+        f"the engine of {node} started with a clock that invalidates its certificate; then the clock is corrected"
     )
     result = cluster.member(node)
     assert result["result"] is True, result["comment"]

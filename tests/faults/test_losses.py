@@ -33,7 +33,7 @@ def test_f10_two_of_three_consul_servers_are_permanently_lost(fault, cluster):
     assert (asked["res"], "would make" in asked["message"]) == (False, True), asked
     done = cluster.call(survivor, "consul.recover_peers", f"confirm={survivor}", check=False)
     assert done["res"] is True, done
-    fault.measured["a leader again, s"] = round(fault.since(), 1)
+    fault.measured["new leader, s"] = round(fault.since(), 1)
     assert cluster.record() == before
     for node in lost:
         fault.start_consul(node)
@@ -63,7 +63,7 @@ def test_f23_two_of_three_managers_are_permanently_lost(fault, cluster):
     assert own in str(wrong), wrong
     done = cluster.call(survivor, "swarm.force_new_cluster", own, check=False)
     assert isinstance(done, dict) and done["cluster_id"] == own, done
-    fault.measured["one manager leads again, s"] = round(fault.since(), 1)
+    fault.measured["new leader, s"] = round(fault.since(), 1)
     for node in lost:
         fault.power_on(node)
     cluster.wait_salt(cluster.names)
@@ -194,7 +194,7 @@ def test_f34_a_certificate_expires_while_its_node_is_off(fault, cluster):
     worker, manager = cluster.workers[0], cluster.managers[-1]
     before = {one["name"]: one["id"] for one in cluster.nodes_seen()}
     for node in (worker, manager):
-        fault.begins(f"certificates of {worker}, then of {manager}, ended while they were off")
+        fault.begins(f"certificates of {worker}, then of {manager}, expired while they were off")
         end = expire(fault, cluster, node)
         state = cluster.wait("the engine's verdict", 60, lambda n=node: cluster.look([n])[n]["state"])
         assert state == "error", state

@@ -40,7 +40,7 @@ def test_f19_poor_wifi_quality(fault, cluster):
     returned = documents(run.result(fault.timeout).out)
     assert set(returned) == set(cluster.names)
     cluster.applied.append({"test": False, "seconds": fault.since(), "returned": returned})
-    fault.measured["applied in it"] = f"{len(returned) - len(failures(returned))} of {len(returned)} nodes"
+    fault.measured["successful applies"] = f"{len(returned) - len(failures(returned))} of {len(returned)} nodes"
     fault.heal()
     fault.recovers("the cluster to be whole", lambda: not cluster.problems())
     fault.seconds = round(fault.since() - SECONDS, 1)

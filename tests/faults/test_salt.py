@@ -41,7 +41,7 @@ def test_f35_the_master_goes_down_during_an_apply(fault, cluster):
     fault.recovers("the job to do its work", lambda: ready(cluster, node) == 1)
     assert not cluster.problems()
     cluster.wait("the job to end, after it could not report", 300, lambda: not running(cluster, node))
-    fault.measured["the job gave up to report, s"] = round(fault.since(), 1)
+    fault.measured["job stopped reporting, s"] = round(fault.since(), 1)
     refused = masterless(fault, cluster, node)
     assert "belongs to a Consul cluster with another certificate authority" in refused, refused
     assert not cluster.problems()

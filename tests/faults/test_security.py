@@ -48,7 +48,7 @@ def test_f38_root_on_a_worker_obtains_no_foreign_secret(fault, cluster):
     fault.undo_later("the rogue server's seat", lambda: unseat(cluster))
     denied = f"/etc/salt/pki/master/minions_denied/{other}"  # what the master keeps of the attempt with that name
     fault.undo_later("the key that was refused", lambda: cluster.run(cluster.master, f"rm -f {denied}"))
-    fault.begins("root on a worker tries every way in tests/faults/attack.py")
+    fault.begins("root on a worker runs every attack in tests/faults/attack.py")
     holder = fault.holder(other, "rpiomega/swarm/faults/lock", hold=400)
     address = cluster.address(cluster.master)
     session = cluster.wait("the lock to be held", 60, lambda: [one for one in holder.lines() if one["event"] == "held"])
@@ -87,8 +87,8 @@ def test_f38_root_on_a_worker_obtains_no_foreign_secret(fault, cluster):
         obtained |= {name: got} if got else {}
     assert idle == {}, "attempts that do not work, and prove nothing"
     assert set(attempts) == set(CONTROLS)
-    fault.measured["ways tried"] = len(attempts)
-    fault.measured["ways that gave a secret"] = len(obtained)
+    fault.measured["attacks"] = len(attempts)
+    fault.measured["successful attacks"] = len(obtained)
     assert obtained == {}
     assert seats(cluster) == rights, "the attack promoted or demoted somebody"
     now = {key: cluster.ask(other, ["consul", "GET", f"/v1/kv/rpiomega/swarm/{key}?raw"])[0] for key in KEYS}
@@ -136,7 +136,7 @@ def test_f39_an_unknown_node_with_the_worker_token_gets_no_tasks(fault, cluster)
     node, name = cluster.workers[0], "pi9"
     unknown_node = UnknownNode(fault, cluster, node, name)
     stolen = cluster.docker(cluster.leading(), "GET", "/swarm")["JoinTokens"]["Worker"]
-    fault.begins("an engine that no site names joins with the worker token")
+    fault.begins("an unknown engine joins with the worker token")
     said = unknown_node.join(address, stolen)
     cluster.wait(f"the unknown node to be a member, whose join printed: {said}", 60, lambda: name in seats(cluster))
     returned = cluster.must_apply(sls="swarm")
@@ -147,7 +147,7 @@ def test_f39_an_unknown_node_with_the_worker_token_gets_no_tasks(fault, cluster)
     assert now != stolen, "the worker token is the one that was stolen"
     published = cluster.consul(cluster.master, "GET", "/v1/kv/rpiomega/swarm/worker-token?raw")
     assert published["token"] == now
-    fault.measured["tasks of older services it was given before the pause"] = len(tasks(cluster, name))
+    fault.measured["tasks assigned before the pause"] = len(tasks(cluster, name))
     secret = f"{SERVICE}-secret"
     fault.undo_later("the service with a secret", lambda: forget(cluster, secret))
     serve(cluster, secret)

@@ -28,7 +28,7 @@ def services(cluster):
 def test_g05_a_global_service_that_fails_on_every_node(fault, cluster):
     manager = cluster.leading()
     service = {"image": cluster.image(), "command": ["sh", "-c", "exit 3"], "deploy": {"mode": "global"}}
-    fault.begins("a stack with a global service that ends at once on every node")
+    fault.begins("a stack with a global service that exits immediately on every node")
     failed = deploy(fault, cluster, manager, {"crash": service})
     assert failed["result"] is False, failed
     assert "0 of 4 tasks run" in failed["comment"] and "non-zero exit (3)" in failed["comment"], failed["comment"]
@@ -59,7 +59,7 @@ def test_g05_a_global_service_whose_port_is_in_use_on_one_node(fault, cluster):
 def test_g10_invalid_stack_files(fault, cluster):
     manager = cluster.leading()
     good = {"image": cluster.image(), "command": ["sleep", "1000000"]}
-    fault.begins("compose files that are wrong, and one that the engine refuses half-way")
+    fault.begins("invalid compose files, and one that the engine rejects partway")
     wrong = {
         "an unknown option": ({**good, "nope": 1}, ("nope", "`nope`")),
         "a wrong mode": ({**good, "deploy": {"mode": "each"}}, ("Unknown mode: each", "use `replicated` or `global`")),

@@ -57,7 +57,7 @@ def test_f22_two_of_three_managers_die_and_nothing_is_forced(fault, cluster):
     said = json.loads(cluster.rpiomega("status", "--json", check=False).stdout)
     assert (said["swarm"]["quorum"], said["swarm"]["up"], said["swarm"]["voters"]) == (False, 1, 3), said["swarm"]
     assert {n: cluster.tasks().get(n) for n in cluster.workers} == {n: workers[n] for n in cluster.workers}
-    fault.begins(f"power of {' and '.join(lost)} cut, then of {lost[0]} given back")
+    fault.begins(f"power of {' and '.join(lost)} cut, then of {lost[0]} restored")
     fault.power_on(lost[0])
     fault.recovers("the swarm to have a leader again", lambda: not leaderless(cluster, survivor))
     assert cluster.member(survivor)["result"] is True
@@ -110,7 +110,7 @@ def up(entry):
 
 def test_f30_a_demotion_that_would_break_the_quorum_is_refused(fault, cluster):
     _, dead, last = cluster.managers
-    fault.begins(f"power of {dead} cut, then {last} shall become a worker")
+    fault.begins(f"power of {dead} cut, then {last} is changed to a worker")
     fault.power_off(dead)
     cluster.wait(f"{dead} to be unreachable", 60, lambda: not reachable(cluster, dead))
     began = fault.since()
@@ -236,7 +236,7 @@ def test_g07_entries_of_incomplete_joins_are_removed(fault, cluster):
     manager = cluster.leading()
     script = Path(__file__).parents[1] / "modules" / "ghost.py"
     cluster.put(manager, f"{FOLDER}/ghost.py", script.read_text())
-    fault.begins("three certificates asked for with the worker token and never fetched")
+    fault.begins("three certificates requested with the worker token and never fetched")
     ask = f"docker swarm join-token -q worker | {SALT_PYTHON} {FOLDER}/ghost.py {cluster.lab.node_address(manager)}"
     cluster.run(manager, f"for turn in 1 2 3; do {ask} || exit 1; done")
     left = nameless(cluster)
