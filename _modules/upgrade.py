@@ -11,7 +11,7 @@ import logging
 from salt.exceptions import CommandExecutionError
 
 from omega.consul import client as consul_client
-from omega.core import execution, job
+from omega.core import execution, job, power
 from omega.core import pillar as salt_pillar
 from omega.site import nodes as site_nodes
 from omega.swarm import minion
@@ -284,8 +284,7 @@ def reboot():
 
         salt rpiomega-2 upgrade.reboot
     """
-    command = "systemd-run --quiet --collect --on-active=1 --timer-property=AccuracySec=100ms systemctl reboot"
-    result = __salt__["cmd.run_all"](command.split(), python_shell=False)
+    result = __salt__["cmd.run_all"](power.REBOOT.split(), python_shell=False)
     if result["retcode"]:
         raise CommandExecutionError(f"cannot schedule the reboot: {result['stderr'] or result['stdout']}")
     return True

@@ -6,6 +6,7 @@ after the next boot the services are on the same nodes.
 
 from __future__ import annotations
 
+from omega.core import power
 from omega.core.polling import NotYet, TimedOut, until
 from rpiomega.errors import ChecksFailed, NodeError, Refused
 from rpiomega.health.status.view import ClusterView, Quorum, compose
@@ -15,8 +16,6 @@ from rpiomega.remote.report import count
 from rpiomega.remote.session import Session
 from rpiomega.remote.ssh import Remote, SshError
 
-# By default a timer may elapse up to a minute late (systemd.timer(5), AccuracySec).
-POWEROFF_COMMAND = "systemd-run --quiet --collect --on-active=1 --timer-property=AccuracySec=100ms systemctl poweroff"
 UNDETECTABLE = "cannot detect through the SSH ProxyCommand whether the node is off"
 POWEROFF_TIMEOUT = 150.0  # seconds for a board to power off; systemd alone gives each unit 90 to stop
 
@@ -96,7 +95,7 @@ def describe_impact(facts: dict[str, ClusterStatus], names: list[str], everythin
 def power_off(row: Row, remote: Remote) -> None:
     """Power a node off, and wait until it is off. Raise NodeError if it refuses or stays on."""
     row.start("power off")
-    done = remote.run(remote.as_root(POWEROFF_COMMAND), timeout=30)
+    done = remote.run(remote.as_root(power.POWEROFF), timeout=30)
     if done.returncode:
         last = done.stderr.decode(errors="replace").strip() or "no reason given"
         raise NodeError(f"cannot power off: {last}", "run `sudo systemctl poweroff` on the board")

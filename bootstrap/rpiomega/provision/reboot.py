@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import time
 
+from omega.core import power
 from omega.core.polling import NotYet, until
 from omega.core.process import last_line
 from rpiomega.errors import NodeError
@@ -25,9 +26,7 @@ def reboot(remote: Remote, node: SiteNode, managed: bool = True, timeout: float 
     Raise NodeError if it does not come back, has a different name, or lacks its static address (only if `managed`).
     """
     before = identity(remote)
-    # By default a timer may elapse up to a minute late (systemd.timer(5), AccuracySec).
-    command = "systemd-run --quiet --collect --on-active=1 --timer-property=AccuracySec=100ms systemctl reboot"
-    done = remote.run(remote.as_root(command), timeout=30)
+    done = remote.run(remote.as_root(power.REBOOT), timeout=30)
     if done.returncode:
         cause = f"cannot reboot {node.name}: {last_line(done.stderr)}"
         raise NodeError(cause, "run `sudo systemctl reboot` on the board", "reboot")
