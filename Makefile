@@ -11,6 +11,7 @@
 # make clean       remove what was built here (not a running demo)
 NODES ?=
 RELEASE ?=
+CPUS ?=
 # Test files run in parallel, the longest first: most tests wait for real daemons, so three workers fit on two cores.
 # Of tests/faults only the tests that need no cluster.
 checkers = $(patsubst %,tests/faults/test_%.py,comments delay entries health history moves results search setups shown table)
@@ -23,7 +24,7 @@ unexport PYTHONDONTWRITEBYTECODE
 journey = tests/lab/test_journey.py
 pytest = .venv/bin/python -m pytest -p tests.phases -rfEs
 parallel = -n $(WORKERS) --dist loadfile --no-loadscope-reorder
-options = $(if $(NODES),--nodes $(NODES)) $(if $(RELEASE),--release $(RELEASE))
+options = $(if $(NODES),--nodes $(NODES)) $(if $(RELEASE),--release $(RELEASE)) $(if $(CPUS),--cpus $(CPUS))
 started := $(shell date +%s)
 phase = @echo "$(1): $$(( $$(date +%s) - $(started) )) s after the start"
 

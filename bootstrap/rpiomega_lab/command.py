@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import sys
 import time
+from typing import Any
 
 import click
 
@@ -28,6 +29,11 @@ B2 = click.option(
     "--b2/--no-b2",
     default=None,
     help="Run a stand-in for Backblaze B2, with its key in .lab/NAME/b2-admin. Default: off.",
+)
+CPUS = click.option(
+    "--cpus",
+    type=click.FloatRange(0),
+    help="CPU quota of each node in cores; 0.2 is about a Raspberry Pi 3, 0 removes the quota. Default: no quota.",
 )
 # Options end at NODE: the rest is a command with its own options.
 OPTIONS_FIRST = {"allow_interspersed_args": False}
@@ -66,14 +72,13 @@ def lab() -> None:
 @DOCKER
 @SALT
 @B2
-def up(
-    name: str, nodes: int | None, release: str | None, stack: str | None, b2: bool | None, **sources: str | None
-) -> None:
+@CPUS
+def up(name: str, **options: Any) -> None:
     """Create a lab, or start an existing lab.
 
     An existing lab keeps its settings for the options that are not given.
     """
-    started = lifecycle.bring_up(_report, name, nodes, release, stack, b2=b2, **sources)
+    started = lifecycle.bring_up(_report, name, **options)
     for feature, effect in sorted(started.limits.items()):
         click.echo(f"limit {feature}: {effect}")
     click.echo(f"lab {name}: {started.nodes} nodes; rpiomega lab ssh --name {name} {started.node_names()[0]}")
@@ -87,11 +92,12 @@ def up(
 @DOCKER
 @SALT
 @B2
-def demo(name: str, nodes: int | None, release: str | None, b2: bool | None, **sources: str | None) -> None:
+@CPUS
+def demo(name: str, **options: Any) -> None:
     """Turn virtual Pis into a verified cluster, with the commands a person would type."""
     phases = Phases(Lab(state.check_name(name)).results / "demo.log")
     click.echo(f"Full log: {phases.log}\n")
-    cluster = run_demo(lambda: lifecycle.bring_up(phases.write, name, nodes, release, b2=b2, **sources), phases)
+    cluster = run_demo(lambda: lifecycle.bring_up(phases.write, name, **options), phases)
     option = "" if name == "demo" else f" --name {name}"
     click.echo(f"Log in:         .venv/bin/rpiomega lab ssh{option} {cluster.node_names()[0]}")
     click.echo(f"Apply an edit:  .venv/bin/rpiomega apply --site {os.path.relpath(cluster.site_file)}")

@@ -64,12 +64,12 @@ def accept(lab: Lab, log: Path | None = None) -> None:
 
 def _on_master(lab: Lab, command: str, timeout: float, log: Path) -> None:
     master = lab.node_names()[0]
-    _run(remote.argv(lab, master, command), f"`{command}` on {master}", timeout, log)
+    _run(remote.argv(lab, master, command), f"`{command}` on {master}", lab.timeout(timeout), log)
 
 
 def _rpiomega(lab: Lab, command: str, timeout: float, log: Path | None = None) -> None:
     argv = [sys.executable, "-m", "rpiomega", command, "--site", str(lab.site_file)]
-    _run(argv, f"`rpiomega {command}`", timeout, log)
+    _run(argv, f"`rpiomega {command}`", lab.timeout(timeout), log)
 
 
 def _run(argv: list[str], description: str, timeout: float, log: Path | None) -> None:

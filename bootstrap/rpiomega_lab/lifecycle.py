@@ -62,6 +62,7 @@ def bring_up(
     docker: str | None = None,
     salt: str | None = None,
     b2: bool | None = None,
+    cpus: float | None = None,
 ) -> Lab:
     """Start the lab `name`, and return it; an option that is None keeps its previous value."""
     lab = state.load(name) or Lab(name)
@@ -82,6 +83,7 @@ def bring_up(
             served.discard(part)
     lab.vendor = " ".join(sorted(served))
     lab.b2 = lab.b2 if b2 is None else b2
+    lab.cpus = lab.cpus if cpus is None else cpus
     client = engine.connect()
     engine.check_routable(client)
     return up(client, lab, report)
@@ -212,7 +214,7 @@ def _volumes(client: docker.DockerClient, name: str) -> list[Volume]:
 
 def describe(lab: Lab, rows: list[dict[str, Any]]) -> str:
     """Return a lab as JSON text."""
-    settings = {"name": lab.name, "release": lab.release, "subnet": lab.subnet, "limits": lab.limits}
+    settings = {"name": lab.name, "release": lab.release, "subnet": lab.subnet, "cpus": lab.cpus, "limits": lab.limits}
     files = {"site": str(lab.site_file), "ssh_config": str(lab.ssh_config)}
     return json.dumps(settings | {"files": files, "nodes": rows}, indent=2)
 

@@ -24,6 +24,7 @@ if TYPE_CHECKING:
 BOOT_TIMEOUT = 180
 OFF_TIMEOUT = 90
 REQUEST_TIMEOUT = 15  # seconds for one request to the engine
+CPU_PERIOD = 100_000  # microseconds, as with `docker run --cpus`
 DATA = ("/var/lib/docker", "/var/lib/containerd")
 # Docker's default profiles forbid system calls and mounts that a board's systemd and dockerd need.
 _UNCONFINED = ["seccomp=unconfined", "apparmor=unconfined"]
@@ -46,15 +47,28 @@ def find(client: docker.DockerClient, lab: Lab, node: str) -> Container:
 
 
 def ensure(client: docker.DockerClient, lab: Lab, node: str, image: str) -> Container:
-    """Create a node's container unless it exists, and start it."""
+    """Create a node's container unless it exists, set its CPU quota, and start it."""
     with engine.translate_errors(f"cannot start {node}"):
         try:
             container = client.containers.get(container_name(lab, node))
         except docker.errors.NotFound:
             container = _create(client, lab, node, image)
+        _set_cpu_quota(container, lab.cpus)
         if container.status != "running":
             container.start()
         return container
+
+
+def _set_cpu_quota(container: Container, cpus: float) -> None:
+    """Limit all processes of a node, including its containers, to `cpus` cores; 0 removes the limit.
+
+    With cgroup v2, the node's cgroups are children of the container's. With cgroup v1, the node sees only the v2
+    hierarchy (files/pi-init), so no process can leave the container's cgroup of the v1 `cpu` controller.
+    """
+    quota = round(cpus * CPU_PERIOD)
+    if quota != max(container.attrs["HostConfig"]["CpuQuota"], 0):
+        # Docker ignores 0 in an update, so a limit that was set as NanoCpus could never be removed.
+        container.update(cpu_period=CPU_PERIOD, cpu_quota=quota or -1)
 
 
 def wait_booted(lab: Lab, node: str, container: Container, timeout: float = BOOT_TIMEOUT) -> str:
@@ -62,6 +76,7 @@ def wait_booted(lab: Lab, node: str, container: Container, timeout: float = BOOT
 
     :raises LabError: after `timeout` seconds, or if the container stops
     """
+    timeout = lab.timeout(timeout)
     deadline = time.monotonic() + timeout
     state = _wait(timeout, f"{node}: systemd to finish booting", lambda: _systemd(container))
     _wait(deadline - time.monotonic(), f"{node}: SSH host keys", lambda: host_keys(container))
@@ -74,14 +89,14 @@ def wait_login(lab: Lab, node: str, timeout: float = 60) -> None:
     def login() -> tuple[bool, str]:
         process = subprocess.run(
             ["ssh", "-F", str(lab.ssh_config), "-o", "BatchMode=yes", "-o", "ConnectTimeout=5", node, "sudo -n true"],
-            capture_output=True, text=True, timeout=30, check=False,
+            capture_output=True, text=True, timeout=lab.timeout(30), check=False,
         )  # fmt: skip
         return (process.returncode == 0), (process.stderr.strip().splitlines() or ["no answer"])[-1]
 
     description = f"{node}: SSH login as pi"
     until(
         with_status(login),
-        timeout,
+        lab.timeout(timeout),
         description,
         subprocess.TimeoutExpired,
         failure=lambda error: LabError(error.message),

@@ -19,8 +19,10 @@ def argv(lab: Lab, node: str, command: str) -> list[str]:
 def run(lab: Lab, node: str, command: str, timeout: float = 120, check: bool = True) -> str:
     """Run a shell command on a node as pi, return its standard output.
 
-    :raises LabError: if the command fails and `check` is true, or takes longer than `timeout` seconds
+    :raises LabError: if the command fails and `check` is true, or takes longer than `timeout` seconds, scaled
+        by `Lab.timeout`
     """
+    timeout = lab.timeout(timeout)
     try:
         process = subprocess.run(
             argv(lab, node, command),
@@ -50,7 +52,7 @@ def send(lab: Lab, node: str, source: Path, target: str) -> None:
     """Copy a file to a node."""
     process = subprocess.run(
         ["scp", "-q", "-F", str(lab.ssh_config), str(source), f"{node}:{target}"],
-        capture_output=True, text=True, timeout=300, check=False,
+        capture_output=True, text=True, timeout=lab.timeout(300), check=False,
     )  # fmt: skip
     if process.returncode:
         raise LabError(f"{node}: cannot copy {source.name}: {process.stderr.strip()[-200:]}")

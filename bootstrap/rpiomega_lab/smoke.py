@@ -59,7 +59,7 @@ def answers(lab: Lab, timeout: float = 90) -> dict[str, str]:
 
     :raises LabError: a node did not respond within `timeout` seconds
     """
-    deadline = time.monotonic() + timeout
+    deadline = time.monotonic() + lab.timeout(timeout)
     pages: dict[str, str] = {}
     for node in lab.node_names():
         url = f"http://{lab.node_address(node)}:{PORT}/"
@@ -74,7 +74,7 @@ def overlay_traffic(lab: Lab, timeout: float = 90) -> dict[tuple[str, str], str]
     :return: (source node, target node) -> page
     :raises LabError: a pair of nodes could not connect within `timeout` seconds
     """
-    deadline = time.monotonic() + timeout
+    deadline = time.monotonic() + lab.timeout(timeout)
     tasks = {node: _task(lab, node) for node in lab.node_names()}
     pages = {}
     for source, (container, _) in tasks.items():
@@ -112,7 +112,7 @@ def _task(lab: Lab, node: str) -> tuple[str, str]:
 def _remove(lab: Lab, master: str) -> None:
     remote.run(lab, master, f"sudo docker service rm {NAME}", check=False)
     command = f"sudo docker network rm {NAME} >/dev/null; sudo docker network ls -q --filter name={NAME}"
-    if until_clear(lambda: remote.run(lab, master, command, check=False), 60):
+    if until_clear(lambda: remote.run(lab, master, command, check=False), lab.timeout(60)):
         raise LabError(f"{master}: network {NAME} cannot be removed: `docker network inspect {NAME}` lists its users")
 
 

@@ -25,6 +25,7 @@ class Lab:
 
     `vendor`: the apt repositories that are served: "docker", "docker salt", or "" (use the distribution's Docker).
     `b2`, `registry`: whether the stand-ins for Backblaze B2 and Docker Hub run.
+    `cpus`: the CPU quota of each node in cores, 0 for no quota.
     """
 
     name: str
@@ -35,6 +36,7 @@ class Lab:
     vendor: str = "docker"
     b2: bool = False
     registry: bool = False
+    cpus: float = 0
     limits: dict[str, str] = field(default_factory=dict)
 
     @property
@@ -71,6 +73,10 @@ class Lab:
     def network(self) -> str:
         """Name of the lab's Docker network; its containers' names start with it too."""
         return f"rpiomega-{self.name}"
+
+    def timeout(self, seconds: float) -> float:
+        """Scale a timeout that suits nodes with two cores to this lab's CPU quota: tenfold at 0.2 cores."""
+        return seconds * max(1, 2 / self.cpus) if self.cpus else seconds
 
     def node_names(self) -> list[str]:
         """Return the nodes' names in order; the first is the master."""
@@ -162,7 +168,7 @@ def write_ssh(lab: Lab, host_keys: dict[str, list[str]]) -> None:
         "    IdentitiesOnly yes",
         f'    UserKnownHostsFile "{lab.known_hosts}"',
         "    StrictHostKeyChecking yes",
-        "    ConnectTimeout 10",
+        f"    ConnectTimeout {lab.timeout(10):.0f}",
         "    LogLevel ERROR",
     ]
     lab.ssh_config.write_text("\n".join(lines) + "\n")
