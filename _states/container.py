@@ -6,6 +6,7 @@ Salt 3008 has no Docker states, and those of earlier releases could not predict 
 
 import os
 
+from omega.core import image_archive
 from omega.docker import containers, engine
 
 
@@ -14,7 +15,8 @@ def image_present(name, archive=None):
     Ensure that an image is present, by loading an archive or pulling from a registry.
 
     :param name: the image's name with its tag
-    :param archive: source of a ``docker save`` tarball (``salt://…``); without it the image is pulled
+    :param archive: source of a ``docker save`` tarball (``salt://…``), or a mapping of Debian architectures to
+        sources; without it the image is pulled
     :return: a state result
 
     .. code-block:: yaml
@@ -24,6 +26,12 @@ def image_present(name, archive=None):
             - name: hashicorp/consul:1.22.7
     """
     ret = {"name": name, "result": True, "changes": {}, "comment": f"{name} is present"}
+    if archive and isinstance(archive, dict):
+        architecture = __grains__["osarch"]
+        if architecture not in archive:
+            comment = f"{name} has no archive for {architecture}: {image_archive.hint(architecture)}"
+            return {**ret, "result": False, "comment": comment}
+        archive = archive[architecture]
     try:
         client = engine.connect(timeout=600)
     except engine.EngineError as error:
@@ -107,6 +115,8 @@ def _load(client, name, archive):
     path = __salt__["cp.cache_file"](archive)
     if not path or not os.path.exists(path):
         return f"{name}: {archive} was not found on the master: run `rpiomega bootstrap` for the master again"
+    if problem := image_archive.mismatch(path, __grains__["osarch"]):
+        return f"{name}: {archive} {problem}: {image_archive.hint(__grains__['osarch'])}"
     hint = "recreate the archive with `docker save`, and check `df` on this node"
     with engine.api_errors(f"{name}: {archive} cannot be loaded", hint), open(path, "rb") as file:
         client.images.load(file)

@@ -11,7 +11,12 @@ include:
 consul.image:
   container.image_present:
     - name: {{ omega.consul.image | json }}
-    {% if omega.consul.archive %}
+    {% if omega.consul.archive and omega.consul.archive is mapping %}
+    - archive:
+        {% for architecture, path in omega.consul.archive.items() if path %}
+        {{ architecture }}: {{ ('salt://' ~ (path.split('/') | last)) | json }}
+        {% endfor %}
+    {% elif omega.consul.archive %}
     - archive: {{ ('salt://' ~ (omega.consul.archive.split('/') | last)) | json }}
     {% endif %}
     - require:

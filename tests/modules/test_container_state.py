@@ -3,6 +3,7 @@
 import uuid
 
 import failing_engine
+import image_archives
 import pytest
 import tiny_image
 
@@ -161,6 +162,17 @@ def test_an_archive_of_another_image_is_reported(engine, image, states, tmp_path
         answer = loaded["container.image_present"]("rpiomega/absent:1", archive=str(archive))
     assert answer["result"] is False
     assert "contains another image" in answer["comment"]
+
+
+@pytest.mark.parametrize("own_archive", [True, False])
+def test_an_archive_for_another_architecture_is_not_loaded(states, machine_grains, tmp_path, monkeypatch, own_archive):
+    monkeypatch.setattr(docker.models.images.ImageCollection, "load", lambda *_: pytest.fail("loaded"))
+    archive = str(image_archives.write(tmp_path / "image.tar.gz", "s390x"))
+    archives = {machine_grains["osarch"] if own_archive else "s390x": archive}
+    with states() as loaded:
+        answer = loaded["container.image_present"]("rpiomega/absent:1", archive=archives)
+    assert (answer["result"], answer["changes"]) == (False, {})
+    assert machine_grains["osarch"] in answer["comment"]
 
 
 def test_a_corrupt_archive_is_reported(states, tmp_path):

@@ -63,6 +63,8 @@ def _node_conflicts(site: dict[str, Any]) -> Iterator[Problem]:
 def _check(value: Any, spec: dict[str, Any], path: str) -> Iterator[Problem]:
     if value is None and spec.get("nullable"):
         return
+    if spec.get("or_single") and not isinstance(value, dict):
+        spec = spec["items"]
     container = CONTAINERS.get(spec["type"])
     if container is None:
         yield from _check_scalar(value, spec, path)

@@ -78,7 +78,7 @@ def load(session: Session, source: Source, passphrase_file: Path | None = None, 
     session.say(f"{newest}: {archive.describe()}")
 
     def read_copy(key: str, name: str) -> bytes:
-        if key == site_files.CONSUL_IMAGE:  # too large for an archive
+        if key.startswith(site_files.CONSUL_IMAGE):  # too large for an archive
             return snapshot.read_file(repositories, newest, f"{SERVED}/{name}")
         return archive.read(f"{SITE_FILES}/{key}")
 

@@ -9,13 +9,14 @@ import json
 import os
 from collections.abc import Callable
 from pathlib import Path
-from typing import Any
+from typing import Any, get_args
 
 import yaml
 
 from omega.core.files import replacing
 from rpiomega.node.steps.formula import CA_BUNDLE, WIFI_SECRET
 from rpiomega.site.document import TOP
+from rpiomega.site.values import Architecture
 
 CONSUL_IMAGE = "consul.archive"
 RESTORED = "restored"  # a folder beside the site file, for files that used to be outside the site file's folder
@@ -32,7 +33,8 @@ def restore(text: str, folder: Path, read_copy: ReadCopy, trusted: bool, say: Ca
         choose paths outside `folder`
     :param say: receives a line for each file and each change
     """
-    for key in (CONSUL_IMAGE, CA_BUNDLE, WIFI_SECRET):
+    archives = [f"{CONSUL_IMAGE}.{architecture}" for architecture in get_args(Architecture)]
+    for key in (CONSUL_IMAGE, *archives, CA_BUNDLE, WIFI_SECRET):
         value = _get(text, key)
         path = folder / os.path.expanduser(value)
         if not value or os.path.exists(path):

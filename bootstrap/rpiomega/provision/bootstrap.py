@@ -97,6 +97,9 @@ class Bootstrap:
     def _steps(self, row: Row, node: SiteNode) -> None:
         row.start("ssh")
         remote = self.preflight.passed(row.name)
+        membership = self.preflight.memberships.get(row.name)
+        if membership and membership.architecture and not membership.swarm:  # a member has its image already
+            upload.check_consul_archive(self.session, membership.architecture)
         is_master = node is self.site.master
         outcomes = self._run_steps(remote, row, self._first_steps(node))
         if outcomes[Hostname].status == "changed":

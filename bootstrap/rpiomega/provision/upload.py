@@ -10,7 +10,8 @@ from pathlib import Path
 from typing import Any
 
 from omega.core import files as core_files
-from rpiomega.errors import BadInput
+from omega.core import image_archive
+from rpiomega.errors import BadInput, NodeError
 from rpiomega.node.salt_onedir import Repository
 from rpiomega.node.step import Step
 from rpiomega.node.steps.formula import CA_BUNDLE, WIFI_SECRET, Formula
@@ -86,11 +87,24 @@ def stack_files(session: Session) -> dict[str, str]:
 
 def served_files(session: Session) -> dict[Path, ServedFile]:
     """Return the large files that the master serves to all nodes, by their path on the workstation."""
-    if not session.site.consul.archive:
-        return {}
-    path = session.site_file.parent / Path(session.site.consul.archive).expanduser()
-    status = path.stat()
-    return {path: ServedFile(path.name, _sha256(path, status.st_mtime_ns), status.st_size)}
+    files = {}
+    for name in session.site.consul.archives.values():
+        path = session.site_file.parent / Path(name).expanduser()
+        status = path.stat()
+        files[path] = ServedFile(path.name, _sha256(path, status.st_mtime_ns), status.st_size)
+    return files
+
+
+def check_consul_archive(session: Session, architecture: str) -> None:
+    """Raise NodeError if the site has Consul archives, but none with an image for a node's Debian `architecture`."""
+    archives = session.site.consul.archives
+    if not archives:
+        return
+    name = archives.get(("consul", "archive")) or archives.get(("consul", "archive", architecture))
+    if not name:
+        raise NodeError(f"consul.archive has no file for {architecture}", image_archive.hint(architecture), "site")
+    if problem := image_archive.mismatch(str(session.site_file.parent / Path(name).expanduser()), architecture):
+        raise NodeError(f"consul.archive: {name} {problem}", image_archive.hint(architecture), "site")
 
 
 @functools.cache

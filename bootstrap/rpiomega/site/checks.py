@@ -28,6 +28,7 @@ def problems(site: Site, base: Path | None) -> Iterator[Problem]:
     yield from _addresses(site)
     if base:
         yield from _files(site, base)
+    yield from _archive_names(site)
     yield from _upgrades(site)
     yield from checks_backup.problems(site)
     yield from _b2(site)
@@ -150,7 +151,7 @@ def _host_conflicts(site: Site, owners: dict[str, str]) -> Iterator[Problem]:
 
 def _files(site: Site, base: Path) -> Iterator[Problem]:
     required = {
-        ("consul", "archive"): site.consul.archive,
+        **site.consul.archives,
         ("users", "identity"): site.users.identity,
         ("sources", "ca_bundle"): site.sources.ca_bundle,
     }
@@ -173,6 +174,15 @@ def _files(site: Site, base: Path) -> Iterator[Problem]:
             yield Problem(key, "not_found", f"{path} does not exist", "paths are relative to the site file")
         except OSError as error:
             yield Problem(key, "unreadable", f"cannot read {path}: {error.strerror}", "check the path and permissions")
+
+
+def _archive_names(site: Site) -> Iterator[Problem]:
+    """The master keeps all archives in one directory, so different archives need different file names."""
+    paths: dict[str, str] = {}  # file name -> path
+    for key, path in site.consul.archives.items():
+        other = paths.setdefault(Path(path).name, path)
+        if other != path:
+            yield Problem(key, "duplicate", f"{path} has the same file name as {other}", "rename one of the files")
 
 
 def _b2(site: Site) -> Iterator[Problem]:

@@ -22,8 +22,8 @@ def describe(model: type[BaseModel]) -> dict[str, Any]:
 
     Each spec has a `type`: string, integer, boolean, any, list, mapping, section, or several joined by " or ".
     Where they apply, it also has `description`, `default`, `nullable`, `enum`, `min`, `max`, `min_length`, `items`
-    (spec of the values of a list or mapping), `names` (constraints on a mapping's keys), and the fields of
-    `StringFormat`.
+    (spec of the values of a list or mapping), `names` (constraints on a mapping's keys), `or_single` (a single
+    item may replace the mapping), and the fields of `StringFormat`.
     """
     annotations = get_type_hints(model, include_extras=True)
     keys = {}
@@ -47,6 +47,8 @@ def _describe_type(annotation: Any) -> dict[str, Any]:
         return _describe_type(arguments[0]) | _constraints(arguments[1:])
     if origin in (Union, types.UnionType):
         members = [_describe_type(member) for member in arguments if member is not type(None)]
+        if members[-1].get("items") == members[0]:  # X | dict[..., X]
+            return {**members[-1], "or_single": True}
         spec = members[0] if len(members) == 1 else {"type": " or ".join(member["type"] for member in members)}
         return {**spec, "nullable": True} if len(members) < len(arguments) else spec
     if origin is Literal:

@@ -16,6 +16,7 @@ from rpiomega.site.describe import describe
 from rpiomega.site.document import TOP, Document
 from rpiomega.site.errors import KeyPath, Problem, SiteError
 from rpiomega.site.schema import Site
+from rpiomega.site.values import LOCATION_MARKERS
 
 # Pydantic's error type -> the expected type
 _EXPECTED = {
@@ -132,7 +133,7 @@ def _with_line(problem: Problem, document: Document) -> Problem:
 
 def _translate(detail: dict[str, Any], unquoted: str | None) -> Problem:
     """Convert a pydantic error to a Problem. `unquoted` is the value's source text if it has no quotes."""
-    key = tuple(part for part in detail["loc"] if part != "[key]")  # pydantic's marker for an invalid mapping key
+    key = tuple(part for part in detail["loc"] if part not in LOCATION_MARKERS)
     error_type, value = detail["type"], detail["input"]
     context = detail.get("ctx", {})
     if error_type == "extra_forbidden":
@@ -190,4 +191,4 @@ def _spec_at(path: KeyPath) -> dict[str, Any]:
     spec = describe(Site)
     for part in path:
         spec = spec.get("items") or spec.get("keys", {}).get(part, {})
-    return spec
+    return spec["items"] if spec.get("or_single") else spec

@@ -118,7 +118,8 @@ def _table(keys: dict[str, Any], required: list[str]) -> str:
 
 
 def _type_name(spec: dict[str, Any]) -> str:
-    return f"{spec['type']} of {spec['items']['type']}" if "items" in spec else spec["type"]
+    name = f"{spec['type']} of {spec['items']['type']}" if "items" in spec else spec["type"]
+    return f"{spec['items']['type']}, or {name}" if spec.get("or_single") else name
 
 
 def _allowed_values(spec: dict[str, Any]) -> str:

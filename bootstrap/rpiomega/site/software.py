@@ -9,6 +9,7 @@ from pydantic import Field
 from rpiomega.site.swarm import Stacks, SwarmSpec, SwarmTimeouts
 from rpiomega.site.values import (
     AccountFile,
+    ArchitectureFiles,
     Branch,
     DaemonValue,
     DockerVersion,
@@ -115,8 +116,10 @@ class Consul(Section):
     """The Consul agent, a container on every node."""
 
     image: Image = Field("hashicorp/consul:1.22.7", description="Image, with a pinned tag.")
-    archive: LocalFile = Field(
-        "", description="`docker save` archive of the image, relative to the site file, for offline sites."
+    archive: ArchitectureFiles = Field(
+        "",
+        description="`docker save` archive of the image, relative to the site file, for offline sites. For mixed "
+        "boards, one per architecture: `{arm64: consul-arm64.tar, armhf: consul-armhf.tar}`.",
     )
     allow_unsupported_upgrade: bool = Field(
         False,
@@ -135,6 +138,13 @@ class Consul(Section):
         le=10,
         description="Scales Raft's election timeouts: 1 on a reliable wired network, otherwise 5.",
     )
+
+    @property
+    def archives(self) -> dict[tuple[str, ...], str]:
+        """The path of each archive, by the key path that names it."""
+        if isinstance(self.archive, str):
+            return {("consul", "archive"): self.archive} if self.archive else {}
+        return {("consul", "archive", architecture): path for architecture, path in self.archive.items() if path}
 
 
 class B2(Section):

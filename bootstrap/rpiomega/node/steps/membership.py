@@ -30,7 +30,8 @@ class Membership:
     `start`: tells this board, since its last boot, from all others; `node`, `cluster`, `master`: its mark
     (rpiomega.node.mark); `swarm`: whether it is a member of one; `cached_master`: fingerprint of the master's key that
     its minion has stored; `master_finger`: fingerprint of its own key as a master; `site`: text of the site file that
-    it serves as a master; `accepted`: the minions whose keys it has accepted.
+    it serves as a master; `accepted`: the minions whose keys it has accepted; `architecture`: Debian's name, "" if
+    unknown.
 
     While the master moves to another node: `takeover`: {} unless this board becomes the master (``from``: the former
     one; ``stage``: begun, copied, done); `held`: only `rpiomega move-master` can start a Salt master there; `kept`: the
@@ -49,6 +50,7 @@ class Membership:
     takeover: dict[str, Any] = field(default_factory=dict)
     held: bool = False
     kept: bool = False
+    architecture: str = ""
 
 
 def served_site(board: Board) -> str:
@@ -78,7 +80,11 @@ class ReadMembership(Step[Membership]):
             held=self.board.exists(HELD),
             kept=bool(self.board.glob(KEPT.format("*"))),
             accepted=sorted(os.listdir(folder)) if serves and os.path.isdir(folder) else [],
+            architecture=self._architecture(),
         )
+
+    def _architecture(self) -> str:
+        return self.board.shell.run(["dpkg", "--print-architecture"]).output.strip() if self.board.has("dpkg") else ""
 
     def _start(self) -> list[str]:
         """Return boot ID, start of process 1, addresses. A container has its host's boot ID; a board has its own."""
