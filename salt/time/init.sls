@@ -68,7 +68,12 @@ time.service:
   {% endif %}
 
 {#- Docker starts after time-sync.target, which waits for this unit. The unit has no timeout by default, so set 90 s
-    before enabling it: a node must boot even if no time server responds. -#}
+    before enabling it: a node must boot even if no time server responds.
+
+    timesyncd starts before the network, and learns only from systemd-networkd that a link has come up. Otherwise it
+    retries a failed request after 32 s, 64 s, and so on (manager_connect in systemd's timesyncd-manager.c), which
+    outlasts the timeout. So restart it when the node has a route. network-online.target does not prove that: it is
+    reached at once if the network manager's wait-online service is disabled. The timeout applies to each command. -#}
 {% set wait_unit = 'chrony-wait' if chrony else 'systemd-time-wait-sync' %}
 {% if not chrony or salt['file.file_exists']('/usr/lib/systemd/system/chrony-wait.service') %}
 time.wait.timeout:
@@ -77,8 +82,14 @@ time.wait.timeout:
     - makedirs: True
     - contents: |
         # Written by rpiomega.
+        [Unit]
+        After=network.target
         [Service]
         TimeoutStartSec=90
+        {%- if not chrony %}
+        ExecStartPre=/bin/sh -c 'until ip -4 route | grep -qv linkdown; do sleep 1; done'
+        ExecStartPre=-systemctl try-restart systemd-timesyncd.service
+        {%- endif %}
     - require:
       - file: time.servers
 

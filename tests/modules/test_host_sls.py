@@ -153,6 +153,34 @@ def test_a_container_leaves_clock_and_swap_to_its_host(render, virtual):
     assert ("swap.service" in render("swap", grains=grains, system={"swap": "zram"})) is (virtual == "physical")
 
 
+@pytest.mark.parametrize(
+    ("archive", "source"), [("~/a/c.tar", "salt://c.tar"), ({"arm64": "a/c.tar"}, {"arm64": "salt://c.tar"})]
+)
+def test_consul_archives_come_from_the_master(render, archive, source):
+    assert render("consul", "pi3", consul={"archive": archive})["consul.image"]["archive"] == source
+
+
+def test_the_wait_for_the_clock_restarts_timesyncd_once_the_link_is_up(render, monkeypatch, tmp_path):
+    real = os.path.isfile
+    monkeypatch.setattr(os.path, "isfile", lambda path: "/usr/sbin/" not in str(path) and real(path))
+    drop_in = render("time")["time.wait.timeout"]["contents"]
+    # Each `sleep` advances the link: no address, an address without carrier, up.
+    (tmp_path / "routes").touch()
+    programs = {
+        "ip": "cat routes",
+        "sleep": 'if [ -s routes ]; then echo "10.0.0.0/24"; else echo "10.0.0.0/24 linkdown"; fi > new; mv new routes',
+        "systemctl": 'echo "$* with $(cat routes)"',
+    }
+    for name, script in programs.items():
+        (tmp_path / name).write_text(f"#!/bin/sh\n{script}\n")
+        (tmp_path / name).chmod(0o755)
+    commands = "\n".join(re.findall(r"^ExecStartPre=-?(.*)", drop_in, re.MULTILINE))
+    environment = {"PATH": f"{tmp_path}:/usr/bin:/bin"}
+    output = subprocess.check_output(["sh", "-c", commands], cwd=tmp_path, env=environment, text=True, timeout=20)
+    assert output == "try-restart systemd-timesyncd.service with 10.0.0.0/24\n"
+    assert "TimeoutStartSec=90" in drop_in.splitlines()
+
+
 @pytest.mark.parametrize("program", ["chronyd", "ntpd"])
 def test_the_installed_clients_get_the_sites_servers_or_are_reported(render, monkeypatch, program):
     real = os.path.isfile
