@@ -34,13 +34,14 @@ from omega.site import nodes as site_nodes
 SCHEMA_FILE = os.path.join(os.path.dirname(os.path.abspath(__file__)), "site_schema.json")
 
 
-def ext_pillar(minion_id, pillar, secrets=layout.SECRETS, masters_site=""):
+def ext_pillar(minion_id, pillar, secrets=layout.SECRETS, masters_site="", archives=""):
     """Return the secrets of ``minion_id``, generating them on first use.
 
     :param minion_id: the minion's ID, authenticated by its accepted key
     :param pillar: the pillar rendered so far; ignored, because the minion can forge it
     :param secrets: directory of the secret store, accessible only to its owner
     :param masters_site: for masterless runs, the path of a master's site file; the run is refused if this file exists
+    :param archives: a directory in ``file_roots`` that the master can write to, for the archive of the modules
     :return: ``{"rpiomega_secrets": {...}, "rpiomega_modules": digest}``, or ``{}`` for an unknown minion
     :raises SaltRenderError: the site file is missing or invalid; one line per problem
     """
@@ -67,7 +68,7 @@ def ext_pillar(minion_id, pillar, secrets=layout.SECRETS, masters_site=""):
     if site_nodes.master(site) == minion_id:
         node_secrets.update(store.consul_management(site))
     roots = (__opts__.get("file_roots") or {}).get("base") or []
-    return {"rpiomega_secrets": node_secrets, "rpiomega_modules": modules.served(roots)}
+    return {"rpiomega_secrets": node_secrets, "rpiomega_modules": modules.served(roots, archives)}
 
 
 def _load_site(folder):

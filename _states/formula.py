@@ -104,5 +104,5 @@ def _schedule_finish(service, master_config, commit):
     unit = f"--unit=rpiomega-formula-{commit[:12]}"
     script = [sys.executable, "-I", finish.__file__, master_config, service]
     if process.run(["systemd-run", "--quiet", "--collect", unit, *script], 60).returncode:
-        return f"old modules are still loaded: `salt '*' saltutil.sync_all`, and restart {service}"
+        return f"old modules are still loaded: restart {service}, then run `salt '*' state.apply rpiomega.modules`"
     return f"once no job is running, minions sync their modules and {service} restarts"

@@ -43,6 +43,9 @@ backup.repositories:
       - backup: backup.files
 {% endif %}
 
+{#- Units are removed only if they exist. An `onlyif` would make Salt load every state module in search of
+    `service.mod_run_check`, which takes minutes on a slow board. -#}
+{% set exists = salt['file.file_exists'] %}
 {% for unit, active in timers.items() if has_secrets %}
 {% if active %}
 {{ unit }}.service:
@@ -72,13 +75,13 @@ backup.repositories:
     - require:
       - cmd: {{ unit }}.timer
       - backup: backup.files
-{% else %}
+{% elif exists('/etc/systemd/system/' ~ unit ~ '.timer') or exists('/etc/systemd/system/' ~ unit ~ '.service') %}
 {{ unit }}.timer:
   service.dead:
     - name: {{ unit }}.timer
     - enable: false
-    {#- Without this, test=True would predict that a missing unit is stopped. #}
-    - onlyif: [{fun: file.file_exists, path: /etc/systemd/system/{{ unit }}.timer}]
+    - require_in:
+      - backup: backup.files
   file.absent:
     - name: /etc/systemd/system/{{ unit }}.timer
     - require:
@@ -107,11 +110,12 @@ rpiomega-stopping.service:
       - file: rpiomega-stopping.service
     - require:
       - backup: backup.files
-{% elif has_secrets %}
+{% elif has_secrets and exists('/etc/systemd/system/rpiomega-stopping.service') %}
 rpiomega-stopping.service:
   service.dead:
     - enable: false
-    - onlyif: [{fun: file.file_exists, path: /etc/systemd/system/rpiomega-stopping.service}]
+    - require_in:
+      - backup: backup.files
   file.absent:
     - name: /etc/systemd/system/rpiomega-stopping.service
     - require:
@@ -122,9 +126,4 @@ rpiomega-stopping.service:
 backup.files:
   backup.unconfigured:
     - name: /etc/rpiomega/backup
-    - require:
-      - service: rpiomega-stopping.service
-      {% for unit in timers %}
-      - service: {{ unit }}.timer
-      {% endfor %}
 {% endif %}

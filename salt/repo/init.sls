@@ -10,12 +10,6 @@ repo.formula:
     {#- Set on the command line, for a single run. #}
     - allow_rewrite: {{ (pillar.get('allow_rewrite') is sameas true) | json }}
 
-repo.modules:
-  saltutil.sync_all:
-    - refresh: True
-    - onchanges:
-      - formula: repo.formula
-
 {% if omega.formula.every %}
 repo.schedule:
   schedule.present:

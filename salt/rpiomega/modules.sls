@@ -7,7 +7,12 @@
 {% set installed = salt['file.file_exists'](opts.extension_modules ~ '/modules/rpiomega_modules.py') %}
 {% set digest = salt.get('rpiomega_modules.digest') if installed else none %}
 {% if not served or not digest or digest() != served %}
+{#- The archive installs itself: see omega.core.modules. Without it, Salt fetches the files one by one. #}
+{% set archive = served and salt['cp.cache_file']('salt://rpiomega-modules-' ~ served ~ '.zip') %}
+{% if not archive or salt['cmd.retcode']([grains.pythonexecutable, '-I', archive, opts.extension_modules], python_shell=False) %}
 {% do salt['saltutil.sync_all'](saltenv='base', refresh=False) %}
+{% endif %}
+{% if archive %}{% do salt['file.remove'](archive) %}{% endif %}
 {#- Refresh the running minion too: to find an unknown name it would load every module (see rpiomega_job). #}
 {% do salt['saltutil.refresh_modules']() %}
 

@@ -205,7 +205,6 @@ def test_the_job_that_has_the_master_restarted_returns_first(master, wait, minio
     assert states["repo.formula"]["changes"]["/srv/rpiomega/formula"]["new"] == commit
     assert "sync their modules" in states["repo.formula"]["comment"]
     assert "salt-master restarts" in states["repo.formula"]["comment"]
-    assert states["repo.modules"]["result"] is True
     assert master.head() == commit
     wait("salt-master to be restarted", 120, lambda: master.pid() not in (before, "0"))
     minions_answer(master.lab)

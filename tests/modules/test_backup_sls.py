@@ -1,6 +1,7 @@
 """State `backup` under the site's options, compiled by Salt: units and timers of each node, and no secret in it."""
 
 import json
+import os
 import pathlib
 import shutil
 import subprocess
@@ -34,10 +35,18 @@ def render(tmp_path_factory):
     return render
 
 
+@pytest.fixture
+def units_installed(monkeypatch):
+    """The node has the units of an earlier apply."""
+    isfile = os.path.isfile
+    monkeypatch.setattr(os.path, "isfile", lambda path: "/etc/systemd/system/rpiomega-" in str(path) or isfile(path))
+
+
 def running(found):
     return {name for (name, state), chunk in found.items() if state == "service" and chunk["fun"] == "running"}
 
 
+@pytest.mark.usefixtures("units_installed")
 def test_each_node_has_its_timers_and_the_master_the_retention_timer(render):
     master, worker = render("pi1"), render("pi2")
     assert running(master) == {*(f"{unit}.timer" for unit in UNITS), STOPPING}
@@ -50,6 +59,7 @@ def test_each_node_has_its_timers_and_the_master_the_retention_timer(render):
     assert worker["backup.restic", "backup"]["version"] == "0.19.1"
 
 
+@pytest.mark.usefixtures("units_installed")
 def test_a_site_without_a_bucket_has_no_timer_no_unit_and_no_file(render):
     found = render("pi1", bucket="")
     assert running(found) == set()
@@ -61,11 +71,22 @@ def test_a_site_without_a_bucket_has_no_timer_no_unit_and_no_file(render):
     assert ("backup.restic", "backup") not in found
 
 
+def test_a_site_that_never_had_backups_has_no_state_for_units(render):
+    assert list(render("pi1", bucket="")) == [("backup.files", "backup")]
+
+
+def test_no_state_of_the_highstate_has_a_condition_for_which_salt_loads_every_module():
+    applied = [path for path in (ROOT / "salt").glob("*/*.sls") if path.name != "clean.sls"]
+    conditions = ("- onlyif:", "- unless:", "- creates:", "- check_cmd:")
+    assert [path for path in applied if any(condition in path.read_text() for condition in conditions)] == []
+
+
 def test_a_run_without_the_masters_secrets_leaves_backups_as_they_are(render):
     assert render("pi1", secrets=False) == {}
     assert render("pi1", secrets=False, bucket="") == {}
 
 
+@pytest.mark.usefixtures("units_installed")
 def test_a_drill_can_be_monthly_or_off(render):
     def calendar(**backup):
         chunk = render("pi2", **backup)["rpiomega-backup-drill.timer", "file"]

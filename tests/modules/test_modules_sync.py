@@ -35,6 +35,7 @@ class Node:
         for name in OURS:
             (self.served / name).parent.mkdir(parents=True, exist_ok=True)
             shutil.copy(ROOT / "salt" / name, self.served / name)
+        self.archives = path / "archives"
         (self.served / "_states").mkdir()
         (self.served / "_states/probe.py").write_text(STATE)
         (self.served / "top.sls").write_text("base: {'*': [rpiomega.modules, probe]}")
@@ -46,9 +47,12 @@ class Node:
         (path / "pillar/top.sls").write_text("base: {'*': [site]}")
         options = {"id": "m", "root_dir": str(path / "root"), "extension_modules": "/extmods", "file_client": "local"}
         options |= {"autoload_dynamic_modules": False, "utils_dirs": [str(ROOT / "_utils")]}
-        options |= {"pillar_dirs": [str(ROOT / "_pillar")], "file_roots": {"base": [str(self.served)]}}
+        options |= {
+            "pillar_dirs": [str(ROOT / "_pillar")],
+            "file_roots": {"base": [str(self.served), str(self.archives)]},
+        }
         options |= {"pillar_roots": {"base": [str(path / "pillar")]}}
-        options["ext_pillar"] = [{"rpiomega": {"secrets": str(path / "secrets")}}]
+        options["ext_pillar"] = [{"rpiomega": {"secrets": str(path / "secrets"), "archives": str(self.archives)}}]
         self.config.mkdir()
         (self.config / "minion").write_text(json.dumps(options))
 
@@ -80,6 +84,19 @@ def test_changed_modules_are_used_in_the_same_apply_and_unchanged_ones_are_not_s
     assert {path: after.get(path) for path in before} == before, "what Python compiled is kept, for the next to load"
     node.say("second")
     assert node.apply() == ("second", True)
+
+
+def test_modules_are_not_fetched_one_by_one(node, tmp_path):
+    assert node.apply() == ("first", True)
+    assert not list(tmp_path.glob("root/**/files/base/_*"))
+
+
+def test_modules_are_fetched_one_by_one_if_the_archive_is_damaged(node):
+    node.apply()
+    (archive,) = node.archives.iterdir()
+    archive.write_bytes(archive.read_bytes()[:100])
+    shutil.rmtree(node.extmods)
+    assert node.apply() == ("first", True)
 
 
 def test_differing_modules_are_resynced_and_obsolete_ones_removed(node):

@@ -46,11 +46,12 @@ def active_jobs(master_config: str) -> dict[str, str]:
 
 
 def sync_minions(master_config: str) -> list[str]:
-    """Run `saltutil.sync_all` on all minions, and return the names of those that responded."""
+    """Sync the modules of all minions, and return the names of those that succeeded."""
     import salt.client
 
     with salt.client.LocalClient(master_config) as client:
-        answers = client.cmd("*", "saltutil.sync_all", timeout=SYNC_TIMEOUT)
+        # With `force`: until its restart, the master may be unable to render the new revision's pillar.
+        answers = client.cmd("*", "state.apply", ["rpiomega.modules", "force=True"], timeout=SYNC_TIMEOUT)
     return sorted(name for name, answer in answers.items() if isinstance(answer, dict))
 
 

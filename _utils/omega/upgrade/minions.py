@@ -126,7 +126,7 @@ def result_of(results: dict[str, Any], name: str, function: str) -> Any:
     if not isinstance(result, str):
         return result
     if "is not available" in result:
-        hint = f"on the master: sudo salt {name} saltutil.sync_all"
+        hint = f"on the master: sudo salt {name} state.apply rpiomega.modules"
         raise UpgradeError("unknown_function", f"{function} is not available on {name}", hint)
     if result.startswith(ERROR_PREFIXES) or "Traceback" in result:
         cause = result.strip().splitlines()[-1].removeprefix("ERROR: ").strip()

@@ -31,12 +31,15 @@ ESSENTIAL = [
 PEER_FUNCTIONS = "[swarm.find_data$, swarm.create_data$]"  # omega.services.pinning
 PREFIXES = {"onedir": "/opt/saltstack/salt", "pip": layout.SALT_VENV}
 KEY_TIMEOUT = 90.0
+# In the master's cache, which its user can write to. See omega.core.modules.
+MODULE_ARCHIVES = "/var/cache/salt/master/rpiomega"
 CONFIG = """# Written by rpiomega's bootstrap.
 file_roots:
   base:
     - /srv/rpiomega/formula/salt
     - /srv/rpiomega/served
     - /srv/rpiomega/files
+    - {archives}
 # The site's pillar comes first, so that the formula cannot override it.
 pillar_roots:
   base:
@@ -50,6 +53,7 @@ pillar_dirs:
 ext_pillar:
   - rpiomega:
       secrets: {secrets}
+      archives: {archives}
 reactor:
   - rpiomega/swarm/joined:
     - /srv/rpiomega/formula/salt/reactor/swarm_joined.sls
@@ -117,7 +121,7 @@ class Master(Step[str]):
         os.sync()  # Salt does not sync, and the master cannot start with a key that a power loss left empty
 
     def _files(self) -> list[File]:
-        text = CONFIG.format(secrets=layout.SECRETS) + (
+        text = CONFIG.format(secrets=layout.SECRETS, archives=MODULE_ARCHIVES) + (
             WORKER_POOLS if self._supports("worker_pools") else WORKER_THREADS
         )
         if self._supports("minimum_auth_version"):

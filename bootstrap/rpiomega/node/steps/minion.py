@@ -121,6 +121,8 @@ class Minion(Step[str]):
             "rejected_retry: True\n"
             "# The state rpiomega.modules syncs them, and only when they differ.\n"
             "autoload_dynamic_modules: False\n"
+            "# Search only the files that have a module's name in theirs; otherwise a miss imports all of Salt.\n"
+            "lazy_loader_strict_matching: True\n"
         )
         desired = [File(CONF, text)]
         return desired + service.unit_files(self.board, self.kind, UNIT, "Salt minion", "salt-minion")
