@@ -67,23 +67,6 @@ def info():
 
 
 @execution.errors_of_node
-def is_manager():
-    """
-    Return whether this node is a manager of a swarm, with or without a leader.
-
-    :return: True or False
-    :raises CommandExecutionError: the engine is unreachable
-
-    CLI Example:
-
-    .. code-block:: bash
-
-        salt '*' swarm.is_manager
-    """
-    return _engine().local().control
-
-
-@execution.errors_of_node
 def nodes():
     """
     Return all nodes of the swarm, as a manager sees them.

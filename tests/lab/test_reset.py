@@ -11,7 +11,7 @@ pytestmark = pytest.mark.long
 # Prints rpiomega's files and units, Salt's keys and programs, and the cluster's host names.
 LEFTOVERS = r"""
 find /etc /opt /srv /usr/local /var/lib/rpiomega -xdev ! -type d -path '*rpiomega*' 2>/dev/null
-ls -d /etc/salt/pki /opt/saltstack 2>/dev/null
+ls -d /etc/salt/pki /opt/saltstack /run/rpiomega-agent 2>/dev/null
 command -v salt-call dockerd
 grep -l '^# rpiomega' /etc/hosts
 systemctl list-units --no-legend --plain --state=active 'rpiomega-*' 'salt-*' 'docker*'

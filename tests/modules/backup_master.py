@@ -14,15 +14,15 @@ from botocore.exceptions import ClientError
 from rpiomega.backup.account import Account
 from rpiomega.backup.init import BackupSetup
 from rpiomega.node import backup_kit
+from rpiomega.remote import agent
 from rpiomega.remote.node import Node
 from rpiomega.remote.ssh import Remote
 from rpiomega.site import load
 
 SHIM = """
 import json, os, subprocess, sys
-root, size = sys.argv[1], int(sys.argv[2])
+root = sys.argv[1]
 program = os.path.join(root, "node.pyz")
-open(program, "wb").write(sys.stdin.buffer.read(size))
 # Its standard input stays open: the end of it would cancel the job.
 running = subprocess.Popen([sys.executable, "-I", program], stdin=subprocess.PIPE)
 job = json.loads(sys.stdin.buffer.readline())
@@ -45,8 +45,8 @@ class Board:
 
     def start(self, script, read_only=False):
         self.jobs += 1
-        size = next(line for line in script.splitlines() if line.startswith("SIZE=")).partition("=")[2]
-        command = [sys.executable, "-c", SHIM, str(self.root), size]
+        (self.root / "node.pyz").write_bytes(agent.zipapp())
+        command = [sys.executable, "-c", SHIM, str(self.root)]
         return subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.PIPE)
 
     def ended(self, process):

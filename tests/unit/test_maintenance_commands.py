@@ -10,6 +10,7 @@ from fake_node import FakeNode
 
 from rpiomega.commands import cli
 from rpiomega.errors import CallError
+from rpiomega.node.steps.services import IsManager
 from rpiomega.remote import reach
 from rpiomega.remote.ssh import SshError
 
@@ -29,12 +30,11 @@ REBALANCED = {"moves": {}, "stays": {}, "comment": ""}
 
 @pytest.fixture
 def call(tmp_path, monkeypatch):
-    """call(*arguments, off=[node], **answers) returns the command's result and its calls, without `is_manager`."""
+    """call(*arguments, off=[node], **answers) returns the command's result and its Salt calls."""
     (tmp_path / "site.sls").write_text(SITE)
     monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path))
 
-    def run(*arguments, off=(), **answers):
-        answers = {"swarm.is_manager": True, **answers}
+    def run(*arguments, off=(), is_manager=True, **answers):
         calls = []
 
         def connected(pool, site, name, *_):
@@ -44,16 +44,15 @@ def call(tmp_path, monkeypatch):
 
         def answer(node, arguments):
             function = fake.sent[-1][0]
-            if function != "swarm.is_manager":
-                calls.append(
-                    SimpleNamespace(node=node.remote.name, function=function, arguments=arguments, **fake.options[-1])
-                )
+            calls.append(
+                SimpleNamespace(node=node.remote.name, function=function, arguments=arguments, **fake.options[-1])
+            )
             if function == "swarm.drain":
                 node.on_event({"event": "progress", "what": "w: moving web"})
             return answers[function]
 
         monkeypatch.setattr(reach, "connected", connected)
-        fake = FakeNode(dict.fromkeys(answers, answer)).install(monkeypatch)
+        fake = FakeNode({IsManager: is_manager, **dict.fromkeys(answers, answer)}).install(monkeypatch)
         return CliRunner().invoke(cli.main, [*arguments, "--site", str(tmp_path / "site.sls")]), calls
 
     return run
@@ -94,7 +93,7 @@ def test_a_node_is_its_own_manager_only_if_no_other_is_available(call, node, off
 
 
 def test_without_a_manager_nothing_is_called(call):
-    done, calls = call("rebalance", off=["m"], **{"swarm.is_manager": False})
+    done, calls = call("rebalance", off=["m"], is_manager=False)
     assert (done.exit_code, done.exception.__cause__.kind, calls) == (1, "no_manager", [])
 
 

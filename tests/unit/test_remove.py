@@ -12,6 +12,7 @@ from rpiomega.errors import CallError, Refused
 from rpiomega.node.steps.formula import SiteFile
 from rpiomega.node.steps.keys import DeleteKey, ReadKeys, WaitForMinions
 from rpiomega.node.steps.membership import Membership, ReadMembership
+from rpiomega.node.steps.services import IsManager
 from rpiomega.remote import reach
 
 SITE = """\
@@ -94,7 +95,7 @@ def cluster(tmp_path, monkeypatch):
             ReadKeys: {"old": {"accepted": "aa:bb"}},
             WaitForMinions: [],
             "rpiomega.removal": {**GONE, "address": "192.168.1.12", "consul": "alive", "token": True},
-            "swarm.is_manager": True,
+            IsManager: True,
             "swarm.removal": {"published": "x", "entries": [READY], "data": {}},
         }
     ).install(monkeypatch)

@@ -18,6 +18,7 @@ from rpiomega.node.steps.hostname import edit_hosts
 from rpiomega.node.steps.keys import DeleteKey, ReadKeys, WaitForMinions
 from rpiomega.node.steps.membership import Membership, ReadMembership
 from rpiomega.node.steps.reset import DeleteData, Disconnect, ReadRemains, Remains, RemoveSalt, SnapshotConsul
+from rpiomega.node.steps.services import IsManager
 from rpiomega.remote import reach
 from rpiomega.remote.ssh import SshError
 
@@ -48,7 +49,7 @@ def cluster(tmp_path, monkeypatch):
             ReadKeys: {"w": {"accepted": "aa:bb"}},
             WaitForMinions: [],
             "rpiomega.removal": {**FORGOTTEN, "consul": "alive"},
-            "swarm.is_manager": True,
+            IsManager: True,
             "swarm.removal": {"published": "x", "entries": [entry], "data": {}},
         }
     ).install(monkeypatch)
@@ -97,6 +98,11 @@ def test_the_master_is_reset_last_and_the_loss_of_secrets_is_announced(cluster):
     assert cluster.reset("--all", "--yes").exit_code == 0
     assert cluster.changes[0] == ("m", SnapshotConsul)
     assert cluster.changes[-3:] == [("w", RemoveSalt), ("m", "state.apply"), ("m", RemoveSalt)]
+
+
+def test_no_job_follows_the_removal_of_the_cached_agent(cluster):
+    assert cluster.reset("--all", "--yes").exit_code == 0
+    assert not cluster.dry_runs[-1]  # the job of RemoveSalt, not a later query
 
 
 def test_data_is_deleted_only_on_request_and_before_the_mark(cluster):

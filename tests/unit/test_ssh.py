@@ -7,14 +7,16 @@ import shlex
 import shutil
 import subprocess
 import sys
+import tempfile
 import threading
 import time
+from concurrent.futures import ThreadPoolExecutor
 from types import SimpleNamespace
 
 import claims
 import pytest
 
-from omega.core import apt_rules
+from omega.core import apt_rules, layout
 from rpiomega.errors import NodeError, Stopped
 from rpiomega.node.steps.clock import Clock
 from rpiomega.node.steps.keys import ReadFingerprint, ReadKeys
@@ -294,7 +296,7 @@ def test_login_script_output_is_ignored(sshd, pool, monkeypatch):
     remote.connect(0)
     timeout = threading.Timer(20, connections.cancel)
     timeout.start()
-    monkeypatch.setattr(agent, "LAUNCHER", agent.LAUNCHER.replace("\nfolder=", "\nprintf '\\033]0;pi\\007'\nfolder="))
+    monkeypatch.setattr(agent, "LAUNCHER", "\nprintf '\\033]0;pi\\007'" + agent.LAUNCHER)
     assert Node(remote).steps([ReadFingerprint()])[ReadFingerprint].status == "ok"
     timeout.cancel()
 
@@ -304,7 +306,7 @@ def test_agent_startup_time_is_not_counted_as_clock_offset(sshd, pool, monkeypat
     sshd.start()
     remote = pool(sshd.settings()).remote([HERE])
     remote.connect(0)
-    monkeypatch.setattr(agent, "LAUNCHER", agent.LAUNCHER.replace("\nfolder=", "\nsleep 2\nfolder="))
+    monkeypatch.setattr(agent, "LAUNCHER", "\nsleep 2" + agent.LAUNCHER)
     assert abs(Node(remote).step(Clock(), dry_run=True)) < 1.5
 
 
@@ -313,7 +315,7 @@ def test_cancel_before_the_agent_starts(sshd, pool, monkeypatch):
     connections = pool(sshd.settings())
     remote = connections.remote([HERE])
     remote.connect(0)
-    monkeypatch.setattr(agent, "LAUNCHER", agent.LAUNCHER.replace("\nfolder=", "\nsleep 2\nfolder="))
+    monkeypatch.setattr(agent, "LAUNCHER", "\nsleep 2" + agent.LAUNCHER)
     threading.Timer(1, connections.cancel).start()
     with pytest.raises(Stopped):
         Node(remote).steps([ReadFingerprint()])
@@ -376,13 +378,59 @@ def test_process_cancelled_while_starting_is_terminated(pool, monkeypatch):
     assert began[0].returncode
 
 
+@pytest.fixture(autouse=True)
+def agent_cache(tmp_path, monkeypatch):
+    """The folder in which the board caches the agent."""
+    monkeypatch.setattr(layout, "AGENT_CACHE", str(tmp_path / "agents"))
+    return tmp_path / "agents"
+
+
 def launch(path, install="no", **options):
     """Run the launcher as a board's login shell would, with commands from `path` alone."""
-    script = agent.launcher(len(agent.zipapp()), install == "yes")
-    job = b'{"steps": []}\n'
+    script = agent.launcher(install == "yes")
+    sent = b"%d\n" % len(agent.zipapp()) + agent.zipapp() + b'{"steps": []}\n'
     return subprocess.run(
-        ["/bin/sh", "-c", script], input=agent.zipapp() + job, env={"PATH": str(path)}, capture_output=True, **options
+        ["/bin/sh", "-c", script], input=sent, env={"PATH": str(path)}, capture_output=True, **options
     )
+
+
+@pytest.fixture
+def node(sshd, pool):
+    sshd.start()
+    remote = pool(sshd.settings()).remote([HERE])
+    remote.connect(0)
+    return Node(remote)
+
+
+def test_a_repeated_job_uploads_and_compiles_nothing(node, agent_cache, monkeypatch):
+    node.step(ReadFingerprint(), dry_run=True)
+    bytecode = {path: path.stat().st_ino for path in agent_cache.rglob("*.pyc")}
+    monkeypatch.setattr(agent, "zipapp", lambda: pytest.fail("the agent was sent again"))
+    node.step(ReadFingerprint(), dry_run=True)
+    assert any(path.name.startswith("keys.") for path in bytecode)
+    assert all(path.stat().st_ino == inode for path, inode in bytecode.items())
+    assert not any(path.stat().st_mode & 0o022 for path in [agent_cache, *agent_cache.rglob("*")])
+
+
+def test_each_version_of_the_agent_runs_its_own_code_and_old_versions_are_removed(node, agent_cache, monkeypatch):
+    sources = agent._sources()
+    monkeypatch.setattr(agent, "zipapp", agent.zipapp.__wrapped__)
+    for version in "abcde":
+        keys = sources["rpiomega/node/steps/keys.py"] + f"ReadFingerprint.result = lambda self: '{version}'".encode()
+        monkeypatch.setattr(agent, "_sources", lambda keys=keys: {**sources, "rpiomega/node/steps/keys.py": keys})
+        assert node.step(ReadFingerprint(), dry_run=True) == version
+    assert len(list(agent_cache.iterdir())) == 3
+
+
+def test_concurrent_first_jobs_share_one_copy_of_the_agent(node, agent_cache):
+    with ThreadPoolExecutor() as workers:
+        list(workers.map(lambda _: node.step(ReadFingerprint(), dry_run=True), range(4)))
+    assert len(list(agent_cache.iterdir())) == 1
+
+
+def test_a_job_runs_although_the_agent_cannot_be_cached(node, agent_cache):
+    agent_cache.touch()
+    assert node.steps([ReadFingerprint()], dry_run=True)[ReadFingerprint].status == "ok"
 
 
 def tools(folder, *names):
@@ -433,8 +481,13 @@ def test_launcher_installs_nothing_in_a_dry_run(without_python):
     assert not (without_python / "python3").exists()
 
 
-def test_launcher_reports_missing_sudo_rights():
+def test_launcher_reports_missing_sudo_rights(monkeypatch):
     assert launch("/usr/bin:/bin", user="nobody", cwd="/").returncode == agent.NO_SUDO
+    with tempfile.TemporaryDirectory() as cache:
+        os.chmod(cache, 0o755)
+        monkeypatch.setattr(layout, "AGENT_CACHE", cache)
+        assert launch("/usr/bin:/bin").returncode == 0
+        assert launch("/usr/bin:/bin", user="nobody", cwd="/").returncode == agent.NO_SUDO
 
 
 @pytest.mark.parametrize(

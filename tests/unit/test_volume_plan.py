@@ -24,6 +24,7 @@ from rpiomega.errors import BadInput, CallError, NodeError, Refused
 from rpiomega.node import schema
 from rpiomega.node.board import Board
 from rpiomega.node.steps.call import Signal
+from rpiomega.node.steps.services import IsManager
 from rpiomega.node.steps.volume import ChangeVolume, InspectVolumes
 from rpiomega.node.volume.local import VolumeState
 from rpiomega.remote import reach
@@ -318,9 +319,7 @@ def command(tmp_path, monkeypatch):
         )
 
     monkeypatch.setattr(reach, "board", lambda pool, site, node, *_: Connection(node.name))
-    fake = FakeNode({InspectVolumes: volumes_of, "swarm.is_manager": True, "swarm.volume_plan": PLAN}).install(
-        monkeypatch
-    )
+    fake = FakeNode({InspectVolumes: volumes_of, IsManager: True, "swarm.volume_plan": PLAN}).install(monkeypatch)
     return lambda *words: CliRunner().invoke(cli.main, ["volume", "move", *words, "--site", str(tmp_path / "site.sls")])
 
 

@@ -12,6 +12,7 @@ UPGRADE_LOCK = "/run/rpiomega/upgrade/lock"
 UPGRADE_JOURNAL = "/var/lib/rpiomega/upgrade/journal.json"
 
 # On every node.
+AGENT_CACHE = "/run/rpiomega-agent"  # one folder for each version of `rpiomega.node`
 SALT_VENV = "/opt/rpiomega/salt"  # if Salt was installed with pip
 
 BACKUP_CONFIG = "/etc/rpiomega/backup"

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from rpiomega.errors import NodeError, Refused
+from rpiomega.node.steps.services import IsManager
 from rpiomega.remote.node import Event, Node
 from rpiomega.remote.session import Session
 
@@ -30,7 +31,7 @@ def connect_manager(session: Session, avoid: str = "") -> tuple[str, Node]:
             # Do not wait for a node that is off while there are other candidates.
             remote = session.node(name, wait=session.wait if name == names[-1] else 0).remote
             manager = Node(remote, print_progress, session.wait)
-            if manager.call("swarm.is_manager") is True:
+            if manager.step(IsManager(), dry_run=True):
                 return name, manager
             problems.append(f"{name}: not a manager at present")
         except NodeError as error:

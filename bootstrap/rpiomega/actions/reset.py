@@ -113,8 +113,7 @@ class Reset:
             phases.append(NodePhase("Apply the clean states", group, self._clean, done=self._has_no_minion))
             if self.request.delete_data:
                 phases.append(self._step_phase("Delete the data", group, DeleteData()))
-            # Without arguments, Sources removes the site's proxy, package index and certificate authorities.
-            phases.append(self._step_phase("Remove Salt", group, Sources(), RemoveSalt()))
+            phases.append(NodePhase("Remove Salt", group, self._remove_salt, done=lambda name: name not in self.marked))
         return [*phases, Phase("List what is kept", self._list_remains, done=lambda: not self.marked)]
 
     def next_steps(self) -> list[str]:
@@ -207,10 +206,16 @@ class Reset:
         if failures:
             raise NodeError(printable(" ".join(failures[0].split())), "fix the cause on the board")
 
+    def _remove_salt(self, row: Row) -> None:
+        # Without arguments, Sources removes the site's proxy, package index and certificate authorities. This is the
+        # board's last job: another would leave a cached agent behind.
+        outcomes = self.session.node(row.name, row).steps([Sources(), RemoveSalt(), ReadRemains()])
+        self._remains[row.name] = outcomes[ReadRemains].result
+
     def _list_remains(self) -> None:
         for name in self.request.names:
             if name in self.marked:
-                remains = self.session.node(name).step(ReadRemains(), dry_run=True)
+                remains = self._remains[name]
                 lines = [printable(f"  {path}: {text}") for path, text in (remains.data | remains.other).items()]
                 self.session.say(f"{name} was reset.{' Kept:' if lines else ''}", *lines)
         self.session.say(*ALWAYS_KEPT)

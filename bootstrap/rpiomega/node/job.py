@@ -50,7 +50,6 @@ def emit(event: str, **values: object) -> None:
 
 def main() -> int:
     """Run the job given on standard input; return 0 if all steps went well, 1 otherwise."""
-    os.umask(0o022)
     # A login script may have printed text without an end of line.
     sys.stdout.write("\n")
     emit("ready")  # only now the workstation sends the job, which has its time

@@ -1,9 +1,14 @@
-"""Runs `rpiomega.node` on a board over SSH: sends the zipapp and a job, and reads events. Used by `Node`."""
+"""Runs the agent (`rpiomega.node`) on a board over SSH: sends a job, and reads events. Used by `Node`.
+
+The board caches the agent in memory (see `rpiomega.node.__main__`), and asks for the zipapp only if it lacks this
+version.
+"""
 
 from __future__ import annotations
 
 import contextlib
 import functools
+import hashlib
 import io
 import json
 import shlex
@@ -11,13 +16,13 @@ import subprocess
 import threading
 import time
 import zipfile
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 from typing import Any
 
 import omega
 import rpiomega
-from omega.core import apt_rules
+from omega.core import apt_rules, layout
 from omega.core.process import last_line
 from rpiomega.errors import NodeError, Stopped
 from rpiomega.node.step import Step
@@ -29,7 +34,14 @@ NO_SUDO, NO_PYTHON, NO_SPACE = 91, 92, 93
 # /dev/shm is in memory: a card that is full or read-only can still be examined.
 LAUNCHER = r"""
 umask 077
-if [ "$(id -u)" = 0 ]; then become=; else become="sudo -n"; sudo -n true || exit $NO_SUDO; fi
+if [ "$(id -u)" = 0 ]; then become=; else become="sudo -n"; fi
+if [ -e "$CACHED/__main__.py" ]; then
+  $become python3 -I "$CACHED" && exit
+  code=$?
+  $become true || exit $NO_SUDO
+  exit $code
+fi
+$become true || exit $NO_SUDO
 if ! command -v python3 >/dev/null; then
   [ "$INSTALL" = yes ] && command -v apt-get >/dev/null || exit $NO_PYTHON
   quiet="$become env $ENVIRONMENT"
@@ -41,15 +53,17 @@ fi
 folder=$(mktemp -d /dev/shm/rpiomega.XXXXXX 2>/dev/null || mktemp -d /tmp/rpiomega.XXXXXX) || exit $NO_SPACE
 trap 'rm -rf "$folder"' EXIT
 trap 'exit 129' HUP INT TERM
-head -c $SIZE >"$folder/node.pyz" || exit $NO_SPACE
-$become python3 -I "$folder/node.pyz"
+printf '\n{"event": "upload"}\n'
+read -r size || exit
+head -c "$size" >"$folder/node.pyz" || exit $NO_SPACE
+$become python3 -I "$folder/node.pyz" "$CACHED"
 """
 
 
-def launcher(size: int, install: bool) -> str:
-    """Return the script that reads a zipapp of `size` bytes and runs it; `install`: install Python if it is missing."""
+def launcher(install: bool) -> str:
+    """Return the script that starts the agent; `install`: install Python if it is missing."""
     variables = {
-        "SIZE": size,
+        "CACHED": f"{layout.AGENT_CACHE}/{_digest()}",
         "INSTALL": "yes" if install else "no",
         "ENVIRONMENT": " ".join(f"{name}={value}" for name, value in apt_rules.ENVIRONMENT.items()),
         "DPKG": " ".join(apt_rules.DPKG),
@@ -62,25 +76,40 @@ def launcher(size: int, install: bool) -> str:
 
 
 @functools.cache
-def zipapp() -> bytes:
-    """Return `rpiomega.node` as a reproducible zipapp."""
+def _sources() -> dict[str, bytes]:
+    """Return the agent's files by their path in the zipapp."""
     package, formula = Path(rpiomega.__file__).parent, Path(omega.__file__).parent
-    sources = {"__main__.py": package / "node" / "__main__.py"}
+    paths = {"__main__.py": package / "node" / "__main__.py"}
     for root, folder in ((package, "node"), (formula, "core")):
-        sources[f"{root.name}/__init__.py"] = root / "__init__.py"
+        paths[f"{root.name}/__init__.py"] = root / "__init__.py"
         for path in sorted((root / folder).rglob("*.py")):
-            sources[f"{root.name}/{path.relative_to(root)}"] = path
+            paths[f"{root.name}/{path.relative_to(root)}"] = path
+    return {name: path.read_bytes() for name, path in paths.items()}
+
+
+def _digest() -> str:
+    """Return the version of the agent: a hash of its files."""
+    digest = hashlib.sha256()
+    for name, content in _sources().items():
+        digest.update(f"{name} {len(content)}\n".encode() + content)
+    return digest.hexdigest()[:32]
+
+
+@functools.cache
+def zipapp() -> bytes:
+    """Return the agent as a reproducible zipapp."""
     buffer = io.BytesIO()
-    with zipfile.ZipFile(buffer, "w", zipfile.ZIP_DEFLATED) as archive:
-        for name, path in sources.items():
-            archive.writestr(zipfile.ZipInfo(name), path.read_bytes(), zipfile.ZIP_DEFLATED)
+    with zipfile.ZipFile(buffer, "w") as archive:
+        for name, content in _sources().items():
+            archive.writestr(zipfile.ZipInfo(name), content, zipfile.ZIP_DEFLATED)
     return buffer.getvalue()
 
 
 def pipe(remote: Remote, job: dict[str, Any]) -> subprocess.Popen[bytes]:
     """Start a job that uses the protocol of `rpiomega.node.volume.wire`; return its process, which the caller ends."""
-    process = remote.start(launcher(len(zipapp()), False))
-    _send(process, zipapp() + _line(job))
+    process = remote.start(launcher(install=False))
+    if any(event["event"] == "ready" for event in _events(process)):
+        _send(process, _line(job))
     return process
 
 
@@ -89,7 +118,7 @@ def _line(job: dict[str, Any]) -> bytes:
 
 
 def _send(process: subprocess.Popen[bytes], data: bytes) -> None:
-    """Write to the standard input of a launcher: first the zipapp, then the job."""
+    """Write to the standard input of a launcher."""
     assert process.stdin
     with contextlib.suppress(OSError, ValueError):  # ssh has exited and reports why, or `hang_up` closed the pipe
         process.stdin.write(data)
@@ -111,7 +140,7 @@ def run(
     :raises NodeError: a step failed; SshError if the connection did; Stopped if the user cancelled
     """
     install = not dry_run and any(step.locks for step in steps)
-    process = remote.start(launcher(len(zipapp()), install), read_only=dry_run or read_only)
+    process = remote.start(launcher(install), read_only=dry_run or read_only)
     errors: list[bytes] = []
     reader = threading.Thread(
         target=lambda: errors.append(process.stderr.read() if process.stderr else b""), daemon=True
@@ -121,7 +150,6 @@ def run(
     def begin() -> None:
         _send(process, _line({"steps": [step.to_json() for step in steps], "dry_run": dry_run, "now": time.time()}))
 
-    _send(process, zipapp())
     try:
         done, failed = _listen(process, begin, on_event)
     except KeyboardInterrupt:
@@ -140,17 +168,27 @@ def run(
     return done
 
 
-def _listen(
-    process: subprocess.Popen[bytes], begin: Callable[[], None], on_event: Callable[[dict[str, Any]], None]
-) -> tuple[list[dict[str, Any]], NodeError | None]:
-    """Call `begin` when the agent is ready for its job; return (the ``done`` events, the error)."""
-    done, failed = [], None
+def _events(process: subprocess.Popen[bytes]) -> Iterator[dict[str, Any]]:
+    """Yield the agent's events. Send the zipapp, preceded by its size in bytes, if the launcher asks for it."""
     for line in process.stdout or ():
         try:
             event = json.loads(line)
             kind = event["event"]
         except (ValueError, KeyError, TypeError):
             continue  # output of a login script
+        if kind == "upload":
+            _send(process, b"%d\n" % len(zipapp()) + zipapp())
+        else:
+            yield event
+
+
+def _listen(
+    process: subprocess.Popen[bytes], begin: Callable[[], None], on_event: Callable[[dict[str, Any]], None]
+) -> tuple[list[dict[str, Any]], NodeError | None]:
+    """Call `begin` when the agent is ready for its job; return (the ``done`` events, the error)."""
+    done, failed = [], None
+    for event in _events(process):
+        kind = event["event"]
         if kind == "ready":
             begin()
             continue

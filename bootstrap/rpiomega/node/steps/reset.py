@@ -77,6 +77,7 @@ BOOTSTRAP_FILES = (
     "/usr/local/lib/rpiomega",
     "/var/cache/rpiomega",
     "/run/rpiomega",
+    layout.AGENT_CACHE,
 )
 # Removed in this order if they are empty.
 BOOTSTRAP_FOLDERS = (

@@ -57,6 +57,19 @@ class ServicesResult:
 
 
 @dataclass
+class IsManager(Step[bool]):
+    """Returns whether the node is a swarm manager, with or without a leader. Fails if its engine is unreachable."""
+
+    step_name = "is_manager"
+
+    def result(self) -> bool:
+        info, problem = api.docker_info(self.board)
+        if not info:
+            raise StepError(problem, "see `journalctl -u docker` on the node")
+        return bool((info.get("Swarm") or {}).get("ControlAvailable"))
+
+
+@dataclass
 class Services(Step[ServicesResult]):
     """Waits until all services run. Changes nothing; a service that does not run is no error.
 
