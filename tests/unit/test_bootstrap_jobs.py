@@ -82,7 +82,7 @@ def sent(monkeypatch):
     monkeypatch.setattr(static_address.known_hosts, "remember_address", lambda remote, address: None)
     here = SimpleNamespace(commit="c" * 40, dirty=False, bundle=lambda folder, branch: folder / "bundle")
     monkeypatch.setattr(formula, "find", lambda start: here)
-    return SimpleNamespace(steps=node.sent, salt=salt)
+    return SimpleNamespace(steps=node.sent, salt=salt, answers=node.answers)
 
 
 @pytest.mark.parametrize("kind", ["onedir", "pip"])
@@ -95,11 +95,12 @@ def test_the_steps_of_a_master_and_of_another_node(sent, kind, monkeypatch, tmp_
     run._steps(Row(site.master.name), site.master)
     names = [step.step_name for step in sent.steps]
     assert names[0] == "hostname"
-    assert names[-4:] == ["salt", "formula", "master", "minion"]
+    # With pip, a new master installs the formula while another node may be building Salt.
+    assert names[-4:] == [*(["formula", "salt"] if kind == "pip" else ["salt", "formula"]), "master", "minion"]
     (placed,) = [step for step in sent.steps if step.step_name == "formula"]
     assert placed.files == [ServedFile("consul.tar", "sum", 1, f"{INCOMING}/consul.tar")]
     built = [f"{SALT_INCOMING}/build.tar.gz"] if kind == "pip" else []
-    assert (placed.commit, remote.files) == ("c" * 40, [*built, f"{INCOMING}/consul.tar", placed.bundle])
+    assert (placed.commit, remote.files) == ("c" * 40, [f"{INCOMING}/consul.tar", placed.bundle, *built])
 
     sent.steps.clear()
     other = next(node for node in site.nodes.values() if node is not site.master)
@@ -111,6 +112,16 @@ def test_the_steps_of_a_master_and_of_another_node(sent, kind, monkeypatch, tmp_
     assert (salt.kind, salt.master, salt.repository.uri) == (kind, False, site.salt.repository.uri)
     assert [salt.archive] == (built or [""])
     assert run.fingerprints == {site.master.name: "cc:dd", other.name: "cc:dd"}
+
+
+def test_other_nodes_get_the_master_key_before_the_master_starts_its_own_minion(sent, monkeypatch):
+    site = load(SITE)
+    run = Bootstrap(session(site, SimpleNamespace(stop=threading.Event())), cache=CACHE)
+    monkeypatch.setattr(run.preflight, "passed", lambda name: Remote())
+    monkeypatch.setattr(upload, "served_files", lambda _: {})
+    sent.answers[Minion] = lambda *_: run.master_fingerprint.result(timeout=0)
+    run._steps(Row(site.master.name), site.master)
+    assert sent.steps[-1].master_finger == FINGER
 
 
 def test_a_user_who_stops_while_the_master_is_asked_sees_no_traceback(monkeypatch):

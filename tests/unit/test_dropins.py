@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from omega.core import dropin
-from rpiomega.node import salt_onedir, service
+from omega.core import dropin, layout
+from rpiomega.node import salt_config, salt_onedir, service
 from rpiomega.node.board import Board
 from rpiomega.node.errors import StepError
 from rpiomega.node.files import File
@@ -84,6 +84,17 @@ def test_later_master_directories_and_other_settings_are_accepted(board, started
     monkeypatch.setattr(step, "_create_secrets_folder", owners.append)
     step.apply()
     assert (started, owners) == (["salt-master.service"], ["salt"])
+
+
+@pytest.mark.parametrize("step", [Minion(**MINION), Master(kind="onedir")], ids=["minion", "master"])
+def test_a_step_starts_salt_once_to_read_its_configuration(board, started, monkeypatch, step):
+    queries = []
+    monkeypatch.setattr(salt_config, "check_effective", lambda *arguments: queries.append(arguments) or {})
+    monkeypatch.setattr(Master, "_create_secrets_folder", lambda *_: os.makedirs(board.path(layout.SECRETS)))
+    step.on(board).check()
+    step.apply()
+    step.check()  # as `verify` does
+    assert len(queries) == 1
 
 
 def test_units_and_links_of_pip_salt_are_removed_for_the_packages(board):

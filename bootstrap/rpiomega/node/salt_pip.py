@@ -119,8 +119,11 @@ class Pip:
         self.board.need_space("/opt", BUILD_MB, "building Salt")
         # timelib has wheels for few machines; on 32-bit boards cffi, pyzmq and others have none either.
         packages = ["python3-venv", "gcc", "libc6-dev", "python3-dev"]
+        environment = {"TMPDIR": SCRATCH, "PIP_CACHE_DIR": SCRATCH}
         if os.uname().machine.startswith("armv"):
             packages += ["g++", "make", "libffi-dev", "libssl-dev", "libzmq3-dev"]
+        else:
+            environment["CFLAGS"] = "-O0 -g0"  # optimising timelib, a rarely used date parser, takes minutes on a board
         apt.install(self.board, packages)
         # A noexec /tmp would stop the compilers.
         os.makedirs(SCRATCH, mode=0o700, exist_ok=True)
@@ -135,14 +138,16 @@ class Pip:
                 "--no-input",
                 "--disable-pip-version-check",
                 "--prefer-binary",
+                "--no-compile",
             ]
-            result = self.board.shell.run(
-                [*command, salt, *LIBRARIES], timeout=BUILD_TIMEOUT, env={"TMPDIR": SCRATCH, "PIP_CACHE_DIR": SCRATCH}
-            )
+            result = self.board.shell.run([*command, salt, *LIBRARIES], timeout=BUILD_TIMEOUT, env=environment)
             if result.code:
                 raise _error(result)
         finally:
             shutil.rmtree(SCRATCH, ignore_errors=True)
+        # Salt never imports most of its dependencies' modules; `_verify_build` compiles those that it always needs.
+        sources = "{}/lib/python{}.{}/site-packages/salt".format(self.home, *sys.version_info[:2])
+        self.board.shell.run([f"{self.home}/bin/python", "-m", "compileall", "-qq", "-j0", sources], BUILD_TIMEOUT)
 
     def _unpack(self) -> None:
         self.board.need_space("/opt", UNPACK_MB, "Salt")

@@ -13,7 +13,7 @@ from rpiomega.node.step import Step
 from rpiomega.node.steps.clock import Clock
 from rpiomega.node.steps.cmdline import Cmdline
 from rpiomega.node.steps.hostname import Hostname
-from rpiomega.node.steps.inventory import ReadInventory, SaltKind
+from rpiomega.node.steps.inventory import Inventory, ReadInventory, SaltKind
 from rpiomega.node.steps.machineid import Identity, ReadIdentity
 from rpiomega.node.steps.master import Master
 from rpiomega.node.steps.minion import Minion
@@ -115,30 +115,29 @@ class Bootstrap:
             row.notes.append(f"rebooted: {self.reboots.pop(row.name)}")
             remote = reboot(remote, node, self.site.network.manage)
         inventory = outcomes[ReadInventory].result
-        steps = self._salt(remote, row, inventory.salt, is_master)
         if is_master:
-            steps += upload.content_steps(self.session, remote, row, inventory)
+            fingerprint = self._install_master(remote, row, inventory)
             if self.options.standby:
-                self._run_steps(remote, row, steps)
                 return
-            steps.append(upload.master_step(self.site, inventory))
-        elif not self.master_fingerprint.done() and steps:
-            self._run_steps(remote, row, steps)  # these steps do not need the master
-            steps = []
-        fingerprint = "" if is_master else self._wait_for_master(row)
-        steps.append(
-            Minion(
-                id=node.name,
-                master=self.site.master.address,
-                master_finger=fingerprint,
-                kind=inventory.salt.kind,
-                new_master=self.options.new_master,
-            )
-        )
-        outcomes = self._run_steps(remote, row, steps)
-        self.fingerprints[row.name] = outcomes[Minion].result
-        if is_master:
-            self.master_fingerprint.set_result(outcomes[Master].result)
+            self.master_fingerprint.set_result(fingerprint)
+        else:
+            self._run_steps(remote, row, self._salt(remote, row, inventory.salt, is_master=False))
+            fingerprint = self._wait_for_master(row)
+        minion = Minion(node.name, self.site.master.address, inventory.salt.kind, fingerprint, self.options.new_master)
+        self.fingerprints[row.name] = self._run_steps(remote, row, [minion])[Minion].result
+
+    def _install_master(self, remote: Remote, row: Row, inventory: Inventory) -> str:
+        """Install Salt, the formula and the site file, and start the master; return its fingerprint, "" in standby."""
+        content = upload.content_steps(self.session, remote, row, inventory)
+        # Another node may be building Salt meanwhile. Salt's packages come first: their user must read the site file.
+        if inventory.salt.kind == "pip" and not inventory.master_finger:
+            self._run_steps(remote, row, content)
+            content = []
+        steps = [*self._salt(remote, row, inventory.salt, is_master=True), *content]
+        if self.options.standby:
+            self._run_steps(remote, row, steps)
+            return ""
+        return self._run_steps(remote, row, [*steps, upload.master_step(self.site, inventory)])[Master].result
 
     def _prepare(self, node: Node, name: str, identity: Identity) -> str:
         """Renew the identity of a cloned card, and disable SSH password authentication if the site requires it.

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -19,6 +20,8 @@ def keys(name: str, paths: list[str]) -> Keys:
 
 
 def _keys(name: str, path: str) -> Keys:
+    if not os.path.exists(path):  # true for most of ssh's default files
+        return set()
     found = ssh_config.run("ssh-keygen", "-F", name, "-f", path).stdout
     lines = [line.split() for line in found.splitlines() if line and not line.startswith(("#", "@"))]
     return {(words[1], words[2]) for words in lines if len(words) > 2}

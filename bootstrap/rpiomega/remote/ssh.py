@@ -10,6 +10,7 @@ import tempfile
 import threading
 import time
 from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
@@ -111,8 +112,8 @@ class Pool:
         for remote in self._remotes:
             remote.kill()
             ends[remote.control_path(remote.at)] = remote  # with --watch many Remotes share one connection
-        for remote in ends.values():
-            remote.end_master()
+        with ThreadPoolExecutor() as workers:
+            list(workers.map(Remote.end_master, ends.values()))
         shutil.rmtree(self.folder, ignore_errors=True)
 
     def __enter__(self) -> Pool:

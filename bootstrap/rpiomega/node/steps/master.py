@@ -88,6 +88,7 @@ class Master(Step[str]):
     """
 
     step_name = "master"
+    _settings = None  # see `_effective_settings`
 
     kind: str
     managers: list[str] = field(default_factory=list)
@@ -104,7 +105,6 @@ class Master(Step[str]):
         diff += service.check(self.board, UNIT)
         if not diff:
             service.check_program(self.board, UNIT, service.PROGRAMS[self.kind].format("salt-master"))
-        self.board.shared["master_finger"] = self.result()
         return diff
 
     def apply(self) -> None:
@@ -135,13 +135,19 @@ class Master(Step[str]):
         return desired + service.unit_files(self.board, self.kind, UNIT, "Salt master", "salt-master")
 
     def _effective_settings(self) -> dict[str, Any]:
-        """Return the master's essential settings and `user`. Raise StepError if another file breaks the formula."""
+        """Return the master's essential settings and `user`. Raise StepError if another file breaks the formula.
+
+        Our file must be up to date. Salt is asked only once, because that takes seconds.
+        """
+        if self._settings is not None:
+            return self._settings
         settings = salt_config.check_effective(
             self.board, self.kind, "master", [*ESSENTIAL, "fileserver_backend", "user"]
         )
         if settings and "roots" not in settings["fileserver_backend"]:
             cause = "the master cannot serve the formula: fileserver_backend lacks roots"
             raise StepError(cause, salt_config.remove_hint("master", "fileserver_backend"))
+        self._settings = settings
         return settings
 
     def _supports(self, option: str) -> bool:

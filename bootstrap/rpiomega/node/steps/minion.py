@@ -35,11 +35,12 @@ class Minion(Step[str]):
 
     :param master: the master's address
     :param kind: of Salt, ``onedir`` or ``pip``
-    :param master_finger: fingerprint of the master's key; empty on the master, where step `Master` provides it
+    :param master_finger: fingerprint of the master's key; empty in a dry run before the master has one
     :param new_master: replace the stored key of another master
     """
 
     step_name = "minion"
+    _overrides_checked = False
 
     id: str
     master: str
@@ -83,24 +84,24 @@ class Minion(Step[str]):
         self.board.wait("the minion to generate its key", key, KEY_TIMEOUT, f"see `journalctl -u {UNIT}` on the board")
         os.sync()  # Salt does not sync its key files
 
-    def _master_fingerprint(self) -> str:
-        return self.master_finger or self.board.shared.get("master_finger") or ""
-
     def _other_master(self) -> str:
         """Return the fingerprint of a cached master key that is not the one expected."""
         cached = saltkeys.fingerprint(self.board.read(saltkeys.CACHED_MASTER))
-        return cached if self._master_fingerprint() and cached != self._master_fingerprint() else ""
+        return cached if self.master_finger and cached != self.master_finger else ""
 
     def _check_master_change(self) -> None:
         if self.new_master:
             return
-        cause = (
-            f"this minion belongs to another master (key {self._other_master()}, ours is {self._master_fingerprint()})"
-        )
+        cause = f"this minion belongs to another master (key {self._other_master()}, ours is {self.master_finger})"
         raise StepError(cause, "to move it to this master, run the bootstrap with --new-master")
 
     def _check_overrides(self) -> None:
-        salt_config.check_effective(self.board, self.kind, "minion", ESSENTIAL)
+        """
+        Raise StepError if another file overrides ours, which must be up to date. Asks Salt once: it takes seconds.
+        """
+        if not self._overrides_checked:
+            salt_config.check_effective(self.board, self.kind, "minion", ESSENTIAL)
+            self._overrides_checked = True
 
     def _files(self) -> list[File]:
         text = (
@@ -108,7 +109,7 @@ class Minion(Step[str]):
             f"id: '{self.id}'\n"  # YAML takes a name such as 010 or no for something else
             f"master: {self.master}\n"
             # Refuse a master at that address that has another key.
-            f"master_finger: '{self._master_fingerprint() or UNKNOWN}'\n"
+            f"master_finger: '{self.master_finger or UNKNOWN}'\n"
             # /etc/salt/minion may have other values from an earlier setup.
             "master_type: str\nmaster_port: 4506\npublish_port: 4505\nfile_client: remote\n"
             # Salt appends this to the id above as well.
