@@ -25,7 +25,7 @@ def test_a_minion_that_does_not_answer_its_master_is_a_failure(tmp_path, monkeyp
         WaitForMinions: ["pi-2"],
     }
     monkeypatch.setattr(reach, "connected", lambda *_: None)
-    FakeNode(answers).install(monkeypatch)
+    fake = FakeNode(answers).install(monkeypatch)
     (tmp_path / "site.sls").write_text(SITE)
     with Session(tmp_path / "site.sls", log_dir=tmp_path) as session:
         bulk = session.bulk(session.select())
@@ -34,3 +34,4 @@ def test_a_minion_that_does_not_answer_its_master_is_a_failure(tmp_path, monkeyp
         "pi-1": None,
         "pi-2": "unresponsive",
     }
+    assert len(fake.dry_runs) == 4, "one SSH job for each node, and two on the master"

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import glob
 import os
-import platform
 import shutil
 import sys
 import threading
@@ -148,12 +147,12 @@ class Board:
         """Return the board's model, operating system, architecture, Python version and free space."""
         release = self.release()
         return {
-            "hostname": platform.node(),
+            "hostname": os.uname().nodename,
             "model": self.model(),
             "os": release.get("ID", ""),
             "codename": release.get("VERSION_CODENAME", ""),
             "system": release.get("PRETTY_NAME", ""),
-            "machine": platform.machine(),
+            "machine": os.uname().machine,
             "bits": 64 if sys.maxsize > 2**32 else 32,
             "python": "{}.{}".format(*sys.version_info[:2]),
             "container": self.container(),

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from rpiomega.errors import NodeError, Refused
-from rpiomega.node.steps.keys import AcceptKeys, ReadFingerprint
+from rpiomega.node.steps.keys import ReadFingerprint
 from rpiomega.provision import keys as minion_keys
 from rpiomega.remote.bulk import Bulk, Row
 from rpiomega.remote.session import Session
@@ -28,11 +28,7 @@ def accept(session: Session, bulk: Bulk) -> list[minion_keys.Key]:
 
     if not bulk.run(read_fingerprint, pool.cancel) or not fingerprints:
         return []
-    keys = minion_keys.compare(pool, site, fingerprints, KEYS_TIMEOUT)
-    pending = {key.name: key.fingerprint for key in keys if key.state == "waiting"}
-    if pending:
-        session.master().step(AcceptKeys(pending))
-        keys = minion_keys.compare(pool, site, fingerprints, 0)
+    keys = minion_keys.compare(pool, site, fingerprints, KEYS_TIMEOUT, accept=True)
     accepted = sorted(key.name for key in keys if key.state in ("waiting", "accepted"))
     for name in minion_keys.unresponsive_minions(pool, site, accepted):
         error = Refused("unresponsive", minion_keys.NO_RESPONSE, minion_keys.NO_RESPONSE_HINT)

@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 from dataclasses import dataclass, field
+from typing import Any
 
 from rpiomega.errors import NodeError, Refused
-from rpiomega.node.steps.keys import ReadKeys, WaitForMinions
+from rpiomega.node.step import Step
+from rpiomega.node.steps.keys import AcceptKeys, ReadKeys, WaitForMinions
 from rpiomega.remote import reach
 from rpiomega.remote.bulk import Bulk, Row
 from rpiomega.remote.node import Node
@@ -35,13 +37,17 @@ class Key:
         return "mismatch" if self.on_master else "unknown"
 
 
-def compare(pool: Pool, site: Site, fingerprints: dict[str, str], timeout: float) -> list[Key]:
+def compare(pool: Pool, site: Site, fingerprints: dict[str, str], timeout: float, accept: bool = False) -> list[Key]:
     """Return the minions' keys, after waiting up to `timeout` seconds for the master to receive them.
 
     :param fingerprints: minion -> fingerprint as read on the node
+    :param accept: accept the pending keys that have these fingerprints, and return the keys' new state
     :raises NodeError: the master cannot be queried
     """
-    on_master = _master(pool, site).step(ReadKeys(fingerprints, timeout))
+    steps: list[Step[Any]] = [ReadKeys(fingerprints, timeout)]
+    if accept:
+        steps += [AcceptKeys(fingerprints), ReadKeys(fingerprints)]
+    on_master = _master(pool, site).steps(steps)[ReadKeys].result
     return [Key(name, fingerprints[name], states) for name, states in on_master.items()]
 
 

@@ -36,7 +36,9 @@ class Outcome(Generic[Result]):
 
 
 class Outcomes:
-    """The outcomes of a batch, by the class of the step: ``outcomes[Hostname].status``."""
+    """
+    The outcomes of a batch, by the class of the step: ``outcomes[Hostname].status``. The last step of a class wins.
+    """
 
     def __init__(self, by_class: dict[type, Outcome[Any]]):
         self._by_class = by_class
