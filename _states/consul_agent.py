@@ -8,7 +8,7 @@ rendered SLS, a file diff or a state result.
 import contextlib
 import os
 
-from omega.consul import agent, diagnose, discovery, recover, retire, versions
+from omega.consul import agent, diagnose, discovery, recover, retire, tokens, versions
 from omega.consul import client as consul_client
 from omega.consul import restart as consul_restart
 from omega.consul import servers as consul_servers
@@ -248,14 +248,19 @@ def running(name, image, config_dir, volume, timeout=300):
 
 def ready(name, timeout=300):
     """
-    Wait until the local agent responds, Consul has a leader and this node's token is valid. Changes nothing.
+    Wait until the local agent responds, Consul has a leader and this node's token has the policy of its role.
+
+    Changes nothing.
 
     :param name: the agent's container, whose last error is reported on failure
     :param timeout: seconds to wait; with ``test=True`` the state does not wait
     """
     ret = {"name": name, "result": True, "changes": {}, "comment": "Consul is ready"}
     try:
-        consul_client.from_salt(__opts__, __pillar__).wait_ready(0 if __opts__["test"] else timeout)
+        client = consul_client.from_salt(__opts__, __pillar__)
+        client.wait_ready(0 if __opts__["test"] else timeout)
+        if not __opts__["test"]:
+            tokens.wait_for_policy(client, salt_pillar.site(__pillar__), __opts__["id"], timeout)
     except consul_client.ConsulError as error:
         if __opts__["test"] and error.kind != "missing":
             return {**ret, "result": None, "comment": f"would wait for Consul: {error}"}

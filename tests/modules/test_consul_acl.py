@@ -379,3 +379,18 @@ def test_the_master_registers_all_nodes_and_revokes_the_bootstrap_permission(con
     assert apply(test=True)["result"] is True
     for token in (consul_server.token, secrets["node_tokens"]["a1"]):
         assert token not in str(done)
+
+
+@pytest.mark.parametrize("change", ["promoted", "returned"])
+def test_a_node_is_ready_only_when_its_token_has_the_policy_of_its_role(cluster, client, consul_server, states, change):
+    site, secrets, _ = cluster
+    *others, worker = site["nodes"]
+    if change == "promoted":
+        site["nodes"][worker]["roles"] = ["manager"]
+    else:
+        consul_tokens.ensure_all(client, {**site, "nodes": {name: site["nodes"][name] for name in others}}, secrets)
+    pillar = {"rpiomega": site, "consul": {"url": consul_server.url, "token": secrets[worker]}}
+    with states(pillar=pillar, minion_id=worker) as loaded:
+        assert loaded["consul_agent.ready"]("consul", 0)["result"] is False
+        consul_tokens.ensure_all(client, site, secrets)
+        assert loaded["consul_agent.ready"]("consul", 30)["result"] is True

@@ -80,6 +80,8 @@ def with_lock(
         hint = f"see `docker logs {consul_agent.CONTAINER}`"
         if error.kind == "missing":
             hint = f"run `rpiomega bootstrap {node}`"
+        elif error.kind == "denied":  # the master has already applied the node's new role, or not yet
+            hint = f"if the role of {node} has changed, apply that change before the change to Docker"
         if not restarted:
             return f"{not_restarted}, because the restart lock is unavailable: {error}; {hint}, then apply again"
         problem = f"the engine of {node} restarted, but Consul is not back: {error}; {hint}, then apply again"

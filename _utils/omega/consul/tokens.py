@@ -4,13 +4,12 @@ from __future__ import annotations
 
 import uuid
 from collections.abc import Container, Mapping
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from omega.consul import acl, policies, servers
+from omega.consul.client import Client, ConsulError, denied, transient_or_denied
+from omega.core.polling import TimedOut, until
 from omega.site import nodes as site_nodes
-
-if TYPE_CHECKING:
-    from omega.consul.client import Client
 
 # Consul's built-in token for requests without a token (agent/structs/acl.go). It cannot be deleted.
 ANONYMOUS_ACCESSOR = "00000000-0000-0000-0000-000000000002"
@@ -50,6 +49,36 @@ def ensure_all(
 def ensure_node(client: Client, site: dict[str, Any], node: str, secret: str) -> list[str]:
     """Create or update one node's policy and token. Return which of "policy" and "token" changed."""
     return _ensure_node(client, site, node, secret, servers.peers(client), test=False)
+
+
+def wait_for_policy(client: Client, site: dict[str, Any], node: str, timeout: float) -> None:
+    """
+    Wait until a node's token has the permissions that its role in the site file needs. Changes nothing.
+
+    The master updates the policies while the other nodes apply their states. Until then, a new manager's token is valid
+    but has a worker's permissions. A node may not read its policy, so the permissions are probed.
+
+    :param client: with the node's token
+    :param timeout: seconds
+    :raises ConsulError: the last error, after `timeout`
+    """
+
+    def probe() -> bool:
+        if "manager" in site_nodes.roles(site, node):
+            client.delete(policies.SWARM + "permission-probe")  # no such key exists
+        else:
+            client.get(policies.WORKER_TOKEN)  # denied if the node was missing from the previous site file
+        return True
+
+    def failure(timed_out: TimedOut) -> BaseException | None:
+        if not (timed_out.error and denied(timed_out.error)):
+            return timed_out.error
+        cause = f"after {timeout:g} s, the Consul token of {node} still lacks the permissions of its role"
+        return ConsulError(
+            "denied", cause, f"apply the states on the master too: rpiomega apply {site_nodes.master(site)} {node}"
+        )
+
+    until(probe, timeout, retry_on=transient_or_denied, failure=failure)
 
 
 def _ensure_node(
