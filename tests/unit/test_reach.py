@@ -97,6 +97,12 @@ def test_host_key_identifies_the_node_when_host_is_unreachable(machines, login, 
     assert login(server).connect(0) == ADDRESS
 
 
+def test_the_former_address_of_a_node_that_has_moved_is_not_reported(machines, login, tmp_path):
+    know(tmp_path, machines("pi", OTHER), HOST, ADDRESS)
+    error = refused(login(machines("next-lease", HOST)))
+    assert ADDRESS in error.message and HOST not in str(error)
+
+
 def test_host_is_used_while_the_address_is_free(machines, login):
     server = machines("pi", HOST)
     assert login(server).connect(0) == HOST

@@ -16,6 +16,7 @@ from rpiomega.node import schema
 from rpiomega.node.backup import BackupState
 from rpiomega.node.steps import services
 from rpiomega.node.steps.cluster import ClusterStatus
+from rpiomega.remote.ssh import SshError
 from rpiomega.site.backup import Backup
 from rpiomega.site.schema import Site
 
@@ -117,7 +118,7 @@ def take_offline(facts, *names):
             for node in fact["nodes"]:
                 if node["name"] == name:
                     node.update(state="down", reachable=False, leader=False)
-    return dict.fromkeys(names, NodeError("no answer", "switch it on"))
+    return dict.fromkeys(names, SshError("unreachable", "no answer", "switch it on"))
 
 
 def test_a_healthy_cluster_has_leaders_and_no_findings(site, facts):
@@ -137,8 +138,10 @@ def test_right_after_an_election_the_dead_leader_has_no_vote(site, facts):
 def test_the_swarm_leader_is_unknown_from_workers_alone(site, facts):
     cluster, findings = evaluate_facts(site, {"w": facts["w"]})
     assert (cluster.swarm.total, findings) == (0, {})
-    lost = NodeError("does not answer", "look at it")
-    assert ("m", "swarm-quorum") in evaluate_facts(site, {"w": facts["w"]}, {"a": lost})[1]
+    unreachable = {"a": NodeError("does not answer", "look at it")}
+    assert set(evaluate_facts(site, {"w": facts["w"]}, unreachable)[1]) == {("a", "unreachable")}, "Consul sees it"
+    unreachable = take_offline(facts, "a")
+    assert ("m", "swarm-quorum") in evaluate_facts(site, {"w": facts["w"]}, unreachable)[1]
 
 
 def test_a_site_without_a_swarm_has_no_node_missing_in_it(site, facts):
@@ -183,6 +186,19 @@ def test_services_are_listed_with_their_replicas_and_nodes(site, facts):
 def test_an_unreachable_node_has_the_hint_of_its_error(site, facts):
     _, findings = evaluate_facts(site, facts, take_offline(facts, "w"))
     assert findings["w", "unreachable"].hint == "switch it on; if the board is lost: rpiomega replace w"
+
+
+def test_replace_is_not_suggested_for_a_node_that_the_cluster_sees(site, facts):
+    del facts["m"]
+    _, findings = evaluate_facts(site, facts, {"m": SshError("unreachable", "no answer", "switch it on")})
+    assert "rpiomega replace" not in findings["m", "unreachable"].hint
+
+
+@pytest.mark.parametrize("kind", ["timeout", "refused", "auth", "lost"])
+def test_replace_is_not_suggested_for_a_board_that_responds(site, facts, kind):
+    take_offline(facts, "w")
+    _, findings = evaluate_facts(site, facts, {"w": SshError(kind, "failed", "try again")})
+    assert "rpiomega replace" not in findings["w", "unreachable"].hint
 
 
 def test_the_quorums_are_unknown_if_no_node_is_reachable(site, facts):
@@ -237,6 +253,13 @@ def test_the_record_decides_which_swarm_is_the_clusters(site, facts):
     cluster, findings = evaluate_facts(site, facts)
     assert cluster.cluster_id == "swarm1"
     assert ("a", "split-swarm") in findings
+
+
+def test_without_a_record_both_swarms_are_compared_before_one_is_deleted(site, facts):
+    facts["b"]["swarm"]["cluster_id"] = "swarm2"
+    for fact in facts.values():
+        fact["consul"]["record"] = {}
+    assert "docker service ls" in evaluate_facts(site, facts)[1]["b", "split-swarm"].hint
 
 
 def test_an_unfinished_swarm_init_is_reported_for_its_node(site, facts):
@@ -443,7 +466,10 @@ def test_boards_that_were_never_bootstrapped_are_one_finding(site, facts, blank,
 def test_a_blank_board_in_place_of_a_member_suggests_replace(site, facts):
     nothing = {"error": "no answer", "members": {}, "leader": "", "peers": [], "record": {}}
     facts["w"] = {"blank": True, "swarm": {"error": "the Docker Engine is not running"}, "consul": nothing}
-    assert evaluate_facts(site, facts)[1]["w", "bootstrap"].hint == "rpiomega replace w"
+    assert "rpiomega replace" not in evaluate_facts(site, facts)[1]["w", "bootstrap"].hint, "the member still runs"
+    blank = facts["w"]
+    take_offline(facts, "w")
+    assert evaluate_facts(site, {**facts, "w": blank})[1]["w", "bootstrap"].hint == "rpiomega replace w"
 
 
 def test_a_maintenance_that_was_ended_while_the_board_is_off_hides_nothing(site, facts):
@@ -553,12 +579,17 @@ def test_a_service_that_runs_where_its_data_is_has_no_finding(site, facts):
 
 @pytest.mark.parametrize(
     ("state", "label", "command"),
-    [("down", "here", "rpiomega replace w"), ("ready", "missing", "rpiomega restore volume shop_db --node w")],
+    [("down", "here", "rpiomega doctor w"), ("ready", "missing", "rpiomega restore volume shop_db --node w")],
 )
 def test_a_service_that_waits_for_its_data_is_an_error_of_that_node(site, facts, state, label, command):
     with_database(facts, state, label, running=0, nodes=[])
     finding = evaluate_facts(site, facts)[1]["w", "service"]
     assert (finding.severity, command in finding.hint) == ("error", True)
+
+
+def test_a_service_whose_data_is_on_a_dead_node_suggests_replace(site, facts):
+    with_database(facts, running=0, nodes=[])
+    assert "rpiomega replace w" in evaluate_facts(site, facts, take_offline(facts, "w"))[1]["w", "service"].hint
 
 
 def test_a_manually_created_service_with_data_gets_pinning_commands(site, facts):

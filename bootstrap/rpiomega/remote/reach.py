@@ -106,7 +106,8 @@ class Board(Remote):
         if not host or host == address:
             return self._first([address], timeout, errors)
         if self._same_key(host, address):
-            return self._first([address, host], timeout, errors)
+            # The node has moved. Its former address may be free or belong to another machine, so errors there mislead.
+            return self._first([address], timeout, errors) or self._first([host], timeout, [])
         with ThreadPoolExecutor(1) as other:
             probing = other.submit(self._probe, address, timeout)
             try:

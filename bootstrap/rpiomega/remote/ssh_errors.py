@@ -59,7 +59,7 @@ _CAUSES = [
         r"timed out|No route to host|Network is unreachable|Host is down",
         "unreachable",
         "{at} does not answer",
-        "check power, cable or Wi-Fi, and that its `host` in the site file is its current address",
+        "check power, cable or Wi-Fi, and that the site file has the board's current address",
     ),
     (
         r"kex_exchange_identification: .*(?:closed|reset)",

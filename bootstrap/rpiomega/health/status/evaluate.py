@@ -84,7 +84,8 @@ def _maintenance(cluster: ClusterView) -> Iterator[Finding]:
 
 def _unreachable(cluster: ClusterView) -> Iterator[Finding]:
     for name, error in cluster.unreachable.items():
-        replace = f"; if the board is lost: rpiomega replace {name}" if _is_member(cluster, name) else ""
+        lost = _is_member(cluster, name) and cluster.may_be_lost(name)
+        replace = f"; if the board is lost: rpiomega replace {name}" if lost else ""
         yield Finding(name, "unreachable", "error", error.message, error.hint + replace)
 
 
@@ -98,7 +99,11 @@ def _not_bootstrapped(cluster: ClusterView) -> Iterator[Finding]:
     blank = [name for name in cluster.site.nodes if name in cluster.facts and cluster.facts[name].blank]
     new = []
     for name in blank:
-        if _is_member(cluster, name):
+        if cluster.seen_alive(name):
+            message = "SSH reaches a blank board, but the cluster is still in contact with a node of this name"
+            hint = "check its `host` and `address` in the site file; after a change of card, wait a minute"
+            yield Finding(name, "bootstrap", "error", message, hint)
+        elif _is_member(cluster, name):
             message = "the board is blank, but its predecessor is still a member of the cluster"
             yield Finding(name, "bootstrap", "error", message, f"rpiomega replace {name}")
         else:
@@ -139,6 +144,9 @@ def _split_swarm(cluster: ClusterView) -> Iterator[Finding]:
             f"move its services, then on {names}: sudo docker swarm leave --force (deletes that swarm), "
             f"then {apply_hint(*managers)}"
         )
+        if cluster.record.get("cluster_id") != cluster.cluster_id:  # chosen only by its number of managers
+            message = f"two swarms are running: {cluster_id} on {names}, and {cluster.cluster_id}"
+            hint = f"compare `sudo docker service ls` in both; to delete the swarm {cluster_id}, {hint}"
         yield Finding(managers[0], "split-swarm", "error", message, hint)
 
 

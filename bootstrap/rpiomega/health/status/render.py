@@ -150,7 +150,7 @@ def _swarm_summary(cluster: ClusterView) -> str:
         return _quorum_summary(cluster.swarm, cluster.swarm_leader)
     if not cluster.facts:
         return "unknown, no node is reachable"
-    return "not set up yet" if cluster.manager_queried else "unknown, no manager was queried"
+    return "not set up yet" if cluster.managers_known else "unknown, no manager has reported"
 
 
 def _consul_summary(cluster: ClusterView) -> str:

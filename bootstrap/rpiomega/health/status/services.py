@@ -50,9 +50,12 @@ def _diagnose(cluster: ClusterView, name: str, service: Service) -> tuple[str, s
         if holder is None:
             return manager, f"no node has its {data}", f"restore it (docs/how-to/restore.md), then {apply_hint()}"
         node = holder.name
-        if holder.state != "ready":
+        if holder.state != "ready" and cluster.may_be_lost(node):
             hint = f"switch {node} on; if the board is lost: rpiomega replace {node}"
             return node, f"its {data} is on {node}, which is offline", hint
+        if holder.state != "ready":
+            cause = f"its {data} is on {node}, which the swarm lists as {holder.state}"
+            return node, cause, f"rpiomega doctor {node}"
         if holder.data[data.label] == MISSING:
             hint = _other_copy_hint(cluster, data, node) or service_data.missing_hint(data, node)
             return node, f"its {data} is missing on {node}", hint

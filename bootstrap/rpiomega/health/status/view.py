@@ -12,6 +12,7 @@ from rpiomega.errors import NodeError
 from rpiomega.node.backup import BackupState
 from rpiomega.node.steps.cluster import ClusterStatus, Member, Published, SwarmNode
 from rpiomega.node.steps.services import Service
+from rpiomega.remote.ssh_errors import SshError
 from rpiomega.site import Site
 
 
@@ -74,9 +75,25 @@ class ClusterView:
     now: float = field(default_factory=time.time)  # seconds since 1970
 
     @property
-    def manager_queried(self) -> bool:
-        """Return whether any manager was queried, even if it was unreachable."""
-        return any(node.name in self.facts or node.name in self.unreachable for node in self.site.managers)
+    def managers_known(self) -> bool:
+        """Return whether a manager has responded, or else all managers that were queried seem to be offline."""
+        names = [node.name for node in self.site.managers]
+        unreachable = [name for name in names if name in self.unreachable]
+        if any(name in self.facts for name in names):
+            return True
+        return bool(unreachable) and not any(self.seen_alive(name) for name in unreachable)
+
+    def seen_alive(self, name: str) -> bool:
+        """Return whether Consul or the swarm is in contact with a node, whatever its SSH connection did."""
+        ready = any(node.name == name and node.state == "ready" for node in self.swarm_nodes)
+        return ready or self.members.get(name, Member()).state == "alive"
+
+    def may_be_lost(self, name: str) -> bool:
+        """Return whether neither SSH nor the other nodes show that a node's board is running."""
+        error = self.unreachable.get(name)
+        # A rewritten card has a new host key.
+        silent = isinstance(error, SshError) and error.kind in ("unreachable", "silent", "host key")
+        return silent and not self.seen_alive(name)
 
     @property
     def reporting_manager(self) -> str:
@@ -137,8 +154,8 @@ def compose(
     :param backups: node -> its backup state, if that was queried
     """
     cluster = ClusterView(site, facts, unreachable, backups or {})
-    _add_swarm(cluster)
     _add_consul(cluster)
+    _add_swarm(cluster)
     return cluster
 
 
@@ -162,7 +179,7 @@ def _add_swarm(cluster: ClusterView) -> None:
         voters = [node for node in cluster.swarm_nodes if node.manager]
         cluster.swarm = Quorum(len(voters), sum(node.reachable for node in voters))
         cluster.swarm_leader = next((node.name for node in voters if node.leader), "")
-    elif not cluster.manager_queried:
+    elif not cluster.managers_known:
         return  # workers know nothing about the quorum
     elif recorded or any(facts.swarm.state not in ("", "inactive") for facts in cluster.facts.values()):
         # Without a leader no manager lists the nodes: use the number of managers in the site file.
