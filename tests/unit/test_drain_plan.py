@@ -166,6 +166,16 @@ def test_a_new_maintenance_without_an_end_has_none():
     assert again._write_record(lock, SimpleNamespace(id="id-a", labels={}), known).until == ""
 
 
+def test_a_service_with_a_running_replica_is_not_reported_as_down(monkeypatch):
+    attrs, tasks = service("web", "a", "b", order="stop-first")
+    cluster = view([node(name) for name in "abc"], (attrs, tasks))
+    plan = plan_drain(cluster, "id-a")
+    assert "1 of 2" in plan.pauses["web"]
+    tasks[0].update(NodeID="id-c", Status={"State": "preparing"})
+    monkeypatch.setattr("omega.services.drain.read_view", lambda engine: cluster)
+    assert "1 of 2" in Drain(None, None, "a", {})._not_restarted(plan)["web"]
+
+
 def test_a_manager_stays_while_the_quorum_needs_it():
     nodes = [Node.of(node(name)) for name in "abc"]
     assert swarm_quorum_problem(nodes, nodes[0], {}) == ""

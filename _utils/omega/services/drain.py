@@ -208,7 +208,7 @@ class Drain:
         return True
 
     def _not_restarted(self, plan: DrainPlan) -> dict[str, str]:
-        """Return {name: reason} of the stopped services that do not run on another node yet."""
+        """Return {name: reason} of the services whose stopped tasks do not run on other nodes yet."""
         view = read_view(self.engine)
         late = {}
         for name in plan.pauses:
@@ -218,8 +218,9 @@ class Drain:
             starting = any(
                 task.get("NodeID") and task["Status"]["State"] != "running" for task in service.desired_tasks
             )
-            if starting or not service.running_tasks():
-                late[name] = f"not running yet{service.error_suffix()}"
+            running = len(service.running_tasks())
+            if starting or not running:
+                late[name] = f"{running} of {service.replicas} tasks are running{service.error_suffix()}"
         return late
 
     # -- helpers -------------------------------------------------------------------------------------------

@@ -76,6 +76,8 @@ def _classify(
     if service.pinned or (only_here and any(item.kind != ANONYMOUS for item in service.data)):
         plan.waits[name] = f"its data is on this node: {data or ', '.join(map(str, service.mounts))}"
         return
+    stopped = "it" if only_here else f"{local} of {total} tasks"
+    restart = f"{stopped} must be stopped, then restarted elsewhere"
     rejections: list[str] = []
     unscheduled = 0
     for _ in range(local):
@@ -91,11 +93,11 @@ def _classify(
         plan.pauses[name] = "job: its tasks on this node are stopped and restarted elsewhere"
     elif service.update in STOPPED:
         # Any change to the spec would resume the paused update.
-        plan.pauses[name] = f"its last update is paused ({service.update_message}), so it is stopped, then restarted"
+        plan.pauses[name] = f"its last update is paused ({service.update_message}), so {restart}"
     elif data:
         plan.pauses[name] = f"its task restarts elsewhere without its data on this node: {data}"
     elif not service.start_first:
-        plan.pauses[name] = "its `update_config.order` is not start-first, so it is stopped, then restarted elsewhere"
+        plan.pauses[name] = f"its `update_config.order` is not start-first, so {restart}"
     else:
         plan.moves.append(name)
 

@@ -55,7 +55,8 @@ def maintenance(session: Session, node: str, duration: str, end: bool, reason: s
 
 def _print_services(session: Session, result: dict[str, Any]) -> None:
     if result["moves"]:
-        session.say(f"  moved without a pause: {', '.join(result['moves'])}")
-    labels = {"waits": "stopped until the node is back", "pauses": "with a pause", "late": "not running again yet"}
+        verb = "would move" if session.dry_run else "moved"
+        session.say(f"  {verb} without a pause: {', '.join(result['moves'])}")
+    labels = {"waits": "stopped until the node is back", "pauses": "with a pause", "late": "not recovered yet"}
     for key, label in labels.items():
         session.say(*(f"  {label}: {service}: {reason}" for service, reason in result[key].items()))
