@@ -57,7 +57,8 @@ def run(components="all", skip="", reboot=True, backup=True, test=False, site=No
     :param by: the user's name, shown to anyone who starts a second upgrade
     :return: dict: ``status`` (``planned``, ``completed``, ``interrupted`` or ``reboot_required``); ``steps``, planned
         or completed, each with ``action``, ``node``, ``reason`` and ``downtime``; ``problems``, the failed preflight
-        checks of a test run, each with ``kind``, ``message`` and ``hint``; ``hint``, the caller's next step or ""
+        checks of a test run, each with ``kind``, ``message`` and ``hint``; ``warnings``, those of a test run, as text;
+        ``hint``, the caller's next step or ""
     :raises CommandExecutionError: a preflight check or a step failed, or another upgrade is running
 
     CLI Example:
@@ -79,7 +80,7 @@ def run(components="all", skip="", reboot=True, backup=True, test=False, site=No
     upgrade = upgrade_run.RollingUpgrade(current_site, _client(), minions.Minions(), request, _report, job.disconnected)
     if test:
         planned = upgrade.create_plan(upgrade_journal.read())
-        return _result("planned", planned.steps, planned.problems)
+        return _result("planned", planned.steps, planned.problems, planned.warnings)
     try:
         with upgrade_journal.upgrade_lock(by, ",".join(request.components)) as journal:
             return _result("completed", upgrade.run(journal))
@@ -111,11 +112,12 @@ def _validate(request, site):
             raise UpgradeError("bad_request", f"{name} is not in the site file", "`rpiomega status` lists the nodes")
 
 
-def _result(status, steps=(), problems=(), hint=""):
+def _result(status, steps=(), problems=(), warnings=(), hint=""):
     return {
         "status": status,
         "steps": [dataclasses.asdict(step) for step in steps],
         "problems": [{"kind": error.kind, "message": error.message, "hint": error.hint} for error in problems],
+        "warnings": list(warnings),
         "hint": hint,
     }
 

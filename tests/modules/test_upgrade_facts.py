@@ -17,6 +17,7 @@ def test_a_manager_reports_the_swarm_status(swarm):
     swarm.create("web", 2)
     status = swarm.minion.call("upgrade.swarm_status")
     assert status["services"]["web"] == {"running": 2, "desired": 2}
+    assert status["socket_services"] == facts.node(swarm.engine, False, None)["socket_containers"] == []
     assert [(node["manager"], node["reachable"], node["ready"], node["maintenance"]) for node in status["nodes"]] == [
         (True, True, True, "")
     ] * 3

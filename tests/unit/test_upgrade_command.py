@@ -47,7 +47,7 @@ def step(label):
 
 
 def result(status, steps=(), problems=()):
-    return {"status": status, "steps": list(steps), "problems": list(problems), "hint": ""}
+    return {"status": status, "steps": list(steps), "problems": list(problems), "warnings": ["traefik"], "hint": ""}
 
 
 def test_the_master_is_rebooted_and_the_upgrade_resumed(invoke, master):
@@ -85,6 +85,7 @@ def test_a_dry_run_plans_with_the_local_site_file_and_fails_on_a_problem(invoke,
     done = invoke("--dry-run")
     assert done.exit_code == len(problems)
     assert "install   pi2" in done.stdout
+    assert "traefik" in done.stderr
     assert all(problem["hint"] in done.stderr for problem in problems)
     _, arguments = master.sent[-1]
     assert (master.dry_runs, arguments["test"], set(arguments["site"])) == ([True], True, {"docker", "consul", "b2"})
@@ -94,7 +95,7 @@ def test_the_plan_lists_stopped_services_and_up_to_date_nodes():
     steps = [PlannedStep("drain", "pi2", "first", {"db": "local volume"}), PlannedStep("rebalance", "", "second", {})]
     assert format_plan(steps, ["pi2", "worker"]) == [
         "drain     pi2     first",
-        "                  service db stops: local volume",
+        "                  service db stops on this node: local volume",
         "rebalance         second",
         "          worker  nothing to do",
     ]

@@ -8,7 +8,7 @@ import pytest
 from salt.exceptions import AuthenticationError, SaltClientError
 
 from omega.consul.servers import Server
-from omega.upgrade import minions, preflight, save
+from omega.upgrade import facts, minions, preflight, save
 from omega.upgrade import run as upgrade_run
 from omega.upgrade.errors import UpgradeError
 from omega.upgrade.journal import Journal
@@ -42,6 +42,7 @@ class FakeMinions:
         self.expected_ports = {"8080": "web", "9000": "never"}
         self.loses_ports = set()  # nodes whose new engine has no routing mesh
         self.loses_endpoints = set()  # nodes whose new engine does not learn the other nodes' tasks
+        self.change = {"docker-ce": {"old": OLD, "new": NEW}}
         self.services = {"web": {"running": 2, "desired": 2}}
 
     def gather(self, names, function, *arguments, timeout=0, **keywords):
@@ -75,7 +76,7 @@ class FakeMinions:
             self.version[name] = NEW
             if name in self.loses_ports:
                 self.open_ports[name] = {}
-        change = {"docker-ce": {"old": OLD, "new": NEW}}
+        change = self.change
         return {"x": {"__id__": "docker.install", "result": None if test else True, "changes": change, "comment": ""}}
 
     def upgrade_facts(self, name, packages, backups):
@@ -86,6 +87,7 @@ class FakeMinions:
             "backup": {},
             "boot_id": self.upgrade_boot_id(name),
             "node_id": name,
+            "socket_containers": ["watchtower"] if name == "pi4" else [],
         }
 
     def upgrade_swarm_status(self, _name):
@@ -103,7 +105,7 @@ class FakeMinions:
             }
             for name in NAMES
         ]
-        return {"nodes": nodes, "services": dict(self.services)}
+        return {"nodes": nodes, "services": dict(self.services), "socket_services": ["traefik"]}
 
     def swarm_drain(self, _name, node, stop, reason="", by="", test=False):
         if not test:
@@ -216,6 +218,46 @@ def test_one_snapshot_is_saved_before_the_first_change(cluster):
     cluster.run()
     cluster.run()
     assert cluster.minions.saved == [dict.fromkeys(NAMES, OLD)]
+
+
+def test_an_upgrade_that_is_resumed_between_two_nodes_keeps_its_snapshots(cluster):
+    with pytest.raises(Interrupted):
+        cluster.run(lambda: "undrain pi3" in cluster.started)
+    cluster.run()
+    assert cluster.minions.saved == [dict.fromkeys(NAMES, OLD)]
+    cluster.minions.version = dict.fromkeys(NAMES, OLD)
+    cluster.run()
+    assert len(cluster.minions.saved) == 2, "the next upgrade saves its own"
+
+
+@pytest.mark.parametrize(
+    ("change", "warned"),
+    [
+        ({"docker-ce": {"old": "5:28.5.1-1~debian.13~trixie", "new": "5:29.0.0-1~debian.13~trixie"}}, True),
+        ({"docker-ce": {"old": "5:27.5.1-1", "new": "30"}}, True),
+        ({"docker-ce": {"old": "", "new": "latest"}, "docker.io": {"old": "26.1.5+dfsg1-9", "new": ""}}, True),
+        ({"docker-ce": {"old": "5:27.5.1-1", "new": "5:28.5.1-1"}}, False),
+        ({"docker-ce": {"old": "5:29.0.0-1", "new": "5:29.7.2-1"}}, False),
+        ({"containerd.io": {"old": "1.7.28-1", "new": "2.1.5-1"}}, False),
+    ],
+)
+def test_an_upgrade_to_docker_29_names_the_users_of_the_socket(cluster, change, warned):
+    cluster.minions.change = change
+    warnings = cluster.upgrade().create_plan({}).warnings
+    assert [name in " ".join(warnings) for name in ("traefik", "watchtower")] == [warned, warned]
+    cluster.run()
+    assert any("traefik" in note for note in cluster.notes) is warned
+
+
+@pytest.mark.parametrize(
+    ("source", "expected"),
+    [
+        *[(source, True) for source in ("/var/run/docker.sock", "/run/docker.sock", "/var/run/", "//run")],
+        *[(source, False) for source in ("/run/dbus", "/srv/docker.sock.d", "/")],
+    ],
+)
+def test_mounts_of_the_docker_socket(source, expected):
+    assert facts.mounts_socket([{"Type": "tmpfs"}, {"Type": "bind", "Source": source}]) is expected
 
 
 def test_the_upgrade_runs_the_steps_of_the_dry_run(cluster):

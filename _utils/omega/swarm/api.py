@@ -166,9 +166,9 @@ class Engine:
 
     def listed(self, kind: str, filters: dict[str, Any] | None = None, **more: bool) -> list[dict[str, Any]]:
         """
-        Return the decoded descriptions of all objects of one kind; managers only.
+        Return the decoded descriptions of all objects of one kind.
 
-        :param kind: "services", "tasks", "secrets", "configs" or "networks"
+        :param kind: "containers"; on a manager also "services", "tasks", "secrets", "configs" or "networks"
         :param filters: the engine's filters, such as {"label": "a=b"}
         :param more: further query parameters; `status=True` adds task counts to services
         """

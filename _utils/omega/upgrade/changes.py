@@ -6,8 +6,12 @@ import re
 from dataclasses import dataclass, field
 from typing import Any
 
+from omega.docker.packages import ENGINES
+
 HOLD_SUFFIX = " hold"  # of a change that only sets a package's apt hold
 MAX_CHANGE_LENGTH = 40  # characters; a longer text is a diff
+# This release raised the minimum API version from 1.24 (docs.docker.com/engine/release-notes/29).
+API_BREAK = 29
 
 
 @dataclass
@@ -17,11 +21,13 @@ class StateSummary:
     :param changes: ``{name: "old -> new"}``
     :param failures: the comments of the failed states
     :param stops_engine: the changes stop Docker Engine
+    :param drops_old_api: the changes upgrade Docker Engine from an earlier release to API_BREAK or later
     """
 
     changes: dict[str, str] = field(default_factory=dict)
     failures: list[str] = field(default_factory=list)
     stops_engine: bool = False
+    drops_old_api: bool = False
 
 
 def summarize(result: Any) -> StateSummary:
@@ -43,11 +49,21 @@ def summarize(result: Any) -> StateSummary:
         if state_id == "docker.install":
             changes = {name: change for name, change in changes.items() if not name.endswith(HOLD_SUFFIX)}
             summary.stops_engine |= bool(changes)
+            summary.drops_old_api = 0 < _engine_major(changes, "old") < API_BREAK <= _engine_major(changes, "new")
         if state_id == "docker.config":
             summary.stops_engine |= changes.get("engine") == "restart"
         for name, change in changes.items():
             summary.changes[_display_name(state_id, name)] = _describe(change)
     return summary
+
+
+def _engine_major(changes: dict[str, Any], side: str) -> int:
+    """Return the engine's "old" or "new" major version, which may be that of another package; 0 if there is none."""
+    for name in ENGINES:
+        if version := _short_version(changes.get(name, {}).get(side)):
+            match = re.match(r"\d+", version)
+            return int(match[0]) if match else API_BREAK  # "latest"
+    return 0
 
 
 def _single_line(text: Any) -> str:

@@ -9,10 +9,12 @@ from omega.backup import state as backup_state
 from omega.backup.settings import BackupDirs
 from omega.consul import servers
 from omega.consul.client import Client, ConsulError
-from omega.core import clock, files
+from omega.core import clock, dockerd, files
 from omega.swarm import maintenance
 from omega.swarm.api import Engine, SwarmError, describe
 from omega.upgrade import system
+
+SOCKET_SOURCES = ("run/docker.sock", "var/run/docker.sock", "run", "var/run")  # relative to /
 
 
 def boot_id() -> str:
@@ -22,6 +24,12 @@ def boot_id() -> str:
     return f"{kernel} {stat[19]}"  # field 22, starttime, in proc_pid_stat(5)
 
 
+def mounts_socket(mounts: list[dict[str, Any]] | None) -> bool:
+    """Return whether the `Mounts` of a service or container include Docker's socket or its directory."""
+    sources = [mount.get("Source", "") for mount in mounts or [] if mount.get("Type", "bind") == "bind"]
+    return any(os.path.normpath(source).lstrip("/") in SOCKET_SOURCES for source in sources)
+
+
 def node(engine: Engine, packages: bool, backups: dict[str, Any] | None) -> dict[str, Any]:
     """Return the facts about this node that an upgrade is planned from.
 
@@ -29,16 +37,18 @@ def node(engine: Engine, packages: bool, backups: dict[str, Any] | None) -> dict
     :param packages: update the package lists, and include the pending system packages
     :param backups: the section `backup` of the site file; None if the site has no backups
     :return: ``packages`` ({name: "old -> new"}), ``reboot_reason``, ``free_mb``, ``backup`` (``success`` in seconds
-        since the epoch and ``max_age`` in hours; empty without backups), ``boot_id``, ``node_id`` ("" outside a swarm)
+        since the epoch and ``max_age`` in hours; empty without backups), ``boot_id``, ``node_id`` ("" outside a swarm),
+        ``socket_containers`` (the names of the running containers outside services that mount Docker's socket)
     :raises omega.core.apt.AptError: apt cannot list the pending packages
     """
     pending = system.pending() if packages else {}
     disk = os.statvfs("/var")
     last_backup = backup_state.read(BackupDirs().state_file) if backups else {}
     try:
-        node_id = engine.local().node_id
+        node_id, containers = engine.local().node_id, engine.listed("containers")
     except SwarmError:
-        node_id = ""
+        node_id, containers = "", []
+    standalone = [item for item in containers if dockerd.SERVICE_NAME not in (item.get("Labels") or {})]
     return {
         "packages": pending,
         "reboot_reason": system.reboot_reason(pending) if packages else "",
@@ -46,6 +56,7 @@ def node(engine: Engine, packages: bool, backups: dict[str, Any] | None) -> dict
         "backup": {"success": last_backup.get("success"), "max_age": backups["max_age"]} if backups else {},
         "boot_id": boot_id(),
         "node_id": node_id,
+        "socket_containers": [item["Names"][0].lstrip("/") for item in standalone if mounts_socket(item.get("Mounts"))],
     }
 
 
@@ -90,7 +101,8 @@ def swarm_status(engine: Engine, client: Client) -> dict[str, Any]:
     :param client: for the local Consul agent
     :return: ``nodes``: a list, in which ``maintenance`` is the reason of a node's maintenance or "". ``services``:
         ``{name: {"running": tasks, "desired": tasks}}``, without jobs. ``desired`` is None for a global service,
-        because Docker does not count the tasks that wait for a restart.
+        because Docker does not count the tasks that wait for a restart. ``socket_services``: the names of the
+        services that mount Docker's socket.
     :raises omega.swarm.api.SwarmError: the node is not a manager, or the swarm has no leader
     """
     reasons = {record.node_id: record.reason or "no reason given" for record in maintenance.records(client).values()}
@@ -107,10 +119,12 @@ def swarm_status(engine: Engine, client: Client) -> dict[str, Any]:
         }
         for entry in engine.nodes()
     ]
-    services = {}
+    services, socket_services = {}, []
     for service in engine.listed("services", status=True):
+        if mounts_socket(service["Spec"]["TaskTemplate"].get("ContainerSpec", {}).get("Mounts")):
+            socket_services.append(service["Spec"]["Name"])
         status, mode = service.get("ServiceStatus") or {}, service["Spec"]["Mode"]
         if not any(name.endswith("Job") for name in mode):
             desired = None if "Global" in mode else status.get("DesiredTasks", 0)
             services[service["Spec"]["Name"]] = {"running": status.get("RunningTasks", 0), "desired": desired}
-    return {"nodes": nodes, "services": services}
+    return {"nodes": nodes, "services": services, "socket_services": socket_services}

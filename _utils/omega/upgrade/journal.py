@@ -20,6 +20,7 @@ class Journal:
     - ``nodes``: the unfinished nodes by name, each with ``drained``, ``boot_id`` (before a planned reboot) and
       ``ports`` (``{port: service}`` that were open before the upgrade)
     - ``rebalance``: tasks have been moved, and not moved back yet
+    - ``node_finished_at``: when an incomplete upgrade last finished a node, in seconds since the epoch; otherwise 0
     """
 
     def __init__(self, content: dict[str, Any]):

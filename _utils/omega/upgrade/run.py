@@ -26,6 +26,7 @@ BOOT_TIMEOUT = 900
 SERVICES_TIMEOUT = 300
 RELEASE_TIMEOUT = 60  # for a drained node to become healthy after an interruption or a failure
 NETWORK_TIMEOUT = 300  # a program may start to listen long after its task has started
+RESUME_WINDOW = 24 * 3600  # an upgrade that stopped between two nodes longer ago counts as abandoned
 
 MAINTENANCE_REASON = "rpiomega upgrade"
 REMAINING_NODES = "the remaining nodes were not upgraded"
@@ -67,12 +68,14 @@ class UpgradePlan:
     :param problems: the failed preflight checks; any of them prevents the upgrade
     :param boot_ids: the current boot ID of each node that must reboot
     :param restarting: the nodes whose Docker Engine restarts
+    :param warnings: lines for the user, which do not prevent the upgrade
     """
 
     steps: list[UpgradeStep]
     problems: list[UpgradeError]
     boot_ids: dict[str, str]
     restarting: set[str]
+    warnings: list[str]
 
 
 class RollingUpgrade:
@@ -149,7 +152,22 @@ class RollingUpgrade:
                     if not any(node.drained for node in nodes):
                         problems.append(error)
         boot_ids = {node.name: facts[node.name]["boot_id"] for node in nodes if node.reboot_reason}
-        return UpgradePlan(steps, problems, boot_ids, {node.name for node in nodes if node.engine_restarts})
+        restarting = {node.name for node in nodes if node.engine_restarts}
+        dropping = {name: facts[name] for name in self.names if summaries[name].drops_old_api}
+        return UpgradePlan(steps, problems, boot_ids, restarting, self._api_warnings(dropping))
+
+    def _api_warnings(self, facts: dict[str, Any]) -> list[str]:
+        """Return a warning that names the API's clients. `facts`: those of the nodes that drop old API versions."""
+        if not facts:
+            return []
+        clients = [f"service {name}" for name in sorted(self._swarm_status()["socket_services"])]
+        for node, node_facts in facts.items():
+            clients += [f"container {name} on {node}" for name in node_facts["socket_containers"]]
+        warning = (
+            f"Docker {changes.API_BREAK} rejects clients that use an old API version. These mount the Docker socket, "
+            f"so update their images first: {', '.join(clients)}"
+        )
+        return [warning] if clients else []
 
     def _wait_for_minions(self) -> None:
         """Wait until all minions respond: a minion never receives a job that is published while it is disconnected."""
@@ -203,7 +221,11 @@ class RollingUpgrade:
             first, *others = upgrade.problems
             more = f" (and {len(others)} more, which --dry-run lists)" if others else ""
             raise UpgradeError(first.kind, f"{first.message}{more}; nothing was changed", first.hint)
-        if upgrade.steps and not journal.nodes:  # a resumed upgrade has saved its snapshots already
+        for warning in upgrade.warnings:
+            self.report(f"warning: {warning}")
+        # The snapshots of a resumed upgrade predate its first change, and new ones would displace them.
+        resumed = journal.nodes or time.time() - journal.content.get("node_finished_at", 0) < RESUME_WINDOW
+        if upgrade.steps and not resumed:
             self._save_snapshots()
         for step in upgrade.steps:
             try:
@@ -211,6 +233,7 @@ class RollingUpgrade:
             except (Failure, Interrupted):
                 self._release(journal, step.node)
                 raise
+        journal.update(node_finished_at=0)
         return upgrade.steps
 
     def _save_snapshots(self) -> None:
@@ -241,6 +264,7 @@ class RollingUpgrade:
         actions[step.action](journal, step.node)
         self.report(f"{step.label}: done ({time.monotonic() - started:.0f} s)")
         if step.node and step is node_steps[-1]:
+            journal.update(node_finished_at=time.time())
             journal.remove_node(step.node)
 
     def _begin_node(self, journal: Journal, upgrade: UpgradePlan, name: str) -> None:
@@ -436,7 +460,7 @@ class RollingUpgrade:
     def _swarm_status(self) -> dict[str, Any]:
         """Return `omega.upgrade.facts.swarm_status` of the first manager that responds."""
         if not self.has_swarm:
-            return {"nodes": [], "services": {}}
+            return {"nodes": [], "services": {}, "socket_services": []}
         causes = []
         for name in self._managers():
             results = self.minions.gather([name], "upgrade.swarm_status", timeout=60)

@@ -63,6 +63,7 @@ class UpgradeResult:
     status: str
     steps: list[PlannedStep]
     problems: list[PreflightProblem]
+    warnings: list[str]
     hint: str
 
 
@@ -111,6 +112,7 @@ class ClusterUpgrade:
         with about_node(self._master):
             result = self._call(self._node, test=True, site=site, read_only=True)
         session.say(*format_plan(result.steps, [name for name in session.site.nodes if name not in self._options.skip]))
+        session.warn(*(f"warning: {printable(warning)}" for warning in result.warnings))
         for problem in result.problems:
             session.warn(f"cannot start: {problem.message}", f"  next: {problem.hint}")
         if result.problems:
@@ -166,6 +168,8 @@ def format_plan(steps: list[PlannedStep], names: Iterable[str] = ()) -> list[str
     rows = []
     for step in steps:
         rows.append((step.action, step.node, step.reason))
-        rows += [("", "", f"service {service} stops: {reason}") for service, reason in step.downtime.items()]
+        rows += [
+            ("", "", f"service {service} stops on this node: {reason}") for service, reason in step.downtime.items()
+        ]
     rows += [("", name, "nothing to do") for name in up_to_date]
     return [f"{action:<9} {node:<{width}}  {text}".rstrip() for action, node, text in rows]
