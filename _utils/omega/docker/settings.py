@@ -52,7 +52,8 @@ class Settings:
         self.previous, self.pending = record.get("managed") or {}, record.get("pending", "")
         self.unmanaged = choice.unmanaged(self.current, self.previous)
         self.managed, self.desired = choice.resolve(self.current, site, log_defaults, self.previous)
-        self.changes = mask.masked(config.difference(self.current, self.desired))
+        self._difference = config.difference(self.current, self.desired)
+        self.changes = mask.masked(self._difference)
         self.new_files: dict[str, str | None] = {}  # None removes the file
         self.action, self.backup_path = "", ""
 
@@ -141,11 +142,10 @@ class Settings:
     def _choose_action(self) -> str:
         if store.CONFIG in self.new_files or self.pending == RESTART_WITH_CONTAINERD:
             return RESTART_WITH_CONTAINERD
-        difference = config.difference(self.current, self.desired)
-        if not difference and not self.pending:
+        if not self._difference and not self.pending:
             return ""
         # A stopped engine is started here, so that settings that it rejects are rolled back.
-        if config.needs_restart(difference) or self.pending == RESTART or not self.service.active():
+        if config.needs_restart(self._difference) or self.pending == RESTART or not self.service.active():
             return RESTART
         return RELOAD
 

@@ -7,7 +7,7 @@ import os
 import re
 from dataclasses import dataclass, field
 
-from omega.core import consul_agent, layout, mounts
+from omega.core import consul_agent, layout, mounts, service_data
 from omega.core import files as core_files
 from rpiomega.node import apt, mark, salt_onedir, salt_pip, service
 from rpiomega.node.board import Board
@@ -111,7 +111,7 @@ class ReadRemains(Step[Remains]):
         data = _owner_files(self.board)
         if _content(self.board, docker_root, DOCKER_CONTENT):
             volumes = [path.split("/")[-2] for path in self.board.glob(f"{docker_root}/volumes/*/_data")]
-            named = [name for name in volumes if name != consul_agent.VOLUME and not re.fullmatch("[0-9a-f]{64}", name)]
+            named = [name for name in volumes if name != consul_agent.VOLUME and not service_data.is_anonymous(name)]
             data[docker_root] = f"Docker's images, containers and volumes (named volumes: {', '.join(named) or 'none'})"
         if _content(self.board, containerd_root, CONTAINERD_CONTENT):
             data[containerd_root] = "containerd's images and container file systems"
