@@ -48,6 +48,7 @@ class Cluster:
 
     def __init__(self, folder, monkeypatch):
         self.folder, self.site_file, self.served = folder, folder / "site.sls", site_text()
+        self.has_swarm = False
         self.edit()
         answers = {
             ReadMembership: self._membership,
@@ -65,7 +66,8 @@ class Cluster:
 
     def _membership(self, node, _step):
         name = node.remote.name
-        return Membership([name], name, "home", site=self.served if name == "pi1" else "", accepted=list(NODES))
+        served = self.served if name == "pi1" else ""
+        return Membership([name], name, "home", swarm=self.has_swarm, site=served, accepted=list(NODES))
 
     def edit(self, **sections):
         self.site_file.write_text(site_text(**sections))
@@ -102,6 +104,13 @@ def test_the_master_gets_the_edit_before_the_named_nodes_apply_it(cluster):
     files, site, master, (function, _) = cluster.node.sent[-4:]
     assert sorted(files.contents) == ["web/app.conf", "web/compose.yml"]
     assert (site.site, master.managers, function) == (cluster.site_file.read_text(), ["pi1"], "state.apply")
+
+
+@pytest.mark.parametrize("has_swarm", [False, True])
+def test_an_overlapping_address_pool_is_reported_until_the_swarm_exists(cluster, capsys, has_swarm):
+    cluster.has_swarm = has_swarm
+    cluster.apply()
+    assert ("swarm.default_addr_pool" in capsys.readouterr().err) is not has_swarm
 
 
 def test_a_second_apply_does_not_reattach_to_the_first(cluster):

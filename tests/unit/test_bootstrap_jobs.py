@@ -9,6 +9,7 @@ from fake_node import FakeNode
 
 from rpiomega.errors import NodeError, Stopped
 from rpiomega.node.steps.clock import Clock
+from rpiomega.node.steps.cmdline import Cmdline
 from rpiomega.node.steps.inventory import Inventory, ReadInventory, SaltKind, ServedFile
 from rpiomega.node.steps.machineid import Identity, ReadIdentity
 from rpiomega.node.steps.master import Master
@@ -17,7 +18,7 @@ from rpiomega.node.steps.network import Network, NetworkResult
 from rpiomega.node.steps.salt import Salt
 from rpiomega.node.steps.sshd import Sshd
 from rpiomega.provision import formula, prepare, static_address, upload
-from rpiomega.provision.bootstrap import SALT_INCOMING, Bootstrap
+from rpiomega.provision.bootstrap import SALT_INCOMING, Bootstrap, Options
 from rpiomega.provision.upload import INCOMING
 from rpiomega.remote import reach
 from rpiomega.remote.node import Outcome
@@ -122,6 +123,18 @@ def test_other_nodes_get_the_master_key_before_the_master_starts_its_own_minion(
     sent.answers[Minion] = lambda *_: run.master_fingerprint.result(timeout=0)
     run._steps(Row(site.master.name), site.master)
     assert sent.steps[-1].master_finger == FINGER
+
+
+@pytest.mark.parametrize(("rebooting", "note"), [(False, "reboot needed to test"), (True, "rebooted to test")])
+def test_a_reboot_is_reported_as_needed_or_as_done(sent, monkeypatch, rebooting, note):
+    site = load(SITE)
+    run = Bootstrap(session(site, SimpleNamespace(stop=threading.Event())), Options(reboot=rebooting), CACHE)
+    monkeypatch.setattr(run.preflight, "passed", lambda name: Remote())
+    monkeypatch.setattr("rpiomega.provision.bootstrap.reboot", lambda remote, *_: remote)
+    sent.answers[Cmdline] = Outcome("changed", [], "to test", None)
+    row = Row(site.master.name)
+    run._steps(row, site.master)
+    assert [line for line in row.notes if "reboot" in line] == [note]
 
 
 def test_a_user_who_stops_while_the_master_is_asked_sees_no_traceback(monkeypatch):

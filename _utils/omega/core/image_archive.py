@@ -28,9 +28,7 @@ def mismatch(path: str, architecture: str) -> str:
 def hint(architecture: str) -> str:
     """Return how to provide the archive for a Debian `architecture`."""
     platform = f"linux/{OCI_NAMES.get(architecture, architecture)}"
-    return (
-        f"run `docker pull --platform {platform}` and `docker save`, and set consul.archive.{architecture} to the file"
-    )
+    return f"save the image for {platform} with `docker save`, and set consul.archive.{architecture} to that file"
 
 
 def _architectures(path: str) -> Iterator[str]:

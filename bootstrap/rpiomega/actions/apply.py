@@ -15,7 +15,7 @@ from rpiomega.node.steps.stack_files import StackFiles
 from rpiomega.provision import keys, upload
 from rpiomega.provision.accept import accept
 from rpiomega.provision.bootstrap import Bootstrap, Options
-from rpiomega.provision.preflight import Preflight
+from rpiomega.provision.preflight import Preflight, warn_about_pool
 from rpiomega.remote import report
 from rpiomega.remote.bulk import Log, Row
 from rpiomega.remote.node import Node
@@ -154,6 +154,7 @@ class Apply:
             self._preflight.passed(master)
         membership = self._preflight.memberships[master]
         require_bootstrapped(self.session, self.names, membership)
+        warn_about_pool(self.session, membership)
         self._served = settings(membership.site)
 
     def _connect(self, row: Row) -> Node:

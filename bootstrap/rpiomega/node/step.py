@@ -56,7 +56,7 @@ class Step(Generic[Result]):
 
     board: Board
     notes: list[str]  # sentences for the user
-    reboot: str  # why the board needs a reboot, or ""
+    reboot: str  # why the board needs a reboot, such as "to enable ...", or ""
 
     def on(self: Self, board: Board) -> Self:
         """Bind the step to the board that it runs on; return the step."""

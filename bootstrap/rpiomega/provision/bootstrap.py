@@ -20,7 +20,7 @@ from rpiomega.node.steps.minion import Minion
 from rpiomega.node.steps.salt import Salt
 from rpiomega.node.steps.sources import Sources
 from rpiomega.provision import keys, prepare, static_address, upload
-from rpiomega.provision.preflight import Preflight
+from rpiomega.provision.preflight import Preflight, warn_about_pool
 from rpiomega.provision.reboot import reboot
 from rpiomega.provision.salt_builds import Cache, default_folder
 from rpiomega.remote.bulk import Bulk, Row
@@ -47,7 +47,7 @@ class Options:
 
 
 class Bootstrap:
-    """One bootstrap run. Afterwards `keys` has the minions' keys, and `reboots` why a node needs a reboot."""
+    """One bootstrap run. Afterwards `keys` has the minions' keys."""
 
     def __init__(self, session: Session, options: Options | None = None, cache: Cache | None = None):
         self.session = session
@@ -59,7 +59,6 @@ class Bootstrap:
         self.master_fingerprint: Future[str] = Future()
         self.fingerprints: dict[str, str] = {}
         self.keys: list[keys.Key] = []
-        self.reboots: dict[str, str] = {}
         self.identities = prepare.Identities()
         self.preflight = Preflight(
             self.site, self.pool, session.wait, self.options.new_master, self.options.renew_identity
@@ -101,19 +100,22 @@ class Bootstrap:
         if membership and membership.architecture and not membership.swarm:  # a member has its image already
             upload.check_consul_archive(self.session, membership.architecture)
         is_master = node is self.site.master
+        if is_master and membership:
+            warn_about_pool(self.session, membership)
         outcomes = self._run_steps(remote, row, self._first_steps(node))
         if outcomes[Hostname].status == "changed":
             remote = prepare.renamed(remote, node.name)
         renewal_reboot = self._prepare(Node(remote, row.event), row.name, outcomes[ReadIdentity].result)
-        reasons = [reason for reason in (*(outcome.reboot for outcome in outcomes), renewal_reboot) if reason]
+        reasons = " and ".join(filter(None, [*(outcome.reboot for outcome in outcomes), renewal_reboot]))
         if reasons:
-            self.reboots[row.name] = "; ".join(reasons)
+            row.notes.append(f"reboot needed {reasons}")
         if self.site.network.manage:
             remote = self._address(remote, row, node)
         if reasons and self.options.reboot and not self.session.dry_run:
             row.start("reboot")
-            row.notes.append(f"rebooted: {self.reboots.pop(row.name)}")
             remote = reboot(remote, node, self.site.network.manage)
+            row.notes.remove(f"reboot needed {reasons}")
+            row.notes.append(f"rebooted {reasons}")
         inventory = outcomes[ReadInventory].result
         if is_master:
             fingerprint = self._install_master(remote, row, inventory)

@@ -16,9 +16,10 @@ from rpiomega.node.mark import Mark
 from rpiomega.node.steps.membership import Membership, ReadMembership
 from rpiomega.remote import reach
 from rpiomega.remote.node import Node
+from rpiomega.remote.session import Session
 from rpiomega.remote.ssh import Pool, Remote
 from rpiomega.remote.ssh_errors import SshError
-from rpiomega.site import Site
+from rpiomega.site import Site, checks
 from rpiomega.site.document import TOP, Document
 
 # Seconds that the other nodes wait for an unreachable board. They always wait for the master.
@@ -107,6 +108,12 @@ def membership(remote: Remote) -> Membership:
         if error.kind != "python":
             raise
         return Membership(start=[remote.at])  # a board without Python has not been bootstrapped
+
+
+def warn_about_pool(session: Session, master: Membership) -> None:
+    """Print the warnings about the swarm's address pool while it can still be changed: until the swarm exists."""
+    if not master.swarm:
+        session.warn(*(f"warning: {warning}" for warning in checks.pool_warnings(session.site)))
 
 
 def refusals(

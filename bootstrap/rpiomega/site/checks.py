@@ -17,6 +17,11 @@ MINUTES_PER_DAY = 24 * 60
 # "This network", multicast and reserved ranges (RFC 6890)
 RESERVED_NETWORKS = [ipaddress.ip_network(text) for text in ("0.0.0.0/8", "224.0.0.0/3")]
 PACKAGES_PORT = 3142  # cache.packages_port in salt/rpiomega/defaults.yaml
+# Overlay networks get consecutive /24 subnets of Docker's default pool, 10.0.0.0/8, beginning with the ingress network
+# (docs.docker.com/engine/swarm/networking). A home cluster does not get beyond the first 256.
+DEFAULT_POOL = "10.0.0.0/16"
+# docker0 and docker_gwbridge. Docker picks other subnets if these overlap a route of the node, but ignores the pool.
+BRIDGE_NETWORKS = [ipaddress.IPv4Network(text) for text in ("172.17.0.0/16", "172.18.0.0/16")]
 
 
 def problems(site: Site, base: Path | None) -> Iterator[Problem]:
@@ -38,7 +43,44 @@ def problems(site: Site, base: Path | None) -> Iterator[Problem]:
 
 def warnings(site: Site) -> list[str]:
     """Return ``key.path: message`` for each valid setting that is likely to cause trouble."""
-    return [*_managers(site), *_loopback(site), *_time_zone(site)]
+    return [*_managers(site), *_loopback(site), *_time_zone(site), *pool_warnings(site), *_bridge(site)]
+
+
+def address_pools(site: Site) -> list[ipaddress.IPv4Network]:
+    """Return the ranges from which overlay networks get their subnets. Docker ignores the host bits of a pool."""
+    return [ipaddress.IPv4Network(pool, strict=False) for pool in site.swarm.default_addr_pool or [DEFAULT_POOL]]
+
+
+def pool_warnings(site: Site) -> list[str]:
+    """Return a warning if overlay networks may hide addresses that containers need, otherwise []."""
+    lan = _lan(site)
+    in_use = {lan: "the LAN"} | {ipaddress.IPv4Network(address): "the name server" for address in site.network.dns}
+    if not {"bip", "default-address-pools"} & set(site.docker.daemon):
+        in_use = dict.fromkeys(BRIDGE_NETWORKS, "Docker's bridge network") | in_use
+    suggestion = "172.28.0.0/16" if lan.overlaps(ipaddress.IPv4Network("10.200.0.0/16")) else "10.200.0.0/16"
+    warnings = [
+        f"swarm.default_addr_pool: the address pool {pool} overlaps {name} {network}, which containers may then not "
+        f"reach; set this key to an unused range, such as [{suggestion}], before the swarm is created"
+        for pool in address_pools(site)
+        for network, name in in_use.items()
+        if pool.overlaps(network)
+    ]
+    return warnings[:1] if site.swarm.enabled else []
+
+
+def _bridge(site: Site) -> Iterator[str]:
+    """Warn if docker0 is configured inside the LAN. Docker avoids the LAN only when it picks the subnet itself."""
+    try:
+        bridge = ipaddress.IPv4Network(str(site.docker.daemon.get("bip")), strict=False)
+    except ValueError:  # not set, or left to dockerd's validation
+        return
+    if bridge.overlaps(_lan(site)):
+        yield f"docker.daemon.bip: {bridge} overlaps the LAN, which can disconnect the nodes; use another range"
+
+
+def _lan(site: Site) -> ipaddress.IPv4Network:
+    first = next(iter(site.nodes.values()))
+    return ipaddress.IPv4Network(f"{first.address}/{site.network.prefix}", strict=False)
 
 
 def _time_zone(site: Site) -> Iterator[str]:
@@ -96,7 +138,7 @@ def _addresses(site: Site) -> Iterator[Problem]:
     owners: dict[str, str] = {}  # address -> node
     destinations: dict[str, str] = {}  # current SSH destination -> node
     first = next(iter(site.nodes.values()))
-    network = ipaddress.ip_interface(f"{first.address}/{site.network.prefix}").network
+    network = _lan(site)
     usable = f"use an address from {network[1]} to {network[-2]}"
     for name, node in site.nodes.items():
         if name == "localhost":

@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-from typing import Literal
+from typing import Annotated, Literal
 
-from pydantic import Field
+from pydantic import Discriminator, Field, Tag
 
 from rpiomega.site.swarm import Stacks, SwarmSpec, SwarmTimeouts
 from rpiomega.site.values import (
     AccountFile,
-    ArchitectureFiles,
+    Architecture,
     Branch,
     DaemonValue,
     DockerVersion,
@@ -29,6 +29,13 @@ from rpiomega.site.values import (
     Subnet,
     Url,
 )
+
+# With a discriminator, pydantic reports only the errors of the form that the value has. The tags are
+# among the LOCATION_MARKERS.
+ArchitectureFiles = Annotated[
+    Annotated[LocalFile, Tag("[single]")] | Annotated[dict[Architecture, LocalFile], Tag("[mapping]")],
+    Discriminator(lambda value: "[mapping]" if isinstance(value, dict) else "[single]"),
+]
 
 
 class SaltRepository(Section):
@@ -190,7 +197,11 @@ class Swarm(Section):
     readdress: bool = Field(
         False, description="Let a node whose address changed leave the swarm and rejoin with a new node ID."
     )
-    default_addr_pool: list[Subnet] = Field([], description="Address pools for overlay networks (new swarm only).")
+    default_addr_pool: list[Subnet] = Field(
+        [],
+        description="Address pools for overlay networks (new swarm only); empty: 10.0.0.0/8. Set it if your LAN is "
+        "10.0.x.x.",
+    )
     spec: SwarmSpec = SwarmSpec()
     stacks: Stacks = Field({}, description="Stacks to deploy.")
     labels: Literal["merge", "replace"] = Field(

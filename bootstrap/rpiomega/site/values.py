@@ -7,7 +7,7 @@ import re
 from dataclasses import dataclass
 from typing import Annotated, Any, Literal
 
-from pydantic import AfterValidator, BaseModel, ConfigDict, Discriminator, Tag
+from pydantic import AfterValidator, BaseModel, ConfigDict
 
 from omega.core import mask
 
@@ -171,11 +171,6 @@ LocalFile = _string(
 Architecture = Literal["amd64", "arm64", "armhf"]  # as `dpkg --print-architecture` prints it
 # Pydantic inserts these markers into the location of an error: for an invalid mapping key, and for a union's member.
 LOCATION_MARKERS = ("[key]", "[single]", "[mapping]")
-# With a discriminator, pydantic reports only the errors of the form that the value has.
-ArchitectureFiles = Annotated[
-    Annotated[LocalFile, Tag("[single]")] | Annotated[dict[Architecture, LocalFile], Tag("[mapping]")],
-    Discriminator(lambda value: "[mapping]" if isinstance(value, dict) else "[single]"),
-]
 # Sensitive: a pasted account key must not reach error messages or the master's job cache.
 AccountFile = _string(
     r"[A-Za-z0-9_][A-Za-z0-9._-]*",

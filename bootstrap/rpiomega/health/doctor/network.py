@@ -7,10 +7,7 @@ from collections.abc import Iterator
 
 from rpiomega.health.finding import Finding
 from rpiomega.node.steps.doctor import BoardFacts
-from rpiomega.site import Node, Site
-
-# The first 256 overlay networks of Docker's default pool, 10.0.0.0/8 (docs.docker.com/engine/swarm/networking).
-SWARM_POOL = "10.0.0.0/16"
+from rpiomega.site import Node, Site, checks
 
 
 def address(node: Node, facts: BoardFacts, site: Site) -> Iterator[Finding]:
@@ -27,9 +24,7 @@ def address(node: Node, facts: BoardFacts, site: Site) -> Iterator[Finding]:
 
 def swarm_pool(node: Node, site: Site) -> Iterator[Finding]:
     """Check that a node's address is outside the swarm's address pool."""
-    pools = site.swarm.default_addr_pool or [SWARM_POOL]
-    ip = ipaddress.ip_address(node.address)
-    overlapping = [pool for pool in pools if ip in ipaddress.ip_network(pool, strict=False)]  # Docker allows host bits
+    overlapping = [pool for pool in checks.address_pools(site) if ipaddress.ip_address(node.address) in pool]
     if overlapping:
         message = f"{node.address} is in the swarm's address pool {overlapping[0]}; overlay networks may hide the node"
         hint = "use another subnet, or set swarm.default_addr_pool in the site file before the swarm is initialised"

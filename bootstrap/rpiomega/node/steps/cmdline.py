@@ -49,8 +49,7 @@ class Cmdline(Step[None]):
                 "memory cgroup is off although the kernel command line enables it: memory limits will not work"
             )
         else:
-            self.reboot = "the memory cgroup starts with the next boot"
-            self.notes.append(f"reboot needed: {self.reboot}")
+            self.reboot = "to enable the memory cgroup"
 
     def apply(self) -> None:
         for file in self._files():

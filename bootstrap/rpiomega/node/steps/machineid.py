@@ -110,7 +110,7 @@ class MachineId(Step[list[str]]):
         dbus = self.board.path(DBUS)
         if os.path.exists(dbus) and not os.path.islink(dbus):
             files.write(dbus, new, 0o444)
-        self.reboot = "running programs still use the old machine-id"
+        self.reboot = "to give all programs the new machine-id"
         self.notes.append("new machine-id: a board with an address from DHCP may get another one at its next boot")
 
     def _new_host_keys(self) -> None:

@@ -58,8 +58,7 @@ class Swap(Step[None]):
         if left:
             raise StepError(f"still differs after the change: {left.lines[0]}", "see this node's log")
         if self._unwanted_devices():
-            self.reboot = "swap that is still in use ends at the next boot"
-            self.notes.append(f"reboot needed: {self.reboot}")
+            self.reboot = "to release the swap that is still in use"
 
     def _configuration_diff(self) -> Diff:
         diff = Diff()
