@@ -20,7 +20,7 @@ def board(tmp_path):
 
 @pytest.mark.parametrize("name", ["no", "null", "010", "rpiomega-2"])
 def test_minion_id_is_the_node_name(board, name):
-    (file,) = Minion(id=name, master="192.0.2.1", kind="onedir").on(board)._files()
+    file, _drop_in = Minion(id=name, master="192.0.2.1", kind="onedir").on(board)._files()
     assert yaml.safe_load(file.text)["id"] == name
 
 

@@ -97,6 +97,15 @@ def test_a_step_starts_salt_once_to_read_its_configuration(board, started, monke
     assert len(queries) == 1
 
 
+@pytest.mark.parametrize("kind", ["pip", "onedir"])
+def test_salt_is_restarted_whatever_its_exit_code_and_the_minion_starts_after_the_master(board, kind):
+    (*_, minion), (*_, master) = (
+        service.unit_files(board, kind, f"{name}.service", "Salt", name) for name in ("salt-minion", "salt-master")
+    )
+    assert {"Restart=always", "After=salt-master.service"} <= set(minion.text.splitlines())
+    assert "Restart=always" in master.text and "After=" not in master.text
+
+
 def test_units_and_links_of_pip_salt_are_removed_for_the_packages(board):
     unit, link = "/etc/systemd/system/salt-minion.service", board.path("/usr/local/bin/salt-call")
     put(board, unit, service.unit_text("Salt minion", "salt-minion"))

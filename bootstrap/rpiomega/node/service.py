@@ -16,6 +16,10 @@ MARK = "# Written by rpiomega.\n"
 PROGRAMS = {"pip": "/opt/rpiomega/salt/bin/{}", "onedir": "/usr/bin/{}"}
 # One marker file per unit, on disk so that a pending restart survives an interruption or power loss.
 PENDING = "/var/lib/rpiomega/restart-{}"
+DROP_IN = "/etc/systemd/system/{}.d/rpiomega-restart.conf"
+START_TIMEOUT = 600  # seconds; while a slow board boots, importing Salt takes longer than systemd's default of 90
+# Salt's own units never restart, and a minion that has given up on its master exits with 0 (salt/cli/daemons.py).
+RESTART_SETTINGS = f"[Service]\nRestart=always\nRestartSec=10\nTimeoutStartSec={START_TIMEOUT}\n"
 
 
 def check(board: Board, unit: str) -> Diff:
@@ -44,7 +48,8 @@ def ensure(board: Board, unit: str) -> None:
     pending = board.path(PENDING.format(unit))
     board.shell.must(["systemctl", "daemon-reload"], "see this node's log")
     board.shell.must(["systemctl", "enable", "--quiet", unit], "see this node's log")
-    result = board.shell.run(["systemctl", "restart" if os.path.exists(pending) else "start", unit], timeout=180)
+    action = "restart" if os.path.exists(pending) else "start"
+    result = board.shell.run(["systemctl", action, unit], timeout=START_TIMEOUT)
     if result.code:
         journal = board.shell.run(["journalctl", "-u", unit, "-n", "15", "--no-pager", "-o", "cat"])
         raise StepError(f"{unit} does not start: {journal.last}", f"see `journalctl -u {unit}` on the board")
@@ -73,11 +78,13 @@ def check_program(board: Board, unit: str, program: str) -> None:
 
 
 def unit_files(board: Board, kind: str, unit: str, description: str, command: str) -> list[File]:
-    """Return the desired unit file: ours for a pip installation, and none for packages, which ship their own."""
+    """Return the desired files of a unit: our drop-in, and for a pip installation the unit, which packages ship."""
     path = f"/etc/systemd/system/{unit}"
+    after = "[Unit]\nAfter=salt-master.service\n\n" if command == "salt-minion" else ""
+    drop_in = File(DROP_IN.format(unit), MARK + after + RESTART_SETTINGS)
     if kind == "pip":
-        return [File(path, unit_text(description, command))]
-    return [File(path, None)] if (board.read(path) or "").startswith(MARK) else []
+        return [File(path, unit_text(description, command)), drop_in]
+    return [File(path, None), drop_in] if (board.read(path) or "").startswith(MARK) else [drop_in]
 
 
 def unit_text(description: str, command: str) -> str:
@@ -94,8 +101,6 @@ NotifyAccess=all
 LimitNOFILE=100000
 # Jobs outlive a restart of the daemon: a state may restart it.
 KillMode=process
-Restart=on-failure
-RestartSec=10
 ExecStart=/opt/rpiomega/salt/bin/{command}
 
 [Install]

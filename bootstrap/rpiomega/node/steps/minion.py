@@ -27,6 +27,17 @@ ESSENTIAL = [
     "hash_type",
 ]
 UNKNOWN = "(known once the master has its key)"
+# After a power cut, a slow master needs minutes to start. It still serves each request that a minion has given up on,
+# so with Salt's defaults (5 s, and 60 s for the pillar) the retries keep it too busy to serve any in time.
+TIMEOUTS = """\
+# Wait for a busy master instead of repeating requests; timeouts are in seconds.
+auth_timeout: 60
+auth_tries: 1
+request_channel_timeout: 180
+request_channel_tries: 2
+return_retry_timer: 20
+return_retry_timer_max: 40
+"""
 
 
 @dataclass
@@ -125,7 +136,7 @@ class Minion(Step[str]):
             "# Search only the files that have a module's name in theirs; otherwise a miss imports all of Salt.\n"
             "lazy_loader_strict_matching: True\n"
         )
-        desired = [File(CONF, text)]
+        desired = [File(CONF, text + TIMEOUTS)]
         return desired + service.unit_files(self.board, self.kind, UNIT, "Salt minion", "salt-minion")
 
     def verify(self) -> None:

@@ -65,7 +65,7 @@ BOOTSTRAP_FILES = (
     "/etc/salt/minion.d/_schedule.conf",
     "/etc/salt/minion_id",
     "/etc/salt/pki",
-    "/etc/systemd/system/salt-master.service.d/rpiomega-*.conf",
+    "/etc/systemd/system/salt-*.service.d/rpiomega-*.conf",
     "/var/cache/salt",
     "/run/salt",
     f"{layout.SECRETS}/*",
@@ -81,6 +81,7 @@ BOOTSTRAP_FILES = (
 )
 # Removed in this order if they are empty.
 BOOTSTRAP_FOLDERS = (
+    "/etc/systemd/system/salt-*.service.d",
     "/etc/salt/*.d",
     "/etc/salt",
     layout.SECRETS,
