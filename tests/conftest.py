@@ -28,6 +28,12 @@ def pytest_unconfigure():
     logging.raiseExceptions = False
 
 
+@pytest.fixture(autouse=True)
+def idle_machine(monkeypatch):
+    """The load of the machine that runs the tests does not extend their timeouts."""
+    monkeypatch.setattr("omega.core.timer.CGROUP", "/nonexistent")
+
+
 @pytest.fixture
 def short_folder():
     """A folder for sockets: their paths have at most 107 characters, and pytest's own folders are long."""

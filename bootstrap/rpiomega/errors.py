@@ -79,3 +79,8 @@ def about_node(name: str) -> Iterator[None]:
             else:
                 error.subject = name
         raise
+
+
+def is_busy(error: NodeError) -> bool:
+    """Return whether an error means that its node is up, but overloaded."""
+    return isinstance(error, ClassifiedFailure) and error.kind == "busy"

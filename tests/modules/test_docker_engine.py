@@ -177,7 +177,7 @@ def test_passwords_are_neither_returned_nor_world_readable(configured, daemon, t
     path, word = daemon.root / "daemon.json", "hunter2-not-shown"
     path.write_text(json.dumps({"log-driver": "splunk", "log-opts": {"splunk-token": word}, "shutdown-timeout": 20}))
     path.chmod(0o600)
-    seen, run = [], subprocess.run
+    seen, run = [], subprocess.Popen
 
     def watched(command, *arguments, **options):
         if "--config-file" in command:
@@ -185,7 +185,7 @@ def test_passwords_are_neither_returned_nor_world_readable(configured, daemon, t
             seen.append(not name.is_relative_to("/proc/self/fd") and name.stat().st_mode & 0o077)
         return run(command, *arguments, **options)
 
-    monkeypatch.setattr(subprocess, "run", watched)
+    monkeypatch.setattr(subprocess, "Popen", watched)
     site = {"labels": [f"token={word}"], "log-driver": "json-file", "log-opts": {}}
     for test in (True, False):
         answer = configured(settings=site, test=test)

@@ -19,6 +19,7 @@ from rpiomega.node.doctor import system
 from rpiomega.node.doctor.ports import Endpoint
 from rpiomega.node.steps.doctor import BoardFacts
 from rpiomega.remote.session import Session
+from rpiomega.remote.ssh import Settings, SshError
 from rpiomega.site.schema import Site
 
 
@@ -202,6 +203,20 @@ def test_nodes_probe_each_other_and_a_failing_node_blames_no_firewall(sshd, pool
     probes, errors = run._probe_ports(session, remotes, facts)
     assert sorted(errors) == failed
     assert {result for results in probes.values() for result in results.values()} == (set() if failed else {"open"})
+
+
+@pytest.mark.parametrize("kind", ["unreachable", "busy"])
+def test_a_node_that_was_not_examined_is_reported_with_its_log(pool, tmp_path, monkeypatch, kind):
+    def board(*_, **__):
+        raise SshError(kind, "no login", "wait")
+
+    monkeypatch.setattr(run.reach, "board", board)
+    session = Session(log_dir=tmp_path)
+    session.site = site(1)
+    session.pool = pool(Settings("pi"))
+    (finding,) = run.diagnose(session, ["n1"]).findings
+    (log,) = tmp_path.rglob("n1.log")
+    assert (finding.check, f" {log})" in finding.hint) == (kind, True)
 
 
 @pytest.mark.parametrize(("proxy", "fails"), [("", True), ("http://127.0.0.1:3142", False)])

@@ -70,7 +70,7 @@ class Board:
         self.name, self.sent, self.code, self.pool = name, sent, code, SimpleNamespace(rest=lambda seconds: None)
         self.asked = [SshError(kind, "", "") for kind in ("auth", "lost", "refused", "unreachable")]
 
-    def run(self, script, timeout):
+    def run(self, script):
         self.sent.append(self.name)
         return CompletedProcess([], self.code, b"", b"Access denied")
 

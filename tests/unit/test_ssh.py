@@ -5,6 +5,8 @@ import os
 import re
 import shlex
 import shutil
+import signal
+import socket
 import subprocess
 import sys
 import tempfile
@@ -22,7 +24,7 @@ from rpiomega.node.steps.clock import Clock
 from rpiomega.node.steps.keys import ReadFingerprint, ReadKeys
 from rpiomega.node.steps.sources import Sources
 from rpiomega.provision import prepare
-from rpiomega.remote import agent
+from rpiomega.remote import agent, ssh
 from rpiomega.remote.node import Node
 from rpiomega.remote.ssh import Settings, SshError, classify, shell
 
@@ -106,6 +108,24 @@ def test_a_board_that_still_boots_is_waited_for(sshd, pool):
     remote = pool(sshd.settings()).remote([HERE], hear)
     assert remote.connect(20) == HERE
     assert "waiting for SSH at 127.0.0.1" in said[0]
+
+
+def test_an_ssh_server_that_is_slow_to_respond_is_waited_for(sshd, pool, monkeypatch):
+    monkeypatch.setattr(ssh, "CONNECT_TIMEOUT", 2)
+    sshd.start()
+    sshd.process.send_signal(signal.SIGSTOP)  # the kernel still accepts connections
+    try:
+        remote = pool(sshd.settings()).remote([HERE], lambda line: sshd.process.send_signal(signal.SIGCONT))
+        assert remote.connect(0) == HERE
+    finally:
+        sshd.process.send_signal(signal.SIGCONT)
+
+
+def test_a_board_that_only_accepts_the_connection_is_busy_not_unreachable(sshd, pool, monkeypatch):
+    monkeypatch.setattr(ssh, "CONNECT_TIMEOUT", 2)
+    monkeypatch.setattr(ssh, "BUSY_TIMEOUT", 2)
+    with socket.create_server((HERE, sshd.port)):
+        assert refusal(pool(sshd.settings()).remote([HERE])).kind == "busy"
 
 
 def test_the_second_destination_is_tried_when_the_first_is_silent(sshd, pool):

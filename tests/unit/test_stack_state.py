@@ -127,6 +127,14 @@ def test_a_job_that_was_just_deployed_counts_only_after_its_task_has_run_for_a_w
     assert convergence.unfinished() == []
 
 
+@pytest.mark.parametrize(("state", "pulling"), [("preparing", True), ("pending", False), ("rejected", False)])
+def test_only_an_image_pull_counts_as_progress(state, pulling):
+    one = spec(mode={"Replicated": {"Replicas": 1}})
+    convergence = Convergence(Engine(one, one, state), "web", deployed=True)
+    assert convergence.unfinished()
+    assert convergence.pulling == pulling
+
+
 def test_a_service_that_waits_for_a_node_in_maintenance_is_reported_and_not_deployed():
     engine = Engine(HELD["maintenance"](spec()), spec(), "shutdown")
     convergence = Convergence(engine, "web", False)

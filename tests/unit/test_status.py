@@ -10,7 +10,7 @@ from click.testing import CliRunner
 from rich.console import Console
 
 from rpiomega.commands import cli
-from rpiomega.errors import NodeError
+from rpiomega.errors import NodeError, Refused
 from rpiomega.health.status import evaluate, gather, render, view
 from rpiomega.node import schema
 from rpiomega.node.backup import BackupState
@@ -119,6 +119,14 @@ def take_offline(facts, *names):
                 if node["name"] == name:
                     node.update(state="down", reachable=False, leader=False)
     return dict.fromkeys(names, SshError("unreachable", "no answer", "switch it on"))
+
+
+@pytest.mark.parametrize("busy", [["w"], ["a"], ["m", "a", "b"], NAMES])
+def test_a_busy_node_is_not_reported_as_down(site, facts, busy):
+    errors = dict.fromkeys(busy, Refused("busy", "overloaded", "wait"))
+    cluster, findings = evaluate_facts(site, {name: facts[name] for name in NAMES if name not in busy}, errors)
+    assert {key: finding.hint for key, finding in findings.items()} == {(name, "busy"): "wait" for name in busy}
+    assert {row["name"] for row in render.rows(cluster) if row["swarm"] == "busy"} == set(busy)
 
 
 def test_a_healthy_cluster_has_leaders_and_no_findings(site, facts):

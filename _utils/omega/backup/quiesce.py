@@ -153,7 +153,14 @@ def _pause(client: DockerClient, item: Container) -> str:
     moment later.
     """
     return str(
-        until(lambda: _pause_once(client, item), FREEZE_TIMEOUT, retry_on=_is_retryable, pause=0.2, failure=_last_error)
+        until(
+            lambda: _pause_once(client, item),
+            FREEZE_TIMEOUT,
+            retry_on=_is_retryable,
+            pause=0.2,
+            failure=_last_error,
+            extend=False,
+        )
     )
 
 

@@ -247,7 +247,9 @@ def _cause_and_hint(error: Exception) -> tuple[str, str]:
 
 def _wait_for_clock(synchronised: Callable[[], bool | None], timeout: float) -> None:
     failure = ResticError("clock", "this node's clock is not synchronized", "see `timedatectl timesync-status`")
-    polling.until(lambda: synchronised() is not False, timeout, "time synchronization", failure=lambda late: failure)
+    polling.until(
+        lambda: synchronised() is not False, timeout, "time synchronization", failure=lambda late: failure, extend=False
+    )
 
 
 def _connect_docker(settings: BackupSettings) -> tuple[DockerClient | None, str]:

@@ -31,6 +31,7 @@ from omega.core import consul_agent
 from omega.core import pillar as salt_pillar
 from omega.core.errors import ClassifiedFailure
 from omega.core.polling import TimedOut, transient, until
+from omega.core.timer import MAX_EXTENSION, Timer
 
 if TYPE_CHECKING:
     import builtins
@@ -292,6 +293,15 @@ class Client:
                 if client.slow and method.upper() != "GET":
                     seconds = max(seconds, SLOW_WRITE_TIMEOUT)
                 kwargs["timeout"] = (min(CONNECT_TIMEOUT, timeout), seconds)
+                timer = Timer(extend=client.adaptive)
+                try:
+                    return super().request(method, url, **kwargs)
+                except client._requests.exceptions.ReadTimeout:
+                    client.slow = client.slow or timer.busy()
+                    if method.upper() != "GET" or not timer.busy():
+                        raise
+                # The node is busy, and a read is safe to repeat.
+                kwargs["timeout"] = MAX_EXTENSION * seconds
                 return super().request(method, url, **kwargs)
 
         self.api.http.session = Session()

@@ -22,6 +22,11 @@ def progress(what: str, **values: Any) -> None:
     _append({**values, "event": "progress", "what": what})
 
 
+def waiting(text: str) -> None:
+    """Report what the function has been waiting for; `omega.core.polling.until` does so by itself."""
+    _append({"event": "waiting", "text": text})
+
+
 def note(text: str) -> None:
     """Report a remark that the user sees when the command ends."""
     _append({"event": "note", "text": text})

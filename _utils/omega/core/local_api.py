@@ -9,10 +9,17 @@ from __future__ import annotations
 import contextlib
 import http.client
 import json
+import select
 import socket
 from dataclasses import dataclass
 from typing import Any
 from urllib.parse import urlsplit
+
+from omega.core.timer import Timer
+
+
+class NodeBusy(ConnectionError):
+    """The server accepted a request, but has not responded because the node is overloaded."""
 
 
 class UnixConnection(http.client.HTTPConnection):
@@ -50,10 +57,10 @@ def request(address: str, method: str, path: str, timeout: float, body: Any = No
     Send a request, and return the response, whatever its status.
 
     :param address: ``http://HOST:PORT``, or the path of a Unix socket with or without ``unix://``
-    :param timeout: seconds
+    :param timeout: seconds; extended while the node is busy
     :param body: sent as JSON
     :param token: a Consul ACL token
-    :raises ConnectionError: there was no complete response
+    :raises ConnectionError: there was no complete response; NodeBusy if the node's load is the likely cause
     """
     if address.startswith("http://"):
         connection = http.client.HTTPConnection(urlsplit(address).netloc, timeout=timeout)
@@ -65,11 +72,26 @@ def request(address: str, method: str, path: str, timeout: float, body: Any = No
     with contextlib.closing(connection):
         try:
             connection.request(method, path, None if body is None else json.dumps(body), headers)
+            _await_response(connection.sock, timeout)
             response = connection.getresponse()
             content = response.read()
+        except NodeBusy:
+            raise
         except (OSError, http.client.HTTPException) as error:
             raise ConnectionError(str(error) or type(error).__name__) from error
     return Response(response.status, response.headers, content.decode(errors="replace"), decode(content))
+
+
+def _await_response(channel: socket.socket, timeout: float) -> None:
+    timer = Timer()
+    poller = select.poll()
+    poller.register(channel, select.POLLIN)
+    while (remaining := timer.remaining(timeout)) > 0:
+        if poller.poll(remaining * 1000):
+            return
+    if timer.busy():
+        raise NodeBusy(f"timed out after {timer.elapsed():.0f} s, while the node was busy")
+    raise TimeoutError("timed out")
 
 
 def decode(content: bytes) -> Any:

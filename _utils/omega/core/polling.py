@@ -10,13 +10,20 @@ import time
 from collections.abc import Callable
 from typing import Any
 
+from omega.core import job
 from omega.core.errors import Failure, line
+from omega.core.timer import MAX_EXTENSION, Timer
 
 PAUSE = 0.5
+REPORT_INTERVAL = 20  # seconds before a wait is shown to the user, and between updates of its status
 
 
 class NotYet(Exception):
     """Raised by a probe whose condition is not met yet. The message is the current status."""
+
+
+class InProgress(NotYet):
+    """Raised by a probe that sees another node at work on the condition, which restarts the timeout."""
 
 
 class TimedOut(Failure):
@@ -51,11 +58,14 @@ def until(
     failure: Failure | Callable[[TimedOut], BaseException | None] | None = None,
     clock: Callable[[], float] | None = None,
     sleep: Callable[[float], object] | None = None,
+    extend: bool = True,
+    report: Callable[[str], object] = job.waiting,
 ) -> Any:
     """
     Call `probe` until it returns a true value, and return that value.
 
-    The probe runs at least once, and a last time when the timeout expires.
+    The probe runs at least once, and a last time when the timeout expires. The wait is extended while this node is
+    busy (`omega.core.timer`) or the probe raises InProgress, up to MAX_EXTENSION times the timeout.
 
     :param probe: returns a true value when done; otherwise returns a false value or raises NotYet with the status
     :param timeout: seconds
@@ -66,10 +76,13 @@ def until(
         that converts the TimedOut
     :param clock: replaces time.monotonic
     :param sleep: replaces time.sleep; may raise to cancel the wait
+    :param extend: False to ignore this machine's load
+    :param report: shows the status of a long wait to the user
     :raises TimedOut: the condition was not met within `timeout`
     """
-    clock, sleep = clock or time.monotonic, sleep or time.sleep
-    deadline = clock() + timeout
+    sleep = sleep or time.sleep
+    total = since_progress = Timer(extend, clock)
+    limit, reported, reported_at = timeout, "", 0.0
     while True:
         seen: str = ""
         error: Exception | None = None
@@ -79,19 +92,27 @@ def until(
                 return result
         except NotYet as not_yet:
             seen = str(not_yet)
+            if isinstance(not_yet, InProgress):
+                since_progress = Timer(extend, clock)
         except Exception as raised:
             if not (isinstance(raised, retry_on) if isinstance(retry_on, (type, tuple)) else retry_on(raised)):
                 raise
             message = line(raised.message, subject=raised.subject) if isinstance(raised, Failure) else str(raised)
             seen, error = message or type(raised).__name__, raised
-        remaining = deadline - clock()
+        remaining = min(since_progress.remaining(timeout), MAX_EXTENSION * timeout - total.elapsed())
         if remaining <= 0:
-            timed_out = TimedOut(description, timeout, seen, error)
+            timed_out = TimedOut(description, limit, seen, error)
             if isinstance(failure, Failure):
                 if seen:
                     failure.message += f": {seen}"
                 raise failure
             raise (failure(timed_out) if failure else None) or timed_out
+        if total.elapsed() > timeout:
+            limit = total.elapsed() + remaining
+        status = f"waiting for {description}: {seen}" if seen else f"waiting for {description}"
+        if status != reported and total.elapsed() - reported_at >= REPORT_INTERVAL:
+            report(status)
+            reported, reported_at = status, total.elapsed()
         sleep(min(pause, remaining))
 
 

@@ -8,6 +8,8 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Any
 
+from omega.core.timer import Timer
+
 TIMED_OUT = 124  # the exit code of timeout(1)
 NOT_STARTED = 127  # a shell's exit code for a missing command
 
@@ -38,29 +40,38 @@ def run(command: Sequence[str], timeout: float, stdin: str = "", **options: Any)
     A program that times out or cannot be started has the exit code TIMED_OUT or NOT_STARTED, and the reason as its
     `stderr`. A caller that ignores the exit code should check `Result.aborted`.
 
-    :param timeout: seconds, after which the program is killed
+    :param timeout: seconds, after which the program is killed; extended while the node is busy
     :param stdin: the program's standard input
-    :param options: passed to `subprocess.run`, such as ``env`` and ``cwd``
+    :param options: passed to `subprocess.Popen`, such as ``env`` and ``cwd``
     """
-    name = os.path.basename(command[0])
+    pipe = subprocess.PIPE
     try:
-        process = subprocess.run(
-            command,
-            input=stdin,
-            capture_output=True,
-            text=True,
-            errors="replace",
-            timeout=timeout,
-            check=False,
-            **options,
+        process = subprocess.Popen(
+            command, stdin=pipe, stdout=pipe, stderr=pipe, text=True, errors="replace", **options
         )
-    except subprocess.TimeoutExpired:
-        return Result(TIMED_OUT, stderr=f"`{name}` timed out after {timeout} s")
     except OSError as error:
         missing = isinstance(error, FileNotFoundError) and error.filename == command[0]
         reason = "is not installed" if missing else f"cannot be run: {error}"
         return Result(NOT_STARTED, stderr=f"{command[0]} {reason}")
-    return Result(process.returncode, process.stdout, process.stderr)
+    with process:
+        try:
+            return _communicate(process, stdin, timeout)
+        except subprocess.TimeoutExpired:
+            return Result(TIMED_OUT, stderr=f"`{os.path.basename(command[0])}` timed out after {timeout} s")
+        finally:
+            process.kill()
+
+
+def _communicate(process: subprocess.Popen[str], stdin: str | None, timeout: float) -> Result:
+    timer, remaining = Timer(), timeout
+    while True:
+        try:
+            stdout, stderr = process.communicate(stdin, remaining)
+            return Result(process.returncode, stdout, stderr)
+        except subprocess.TimeoutExpired:
+            stdin, remaining = None, timer.remaining(timeout)  # only the first call may have input
+            if remaining <= 0:
+                raise
 
 
 def last_line(output: str | bytes, default: str = "no output") -> str:

@@ -9,7 +9,6 @@ start-first services, and drains only the rest. The same call resumes an interru
 from __future__ import annotations
 
 import functools
-import time
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
@@ -51,7 +50,6 @@ class Drain:
     ) -> None:
         self.engine, self.store, self.name, self.details = engine, store, name, details
         self.timeout, self.stop = timeout, stop
-        self._deadline = time.monotonic() + timeout
         self._updating: dict[str, str] = {}  # {ID of a service that is moving: start time of its previous update}
 
     def run(self, test: bool = False) -> dict[str, Any]:
@@ -139,10 +137,8 @@ class Drain:
             return True
 
         while remaining:
-            self._deadline = time.monotonic() + self.timeout
             probe = functools.partial(fewer_than, len(remaining))
             self._wait(probe, f"the services of {self.name} to run on other nodes")
-        self._deadline = time.monotonic() + self.timeout
         return record
 
     def _advance(self, service: Service, node: Node) -> bool:
@@ -189,7 +185,7 @@ class Drain:
         if node.ready:
             self._wait(lambda: self._is_empty(node), f"the tasks on {self.name} to stop")
         probe = reconnecting(lambda: self._not_restarted(plan), self.engine)
-        late = until_clear(probe, min(RESTART_TIMEOUT, self._time_left()))
+        late = until_clear(probe, min(RESTART_TIMEOUT, self.timeout))
         record = maintenance.write(lock, record, state=DRAINED, progress="")
         return record, late if isinstance(late, dict) else {}
 
@@ -234,11 +230,8 @@ class Drain:
         change = maintenance.mark_node(availability, record)
         retried(lambda: self.engine.update_node(node.id, change), self.engine)
 
-    def _time_left(self) -> float:
-        return max(0.0, self._deadline - time.monotonic())
-
     def _wait(self, probe: Callable[[], bool], description: str) -> None:
-        until(reconnecting(probe, self.engine), self._time_left(), description)
+        until(reconnecting(probe, self.engine), self.timeout, description)
 
     def _roll_back(self, lock: Lock, error: Exception) -> SwarmError:
         """Return the node to service; return the error to raise."""

@@ -10,7 +10,6 @@ holds the original number of replicas, so that the next run can clean up after a
 from __future__ import annotations
 
 import collections
-import time
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
@@ -96,7 +95,6 @@ class Rebalance:
     def __init__(self, engine: Engine, store: Store, all_services: bool = False, timeout: float = 600) -> None:
         self.engine, self.store, self.all_services = engine, store, all_services
         self.timeout = timeout
-        self._deadline = time.monotonic() + timeout
 
     def run(self, test: bool = False) -> dict[str, Any]:
         """Rebalance, or with `test` only plan; return the result of `swarm.rebalance`. Raise SwarmError."""
@@ -133,7 +131,6 @@ class Rebalance:
 
     def _move_task(self, lock: Lock, service: Service) -> None:
         lock.check()
-        self._deadline = time.monotonic() + self.timeout
         retried(lambda: self.engine.update_service(service.id, scale_up), self.engine)
         try:
             self._wait(lambda: self._all_running(service.id), f"an extra task of {service.name} to run")
@@ -161,7 +158,7 @@ class Rebalance:
         return len(service.desired_tasks) <= service.replicas
 
     def _wait(self, probe: Callable[[], bool], description: str) -> None:
-        until(reconnecting(probe, self.engine), max(0.0, self._deadline - time.monotonic()), description)
+        until(reconnecting(probe, self.engine), self.timeout, description)
 
 
 def scale_up(spec: dict[str, Any]) -> dict[str, Any]:

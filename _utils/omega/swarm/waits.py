@@ -11,6 +11,7 @@ from typing import TypeVar
 from omega.consul.client import ConsulError
 from omega.core.errors import ClassifiedFailure, Failure
 from omega.core.polling import NotYet, TimedOut, until, until_clear
+from omega.core.timer import Timer
 from omega.swarm.api import Engine, LocalNode, SwarmError, describe
 
 log = logging.getLogger(__name__)
@@ -32,7 +33,8 @@ class Retries:
 
     def __init__(self, engine: Engine, node: str) -> None:
         self.engine, self.node = engine, node
-        self.failing_since: dict[str, float] = {}  # {"engine" or "consul": monotonic time of the first failure}
+        # {"engine" or "consul": (a timer started at the first failure, the seconds that this attempt took)}
+        self.failing_since: dict[str, tuple[Timer, float]] = {}
 
     def pause(self, error: SwarmError | ConsulError, began: float, timeout: float) -> None:
         """
@@ -45,11 +47,11 @@ class Retries:
         # After a lost lock or a concurrent write, the decision is made again from fresh facts.
         if not error.transient and error.kind not in ("lost", "conflict"):
             raise error
-        now = time.monotonic()
-        took = min(now - began, LONGEST_CALL)  # in a longer attempt, only the last request has failed
-        since = self.failing_since.setdefault("engine" if isinstance(error, SwarmError) else "consul", now - took)
-        if now + took - since > timeout:
-            raise StepFailed(f"{self.node}: {error} (tried for {now - since:.0f} s)")
+        took = min(time.monotonic() - began, LONGEST_CALL)  # in a longer attempt, only the last request has failed
+        service = "engine" if isinstance(error, SwarmError) else "consul"
+        timer, first_took = self.failing_since.setdefault(service, (Timer(), took))
+        if timer.remaining(timeout - first_took - took) < 0:
+            raise StepFailed(f"{self.node}: {error} (tried for {first_took + timer.elapsed():.0f} s)")
         log.info("%s: %s; trying again", self.node, error)
         self.engine.close()
         time.sleep(2 * POLL_INTERVAL)

@@ -19,6 +19,7 @@ from omega.upgrade.minions import QUERY_TIMEOUT, Minions, result_of
 from omega.upgrade.plan import NodeState, UpgradeStep
 
 # All in seconds.
+POLL_TIMEOUT = 30  # for a job that is lost if the minion is offline; a slow board needs 7 s of CPU to start one
 CONNECT_TIMEOUT = 90  # minions reconnect some time after the master's reboot
 PREFLIGHT_TIMEOUT = 120  # covers a leader election, or a node that has just rejoined
 HEALTH_TIMEOUT = 600
@@ -173,7 +174,7 @@ class RollingUpgrade:
         """Wait until all minions respond: a minion never receives a job that is published while it is disconnected."""
 
         def offline() -> list[str]:
-            results = self.minions.gather(self.names, "test.ping", timeout=10)
+            results = self.minions.gather(self.names, "test.ping", timeout=POLL_TIMEOUT)
             return [name for name in self.names if name not in results]
 
         if names := until_clear(offline, CONNECT_TIMEOUT):
@@ -347,7 +348,7 @@ class RollingUpgrade:
         self.minions.call(name, "upgrade.reboot")
 
         def rebooted() -> bool:
-            results = self.minions.gather([name], "upgrade.boot_id", timeout=15)
+            results = self.minions.gather([name], "upgrade.boot_id", timeout=POLL_TIMEOUT)
             return result_of(results, name, "upgrade.boot_id") != previous
 
         try:

@@ -22,7 +22,7 @@ def connect_manager(session: Session, avoid: str = "") -> tuple[str, Node]:
     def print_progress(event: Event) -> None:
         if event["event"] == "progress":
             session.say(str(event["what"]))
-        elif event["event"] == "note":
+        elif event["event"] in ("note", "waiting"):
             session.say(str(event["text"]))
 
     problems, hint = [], ""

@@ -17,7 +17,7 @@ from rpiomega.remote.session import Session
 from rpiomega.remote.ssh import Remote, SshError
 
 UNDETECTABLE = "cannot detect through the SSH ProxyCommand whether the node is off"
-POWEROFF_TIMEOUT = 150.0  # seconds for a board to power off; systemd alone gives each unit 90 to stop
+POWEROFF_TIMEOUT = 300.0  # seconds for a board to power off; systemd alone gives each unit 90 to stop
 
 
 def shutdown(session: Session, names: list[str] | None, force: bool) -> None:
@@ -95,7 +95,7 @@ def describe_impact(facts: dict[str, ClusterStatus], names: list[str], everythin
 def power_off(row: Row, remote: Remote) -> None:
     """Power a node off, and wait until it is off. Raise NodeError if it refuses or stays on."""
     row.start("power off")
-    done = remote.run(remote.as_root(power.POWEROFF), timeout=30)
+    done = remote.run(remote.as_root(power.POWEROFF))
     if done.returncode:
         last = done.stderr.decode(errors="replace").strip() or "no reason given"
         raise NodeError(f"cannot power off: {last}", "run `sudo systemctl poweroff` on the board")
@@ -126,4 +126,4 @@ def _wait_until_off(remote: Remote) -> None:
         hint = "leave its power on; its console shows what the shutdown is waiting for"
         return NodeError(f"the node is still on after {POWEROFF_TIMEOUT:.0f} s", hint)
 
-    until(is_off, POWEROFF_TIMEOUT, pause=2.0, failure=timed_out, sleep=remote.pool.rest)
+    until(is_off, POWEROFF_TIMEOUT, pause=2.0, failure=timed_out, sleep=remote.pool.rest, extend=False)

@@ -17,7 +17,7 @@ from rpiomega.remote.node import Node
 from rpiomega.remote.report import printable
 from rpiomega.remote.session import Session
 
-TIMEOUT = 3600.0
+TIMEOUT = 4 * 3600.0  # seconds; a last resort, because each state has its own timeouts
 # A number makes Salt wait for up to that many other state runs. With True, Salt 3008 queues the job and returns.
 QUEUE = 10
 # Syncs outdated modules. The highstate begins with this SLS; a run of named states has to include it.

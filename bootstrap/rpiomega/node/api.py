@@ -9,7 +9,7 @@ from rpiomega.node.board import Board
 
 DOCKER = dockerd.SOCKET
 CONSUL = "http://127.0.0.1:8500"
-TIMEOUT = 4.0  # seconds
+TIMEOUT = 4.0  # seconds; extended while the node is busy
 ELECTION_TIMEOUT = 25.0  # seconds: managers elect 10 to 20 s after the last heartbeat (ElectionTick of `docker info`)
 
 
@@ -17,7 +17,7 @@ def docker(board: Board, path: str, timeout: float = TIMEOUT) -> tuple[Any, str]
     """Query the Docker Engine; return (decoded response, "") or (None, error message)."""
     if not board.exists(DOCKER):
         return None, "the Docker Engine is not running"
-    return _get(board.path(DOCKER), path, timeout)
+    return _get(board, "Docker", board.path(DOCKER), path, timeout)
 
 
 def docker_info(board: Board) -> tuple[Any, str]:
@@ -34,13 +34,20 @@ def consul(board: Board, path: str) -> tuple[Any, str]:
     token = consul_agent.own_token(board.path(consul_agent.CONFIG))
     if not token:
         return None, "Consul is not configured"
-    return _get(CONSUL, path, TIMEOUT, token)
+    return _get(board, "Consul", CONSUL, path, TIMEOUT, token)
 
 
-def _get(address: str, path: str, timeout: float, token: str = "") -> tuple[Any, str]:
+def busy_daemon(board: Board) -> str:
+    """Return "Docker" or "Consul" if a query of this job has timed out because the node is overloaded, else ""."""
+    return board.shared.get("busy_daemon", "")
+
+
+def _get(board: Board, daemon: str, address: str, path: str, timeout: float, token: str = "") -> tuple[Any, str]:
     try:
         response = local_api.request(address, "GET", path, timeout, token=token)
     except ConnectionError as error:
+        if isinstance(error, local_api.NodeBusy):
+            board.shared["busy_daemon"] = daemon
         return None, f"no answer: {error}"
     if response.status >= 300:
         return None, f"{response.status}: {response.message}"

@@ -101,9 +101,12 @@ class Board:
             if self.cancelled.wait(seconds):
                 raise Cancelled
 
-        self.log(f"waiting for {what}, at most {timeout:.0f} s")
+        def report(text: str) -> None:
+            self.tell("waiting", text=text)
+
+        self.log(f"waiting for {what} (timeout: {timeout:.0f} s)")
         try:
-            return until(with_status(probe), timeout, what, pause=pause, sleep=rest)
+            return until(with_status(probe), timeout, what, pause=pause, sleep=rest, report=report)
         except TimedOut as late:
             raise StepError(late.message, hint) from None
 

@@ -6,11 +6,11 @@ import os
 import signal
 import subprocess
 import threading
-import time
 from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any
 
+from omega.core.timer import Timer
 from rpiomega.node.errors import Cancelled, StepError
 
 ENVIRONMENT = {
@@ -52,7 +52,8 @@ class Shell:
         """Run a command and return its Result, whatever its exit code.
 
         With `finish`, the command completes even if the user cancels, as a package manager must.
-        Raise StepError if it cannot start or takes longer than `timeout` seconds, Cancelled if cancelled.
+        Raise StepError if it cannot start or takes longer than `timeout` seconds, which is extended while the node
+        is busy; Cancelled if cancelled.
         """
         self.log("$ " + " ".join(argv))
         try:
@@ -75,7 +76,9 @@ class Shell:
         reader.start()
         self._wait(process, argv, timeout, finish)
         # A daemon started by the command may keep the pipe open indefinitely.
-        reader.join(timeout=2)
+        timer = Timer()
+        while reader.is_alive() and (remaining := timer.remaining(2)) > 0:
+            reader.join(remaining)
         return Result(process.returncode, "".join(lines))
 
     def must(self, argv: list[str], hint: str, **options: Any) -> Result:
@@ -91,7 +94,7 @@ class Shell:
             self.log(line.rstrip())
 
     def _wait(self, process: subprocess.Popen[str], argv: list[str], timeout: float, finish: bool) -> None:
-        deadline = time.monotonic() + timeout
+        timer = Timer()
         while True:
             try:
                 process.wait(timeout=0.5)
@@ -101,9 +104,9 @@ class Shell:
             if self.cancelled.is_set() and not finish:
                 self._end(process)
                 raise Cancelled
-            if time.monotonic() > deadline:
+            if timer.remaining(timeout) <= 0:
+                cause = f"`{' '.join(argv[:4])}` did not end within {timer.elapsed():.0f} s"
                 self._end(process)
-                cause = f"`{' '.join(argv[:4])}` did not end within {timeout:.0f} s"
                 raise StepError(cause, "see this node's log for its last output")
 
     @staticmethod

@@ -8,7 +8,7 @@ from rpiomega.provision import keys as minion_keys
 from rpiomega.remote.bulk import Bulk, Row
 from rpiomega.remote.session import Session
 
-KEYS_TIMEOUT = 15.0
+KEYS_TIMEOUT = 60.0
 
 
 def accept(session: Session, bulk: Bulk) -> list[minion_keys.Key]:

@@ -15,7 +15,7 @@ from rpiomega.remote.ssh import Pool
 from rpiomega.site import Node as SiteNode
 from rpiomega.site import Site
 
-RESPONSE_TIMEOUT = 60.0
+RESPONSE_TIMEOUT = 300.0  # seconds; these nodes are up, and a slow board needs minutes to start its minion after a boot
 NO_RESPONSE = f"the minion did not respond to the master within {RESPONSE_TIMEOUT:.0f} s"
 NO_RESPONSE_HINT = "see `sudo journalctl -u salt-minion` on the node"
 

@@ -16,7 +16,7 @@ from rpiomega.node.steps.swap import Swap
 from rpiomega.node.steps.timezone import Timezone
 from rpiomega.remote import known_hosts, reach
 from rpiomega.remote.node import Node, Outcome
-from rpiomega.remote.ssh import CONNECT_TIMEOUT, Pool, Remote, SshError
+from rpiomega.remote.ssh import COMMAND_TIMEOUT, Pool, Remote, SshError
 from rpiomega.site import Node as SiteNode
 from rpiomega.site import Site
 
@@ -141,11 +141,7 @@ def prove_key(remote: Remote) -> bool:
         "PasswordAuthentication=no",
     ]
     try:
-        done = subprocess.run(
-            line, stdin=subprocess.DEVNULL, capture_output=True, timeout=CONNECT_TIMEOUT * 3, check=False
-        )
+        done = subprocess.run(line, stdin=subprocess.DEVNULL, capture_output=True, timeout=COMMAND_TIMEOUT, check=False)
     except subprocess.TimeoutExpired:
-        raise SshError(
-            "timeout", f"{remote.at} did not answer within {CONNECT_TIMEOUT * 3} s", "try again later"
-        ) from None
+        raise SshError("timeout", f"{remote.at} did not answer within {COMMAND_TIMEOUT} s", "try again later") from None
     return done.returncode == 0

@@ -13,7 +13,7 @@ from rpiomega.remote.node import Node
 from rpiomega.remote.ssh import Remote, SshError
 from rpiomega.site import Node as SiteNode
 
-TIMEOUT = 300.0
+TIMEOUT = 600.0  # seconds; a slow board needs two minutes each to stop its services and to boot
 PAUSE = 1.0
 # The boot ID and the start time of process 1. Both are needed: a container shares its host's boot ID, and on a board
 # process 1 has the same start time after each boot.
@@ -26,7 +26,7 @@ def reboot(remote: Remote, node: SiteNode, managed: bool = True, timeout: float 
     Raise NodeError if it does not come back, has a different name, or lacks its static address (only if `managed`).
     """
     before = identity(remote)
-    done = remote.run(remote.as_root(power.REBOOT), timeout=30)
+    done = remote.run(remote.as_root(power.REBOOT))
     if done.returncode:
         cause = f"cannot reboot {node.name}: {last_line(done.stderr)}"
         raise NodeError(cause, "run `sudo systemctl reboot` on the board", "reboot")
@@ -63,7 +63,7 @@ def wait_back(remote: Remote, before: bytes, timeout: float) -> None:
         remote.pool.rest(seconds)
 
     late = NodeError(f"not back {timeout:.0f} s after its reboot", "check its console, or power-cycle it", "reboot")
-    until(back, timeout, retry_on=SshError, pause=PAUSE, failure=late, sleep=rest)
+    until(back, timeout, retry_on=SshError, pause=PAUSE, failure=late, sleep=rest, extend=False)
 
 
 def identity(remote: Remote) -> bytes:

@@ -106,7 +106,9 @@ def _await_rollback(
             raise
 
     try:
-        outcome = until(read_outcome, deadline - time.monotonic(), retry_on=NodeError, pause=1.0, sleep=old.pool.rest)
+        outcome = until(
+            read_outcome, deadline - time.monotonic(), retry_on=NodeError, pause=1.0, sleep=old.pool.rest, extend=False
+        )
     except Stopped:
         return error
     except TimedOut as late:

@@ -90,6 +90,9 @@ class Row:
             self.start(step)
         elif kind == "progress":
             self._progress(event)
+        elif kind == "waiting":
+            self._set_detail(event["text"])
+            self._say(f"{self.name}: {self.detail}")
         elif kind == "note":
             self.log(event["text"])
             self.notes.append(event["text"])
@@ -123,8 +126,11 @@ class Row:
         percent = event.get("percent")
         self.detail = f"{group} {percent:.0f} %" if percent else group
         if detail := event.get("detail"):
-            self.detail = "".join(char if char.isprintable() else " " for char in str(detail))
-            self.log(self.detail)
+            self._set_detail(detail)
+
+    def _set_detail(self, detail: object) -> None:
+        self.detail = "".join(char if char.isprintable() else " " for char in str(detail))
+        self.log(self.detail)
 
     @property
     def seconds(self) -> float:

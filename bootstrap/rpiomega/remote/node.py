@@ -178,7 +178,7 @@ class _Job:
                 on_event({"event": "note", "step": function, "text": f"{function} was already running: reattached"})
         elif kind == "result":
             self._result = _decode(CallResult, event.get("result"), function)
-        elif kind in ("progress", "note"):
+        elif kind in ("progress", "note", "waiting"):
             self._step = replace(self._step, offset=_decode(int, event.pop("offset", None), "offset"))
             on_event({"step": function, **event})
         elif kind == "log":

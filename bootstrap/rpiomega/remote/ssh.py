@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import hashlib
+import os
+import re
 import shlex
 import shutil
 import subprocess
@@ -24,6 +26,10 @@ from rpiomega.remote.ssh_errors import SshError, classify, classify_jump, most_r
 __all__ = ["Pool", "Remote", "Settings", "SshError", "classify", "shell"]
 
 CONNECT_TIMEOUT = 8
+BUSY_TIMEOUT = 60  # seconds for the handshake with a board that has accepted the connection, but responds slowly
+COMMAND_TIMEOUT = 300  # seconds for a login or a short command; keepalives detect a dead board much sooner
+# ssh's messages when ConnectTimeout expires after the TCP connection was established (OpenSSH: kex.c, packet.c).
+HANDSHAKE_TIMED_OUT = re.compile(rb"timed out during banner exchange|Connection to \S+ port \d+ timed out")
 # Seconds between keepalives, and how many may go unanswered. A busy board replies within this minute.
 ALIVE_INTERVAL, ALIVE_COUNT = 10, 6
 PAUSE = 1.0
@@ -238,7 +244,7 @@ class Remote:
             error, waited = most_relevant(errors), f" (waited {timeout:.0f} s)" if timeout else ""
             return SshError(error.kind, error.message + waited, error.hint)
 
-        self.at = until(answered, timeout, pause=PAUSE, failure=failure, sleep=rest)
+        self.at = until(answered, timeout, pause=PAUSE, failure=failure, sleep=rest, extend=False)
         return self.at
 
     def answering(self, timeout: float, errors: list[SshError]) -> str:
@@ -254,9 +260,7 @@ class Remote:
 
     def ask(self, command: str, at: str, timeout: float, options: dict[str, object] | None = None) -> str:
         """Return the output of a command at a destination. Raise SshError if the connection or the command fails."""
-        line = self.argv(command, at=at, timeout=timeout, options=options)
-        # On a board that has just booted, the login can be slow even though the connection is open.
-        result = self._run(line, None, timeout + CONNECT_TIMEOUT * 2)
+        result = self._login(command, at, timeout, options or {})
         if not result.returncode:
             return result.stdout.decode(errors="replace")
         stderr, settings, config = result.stderr.decode(errors="replace"), self.pool.settings, self._owner(at)
@@ -264,8 +268,7 @@ class Remote:
         jump = ssh_config.jump(config)
         if jump and error.kind == "lost":
             # Over a shared connection ssh does not print the error of the jump host.
-            line = self.argv(command, at=at, timeout=timeout, options={**(options or {}), **NO_MULTIPLEXING})
-            again = self._run(line, None, timeout + CONNECT_TIMEOUT * 2)
+            again = self._login(command, at, timeout, {**(options or {}), **NO_MULTIPLEXING})
             if not again.returncode:
                 return again.stdout.decode(errors="replace")
             # A ProxyCommand may exit without a message, usually because it cannot reach the board.
@@ -273,7 +276,27 @@ class Remote:
             error = classify_jump(jump, again.stderr.decode(errors="replace"), at, settings) or silent
         raise error
 
-    def run(self, script: str, stdin: bytes | None = None, timeout: float = 60) -> subprocess.CompletedProcess[bytes]:
+    def _login(
+        self, command: str, at: str, timeout: float, options: dict[str, object]
+    ) -> subprocess.CompletedProcess[bytes]:
+        """Run a short command. Wait `timeout` seconds for a connection, and longer for a board that has accepted it."""
+        # A shared connection needs no login, and ConnectTimeout does not notice that its board has died.
+        shared = "ControlPath" not in options and os.path.exists(self.control_path(at))
+        limit = timeout + CONNECT_TIMEOUT * 2 if shared else COMMAND_TIMEOUT
+        result = self._run(self.argv(command, at=at, timeout=timeout, options=options), None, limit)
+        # Through a proxy, a dead board causes the same message.
+        if not HANDSHAKE_TIMED_OUT.search(result.stderr) or ssh_config.jump(self._owner(at)):
+            return result
+        self.log(f"{at} is up, but its SSH server is slow: waiting up to {BUSY_TIMEOUT} s")
+        result = self._run(self.argv(command, at=at, timeout=BUSY_TIMEOUT, options=options), None, COMMAND_TIMEOUT)
+        if HANDSHAKE_TIMED_OUT.search(result.stderr):
+            cause = f"{at} is up, but too busy for an SSH login within {BUSY_TIMEOUT} s"
+            raise SshError("busy", cause, "try again in a few minutes; if nothing changes, power-cycle the board")
+        return result
+
+    def run(
+        self, script: str, stdin: bytes | None = None, timeout: float = COMMAND_TIMEOUT
+    ) -> subprocess.CompletedProcess[bytes]:
         """Run a POSIX shell script on the board; return its exit code and output (bytes). Raise SshError, Stopped."""
         result = self._run(self.argv(shell("sh", "-c", script)), stdin, timeout)
         if result.returncode == 255:

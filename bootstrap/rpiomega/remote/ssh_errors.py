@@ -80,11 +80,11 @@ _CAUSES = [
 class SshError(ClassifiedFailure, NodeError):
     """A connection, a login or a command over SSH failed.
 
-    `kind`: unreachable, silent (a ProxyCommand exited without a message), refused, host key, auth, sudo, python, space,
-    lost, timeout or other. A board that is down or still booting is one of TRANSIENT.
+    `kind`: unreachable, busy (up, but overloaded), silent (a ProxyCommand exited without a message), refused, host key,
+    auth, sudo, python, space, lost, timeout or other. A board that is down or still booting is one of TRANSIENT.
     """
 
-    TRANSIENT = frozenset({"unreachable", "silent", "refused", "lost"})
+    TRANSIENT = frozenset({"unreachable", "busy", "silent", "refused", "lost"})
 
 
 def classify_jump(jump: str, stderr: str, at: str, settings: Settings) -> SshError | None:

@@ -23,6 +23,7 @@ RETRY_INTERVAL = 2.0
 # token with the servers, so that the checks stay current while Consul has no leader.
 VALIDATION_WINDOW = 15.0
 TIMEOUT = 3.0
+PROBE_TIMEOUT = 10.0  # for systemd and dockerd: a busy node must not be removed from DNS
 DOCKER_SOCKET = "/var/run/docker.sock"
 # A critical check removes all services of the node from DNS, which is appropriate only if Docker is down.
 FAILURE_STATUS = {"docker": "critical", "salt-minion": "warning"}
@@ -31,16 +32,16 @@ FAILURE_STATUS = {"docker": "critical", "salt-minion": "warning"}
 def unit_state(unit):
     """Return a unit's systemd state: active, inactive, failed, activating, ..."""
     process = subprocess.run(
-        ["systemctl", "is-active", unit], stdout=subprocess.PIPE, text=True, timeout=TIMEOUT, check=False
+        ["systemctl", "is-active", unit], stdout=subprocess.PIPE, text=True, timeout=PROBE_TIMEOUT, check=False
     )
     return process.stdout.strip() or "unknown"
 
 
 def ping_docker():
     """Ping the Docker Engine's API; return an error message or an empty string."""
-    connection = http.client.HTTPConnection("localhost", timeout=TIMEOUT)
+    connection = http.client.HTTPConnection("localhost", timeout=PROBE_TIMEOUT)
     connection.sock = socket.socket(socket.AF_UNIX)
-    connection.sock.settimeout(TIMEOUT)
+    connection.sock.settimeout(PROBE_TIMEOUT)
     try:
         connection.sock.connect(DOCKER_SOCKET)
         connection.request("GET", "/_ping")

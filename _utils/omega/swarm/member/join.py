@@ -44,7 +44,7 @@ def join(run: MemberRun, facts: MemberFacts, _step: MemberStep) -> None:
     """
     run.preflight(facts)
     token = run.store.token(facts.known_record.cluster_id) or ""
-    if token and token == run.rejected_token and not run.timed_out("token", TOKEN_RETRY_INTERVAL):
+    if token and token == run.rejected_token and not run.timed_out("token", TOKEN_RETRY_INTERVAL, extend=False):
         time.sleep(2 * POLL_INTERVAL)
         return
     run.since.pop("token", None)

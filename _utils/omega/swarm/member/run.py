@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-import time
 from dataclasses import dataclass, field, fields
 from typing import TYPE_CHECKING, Any, Callable
 
 from omega.consul.client import ConsulError
 from omega.core import clock as core_clock
+from omega.core.timer import Timer
 from omega.site import nodes as site_nodes
 from omega.swarm import check
 from omega.swarm.api import MANAGER, WORKER, Engine, SwarmError
@@ -118,7 +118,7 @@ class MemberRun:
     warnings: list[str] = field(default_factory=list)
 
     # Progress.
-    since: dict[str, float] = field(default_factory=dict)  # {name of a wait: monotonic time at which it started}
+    since: dict[str, Timer] = field(default_factory=dict)  # {name of a wait: a timer started with it}
     gathered: bool = False  # facts have been gathered at least once
     present: bool = False  # the presence session has been started
     first_role: str | None = None  # the role that this node had published before the run
@@ -129,9 +129,11 @@ class MemberRun:
     restarted: bool = False  # the engine has been restarted
     successor_timed_out: bool = False  # the wait for managers to replace this node has timed out
 
-    def timed_out(self, what: str, timeout: float) -> bool:
-        """Return whether `timeout` seconds have passed since the first call for `what`."""
-        return time.monotonic() - self.since.setdefault(what, time.monotonic()) > timeout
+    def timed_out(self, what: str, timeout: float, extend: bool = True) -> bool:
+        """Return whether `timeout` seconds have passed since the first call for `what`; `extend` is as for `Timer`."""
+        if what not in self.since:
+            self.since[what] = Timer(extend)
+        return self.since[what].remaining(timeout) < 0
 
     def host_problems(self, facts: MemberFacts) -> tuple[list[str], list[str]]:
         """Return (problems, warnings) of this host, as omega.swarm.check.host_problems."""

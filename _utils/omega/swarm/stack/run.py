@@ -15,13 +15,14 @@ from omega.consul import lock as consul_lock
 from omega.core import dockerd
 from omega.core.constraints import constraints_of
 from omega.core.dockerd import STACK_NAME
+from omega.core.polling import InProgress, NotYet, TimedOut, until
 from omega.swarm import maintenance
 from omega.swarm.api import Change, Engine, SwarmError, describe
 from omega.swarm.record import PREFIX, Store
 from omega.swarm.stack import check, diff, files
 from omega.swarm.stack.command import Command
 from omega.swarm.stack.tasks import Convergence, restart_stopped
-from omega.swarm.waits import retried, wait
+from omega.swarm.waits import reconnecting, retried
 
 if TYPE_CHECKING:
     from contextlib import AbstractContextManager
@@ -66,7 +67,6 @@ class StackOperation:
         self.engine, self.store, self.name, self.timeout = engine, store, name, timeout
         self.changes: dict[str, dict[str, Any]] = {}
         self.warnings: list[str] = []
-        self._deadline = time.monotonic() + timeout
 
     def _preflight(self, test: bool) -> tuple[bool | None, str] | None:
         """Return (result, comment) if this node cannot manage stacks, otherwise None."""
@@ -85,11 +85,25 @@ class StackOperation:
     def _lock(self) -> AbstractContextManager[consul_lock.Lock]:
         return consul_lock.hold(self.store.client, f"{PREFIX}stacks/{self.name}", self.store.node, wait=self.timeout)
 
-    def _wait_until_clear(self, probe: Callable[[], list[str]], failure: str) -> None:
-        """Poll until `probe` returns no problems. At the deadline, raise SwarmError with `failure`."""
-        remaining = wait(lambda: "; ".join(probe()), self._deadline - time.monotonic(), self.engine)
-        if remaining:
-            raise SwarmError("refused", f"stack {self.name}: {failure} after {self.timeout:g} s: {remaining}")
+    def _wait_until_clear(
+        self, probe: Callable[[], list[str]], failure: str, in_progress: Callable[[], bool] = lambda: False
+    ) -> None:
+        """Poll until `probe` returns no problems. After the timeout, raise SwarmError with `failure`.
+
+        :param in_progress: returns whether a node is at work on the problems, which restarts the timeout
+        """
+
+        def cleared() -> bool:
+            if problems := "; ".join(probe()):
+                raise InProgress(problems) if in_progress() else NotYet(problems)
+            return True
+
+        def refused(late: TimedOut) -> SwarmError:
+            return SwarmError(
+                "refused", f"stack {self.name}: {failure} after {late.timeout:.0f} s: {late.error or late.seen}"
+            )
+
+        until(reconnecting(cleared, self.engine), self.timeout, f"stack {self.name}", failure=refused)
 
 
 class StackDeployment(StackOperation):
@@ -134,7 +148,6 @@ class StackDeployment(StackOperation):
         if self._spec_changes() or self._data_changes():
             with self._lock() as lock:
                 self._wait_until_clear(self._blocked_services, "services cannot be deployed")
-                self._deadline = time.monotonic() + self.timeout  # waiting for a backup may have used up the timeout
                 planned = self._planned()  # another manager may have been faster
                 if planned:
                     lock.check()
@@ -205,7 +218,7 @@ class StackDeployment(StackOperation):
 
     def _wait(self, deployed: bool) -> None:
         convergence = Convergence(self.engine, self.name, deployed)
-        self._wait_until_clear(convergence.unfinished, "not all services run")
+        self._wait_until_clear(convergence.unfinished, "not all services run", lambda: convergence.pulling)
         self.warnings += convergence.warnings
         self._idle = convergence.idle
 

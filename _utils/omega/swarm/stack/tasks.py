@@ -37,13 +37,16 @@ class Convergence:
     :param deployed: whether this run has deployed the stack. If so, a rollback is a failure, and a task counts only
         after MIN_UPTIME seconds
     :ivar warnings: non-fatal findings of the last check
-    :ivar idle: the services that were not running for a valid reason in the last check"""
+    :ivar idle: the services that were not running for a valid reason in the last check
+    :ivar pulling: whether a node was pulling an image in the last check
+    """
 
     def __init__(self, engine: Engine, stack: str, deployed: bool) -> None:
         self._engine, self._stack, self._deployed = engine, stack, deployed
         self._first_seen: dict[str, float] = {}  # {task ID: when it was first seen running}
         self.warnings: list[str] = []
         self.idle: list[str] = []
+        self.pulling = False
 
     def unfinished(self) -> list[str]:
         """
@@ -52,7 +55,9 @@ class Convergence:
         :raises SwarmError: "refused" if the engine stopped an update or rolled it back
         """
         self.warnings, self.idle = [], []
-        return [message for service in _services(self._engine, self._stack) for message in self._check(service)]
+        services = _services(self._engine, self._stack)
+        self.pulling = any(service.pulling for service in services)
+        return [message for service in services for message in self._check(service)]
 
     def _check(self, service: Service) -> Iterator[str]:
         state = service.update
@@ -232,6 +237,14 @@ class Service:
         """Whether a node is in the swarm and ready."""
         node = self._nodes.get(node_id)
         return node is not None and node.ready
+
+    @property
+    def pulling(self) -> bool:
+        """Whether a ready node prepares a task, which is mostly the pull of its image, and no task has failed yet."""
+        tasks = [task for task in self.tasks if self.current(task)]
+        if any(task["Status"]["State"] in FAILED for task in tasks):
+            return False
+        return any(task["Status"]["State"] == "preparing" and self.node_ready(task.get("NodeID", "")) for task in tasks)
 
     @property
     def may_end(self) -> bool:

@@ -173,7 +173,13 @@ class Replacement:
         self.session.say(f"{self.name}: waiting up to {OFFLINE_TIMEOUT:g} s for the swarm and Consul to report it down")
         rest = self.session.pool.rest
         until(
-            probe, OFFLINE_TIMEOUT, retry_on=still_alive, pause=5.0, failure=lambda timeout: timeout.error, sleep=rest
+            probe,
+            OFFLINE_TIMEOUT,
+            retry_on=still_alive,
+            pause=5.0,
+            failure=lambda timeout: timeout.error,
+            sleep=rest,
+            extend=False,
         )
 
     def _revoke(self) -> None:

@@ -6,7 +6,7 @@ import contextlib
 import threading
 from dataclasses import dataclass
 
-from rpiomega.errors import NodeError, Stopped
+from rpiomega.errors import NodeError, Stopped, is_busy
 from rpiomega.health.doctor import ports
 from rpiomega.health.doctor.evaluate import evaluate
 from rpiomega.health.finding import Finding, ordered
@@ -44,7 +44,9 @@ def diagnose(session: Session, names: list[str]) -> Diagnosis:
     probes, untested = _probe_ports(session, remotes, facts)
     findings = [*evaluate(site, facts), *ports.evaluate(probes)]
     for check, errors in (("unreachable", unreachable), ("port-test", untested)):
-        findings += [Finding(name, check, "error", error.message, error.hint) for name, error in errors.items()]
+        for name, error in errors.items():
+            hint = f"{error.hint} (log: {session.log_folder / name}.log)"
+            findings.append(Finding(name, "busy" if is_busy(error) else check, "error", error.message, hint))
     return Diagnosis(ordered(findings), facts, probes)
 
 

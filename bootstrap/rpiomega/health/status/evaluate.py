@@ -12,7 +12,7 @@ from rpiomega.health.status.view import ClusterView, NodeEntry, Quorum
 from rpiomega.node.steps.cluster import ClusterStatus, Member, Swarm
 
 # Checks that are expected to fail on a node that is switched off or rebooting.
-OFFLINE_CHECKS = ("unreachable", "swarm", "consul", "salt-minion", "salt-master")
+OFFLINE_CHECKS = ("unreachable", "busy", "swarm", "consul", "salt-minion", "salt-master")
 
 
 def evaluate(cluster: ClusterView) -> list[Finding]:
@@ -67,7 +67,7 @@ def _maintenance(cluster: ClusterView) -> Iterator[Finding]:
             if services.waits_for_maintenance(service, record)
         ]
         waiting = f"; services waiting for this node: {', '.join(stopped)}" if stopped else ""
-        if record.get("state") == "ending" and name in cluster.unreachable:
+        if record.get("state") == "ending" and name in cluster.unreachable and name not in cluster.busy:
             message = f"maintenance cannot end while the node is off{waiting}"
             yield Finding(name, "maintenance", "warning", message, f"switch {name} on")
             continue
@@ -84,6 +84,9 @@ def _maintenance(cluster: ClusterView) -> Iterator[Finding]:
 
 def _unreachable(cluster: ClusterView) -> Iterator[Finding]:
     for name, error in cluster.unreachable.items():
+        if name in cluster.busy:
+            yield Finding(name, "busy", "error", error.message, error.hint)
+            continue
         lost = _is_member(cluster, name) and cluster.may_be_lost(name)
         replace = f"; if the board is lost: rpiomega replace {name}" if lost else ""
         yield Finding(name, "unreachable", "error", error.message, error.hint + replace)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from rpiomega.errors import Stopped
+from rpiomega.errors import Refused, Stopped
 from rpiomega.health.status import view
 from rpiomega.node.backup import BackupState
 from rpiomega.node.steps.backup import ReadBackupState
@@ -45,4 +45,7 @@ def _query(session: Session, row: Row) -> tuple[ClusterStatus, BackupState | Non
         if error.kind != "python":
             raise
         return ClusterStatus(blank=True), None  # the bootstrap installs Python
+    if daemon := outcomes[ReadClusterStatus].result.busy:
+        hint = f"try again in a few minutes; if the node stays busy, see `top` on {row.name}"
+        raise Refused("busy", f"the node is up, but so busy that {daemon} has not responded", hint)
     return outcomes[ReadClusterStatus].result, outcomes[ReadBackupState].result if backup_steps else None

@@ -125,6 +125,8 @@ def _job_cell(facts: BackupState, job: str, success_key: str, result_key: str) -
 
 
 def _swarm_cell(cluster: ClusterView, name: str) -> str:
+    if name in cluster.busy:
+        return "busy"
     if name not in cluster.facts:
         states = (node.state for node in cluster.swarm_nodes if node.name == name and not node.is_former)
         return next(states, "unknown")
@@ -148,6 +150,8 @@ def _consul_cell(cluster: ClusterView, name: str) -> str:
 def _swarm_summary(cluster: ClusterView) -> str:
     if cluster.swarm.total:
         return _quorum_summary(cluster.swarm, cluster.swarm_leader)
+    if cluster.busy:
+        return f"unknown (busy: {', '.join(cluster.busy)})"
     if not cluster.facts:
         return "unknown, no node is reachable"
     return "not set up yet" if cluster.managers_known else "unknown, no manager has reported"
@@ -156,6 +160,8 @@ def _swarm_summary(cluster: ClusterView) -> str:
 def _consul_summary(cluster: ClusterView) -> str:
     if cluster.consul.total:
         return _quorum_summary(cluster.consul, cluster.consul_leader)
+    if cluster.busy:
+        return f"unknown (busy: {', '.join(cluster.busy)})"
     if not cluster.facts:
         return "unknown, no node is reachable"
     # The b2 command shows that the states were applied, so each node should have an agent.

@@ -8,7 +8,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from omega.core import quorum, rfc3339
-from rpiomega.errors import NodeError
+from rpiomega.errors import NodeError, is_busy
 from rpiomega.node.backup import BackupState
 from rpiomega.node.steps.cluster import ClusterStatus, Member, Published, SwarmNode
 from rpiomega.node.steps.services import Service
@@ -73,6 +73,11 @@ class ClusterView:
     maintenance: dict[str, dict[str, str]] = field(default_factory=dict)  # node -> its record in Consul
     site_file_differs: bool = False  # between the master and the workstation
     now: float = field(default_factory=time.time)  # seconds since 1970
+
+    @property
+    def busy(self) -> list[str]:
+        """Return those of `unreachable` that are up, but were too busy to report."""
+        return [name for name, error in self.unreachable.items() if is_busy(error)]
 
     @property
     def managers_known(self) -> bool:
@@ -179,6 +184,8 @@ def _add_swarm(cluster: ClusterView) -> None:
         voters = [node for node in cluster.swarm_nodes if node.manager]
         cluster.swarm = Quorum(len(voters), sum(node.reachable for node in voters))
         cluster.swarm_leader = next((node.name for node in voters if node.leader), "")
+    elif any(node.name in cluster.busy for node in cluster.site.managers):
+        return  # that manager may have a quorum
     elif not cluster.managers_known:
         return  # workers know nothing about the quorum
     elif recorded or any(facts.swarm.state not in ("", "inactive") for facts in cluster.facts.values()):

@@ -16,7 +16,7 @@ from rpiomega.remote.ssh_config import NON_INTERACTIVE, known_as, path_value, va
 from rpiomega.site import Node
 
 FOLDER = Path(__file__).parent / "suite"
-TIMEOUT = 900.0
+TIMEOUT = 3600.0  # seconds; a last resort, because SSH's keepalives detect a dead node
 OPTIONS = ["-q", "-p", "no:cacheprovider", "--tb=line"]
 # pytest's exit codes after a complete run: all passed, some failed, none selected.
 COMPLETED = (0, 1, 5)

@@ -30,7 +30,7 @@ def addresses(board: Board) -> list[dict[str, Any]]:
     """Return the board's IPv4 addresses of scope global: ``{"device", "address", "prefix", "dynamic"}``."""
     if not board.has("ip"):
         return []
-    output = board.shell.run(["ip", "-j", "-4", "addr", "show", "scope", "global"], timeout=5).output
+    output = board.shell.run(["ip", "-j", "-4", "addr", "show", "scope", "global"]).output
     try:
         links = json.loads(output or "[]")
     except ValueError:

@@ -3,8 +3,8 @@
 A job is a folder ``/run/rpiomega/jobs/ID/`` that only root can read:
 
 - ``request``: the `Request` as JSON. No argument is on a command line, where Salt would parse it as YAML.
-- ``events``: JSON lines. The function appends `progress` and `note` (`omega.core.job`), `rpiomega_call.serve` appends
-  `result` or `failed`, and the script appends `exit`.
+- ``events``: JSON lines. The function appends `progress`, `waiting` and `note` (`omega.core.job`),
+  `rpiomega_call.serve` appends `result` or `failed`, and the script appends `exit`.
 - ``caller``: locked while the workstation is connected; a detached job has no such file.
 - ``signal-NAME``: touched by the step `Signal`.
 - ``run``, ``modules/``, ``output``: the script that starts salt-call, the serving module, and what salt-call printed.

@@ -101,6 +101,8 @@ class ClusterStatus:
     :param site: the site file that the node serves as Salt master
     :param volumes: the names of its non-empty volumes
     :param anonymous: service -> container paths of its non-empty anonymous volumes
+    :param busy: "Docker" or "Consul" if it has not responded because the node is overloaded; the rest is then
+        incomplete
     """
 
     swarm: Swarm = field(default_factory=Swarm)
@@ -115,6 +117,7 @@ class ClusterStatus:
     site: str = ""
     volumes: list[str] = field(default_factory=list)
     anonymous: dict[str, list[str]] = field(default_factory=dict)
+    busy: str = ""
 
 
 @dataclass
@@ -125,6 +128,8 @@ class ReadClusterStatus(Step[ClusterStatus]):
 
     def result(self) -> ClusterStatus:
         info, error = api.docker_info(self.board)
+        if daemon := api.busy_daemon(self.board):
+            return ClusterStatus(busy=daemon)
         swarm, nodes, deployed = _swarm(info or {}, error), None, None
         if swarm.manager:
             nodes, error = api.docker(self.board, "/nodes")
@@ -143,17 +148,20 @@ class ReadClusterStatus(Step[ClusterStatus]):
             site=served_site(self.board),
             file_systems=storage.file_systems(self.board, folders),
             **(_volumes(self.board) if info else {}),
+            busy=api.busy_daemon(self.board),  # after all queries
         )
 
     def _consul(self) -> Consul:
         members, error = api.consul(self.board, "/v1/agent/members")
-        leader, leader_error = api.consul(self.board, "/v1/status/leader")
+        if error:
+            return Consul(error=error)
+        leader, error = api.consul(self.board, "/v1/status/leader")
         peers, _ = api.consul(self.board, "/v1/status/peers?stale")
         record, _ = api.consul(self.board, RECORD)
         published, _ = api.consul(self.board, PUBLISHED)
         maintained, _ = api.consul(self.board, MAINTENANCE)
         return Consul(
-            error=error or leader_error,
+            error=error,
             members={
                 member["Name"]: Member(
                     state=MEMBER.get(member["Status"], "unknown"),
@@ -171,7 +179,9 @@ class ReadClusterStatus(Step[ClusterStatus]):
         )
 
     def _active(self, unit: str) -> bool:
-        return self.board.shell.run(["systemctl", "is-active", "--quiet", unit]).code == 0
+        """Return whether a unit runs or is starting, which takes Salt minutes on a slow board."""
+        state = self.board.shell.run(["systemctl", "show", "--property=SubState", unit]).values.get("SubState")
+        return state in ("start", "running")
 
 
 def _swarm(info: dict[str, Any], error: str) -> Swarm:

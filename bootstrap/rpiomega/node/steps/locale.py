@@ -82,7 +82,7 @@ class Locale(Step[None]):
         return files
 
     def _is_generated(self, name: str) -> bool:
-        listed = self.board.shell.run(["locale", "-a"], timeout=10).output.split()
+        listed = self.board.shell.run(["locale", "-a"]).output.split()
         return _normalized(name) in map(_normalized, listed)
 
 

@@ -16,7 +16,7 @@ HEALTH = (
 )
 # Asks for an A record without a tool such as dig, which a node may lack. Prints the address, or nothing.
 DNS = (
-    "import socket; name = '%s.node.consul'; s = socket.socket(2, 2); s.settimeout(5);"
+    "import socket; name = '%s.node.consul'; s = socket.socket(2, 2); s.settimeout(30);"
     "q = b''.join(bytes([len(p)]) + p.encode() for p in name.split('.')) + bytes([0, 0, 1, 0, 1]);"
     "s.sendto(bytes([7, 7, 1, 0, 0, 1, 0, 0, 0, 0, 0, 0]) + q, ('127.0.0.1', 8600)); a = s.recv(512);"
     "print('.'.join(map(str, a[12 + len(q) + 12:][:4])) if a[7] else '')"

@@ -24,6 +24,6 @@ def test_the_registry_responds(host, node, site, registry):
         pytest.skip("only the master has the registry")
     if not site["cache"]["image"]:
         assert host.service("docker-registry").is_enabled, "docker-registry is not enabled"
-    script = f"import urllib.request as r; print(r.urlopen('{registry}/v2/', timeout=5).status)"
+    script = f"import urllib.request as r; print(r.urlopen('{registry}/v2/', timeout=60).status)"
     result = host.run("python3 -c %s", script)
     assert result.stdout.strip() == "200", f"{registry} returns {(result.stderr.strip() or 'nothing').splitlines()[-1]}"
