@@ -1,9 +1,11 @@
 """Edits of existing netplan definitions, verified with netplan's generator."""
 
 import dataclasses
+import re
 import shutil
 
 import pytest
+import yaml
 
 from rpiomega.node.board import Board
 from rpiomega.node.errors import StepError
@@ -30,6 +32,11 @@ class Tree:
         path.parent.mkdir(parents=True, exist_ok=True)
         path.write_text(text)
         path.chmod(0o600)
+
+    def plug(self, **drivers):
+        """Add interfaces to sysfs: `plug(eth0="r8152")`."""
+        for interface, driver in drivers.items():
+            self.write("uevent", f"DRIVER={driver}\n", f"sys/class/net/{interface}/device")
 
     def files(self, config=None):
         stack = netplan.Netplan(self.board, self.config.interface)
@@ -244,8 +251,8 @@ REFUSED = {
     "kept off": (["dhcp4: true", "dhcp4-overrides: {use-routes: false}"], "dhcp4-overrides.use-routes of eth0"),
     "rule": (["addresses: [192.168.1.77/24]", "routing-policy: [{from: 192.168.1.77, table: 5}]"],
              "`from: 192.168.1.77` in routing-policy"),
-    "pattern": (["match: {name: 'e*'}", "dhcp4: true"], r"name is e\*"),
-    "driver": (["match: {driver: r8152}", "dhcp4: true"], "driver is r8152"),
+    "every name": (["match: {name: '*'}", "dhcp4: true"], "docker0"),
+    "empty match": (["match: {}", "dhcp4: true"], "docker0"),
     "broken": (["dhcp4: true", "no-such-key: 1"], "50.yaml.*no-such-key"),
 }  # fmt: skip
 
@@ -266,6 +273,65 @@ def test_a_definition_with_a_name_of_its_own(tmp_path, match):
     tree.write("50.yaml", definition("id0", match, "set-name: eth0", "dhcp4: true", "optional: true"))
     assert tree.apply() == ["/etc/netplan/99-rpiomega.yaml"]
     assert "Address=192.168.1.10/24" in lines(tree.network("id0"))
+
+
+DHCP = "all-eth-interfaces"
+
+
+@pytest.fixture
+def armbian(tmp_path):
+    """The definitions of Armbian's minimal image after the first boot of an ODROID-C2."""
+    tree = Tree(tmp_path, WIRED, DHCP)
+    patterns = {DHCP: "e*", "all-lan-interfaces": "lan*", "all-wan-interfaces": "wan*"}
+    ethernets = {name: {"match": {"name": glob}, "dhcp4": True, "dhcp6": True} for name, glob in patterns.items()}
+    tree.write("10-dhcp.yaml", yaml.safe_dump({"network": {"version": 2, "ethernets": ethernets}}))
+    tree.write("20-eth-fixed-mac.yaml", definition("eth0", "macaddress: 02:00:00:00:0c:02"))
+    tree.plug(eth0="meson8b-dwmac", wlan0="brcmfmac")
+    return tree
+
+
+def test_a_pattern_that_matches_one_port_gets_the_address(armbian):
+    assert armbian.apply() == ["/etc/netplan/99-rpiomega.yaml"]
+    assert {"Name=e*", "Address=192.168.1.10/24", "DHCP=ipv6"} <= set(lines(armbian.network()))
+    assert "DHCP=yes" in lines(armbian.network("all-lan-interfaces"))
+
+
+@pytest.mark.parametrize("match", ["{driver: r8152}", "{driver: [r81*, asix]}", "{name: 'e*', driver: r8152}"])
+def test_a_driver_that_matches_one_port_gets_the_address(tree, match):
+    tree.write("50.yaml", definition("eth0", f"match: {match}", "dhcp4: true"))
+    tree.plug(eth0="r8152", eth1="bcmgenet")
+    tree.apply()
+    assert "Address=192.168.1.10/24" in lines(tree.network())
+    tree.plug(eth2="r8152")
+    with pytest.raises(StepError, match="eth2"):
+        tree.files()
+
+
+@pytest.mark.parametrize("bootstrapped", [False, True], ids=["blank board", "port added later"])
+def test_the_hint_for_a_pattern_that_matches_several_ports_works(armbian, bootstrapped):
+    if bootstrapped:
+        armbian.apply()
+    armbian.plug(eth1="r8152")
+    with pytest.raises(StepError, match="eth1") as caught:
+        armbian.files()
+
+    # Follow the hint literally: it names the file, then a definition and its `match` for each port.
+    file = re.search(r"/etc/netplan/(\S+\.yaml)", caught.value.hint)[1]
+    content = yaml.safe_load(armbian.read(file))
+    ethernets = content["network"]["ethernets"]
+    for name, match in re.findall(r"(\S+) with `(match: .*?)`", caught.value.hint):
+        ethernets[name] = ethernets[DHCP] | yaml.safe_load(match)
+    armbian.write(file, yaml.safe_dump(content))
+    armbian.apply()
+
+    # networkd uses the first file in name order that matches (systemd.network(5)).
+    generated = netplan_check.generate(netplan_check.definitions(armbian.board), "refused", "")
+    networks = [lines(text) for path, text in sorted(generated.items()) if path.endswith(".network")]
+    eth0, eth1 = (
+        next(each for each in networks if {f"Name={port}", "Name=e*"} & set(each)) for port in ("eth0", "eth1")
+    )
+    assert "Address=192.168.1.10/24" in eth0
+    assert "DHCP=yes" in eth1 and "Address=192.168.1.10/24" not in eth1
 
 
 ODD = {

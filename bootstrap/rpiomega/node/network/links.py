@@ -6,6 +6,7 @@ import contextlib
 import glob
 import json
 import os
+import re
 import socket
 import struct
 from dataclasses import dataclass
@@ -36,6 +37,15 @@ class Address:
 def all_interfaces() -> list[str]:
     """Return the names of all interfaces."""
     return sorted(name for _, name in socket.if_nameindex())
+
+
+def drivers(board: Board) -> dict[str, str]:
+    """Return interface -> name of its kernel driver; "" for a virtual interface, which has no device."""
+    found = {}
+    for folder in board.glob(f"{SYSFS}/*"):
+        driver = re.search(r"^DRIVER=(.*)$", board.read(f"{folder}/device/uevent") or "", re.MULTILINE)
+        found[os.path.basename(folder)] = driver[1] if driver else ""
+    return found
 
 
 def check_supported(board: Board, interface: str) -> None:

@@ -74,7 +74,8 @@ class Netplan(Stack):
         owners = {path: text for path, text in everything.items() if path not in present}
         self.kind, self.definition = kind, name = self._definition(everything)
         own = f"{FOLDER}/{own_name([os.path.basename(path) for path in owners])}"
-        result = netplan_edit.rewrite(owners, kind, name, config, everything[present[-1]] if present else "")
+        previous = everything[present[-1]] if present else ""
+        result = netplan_edit.rewrite(owners, kind, name, config, links.drivers(self.board), previous)
         for path in result.changed:
             if not path.startswith(f"{FOLDER}/"):
                 raise StepError(f"{path} also configures {self.interface}", f"move it to {FOLDER}, or remove it")

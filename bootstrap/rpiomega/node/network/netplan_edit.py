@@ -10,8 +10,8 @@ from __future__ import annotations
 
 import copy
 import json
-import re
 from dataclasses import dataclass, field
+from fnmatch import fnmatchcase
 from typing import Any
 
 from rpiomega.node.errors import StepError
@@ -150,6 +150,16 @@ class Definition:
         found = [value(node, *keys) for node in self.nodes.values()]
         return next((str(node.value) for node in reversed(found) if node is not None), "")
 
+    def matches(self, interface: str, driver: str) -> bool:
+        """Return whether `match.name` and `match.driver` select an interface. Both are globs; drivers may be a list."""
+        patterns = ["*"]
+        for node in self.nodes.values():
+            given = value(node, "match", "driver")
+            if given is not None:
+                patterns = [_text(item) for item in _items(given) or [given]]
+        by_name = fnmatchcase(interface, self.scalar("match", "name") or "*")
+        return by_name and any(fnmatchcase(driver, pattern) for pattern in patterns)
+
     def defaults(self) -> list[tuple[str, dict[str, str]]]:
         """Return (path, entry) of each IPv4 default route in the main table."""
         found = []
@@ -160,15 +170,18 @@ class Definition:
         return found
 
 
-def rewrite(texts: dict[str, str], kind: str, name: str, config: InterfaceConfig, own: str = "") -> NetplanEdit:
+def rewrite(
+    texts: dict[str, str], kind: str, name: str, config: InterfaceConfig, drivers: dict[str, str], own: str = ""
+) -> NetplanEdit:
     """Return the edits that give the definition `name` the static address.
 
     :param texts: path -> text of the existing files, in the order netplan reads them
+    :param drivers: interface -> kernel driver ("" for a virtual interface), for all interfaces of the board
     :param own: the current text of our file
     :raises StepError: with the file and key of a setting that can be neither preserved nor replaced
     """
     definition = Definition(texts, kind, name)
-    _check_single_interface(definition, config.interface)
+    _check_single_interface(definition, config.interface, drivers)
     _check_wifi_mode(definition)
     defaults = definition.defaults()
     gateways = {entry["via"] for _, entry in defaults}
@@ -199,18 +212,27 @@ def rewrite(texts: dict[str, str], kind: str, name: str, config: InterfaceConfig
     return result
 
 
-def _check_single_interface(definition: Definition, interface: str) -> None:
-    """Raise StepError if the definition may configure several interfaces: each would get the address."""
-    if definition.scalar("set-name") == interface:
+def _check_single_interface(definition: Definition, interface: str, drivers: dict[str, str]) -> None:
+    """Raise StepError if the definition also matches another interface, which would get the same address.
+
+    A pattern that matches a single port is kept, so that the address survives a kernel that renames eth0 to end0.
+    """
+    paths = [path for path, node in definition.nodes.items() if value(node, "match") is not None]
+    if not paths or definition.scalar("set-name") == interface or definition.scalar("match", "macaddress"):
         return
-    for key in ("name", "driver"):
-        found = definition.scalar("match", key)
-        if found and found != interface and (key == "driver" or re.search(r"[*?\[]", found)):
-            if definition.scalar("match", "macaddress"):
-                continue
-            where = ", ".join(definition.nodes)
-            cause = f"the definition {definition.name} in {where} matches every interface whose {key} is {found}"
-            raise StepError(cause, f"give {interface} its own definition")
+    # Docker's interfaces count although they may not exist yet.
+    candidates = {"docker0": "", "veth0": "", **drivers}
+    others = [name for name, driver in candidates.items() if name != interface and definition.matches(name, driver)]
+    if not others:
+        return
+    # networkd uses the first matching file in name order. With these names, the copies keep their precedence over other
+    # definitions of the same ports, such as those without DHCP in Armbian's 20-eth-fixed-mac.yaml.
+    edits = [f"keep {definition.name} with `match: {{name: {interface}}}`"]
+    edits += [
+        f"add a copy {definition.name}_{name} with `match: {{name: {name}}}`" for name in others if candidates[name]
+    ]
+    cause = f"the netplan definition {definition.name} matches {', '.join(others)} as well as {interface}"
+    raise StepError(cause, f"in {paths[-1]}, {', '.join(edits)}, then run the same command again")
 
 
 def _check_wifi_mode(definition: Definition) -> None:
