@@ -138,6 +138,33 @@ def test_zram_is_configured_through_its_manager(tmp_path):
     assert settle(Swap, plant(tmp_path / "b", "armbian"), swap="zram")
 
 
+def test_zram_switches_armbians_disabled_service_on(tmp_path):
+    tree = plant(tmp_path, "armbian")
+    config = Path(tree.path("/etc/default/armbian-zram-config"))
+    config.write_text("ENABLED=false\nSWAP=true\n")
+    settle(Swap, tree, swap="zram")
+    assert config.read_text() == "ENABLED=true\nSWAP=true\n"
+
+
+@pytest.mark.parametrize("kind", ["armbian", "trixie"])
+@pytest.mark.parametrize("swaps", ["", "/dev/zram0 partition 1000 0 5\n"], ids=["inactive", "active"])
+def test_zram_that_starts_at_boot_needs_a_reboot(tmp_path, kind, swaps):
+    step = Swap(swap="zram").on(plant(tmp_path, kind))
+    (tmp_path / "proc").mkdir(exist_ok=True)
+    (tmp_path / "proc/swaps").write_text(f"Filename Type Size Used Priority\n{swaps}")
+    step.apply()
+    step.verify()
+    assert bool(step.reboot) == (not swaps)
+
+
+def test_armbians_default_root_password_is_reported(tmp_path):
+    step = Sshd(passwords="keep").on(plant(tmp_path, "armbian"))
+    assert not step.check() and not step.notes
+    (tmp_path / "root").mkdir()
+    (tmp_path / "root/.not_logged_in_yet").touch()
+    assert not step.check() and len(step.notes) == 1
+
+
 def test_without_a_zram_manager_only_disk_swap_is_removed(tmp_path):
     tree = plant(tmp_path, "ubuntu")
     settle(Swap, tree, swap="zram")

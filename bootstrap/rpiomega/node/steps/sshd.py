@@ -14,6 +14,8 @@ from rpiomega.node.step import Diff, Step
 PATH = "/etc/ssh/sshd_config.d/10-rpiomega.conf"
 # Marker of a pending reload: `sshd -T` shows the files' settings, which the running sshd may not have read yet.
 PENDING = "/var/lib/rpiomega/reload-ssh"
+# Armbian's first-login wizard, which replaces root's published password, removes this file.
+ARMBIAN_WIZARD = "/root/.not_logged_in_yet"
 KEYWORDS = ("PasswordAuthentication", "KbdInteractiveAuthentication")
 TEXT = "# Written by rpiomega (system.ssh_passwords of the site file).\n" + "".join(f"{key} no\n" for key in KEYWORDS)
 
@@ -32,6 +34,12 @@ class Sshd(Step[None]):
     proven: bool = False
 
     def check(self) -> Diff:
+        self.notes[:] = []
+        if self.passwords != "off" and self.board.exists(ARMBIAN_WIZARD):
+            self.notes.append(
+                "root may still accept Armbian's default password over SSH: log in as root and finish the first-login "
+                "wizard, or set system.ssh_passwords to off"
+            )
         diff = self._file().diff(self.board)
         if not diff and self.board.exists(PENDING):
             diff.add("reload sshd: an earlier run was interrupted")

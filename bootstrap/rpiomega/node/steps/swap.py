@@ -19,6 +19,7 @@ RPI_DROP_IN = "/etc/rpi/swap.conf.d/90-rpiomega.conf"
 RPI_MECHANISM = {"off": "none", "zram": "zram"}
 DPHYS = "dphys-swapfile"
 ARMBIAN = "/etc/default/armbian-zram-config"
+ARMBIAN_UNIT = "armbian-zram-config.service"
 FSTAB = "/etc/fstab"
 DISABLED_PREFIX = "# off (rpiomega): "
 
@@ -48,6 +49,9 @@ class Swap(Step[None]):
             self.board.shell.must(["systemctl", "daemon-reload"], "see this node's log", timeout=120)
         if self._dphys_enabled():
             self.board.shell.must(["systemctl", "disable", "--quiet", DPHYS], "see this node's log", timeout=120)
+        if self._armbian_disabled():
+            hint = f"run `sudo systemctl unmask {ARMBIAN_UNIT}` on the board"
+            self.board.shell.must(["systemctl", "enable", "--quiet", ARMBIAN_UNIT], hint, timeout=120)
         for device, used in self._unwanted_devices().items():
             # What is swapped out must fit into memory, or the kernel kills processes.
             if used < self._available_memory() // 2:
@@ -59,6 +63,8 @@ class Swap(Step[None]):
             raise StepError(f"still differs after the change: {left.lines[0]}", "see this node's log")
         if self._unwanted_devices():
             self.reboot = "to release the swap that is still in use"
+        elif self._zram_pending():
+            self.reboot = "to start zram swap"
 
     def _configuration_diff(self) -> Diff:
         diff = Diff()
@@ -66,6 +72,8 @@ class Swap(Step[None]):
             diff += file.diff(self.board)
         if self._dphys_enabled():
             diff.add(f"disable {DPHYS}")
+        if self._armbian_disabled():
+            diff.add(f"enable {ARMBIAN_UNIT}")
         return diff
 
     def _files(self) -> list[File]:
@@ -80,6 +88,17 @@ class Swap(Step[None]):
 
     def _dphys_enabled(self) -> bool:
         return self.board.has(DPHYS) and not self.board.shell.run(["systemctl", "is-enabled", "--quiet", DPHYS]).code
+
+    def _armbian_disabled(self) -> bool:
+        """Return whether zram is desired, but Armbian's service for it does not start at boot."""
+        if self.swap != "zram" or not self.board.live or not self.board.exists(ARMBIAN):
+            return False
+        return bool(self.board.shell.run(["systemctl", "is-enabled", "--quiet", ARMBIAN_UNIT]).code)
+
+    def _zram_pending(self) -> bool:
+        """Return whether the board's own tool, which runs only at boot, has yet to create the desired zram swap."""
+        has_tool = self.board.exists(RPI) or self.board.exists(ARMBIAN)
+        return self.swap == "zram" and has_tool and "zram" not in (self.board.read("/proc/swaps") or "")
 
     def _unwanted_devices(self) -> dict[str, int]:
         """Return device or file -> KiB in use, for the active swap that the setting excludes."""
@@ -104,7 +123,10 @@ def edit_fstab(text: str, mode: str = "off") -> str:
 
 
 def edit_armbian(text: str, mode: str) -> str:
-    """Return armbian-zram-config, a file of shell variables, with ``SWAP`` set for `mode`."""
-    setting = "SWAP=false" if mode == "off" else "SWAP=true"
-    new, count = re.subn(r"^[ \t]*SWAP=.*$", setting, text, flags=re.MULTILINE)
-    return new if count else f"{text.rstrip()}\n{setting}\n"
+    """Return armbian-zram-config, a file of shell variables, for `mode`. ``SWAP`` has no effect without ``ENABLED``."""
+    settings = {"SWAP": "false"} if mode == "off" else {"ENABLED": "true", "SWAP": "true"}
+    for key, value in settings.items():
+        text, count = re.subn(rf"^[ \t]*{key}=.*$", f"{key}={value}", text, flags=re.MULTILINE)
+        if not count:
+            text = f"{text.rstrip()}\n{key}={value}\n"
+    return text
