@@ -1,4 +1,4 @@
-"""Manage a vendor's apt repository whose signing key is pinned by fingerprint."""
+"""Manage a vendor's apt repository whose signing key is pinned by fingerprint, and check apt's origins."""
 
 import http.client
 import os
@@ -94,6 +94,33 @@ def absent(name, refresh=True):
         return {**ret, "result": None, "comment": f"would remove {', '.join(change.files)}"}
     _write(change.files, change.modes(change.files))
     return {**ret, "comment": f"{name} removed{_other_sources_note(_refresh() if refresh else '')}"}
+
+
+def origin_available(name, patterns):
+    """
+    Check that apt has a source from one of the given origins. If not, update the package lists and check again.
+
+    unattended-upgrades reports success even if none of its origins matches a source.
+
+    :param name: description of the source, for the comment
+    :param patterns: list of ``Origins-Pattern`` entries, such as ``origin=Debian,codename=${distro_codename}-security``
+    :return: a state result without changes
+    """
+    ret = {"name": name, "result": True, "changes": {}, "comment": f"apt has a source of {name}"}
+    codename = __grains__["oscodename"]
+
+    def available():
+        return apt_sources.has_origin(apt.run("apt-cache", "policy").stdout, patterns, codename)
+
+    if available():
+        return ret
+    if __opts__["test"]:
+        return {**ret, "result": None, "comment": f"would update the package lists to find a source of {name}"}
+    output = _refresh()
+    if available():
+        return ret
+    hint = apt_rules.summary(output) if output else f"add the suite {codename}-security to /etc/apt/sources.list.d"
+    return {**ret, "result": False, "comment": f"{__opts__['id']}: apt has no source of {name}: {hint}"}
 
 
 def _plan(name, stanza, uris, key_file, also):

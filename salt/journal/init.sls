@@ -30,6 +30,17 @@ journal.config:
     - name: {{ config }}
 {% endif %}
 
+{% if journal.storage == 'persistent' %}
+{#- Armbian links the journal to the card, but its cron job sends journald back to memory every 15 minutes
+    (armbian-truncate-logs). #}
+journal.on_disk:
+  test.fail_without_changes:
+    - name: >-
+        {{ grains['id'] }} keeps /var/log in memory, so a power cut loses the journal: switch that off (on Armbian,
+        ENABLED=false in /etc/default/armbian-ramlog) and reboot, or remove journal.storage from the site file
+    - onlyif: findmnt --noheadings --output FSTYPE,SOURCE --target /var/log | grep -q -e tmpfs -e zram
+{% endif %}
+
 journal.service:
   module.run:
     - service.restart:

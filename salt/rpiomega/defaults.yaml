@@ -65,15 +65,19 @@ cache:
 
 upgrades:
   config: /etc/apt/apt.conf.d/60rpiomega-upgrades
-  # Origins-Pattern of unattended-upgrades. Raspberry Pi's archives have no separate security suite, and they are the
-  # only source of the kernel and firmware.
+  # Origins-Pattern of unattended-upgrades: the distributions' security fixes. One of them must match a source.
+  # Raspbian has no separate security suite.
   origins:
     - origin=Debian,codename=${distro_codename}-security,label=Debian-Security
     - origin=Raspbian,codename=${distro_codename},label=Raspbian
-    - origin=Raspberry Pi Foundation,codename=${distro_codename},label=Raspberry Pi Foundation
     - origin=Ubuntu,archive=${distro_codename}-security,label=Ubuntu
-  # Packages that the states upgrade, one manager at a time.
-  held: [docker*, containerd*, runc, salt-*]
+  # These archives have no security suite either, and are the only source of their boards' kernel and firmware.
+  board_origins:
+    - origin=Raspberry Pi Foundation,codename=${distro_codename},label=Raspberry Pi Foundation
+    - origin=Armbian,codename=${distro_codename},label=Armbian
+  # Docker and Salt are upgraded by the states, one manager at a time. On some boards Armbian's U-Boot package rewrites
+  # the boot loader in place, and a power cut would leave the board unbootable.
+  held: [docker*, containerd*, runc, salt-*, linux-u-boot-*]
 
 swap:
   config: /etc/systemd/zram-generator.conf

@@ -29,7 +29,7 @@ upgrades.config:
     - name: {{ upgrades.config }}
     - source: salt://upgrades/files/apt.conf
     - template: jinja
-    - context: {{ {'periodic': periodic, 'present': present, 'origins': upgrades.origins,
+    - context: {{ {'periodic': periodic, 'present': present, 'origins': upgrades.origins + upgrades.board_origins,
                    'held': upgrades.held + upgrades.hold} | json }}
 
 upgrades.config.in_force:
@@ -45,6 +45,11 @@ upgrades.package:
     - install_recommends: False
     - require:
       - file: upgrades.config
+
+upgrades.origins:
+  apt_repository.origin_available:
+    - name: security updates
+    - patterns: {{ upgrades.origins | json }}
 
 upgrades.time:
   file.managed:
@@ -97,7 +102,7 @@ upgrades.loaded:
 {% for timer in ('apt-daily.timer', updates) %}
 upgrades.{{ timer }}.unmasked:
   service.unmasked:
-    - name: {{ timer }}
+    - names: {{ [timer, timer | replace('.timer', '.service')] | json }}
 
 upgrades.{{ timer }}:
   service.running:

@@ -158,6 +158,7 @@ BREAKS = {
     "no updates": Break(
         [
             "updates_come_from_security_archives_only",
+            "apt_has_a_source_of_security_updates",
             "unattended_upgrades_does_not_reboot",
             "updates_run_in_the_nodes_time_slot",
         ],

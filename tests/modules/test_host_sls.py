@@ -249,6 +249,7 @@ class Updates:
 
     def __init__(self, minion, path, monkeypatch):
         self.minion, self.path, self.present = minion, path, False
+        self.image = ""  # the apt settings that come with the image
         real = os.path.isfile
         own = "/usr/bin/unattended-upgrade"
         monkeypatch.setattr(os.path, "isfile", lambda path: self.present if path == own else real(path))
@@ -258,14 +259,13 @@ class Updates:
         modules = self.minion(upgrades={"config": str(self.path), **upgrades})
         (result,) = modules["state.sls_id"]("upgrades.config", "upgrades").values()
         assert result["result"], result
-        system = self.path.with_name("system")
-        system.write_text('APT::Periodic::Unattended-Upgrade "1";\n' if self.present else "")
-        joined = self.path.with_name("joined")
-        joined.write_text(system.read_text() + self.path.read_text())
+        package = 'APT::Periodic::Unattended-Upgrade "1";\n' if self.present else ""
         empty = self.path.with_name("none")
         empty.mkdir(exist_ok=True)
+        joined = self.path.with_name("joined")
+        joined.write_text(f'Dir::Etc::parts "{empty}";\n{self.image}{package}{self.path.read_text()}')
         settings = {"APT_CONFIG": str(joined), "PATH": os.environ["PATH"]}
-        command = ["apt-config", "-o", f"Dir::Etc::parts={empty}", "dump"]
+        command = ["apt-config", "dump"]
         shown = subprocess.run(command, env=settings, capture_output=True, text=True, check=True).stdout
         return {line.split()[0]: line.split('"')[1] for line in shown.splitlines() if "::: " not in line}, shown
 
@@ -289,6 +289,63 @@ def test_disabling_updates_restores_the_original_configuration(updates, present)
     during, _ = updates.applied(security=True, hold=["linux-*"])
     after = [updates.applied()[0] for _ in range(2)]
     assert [found[PERIODIC] for found in after] == ["1" if present else "0"] * 2
+
+
+def test_updates_run_on_armbian_which_disables_apts_daily_job(updates):
+    updates.image = 'APT::Periodic::Enable "0";\n'
+    settings, shown = updates.applied(security=True)
+    assert settings["APT::Periodic::Enable"] == "1"
+    assert 'Origins-Pattern:: "origin=Armbian,' in shown
+    assert updates.applied()[0]["APT::Periodic::Enable"] == "0"
+
+
+def test_the_services_behind_apts_timers_are_unmasked(minion):
+    low = minion(upgrades={"security": True})["state.show_low_sls"]("upgrades")
+    unmasked = {chunk["name"] for chunk in low if chunk["fun"] == "unmasked"}
+    assert unmasked == {f"{job}.{kind}" for job in ("apt-daily", "apt-daily-upgrade") for kind in ("timer", "service")}
+
+
+@pytest.fixture
+def program(tmp_path, monkeypatch):
+    """Replace a program by a shell script: `program("findmnt", "echo tmpfs")`."""
+    folder = tmp_path / "programs"
+    folder.mkdir()
+    monkeypatch.setenv("PATH", str(folder), prepend=os.pathsep)
+
+    def replace(name, script):
+        (folder / name).write_text(f"#!/bin/sh\n{script}\n")
+        (folder / name).chmod(0o755)
+
+    return replace
+
+
+@pytest.mark.parametrize(
+    ("release", "covered"),
+    [
+        ("v=13,o=Debian,a=stable-security,n=trixie-security,l=Debian-Security,c=main,b=arm64", True),
+        ("o=Raspbian,a=stable,n=trixie,l=Raspbian,c=main,b=armhf", True),
+        ("v=13.1,o=Debian,a=stable,n=trixie,l=Debian,c=main,b=arm64", False),
+        ("v=12,o=Debian,a=oldstable-security,n=bookworm-security,l=Debian-Security,c=main,b=arm64", False),
+        ("o=Armbian,a=trixie,n=trixie,l=Armbian,c=main,b=arm64", False),
+    ],
+)
+def test_updates_need_a_source_with_the_distributions_security_fixes(minion, program, release, covered):
+    program(
+        "apt-cache", f"echo ' 100 /var/lib/dpkg/status\n     release a=now\n 500 http://mirror\n     release {release}'"
+    )
+    program("apt-get", "true")
+    modules = minion(grains={"oscodename": "trixie"}.items(), upgrades={"security": True})
+    (result,) = modules["state.sls_id"]("upgrades.origins", "upgrades").values()
+    assert result["result"] is covered, result
+
+
+@pytest.mark.parametrize(
+    ("mount", "persists"), [("ext4 /dev/mmcblk0p1", True), ("ext4 /dev/zram1", False), ("tmpfs log2ram", False)]
+)
+def test_a_persistent_journal_is_refused_while_var_log_is_in_memory(minion, program, mount, persists):
+    program("findmnt", f"echo {mount}")
+    (result,) = minion(journal={"storage": "persistent"})["state.sls_id"]("journal.on_disk", "journal").values()
+    assert result["result"] is persists, result
 
 
 @pytest.mark.parametrize("upgrades", [{}, {"security": True}], ids=str)

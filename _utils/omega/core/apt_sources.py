@@ -225,3 +225,20 @@ def _is_unmodified(entry: Entry, stanza: str | None) -> bool:
     return set(entry.fields) == set(expected.fields) and entry.fields.get("components") == expected.fields.get(
         "components"
     )
+
+
+def has_origin(policy: str, patterns: Iterable[str], codename: str) -> bool:
+    """
+    Return whether any source matches an ``Origins-Pattern`` of unattended-upgrades.
+
+    :param policy: the output of ``apt-cache policy``, which abbreviates each field to its initial, and codename to n
+    :param patterns: entries with the fields origin, label, archive and codename, without wildcards
+    :param codename: the value of ``${distro_codename}``
+    """
+    releases = [set(line.split(",")) for line in re.findall(r"^\s+release (.*)$", policy, re.MULTILINE)]
+    for pattern in patterns:
+        fields = (item.partition("=") for item in pattern.replace("${distro_codename}", codename).split(","))
+        required = {f"{'n' if key == 'codename' else key[0]}={value}" for key, _, value in fields}
+        if any(required <= release for release in releases):
+            return True
+    return False

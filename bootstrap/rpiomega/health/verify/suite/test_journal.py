@@ -17,6 +17,9 @@ def test_the_journal_uses_the_configured_storage(host, site):
     storage = site["journal"]["storage"]
     if storage == "keep":
         pytest.skip("not managed by the site file")
+    if storage == "persistent":
+        mount = host.check_output("findmnt --noheadings --output FSTYPE,SOURCE --target /var/log")
+        assert not re.search("tmpfs|zram", mount), f"/var/log is in memory ({mount})"
     # Use journald's open files, because the other folder may be left over from an earlier setting.
     actual = host.run("readlink /proc/$(systemctl show --property=MainPID --value systemd-journald)/fd/*").stdout
     files = [path for path in actual.splitlines() if path.endswith(".journal")]

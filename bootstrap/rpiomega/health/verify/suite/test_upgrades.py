@@ -4,6 +4,8 @@ import re
 
 import pytest
 
+from omega.core import apt_sources
+
 DAY = 24 * 60
 
 
@@ -42,11 +44,18 @@ def planned(host, timer):
     return int(when[1]) * 60 + int(when[2])
 
 
-def test_updates_come_from_security_archives_only(settings):
+def test_updates_come_from_security_archives_only(settings, site):
+    allowed = site["upgrades"]["origins"] + site["upgrades"]["board_origins"]
     for origin in listed(settings, "Origins-Pattern") + listed(settings, "Allowed-Origins"):
-        allowed = "-security" in origin or "origin=Rasp" in origin  # the latter have no archive for security alone
-        assert allowed, f"updates also come from {origin}"
+        assert "-security" in origin or origin in allowed, f"updates also come from {origin}"
     assert listed(settings, "Origins-Pattern"), "no origin is configured"
+
+
+def test_apt_has_a_source_of_security_updates(host, settings, site):
+    patterns = set(site["upgrades"]["origins"]) & set(listed(settings, "Origins-Pattern"))
+    codename = host.check_output(". /etc/os-release && echo $VERSION_CODENAME")
+    available = apt_sources.has_origin(host.check_output("LC_ALL=C apt-cache policy"), patterns, codename)
+    assert available, f"no allowed origin matches a source for {codename}-security"
 
 
 def test_docker_and_salt_are_excluded_from_updates(apt, site):
@@ -63,7 +72,12 @@ def test_unattended_upgrades_does_not_reboot(settings):
 
 def test_updates_run_in_the_nodes_time_slot(host, settings, site, name):
     assert f'{PERIODIC} "1";' in settings, "apt does not run unattended-upgrades"
-    for timer in ("apt-daily.timer", "apt-daily-upgrade.timer"):
+    for key in ("Enable", "Update-Package-Lists"):
+        assert f'APT::Periodic::{key} "1";' in settings, f"APT::Periodic::{key} is not 1"
+    assert host.exists("unattended-upgrade"), "unattended-upgrades is not installed"
+    for job in ("apt-daily", "apt-daily-upgrade"):
+        timer = f"{job}.timer"
+        assert not host.service(f"{job}.service").is_masked, f"{job}.service is masked"
         assert host.service(timer).is_running, f"{timer} is not running"
         assert host.service(timer).is_enabled, f"{timer} is not enabled"
     actual = planned(host, "apt-daily-upgrade.timer")
