@@ -68,7 +68,11 @@ def lab() -> None:
 @NAME
 @click.option("--nodes", type=click.IntRange(1, network.SLOTS), help="Number of nodes. Default: 3.")
 @click.option("--release", type=click.Choice(image.RELEASES), help="Debian release. Default: trixie.")
-@click.option("--stack", type=click.Choice(image.STACKS), help="Network stack. Default: networkmanager.")
+@click.option(
+    "--stack",
+    type=click.Choice([*image.STACKS, *image.ARMBIAN]),
+    help="Network stack, or a stand-in for Armbian's minimal or full image. Default: networkmanager.",
+)
 @DOCKER
 @SALT
 @B2

@@ -27,6 +27,8 @@ from rpiomega_lab.engine import LabError
 RELEASES = ("trixie", "bookworm")
 # The network stack of a virtual Pi: NetworkManager by default; provision-stack.sh installs the others.
 STACKS = ("networkmanager", "netplan", "netplan-nm", "networkd", "dhcpcd")
+# Stand-ins for Armbian's minimal and full image, each with its own network stack (provision-armbian.sh).
+ARMBIAN = ("armbian", "armbian-nm")
 FILES = Path(__file__).parent / "files"
 REPOSITORY = "rpiomega/lab"
 Report = Callable[[str], None]
@@ -37,15 +39,14 @@ def ensure_pi(client: docker.DockerClient, release: str, report: Report, stack: 
     tag = _ensure(client, "pi", release, ["pi-init", *_package_lists(release)], report)
     if stack == STACKS[0]:
         return tag
-    digest = hashlib.sha256(tag.encode())
-    for name in ("provision-stack.sh", "common.sh"):
-        digest.update((FILES / name).read_bytes())
+    script = "provision-armbian.sh" if stack in ARMBIAN else "provision-stack.sh"
+    payload = {name: (FILES / name).read_bytes() for name in (script, "common.sh")}
+    digest = hashlib.sha256(tag.encode() + b"".join(payload.values()))
     stack_tag = f"{REPOSITORY}:{stack}-{release}-{digest.hexdigest()[:10]}"
     if not _exists(client, stack_tag):
         report(f"building image {stack_tag}")
         settings = engine.inherited_environment(*engine.PROXY_VARIABLES) | {"STACK": stack}
-        payload = {name: (FILES / name).read_bytes() for name in ("provision-stack.sh", "common.sh")}
-        _provision(client, tag, "provision-stack.sh", payload, settings, stack_tag)
+        _provision(client, tag, script, payload, settings, stack_tag)
         _remove_older(client, f"{REPOSITORY}:{stack}-{release}-", stack_tag)
     return stack_tag
 

@@ -1,0 +1,55 @@
+"""From a blank board to the household stack on the lab's stand-ins for Armbian's minimal and full image."""
+
+import pytest
+from lab_cluster import Cluster, failed, reboot
+
+from rpiomega_lab import household, image
+
+pytestmark = pytest.mark.long
+KERNEL, BOOT_LOADER = "linux-image-current-meson64", "linux-u-boot-odroidc2-current"
+
+
+@pytest.fixture(scope="module", params=image.ARMBIAN)
+def cluster(request, make_lab):
+    """A cluster of one node with security updates, after `rpiomega up`."""
+    cluster = Cluster(make_lab(request.param.replace("-", ""), 1, stack=request.param))
+    cluster.edit_site(
+        upgrades={"security": True},
+        journal={"max_use": "16M"},
+        time={"servers": ["ntp.example.com"]},
+        system={"ssh_passwords": "off"},
+    )
+    return cluster.set_up()
+
+
+def test_the_household_stack_runs_at_the_static_address_after_a_reboot(cluster):
+    cluster.deploy()
+    reboot(cluster.lab, cluster.master)
+    addresses = cluster.on(cluster.master, "ip -4 -brief address show dev eth0").split()[2:]
+    assert addresses == [f"{cluster.lab.node_address(cluster.master)}/24"]
+    household.check(cluster.lab)
+    cluster.wait_healthy()
+
+
+def test_the_cluster_is_healthy_and_a_second_run_changes_nothing(cluster):
+    cluster.must("verify")
+    cluster.must("doctor")
+    assert "changed" not in cluster.must("bootstrap")
+    cluster.assert_converged()
+
+
+def test_the_nightly_job_upgrades_the_kernel_but_not_the_boot_loader(cluster):
+    cluster.on(cluster.master, "systemctl start apt-daily-upgrade.service", timeout=600)
+    versions = cluster.on(cluster.master, f"dpkg-query --show {KERNEL} {BOOT_LOADER}")
+    assert versions.split() == [KERNEL, "2", BOOT_LOADER, "1"]
+
+
+def test_settings_without_effect_fail_the_state_and_verify(cluster):
+    cluster.edit_site(journal={"storage": "persistent"})
+    cluster.on(cluster.master, """echo 'APT::Periodic::Enable "0";' > /etc/apt/apt.conf.d/99off""")
+    assert cluster.rpiomega("apply").returncode == 1
+    comments = " ".join(failed(cluster.apply("journal,upgrades"))[cluster.master])
+    assert "/etc/apt/apt.conf.d/99off" in comments and "/etc/default/armbian-ramlog" in comments
+    verified = cluster.rpiomega("verify")
+    assert verified.returncode == 1
+    assert "APT::Periodic::Enable" in verified.stdout and "/var/log" in verified.stdout
