@@ -2,6 +2,7 @@
 # Gets a Debian or Ubuntu machine ready for `make demo` and `make test`: packages, .venv, a Docker daemon.
 #
 #   sh bootstrap/workstation.sh lab|test     installs what is missing (as root), or lists it (as another user)
+#   sh bootstrap/workstation.sh vm           as `test`, and an emulator that builds images of another architecture
 #   sh bootstrap/workstation.sh salt 3007    .venv-3007: what tests/modules needs, with another release of Salt
 #   sh bootstrap/workstation.sh stop         stops the Docker daemon, if it was this script that started it
 set -eu
@@ -15,6 +16,8 @@ export PATH
 say() { echo "workstation: $*" >&2; }
 have() { command -v "$1" >/dev/null 2>&1; }
 docker_answers() { .venv/bin/python -c 'import docker; docker.from_env(version="auto").ping()' 2>/dev/null; }
+# The lab builds an arm64 card in containers, whose programs the kernel passes to QEMU (binfmt_misc).
+emulator_registered() { [ "$(uname -m)" = aarch64 ] || [ -e /proc/sys/fs/binfmt_misc/qemu-aarch64 ]; }
 
 missing_packages() {
     python3 -c 'import ensurepip, venv' 2>/dev/null || echo python3-venv
@@ -24,6 +27,10 @@ missing_packages() {
     have mmdebstrap || echo mmdebstrap
     [ -n "${DOCKER_HOST:-}" ] || [ -S /run/docker.sock ] || have dockerd || echo docker.io
     [ -e /etc/ssl/certs/ca-certificates.crt ] || echo ca-certificates
+    if [ "$1" = vm ]; then
+        [ -e /usr/lib/binfmt.d/qemu-aarch64.conf ] || emulator_registered || echo qemu-user-static
+        have arch-test || echo arch-test
+    fi
     if [ "$1" = test ]; then
         have age || echo age
         have git || echo git
@@ -75,6 +82,14 @@ install_docker_command() {
         fi
         apt_get install -qq -y --no-install-recommends docker-cli >/dev/null
     fi
+}
+
+# systemd-binfmt does this at boot, but not every machine runs systemd.
+register_emulator() {
+    emulator_registered && return 0
+    [ "$(id -u)" = 0 ] || { say "qemu-aarch64 is not registered: sudo systemctl restart systemd-binfmt"; exit 1; }
+    mountpoint -q /proc/sys/fs/binfmt_misc || mount -t binfmt_misc binfmt_misc /proc/sys/fs/binfmt_misc
+    emulator_registered || grep '^:' /usr/lib/binfmt.d/qemu-aarch64.conf > /proc/sys/fs/binfmt_misc/register
 }
 
 check_owner() {
@@ -156,6 +171,11 @@ case ${1:-} in
         make_venv .venv "$1"
         start_docker
         ;;
+    vm)
+        sh bootstrap/workstation.sh test
+        install_packages vm
+        register_emulator
+        ;;
     salt)
         install_packages test
         install_docker_command test
@@ -163,5 +183,5 @@ case ${1:-} in
         make_venv ".venv-${2:?which release? as in: workstation.sh salt 3007}" modules "salt~=$2.0"
         ;;
     stop) stop_docker ;;
-    *) sed -n '2,6p' "$0"; exit 2 ;;
+    *) sed -n '2,7p' "$0"; exit 2 ;;
 esac

@@ -7,12 +7,12 @@ from __future__ import annotations
 
 import gzip
 import hashlib
+import io
+import json
 import os
 import tarfile
-import tempfile
 from dataclasses import dataclass
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 import docker
 import docker.errors
@@ -22,9 +22,6 @@ from rpiomega_lab import engine, image
 from rpiomega_lab.consul import binary
 from rpiomega_lab.engine import LabError
 from rpiomega_lab.folders import atomic_file, cache_folder
-
-if TYPE_CHECKING:
-    from docker.models.containers import Container
 
 SMOKE = "rpiomega/smoke:1"
 # A program and the shared libraries that it links to, copied below /out.
@@ -56,29 +53,36 @@ class Archive:
     path: Path
 
 
-def consul(client: docker.DockerClient, release: str, report: image.Report) -> Archive:
+def consul(client: docker.DockerClient, release: str, report: image.Report, arch: str = "") -> Archive:
     """Return the archive of the Consul image, building it on first use.
 
     The image contains the binary that RPIOMEGA_CONSUL names. Without that variable it is the registry's image, or, if
     no registry is reachable, an image built from `binary.ensure()`.
+
+    :param arch: a foreign architecture; by default this machine's
     """
     default, overridden = Consul().image, bool(os.environ.get("RPIOMEGA_CONSUL"))
-    path = path_of(default)
+    path = path_of(default, arch)
     if path.exists() and not overridden:
         return Archive(default, path)
-    preexisting = bool(client.images.list(name=default))
-    if not overridden and image.pull(default, default):
+    preexisting = client.images.list(name=default)
+    if not overridden and image.pull(default, default, arch):
         report(f"{default} from the registry")
-        return _save(client, default, keep=preexisting)
-    source = binary.ensure()
+        _save(client, default, path)
+        if not preexisting:
+            client.images.remove(default, force=True)
+        elif arch:
+            preexisting[0].tag(default)  # the pull has moved the tag to the foreign image
+        return Archive(default, path)
+    source = binary.ensure(arch)
     name = f"rpiomega/consul:{source.version}"
     if overridden:  # another build of the same release may be in the cache
         name = f"rpiomega/consul:{source.version}-{hashlib.sha256(source.path.read_bytes()).hexdigest()[:12]}"
-    if not path_of(name).exists():
+    if not path_of(name, arch).exists():
         report(f"building {name}" if overridden else f"no image registry is reachable: building {name}")
         program = "/usr/bin/consul"
-        _assemble(client, release, name, _GATHER.format(program=program), {program: source.path}, ["consul"])
-    return _save(client, name)
+        _assemble(client, release, name, _GATHER.format(program=program), {program: source.path}, ["consul"], arch)
+    return Archive(name, path_of(name, arch))
 
 
 def smoke(client: docker.DockerClient, release: str, report: image.Report) -> Archive:
@@ -87,19 +91,25 @@ def smoke(client: docker.DockerClient, release: str, report: image.Report) -> Ar
         report(f"building {SMOKE}")
         serve = ["/bin/busybox", "httpd", "-f", "-p", "8080", "-h", "/www"]
         _assemble(client, release, SMOKE, _BUSYBOX, {}, serve)
-    return _save(client, SMOKE)
+    return Archive(SMOKE, path_of(SMOKE))
 
 
-def path_of(name: str) -> Path:
-    """Return the path of an image's archive in the cache folder."""
-    return cache_folder() / f"{name.replace('/', '-').replace(':', '-')}-{binary.architecture()}.tar.gz"
+def path_of(name: str, arch: str = "") -> Path:
+    """Return the path of an image's archive in the cache folder. `arch` defaults to this machine's architecture."""
+    return cache_folder() / f"{name.replace('/', '-').replace(':', '-')}-{arch or binary.architecture()}.tar.gz"
 
 
 def _assemble(
-    client: docker.DockerClient, release: str, name: str, script: str, files: dict[str, Path], command: list[str]
+    client: docker.DockerClient,
+    release: str,
+    name: str,
+    script: str,
+    files: dict[str, Path],
+    command: list[str],
+    arch: str = "",
 ) -> None:
-    """Run `script` in the Debian base image, and import the /image.tar that it writes as image `name`."""
-    base = image.ensure_base(client, release, lambda line: None)
+    """Run `script` in the Debian base image, and write the archive of image `name` from its /image.tar."""
+    base = image.ensure_base(client, release, lambda line: None, arch)
     with engine.translate_errors(f"cannot build {name}"):
         container = client.containers.create(
             base,
@@ -114,35 +124,34 @@ def _assemble(
             if container.wait(timeout=600)["StatusCode"]:
                 log = container.logs(tail=10).decode(errors="replace").strip()
                 raise LabError(f"cannot build {name}: {log}")
-            _import(client, container, name, command)
+            chunks, _ = container.get_archive("/image.tar")
+            with tarfile.open(fileobj=io.BytesIO(b"".join(chunks))) as tar:
+                layer = tar.extractfile("image.tar").read()  # type: ignore[union-attr]  # it is a regular file
         finally:
             container.remove(force=True, v=True)
+    _write(name, layer, command, arch or binary.architecture())
 
 
-def _import(client: docker.DockerClient, container: Container, name: str, command: list[str]) -> None:
-    chunks, _ = container.get_archive("/image.tar")
-    with tempfile.TemporaryFile() as outer:
-        for chunk in chunks:
-            outer.write(chunk)
-        outer.seek(0)
-        with tarfile.open(fileobj=outer) as tar:
-            data = tar.extractfile("image.tar").read()  # type: ignore[union-attr]  # it is a regular file
-    repository, _, tag = name.rpartition(":")
-    arguments = ", ".join(f'"{part}"' for part in command)
-    client.api.import_image_from_data(data, repository=repository, tag=tag, changes=[f"CMD [{arguments}]"])
+def _write(name: str, layer: bytes, command: list[str], arch: str) -> None:
+    """Write the archive of an image with one layer; `docker import` of Docker 20.10 cannot set the architecture.
+
+    Format: "Combined Image JSON + Filesystem Changeset Format" in github.com/moby/docker-image-spec.
+    """
+    rootfs = {"type": "layers", "diff_ids": [f"sha256:{hashlib.sha256(layer).hexdigest()}"]}
+    config = json.dumps({"architecture": arch, "os": "linux", "config": {"Cmd": command}, "rootfs": rootfs}).encode()
+    config_name = f"{hashlib.sha256(config).hexdigest()}.json"
+    manifest = json.dumps([{"Config": config_name, "RepoTags": [name], "Layers": ["layer.tar"]}]).encode()
+    content = image.archive({"manifest.json": manifest, config_name: config, "layer.tar": layer})
+    with atomic_file(path_of(name, arch)) as temporary:
+        temporary.write_bytes(gzip.compress(content, compresslevel=1))
 
 
-def _save(client: docker.DockerClient, name: str, keep: bool = False) -> Archive:
-    """Write an image's archive unless it exists; then remove the image, unless `keep`."""
-    path = path_of(name)
-    if not path.exists():
-        with (
-            engine.translate_errors(f"cannot save {name}"),
-            atomic_file(path) as temporary,
-            gzip.open(temporary, "wb", compresslevel=1) as packed,
-        ):
-            for chunk in client.images.get(name).save(named=name):
-                packed.write(chunk)
-        if not keep:
-            client.images.remove(name, force=True)
-    return Archive(name, path)
+def _save(client: docker.DockerClient, name: str, path: Path) -> None:
+    """Write the archive of an image that Docker has."""
+    with (
+        engine.translate_errors(f"cannot save {name}"),
+        atomic_file(path) as temporary,
+        gzip.open(temporary, "wb", compresslevel=1) as packed,
+    ):
+        for chunk in client.images.get(name).save(named=name):
+            packed.write(chunk)

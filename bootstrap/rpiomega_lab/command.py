@@ -9,7 +9,7 @@ from typing import Any
 
 import click
 
-from rpiomega_lab import engine, image, lifecycle, network, pi, state
+from rpiomega_lab import engine, image, lifecycle, machine, network, pi, state
 from rpiomega_lab.demo import run as run_demo
 from rpiomega_lab.engine import LabError
 from rpiomega_lab.phases import Phases
@@ -60,7 +60,7 @@ def _command(words: tuple[str, ...], node: str) -> list[str]:
 def lab() -> None:
     """Run virtual Pis on this machine.
 
-    Each is a container with systemd, SSH and NetworkManager.
+    Each is a container with systemd, SSH and NetworkManager, or with `up --vm` a QEMU machine.
     """
 
 
@@ -77,6 +77,8 @@ def lab() -> None:
 @SALT
 @B2
 @CPUS
+@click.option("--vm", is_flag=True, help="Create the new nodes as QEMU machines, with their own kernel and card.")
+@click.option("--arch", type=click.Choice(machine.ARCHITECTURES), help="Architecture for --vm. Default: this host's.")
 def up(name: str, **options: Any) -> None:
     """Create a lab, or start an existing lab.
 
@@ -120,6 +122,8 @@ def status(name: str, as_json: bool) -> None:
         return
     for row in rows:
         text = f"{row['node']:<18}{row['address']:<17}{','.join(row['roles']):<16}{row['power']:<8}{row['systemd']}"
+        if row["machine"]:
+            text += f" ({row['machine']} machine)"
         click.echo(text.rstrip())
 
 
@@ -147,7 +151,10 @@ def execute(name: str, node: str, command: tuple[str, ...]) -> None:
     words = _command(command, node)
     if not words:
         raise click.UsageError(f"COMMAND is missing after `--`: rpiomega lab exec {node} -- ls -l")
-    container = pi.find(engine.connect(), state.existing(name), node)
+    current = state.existing(name)
+    if node in current.machines:
+        raise LabError(f"{node} is a virtual machine", f"use `rpiomega lab ssh --name {name} {node} -- sudo COMMAND`")
+    container = pi.find(engine.connect(), current, node)
 
     def write(stream: int, data: bytes) -> None:
         out = sys.stderr if stream == 2 else sys.stdout

@@ -19,9 +19,11 @@ from pathlib import Path
 
 import docker
 import docker.errors
+from docker.models.containers import Container
 
 from rpiomega.backup.restic_program import DEBIAN_MIRROR, debian_mirror
 from rpiomega_lab import engine
+from rpiomega_lab.consul import binary
 from rpiomega_lab.engine import LabError
 
 RELEASES = ("trixie", "bookworm")
@@ -31,7 +33,14 @@ STACKS = ("networkmanager", "netplan", "netplan-nm", "networkd", "dhcpcd")
 ARMBIAN = ("armbian", "armbian-nm")
 FILES = Path(__file__).parent / "files"
 REPOSITORY = "rpiomega/lab"
+BUILD_TIMEOUT = 2400  # seconds
 Report = Callable[[str], None]
+# The entries of qemu-user-static in binfmt_misc, which run the programs of a foreign architecture in containers.
+_EMULATORS = {"amd64": "qemu-x86_64", "arm64": "qemu-aarch64"}
+# The default CPU of qemu-aarch64 has pointer authentication, which makes Debian's programs several times slower.
+EMULATED_CPU = {"arm64": {"QEMU_CPU": "cortex-a72"}}
+# Docker Hub has each architecture of an official image under its own name, so the native image's tag stays untouched.
+_HUB_ACCOUNTS = {"": "", "amd64": "amd64/", "arm64": "arm64v8/"}
 
 
 def ensure_pi(client: docker.DockerClient, release: str, report: Report, stack: str = STACKS[0]) -> str:
@@ -73,18 +82,51 @@ def ensure_registry(client: docker.DockerClient, release: str, report: Report) -
     return _ensure(client, "registry", release, ["registry_images.py", "docker-entrypoint.sh"], report)
 
 
-def ensure_base(client: docker.DockerClient, release: str, report: Report) -> str:
-    """Return the tag of a Debian base image: pulled if a registry is reachable, else built with mmdebstrap."""
-    tag = f"{REPOSITORY}:base-{release}"
+def ensure_qemu(client: docker.DockerClient, release: str, report: Report) -> str:
+    """Return the tag of the image with QEMU and the time server."""
+    return _ensure(client, "qemu", release, [], report)
+
+
+def ensure_card(client: docker.DockerClient, release: str, report: Report, stack: str, arch: str) -> str:
+    """Return the tag of the image with a machine's root file system: a virtual Pi of architecture `arch`."""
+    parts = ["provision-pi.sh", "provision-stack.sh", "pi-init", *_package_lists(release)]
+    settings = {"ARCH": arch, "STACK": "" if stack == STACKS[0] else stack}
+    return _ensure(client, f"card-{arch}-{stack}", release, parts, report, settings, "provision-card.sh", arch)
+
+
+def ensure_machine(client: docker.DockerClient, release: str, report: Report, stack: str, arch: str) -> str:
+    """Return the tag of a machine's image: QEMU, and the files of the card in /card."""
+    qemu, card = ensure_qemu(client, release, report), ensure_card(client, release, report, stack, arch)
+    payload = {name: (FILES / name).read_bytes() for name in ("provision-machine.sh", "machine-init")}
+    digest = hashlib.sha256(b"".join([qemu.encode(), card.encode(), *payload.values()]))
+    prefix = f"{REPOSITORY}:machine-{arch}-{stack}-{release}-"
+    tag = prefix + digest.hexdigest()[:10]
+    if not _exists(client, tag):
+        report(f"building image {tag}")
+        _provision(client, qemu, "provision-machine.sh", payload, {}, tag, card)
+        _remove_older(client, prefix, tag)
+    return tag
+
+
+def ensure_base(client: docker.DockerClient, release: str, report: Report, arch: str = "") -> str:
+    """Return the tag of a Debian base image: pulled if a registry is reachable, else built with mmdebstrap.
+
+    :param arch: as Debian names it; by default this machine's
+    :raises LabError: if this machine cannot run programs of that architecture
+    """
+    foreign = "" if arch in ("", binary.architecture()) else arch
+    if foreign and not Path("/proc/sys/fs/binfmt_misc", _EMULATORS[foreign]).exists():
+        raise LabError(f"this machine cannot run {arch} programs", "run `sh bootstrap/workstation.sh vm` as root")
+    tag = f"{REPOSITORY}:base-{release}-{foreign}" if foreign else f"{REPOSITORY}:base-{release}"
     if _exists(client, tag):
         return tag
     if release not in RELEASES:
         raise LabError(f"unknown release {release}: choose one of {', '.join(RELEASES)}")
-    if pull(f"debian:{release}-slim", tag):
+    if pull(f"{_HUB_ACCOUNTS[foreign]}debian:{release}-slim", tag, foreign):
         report(f"base image debian:{release}-slim from the registry")
     else:
-        report(f"no image registry is reachable: building the {release} base image with mmdebstrap")
-        _mmdebstrap(client, release, tag)
+        report(f"no image registry is reachable: building {tag} with mmdebstrap")
+        _mmdebstrap(client, release, tag, foreign)
     return tag
 
 
@@ -99,7 +141,7 @@ def remove_all(client: docker.DockerClient) -> list[str]:
 
 @contextlib.contextmanager
 def builders_removed_on_error(client: docker.DockerClient) -> Iterator[None]:
-    """Remove the build containers if the block fails. Otherwise other threads would wait up to 20 minutes for them."""
+    """Remove the build containers if the block fails. Otherwise other threads would wait up to 40 minutes for them."""
     try:
         yield
     except BaseException:
@@ -126,6 +168,7 @@ def _ensure(
     report: Report,
     environment: dict[str, str] | None = None,
     script: str = "",
+    arch: str = "",
 ) -> str:
     script = script or f"provision-{kind}.sh"
     names = [script, "common.sh", *parts]
@@ -137,10 +180,10 @@ def _ensure(
     tag = f"{REPOSITORY}:{kind}-{release}-{digest.hexdigest()[:10]}"
     if _exists(client, tag):
         return tag
-    base = ensure_base(client, release, report)
+    base = ensure_base(client, release, report, arch)
     report(f"building image {tag}")
     payload = {name: (FILES / name).read_bytes() for name in names} | {"host-ca.pem": ca}
-    _provision(client, base, script, payload, settings, tag)
+    _provision(client, base, script, payload, settings | EMULATED_CPU.get(arch, {}), tag)
     _remove_older(client, f"{REPOSITORY}:{kind}-{release}-", tag)
     return tag
 
@@ -152,15 +195,19 @@ def _provision(
     payload: dict[str, bytes],
     environment: dict[str, str],
     tag: str,
+    card: str = "",
 ) -> None:
+    """Run `script` in a container of `base`, and commit it as `tag`. The files of image `card` are put in /card."""
     with engine.translate_errors(f"cannot build image {tag}"):
         container = client.containers.create(
             base, ["sh", f"/lab/{script}"], environment=environment, labels={engine.LABEL: "image"}
         )
         try:
             container.put_archive("/", archive({f"lab/{name}": data for name, data in payload.items()}))
+            if card:
+                _copy_image(client, card, container, "card")
             container.start()
-            code = container.wait(timeout=1200)["StatusCode"]
+            code = container.wait(timeout=BUILD_TIMEOUT)["StatusCode"]
             if code:
                 log = container.logs(tail=15).decode(errors="replace").strip()
                 raise LabError(f"cannot build image {tag}: {script} failed with {code}:\n{log}")
@@ -170,18 +217,33 @@ def _provision(
             container.remove(force=True, v=True)
 
 
-def _mmdebstrap(client: docker.DockerClient, release: str, tag: str) -> None:
+def _copy_image(client: docker.DockerClient, tag: str, target: Container, folder: str) -> None:
+    """Copy all files of image `tag` into a new top-level folder of container `target`."""
+    source = client.containers.create(tag, labels={engine.LABEL: "image"})
+    try:
+        target.put_archive("/", archive({folder: None}))
+        target.put_archive(f"/{folder}", source.export())
+    finally:
+        source.remove(force=True, v=True)
+
+
+def _mmdebstrap(client: docker.DockerClient, release: str, tag: str, arch: str) -> None:
     if not shutil.which("mmdebstrap"):
         raise LabError("mmdebstrap is missing: `apt-get install mmdebstrap`, or use a machine with a registry")
     packages = [name for part in _package_lists(release) for name in (FILES / part).read_text().split()]
     skip = [f"--dpkgopt=path-exclude=/usr/share/{part}/*" for part in ("doc", "man", "locale")]
     command = ["mmdebstrap", "--quiet", "--variant=minbase", *skip, f"--include={','.join(packages)}", release]
+    if arch:
+        command.insert(1, f"--architectures={arch}")
+    environment = os.environ | EMULATED_CPU.get(arch, {})
     if debian_mirror() != DEBIAN_MIRROR:
         command += ["-", debian_mirror()]
     with tempfile.TemporaryDirectory(prefix="rpiomega-") as folder:
         tarball = Path(folder, "base.tar")
         with tarball.open("wb") as out:
-            process = subprocess.run(command, stdout=out, stderr=subprocess.PIPE, timeout=1200, check=False)
+            process = subprocess.run(
+                command, stdout=out, stderr=subprocess.PIPE, env=environment, timeout=BUILD_TIMEOUT, check=False
+            )
         if process.returncode:
             lines = process.stderr.decode(errors="replace").strip().splitlines()
             cause = next((line for line in lines if line.startswith("E:")), lines[-1] if lines else "no message")
@@ -191,11 +253,14 @@ def _mmdebstrap(client: docker.DockerClient, release: str, tag: str) -> None:
             client.api.import_image_from_file(str(tarball), repository=repository, tag=name)
 
 
-def pull(reference: str, tag: str) -> bool:
-    """Pull an image and tag it; return False if that fails or the registry does not respond within 20 s."""
+def pull(reference: str, tag: str, arch: str = "") -> bool:
+    """Pull an image and tag it; return False if that fails or the registry does not respond within 20 s.
+
+    :param arch: by default this machine's
+    """
     try:
         client = docker.from_env(version="auto", timeout=20)
-        image = client.images.pull(reference)
+        image = client.images.pull(reference, platform=f"linux/{arch}" if arch else None)
         return image.tag(*tag.split(":"))
     except Exception:  # noqa: BLE001 - after any failure the caller builds the image
         return False

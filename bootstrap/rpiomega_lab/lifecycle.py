@@ -20,6 +20,7 @@ from rpiomega_lab import (
     folders,
     image,
     limits,
+    machine,
     network,
     pi,
     registry,
@@ -27,6 +28,7 @@ from rpiomega_lab import (
     state,
     vendor,
 )
+from rpiomega_lab.consul import binary
 from rpiomega_lab.engine import LabError
 from rpiomega_lab.state import Lab
 
@@ -35,21 +37,30 @@ Report = image.Report
 
 def up(client: docker.DockerClient, lab: Lab, report: Report) -> Lab:
     """Create the missing parts of a lab, and return the lab with all nodes booted."""
+    machine.check_supported(lab)
     with folders.cache_lock(report):
         node_image, image_archives = _prepare(client, lab, report)
+        machine_images, foreign_consul = _prepare_machines(client, lab, report)
     with ThreadPoolExecutor() as pool:
         names = lab.node_names()
         report(f"starting {len(names)} virtual Pis ({lab.release}, {lab.stack}) on {lab.subnet}")
-        nodes = dict(zip(names, pool.map(lambda n: pi.ensure(client, lab, n, node_image), names), strict=True))
+        started = pool.map(lambda n: pi.ensure(client, lab, n, machine_images.get(n, node_image)), names)
+        nodes = dict(zip(names, started, strict=True))
+        if lab.machines:  # only SSH shows whether a machine has booted
+            state.write_ssh(lab, {name: pi.wait_host_keys(lab, name, nodes[name]) for name in lab.machines})
+        for arch in machine.foreign_architectures(lab) if lab.registry else []:
+            registry.add_platform(client, lab, image.ensure_card(client, lab.release, report, lab.stack, arch), arch)
         states = dict(zip(names, pool.map(lambda n: pi.wait_booted(lab, n, nodes[n]), names), strict=True))
-        state.write_ssh(lab, {name: pi.host_keys(nodes[name])[0] for name in names})
+        state.write_ssh(lab, {name: pi.wait_host_keys(lab, name, nodes[name]) for name in names})
         list(pool.map(lambda n: pi.wait_login(lab, n), names))
     for name, systemd_state in states.items():
         if systemd_state != "running":
             report(f"{name} has booted, but these units failed: {systemd_state.removeprefix('degraded: ')}")
-    lab.limits = limits.detect(nodes[names[0]])
+    containers = [nodes[name] for name in names if name not in lab.machines]
+    lab.limits = limits.detect(containers[0]) if containers else {}
     lab.save()
-    _write_site(lab, image_archives[0], image_archives[1], vendor.repositories(client, lab) if lab.vendor else {})
+    consul, smoke = image_archives
+    _write_site(lab, consul, foreign_consul, smoke, vendor.repositories(client, lab) if lab.vendor else {})
     return lab
 
 
@@ -63,9 +74,17 @@ def bring_up(
     salt: str | None = None,
     b2: bool | None = None,
     cpus: float | None = None,
+    vm: bool = False,
+    arch: str | None = None,
 ) -> Lab:
-    """Start the lab `name`, and return it; an option that is None keeps its previous value."""
+    """Start the lab `name`, and return it; an option that is None keeps its previous value.
+
+    With `vm`, the nodes that the lab does not have yet are virtual machines of `arch`, by default this host's.
+    """
+    if arch and not vm:
+        raise LabError("containers have this machine's architecture", "add --vm")
     lab = state.load(name) or Lab(name)
+    existing = lab.node_names() if lab.subnet else []
     if release and lab.subnet and release != lab.release:
         raise LabError(f"lab {name} runs {lab.release}: run `rpiomega lab down --name {name}` first")
     if stack and lab.subnet and stack != lab.stack:
@@ -75,6 +94,11 @@ def bring_up(
     if nodes and lab.subnet and nodes < lab.nodes:
         raise LabError(f"lab {name} cannot shrink to {nodes} nodes: run `rpiomega lab down --name {name}` first")
     lab.nodes = nodes or lab.nodes
+    if vm:
+        arch = arch or binary.architecture()
+        lab.machines |= {node: arch for node in lab.node_names() if node not in existing}
+        if arch not in lab.machines.values():
+            raise LabError(f"--vm applies to new nodes, and lab {name} gets none", f"add --nodes {lab.nodes + 1}")
     served = set(lab.vendor.split())
     for part, source, vendor_source in (("docker", docker, "vendor"), ("salt", salt, "onedir")):
         if source == vendor_source:
@@ -118,6 +142,27 @@ def _prepare(client: docker.DockerClient, lab: Lab, report: Report) -> tuple[str
     return node_image, image_archives
 
 
+def _prepare_machines(
+    client: docker.DockerClient, lab: Lab, report: Report
+) -> tuple[dict[str, str], dict[str, archives.Archive]]:
+    """Build the machines' images and start the time server.
+
+    :return: node -> image, and foreign architecture -> Consul's archive
+    """
+    if not lab.machines:
+        return {}, {}
+    images = {}
+    with image.builders_removed_on_error(client):
+        for node, arch in lab.machines.items():
+            images[node] = image.ensure_machine(client, lab.release, report, lab.stack, arch)
+            report(f"{node} is a virtual machine ({arch}, {machine.accelerator(arch)})")
+        consul = {
+            arch: archives.consul(client, lab.release, report, arch) for arch in machine.foreign_architectures(lab)
+        }
+    machine.ensure_time_server(client, lab, image.ensure_qemu(client, lab.release, report))
+    return images, consul
+
+
 def _check_ownership(client: docker.DockerClient, lab: Lab) -> None:
     """Raise LabError if containers of a lab with this name exist, but this checkout does not have its SSH key."""
     if not lab.key.exists() and client.containers.list(all=True, filters={"label": f"{engine.LABEL}={lab.name}"}):
@@ -126,31 +171,37 @@ def _check_ownership(client: docker.DockerClient, lab: Lab) -> None:
 
 
 def _write_site(
-    lab: Lab, consul: archives.Archive, smoke: archives.Archive, vendors: dict[str, dict[str, Any]]
+    lab: Lab,
+    consul: archives.Archive,
+    foreign_consul: dict[str, archives.Archive],
+    smoke: archives.Archive,
+    vendors: dict[str, dict[str, Any]],
 ) -> None:
     """Copy the image archives to the folder of the site file, and write the site file."""
-    for archive in (consul, smoke):
+    for archive in (consul, *foreign_consul.values(), smoke):
         target = lab.folder / archive.path.name
         if not target.exists():
             with folders.atomic_file(target) as new:
                 shutil.copyfile(archive.path, new)
     repositories = {part: served["repository"] for part, served in vendors.items()}
-    sitefile.write(lab, {"image": consul.image, "archive": consul.path.name}, repositories)
+    files = {arch: archive.path.name for arch, archive in ({binary.architecture(): consul} | foreign_consul).items()}
+    sitefile.write(lab, {"image": consul.image, "archive": files if foreign_consul else consul.path.name}, repositories)
 
 
 def status(client: docker.DockerClient, lab: Lab) -> list[dict[str, Any]]:
-    """Return one dict per node: node, address, roles, power, systemd, image."""
+    """Return one dict per node: node, address, roles, machine (its architecture, or ""), power, systemd, image."""
     rows = []
     names = lab.node_names()
     for position, name in enumerate(names):
         row = {"node": name, "address": lab.node_address(name), "roles": sitefile.roles(position, len(names))}
+        row["machine"] = lab.machines.get(name, "")
         try:
             container = pi.find(client, lab, name)
         except LabError:
             rows.append(row | {"power": "absent", "systemd": "", "image": ""})
             continue
         on = container.status == "running"
-        systemd = engine.run(container, ["systemctl", "is-system-running"], check=False) if on else ""
+        systemd = pi.systemd_state(lab, name, container) if on else ""
         tag = (container.attrs.get("Config") or {}).get("Image", "")
         rows.append(row | {"power": "on" if on else "off", "systemd": systemd, "image": tag})
     return rows

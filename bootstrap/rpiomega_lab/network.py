@@ -20,6 +20,7 @@ from rpiomega_lab.image import archive
 from rpiomega_lab.state import FIRST_HOST, Lab
 
 SLOTS = 40
+TIME_HOST = 7
 CANDIDATES = [f"{net}.{third}.0/24" for net in ("192.168", "10.213") for third in range(140, 240)]
 # Shorter prefixes are ignored: a full-tunnel VPN routes 0.0.0.0/1, but the routes of local networks take precedence.
 MIN_PREFIX = 8
@@ -65,6 +66,7 @@ def ensure_router(client: docker.DockerClient, lab: Lab, image: str) -> None:
         "dnsmasq", "--keep-in-foreground", "--log-facility=-", "--user=root", "--no-hosts", "--bind-dynamic",
         "--dhcp-authoritative", "--no-ping", "--leasefile-ro", f"--dhcp-range={lab.address(0)},static",
         f"--dhcp-option=option:router,{lab.address(1)}", f"--dhcp-option=option:dns-server,{lab.address(2)}",
+        f"--address=/pool.ntp.org/{lab.address(TIME_HOST)}",  # Debian's default time servers
     ]  # fmt: skip
     for slot in range(1, SLOTS + 1):
         address = lab.address(FIRST_HOST + slot)

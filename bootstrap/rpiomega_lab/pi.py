@@ -4,16 +4,15 @@ from __future__ import annotations
 
 import contextlib
 import subprocess
-import time
 from pathlib import Path
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING, Any, TypeVar
 
 import docker
 import docker.errors
 from docker.models.containers import Container
 
-from omega.core.polling import NotYet, TimedOut, until, with_status
-from rpiomega_lab import engine, network
+from omega.core.polling import PAUSE, NotYet, TimedOut, until, with_status
+from rpiomega_lab import engine, machine, network, remote
 from rpiomega_lab.engine import LabError
 from rpiomega_lab.image import archive
 from rpiomega_lab.state import Lab
@@ -23,6 +22,7 @@ if TYPE_CHECKING:
 
 BOOT_TIMEOUT = 180
 OFF_TIMEOUT = 90
+MACHINE_PAUSE = 10  # seconds between probes of a booting machine, on which an SSH login is expensive
 REQUEST_TIMEOUT = 15  # seconds for one request to the engine
 CPU_PERIOD = 100_000  # microseconds, as with `docker run --cpus`
 DATA = ("/var/lib/docker", "/var/lib/containerd")
@@ -76,11 +76,46 @@ def wait_booted(lab: Lab, node: str, container: Container, timeout: float = BOOT
 
     :raises LabError: after `timeout` seconds, or if the container stops
     """
-    timeout = lab.timeout(timeout)
-    deadline = time.monotonic() + timeout
-    state = _wait(timeout, f"{node}: systemd to finish booting", lambda: _systemd(container))
-    _wait(deadline - time.monotonic(), f"{node}: SSH host keys", lambda: host_keys(container))
+
+    def booted() -> tuple[str, str]:
+        _check_running(container)
+        state = systemd_state(lab, node, container)
+        if state == "degraded":
+            failed = _run(lab, node, container, "systemctl --failed --plain --no-legend | cut -d' ' -f1")
+            return f"degraded: {' '.join(failed.split())}", state
+        return ("running" if state == "running" else ""), state
+
+    description = f"{node}: systemd to finish booting (console: `docker logs {container.name}`)"
+    state = _wait(lab.timeout(timeout), description, booted, MACHINE_PAUSE if node in lab.machines else PAUSE)
+    wait_host_keys(lab, node, container)
     return state
+
+
+def systemd_state(lab: Lab, node: str, container: Container) -> str:
+    """Return the output of `systemctl is-system-running` on a node that is switched on, or "no answer"."""
+    lines = _run(lab, node, container, "systemctl is-system-running").splitlines()
+    return lines[-1] if lines else "no answer"
+
+
+def _run(lab: Lab, node: str, container: Container, command: str) -> str:
+    """Return the output of a shell command that may fail. On a machine it runs as pi, over SSH."""
+    if node in lab.machines:
+        return remote.run(lab, node, command, check=False)
+    return engine.run(container, command, check=False)
+
+
+def wait_host_keys(lab: Lab, node: str, container: Container) -> list[str]:
+    """Return the public SSH host keys of a node, as soon as it has them. Raise LabError if the container stops."""
+    root = machine.CARD if node in lab.machines else ""
+
+    def probe() -> tuple[list[str], str]:
+        _check_running(container)
+        text = engine.run(container, f"cat {root}/etc/ssh/ssh_host_*_key.pub", check=False)
+        keys = [" ".join(line.split()[:2]) for line in text.splitlines() if line.startswith(("ssh-", "ecdsa-"))]
+        # ssh-keygen -A generates this type last.
+        return (keys if any(key.startswith("ssh-ed25519") for key in keys) else []), text[-120:]
+
+    return _wait(lab.timeout(BOOT_TIMEOUT), f"{node}: SSH host keys", probe)
 
 
 def wait_login(lab: Lab, node: str, timeout: float = 60) -> None:
@@ -88,7 +123,7 @@ def wait_login(lab: Lab, node: str, timeout: float = 60) -> None:
 
     def login() -> tuple[bool, str]:
         process = subprocess.run(
-            ["ssh", "-F", str(lab.ssh_config), "-o", "BatchMode=yes", "-o", "ConnectTimeout=5", node, "sudo -n true"],
+            remote.argv(lab, node, "sudo -n true"),
             capture_output=True, text=True, timeout=lab.timeout(30), check=False,
         )  # fmt: skip
         return (process.returncode == 0), (process.stderr.strip().splitlines() or ["no answer"])[-1]
@@ -101,13 +136,6 @@ def wait_login(lab: Lab, node: str, timeout: float = 60) -> None:
         subprocess.TimeoutExpired,
         failure=lambda error: LabError(error.message),
     )
-
-
-def host_keys(container: Container) -> tuple[list[str], str]:
-    """Return the public SSH host keys of a node (empty while it has none), and the end of the output, for messages."""
-    text = engine.run(container, "cat /etc/ssh/ssh_host_*_key.pub", check=False)
-    keys = [" ".join(line.split()[:2]) for line in text.splitlines() if line.startswith(("ssh-", "ecdsa-"))]
-    return keys, text[-120:]
 
 
 def kill(container: Container) -> None:
@@ -178,54 +206,60 @@ def _create(client: docker.DockerClient, lab: Lab, node: str, image: str) -> Con
     endpoint = client.api.create_endpoint_config(
         ipv4_address=address, **({"mac_address": network.mac(address)} if modern else {})
     )
+    log = docker.types.LogConfig(type="json-file", config={"max-size": "2m"})
+    if node in lab.machines:
+        root, settings = machine.CARD, machine.settings(client, lab.machines[node])
+    else:
+        root, settings = "", _settings(client, lab, node)
+    settings["host_config"] |= {"LogConfig": log, "NetworkMode": lab.network}
+    created = client.api.create_container(
+        image,
+        name=name,
+        hostname="raspberrypi",
+        labels={engine.LABEL: lab.name, "rpiomega.node": node},
+        networking_config=client.api.create_networking_config({lab.network: endpoint}),
+        **settings,
+        **({} if modern else {"mac_address": network.mac(address)}),
+    )
+    container = client.containers.get(created["Id"])
+    keys = {".ssh": None, ".ssh/authorized_keys": Path(f"{lab.key}.pub").read_bytes()}
+    container.put_archive(f"{root}/home/pi", archive(keys, mode=0o600, owner=1000))
+    return container
+
+
+def _settings(client: docker.DockerClient, lab: Lab, node: str) -> dict[str, Any]:
+    """Return the arguments of `create_container` for a node that shares the host's kernel."""
+    volumes = _volumes(container_name(lab, node))
     host = client.api.create_host_config(
         cap_add=sorted(set(engine.CAPABILITIES) - set(engine.missing_capabilities())),
         security_opt=_UNCONFINED,
         device_cgroup_rules=["a *:* rwm"],
         tmpfs={"/run": "exec,mode=755", "/run/lock": "exec,mode=1777", "/tmp": "exec,mode=1777"},
-        binds={volume: {"bind": path} for volume, path in zip(_volumes(name), DATA, strict=True)},
+        binds={volume: {"bind": path} for volume, path in zip(volumes, DATA, strict=True)},
         # A reboot kills PID 1, which Docker sees as a failure: on-failure is what restarts the board. After a
         # poweroff it stays off (files/provision-pi.sh).
         restart_policy={"Name": "on-failure"},
-        log_config=docker.types.LogConfig(type="json-file", config={"max-size": "2m"}),
-        network_mode=lab.network,
     )
     host |= {"MaskedPaths": [], "ReadonlyPaths": [], "CgroupnsMode": "private"}
-    created = client.api.create_container(
-        image,
-        ["/usr/local/sbin/pi-init"],
-        name=name,
-        hostname="raspberrypi",
-        tty=True,
-        environment={"container": "docker", "RPIOMEGA_CGROUP": f"rpiomega-lab/{lab.name}/{node}"},
-        labels={engine.LABEL: lab.name, "rpiomega.node": node},
-        stop_signal="SIGRTMIN+3",
-        host_config=host,
-        networking_config=client.api.create_networking_config({lab.network: endpoint}),
-        **({} if modern else {"mac_address": network.mac(address)}),
-    )
-    container = client.containers.get(created["Id"])
-    keys = {".ssh": None, ".ssh/authorized_keys": Path(f"{lab.key}.pub").read_bytes()}
-    container.put_archive("/home/pi", archive(keys, mode=0o600, owner=1000))
-    return container
+    return {
+        "command": ["/usr/local/sbin/pi-init"],
+        "tty": True,
+        "environment": {"container": "docker", "RPIOMEGA_CGROUP": f"rpiomega-lab/{lab.name}/{node}"},
+        "stop_signal": "SIGRTMIN+3",
+        "host_config": host,
+    }
 
 
 def _volumes(name: str) -> list[str]:
     return [f"{name}{path.replace('/', '-')}" for path in DATA]
 
 
-def _systemd(container: Container) -> tuple[str, str]:
+def _check_running(container: Container) -> None:
     container.reload()
     if container.status != "running":
         tail = container.logs(tail=5).decode(errors="replace").strip().replace("\n", " | ")
         raise LabError(f"{container.name} stopped while booting; its console ends with: {tail[-300:]}")
-    lines = engine.run(container, ["systemctl", "is-system-running"], check=False).splitlines()
-    state = lines[-1] if lines else "no answer"
-    if state == "degraded":
-        failed = engine.run(container, "systemctl --failed --plain --no-legend | cut -d' ' -f1", check=False)
-        return f"degraded: {' '.join(failed.split())}", state
-    return ("running" if state == "running" else ""), state
 
 
-def _wait(timeout: float, description: str, probe: Callable[[], tuple[_T, str]]) -> _T:
-    return until(with_status(probe), timeout, description, failure=lambda error: LabError(error.message))
+def _wait(timeout: float, description: str, probe: Callable[[], tuple[_T, str]], pause: float = PAUSE) -> _T:
+    return until(with_status(probe), timeout, description, pause=pause, failure=lambda error: LabError(error.message))

@@ -10,7 +10,8 @@ import docker
 import docker.errors
 import requests.exceptions
 
-from rpiomega_lab import network
+from rpiomega_lab import engine, image, network
+from rpiomega_lab.engine import LabError
 from rpiomega_lab.state import Lab
 
 HOST = 6
@@ -30,7 +31,28 @@ def url(lab: Lab) -> str:
     return f"http://{lab.address(HOST)}"
 
 
-def ensure(client: docker.DockerClient, lab: Lab, image: str) -> None:
+def ensure(client: docker.DockerClient, lab: Lab, tag: str) -> None:
     """Start the lab's registry unless it is running."""
     command = ["docker-registry", "serve", "/etc/docker/registry/config.yml"]
-    network.start_service(client, lab, f"{lab.network}-registry", image, command, lab.address(HOST))
+    network.start_service(client, lab, f"{lab.network}-registry", tag, command, lab.address(HOST))
+
+
+def add_platform(client: docker.DockerClient, lab: Lab, card: str, arch: str) -> None:
+    """Add a foreign architecture to the registry's python:3-slim, from the files of the card image `card`."""
+    scripts = {name: (image.FILES / name).read_bytes() for name in ("registry_images.py", "registry_platform.py")}
+    with engine.translate_errors(f"cannot add {arch} to the registry"):
+        container = client.containers.create(
+            card,
+            ["python3", "/lab/registry_platform.py"],
+            environment=image.EMULATED_CPU.get(arch),
+            network_mode=f"container:{lab.network}-registry",
+            labels={engine.LABEL: lab.name},
+        )
+        try:
+            container.put_archive("/lab", image.archive(scripts))
+            container.start()
+            if container.wait(timeout=image.BUILD_TIMEOUT)["StatusCode"]:
+                log = container.logs(tail=10).decode(errors="replace").strip()
+                raise LabError(f"cannot add {arch} to the registry: {log}")
+        finally:
+            container.remove(force=True)

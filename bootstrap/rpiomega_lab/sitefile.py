@@ -7,7 +7,7 @@ from typing import Any
 
 import yaml
 
-from rpiomega_lab import b2_container, cache, registry
+from rpiomega_lab import b2_container, cache, machine, registry
 from rpiomega_lab.engine import LabError
 from rpiomega_lab.state import Lab
 
@@ -23,7 +23,7 @@ def roles(position: int, total: int) -> list[str]:
 
 
 def write(
-    lab: Lab, consul: dict[str, str] | None = None, repositories: dict[str, dict[str, str]] | None = None
+    lab: Lab, consul: dict[str, Any] | None = None, repositories: dict[str, dict[str, str]] | None = None
 ) -> None:
     """Write the lab's site.sls, keeping the owner's additions, changes and deletions.
 
@@ -54,6 +54,9 @@ def write(
     }
     for part, repository in repositories.items():
         content[part]["repository"] = repository
+    for name, arch in lab.machines.items():
+        if "docker" in repositories and arch in machine.foreign_architectures(lab):
+            content["nodes"][name]["docker"] = {"source": "distribution"}  # the stand-in has only native packages
     if lab.b2:
         content["b2"] = {"endpoint": b2_container.endpoint(lab)}
     if consul:

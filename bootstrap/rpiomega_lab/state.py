@@ -26,6 +26,7 @@ class Lab:
     `vendor`: the apt repositories that are served: "docker", "docker salt", or "" (use the distribution's Docker).
     `b2`, `registry`: whether the stand-ins for Backblaze B2 and Docker Hub run.
     `cpus`: the CPU quota of each node in cores, 0 for no quota.
+    `machines`: node -> Debian architecture, for the nodes that are virtual machines.
     """
 
     name: str
@@ -37,6 +38,7 @@ class Lab:
     b2: bool = False
     registry: bool = False
     cpus: float = 0
+    machines: dict[str, str] = field(default_factory=dict)
     limits: dict[str, str] = field(default_factory=dict)
 
     @property
@@ -75,7 +77,12 @@ class Lab:
         return f"rpiomega-{self.name}"
 
     def timeout(self, seconds: float) -> float:
-        """Scale a timeout that suits nodes with two cores to this lab's CPU quota: tenfold at 0.2 cores."""
+        """Scale a timeout that suits nodes with two cores to this lab's CPU quota: tenfold at 0.2 cores.
+
+        Machines may be emulated, so they multiply it by five.
+        """
+        if self.machines:
+            seconds *= 5
         return seconds * max(1, 2 / self.cpus) if self.cpus else seconds
 
     def node_names(self) -> list[str]:
@@ -85,7 +92,8 @@ class Lab:
     def address(self, number: int) -> str:
         """Return an address in the lab's subnet.
 
-        1: this machine; 2: DHCP and DNS; 3: download cache; 4: apt repositories; 5: B2 stand-in; 6: registry.
+        1: this machine; 2: DHCP and DNS; 3: download cache; 4: apt repositories; 5: B2 stand-in; 6: registry;
+        7: time server.
         """
         return self.subnet.split("/")[0].rpartition(".")[0] + f".{number}"
 

@@ -8,7 +8,7 @@ import pytest
 import yaml
 
 from rpiomega.site.schema import Consul
-from rpiomega_lab import archives, engine, image, lifecycle, network, sitefile
+from rpiomega_lab import archives, engine, image, lifecycle, machine, network, sitefile
 from rpiomega_lab.engine import LabError
 from rpiomega_lab.state import Lab
 
@@ -73,7 +73,7 @@ def test_an_image_that_was_there_before_the_lab_stays(tmp_path, monkeypatch, bef
     images = set(before)
     monkeypatch.setenv("RPIOMEGA_CACHE", str(tmp_path))
     monkeypatch.delenv("RPIOMEGA_CONSUL", raising=False)
-    monkeypatch.setattr(image, "pull", lambda reference, tag: images.add(tag) or True)
+    monkeypatch.setattr(image, "pull", lambda reference, tag, arch: images.add(tag) or True)
     engine_images = SimpleNamespace(
         list=lambda name: [name] if name in images else [],
         get=lambda name: SimpleNamespace(save=lambda named: [b"layers"]),
@@ -108,3 +108,54 @@ def test_up_keeps_the_owners_edits_of_the_site_file(tmp_path, monkeypatch):
     lab.site_file.unlink()
     sitefile.write(lab, {"image": "consul:2"})
     assert list(yaml.safe_load(lab.site_file.read_text())["rpiomega"]["nodes"]) == lab.node_names()
+
+
+@pytest.fixture
+def bring_up(tmp_path, monkeypatch):
+    """`lifecycle.bring_up` on an amd64 host, for a lab of two containers. It checks the lab, and starts nothing."""
+    monkeypatch.setattr("rpiomega_lab.state.ROOT", tmp_path)
+    monkeypatch.setattr("platform.machine", lambda: "x86_64")
+    monkeypatch.setattr(engine, "connect", client)
+    monkeypatch.setattr(lifecycle, "up", lambda client, lab, report: machine.check_supported(lab) or lab)
+    monkeypatch.delenv("RPIOMEGA_CONSUL", raising=False)
+    monkeypatch.delenv("RPIOMEGA_CONSUL_FROM_SOURCE", raising=False)
+    Lab("demo", nodes=2, subnet="192.168.140.0/24").save()
+    return lambda nodes, **options: lifecycle.bring_up(print, "demo", nodes, None, **options)
+
+
+def test_only_new_nodes_become_machines(bring_up):
+    bring_up(3, vm=True, arch="arm64").save()
+    assert bring_up(3, vm=True, arch="arm64").machines == {"rpiomega-3": "arm64"}
+    lab = bring_up(4, vm=True)
+    assert lab.machines == {"rpiomega-3": "arm64", "rpiomega-4": "amd64"}
+
+    sitefile.write(lab, repositories={"docker": {"uri": "http://192.168.140.4"}})
+    nodes = yaml.safe_load(lab.site_file.read_text())["rpiomega"]["nodes"]
+    assert [name for name, node in nodes.items() if "docker" in node] == ["rpiomega-3"]
+
+
+@pytest.mark.parametrize(
+    ("nodes", "options"),
+    [(2, {"vm": True}), (3, {"arch": "arm64"}), (3, {"vm": True, "arch": "arm64", "salt": "onedir"})],
+)
+def test_machines_that_cannot_be_created_are_refused(bring_up, nodes, options):
+    with pytest.raises(LabError):
+        bring_up(nodes, **options)
+
+
+@pytest.mark.parametrize(
+    ("arch", "flag", "device", "expected"),
+    [
+        ("amd64", "vmx", True, "kvm"),
+        ("amd64", "svm", True, "kvm"),
+        ("amd64", "hypervisor", True, "tcg"),
+        ("amd64", "vmx", False, "tcg"),
+        ("arm64", "vmx", True, "tcg"),
+    ],
+)
+def test_kvm_is_used_only_with_hardware_virtualisation(tmp_path, monkeypatch, arch, flag, device, expected):
+    monkeypatch.setattr("platform.machine", lambda: "x86_64")
+    monkeypatch.setattr(machine, "KVM", tmp_path if device else tmp_path / "absent")
+    monkeypatch.setattr(machine, "CPU_INFO", tmp_path / "cpuinfo")
+    machine.CPU_INFO.write_text(f"flags : fpu {flag} sse2\n")
+    assert machine.accelerator(arch) == expected

@@ -49,11 +49,14 @@ class Binary:
     version: str
 
 
-def ensure() -> Binary:
-    """Return a Consul binary for this machine: RPIOMEGA_CONSUL, or one that is downloaded or built on first use.
+def ensure(arch: str = "") -> Binary:
+    """Return a Consul binary: RPIOMEGA_CONSUL, or one that is downloaded or built on first use.
 
+    :param arch: a foreign architecture, which always gets Debian's release; by default this machine's
     :raises LabError: if the binary cannot be run, downloaded or built
     """
+    if arch:
+        return _packaged(arch)
     if override := os.environ.get("RPIOMEGA_CONSUL"):
         return _from_path(Path(override))
     if os.environ.get("RPIOMEGA_CONSUL_FROM_SOURCE", "") not in ("", "0"):
