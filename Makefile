@@ -2,6 +2,7 @@
 # make test        lint, unit tests, the basics with real daemons     make lint        only the linters
 # make test-cluster  the journey on virtual Pis, then the tests marked `cluster`; CI runs this and `make test`
 # make test-long   the tests marked `long`                            TESTS=FILES      only these, of any of the three
+# make test-vm     an emulated arm64 machine in a cluster: real kernel, reboots and power cuts; not in CI
 # make test-salt   tests/modules with another release of Salt, SALT=3007 or 3006
 # make faults      faults of a whole cluster on virtual Pis: all, or ONLY=F21,G01
 # make nemesis     a random mix of faults with a checked history, SEED=1 MINUTES=30
@@ -28,7 +29,7 @@ options = $(if $(NODES),--nodes $(NODES)) $(if $(RELEASE),--release $(RELEASE)) 
 started := $(shell date +%s)
 phase = @echo "$(1): $$(( $$(date +%s) - $(started) )) s after the start"
 
-.PHONY: demo demo-down test test-cluster test-long test-salt faults nemesis lint lab-stacks bench kitchen clean
+.PHONY: demo demo-down test test-cluster test-long test-vm test-salt faults nemesis lint lab-stacks bench kitchen clean
 demo:
 	@sh bootstrap/workstation.sh lab
 	@.venv/bin/rpiomega lab demo $(options)
@@ -64,6 +65,12 @@ test-long: WORKERS = 2
 test-long:
 	@sh bootstrap/workstation.sh test
 	@$(pytest) $(parallel) -m long $(TESTS)
+
+# Each test is a step that needs the previous ones.
+test-vm:
+	@sh bootstrap/workstation.sh vm
+	@$(pytest) --exitfirst --verbose tests/vm
+	@cat $${RPIOMEGA_LAB_DIR:-.lab}/vm-results/figures.json
 
 test-salt:
 	@sh bootstrap/workstation.sh salt $(SALT)
