@@ -7,12 +7,14 @@ import time
 
 import pytest
 
+from omega.consul.client import Client
 from omega.core import process, timer
 from omega.core.polling import InProgress, NotYet, TimedOut, until
 from omega.core.timer import MAX_EXTENSION
 from rpiomega.node import api
 from rpiomega.node.board import Board
 from rpiomega.node.shell import Shell
+from rpiomega.node.steps import call
 from rpiomega.node.steps.cluster import ReadClusterStatus
 from rpiomega.remote.bulk import Row
 
@@ -100,6 +102,33 @@ def test_a_command_on_a_busy_node_outlives_its_timeout(overloaded):
     command = ["sh", "-c", "sleep 1.1; echo done"]
     assert Shell(lambda line: None, threading.Event()).run(command, timeout=0.9).output == "done\n"
     assert process.run(command, 0.9).stdout == "done\n"
+
+
+def test_a_call_shows_that_salt_has_not_started_yet(tmp_path, monkeypatch):
+    monkeypatch.setattr(call, "REPORT_INTERVAL", 0)
+    events, told = tmp_path / "events", []
+    events.touch()
+
+    def tell(event, **values):
+        told.append(event)
+        events.write_text('{"event": "serving"}\n{"event": "result", "value": 7}\n')
+
+    step = call.Call(call.Request("test.ping", {}, False, False, 0, ""), "id").on(Board(str(tmp_path), tell=tell))
+    monkeypatch.setattr(step, "_runs", lambda folder: False)
+    assert (step._follow(tmp_path).value, told) == (7, ["waiting"])
+
+
+def test_a_consul_read_that_times_out_on_a_busy_node_is_repeated(overloaded):
+    def answer_the_second_request():
+        with agent.accept()[0], agent.accept()[0] as second:
+            second.recv(4096)
+            second.sendall(b"HTTP/1.1 200 OK\r\nContent-Length: 1\r\n\r\n7")
+
+    with socket.create_server(("127.0.0.1", 0)) as agent:
+        threading.Thread(target=answer_the_second_request, daemon=True).start()
+        client = Client(f"http://127.0.0.1:{agent.getsockname()[1]}", None, 2)
+        assert client.request("get", "/v1/agent/self") == (200, 7)
+    assert client.slow
 
 
 @pytest.fixture

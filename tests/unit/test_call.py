@@ -24,6 +24,7 @@ from omega.core.polling import until
 
 def echo(value, timeout):
     job.progress("echoing", percent=50)
+    job.waiting("for an echo")
     job.note("echoed")
     __context__["retcode"] = 1
     folder = os.environ[job.FOLDER_VARIABLE]
@@ -94,6 +95,7 @@ def test_arguments_and_result_arrive_unchanged_and_are_in_no_event(machine, conn
     assert result == {"value": value, "timeout": 5, "mode": 0o600}
     assert "hush" not in json.dumps(list(events.queue))
     assert next_event(events, "progress")["percent"] == 50
+    assert next_event(events, "waiting")["text"] == "for an echo"
     assert next_event(events, "note")["text"] == "echoed"
     assert machine.inside("ls", JOBS) == ""
 

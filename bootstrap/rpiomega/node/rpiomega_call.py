@@ -32,6 +32,7 @@ def serve(**published: Any) -> bool:
     :return: True. The function's result may contain secrets, and Salt stores return values in the master's job cache.
     """
     folder = os.environ["RPIOMEGA_JOB"]
+    _append(json.dumps({"event": "serving"}))
     with open(os.path.join(folder, "request"), encoding="utf-8") as file:
         request = json.load(file)
     try:

@@ -4,7 +4,7 @@ A job is a folder ``/run/rpiomega/jobs/ID/`` that only root can read:
 
 - ``request``: the `Request` as JSON. No argument is on a command line, where Salt would parse it as YAML.
 - ``events``: JSON lines. The function appends `progress`, `waiting` and `note` (`omega.core.job`),
-  `rpiomega_call.serve` appends `result` or `failed`, and the script appends `exit`.
+  `rpiomega_call.serve` appends `serving` and then `result` or `failed`, and the script appends `exit`.
 - ``caller``: locked while the workstation is connected; a detached job has no such file.
 - ``signal-NAME``: touched by the step `Signal`.
 - ``run``, ``modules/``, ``output``: the script that starts salt-call, the serving module, and what salt-call printed.
@@ -18,6 +18,7 @@ import contextlib
 import fcntl
 import itertools
 import json
+import math
 import os
 import pkgutil
 import shlex
@@ -31,6 +32,7 @@ from pathlib import Path
 from typing import IO, Any, Optional
 
 from omega.core import files
+from omega.core.polling import REPORT_INTERVAL
 from omega.core.process import NOT_STARTED, TIMED_OUT
 from rpiomega.node.errors import Cancelled
 from rpiomega.node.shell import ENVIRONMENT, Result, Shell
@@ -185,6 +187,7 @@ class Call(Step[None]):
             return _failed("rebooted", f"the node was rebooted before {self.request.function} had ended", RETRY_HINT)
         with file:
             file.seek(self.offset)
+            report_at = time.monotonic() + REPORT_INTERVAL
             for poll in itertools.count(1):
                 # Probe first, then read: the job may write its result and end in between.
                 ended = poll % POLLS_PER_PROBE == 0 and not self._runs(folder)
@@ -196,7 +199,12 @@ class Call(Step[None]):
                         return _failed(**event)
                     if kind == "exit":
                         return self._exited(folder, event["code"])
-                    self.board.tell(kind, **event, offset=file.tell())
+                    if kind != "serving":
+                        self.board.tell(kind, **event, offset=file.tell())
+                if not file.tell() and time.monotonic() > report_at:
+                    awaited = "Salt to start" if self.request.local else "Salt to start and reach the master"
+                    self.board.tell("waiting", text=f"waiting for {awaited}", offset=0)
+                    report_at = math.inf
                 if ended:
                     break
                 if self.board.cancelled.is_set():

@@ -33,6 +33,8 @@ TIMEOUTS = """\
 # Wait for a busy master instead of repeating requests; timeouts are in seconds.
 auth_timeout: 60
 auth_tries: 1
+# salt-call then gives up; since Salt 3008 it would wait forever. The minion starts over.
+master_tries: 3
 request_channel_timeout: 180
 request_channel_tries: 2
 return_retry_timer: 20
