@@ -124,7 +124,7 @@ def test_each_failure_is_reported_with_its_node_and_a_hint(minion, engine, gone)
         assert all(f"web_{name}: 0 of" in found for name in ("gcrash", "once", "gonce", "thrice", "image", "mount"))
     failed = deploy(minion, "web", compose=compose(**{name: service for name, (service, _) in BAD.items()}), timeout=8)
     assert failed["result"] is False
-    assert "not all services run after 8 s" in failed["comment"]
+    assert "not all services run" in failed["comment"]
     for name in BAD:
         assert f"web_{name}: 0 of" in failed["comment"], name
 

@@ -24,18 +24,17 @@ class FakeNode:
 
     def __init__(self, folder):
         self.folder, self.now = folder, 0.0
-        self.counter, self.share, self.busy_until = "cpu.stat", 0.0, float("inf")
+        self.counter, self.share, self.busy_until = "running", 0.0, float("inf")
         self.sleep(0)
 
     def sleep(self, seconds):
         """Let the seconds pass."""
         self.now += seconds
         busy = round(min(self.now, self.busy_until) * self.share * 1e6)
-        for name in timer.COUNTERS:
-            value = busy if name == self.counter else 0
-            stat = f"usage_usec {value}\nuser_usec 7\n"
-            pressure = f"some avg10=0.00 avg60=0.00 avg300=0.00 total={value}\nfull avg10=0.00 total=7\n"
-            (self.folder / name).write_text(stat if name == "cpu.stat" else pressure)
+        running, throttled, cpu, storage = (busy if name == self.counter else 0 for name in timer.COUNTERS)
+        (self.folder / "cpu.stat").write_text(f"usage_usec {running}\nuser_usec 7\nthrottled_usec {throttled}\n")
+        for file, total in (("cpu.pressure", cpu), ("io.pressure", storage)):
+            (self.folder / file).write_text(f"some avg10=0.00 avg60=0.00 avg300=0.00 total={total}\nfull total=7\n")
 
     def time_out(self, probe=lambda: False, **options):
         """Wait with a timeout of 10 s for what never happens; return the seconds that this took."""
@@ -54,7 +53,7 @@ def node(tmp_path, monkeypatch):
 @pytest.fixture
 def overloaded(monkeypatch):
     """This machine is always busy."""
-    monkeypatch.setattr(timer, "load_counters", lambda: {"cpu.stat": 2 * time.monotonic()})
+    monkeypatch.setattr(timer, "load_counters", lambda: {"running": 2 * time.monotonic()})
 
 
 @pytest.mark.parametrize("counter", timer.COUNTERS)

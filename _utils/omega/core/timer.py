@@ -17,12 +17,13 @@ MAX_EXTENSION = 5  # the longest wait, as a multiple of the timeout; some nodes 
 BUSY_SHARE = 2 / 3  # of the elapsed time
 # The root cgroup is the whole board, or the whole container of a virtual Pi; /proc would show the container's host.
 CGROUP = "/sys/fs/cgroup"
-# Counters in microseconds: CPU time, and the time in which a task was waiting for the CPU or for storage (the kernel's
-# admin-guide/cgroup-v2.rst and accounting/psi.rst). Without the kernel option psi=1, a board may have only the first.
+# Counter -> (file, pattern), in microseconds (the kernel's admin-guide/cgroup-v2.rst and accounting/psi.rst). Without
+# the kernel option psi=1, a board may have only the first.
 COUNTERS = {
-    "cpu.stat": r"usage_usec (\d+)",
-    "cpu.pressure": r"some .* total=(\d+)",
-    "io.pressure": r"some .* total=(\d+)",
+    "running": ("cpu.stat", r"usage_usec (\d+)"),
+    "throttled": ("cpu.stat", r"throttled_usec (\d+)"),
+    "waiting for a CPU": ("cpu.pressure", r"some .* total=(\d+)"),
+    "waiting for storage": ("io.pressure", r"some .* total=(\d+)"),
 }
 
 
@@ -64,9 +65,9 @@ class Timer:
 def load_counters() -> dict[str, float]:
     """Return those of COUNTERS that this machine has, in seconds."""
     counters = {}
-    for name, pattern in COUNTERS.items():
+    for name, (file, pattern) in COUNTERS.items():
         try:
-            match = re.search(pattern, Path(CGROUP, name).read_text(encoding="ascii"))
+            match = re.search(pattern, Path(CGROUP, file).read_text(encoding="ascii"))
         except OSError:
             continue
         if match:
