@@ -110,7 +110,7 @@ def member(
     :param address: advertise address; default: the node's address in the pillar
     :param timeouts: mapping of seconds to wait, with any of these keys (defaults in parentheses):
 
-        - bootstrap (300): for another node to initialise the swarm
+        - bootstrap (900): for another node to initialise the swarm
         - initializer (45): for a node whose initialisation was interrupted
         - join (120): for a manager to accept this node
         - promote (120): for this node's promotion; on a manager, for joining managers to promote

@@ -44,7 +44,7 @@ site:
     snapshots:
       every: 24
       keep: 14
-    ready_timeout: 300
+    ready_timeout: 900
     raft_multiplier: 5
   b2:
     enabled: true
@@ -83,7 +83,7 @@ site:
   swarm:
     enabled: true
     timeouts:
-      bootstrap: 300
+      bootstrap: 900
       promote: 120
     min_free_mb: 500
     readdress: false

@@ -84,7 +84,7 @@ def test_managers_publish_and_rotate_the_tokens_and_every_node_joins(render, sta
         assert set(given) - {"require"} <= set(inspect.signature(states[function]).parameters)
     for state in order[:3]:
         given = manager[f"swarm.{state}"][1]
-        assert given["timeouts"] == {"bootstrap": 300, "promote": 45}
+        assert given["timeouts"] == {"bootstrap": 900, "promote": 45}
 
 
 def test_every_site_setting_maps_to_a_state_argument(render, states):

@@ -134,7 +134,7 @@ class Consul(Section):
     )
     snapshots: Snapshots = Snapshots()
     ready_timeout: int = Field(
-        300,
+        900,
         ge=30,
         le=3600,
         description="Seconds to wait for Consul, while other nodes may still be installing Docker.",

@@ -13,7 +13,7 @@ class SwarmTimeouts(Section):
     """Seconds that a node waits while the swarm forms."""
 
     bootstrap: int = Field(
-        300, ge=30, le=3600, description="For the first manager, which may still be installing Docker."
+        900, ge=30, le=3600, description="For the first manager, which may still be installing Docker."
     )
     promote: int = Field(120, ge=30, le=3600, description="For its promotion, on a node with the role manager.")
 

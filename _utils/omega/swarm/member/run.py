@@ -25,7 +25,7 @@ JOINED_EVENT = "rpiomega/swarm/joined"
 class Timeouts:
     """Timeouts of the membership states in seconds; `swarm.member` documents each key."""
 
-    bootstrap: float = 300
+    bootstrap: float = 900
     initializer: float = 45  # the lock of an interrupted run outlives it by the session's TTL and the lock-delay
     join: float = 120
     promote: float = 120
