@@ -110,11 +110,17 @@ def _build(path, requirement, python):
 
 
 def _create(path, requirement, python):
-    pip = [os.path.join(path, "bin/pip"), "--disable-pip-version-check", "install", "--quiet", requirement]
+    # Installing pip into the environment takes as long as installing the tool. Since 22.3, the base interpreter's pip
+    # can work on another environment (pip.pypa.io/en/stable/topics/python-option).
+    if "--python " in process.run([python, "-m", "pip", "--help"], PIP_TIMEOUT).stdout:
+        venv, pip = [python, "-m", "venv", "--without-pip", path], [python, "-m", "pip", "--python", path]
+    else:
+        venv, pip = [python, "-m", "venv", path], [os.path.join(path, "bin/pip")]
+    pip += ["--disable-pip-version-check", "install", "--quiet", requirement]
     version = os.path.basename(os.path.realpath(python))
     # If a release requires another Python version, pip only reports that the release does not exist.
     pip_hint = f"check that this release exists for {version}, and that this node can reach the package index"
-    for command, hint in (([python, "-m", "venv", path], VENV_HINT), (pip, pip_hint)):
+    for command, hint in ((venv, VENV_HINT), (pip, pip_hint)):
         result = process.run(command, PIP_TIMEOUT)
         if result.returncode:
             return f"{path}: `{' '.join(command)}` failed: {result.error}; {hint}"

@@ -9,13 +9,21 @@ base:
     - swap
     - upgrades
     - docker
-    {#- After docker, because the site's packages may come from Docker's repository, such as docker-compose-plugin. #}
-    - packages
     {% if 'master' in roles %}
     - registry
+    {#- The first Consul server needs up to 10 s to elect itself, and does so while the packages are installed. #}
+    - consul.agent
     {% endif %}
+    {#- After docker, because the site's packages may come from Docker's repository, such as docker-compose-plugin. #}
+    - packages
+    {#- The master registers the tokens before the other agents start: they cache a rejection for up to 30 s. #}
+    {% if 'master' in roles %}
+    - consul
+    - b2
+    {% else %}
     - b2
     - consul
+    {% endif %}
     {% if omega.swarm.enabled %}
     - swarm
     {% endif %}

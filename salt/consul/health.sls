@@ -1,8 +1,9 @@
 {% from 'rpiomega/map.jinja' import omega with context %}
 
+{# No .py suffix: Salt reloads all its modules after writing such a file. -#}
 consul.health.program:
   file.managed:
-    - name: {{ omega.consul.programs }}/consul_health.py
+    - name: {{ omega.consul.programs }}/consul-health
     - source: salt://consul/files/consul_health.py
     - makedirs: True
     - mode: '0755'
@@ -12,7 +13,7 @@ consul.health.unit:
     - name: /etc/systemd/system/rpiomega-consul-health.service
     - source: salt://consul/files/health.service
     - template: jinja
-    - context: {{ {'program': omega.consul.programs ~ '/consul_health.py', 'config_dir': omega.consul.config_dir} | json }}
+    - context: {{ {'program': omega.consul.programs ~ '/consul-health', 'config_dir': omega.consul.config_dir} | json }}
     - mode: '0644'
     - require:
       - file: consul.health.program

@@ -51,7 +51,7 @@ def answer(done):
 def test_each_role_gets_its_states_and_none_for_a_master(call, minion_id):
     low = answer(call(minion_id, "state.show_lowstate"))
     found = list(dict.fromkeys(chunk["__sls__"].split(".")[0] for chunk in low))
-    assert [name for name in found if name in STATES] == STATES
+    assert set(STATES) <= set(found)
     assert "repo" not in found
 
 
@@ -59,6 +59,12 @@ def test_the_sites_packages_are_installed_once_apt_knows_dockers_repository(call
     """Such as docker-compose-plugin; without it none of the others would be installed either."""
     low = [chunk["__id__"] for chunk in answer(call("rpiomega-master", "state.show_lowstate"))]
     assert low.index("packages.proxy") < low.index("docker.repository") < low.index("packages.development")
+
+
+def test_the_master_installs_packages_while_consul_elects_a_leader_and_registers_the_tokens_early(call):
+    low = [chunk["__id__"] for chunk in answer(call("rpiomega-master", "state.show_lowstate"))]
+    expected = ["consul.agent", "packages.development", "consul.tokens", "b2.cli", "swarm.initialized"]
+    assert [state for state in low if state in expected] == expected
 
 
 def test_a_dry_run_uses_our_own_states_and_writes_nothing(call, tmp_path):

@@ -43,10 +43,10 @@ def arguments(tmp_path_factory):
     [
         ("b2/init", "b2.account", "name", "no"),
         ("docker/config", "docker.group", "addusers", ["no"]),
-        ("consul/init", "consul.image", "name", "1:30"),
-        ("consul/init", "consul.version", "image", "1:30"),
-        ("consul/init", "consul.config", "image", "1:30"),
-        ("consul/init", "consul.agent", "image", "1:30"),
+        ("consul/agent", "consul.image", "name", "1:30"),
+        ("consul/agent", "consul.version", "image", "1:30"),
+        ("consul/agent", "consul.config", "image", "1:30"),
+        ("consul/agent", "consul.agent", "image", "1:30"),
         ("registry/init", "registry.image", "name", "1:30"),
         ("registry/init", "registry.container", "image", "1:30"),
         ("swarm/init", "swarm.member", "name", "123"),
@@ -62,5 +62,5 @@ def test_a_refused_release_of_consul_leaves_configuration_and_agent_alone(argume
     """Its syntax follows the release: written before a refusal, it would end the agent at its next start."""
     before = {"consul.version": "consul.image", "consul.config": "consul.version", "consul.agent": "consul.config"}
     for state, wanted in before.items():
-        required = [name for one in arguments("consul/init", state)["require"] for name in one.values()]
+        required = [name for one in arguments("consul/agent", state)["require"] for name in one.values()]
         assert wanted in required, state
