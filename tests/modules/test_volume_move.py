@@ -155,7 +155,7 @@ def test_the_label_of_a_stacks_volume_moves_with_it(moving, monkeypatch):
 
     assert deploy()["result"] is True
     assert list(swarm.tasks("shop_db").values()) == ["pi1"]
-    move = swarm.minion._loaded("_modules", False, "swarm_services")._volume_move(["shop_data"], "pi1", "pi3")
+    move = swarm.minion._loaded("_modules", False, "swarm_tasks")._volume_move(["shop_data"], "pi1", "pi3")
     move.run(moving_site.InstantWorkstation(), 60)
     assert [node.hostname for node in swarm.engine.nodes() if label in node.labels] == ["pi3"]
     assert (deploy()["changes"], list(swarm.tasks("shop_db").values())) == ({}, ["pi3"])
@@ -179,7 +179,7 @@ def test_a_stack_of_the_site_moves_once_its_file_names_no_node(moving, monkeypat
     plan = swarm.minion.call("swarm.volume_plan", ["web_data"], "pi2", "pi3")
     assert (plan["moves"], plan["refused"], plan["on_target"]) == (["web_db"], {}, False)
     workstation = moving_site.InstantWorkstation()
-    move = swarm.minion._loaded("_modules", False, "swarm_services")._volume_move(["web_data"], "pi2", "pi3")
+    move = swarm.minion._loaded("_modules", False, "swarm_tasks")._volume_move(["web_data"], "pi2", "pi3")
     move.run(workstation, 60)
     assert workstation.stages == ["locking", "planned", "stopping", "stopped", "started"]
     assert list(swarm.tasks("web_db").values()) == ["pi3"]

@@ -9,11 +9,11 @@ from salt.exceptions import CommandExecutionError
 from omega.swarm import maintenance
 from omega.swarm.api import SwarmError
 
-MODULE = Path(__file__).parents[2] / "_modules" / "swarm_services.py"
+MODULE = Path(__file__).parents[2] / "_modules" / "swarm_tasks.py"
 
 
 def test_a_service_that_cannot_be_started_keeps_no_node_in_maintenance(monkeypatch):
-    spec = importlib.util.spec_from_file_location("swarm_services", MODULE)
+    spec = importlib.util.spec_from_file_location("swarm_tasks", MODULE)
     module = importlib.util.module_from_spec(spec)
     spec.loader.exec_module(module)
     module.__opts__ = {"id": "rpiomega-1"}

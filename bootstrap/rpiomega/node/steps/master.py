@@ -68,15 +68,22 @@ state_output: mixed_id
 # Small boards reply late under load.
 timeout: 30
 gather_job_timeout: 30
-# A handful of minions: each worker costs about 50 MB.
+# Search only the files that have a module's name in theirs; otherwise a miss imports all of Salt.
+lazy_loader_strict_matching: True
+# Four times the default: each chunk of an image archive is one request.
+file_buffer_size: 1048576
+# A handful of minions: each worker costs about 35 MB.
 """
 WORKER_THREADS = "worker_threads: 3\n"
 WORKER_POOLS = """\
 # A worker that serves a peer call sends `publish` to this master and waits: in one pool, the workers deadlock.
 worker_pools:
-  default: {worker_count: 3, commands: ['*']}
+  default: {worker_count: 2, commands: ['*']}
   publish: {worker_count: 1, commands: [publish]}
 """
+# Python runs the line at startup (docs.python.org/3/library/site.html). Without it, the garbage collector of each of
+# the master's twelve processes writes to the memory that they share (docs.python.org/3/library/gc.html#gc.freeze).
+SHARE_MEMORY = "import gc, os; os.register_at_fork(after_in_child=gc.freeze)\n"
 
 
 @dataclass
@@ -132,6 +139,8 @@ class Master(Step[str]):
             text += "# Managers ask the nodes where the data of a stack is.\npeer:\n"
             text += "".join(f"  '{re.escape(name)}$': {PEER_FUNCTIONS}\n" for name in self.managers)
         desired = [File(layout.MASTER_CONFIG, text)]
+        for folder in self.board.glob(f"{PREFIXES[self.kind]}/lib/python3.*/site-packages"):
+            desired.append(File(f"{folder}/rpiomega.pth", SHARE_MEMORY))
         return desired + service.unit_files(self.board, self.kind, UNIT, "Salt master", "salt-master")
 
     def _effective_settings(self) -> dict[str, Any]:

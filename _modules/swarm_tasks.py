@@ -1,7 +1,8 @@
 """
 Drain nodes, rebalance services and move them with their volumes. Run these functions on a swarm manager.
 
-Part of the module `swarm`; see swarm.py for the conventions.
+Part of the module `swarm`; see swarm.py for the conventions. The file's name must not contain "service": Salt would
+import it in search of its own module `service`.
 """
 
 from omega.core import execution
