@@ -127,7 +127,8 @@ def _rebase_paths(value: Any, tree: str, candidate: str) -> Any:
 
 def _without_secrets(entry: Any, scratch: str) -> Any:
     if isinstance(entry, dict) and isinstance(entry.get("rpiomega"), dict):
-        return {"rpiomega": {**entry["rpiomega"], "secrets": os.path.join(scratch, "secrets")}}
+        # No archive either: the candidate's would replace that of the active revision.
+        return {"rpiomega": {**entry["rpiomega"], "secrets": os.path.join(scratch, "secrets"), "archives": ""}}
     return entry
 
 
