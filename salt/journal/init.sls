@@ -30,7 +30,9 @@ journal.config:
     - name: {{ config }}
 {% endif %}
 
-{% if journal.storage == 'persistent' %}
+{% set findmnt = 'findmnt --noheadings --output FSTYPE,SOURCE --target /var/log' %}
+{% set log_mount = salt['cmd.run_stdout'](findmnt) if journal.storage == 'persistent' else '' %}
+{% if 'tmpfs' in log_mount or 'zram' in log_mount %}
 {#- Armbian links the journal to the card, but its cron job sends journald back to memory every 15 minutes
     (armbian-truncate-logs). #}
 journal.on_disk:
@@ -38,7 +40,6 @@ journal.on_disk:
     - name: >-
         {{ grains['id'] }} keeps /var/log in memory, so a power cut loses the journal: switch that off (on Armbian,
         ENABLED=false in /etc/default/armbian-ramlog) and reboot, or remove journal.storage from the site file
-    - onlyif: findmnt --noheadings --output FSTYPE,SOURCE --target /var/log | grep -q -e tmpfs -e zram
 {% endif %}
 
 journal.service:

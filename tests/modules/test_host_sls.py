@@ -342,10 +342,10 @@ def test_updates_need_a_source_with_the_distributions_security_fixes(minion, pro
 @pytest.mark.parametrize(
     ("mount", "persists"), [("ext4 /dev/mmcblk0p1", True), ("ext4 /dev/zram1", False), ("tmpfs log2ram", False)]
 )
-def test_a_persistent_journal_is_refused_while_var_log_is_in_memory(minion, program, mount, persists):
+def test_a_persistent_journal_is_refused_while_var_log_is_in_memory(render, program, mount, persists):
     program("findmnt", f"echo {mount}")
-    (result,) = minion(journal={"storage": "persistent"})["state.sls_id"]("journal.on_disk", "journal").values()
-    assert result["result"] is persists, result
+    functions = [chunk["fun"] for chunk in render("journal", journal={"storage": "persistent"}).values()]
+    assert ("fail_without_changes" not in functions) is persists
 
 
 @pytest.mark.parametrize("upgrades", [{}, {"security": True}], ids=str)
