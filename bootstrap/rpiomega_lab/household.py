@@ -11,7 +11,7 @@ from typing import Any
 
 import yaml
 
-from omega.core.polling import NotYet, until
+from omega.core.polling import PAUSE, NotYet, until
 from rpiomega_lab import remote, sitefile
 from rpiomega_lab.engine import LabError
 from rpiomega_lab.state import Lab
@@ -19,6 +19,7 @@ from rpiomega_lab.state import Lab
 STACK = "household"
 EXAMPLE = Path(__file__).resolve().parents[2] / "examples" / STACK
 PORT = 8080
+REQUEST_TIMEOUT = 10  # seconds
 # The services that store entries: in PostgreSQL, and in SQLite on a volume, in a bind mount, on an anonymous volume.
 STORES = ("orders", "notes", "sensors", "inbox")
 _SECRET = "household_db_password"
@@ -55,7 +56,7 @@ def check(lab: Lab, timeout: float = 120) -> str:
     The acknowledged writes are in a ledger in the lab's folder. Their values are random, so a database that has started
     empty never catches up. Each check adds an entry to each store: do not call it between a backup and its restore.
 
-    :param timeout: seconds to wait for the services; missing data is an error at once
+    :param timeout: seconds to wait for the services, scaled by `Lab.timeout`; missing data is an error at once
     :return: the URL of a web replica
     :raises LabError: naming the service that does not respond, or the entries that a store has lost
     """
@@ -63,19 +64,20 @@ def check(lab: Lab, timeout: float = 120) -> str:
     ledger = json.loads(path.read_text()) if path.exists() else {store: {} for store in STORES}
     replicas: dict[str, str] = {}
     initial_ticks: dict[str, int] = {}
+    request_timeout = lab.timeout(REQUEST_TIMEOUT)
 
     def healthy() -> str:
         errors = []
         for node in lab.node_names():
             url = f"http://{lab.node_address(node)}:{PORT}"
             try:
-                replicas[request("GET", url)["web"]] = url
+                replicas[request("GET", url, request_timeout)["web"]] = url
             except _RequestFailed as error:
                 errors.append(str(error))
         if len(replicas) < _replicas(lab):
             raise NotYet(f"{len(replicas)} of {_replicas(lab)} web replicas respond: {'; '.join(errors)}")
         url = list(replicas.values())[-1]
-        contents = {store: request("GET", f"{url}/{store}") for store in STORES}
+        contents = {store: request("GET", f"{url}/{store}", request_timeout) for store in STORES}
         lost = {store: sorted(dict(ledger[store].items() - contents[store]["entries"].items())) for store in STORES}
         if any(lost.values()):
             names = "; ".join(f"{store} lacks {', '.join(keys)}" for store, keys in lost.items() if keys)
@@ -89,10 +91,17 @@ def check(lab: Lab, timeout: float = 120) -> str:
             raise NotYet(f"no new writes in {', '.join(idle)}")
         return url
 
-    url = until(healthy, timeout, f"the {STACK} stack", _RequestFailed, failure=lambda error: LabError(error.message))
+    url = until(
+        healthy,
+        lab.timeout(timeout),
+        f"the {STACK} stack",
+        _RequestFailed,
+        pause=lab.timeout(PAUSE),
+        failure=lambda error: LabError(error.message),
+    )
     for store in STORES:
         key, value = f"entry{len(ledger[store]) + 1}_{secrets.token_hex(2)}", secrets.token_hex(8)
-        request("POST", f"{url}/{store}/{key}/{value}")
+        request("POST", f"{url}/{store}/{key}/{value}", request_timeout)
         ledger[store][key] = value
         path.write_text(json.dumps(ledger, indent=1))
     return f"{url}/"
@@ -112,11 +121,11 @@ def _without_ipvs(lab: Lab) -> dict[str, Any]:
     return {"version": compose["version"], "services": services}
 
 
-def request(method: str, url: str) -> Any:
+def request(method: str, url: str, timeout: float = REQUEST_TIMEOUT) -> Any:
     """Return the decoded JSON of an HTTP response. Raise _RequestFailed if the request fails."""
     opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))  # the lab's addresses are local
     try:
-        with opener.open(urllib.request.Request(url, method=method), timeout=10) as response:
+        with opener.open(urllib.request.Request(url, method=method), timeout=timeout) as response:
             return json.load(response)
     except urllib.error.HTTPError as error:
         raise _RequestFailed(f"{url}: {error.read().decode(errors='replace').strip()}") from None

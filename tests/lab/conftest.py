@@ -36,6 +36,7 @@ def make_lab(docker):
         lifecycle.down(docker, name)
         made.append(name)
         more.setdefault("release", os.environ.get("RPIOMEGA_RELEASE", "trixie"))
+        more.setdefault("cpus", float(os.environ.get("RPIOMEGA_CPUS") or 0))
         return lifecycle.up(docker, state.Lab(name, nodes=nodes, **more), print)
 
     yield make
@@ -70,7 +71,7 @@ def minions_answer():
         command = "sudo salt --out=txt --timeout=5 '*' test.ping"
         wanted = {f"{name}: True" for name in lab.node_names()}
         ping = functools.partial(remote.run, lab, lab.node_names()[0], command, check=False)
-        poll("all minions to answer their master", 90, lambda: wanted <= set(ping().splitlines()))
+        poll("all minions to answer their master", lab.timeout(90), lambda: wanted <= set(ping().splitlines()))
 
     return wait
 

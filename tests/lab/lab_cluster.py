@@ -9,6 +9,7 @@ from concurrent.futures import ThreadPoolExecutor
 import yaml
 from salt.utils.dictupdate import update
 
+from omega.core import polling
 from rpiomega_lab import demo, engine, household, lifecycle, pi, remote
 
 BUCKET = "lab-backup"
@@ -17,7 +18,10 @@ OLDER, NEWER = "28.5.1", "28.5.2"
 
 
 class Cluster:
-    """The cluster of a lab. Commands and their durations are printed, for the report of a test that fails."""
+    """The cluster of a lab. Commands and their durations are printed, for the report of a test that fails.
+
+    All timeouts are for nodes without a CPU quota; `Lab.timeout` scales them.
+    """
 
     def __init__(self, lab):
         self.lab, self.names = lab, lab.node_names()
@@ -30,7 +34,7 @@ class Cluster:
 
     def rpiomega(self, *arguments, timeout=1800):
         """Run `rpiomega ARGUMENTS` on this machine; return the finished process."""
-        return run(self.command(*arguments), timeout)
+        return run(self.command(*arguments), self.lab.timeout(timeout))
 
     def must(self, *arguments, timeout=1800):
         """Run `rpiomega ARGUMENTS`, which has to succeed; return its standard output."""
@@ -46,14 +50,26 @@ class Cluster:
         """Run a command on the master as pi; return its output."""
         return remote.run(self.lab, self.master, command, timeout)
 
+    def salt_all(self, target, function, *arguments):
+        """Return node -> result of a Salt function, for the nodes that match `target`."""
+        # With --static, salt does not extend its timeout for a job that is still running.
+        options = ["--out=json", "--static", f"--timeout={self.lab.timeout(45):.0f}"]
+        return json.loads(self.on_master(remote.quote("sudo", "salt", *options, target, function, *arguments)))
+
     def salt(self, node, function, *arguments):
         """Return the result of a Salt function on one node."""
-        command = ["sudo", "salt", "--out=json", "--static", node, function, *arguments]
-        return json.loads(self.on_master(remote.quote(*command)))[node]
+        return self.salt_all(node, function, *arguments)[node]
+
+    def wait(self, description, probe, timeout=120):
+        """Poll until `probe()` is true. A command that fails on a node counts as false."""
+        # On a slow node, frequent probes would take the CPU from the work that they wait for.
+        pause = self.lab.timeout(polling.PAUSE)
+        polling.until(probe, self.lab.timeout(timeout), description, engine.LabError, pause)
 
     def apply(self, states=""):
         """Apply states, by default all, on all nodes at once; return node -> state id -> result."""
-        start, command = time.monotonic(), f"sudo salt --out=json --static --timeout=600 '*' state.apply {states}"
+        start = time.monotonic()
+        command = f"sudo salt --out=json --static --timeout={self.lab.timeout(600):.0f} '*' state.apply {states}"
         text = remote.run(self.lab, self.master, command, demo.APPLY_TIMEOUT, check=False)
         print(f"$ {command}   # {time.monotonic() - start:.0f} s")
         return dict.fromkeys(self.names, "no answer") | json.loads(text)
@@ -128,17 +144,20 @@ class Cluster:
         """Wait until all nodes are healthy voters of Consul."""
 
         def voters():
-            servers = self.salt(self.master, "consul.servers")["data"]["servers"]
+            result = self.salt_all(self.master, "consul.servers").get(self.master)
+            if not isinstance(result, dict) or not result.get("data"):
+                raise polling.NotYet(str(result))
+            servers = result["data"]["servers"]
             return sorted(server["name"] for server in servers if server["voter"] and server["healthy"])
 
-        poll("all Consul servers to vote", 120, lambda: voters() == sorted(self.names))
+        self.wait("all Consul servers to vote", lambda: voters() == sorted(self.names))
 
     def wait_healthy(self):
         """Wait until `rpiomega status` ends with 0, and each node of a cluster of managers is in service, once."""
         expected = sorted(f"{name} Ready Active Reachable" for name in self.names)
-        poll("all managers in service", 120, lambda: self.swarm_nodes() == expected)
+        self.wait("all managers in service", lambda: self.swarm_nodes() == expected)
         self.wait_for_voters()
-        poll("`rpiomega status` to end with 0", 120, lambda: self.rpiomega("status").returncode == 0)
+        self.wait("`rpiomega status` to end with 0", lambda: self.rpiomega("status").returncode == 0)
 
     def assert_converged(self):
         """Assert that an apply succeeds and changes nothing."""
@@ -188,7 +207,7 @@ def reboot(lab, node):
         container.reload()
         return container.attrs["State"]["StartedAt"] != started
 
-    poll(f"{node} to go down and come back", 180, restarted)
+    poll(f"{node} to go down and come back", lab.timeout(180), restarted)
     pi.wait_booted(lab, node, container)
     pi.wait_login(lab, node)
 

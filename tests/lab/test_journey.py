@@ -4,6 +4,8 @@ The tests are the steps, in their order; after one that fails the others are ski
 
     RPIOMEGA_KEEP_LAB=1 .venv/bin/python -m pytest tests/lab/test_journey.py
     RPIOMEGA_LAB=journey .venv/bin/python -m pytest tests/lab/test_journey.py -s -k replace
+
+On nodes as slow as a Raspberry Pi 3: `make test-cluster CPUS=0.2 TESTS=tests/lab/test_journey.py`.
 """
 
 import json
@@ -15,7 +17,7 @@ import time
 
 import commands
 import pytest
-from lab_cluster import BUCKET, NEWER, OLDER, Cluster, failed, poll, run
+from lab_cluster import BUCKET, NEWER, OLDER, Cluster, failed, run
 
 from rpiomega import site as sites
 from rpiomega.provision import salt_builds
@@ -68,13 +70,13 @@ def test_deploy(cluster):
     assert changed == {f"swarm.stack.{household.STACK}"}, output
 
     # Managers ask for a stack's data at the same moment; a master whose workers wait for each other answers none.
-    peer_call = f"publish.publish {cluster.names[1]} swarm.find_data '[[]]' timeout=30"
-    answers = json.loads(cluster.on_master(f"sudo salt --out=json --static '*' {peer_call}"))
+    timeout = f"timeout={cluster.lab.timeout(30):.0f}"
+    answers = cluster.salt_all("*", "publish.publish", cluster.names[1], "swarm.find_data", "[[]]", timeout)
     assert [list(answer) for answer in answers.values()] == [[cluster.names[1]]] * 3, answers
 
     # A minion that kept our modules in memory would mix old and new code after the next update of the formula.
     remote.run_everywhere(cluster.lab, f"printf {remote.quote(PROBE)} | sudo tee {PROBE_PATH}")
-    seen = json.loads(cluster.on_master("sudo salt --out=json --static '*' probe_memory.seen"))
+    seen = cluster.salt_all("*", "probe_memory.seen")
     remote.run_everywhere(cluster.lab, f"sudo rm {PROBE_PATH}")
     assert seen == dict.fromkeys(cluster.names, [])
 
@@ -98,12 +100,12 @@ def test_power_cut_of_the_databases_node(cluster, docker):
     pi.kill(board)
     end = time.monotonic() + POWER_CUT
 
-    def time_is_up():
+    def outage_is_detected():
         assert cluster.running("db", others) == [], "the database runs on a node that does not have its data"
-        return time.monotonic() > end
+        return time.monotonic() > end and any(row.startswith(f"{node} Down") for row in cluster.swarm_nodes(others[0]))
 
     try:
-        poll("the end of the power cut", 2 * POWER_CUT, time_is_up)
+        cluster.wait(f"the swarm to report {node} as down", outage_is_detected, 2 * POWER_CUT)
         status = cluster.rpiomega("status", "--json")
     finally:
         board.start()
@@ -121,7 +123,7 @@ def test_maintenance(cluster):
     stay = [service for service in ("db", "notes", "sensors", "inbox") if cluster.node_of(service) == node]
     cluster.must("maintenance", node)
     assert [service for service in stay if cluster.running(service)] == []
-    assert cluster.running("web") == cluster.others(node)
+    cluster.wait("web to run on the other nodes", lambda: cluster.running("web") == cluster.others(node))
     cluster.must("maintenance", node, "--end")
     household.check(cluster.lab)
 
@@ -162,7 +164,7 @@ def test_restore_the_cluster_after_all_cards_and_the_workstation_burnt(cluster, 
         "PYTHONPATH": f"{checkout}/bootstrap:{checkout}/_utils",
     }
     command = [sys.executable, "-m", "rpiomega", "restore", "cluster", "--from", cluster.kit]
-    done = run(command, 2400, cwd=checkout, env=environment)
+    done = run(command, cluster.lab.timeout(2400), cwd=checkout, env=environment)
     assert done.returncode == 0, done.stdout + done.stderr
 
     household.check(cluster.lab)
