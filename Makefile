@@ -1,13 +1,14 @@
 # make demo        a whole cluster of virtual Pis on this machine     make demo-down   remove it
 # make test        lint, unit tests, the basics with real daemons     make lint        only the linters
 # make test-cluster  the journey on virtual Pis, then the tests marked `cluster`; CI runs this and `make test`
+#                  CPUS=0.2: the journey, or the demo, on nodes as slow as a Raspberry Pi 3
 # make test-long   the tests marked `long`                            TESTS=FILES      only these, of any of the three
 # make test-vm     an emulated arm64 machine in a cluster: real kernel, reboots and power cuts; not in CI
 # make test-salt   tests/modules with another release of Salt, SALT=3007 or 3006
 # make faults      faults of a whole cluster on virtual Pis: all, or ONLY=F21,G01
 # make nemesis     a random mix of faults with a checked history, SEED=1 MINUTES=30
 # make lab-stacks  addresses on virtual Pis of every network stack
-# make bench       what a finished demo costs: an apply with nothing to do, memory per node
+# make bench       the benchmarks of docs/explanation/benchmarks.md: all, or ONLY=ansible,cluster
 # make kitchen     the states in test-kitchen where it is installed, else on virtual Pis of the same roles
 # make clean       remove what was built here (not a running demo)
 NODES ?=
@@ -49,11 +50,11 @@ test:
 	@$(pytest) $(parallel) -m 'not cluster and not long' $(TESTS)
 	$(call phase,tests done)
 
-# The journey has both cores to itself. A test with both markers is `long`.
+# The journey has both cores to itself. A test with both markers is `long`. With CPUS it prints each command's time.
 test-cluster:
 	@sh bootstrap/workstation.sh test
 ifneq ($(filter tests/lab tests/lab/ $(journey),$(TESTS)),)
-	@$(pytest) $(journey)
+	@RPIOMEGA_CPUS=$(CPUS) $(pytest) $(if $(CPUS),-sv) $(journey)
 	$(call phase,journey done)
 endif
 ifneq ($(filter-out $(journey),$(TESTS)),)
@@ -100,8 +101,8 @@ lab-stacks:
 	@RPIOMEGA_STACKS=$${RPIOMEGA_STACKS:-all} $(pytest) tests/lab/test_network_stacks.py
 
 bench:
-	@sh bootstrap/workstation.sh lab
-	@.venv/bin/python -m tests.bench.cluster
+	@sh bootstrap/workstation.sh bench
+	@.venv-bench/bin/python -m tests.bench $(if $(ONLY),--only $(ONLY))
 
 # The lab runs the same checks as the suites of .kitchen.yml. If one fails, the lab stays up for you to look at.
 kitchen:

@@ -4,6 +4,7 @@
 #   sh bootstrap/workstation.sh lab|test     installs what is missing (as root), or lists it (as another user)
 #   sh bootstrap/workstation.sh vm           as `test`, and an emulator that builds images of another architecture
 #   sh bootstrap/workstation.sh salt 3007    .venv-3007: what tests/modules needs, with another release of Salt
+#   sh bootstrap/workstation.sh bench        what `lab` installs, and .venv-bench with Ansible and Matplotlib
 #   sh bootstrap/workstation.sh stop         stops the Docker daemon, if it was this script that started it
 set -eu
 cd "$(dirname "$0")/.."
@@ -182,6 +183,12 @@ case ${1:-} in
         check_owner
         make_venv ".venv-${2:?which release? as in: workstation.sh salt 3007}" modules "salt~=$2.0"
         ;;
+    bench)
+        sh bootstrap/workstation.sh lab
+        # Compiling all of Ansible's collections takes minutes, and the playbook uses one of them.
+        export PIP_COMPILE=false
+        make_venv .venv-bench bench
+        ;;
     stop) stop_docker ;;
-    *) sed -n '2,7p' "$0"; exit 2 ;;
+    *) sed -n '2,/^set /{/^#/p;}' "$0"; exit 2 ;;
 esac

@@ -1,0 +1,124 @@
+"""Measures commands on a lab: wall time, CPU time, memory, and the load from outside the lab."""
+
+from __future__ import annotations
+
+import os
+import re
+import statistics
+import subprocess
+import sys
+import threading
+import time
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+from rpiomega_lab import engine, pi
+from rpiomega_lab.engine import LabError
+from rpiomega_lab.state import Lab
+
+TIMEOUT = 1800  # seconds for one command
+# One line for each process: proportional set size in kB (proc_pid_smaps(5)), cgroup, command line.
+PROCESSES = r"""cd /proc; for pid in [0-9]*; do
+    echo $(sed -n 's/^Pss: *//p' $pid/smaps_rollup) $(grep ^0:: $pid/cgroup) "$(tr '\0\n' '  ' <$pid/cmdline)"
+done 2>/dev/null"""
+# A process counts for the first name that its line contains: dockerd's arguments mention containerd.
+DAEMONS = ("salt-master", "salt-minion", "consul agent", "dockerd", "containerd")
+
+
+class Meter:
+    """Runs and measures commands on a lab. Their output goes to `bench.log` in the lab's results folder."""
+
+    def __init__(self, lab: Lab) -> None:
+        self.lab, self.master = lab, lab.node_names()[0]
+        client = engine.connect()
+        self._containers = {node: pi.find(client, lab, node) for node in lab.node_names()}
+        lab.results.mkdir(parents=True, exist_ok=True)
+        self.log = lab.results / "bench.log"
+
+    def run(self, argv: list[str], **environment: str) -> list[tuple[float, str]]:
+        """Run a command on this machine; return each line of its output with the seconds since the start.
+
+        :raises LabError: if the command fails, or is killed after TIMEOUT seconds
+        """
+        started = time.monotonic()
+        pipes = {"stdin": subprocess.DEVNULL, "stdout": subprocess.PIPE, "stderr": subprocess.STDOUT}
+        lines = []
+        with (
+            self.log.open("a", buffering=1) as log,
+            subprocess.Popen(argv, env=os.environ | environment, text=True, **pipes) as process,
+        ):
+            log.write(f"$ {' '.join(argv)}\n")
+            watchdog = threading.Timer(TIMEOUT, process.kill)
+            watchdog.daemon = True
+            watchdog.start()
+            for line in process.stdout:
+                lines.append((time.monotonic() - started, line.rstrip()))
+                log.write(f"{lines[-1][0]:7.1f} {line}")
+            watchdog.cancel()
+        if process.returncode:
+            raise LabError(f"`{' '.join(argv)}` failed with exit code {process.returncode}", f"see {self.log}")
+        return lines
+
+    def rpiomega(self, *arguments: str, **environment: str) -> list[tuple[float, str]]:
+        """Run `rpiomega ARGUMENTS` for the lab, like `run`. The nodes' logs go to the lab's results folder."""
+        options = ["--site", str(self.lab.site_file), "--log-dir", str(self.lab.results)]
+        return self.run([sys.executable, "-m", "rpiomega", *arguments, *options], **environment)
+
+    def ssh(self, command: str) -> None:
+        """Run a command on the bootstrapped master over a new connection, without the lab's slower ProxyCommand."""
+        options = ["-F", "none", "-i", str(self.lab.key), "-o", f'UserKnownHostsFile="{self.lab.known_hosts}"']
+        self.run(["ssh", *options, "-o", "BatchMode=yes", f"pi@{self.lab.node_address(self.master)}", command])
+
+    def on(self, node: str, script: str) -> str:
+        """Run a shell script on a node as root, without SSH; return its output."""
+        return engine.run(self._containers[node], script)
+
+    def measure(self, action: Callable[[], object], runs: int = 1) -> dict[str, float]:
+        """Call `action` `runs` times, and return the median of each of these values, and `runs`.
+
+        `seconds`: wall time. `master`, `others` (their mean), `workstation`: CPU seconds. `outside`: the mean number
+        of cores that were busy with anything else, which includes the lab's stand-ins.
+        """
+        samples = [self._sample(action) for _ in range(runs)]
+        medians = {key: round(statistics.median(sample[key] for sample in samples), 3) for key in samples[0]}
+        return medians | {"runs": runs}
+
+    def memory(self, node: str) -> dict[str, int]:
+        """Return the proportional set size in MiB of each of DAEMONS on a node."""
+        kilobytes = dict.fromkeys(DAEMONS, 0)
+        for size, process in re.findall(r"^(\d+) kB (.*)", self.on(node, PROCESSES), re.MULTILINE):
+            if daemon := next((name for name in DAEMONS if name in process), None):
+                kilobytes[daemon] += int(size)
+        return {daemon: round(size / 1024) for daemon, size in kilobytes.items()}
+
+    def _sample(self, action: Callable[[], object]) -> dict[str, float]:
+        nodes_before = self._nodes_cpu()
+        host_before, own_before, started = _host_cpu(), _own_cpu(), time.monotonic()
+        action()
+        seconds, own, host = time.monotonic() - started, _own_cpu() - own_before, _host_cpu() - host_before
+        master, *others = (after - before for before, after in zip(nodes_before, self._nodes_cpu()))
+        return {
+            "seconds": seconds,
+            "master": master,
+            "others": statistics.mean(others or [0]),
+            "workstation": own,
+            "outside": max(0, host - own - master - sum(others)) / seconds,
+        }
+
+    def _nodes_cpu(self) -> list[float]:
+        """Return the CPU seconds that each node's cgroup has used since its boot."""
+        with ThreadPoolExecutor(self.lab.nodes) as pool:
+            texts = pool.map(lambda node: self.on(node, "cat /sys/fs/cgroup/cpu.stat"), self.lab.node_names())
+            return [int(re.search(r"usage_usec (\d+)", text)[1]) / 1e6 for text in texts]
+
+
+def _host_cpu() -> float:
+    """Return the seconds for which this machine's cores were busy or stolen by its hypervisor (proc_stat(5))."""
+    user, nice, system, _idle, _iowait, irq, softirq, steal = map(int, Path("/proc/stat").read_text().split()[1:9])
+    return (user + nice + system + irq + softirq + steal) / os.sysconf("SC_CLK_TCK")
+
+
+def _own_cpu() -> float:
+    """Return the CPU seconds of this process and its finished children."""
+    return sum(os.times()[:4])

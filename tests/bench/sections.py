@@ -1,0 +1,201 @@
+"""The sections of `make bench`. Each gets a lab of blank nodes, and stores its results in a `Section`."""
+
+from __future__ import annotations
+
+import contextlib
+import json
+import re
+import shutil
+import sys
+import tempfile
+import time
+import traceback
+from collections.abc import Callable, Iterator
+from importlib import metadata
+from pathlib import Path
+
+import click
+
+from rpiomega import paths, site
+from rpiomega.node.steps.keys import ReadFingerprint
+from rpiomega.remote.session import Session
+from rpiomega_lab import lifecycle, sitefile
+from rpiomega_lab.engine import LabError
+from tests.bench.meter import Meter
+
+ANSIBLE = Path(__file__).with_name("ansible")
+RUNS = 3
+SLOW_CPUS = 0.2
+SLOWEST_STATES = 6
+CONSUL_PEERS = "import urllib.request as r; print(r.urlopen('http://127.0.0.1:8500/v1/status/peers').read().decode())"
+
+
+class Section:
+    """The results of one section. `data` has the `times` (see `Meter.measure`) and the names of what `failed`."""
+
+    def __init__(self, **description: object) -> None:
+        self.data = {**description, "times": {}, "failed": []}
+
+    @contextlib.contextmanager
+    def attempt(self, name: str) -> Iterator[None]:
+        """Print and record an error of the block instead of raising it, so that later measurements still run."""
+        try:
+            yield
+        except Exception:  # noqa: BLE001
+            traceback.print_exc()
+            self.data["failed"].append(name)
+
+    def time(self, meter: Meter, name: str, action: Callable[[], object], runs: int = RUNS) -> None:
+        """Measure an action, and record its result or its failure."""
+        with self.attempt(name):
+            self.record(name, meter.measure(action, runs))
+
+    def record(self, name: str, measurement: dict[str, float]) -> None:
+        """Store and print a result of `Meter.measure`."""
+        self.data["times"][name] = measurement
+        click.echo(f"  {name}: {measurement['seconds']:.2f} s, {measurement['master']:.2f} s of the master's CPU")
+
+
+def cold(meter: Meter, section: Section) -> None:
+    """Set up one node without a cached build of Salt. This also fills the caches for the other sections."""
+    with tempfile.TemporaryDirectory() as empty_cache:
+        _set_up(meter, section, RPIOMEGA_CACHE=empty_cache)
+        shutil.copytree(empty_cache, paths.cache(), copy_function=_copy_if_missing, dirs_exist_ok=True)
+    meter.on(meter.master, "apt-get install -qy --download-only --no-install-recommends python3-apt python3-docker")
+
+
+def ansible(meter: Meter, section: Section) -> None:
+    """Set up the cluster with the playbook, then run the playbook again."""
+    section.data["version"] = metadata.version("ansible-core")
+    inventory = meter.lab.folder / "inventory.json"
+    inventory.write_text(json.dumps(_inventory(meter)))
+    command = [str(Path(sys.executable).with_name("ansible-playbook")), "-i", str(inventory), str(ANSIBLE / "site.yml")]
+    with tempfile.TemporaryDirectory() as folder:
+        environment = {
+            "ANSIBLE_CONFIG": str(ANSIBLE / "ansible.cfg"),
+            "ANSIBLE_CACHE_PLUGIN_CONNECTION": f"{folder}/facts",
+            "ANSIBLE_SSH_CONTROL_PATH_DIR": folder,
+            "LC_ALL": "C.UTF-8",
+        }
+
+        def apply_without_changes() -> None:
+            if any(re.search(r"changed=[1-9]", line) for _, line in meter.run(command, **environment)):
+                raise LabError("the playbook is not idempotent", f"see {meter.log}")
+
+        meter.run([*command, "--syntax-check"], **environment)  # compiles Ansible's bytecode
+        measurement = meter.measure(lambda: meter.run(command, **environment))
+        _check_cluster(meter)
+        section.record("setup", measurement)
+        section.time(meter, "apply", apply_without_changes)
+
+
+def cluster(meter: Meter, section: Section) -> None:
+    """Set up the cluster, then measure everyday commands, their building blocks, and Salt by itself."""
+    _set_up(meter, section)
+    _time_commands(meter, section, RUNS)
+    section.time(meter, "salt ping", lambda: meter.ssh("sudo salt '*' test.ping"))
+    section.time(meter, "salt nop", lambda: meter.ssh("sudo salt '*' state.single test.nop name=nop"))
+    section.time(meter, "salt-call ping", lambda: meter.ssh("sudo salt-call test.ping"))
+    with section.attempt("jobs"), Session(meter.lab.site_file, log_dir=meter.lab.results) as session:
+        master = session.master()
+        section.time(meter, "ssh job", lambda: master.step(ReadFingerprint()))
+        section.time(meter, "salt call", lambda: master.call("test.ping"))
+    section.time(meter, "idle", lambda: time.sleep(10), runs=1)
+    with section.attempt("memory"):
+        section.data["memory"] = {node: meter.memory(node) for node in meter.lab.node_names()[:2]}
+    _time_module_sync(meter, section)
+
+
+def scale(meter: Meter, section: Section) -> None:
+    """Set up a large cluster, and apply the states again."""
+    _set_up(meter, section)
+    section.time(meter, "salt apply", lambda: meter.ssh("sudo salt '*' state.apply"), runs=1)
+
+
+def slow(meter: Meter, section: Section) -> None:
+    """Set up the cluster with a CPU quota, and run each everyday command once."""
+    lifecycle.bring_up(lambda line: None, meter.lab.name, None, None, cpus=SLOW_CPUS)  # the boot is not measured
+    _set_up(meter, section)
+    _time_commands(meter, section, runs=1)
+    _time_module_sync(meter, section)
+
+
+# name -> function, number of nodes; in the order in which they run
+SECTIONS = {
+    "cold": (cold, 1),
+    "ansible": (ansible, 3),
+    "cluster": (cluster, 3),
+    "scale": (scale, 12),
+    "slow": (slow, 3),
+}
+
+
+def _set_up(meter: Meter, section: Section, **environment: str) -> None:
+    """Measure `rpiomega up`, with its phases, and with the installation of Salt and the states on the master."""
+    lines = []
+    measurement = meter.measure(lambda: lines.extend(meter.rpiomega("up", **environment)))
+    _check_cluster(meter)
+    section.record("setup", measurement)
+    with section.attempt("setup details"):
+        starts = [(seconds, match[1]) for seconds, line in lines if (match := re.match(r"\[\d+/\d+\] ([^:]+)", line))]
+        ends = [seconds for seconds, _ in starts[1:]] + [measurement["seconds"]]
+        section.data["phases"] = {title: round(end - start, 1) for (start, title), end in zip(starts, ends)}
+        log = (meter.lab.results / f"{meter.master}.log").read_text()
+        section.data["salt install"] = max(map(float, re.findall(r" salt: changed \(([\d.]+) s\)", log)))
+        # The log has the result of state.apply as indented JSON, with durations in milliseconds.
+        states = json.loads(re.findall(r"^\S+ \S+ (\{$.*?^\})", log, re.MULTILINE | re.DOTALL)[-1]).values()
+        slowest = sorted(states, key=lambda state: state.get("duration", 0), reverse=True)[:SLOWEST_STATES]
+        section.data["states"] = {state["__id__"]: round(state["duration"] / 1000, 1) for state in slowest}
+
+
+def _time_commands(meter: Meter, section: Section, runs: int) -> None:
+    node = meter.lab.node_names()[-1]
+    section.time(meter, "apply", lambda: meter.rpiomega("apply"), runs)
+    section.time(meter, "salt apply", lambda: meter.ssh("sudo salt '*' state.apply"), runs)
+    section.time(meter, "status", lambda: meter.rpiomega("status"), runs + 2)
+    section.time(meter, "node ls", lambda: meter.ssh("docker node ls"), runs + 2)
+    section.time(meter, "maintenance", lambda: meter.rpiomega("maintenance", node), runs=1)
+    section.time(meter, "maintenance end", lambda: meter.rpiomega("maintenance", node, "--end"), runs=1)
+
+
+def _time_module_sync(meter: Meter, section: Section) -> None:
+    """Measure the first state of a highstate on a minion that has none of the formula's modules."""
+    meter.on(meter.master, "rm -rf /var/cache/salt/minion/extmods /var/cache/salt/minion/files")
+    section.time(meter, "module sync", lambda: meter.ssh("sudo salt-call state.apply rpiomega.modules"), runs=1)
+
+
+def _check_cluster(meter: Meter) -> None:
+    """Raise LabError unless the nodes form a swarm with the lab's roles, and each has b2 and sees Consul's servers."""
+    names, managers = meter.lab.node_names(), _managers(meter)
+    expected = {f"{name} Ready {'Reachable' if name in managers else ''}".strip() for name in names}
+    listed = meter.on(meter.master, "docker node ls --format '{{.Hostname}} {{.Status}} {{.ManagerStatus}}'")
+    if {line.replace("Leader", "Reachable").strip() for line in listed.splitlines()} != expected:
+        raise LabError(f"the swarm is incomplete: {listed}", f"see {meter.log}")
+    for name in names:
+        peers = json.loads(meter.on(name, f'test -x /usr/local/bin/b2 && python3 -c "{CONSUL_PEERS}"'))
+        if len(peers) != len(managers):
+            raise LabError(f"{name} sees {len(peers)} of {len(managers)} Consul servers", f"see {meter.log}")
+
+
+def _managers(meter: Meter) -> list[str]:
+    names = meter.lab.node_names()
+    return [name for position, name in enumerate(names) if "manager" in sitefile.roles(position, len(names))]
+
+
+def _inventory(meter: Meter) -> dict:
+    """Return Ansible's inventory. Its variables come from the site file, so that both sides use the same sources."""
+    lab = meter.lab
+    variables = {
+        "ansible_user": "pi",
+        "ansible_ssh_private_key_file": str(lab.key),
+        "ansible_ssh_common_args": f"-o 'UserKnownHostsFile=\"{lab.known_hosts}\"'",
+        "site": site.load(lab.site_file).model_dump(mode="json", include={"sources", "docker", "b2", "consul"}),
+        "consul_archive": str(next(lab.folder.glob("*consul*.tar.gz"))),
+    }
+    hosts = {name: {"ansible_host": lab.leased_address(name)} for name in lab.node_names()}
+    return {"all": {"hosts": hosts, "vars": variables}, "managers": {"hosts": dict.fromkeys(_managers(meter))}}
+
+
+def _copy_if_missing(source: str, target: str) -> None:
+    if not Path(target).exists():
+        shutil.copy2(source, target)

@@ -1,0 +1,35 @@
+"""The report of `make bench`: goals are evaluated in the right direction, and missing results are never a success."""
+
+import json
+
+from tests.bench import report
+
+
+def section(**seconds):
+    times = {name: dict.fromkeys(report.COLUMNS, number) for name, number in seconds.items()}
+    return {"date": "2026-01-01", "commit": "abc", "host": "2 cores", "failed": [], "times": times}
+
+
+def verdicts(results):
+    return [row.split("|")[-2].strip(" *") for row in report.goals_table(results).splitlines()[2:]]
+
+
+def test_goals_are_met_missed_or_not_measured():
+    results = {
+        "ansible": section(setup=100, apply=10),
+        "cluster": section(setup=101, apply=2.1, **{"salt apply": 2}),
+        "slow": section(setup=899),
+    }
+    assert verdicts(results) == ["no", "yes", "no", "", "yes", "", "", ""]
+
+
+def test_a_failed_section_is_named_and_has_no_verdict_or_plot():
+    results = {"cluster": section() | {"failed": ["the measurement"]}}
+    assert set(verdicts(results)) == {""}
+    assert report.plots(results) == {}
+    assert "the measurement" in report.markdown(results)
+
+
+def test_the_page_matches_the_committed_results():
+    page = report.PAGE.read_text()
+    assert report.updated_page(json.loads(report.RESULTS.read_text()), page) == page
