@@ -81,9 +81,6 @@ worker_pools:
   default: {worker_count: 2, commands: ['*']}
   publish: {worker_count: 1, commands: [publish]}
 """
-# Python runs the line at startup (docs.python.org/3/library/site.html). Without it, the garbage collector of each of
-# the master's twelve processes writes to the memory that they share (docs.python.org/3/library/gc.html#gc.freeze).
-SHARE_MEMORY = "import gc, os; os.register_at_fork(after_in_child=gc.freeze)\n"
 
 
 @dataclass
@@ -139,8 +136,6 @@ class Master(Step[str]):
             text += "# Managers ask the nodes where the data of a stack is.\npeer:\n"
             text += "".join(f"  '{re.escape(name)}$': {PEER_FUNCTIONS}\n" for name in self.managers)
         desired = [File(layout.MASTER_CONFIG, text)]
-        for folder in self.board.glob(f"{PREFIXES[self.kind]}/lib/python3.*/site-packages"):
-            desired.append(File(f"{folder}/rpiomega.pth", SHARE_MEMORY))
         return desired + service.unit_files(self.board, self.kind, UNIT, "Salt master", "salt-master")
 
     def _effective_settings(self) -> dict[str, Any]:

@@ -66,7 +66,6 @@ BOOTSTRAP_FILES = (
     "/etc/salt/minion_id",
     "/etc/salt/pki",
     "/etc/systemd/system/salt-*.service.d/rpiomega-*.conf",
-    "/opt/saltstack/salt/lib/python3.*/site-packages/rpiomega.pth",
     "/var/cache/salt",
     "/run/salt",
     f"{layout.SECRETS}/*",
