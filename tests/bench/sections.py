@@ -16,8 +16,10 @@ from pathlib import Path
 
 import click
 
-from rpiomega import paths, site
+from omega.core.polling import until
+from rpiomega import site
 from rpiomega.node.steps.keys import ReadFingerprint
+from rpiomega.provision import salt_builds
 from rpiomega.remote.session import Session
 from rpiomega_lab import lifecycle, sitefile
 from rpiomega_lab.engine import LabError
@@ -25,6 +27,7 @@ from tests.bench.meter import Meter
 
 ANSIBLE = Path(__file__).with_name("ansible")
 RUNS = 3
+CHECK_TIMEOUT = 30  # seconds; on a busy host, a node can miss a heartbeat
 SLOW_CPUS = 0.2
 SLOWEST_STATES = 6
 CONSUL_PEERS = "import urllib.request as r; print(r.urlopen('http://127.0.0.1:8500/v1/status/peers').read().decode())"
@@ -60,7 +63,9 @@ def cold(meter: Meter, section: Section) -> None:
     """Set up one node without a cached build of Salt. This also fills the caches for the other sections."""
     with tempfile.TemporaryDirectory() as empty_cache:
         _set_up(meter, section, RPIOMEGA_CACHE=empty_cache)
-        shutil.copytree(empty_cache, paths.cache(), copy_function=_copy_if_missing, dirs_exist_ok=True)
+        shutil.copytree(
+            f"{empty_cache}/salt", salt_builds.default_folder(), copy_function=_copy_if_missing, dirs_exist_ok=True
+        )
     meter.on(meter.master, "apt-get install -qy --download-only --no-install-recommends python3-apt python3-docker")
 
 
@@ -84,7 +89,7 @@ def ansible(meter: Meter, section: Section) -> None:
 
         meter.run([*command, "--syntax-check"], **environment)  # compiles Ansible's bytecode
         measurement = meter.measure(lambda: meter.run(command, **environment))
-        _check_cluster(meter)
+        until(lambda: _check_cluster(meter), CHECK_TIMEOUT, "a complete cluster", LabError)
         section.record("setup", measurement)
         section.time(meter, "apply", apply_without_changes)
 
@@ -134,7 +139,7 @@ def _set_up(meter: Meter, section: Section, **environment: str) -> None:
     """Measure `rpiomega up`, with its phases, and with the installation of Salt and the states on the master."""
     lines = []
     measurement = meter.measure(lambda: lines.extend(meter.rpiomega("up", **environment)))
-    _check_cluster(meter)
+    until(lambda: _check_cluster(meter), CHECK_TIMEOUT, "a complete cluster", LabError)
     section.record("setup", measurement)
     with section.attempt("setup details"):
         starts = [(seconds, match[1]) for seconds, line in lines if (match := re.match(r"\[\d+/\d+\] ([^:]+)", line))]
@@ -164,8 +169,8 @@ def _time_module_sync(meter: Meter, section: Section) -> None:
     section.time(meter, "module sync", lambda: meter.ssh("sudo salt-call state.apply rpiomega.modules"), runs=1)
 
 
-def _check_cluster(meter: Meter) -> None:
-    """Raise LabError unless the nodes form a swarm with the lab's roles, and each has b2 and sees Consul's servers."""
+def _check_cluster(meter: Meter) -> bool:
+    """Return True if all nodes are in the swarm, have b2, and see Consul's servers. Otherwise raise LabError."""
     names, managers = meter.lab.node_names(), _managers(meter)
     expected = {f"{name} Ready {'Reachable' if name in managers else ''}".strip() for name in names}
     listed = meter.on(meter.master, "docker node ls --format '{{.Hostname}} {{.Status}} {{.ManagerStatus}}'")
@@ -175,6 +180,7 @@ def _check_cluster(meter: Meter) -> None:
         peers = json.loads(meter.on(name, f'test -x /usr/local/bin/b2 && python3 -c "{CONSUL_PEERS}"'))
         if len(peers) != len(managers):
             raise LabError(f"{name} sees {len(peers)} of {len(managers)} Consul servers", f"see {meter.log}")
+    return True
 
 
 def _managers(meter: Meter) -> list[str]:
