@@ -11,7 +11,7 @@ pytestmark = pytest.mark.long
 CPU_QUOTA = {"cpu_period": 100_000, "cpu_quota": 6_000}  # microseconds: 0.06 CPUs
 MINION_LOG = "/var/log/salt/minion"
 # A request may time out while the master starts. With Salt's defaults, one does every 5 s.
-MAX_TIMEOUTS = 10
+MAX_TIMEOUTS = 5
 
 
 @pytest.fixture(scope="module")
