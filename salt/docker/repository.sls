@@ -10,19 +10,17 @@ docker.repository:
       - docker_engine: docker.install
   {% elif grains['os'] == 'Raspbian' %}
   test.fail_without_changes:
-    - name: >-
+    - comment: >-
         {{ grains['id'] }}: Docker's repository has packages for 32-bit Raspberry Pi OS up to release 28 only: set
         `docker: {source: distribution}` at nodes.{{ grains['id'] }} of the site file, or install the 64-bit OS
-    - comment: Docker is not installed
     - require_in:
       - docker_engine: docker.install
   {% elif not distribution %}
   test.fail_without_changes:
-    - name: >-
+    - comment: >-
         {{ grains['id'] }}: this formula does not know whether Docker's packages for Debian or for Ubuntu fit
         {{ grains['os'] }} {{ grains['oscodename'] }}: set `docker: {source: distribution}` at
         nodes.{{ grains['id'] }} of the site file
-    - comment: Docker is not installed
     - require_in:
       - docker_engine: docker.install
   {% else %}

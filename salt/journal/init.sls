@@ -37,7 +37,7 @@ journal.config:
     (armbian-truncate-logs). #}
 journal.on_disk:
   test.fail_without_changes:
-    - name: >-
+    - comment: >-
         {{ grains['id'] }} keeps /var/log in memory, so a power cut loses the journal: switch that off (on Armbian,
         ENABLED=false in /etc/default/armbian-ramlog) and reboot, or remove journal.storage from the site file
 {% endif %}

@@ -10,7 +10,7 @@
 {% if ntpd and servers %}
 time.servers:
   test.fail_without_changes:
-    - name: >-
+    - comment: >-
         {{ grains['id'] }} keeps its clock with ntpd, whose servers this formula does not set:
         remove that package (systemd-timesyncd takes over), or leave time.servers empty
 {% elif not ntpd %}

@@ -34,7 +34,7 @@ def test_the_household_stack_runs_at_the_static_address_after_a_reboot(cluster):
 def test_the_cluster_is_healthy_and_a_second_run_changes_nothing(cluster):
     cluster.must("verify")
     cluster.must("doctor")
-    assert "changed" not in cluster.must("bootstrap")
+    assert " 0 changed" in cluster.must("bootstrap")
     cluster.assert_converged()
 
 

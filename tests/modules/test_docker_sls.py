@@ -80,8 +80,8 @@ def test_each_distribution_gets_its_own_repository(render, system):
 def test_an_unsupported_distribution_is_reported_with_a_hint(render, release, architecture, said):
     function, arguments = render(release, architecture)
     assert function == "test.fail_without_changes"
-    assert said in arguments["name"]
-    assert arguments["name"].startswith("pi1: ")
-    assert "`docker: {source: distribution}` at nodes.pi1" in arguments["name"]
+    assert said in arguments["comment"]
+    assert arguments["comment"].startswith("pi1: ")
+    assert "`docker: {source: distribution}` at nodes.pi1" in arguments["comment"]
     assert {"docker_engine": "docker.install"} in arguments["require_in"]
     assert render(release, architecture, source="distribution")[0] == "apt_repository.absent"

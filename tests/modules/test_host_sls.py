@@ -191,7 +191,7 @@ def test_the_installed_clients_get_the_sites_servers_or_are_reported(render, mon
         assert servers["contents"].splitlines()[-1] == "server 10.0.0.8 iburst"
     else:
         assert servers["fun"] == "fail_without_changes"
-        assert servers["name"].startswith("pi1 keeps its clock with ntpd")
+        assert servers["comment"].startswith("pi1 keeps its clock with ntpd")
 
 
 @pytest.fixture
