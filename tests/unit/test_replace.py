@@ -147,7 +147,7 @@ def test_a_new_board_is_looked_at_and_then_known_in_place_of_the_dead_one(machin
     known.write_text("".join(f"[{at}]:{new.port} {key}" for at in made.nodes["w"].destinations))
     before = known.read_text()
     own = pool(new.settings(identity=tmp_path / "key", known_hosts=known))
-    with pytest.raises(SshError, match="host key"):
+    with pytest.raises(SshError, match="127.0.0.58"):  # the machine at its former address is not the node
         reach.board(own, made, made.nodes["w"]).connect(0)
 
     found = board.probe(session_of(made, own), "w")
