@@ -85,6 +85,7 @@ class ConsulServer:
             "client_addr": self.address,
             "retry_join": self.join,
             "retry_interval": "1s",
+            "autopilot": {"cleanup_dead_servers": False},  # as on a node; otherwise a killed server soon has "left"
             "performance": {"raft_multiplier": 1},
             "ports": {**self.ports, "dns": -1, "serf_wan": -1, "grpc": -1},
             "log_level": "WARN",
