@@ -18,12 +18,14 @@ WHEEL_METADATA = re.compile(r"(.*/python(3\.\d+)/site-packages)/([^/-]+)-([^/-]+
 PLATFORMS = ["manylinux2014_aarch64", *(f"manylinux_2_{glibc}_aarch64" for glibc in range(17, 37))]
 
 
-def convert(source, cache, name, scratch):
-    """Convert the archive `source` of an amd64 build, and store it as `name` in a `salt_builds.Cache`."""
-    target, compiled = scratch / "salt.tar.gz", []
-    with tarfile.open(source, "r|gz") as native, tarfile.open(target, "w:gz", compresslevel=1) as foreign:
+def convert(build, source, destination, scratch):
+    """Convert the amd64 build of that name. `source` and `destination` are instances of `salt_builds.Cache`."""
+    name, target, compiled = build.replace("-amd64-", "-arm64-"), scratch / "salt.tar.gz", []
+    with tarfile.open(source.get(build).path, "r|gz") as native, tarfile.open(target, "w:gz", compresslevel=1) as foreign:
         for member in native:
             content = native.extractfile(member).read() if member.isfile() else b""
+            if content.startswith(b"#!"):  # the interpreter's path contains the build's name
+                content = content.replace(build.encode(), name.encode())
             if match := WHEEL_METADATA.fullmatch(member.name):
                 site_packages, python, package, version = match.groups()
                 # timelib has no wheel for arm64, and Salt works without it (salt/utils/dateutils.py).
@@ -35,7 +37,7 @@ def convert(source, cache, name, scratch):
             member = tarfile.TarInfo(f"{site_packages}/{path}")
             member.size, member.mode = len(content), 0o755
             foreign.addfile(member, io.BytesIO(content))
-    cache.put(name, files.sha256(str(target)), lambda path: shutil.copyfile(target, path))
+    destination.put(name, files.sha256(str(target)), lambda path: shutil.copyfile(target, path))
 
 
 def _shared_objects(requirements, python, folder):

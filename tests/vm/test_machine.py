@@ -102,11 +102,10 @@ def test_set_up_the_containers(cluster, figures):
 def test_the_bootstrap_grows_the_root_and_enables_the_memory_cgroup(cluster, figures, tmp_path, monkeypatch):
     build = Path(cluster.on(MASTER, f"readlink {layout.SALT_VENV}")).name
     if "-amd64-" in build:
-        native = salt_builds.Cache(salt_builds.default_folder()).get(build)
+        native = salt_builds.Cache(salt_builds.default_folder())
         monkeypatch.setenv("RPIOMEGA_CACHE", str(tmp_path))  # real boards must never get the converted build
-        cache = salt_builds.Cache(salt_builds.default_folder())
         with figures.timed("convert Salt's build"):
-            foreign_salt.convert(native.path, cache, build.replace("-amd64-", "-arm64-"), tmp_path)
+            foreign_salt.convert(build, native, salt_builds.Cache(salt_builds.default_folder()), tmp_path)
 
     def facts():
         script = "df --block-size=MB --output=size / | tail -n 1; cat /sys/fs/cgroup/cgroup.controllers"
