@@ -8,6 +8,8 @@ import yaml
 from omega.core import layout
 from rpiomega.node import api, salt_pip, saltkeys, service
 from rpiomega.node.board import Board
+from rpiomega.node.errors import StepError
+from rpiomega.node.shell import Result
 from rpiomega.node.steps.cluster import ReadClusterStatus, _node
 from rpiomega.node.steps.inventory import SUMS, ServedFile, known_sums, missing_files
 from rpiomega.node.steps.minion import Minion
@@ -47,6 +49,30 @@ def test_a_minion_whose_keys_a_power_cut_has_emptied_connects_again(board, monke
     step.apply()
     assert [path for path in paths if not board.exists(path)] == removed
     assert board.exists(service.PENDING.format("salt-minion.service"))
+
+
+@pytest.mark.parametrize(
+    "cause",
+    [
+        "salt-minion.service: Failed at step EXEC spawning /usr/bin/salt-minion: No such file or directory",
+        "salt-minion.service: start operation timed out. Terminating.",
+        "ImportError: libzmq.so.5: cannot open shared object file",
+    ],
+)
+def test_a_unit_that_does_not_start_is_reported_with_the_cause_from_its_journal(board, monkeypatch, cause):
+    journal = [
+        "Starting salt-minion.service - Salt minion...",
+        cause,
+        "salt-minion.service: Main process exited, code=exited, status=1/FAILURE",
+        "salt-minion.service: Failed with result 'exit-code'.",
+        "Failed to start salt-minion.service - Salt minion.",
+        "salt-minion.service: Consumed 9.1s CPU time, 70M memory peak.",
+    ]
+    monkeypatch.setattr(board.shell, "must", lambda *_: None)
+    monkeypatch.setattr(board.shell, "run", lambda *_, **__: Result(1, "\n".join(journal)))
+    with pytest.raises(StepError) as error:
+        service.ensure(board, "salt-minion.service")
+    assert cause in error.value.message
 
 
 def test_a_node_that_has_not_reported_to_its_swarm_is_shown_by_its_id():

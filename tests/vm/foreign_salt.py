@@ -21,7 +21,10 @@ PLATFORMS = ["manylinux2014_aarch64", *(f"manylinux_2_{glibc}_aarch64" for glibc
 def convert(build, source, destination, scratch):
     """Convert the amd64 build of that name. `source` and `destination` are instances of `salt_builds.Cache`."""
     name, target, compiled = build.replace("-amd64-", "-arm64-"), scratch / "salt.tar.gz", []
-    with tarfile.open(source.get(build).path, "r|gz") as native, tarfile.open(target, "w:gz", compresslevel=1) as foreign:
+    with (
+        tarfile.open(source.get(build).path, "r|gz") as native,
+        tarfile.open(target, "w:gz", compresslevel=1) as foreign,
+    ):
         for member in native:
             content = native.extractfile(member).read() if member.isfile() else b""
             if content.startswith(b"#!"):  # the interpreter's path contains the build's name

@@ -20,6 +20,8 @@ DROP_IN = "/etc/systemd/system/{}.d/rpiomega-restart.conf"
 START_TIMEOUT = 600  # seconds; while a slow board boots, importing Salt takes longer than systemd's default of 90
 # Salt's own units never restart, and a minion that has given up on its master exits with 0 (salt/cli/daemons.py).
 RESTART_SETTINGS = f"[Service]\nRestart=always\nRestartSec=10\nTimeoutStartSec={START_TIMEOUT}\n"
+# systemd's lines around every failed start, which do not name the cause.
+_SUMMARY = re.compile(r"^(Starting|Failed to start) |\.service: (Main process exited|Failed with result|Consumed)")
 
 
 def check(board: Board, unit: str) -> Diff:
@@ -44,7 +46,7 @@ def restart_later(board: Board, unit: str) -> None:
 
 
 def ensure(board: Board, unit: str) -> None:
-    """Enable a unit, start or restart it. Raise StepError with the journal's last line."""
+    """Enable a unit, start or restart it. Raise StepError with the cause from its journal."""
     pending = board.path(PENDING.format(unit))
     board.shell.must(["systemctl", "daemon-reload"], "see this node's log")
     board.shell.must(["systemctl", "enable", "--quiet", unit], "see this node's log")
@@ -52,7 +54,9 @@ def ensure(board: Board, unit: str) -> None:
     result = board.shell.run(["systemctl", action, unit], timeout=START_TIMEOUT)
     if result.code:
         journal = board.shell.run(["journalctl", "-u", unit, "-n", "15", "--no-pager", "-o", "cat"])
-        raise StepError(f"{unit} does not start: {journal.last}", f"see `journalctl -u {unit}` on the board")
+        causes = [line for line in journal.output.splitlines() if line.strip() and not _SUMMARY.search(line)]
+        cause = causes[-1] if causes else journal.last
+        raise StepError(f"{unit} does not start: {cause}", f"see `journalctl -u {unit}` on the board")
     if os.path.exists(pending):
         os.unlink(pending)
 
