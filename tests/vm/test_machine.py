@@ -132,6 +132,7 @@ def test_the_arm64_worker_joins(cluster, figures):
 
 def test_the_arm64_worker_runs_a_task(cluster, figures):
     household.add(cluster.lab)
+    cluster.on(PLACEMENT["sensors"], "mkdir -p /srv/household/sensors")  # its own constraint leaves this to the owner
     folder = cluster.lab.folder / "files"
     placement = {
         service: {"deploy": {"placement": {"constraints": [f"node.hostname == {node}"]}}}
