@@ -22,12 +22,10 @@ import yaml
 from omega.core import layout
 from rpiomega.provision import salt_builds
 from rpiomega_lab import engine, household, lifecycle, machine, pi, state
-from tests.lab.lab_cluster import Cluster, poll
+from tests.lab.lab_cluster import Cluster
 from tests.vm import foreign_salt
 
 MASTER, WORKER, MACHINE = "rpiomega-master", "rpiomega-2", "rpiomega-3"
-SLOW = 3600  # seconds for a command that sets the machine up
-RECOVERY = 600  # seconds from the end of a boot until the services respond
 WEB_PORT = 8081
 # The README's service, with the settings of docs/how-to/maintenance.md for a move without failed requests. Its tasks
 # avoid the machine, so every request that enters there crosses the overlay network.
@@ -96,7 +94,7 @@ def test_set_up_the_containers(cluster, figures):
     workers = {node: {"roles": ["worker"]} for node in (WORKER, MACHINE)}
     cluster.edit_site(nodes=workers, salt={"source": "pip"}, b2={"enabled": False})
     with figures.timed("up, two containers"):
-        cluster.must("up", MASTER, WORKER, timeout=SLOW)
+        cluster.must("up", MASTER, WORKER)
 
 
 def test_the_bootstrap_grows_the_root_and_enables_the_memory_cgroup(cluster, figures, tmp_path, monkeypatch):
@@ -114,7 +112,7 @@ def test_the_bootstrap_grows_the_root_and_enables_the_memory_cgroup(cluster, fig
 
     size_before, memory_before = facts()
     with figures.timed("bootstrap --reboot"):
-        cluster.must("bootstrap", "--reboot", MACHINE, timeout=SLOW)
+        cluster.must("bootstrap", "--reboot", MACHINE)
     size_after, memory_after = facts()
     figures.record("root before and after (MB)", [size_before, size_after])
     assert size_before < 2500 < 7500 < size_after
@@ -123,9 +121,9 @@ def test_the_bootstrap_grows_the_root_and_enables_the_memory_cgroup(cluster, fig
 
 def test_the_arm64_worker_joins(cluster, figures):
     with figures.timed("accept"):
-        cluster.must("accept", MACHINE, timeout=SLOW)
+        cluster.must("accept", MACHINE)
     with figures.timed("first apply"):
-        cluster.must("apply", timeout=SLOW)
+        cluster.must("apply")
     columns = "{{.Description.Platform.Architecture}} {{.Status.State}} {{.Spec.Role}}"
     assert cluster.on(MASTER, f"docker node inspect -f '{columns}' {MACHINE}") == "aarch64 ready worker"
 
@@ -144,8 +142,8 @@ def test_the_arm64_worker_runs_a_task(cluster, figures):
     overrides = sorted({*stack.get("overrides", []), "placement.yml"})
     cluster.edit_site(swarm={"stacks": {household.STACK: {"overrides": overrides}, "web": {"compose": "web.yml"}}})
     with figures.timed("apply with the stacks"):
-        cluster.must("apply", timeout=SLOW)
-    household.check(cluster.lab, RECOVERY)
+        cluster.must("apply")
+    household.check(cluster.lab)
     assert cluster.on(MACHINE, "docker exec $(docker ps -qf name=household_notes) uname -m") == "aarch64"
 
 
@@ -154,7 +152,7 @@ def test_the_mesh_answers_during_maintenance_and_rebalance(cluster, figures):
     url = f"http://{cluster.lab.node_address(MACHINE)}:{WEB_PORT}/"
 
     def wait_served_by(*nodes):
-        poll(f"answers from {nodes}", 120, lambda: {fetch(url) for _ in range(4)} == set(nodes))
+        cluster.wait(f"answers from {nodes}", lambda: {fetch(url) for _ in range(4)} == set(nodes))
 
     wait_served_by(MASTER, WORKER)
     for name, arguments, nodes in [
@@ -168,7 +166,7 @@ def test_the_mesh_answers_during_maintenance_and_rebalance(cluster, figures):
         assert answers
         assert set(answers) <= {MASTER, WORKER}
         wait_served_by(*nodes)
-    household.check(cluster.lab, RECOVERY)
+    household.check(cluster.lab)
 
 
 def test_docker_waits_for_the_clock_after_a_reboot_with_a_wrong_time(cluster, figures, container):
@@ -176,9 +174,10 @@ def test_docker_waits_for_the_clock_after_a_reboot_with_a_wrong_time(cluster, fi
     forget_time = "systemctl stop systemd-timesyncd && rm /var/lib/systemd/timesync/clock"
     boot_id = "cat /proc/sys/kernel/random/boot_id"
     before = cluster.on(MACHINE, f"{forget_time} && {boot_id}")
+    rebooted = time.time()
     with figures.timed("reboot"):
         cluster.on(MACHINE, "systemctl reboot", check=False)
-        poll("the machine to reboot", RECOVERY, lambda: cluster.on(MACHINE, boot_id, check=False) not in ("", before))
+        cluster.wait("the machine to reboot", lambda: cluster.on(MACHINE, boot_id, check=False) not in ("", before))
         assert pi.wait_booted(cluster.lab, MACHINE, container) == "running"
 
     def started(unit):
@@ -190,25 +189,25 @@ def test_docker_waits_for_the_clock_after_a_reboot_with_a_wrong_time(cluster, fi
 
     _, clock_at_boot = started("systemd-journald")
     uptime_at_docker, clock_at_docker = started("docker")
-    figures.record("clock behind at boot (days)", round((time.time() - clock_at_boot) / 86400))
+    figures.record("clock behind at boot (days)", round((rebooted - clock_at_boot) / 86400))
     figures.record("Docker starts after (s)", round(uptime_at_docker))
-    assert time.time() - clock_at_boot > 86400
-    assert 0 < time.time() - clock_at_docker < RECOVERY
+    assert rebooted - clock_at_boot > 86400
+    assert rebooted < clock_at_docker < time.time()
     with figures.timed("services back after the reboot"):
-        household.check(cluster.lab, RECOVERY)
+        household.check(cluster.lab)
 
 
 def test_a_power_cut_loses_no_acknowledged_write(cluster, figures, container):
-    household.check(cluster.lab, RECOVERY)  # ends with a write to each store
+    household.check(cluster.lab)  # ends with a write to each store
     pi.kill(container)
     with figures.timed("boot after the power cut"):
         container.start()
         assert pi.wait_booted(cluster.lab, MACHINE, container) == "running"
     with figures.timed("services back after the power cut"):
-        household.check(cluster.lab, RECOVERY)
+        household.check(cluster.lab)
     assert cluster.on(MACHINE, "dpkg --audit") == ""
     with figures.timed("status healthy after the power cut"):
-        poll("`rpiomega status` to end with 0", RECOVERY, lambda: cluster.rpiomega("status").returncode == 0)
+        cluster.wait("`rpiomega status` to end with 0", lambda: cluster.rpiomega("status").returncode == 0)
     with figures.timed("apply with nothing to do"):
         cluster.assert_converged()
 
