@@ -235,6 +235,11 @@ def test_a_rate_limit_is_transient(client):
     assert client.failure("reading", 429, "Your IP is issuing too many concurrent connections").transient
 
 
+def test_a_client_agent_that_has_lost_its_servers_is_not_unreachable(client):
+    """An overloaded node misses gossip probes. Callers wait longer for "no_leader" than for a stopped agent."""
+    assert client.failure("reading", 500, "No known Consul servers").kind == "no_leader"
+
+
 @pytest.mark.parametrize("key", ["test/a/../b", "test/a//b", "test/./b", "test/..", "../agent/leave", "../kv/test/x"])
 def test_a_key_that_normalization_would_change_is_rejected(client, key):
     """requests and Consul would normalize it to another key or none: it was written as `test/b`."""

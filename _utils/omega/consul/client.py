@@ -71,7 +71,7 @@ class ConsulError(ClassifiedFailure):
     `kind` is one of:
 
     - "unreachable": no connection to the agent, or a 5xx response
-    - "no_leader": the servers have no quorum
+    - "no_leader": the servers have no quorum, or a client agent reaches none of them
     - "timeout": no response in time
     - "denied": the token was rejected (401, 403)
     - "not_found", "bad_request"
@@ -390,6 +390,8 @@ class Client:
             return self._error("bad_request", action, f"HTTP {code}: {body}")
         if any(text in body for text in NO_LEADER_ERRORS):
             return self._error("no_leader", action, "Consul has no leader")
+        if "No known Consul servers" in body:  # also while an overloaded node misses gossip probes
+            return self._error("no_leader", action, "the agent reaches no Consul server")
         return self._error("unreachable", action, f"the agent returned HTTP {code}: {body}")
 
     def _timeout_error(self, action: str) -> ConsulError:
