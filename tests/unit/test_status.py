@@ -225,6 +225,18 @@ def test_one_lost_manager_leaves_no_failure_tolerance(site, facts):
     assert findings["m", "swarm-quorum"].severity == "warning"
 
 
+def test_a_lost_only_manager_is_reported_first_and_its_workers_are_not_blamed(site, facts):
+    """For a while the worker's agent still lists the server as alive, and its requests to the server fail."""
+    site = site.model_copy(update={"nodes": {name: site.nodes[name] for name in ("m", "w")}})
+    consul = facts["w"]["consul"]
+    consul.update(error="500: No known Consul servers", leader="", peers=[])
+    consul["members"] = {name: consul["members"][name] for name in ("m", "w")}
+    unreachable = {"m": SshError("unreachable", "no answer", "switch it on")}
+    cluster, findings = evaluate_facts(site, {"w": facts["w"]}, unreachable)
+    assert list(findings) == [("m", "unreachable"), ("m", "consul-quorum")]
+    assert not cluster.consul.is_met
+
+
 def test_two_lost_managers_break_both_quorums_and_mark_consul_stale(site, facts):
     unreachable = take_offline(facts, "m", "a")
     facts["b"]["nodes"] = []

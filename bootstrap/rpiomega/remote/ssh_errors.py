@@ -53,7 +53,8 @@ _CAUSES = [
         r"Connection refused",
         "refused",
         "{at} is up, but no SSH server answers",
-        "enable SSH (an empty file `ssh` on the boot partition, or raspi-config), check users.port",
+        "if the board is booting, wait; otherwise check users.port, or enable SSH (Raspberry Pi OS: an empty file "
+        "`ssh` on the boot partition)",
     ),
     (
         r"timed out|No route to host|Network is unreachable|Host is down",

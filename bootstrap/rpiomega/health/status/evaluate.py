@@ -16,7 +16,7 @@ OFFLINE_CHECKS = ("unreachable", "busy", "swarm", "consul", "salt-minion", "salt
 
 
 def evaluate(cluster: ClusterView) -> list[Finding]:
-    """Return all findings, the most severe first."""
+    """Return all findings: unreachable nodes, then the others by severity."""
     findings = [
         *_unreachable(cluster),
         *_not_bootstrapped(cluster),
@@ -32,7 +32,8 @@ def evaluate(cluster: ClusterView) -> list[Finding]:
     for name in cluster.facts:
         findings += _node(cluster, name)
     findings = [finding for finding in findings if not _caused_by_maintenance(cluster, finding)]
-    return ordered([*findings, *_maintenance(cluster)])
+    # An offline node comes first, because it causes most of the other errors.
+    return sorted(ordered([*findings, *_maintenance(cluster)]), key=lambda finding: finding.check != "unreachable")
 
 
 def _node(cluster: ClusterView, name: str) -> Iterator[Finding]:
@@ -318,6 +319,9 @@ def _readdress_hint(cluster: ClusterView, name: str, swarm: Swarm) -> str:
 
 def _consul_membership(cluster: ClusterView, name: str) -> Iterator[Finding]:
     error, state = cluster.facts[name].consul.error, cluster.members.get(name, Member()).state
+    servers = {cluster.site.master.name, *(node.name for node in cluster.site.managers)}
+    if error and cluster.consul_stale and servers & cluster.unreachable.keys():
+        return  # a consequence of the unreachable server
     if error:
         yield Finding(name, "consul", "error", f"Consul agent: {error}", apply_hint(name))
     elif state != "alive":

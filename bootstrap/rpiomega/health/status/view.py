@@ -223,5 +223,7 @@ def _add_consul(cluster: ClusterView) -> None:
     cluster.consul_leader = names.get(address, address)
     servers = [name for name, member in cluster.members.items() if member.server and member.state != "left"]
     voters = [names.get(peer, peer) for peer in best.peers] or servers
-    up = sum(cluster.members.get(name, Member()).state == "alive" for name in voters)
-    cluster.consul = Quorum(len(voters), up)
+    up = {name for name in voters if cluster.members.get(name, Member()).state == "alive"}
+    if not cluster.consul_leader:  # gossip needs some time to notice that a server is off
+        up -= cluster.unreachable.keys() - cluster.busy
+    cluster.consul = Quorum(len(voters), len(up))
