@@ -68,7 +68,8 @@ def undrain(node, test=False):
     """
     Return a node to service, with the availability that it had before `swarm.drain`.
 
-    An availability that the user has set during the maintenance is kept, and so are the node's labels.
+    An availability that the user has set during the maintenance is kept, and so are the node's labels. Waits up to
+    two minutes for the services that were stopped for the node; the comment names those that are still starting.
 
     :param node: the node's name
     :param test: only return what would be done

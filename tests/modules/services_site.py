@@ -65,7 +65,8 @@ class Swarm:
         if changed.get("web"):
             container = {**container, **_serving(next(self._bases))}
         if changed.get("volume"):
-            container["Mounts"] = [{"Type": "volume", "Source": changed["volume"], "Target": "/data"}]
+            volume = {"Type": "volume", "Source": changed["volume"], "Target": "/data"}
+            container["Mounts"] = [*container.get("Mounts", []), volume]
         placement = {"Constraints": changed["constraints"]} if changed.get("constraints") else {}
         template = {
             "ContainerSpec": container,

@@ -17,7 +17,7 @@ consul, formed, swarm = swarm_site.consul, services_site.formed, services_site.s
 
 def test_a_node_is_drained_and_then_restored(swarm):
     swarm.create("web", 3)
-    swarm.create("db", 1, volume="data", on="pi3")
+    swarm.create("db", 1, volume="data", on="pi3", web=True)  # its health check delays the start
     swarm.set("pi3", "active", disk="ssd")
     before, tasks = swarm.specs(), swarm.tasks("web")
     ahead = swarm.minion.call("swarm.drain", "pi3", test=True)
@@ -36,7 +36,7 @@ def test_a_node_is_drained_and_then_restored(swarm):
     assert swarm.minion.call("swarm.drain", "pi3")["result"] is True
 
     assert swarm.minion.call("swarm.undrain", "pi3")["availability"] == "active"
-    until(lambda: list(swarm.tasks("db").values()) == ["pi3"], 30, "db to run where its data is")
+    assert list(swarm.tasks("db").values()) == ["pi3"], "undrain returned before the service was running"
     assert swarm.specs() == before
     assert swarm.minion.call("swarm.maintenance") == {}
 

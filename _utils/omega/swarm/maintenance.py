@@ -39,6 +39,8 @@ log = logging.getLogger(__name__)
 KEYS = PREFIX + "maintenance/"  # <name>: the JSON value of a Maintenance
 LOCK = PREFIX + "tasks-lock"  # held while tasks are moved between nodes
 RESCHEDULE_TIMEOUT = 30.0  # seconds for the swarm to schedule waiting tasks on a node that is ready
+START_TIMEOUT = 120.0  # seconds for those tasks to start and become healthy
+STARTING_STATES = ("assigned", "accepted", "preparing", "ready", "starting")
 DRAINING, DRAINED, ENDING = "draining", "drained", "ending"
 # {state: availabilities that rpiomega sets in that state}. Any other availability was set by the owner.
 MANAGED_AVAILABILITIES = {DRAINING: (labels.PAUSE, labels.DRAIN), DRAINED: (labels.DRAIN,), ENDING: ()}
@@ -401,6 +403,13 @@ def _unassigned(engine: Engine, node: Node, services: dict[str, str]) -> str:
     return ", ".join(name for service, name in services.items() if service not in assigned)
 
 
+def _starting(engine: Engine, node: Node, services: dict[str, str]) -> str:
+    """Return the names of the services that have a task starting on the node, separated by commas."""
+    tasks = engine.listed("tasks", {"node": node.id, "desired-state": "running"})
+    starting = {task["ServiceID"] for task in tasks if task["Status"]["State"] in STARTING_STATES}
+    return ", ".join(name for service, name in services.items() if service in starting)
+
+
 def is_due(record: Maintenance, node: Node | None, time: datetime.datetime) -> bool:
     """Return whether a maintenance should be ended at `time`. `node` is None if the swarm has no such node."""
     if record.state == ENDING:  # its services wait for a node that was not ready
@@ -434,7 +443,7 @@ def try_end(engine: Engine, store: Store, name: str) -> bool:
 
 def undrain(engine: Engine, store: Store, name: str, test: bool = False) -> dict[str, Any]:
     """
-    End the maintenance of a node.
+    End the maintenance of a node, and wait for the services that resume on it.
 
     :param test: only report what would be done
     :return: {"node", "result", "comment", "availability", "waits"}; `waits` lists the services that wait for the node
@@ -453,6 +462,7 @@ def undrain(engine: Engine, store: Store, name: str, test: bool = False) -> dict
         comment = f"{name} would get its availability {record.availability} back"
         return {"node": name, "result": None, "comment": comment, "availability": record.availability, "waits": []}
     with tasks_lock(store) as lock:
+        resumed = retried(lambda: _waiting(engine, record.node_id), engine)
         waits = finish(engine, store, lock, name)
     node = find(engine, store.snapshot().published, name)
     availability = node.availability if node else ""
@@ -460,6 +470,9 @@ def undrain(engine: Engine, store: Store, name: str, test: bool = False) -> dict
         comment = f"{name} is not in the swarm any more"
     elif node.ready:
         comment = f"{name} is back, its availability is {availability}"
+        probe = reconnecting(functools.partial(_starting, engine, node, resumed), engine)
+        if late := until_clear(probe, START_TIMEOUT, description=f"{', '.join(resumed.values())} to start"):
+            comment += f"; not running yet: {late}"
     elif availability == labels.ACTIVE:
         comment = f"{name} does not answer: it takes services again once it is on"
     else:
