@@ -1,5 +1,6 @@
 """Running on many nodes in parallel: cancellation and its order."""
 
+import io
 import os
 import re
 import signal
@@ -39,6 +40,21 @@ def test_a_non_utf8_line_is_logged_and_displayed(tmp_path, capsys):
     report.write(sys.stdout, report.diffs(bulk))
     assert "K\\udcfcche" in capsys.readouterr().out
     assert "K\\udcfcche" in bulk.rows["a"].log_file.read_text()
+
+
+def test_without_a_terminal_a_long_run_prints_the_current_step(tmp_path, monkeypatch):
+    monkeypatch.setattr(bulks, "HEARTBEAT_INTERVAL", 0)
+    output = io.StringIO()
+    bulk = Bulk(["a"], tmp_path, 1, Console(file=output))
+    bulk.print_lines = False
+
+    def work(row):
+        row.start("state.apply")
+        row.event({"event": "progress", "what": "", "detail": "pkg.installed docker"})
+        until(lambda: "a: state.apply pkg.installed docker" in output.getvalue(), 10)
+
+    bulk.run(work, lambda: None)
+    assert bulk.rows["a"].state == "done"
 
 
 def test_a_full_disk_under_the_logs_stops_no_node(tmp_path):

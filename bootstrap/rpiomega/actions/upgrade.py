@@ -89,7 +89,8 @@ class ClusterUpgrade:
         """Return the phases. A dry run has its own, because the master plans again when the upgrade starts."""
         check = Phase("Check the master", self._check_master, read_only=True)
         if self._session.dry_run:
-            return [check, Phase("Plan the upgrade", self._print_plan, read_only=True)]
+            title = "Plan the upgrade: update the package lists and test the states on every node"
+            return [check, Phase(title, self._print_plan, read_only=True)]
         return [check, Phase("Send the site file", self._send_site_file), Phase("Upgrade the nodes", self._upgrade)]
 
     def _check_master(self) -> None:

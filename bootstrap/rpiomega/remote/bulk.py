@@ -22,6 +22,7 @@ from rich.text import Text
 from rpiomega.errors import NodeError, NodesFailed, Stopped
 
 MAX_LOG_SIZE = 5_000_000  # bytes; a larger log is rotated to NAME.log.1 when it is next opened
+HEARTBEAT_INTERVAL = 30  # seconds between progress lines when there is no live table
 STYLES = {"failed": "red", "done": "green", "stopped": "yellow"}
 
 
@@ -133,6 +134,11 @@ class Row:
         self.log(self.detail)
 
     @property
+    def activity(self) -> str:
+        """The current step and its progress."""
+        return f"{self.step} {self.detail}".strip()
+
+    @property
     def seconds(self) -> float:
         """The time spent on the node."""
         return (self.ended or time.monotonic()) - self.began if self.began else 0.0
@@ -217,13 +223,21 @@ class Bulk:
         ended: SimpleQueue[Future[None]] = SimpleQueue()
         for future in (*futures, self._output_closed):
             future.add_done_callback(ended.put)
-        pending = set(futures)
+        pending, reported_at = set(futures), time.monotonic()
         while pending:
             # With a timeout: a signal that arrives just before this thread blocks does not wake it.
             with contextlib.suppress(Empty):
                 pending.discard(ended.get(timeout=1))
             if self._output_closed.done():
                 raise KeyboardInterrupt
+            if not self.live and time.monotonic() - reported_at >= HEARTBEAT_INTERVAL:
+                reported_at = time.monotonic()
+                self._print_running()
+
+    def _print_running(self) -> None:
+        for row in self.rows.values():
+            if row.state == "running":
+                self._print(f"{row.name}: {row.activity} (running for {row.seconds:.0f} s)")
 
     def _run_node(self, work: Callable[[Row], None], row: Row) -> None:
         row.began, row.state = time.monotonic(), "running"
@@ -259,7 +273,10 @@ class Bulk:
 
     def _line(self, text: str) -> None:
         if self.print_lines:
-            self._output(self.console.print, text, markup=False, highlight=False, soft_wrap=True)
+            self._print(text)
+
+    def _print(self, text: str) -> None:
+        self._output(self.console.print, text, markup=False, highlight=False, soft_wrap=True)
 
     def _output(self, write: Callable[..., None], *arguments: Any, **options: Any) -> None:
         with self._lock:
@@ -286,6 +303,6 @@ class Bulk:
         table = Table("node", "step", "state", "changed", "s", box=None)
         for row in self.rows.values():
             state = f"[{STYLES[row.state]}]{row.state}[/]" if row.state in STYLES else row.state
-            step = Text(f"{row.step} {row.detail}".strip())  # not markup: the node sends the detail
+            step = Text(row.activity)  # not markup: the node sends the detail
             table.add_row(row.name, step, state, " ".join(row.changed), f"{row.seconds:.0f}")
         return table

@@ -167,7 +167,7 @@ class Session:
     def bulk(self, names: Iterable[str], *, quiet: bool = False, all_at_once: bool = False) -> Bulk:
         """Return a Bulk that has not run yet, for callers that need more control than `run` gives.
 
-        :param quiet: for queries: show progress only on a terminal, on standard error
+        :param quiet: for queries: show progress on standard error; without a terminal, only that of a long run
         :param all_at_once: ignore `jobs`, because the nodes wait for each other
         """
         names = list(names)
