@@ -65,6 +65,9 @@ def test_f44_a_missing_memory_cgroup_is_a_warning_with_the_flags(tmp_path):
     assert problems == []
     assert "cgroup_enable=memory cgroup_memory=1" in warnings[0]
     assert "reboot" in warnings[0]
+    (tmp_path / "run/systemd").mkdir(parents=True)
+    (tmp_path / "run/systemd/container").write_text("docker\n")
+    assert host_problems(local, root=str(tmp_path)) == ([], []), "a container has no kernel command line"
 
 
 def test_f43_the_nftables_backend_is_refused(tmp_path):

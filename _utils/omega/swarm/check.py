@@ -132,7 +132,7 @@ def host_problems(local: LocalNode, min_free_mb: int = 0, root: str = "/") -> tu
     Return (problems, warnings) of this host. A problem prevents swarm membership; a warning limits a feature.
 
     :param min_free_mb: MiB that must be free in the engine's data directory
-    :param root: directory that contains etc, sys and lib/modules
+    :param root: directory that contains etc, run, sys and lib/modules
     """
     problems, warnings = [], []
     settings = _settings(root)
@@ -146,7 +146,8 @@ def host_problems(local: LocalNode, min_free_mb: int = 0, root: str = "/") -> tu
             "the kernel has no vxlan module, so overlay networks cannot work: install the package with the "
             "kernel's extra modules (Ubuntu: linux-modules-extra-raspi) and reboot"
         )
-    if "memory" in local.warnings:
+    # In a container, such as a virtual Pi, the host's kernel decides.
+    if "memory" in local.warnings and not os.path.exists(os.path.join(root, "run/systemd/container")):
         warnings.append(
             "the memory cgroup is off, so memory limits do not work: add `cgroup_enable=memory cgroup_memory=1` to "
             "the kernel command line (`rpiomega bootstrap` does) and reboot"
