@@ -89,6 +89,7 @@ def up(name: str, **options: Any) -> None:
         click.echo(f"limit {feature}: {effect}")
     click.echo(f"lab {name}: {started.nodes} nodes; rpiomega lab ssh --name {name} {started.node_names()[0]}")
     click.echo(f"site file: {started.site_file}")
+    click.echo(f"next: rpiomega up --site {os.path.relpath(started.site_file)}")
 
 
 @lab.command()
