@@ -42,4 +42,5 @@ nav:
       - explanation/architecture.md
       - explanation/data.md
       - explanation/reliability.md
+      - security.md
       - explanation/benchmarks.md
