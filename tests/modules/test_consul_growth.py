@@ -7,7 +7,7 @@ from pathlib import Path
 import failing_engine
 import pytest
 import tiny_image
-from consul_server import ConsulServer, wait_voters
+from consul_server import ConsulCluster, ConsulServer, wait_voters
 from consul_site import ConsulSite, until
 from dockerds import missing
 
@@ -230,6 +230,16 @@ def test_a_snapshot_restores_record_and_tokens_after_a_total_loss():
         for agent in site:
             agent.client().wait_ready(30)
             until(lambda agent=agent: agent.client().get(RECORD).json() == VALUE, f"{agent.name} reads the record")
+
+
+@pytest.mark.cluster
+def test_a_snapshot_can_be_saved_directly_after_a_change_of_the_servers(tmp_path):
+    with ConsulCluster(3) as cluster:
+        client = cluster.leader().client()
+        wait_voters(client)
+        follower = f"127.0.0.1:{cluster.followers()[0].ports['server']}"
+        client.request("delete", "/v1/operator/raft/peer", [("address", follower)])
+        assert snapshot.save(client, str(tmp_path / "consul.snap"))["index"]
 
 
 def test_only_complete_snapshots_rotate_out_old_ones(consul_server, tmp_path, monkeypatch):

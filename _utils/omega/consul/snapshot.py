@@ -17,6 +17,7 @@ from omega.core import files
 
 NAME_FORMAT = "consul-%Y%m%dT%H%M%SZ.snap"
 NAME_PATTERN = re.compile(r"consul-\d{8}T\d{6}Z\.snap")
+BARRIER_KEY = "rpiomega/consul/snapshot-barrier"  # never exists
 
 
 def save(client: Client, path: str, stale: bool = False) -> dict[str, Any]:
@@ -27,8 +28,7 @@ def save(client: Client, path: str, stale: bool = False) -> dict[str, Any]:
     :param stale: allow a stale read, which works without a leader
     :raises ConsulError: the request or the write failed, or the checksums do not match
     """
-    params = [("stale", "1")] if stale else []
-    content = client.request("get", "/v1/snapshot", params, action="saving a snapshot", raw=True)[1] or b""
+    content = _download(client, stale)
     info = _verify(content, path)
     try:
         with files.replacing(path) as file:
@@ -85,6 +85,22 @@ def restore(client: Client, path: str) -> None:
     content = _read(path)
     _verify(content, path)
     client.request("put", "/v1/snapshot", data=content, action="restoring a snapshot")
+
+
+def _download(client: Client, stale: bool) -> bytes:
+    def request() -> bytes:
+        params = [("stale", "1")] if stale else []
+        return client.request("get", "/v1/snapshot", params, action="saving a snapshot", raw=True)[1] or b""
+
+    try:
+        return request()
+    except ConsulError as error:
+        if "wait until the configuration entry" not in str(error):
+            raise
+    # Raft takes no snapshot while its last log entry is a change of the servers, such as a promotion to voter
+    # (hashicorp/raft, snapshot.go: takeSnapshot). Any write appends an entry.
+    client.delete(BARRIER_KEY)
+    return request()
 
 
 def _read(path: str) -> bytes:

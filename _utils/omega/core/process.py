@@ -41,7 +41,7 @@ def run(command: Sequence[str], timeout: float, stdin: str = "", **options: Any)
     `stderr`. A caller that ignores the exit code should check `Result.aborted`.
 
     :param timeout: seconds, after which the program is killed; extended while the node is busy
-    :param stdin: the program's standard input
+    :param stdin: the program's standard input; at most a pipe's capacity, 64 KiB
     :param options: passed to `subprocess.Popen`, such as ``env`` and ``cwd``
     """
     pipe = subprocess.PIPE
