@@ -13,7 +13,7 @@ from botocore.exceptions import ClientError
 
 from rpiomega.backup.account import Account
 from rpiomega.backup.init import BackupSetup
-from rpiomega.node import backup_kit
+from rpiomega.node import backup_kit, mark
 from rpiomega.remote import agent
 from rpiomega.remote.node import Node
 from rpiomega.remote.ssh import Remote
@@ -42,6 +42,7 @@ class Board:
         self.root, self.fail, self.jobs = root, None, 0
         self.pool = types.SimpleNamespace(stop=types.SimpleNamespace(is_set=lambda: False))
         (root / "etc/rpiomega/secrets").mkdir(mode=0o700, parents=True)
+        (root / mark.PATH[1:]).write_text(mark.text("omega", "pi1"))
 
     def start(self, script, read_only=False):
         self.jobs += 1

@@ -192,7 +192,7 @@ def fields(**given):
     return {
         "cluster": "omega", "bucket": BUCKET, "endpoint": "https://s3.us-west-004.backblazeb2.com",
         "region": "us-west-004", "key_id": "0014a48", "key": "K004a+/b", "recovery": phrase.generate(),
-        "nodes": ["pi1", "pi2"], **given,
+        "master": "pi1", "nodes": ["pi1", "pi2"], **given,
     }  # fmt: skip
 
 
@@ -211,6 +211,7 @@ def test_a_kit_is_read_back_from_page_and_code():
         (lambda page, made: page.replace("pi1 pi2", "pi1"), "checksum"),
         (lambda page, made: page.replace(made["recovery"].split()[3], "zzzz", 1), "unknown_word"),
         (lambda page, made: page.replace(made["recovery"], made["recovery"].rpartition(" ")[0]), "word_count"),
+        (lambda page, made: page.replace("pi1\nnodes:", "pi2\nnodes:"), "checksum"),
         (lambda page, made: page.replace("bucket:", "bukcet:"), "missing_field"),
         (lambda page, made: page.replace("pi1 pi2", "pi1 -rf"), "invalid_field"),
     ],

@@ -71,7 +71,7 @@ class Lost:
     """A master `pi1` whose group `salt` was saved; then there are `kit`, and in `blank` a board without anything."""
 
     def __init__(self, service, tmp_path):
-        self.service, self.tmp_path = service, tmp_path
+        self.service, self.tmp_path, self.of_node = service, tmp_path, {}
         self.board = backup_master.Board(tmp_path / "root")
         backup_master.init(service, self.board)
         self.site = backup_master.text(service)
@@ -84,7 +84,7 @@ class Lost:
         (self.board.root / KEYS / "minions").chmod(0o750)
         self._repository()
         self.saved = self.save()
-        self.kit = kits.read_from_master(self.board)
+        self.kit = kits.read_from_master(self.board, "pi1")
         self.kit["nodes"] = ["pi1", "pi2"]
         self.repositories = Repositories(self.kit, restic_program.path())
 
@@ -107,12 +107,12 @@ class Lost:
             restic.run(own, ["init"])
             phrase = str(self.board.folder / "recovery")
             restic.run(own, ["key", "add", "--user", "rpiomega", "--host", "recovery", "--new-password-file", phrase])
-            if node == "pi1":
-                self.repository = own
+            self.of_node[node] = own
+        self.repository = self.of_node["pi1"]
 
-    def save(self, cluster="omega", node="pi1"):
+    def save(self, cluster="omega", node="pi1", into="pi1"):
         """Save the group as a run does, in a process for which the board's folder is /etc and /srv."""
-        given = {"root": str(self.tmp_path), "cluster": cluster, "node": node, **vars(self.repository)}
+        given = {"root": str(self.tmp_path), "cluster": cluster, "node": node, **vars(self.of_node[into])}
         own = self.board.root
         mounts = f"mount -t overlay -o lowerdir={own}/etc:/etc none /etc && mount --bind {own}/srv /srv"
         command = ["unshare", "--mount", "sh", "-c", f'{mounts} && exec "$@"', "sh", sys.executable, "-c", SAVE]
@@ -153,7 +153,7 @@ def lost(made, tmp_path):
 
 
 def test_a_blank_board_gets_secrets_keys_and_site_file_with_the_kit_alone(lost):
-    archive = lost.read("")
+    archive = lost.read()
     assert (archive.site.master.name, archive.site.cluster) == ("pi1", "omega")
     shown = lost.write(archive, dry_run=True)
     assert shown.status == "would change"
@@ -205,7 +205,7 @@ def test_a_snapshot_of_another_cluster_or_node_is_refused(lost):
         assert refusal(lost) == "other_cluster"
     assert refusal(lost, "pi2") == "no_snapshot"
     assert refusal(lost, "pi9") == "unknown_node"
-    assert refusal(lost, "", 1_000_000_000) == "no_snapshot"
+    assert refusal(lost, "pi1", 1_000_000_000) == "no_snapshot"
     wrong = dataclasses.replace(lost.repositories, kit={**lost.kit, "recovery": "these are other words"})
     assert refusal(lost, repositories=wrong) == "wrong_phrase"
 
@@ -219,13 +219,34 @@ def test_secrets_of_another_bucket_are_refused(lost):
     assert refusal(lost) == "other_cluster"
 
 
+def test_a_newer_master_backup_in_the_repository_of_a_worker_is_ignored(lost, tmp_path):
+    """The worker knows even the recovery phrase, as a former master does."""
+    site_file = lost.board.root / "srv/rpiomega/pillar/site.sls"
+    site_file.write_text(backup_master.text(lost.service, names=("pi2", "pi1")))
+    forged = lost.save(node="pi2", into="pi2")
+    site_file.write_text(lost.site)
+    try:
+        assert master_archive.load(Session(tmp_path / "site.sls"), lost.kit).site.master.name == "pi1"
+        # A kit from before `move-master`: the owner's site file names the new master.
+        (tmp_path / "site.sls").write_text(backup_master.text(lost.service, names=("pi2", "pi1")))
+        assert master_archive.load(Session(tmp_path / "site.sls"), lost.kit).site.master.name == "pi2"
+    finally:
+        restic.run(lost.of_node["pi2"], ["forget", forged])
+
+
+def test_a_master_backup_that_is_dated_in_the_future_is_ignored(lost):
+    restic.run(lost.repository, ["rewrite", "--new-time", "2099-01-01 00:00:00", lost.saved])
+    assert snapshot.find(lost.repositories, "pi1", 0).id == lost.saved
+
+
 def test_a_node_that_does_not_know_the_recovery_phrase_is_not_taken_for_the_master(lost):
+    """The site file may give the role to a node that wrote its snapshots as a worker."""
     path = lost.board.folder / "recovery"
     before = path.read_text()
     path.write_text("guessed by a worker")
     lost.save()
     path.write_text(before)
-    assert refusal(lost, "") == "no_snapshot"
+    assert refusal(lost) == "other_cluster"
 
 
 def test_a_dry_run_writes_no_site_file_and_prints_no_secret(lost, tmp_path, monkeypatch):

@@ -263,6 +263,7 @@ KIT = {
         (False, "", "never", "warning"),
         (True, "", "", ""),
         (True, "recovery", "out of date", "warning"),
+        (True, "master", "out of date", "warning"),
         (True, "nodes", "out of date", "warning"),
         (True, "bucket.json", "bucket.json, or the key or the passphrase", "error"),
     ],
@@ -279,6 +280,8 @@ def test_a_kit_that_was_not_checked_since_it_changed_is_reported(board, checked,
     if changed == "nodes":
         (folder / "nodes/w").mkdir(parents=True)
         (folder / "nodes/w/key").write_text(KIT["reader"])
+    elif changed == "master":
+        put(board, "/etc/rpiomega/node.json", {"cluster": "home", "node": "new"})
     elif changed:
         put(board, f"{backup_kit.FOLDER}/{changed}", "another")
     seen = found(board, "m")

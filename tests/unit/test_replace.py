@@ -117,7 +117,7 @@ def test_the_new_boards_own_address_is_checked_and_stays_out_of_the_site():
 def test_bad_input_ends_before_any_board_is_asked(tmp_path, monkeypatch, arguments, said):
     monkeypatch.chdir(tmp_path)
     kit = {"cluster": "omega", "bucket": "pi-backups", "endpoint": "https://s3.example.org", "region": "eu"}
-    kit |= {"key_id": "1", "key": "k", "recovery": phrase.generate(), "nodes": ["m", "w"]}
+    kit |= {"key_id": "1", "key": "k", "recovery": phrase.generate(), "master": "m", "nodes": ["m", "w"]}
     (tmp_path / "f").write_text(json.dumps(kit))
     (tmp_path / "site.sls").write_text(
         json.dumps(

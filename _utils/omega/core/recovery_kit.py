@@ -18,7 +18,7 @@ from omega.core.errors import Failure
 
 FOLDER = f"{layout.SECRETS}/backup"
 MARK = "kit.json"
-FIELDS = ("cluster", "bucket", "endpoint", "region", "key_id", "key", "recovery", "nodes")
+FIELDS = ("cluster", "bucket", "endpoint", "region", "key_id", "key", "recovery", "master", "nodes")
 
 
 def digest(fields: dict[str, Any]) -> str:
@@ -39,9 +39,10 @@ def key_file(text: str | None) -> dict[str, str]:
     return values
 
 
-def fields(folder: str = FOLDER) -> dict[str, Any]:
+def fields(master: str, folder: str = FOLDER) -> dict[str, Any]:
     """Return the kit's FIELDS from the files of the master's secrets.
 
+    :param master: the master's node name; a restore reads the master's files only from that node's repository
     :raises Failure: a file is missing or damaged
     """
     hint = "run `rpiomega backup init` on the workstation"
@@ -56,17 +57,19 @@ def fields(folder: str = FOLDER) -> dict[str, Any]:
         ) from None
     if not kit["recovery"]:
         raise Failure("the passphrase of the kit is empty", hint, folder)
+    kit["master"] = master
     nodes = os.path.join(folder, "nodes")
     names = os.listdir(nodes) if os.path.isdir(nodes) else []
     kit["nodes"] = sorted(name for name in names if os.path.exists(os.path.join(nodes, name, "key")))
     return kit
 
 
-def mark(folder: str = FOLDER) -> dict[str, Any]:
+def mark(master: str, folder: str = FOLDER) -> dict[str, Any]:
     """
     Return ``{"hash", "checked", "stale"}`` for the last verification of the kit.
 
-    "hash" and "checked" are "" and 0 if there was none. "stale" is whether the secrets have changed since.
+    "hash" and "checked" are "" and 0 if there was none. "stale" is whether the secrets or the master have changed
+    since.
 
     :raises Failure: as `fields`
     """
@@ -75,7 +78,7 @@ def mark(folder: str = FOLDER) -> dict[str, Any]:
         record = json.loads(_read(folder, MARK))
     record = record if isinstance(record, dict) else {}
     last = str(record.get("hash") or "")
-    return {"hash": last, "checked": record.get("checked") or 0, "stale": last != digest(fields(folder))}
+    return {"hash": last, "checked": record.get("checked") or 0, "stale": last != digest(fields(master, folder))}
 
 
 def _read(folder: str, name: str) -> str:

@@ -22,7 +22,7 @@ from rpiomega.remote.session import Session
 
 def render(session: Session) -> tuple[str, str]:
     """Return the kit's page, and its QR code as SVG."""
-    fields, formula = kits.read_from_master(session.master().remote), session.site.formula
+    fields, formula = kits.read_from_master(session.master().remote, session.site.master.name), session.site.formula
     install = kits.install_instructions(formula.remote, formula.branch)
     return kits.render_page(fields, time.time(), install), kits.render_qr_code(fields)
 
@@ -48,7 +48,7 @@ def check(session: Session, kit: dict[str, Any]) -> None:
     """Open every repository with the kit alone, then record the check on the master if it is reachable.
 
     :raises ChecksFailed: a repository did not open
-    :raises Refused: ``stale``: the master has a newer key, phrase or list of nodes
+    :raises Refused: ``stale``: the master has moved, or has a newer key, phrase or list of nodes
     """
     repositories, failed = Repositories(kit, restic_program.path(session.say)), False
     session.say(f"opening {len(kit['nodes'])} repositories with {repositories.restic}")
@@ -67,7 +67,7 @@ def check(session: Session, kit: dict[str, Any]) -> None:
         return
     if not current:
         missing = [name for name in session.site.nodes if name not in kit["nodes"]]
-        reason = f"it lacks {', '.join(missing)}" if missing else "the key, the phrase or the nodes have changed"
+        reason = f"it lacks {', '.join(missing)}" if missing else "its key, phrase, master or nodes have changed"
         raise Refused("stale", f"this kit opens its repositories, but is stale: {reason}", "rpiomega backup kit")
     session.say(f"the kit is complete and current; {session.site.master.name} recorded the check")
 
@@ -84,7 +84,7 @@ def download_repository(
     """
     if not re.fullmatch(r"[a-z0-9][a-z0-9-]*", node):
         raise BadInput(f"{report.printable(node)} is not a valid node name")
-    kit = kit or kits.read_from_master(session.master().remote)
+    kit = kit or kits.read_from_master(session.master().remote, session.site.master.name)
     endpoint = session.site.b2.endpoint if session.site_file.exists() else ""
     account, bucket = Account(kit["key_id"], kit["key"], endpoint), kit["bucket"]
     marker = _start_download(folder, {"bucket": bucket, "node": node, "at": at})

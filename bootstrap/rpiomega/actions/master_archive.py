@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from pathlib import Path
 
 from rpiomega.backup import restic_program, site_files
@@ -73,9 +74,14 @@ def load(session: Session, source: Source, passphrase_file: Path | None = None, 
         _require_matching_kit(site, source)
     repositories = Repositories(source, restic_program.path(session.say))
     session.say(f"reading the master's backup with {repositories.restic}")
-    newest = snapshot.find(repositories, site.master.name if site else "", at)
+    newest = snapshot.find(repositories, site.master.name if site else source["master"], at)
     archive = snapshot.read(repositories, newest)
     session.say(f"{newest}: {archive.describe()}")
+    if not site and (at or time.time()) - newest.time > archive.site.backup.max_age * 3600:
+        session.warn(
+            f"warning: this backup is old. If the master has moved from {newest.node} since the kit was written, use a "
+            "newer kit; or name the new master in the kit's line `master:`, and delete the line `check:`"
+        )
 
     def read_copy(key: str, name: str) -> bytes:
         if key.startswith(site_files.CONSUL_IMAGE):  # too large for an archive

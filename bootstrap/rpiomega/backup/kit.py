@@ -31,6 +31,7 @@ LABELS = {  # label on the page -> field
     "key id": "key_id",
     "key": "key",
     "recovery phrase": "recovery",
+    "master": "master",
     "nodes": "nodes",
 }
 PATTERNS = {"endpoint": r"https?://[^\s/@]+/?", "bucket": r"[A-Za-z0-9-]{6,63}", "region": r"\S+"}
@@ -42,7 +43,7 @@ Anyone with this page can read every backup, but cannot delete any. Keep it on p
 
 {lines}
 
-Test the kit now, and after each change of keys or nodes:
+Test the kit now, and after each change of keys, nodes or the master:
     rpiomega backup kit --check FILE        (or `-`, and type the lines above)
 
 To restore the cluster you need this page, and a Linux machine with git and Python 3.11 or newer.
@@ -52,26 +53,27 @@ To restore the cluster you need this page, and a Linux machine with git and Pyth
 2. Type the lines from `cluster` to `check` above into a file, kit.txt.
 3. Prepare blank boards as in README.md (your SSH key, sudo without a password), at the addresses of the lost nodes.
 4. Restore. The site file and the files that it names come from the backup; restic is downloaded.
-    rpiomega restore cluster --from kit.txt --dry-run         # shows what would be restored
-    rpiomega restore cluster --from kit.txt                   # all boards are lost
-    rpiomega replace MASTER --from kit.txt                    # only the master is lost
+    rpiomega restore cluster --from kit.txt --dry-run    # shows what would be restored
+    rpiomega restore cluster --from kit.txt    # all boards are lost
+    rpiomega replace {master} --from kit.txt    # only the master is lost
 
 As a last resort, restore by hand on any machine with restic 0.17 or newer (https://restic.net):
     export AWS_ACCESS_KEY_ID='{key_id}'  AWS_SECRET_ACCESS_KEY='(the key above)'  AWS_DEFAULT_REGION={region}
-    export RESTIC_REPOSITORY=s3:{endpoint}/{bucket}/hosts/{first}     # each node has its own repository
+    export RESTIC_REPOSITORY=s3:{endpoint}/{bucket}/hosts/{master}     # each node has its own repository
     restic --no-lock snapshots                                # the password is the recovery phrase above
     restic --no-lock restore latest --tag group=files --target ./restored
     restic --no-lock restore latest --tag group=volume:NAME --target ./restored    # a volume's files, or its dump
     restic --no-lock restore latest --tag group=salt --target ./restored           # the master's secrets and site file
 
 If an attacker deleted or overwrote backups, download an earlier state (docs/how-to/restore.md):
-    rpiomega backup past {first} --kit kit.txt --at '2026-05-01 03:00' --into ./repository
+    rpiomega backup past {master} --kit kit.txt --at '2026-05-01 03:00' --into ./repository
 """
 
 
-def read_from_master(remote: Remote) -> Kit:
+def read_from_master(remote: Remote, master: str) -> Kit:
     """Return the kit for the master's current secrets. They pass through no job, event or log.
 
+    :param master: the master's node name
     :raises Refused: ``unreadable``, ``damaged``
     """
     files = " && ".join(f"cat {name} && printf '\\0'" for name in ("bucket.json", "reader", "recovery"))
@@ -87,7 +89,7 @@ def read_from_master(remote: Remote) -> Kit:
     except (ValueError, KeyError, TypeError):  # a traceback could quote a secret
         cause = f"bucket.json or reader in {backup_kit.FOLDER} on the master is damaged"
         raise Refused("damaged", cause, f"move the damaged file away, then {backup_kit.INIT}") from None
-    return kit | {"nodes": sorted(path.split("/")[1] for path in key_paths.splitlines())}
+    return kit | {"master": master, "nodes": sorted(path.split("/")[1] for path in key_paths.splitlines())}
 
 
 def install_instructions(remote: str = "", branch: str = "", checkout: Path = Path(__file__).parent) -> str:
@@ -129,10 +131,9 @@ def render_page(kit: Kit, now: float, install: str = "") -> str:
     :param install: from `install_instructions`; by default those of this checkout
     """
     return PAGE.format(
-        **{name: kit[name] for name in ("cluster", "key_id", "region", "bucket", "endpoint")},
+        **{name: kit[name] for name in ("cluster", "key_id", "region", "bucket", "endpoint", "master")},
         date=time.strftime("%Y-%m-%d", time.localtime(now)),
         lines=_format_lines(kit),
-        first=kit["nodes"][0] if kit["nodes"] else "NODE",
         install=install or install_instructions(),
     )
 
@@ -160,12 +161,12 @@ def parse(text: str) -> Kit:
     for field, pattern in PATTERNS.items():
         if not re.fullmatch(pattern, kit[field]):
             raise Refused("invalid_field", f"the kit's {field} is invalid", COMPARE_HINT)
-    for name in kit["nodes"]:
+    for name in (kit["master"], *kit["nodes"]):
         if not re.fullmatch(r"[a-z0-9][a-z0-9-]*", name):
             raise Refused("invalid_field", f"{name} is not a valid node name", COMPARE_HINT)
     checksum = kit.pop("check", "")
     if checksum and checksum != _checksum(kit):
-        hint = "compare key, endpoint and nodes with the printed page"
+        hint = "compare key, endpoint, master and nodes with the printed page"
         raise Refused("checksum", "the kit does not match its line `check:`", hint)
     return kit
 

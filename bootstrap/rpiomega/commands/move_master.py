@@ -23,6 +23,6 @@ def move_master(session: Session, name: str) -> None:
     new master responds. Run the command again to resume after an interruption.
     """
     if run.move_master(session, session.select_one(name)):
-        backup = f"; rpiomega backup now{session.site_option}" if session.site.backup.bucket else ""
-        master = session.site.master.name
-        session.say(f"{master} is the master; next: rpiomega backup master FILE{session.site_option}{backup}")
+        master, option = session.site.master.name, session.site_option
+        backup = f"; rpiomega backup now{option}; rpiomega backup kit{option}" if session.site.backup.bucket else ""
+        session.say(f"{master} is the master; next: rpiomega backup master FILE{option}{backup}")

@@ -8,6 +8,7 @@ from omega.core import recovery_kit
 from omega.core.errors import Failure
 from omega.core.recovery_kit import FIELDS, FOLDER, digest, key_file
 from rpiomega.node.errors import StepError
+from rpiomega.node.mark import of_board
 
 if TYPE_CHECKING:
     from rpiomega.node.board import Board
@@ -21,7 +22,7 @@ INIT = "run `rpiomega backup init` on the workstation"
 def fields(board: Board) -> dict[str, Any]:
     """Return the kit's fields from the files of the master. Raise StepError if a file is missing."""
     try:
-        return recovery_kit.fields(str(board.path(FOLDER)))
+        return recovery_kit.fields(of_board(board).node, str(board.path(FOLDER)))
     except Failure as error:
         raise StepError(f"{FOLDER}: {error.message}", error.hint) from None
 
@@ -29,6 +30,6 @@ def fields(board: Board) -> dict[str, Any]:
 def mark(board: Board) -> dict[str, Any]:
     """Return `recovery_kit.mark` of the board. Raise StepError as `fields`."""
     try:
-        return recovery_kit.mark(str(board.path(FOLDER)))
+        return recovery_kit.mark(of_board(board).node, str(board.path(FOLDER)))
     except Failure as error:
         raise StepError(f"{FOLDER}: {error.message}", error.hint) from None

@@ -5,6 +5,7 @@ from __future__ import annotations
 import base64
 import json
 import posixpath
+import time
 from dataclasses import dataclass
 from typing import Any
 
@@ -21,6 +22,7 @@ BACKUP_MANIFEST = "/rpiomega-manifest.json"
 RECOVERY_PHRASE = f"{layout.SECRETS}/backup/recovery"
 # `restic dump` omits the folder itself. The mode and owner of layout.SECRETS are needed, so its parent is dumped.
 DUMPED_FOLDERS = (posixpath.dirname(layout.SECRETS), SALT, layout.PILLAR)
+MAX_CLOCK_SKEW = 86400  # seconds that a snapshot may be ahead of this machine's clock
 MAX_SINGLE_FILES = 100  # each costs a run of restic
 OTHER_BACKUP = "choose an older backup with `rpiomega restore cluster --at`, or use a master archive"
 
@@ -41,24 +43,23 @@ class Snapshot:
 def find(repositories: Repositories, master: str, at: float) -> Snapshot:
     """Return the newest snapshot of a master's files.
 
-    :param master: the master's name; empty: search all repositories of the kit
-    :param at: the newest snapshot up to this time, in seconds since 1970; 0: no limit
+    Any node can write a group `salt` to its own repository, with any date, so no other repository is searched.
+
+    :param master: the master's name, from the site file or the kit
+    :param at: the newest snapshot up to this time, in seconds since 1970; 0: up to now
     :raises Refused: ``unknown_node``, ``no_snapshot``
-    :raises RepositoryError: a repository cannot be read
+    :raises RepositoryError: the repository cannot be read
     """
     nodes = repositories.kit["nodes"]
-    if master and master not in nodes:
+    if master not in nodes:
         cause = f"the kit does not list the master {master}, only {', '.join(nodes)}"
         raise Refused("unknown_node", cause, "use the kit and the site file of the same cluster")
-    candidates = []
-    for node in [master] if master else nodes:
-        entries = [entry for entry in repositories.snapshots(node, "salt") if not at or seconds(entry["time"]) <= at]
-        candidates += [Snapshot(node, entry["id"], seconds(entry["time"]), entry["paths"]) for entry in entries[-1:]]
-    for snapshot in sorted(candidates, key=lambda snapshot: snapshot.time, reverse=True):
-        if master or _is_from_master(repositories, snapshot):
-            return snapshot
-    cause = f"found no backup of the master{' from that time or earlier' if at else ''}"
-    raise Refused("no_snapshot", cause, "choose another --at, or name the cluster's site file with --site")
+    limit = at or time.time() + MAX_CLOCK_SKEW
+    entries = [entry for entry in repositories.snapshots(master, "salt") if seconds(entry["time"]) <= limit]
+    if not entries:
+        cause = f"found no backup of the master {master}{' from that time or earlier' if at else ''}"
+        raise Refused("no_snapshot", cause, "choose another --at, or name the cluster's site file with --site")
+    return Snapshot(master, entries[-1]["id"], seconds(entries[-1]["time"]), entries[-1]["paths"])
 
 
 def read(repositories: Repositories, snapshot: Snapshot) -> MasterArchive:
@@ -75,6 +76,10 @@ def read(repositories: Repositories, snapshot: Snapshot) -> MasterArchive:
     files = [item for folder in DUMPED_FOLDERS for item in _read_folder(repositories, snapshot, folder)]
     files += _read_stack_files(repositories, snapshot)
     archive = content.create(files, snapshot.time, origin)
+    # The node may have written this snapshot as a worker, but only a master knows the recovery phrase.
+    if archive.read(RECOVERY_PHRASE).decode(errors="replace").lower().split() != kit["recovery"].split():
+        cause = "it lacks the kit's recovery phrase, so the master of this cluster did not write it"
+        raise Refused("other_cluster", cause, OTHER_BACKUP, origin)
     bucket = _parse_json(archive.read(BUCKET_FILE), BUCKET_FILE, origin)
     _expect(bucket, {"cluster": kit["cluster"], "bucket": kit["bucket"]}, BUCKET_FILE, origin)
     site = {"cluster": archive.site.cluster, "master": archive.site.master.name}
@@ -88,12 +93,6 @@ def read_file(repositories: Repositories, snapshot: Snapshot, path: str) -> byte
     if [entry["type"] for entry in entries] != ["file"]:
         return b""
     return repositories.dump(snapshot.node, snapshot.id, path)
-
-
-def _is_from_master(repositories: Repositories, snapshot: Snapshot) -> bool:
-    """Any node can write a group `salt` to its own repository, but only a master knows the recovery phrase."""
-    phrase = read_file(repositories, snapshot, RECOVERY_PHRASE).decode(errors="replace")
-    return phrase.lower().split() == repositories.kit["recovery"].split()
 
 
 def _read_folder(repositories: Repositories, snapshot: Snapshot, folder: str) -> list[MasterFile]:
