@@ -52,6 +52,46 @@ def forget(node):
 
 
 @execution.errors_of_node
+def revoke(node):
+    """
+    Revoke the Consul token of a compromised node, and delete its secrets. Run this on the master.
+
+    :param node: the node's name
+    :return: dict: server (bool: the node is one of Consul's servers, which have all tokens)
+    :raises CommandExecutionError: as ``rpiomega.removal``
+
+    CLI Example:
+
+    .. code-block:: bash
+
+        salt rpiomega-master rpiomega.revoke rpiomega-4
+    """
+    return removal_node.revoke(removal_node.clients(__opts__, __pillar__, management=True), node)
+
+
+@execution.errors_of_node
+def rotate_consul(rebuild=False):
+    """
+    Generate a new gossip key for Consul. Run this on the master, then apply the state ``consul`` on all nodes at once.
+
+    The key reaches the nodes in their pillars. ``consul keyring`` would send it to every agent that has the old key.
+
+    :param rebuild: also generate a new CA and new tokens. The agents then discard their data and form a new cluster,
+        which gets a copy of the key/value store. Tokens and policies that you created yourself are lost
+    :return: True
+    :raises CommandExecutionError: this is not the master; with ``rebuild``, Consul is unavailable
+
+    CLI Example:
+
+    .. code-block:: bash
+
+        salt rpiomega-master rpiomega.rotate_consul
+    """
+    removal_node.rotate_secrets(removal_node.clients(__opts__, __pillar__, management=True), bool(rebuild))
+    return True
+
+
+@execution.errors_of_node
 def leave_consul(container=consul_agent.CONTAINER):
     """
     Make this node's Consul agent leave the cluster gracefully, and remove its container. Its data is kept.

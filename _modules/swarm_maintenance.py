@@ -1,7 +1,7 @@
 """
 Reconcile and remove the nodes of this node's Docker Swarm, and recover the swarm after a loss.
 
-Part of the execution module `swarm` (see swarm.py). Only `swarm.force_new_cluster` uses force.
+Part of the execution module `swarm` (see swarm.py). Only `swarm.evict` and `swarm.force_new_cluster` use force.
 """
 
 import functools
@@ -111,6 +111,45 @@ def drop(node, dead=False, timeout=60):
         salt rpiomega-master swarm.drop rpiomega-4 dead=True
     """
     return swarm_removal.drop(_engine(), _store(), str(node), dead, timeout)
+
+
+@execution.errors_of_node
+def exposure(manager=False):
+    """
+    Return what the entries that `swarm.evict` would remove have received from the swarm; on a manager.
+
+    :param manager: the compromised node is known to have been a manager, which receives everything
+    :return: dict: manager (bool), services (names), seen ("secret NAME" or "config NAME" of their known tasks), others
+        (the remaining secrets and configs, which forgotten tasks may have used), data (as in `swarm.removal`)
+    :raises CommandExecutionError: as `swarm.removal`
+
+    CLI Example:
+
+    .. code-block:: bash
+
+        salt rpiomega-master swarm.exposure
+    """
+    return swarm_removal.exposure(_engine(), _store(), site_nodes.nodes(_newest_site()), bool(manager))
+
+
+@execution.errors_of_node
+def evict(node):
+    """
+    Revoke both join tokens, and remove by force every entry that belongs to no node of the site file; on a manager.
+
+    `rpiomega remove NODE --compromised` calls this. Publish a worker token afterwards, with `swarm.rotate_tokens`.
+
+    :param node: name of the compromised node, whose keys in Consul are deleted
+    :return: list with a description of each removed entry
+    :raises CommandExecutionError: as `swarm.removal`; the remaining managers have no quorum
+
+    CLI Example:
+
+    .. code-block:: bash
+
+        salt rpiomega-master swarm.evict rpiomega-4
+    """
+    return swarm_removal.evict(_engine(), _store(), str(node), site_nodes.nodes(_newest_site()))
 
 
 @execution.errors_of_node

@@ -8,7 +8,7 @@ token before the token is registered, and no secret is ever read back from Consu
 import contextlib
 import os
 
-from omega.consul import agent, diagnose
+from omega.consul import agent, diagnose, transfer
 from omega.consul import client as consul_client
 from omega.consul import servers as consul_servers
 from omega.consul import tokens as consul_tokens
@@ -39,6 +39,8 @@ def cluster_tokens(name, marker, config_dir, timeout=120, container=consul_agent
     try:
         client = consul_client.from_salt(__opts__, __pillar__, token=management)
         client.wait_ready(0 if test else timeout, acl=True)
+        if not test:  # before the tokens, which let the other nodes look for the swarm's record
+            transfer.import_keys(client, os.path.dirname(marker))
         # Before the tokens, because a Raft peer gets a server's policy.
         stale = consul_servers.stale_voters(client, remove=not test)
         ret["changes"] = consul_tokens.ensure_all(client, site, tokens, test)

@@ -12,7 +12,7 @@ from omega.consul import agent, diagnose, discovery, recover, retire, tokens, ve
 from omega.consul import client as consul_client
 from omega.consul import restart as consul_restart
 from omega.consul import servers as consul_servers
-from omega.core import files
+from omega.core import consul_agent, files
 from omega.core import pillar as salt_pillar
 from omega.docker import containers
 from omega.docker import engine as docker_engine
@@ -83,6 +83,9 @@ def configured(name, image, marker, raft_multiplier=5):
       ``consul_retire: <node>`` (``omega.consul.retire``);
     - the agent or another server belongs to a cluster with other secrets (``omega.consul.discovery``).
 
+    If the master has revoked the agent's secrets (``rpiomega.rotate_consul``), its container is removed first. After a
+    rebuild, so is its data.
+
     :param name: the configuration directory; it gets mode 0700, its files 0600
     :param image: the agent's image, whose version determines the syntax
     :param marker: file that records that the cluster exists; see ``consul_acl.cluster_tokens``
@@ -110,10 +113,16 @@ def configured(name, image, marker, raft_multiplier=5):
     management_token = secrets.get("management_token")
     config = agent.build(site, node, image, secrets["consul"], management_token, raft_multiplier, _checked_units())
     confirmed = str(__pillar__.get(retire.PILLAR_KEY, "")) == node  # YAML parses a numeric name as an int
+    revoked = discovery.revocation(name, secrets["consul"])
+    rebuild = revoked == discovery.CLUSTER
     try:
-        desired = agent.files(config, secrets["consul"], _may_bootstrap(name, node, site, secrets["consul"], marker))
+        if rebuild:
+            bootstrap = node == site_nodes.master(site)
+        else:
+            bootstrap = _may_bootstrap(name, node, site, secrets["consul"], marker)
+        desired = agent.files(config, secrets["consul"], bootstrap)
         outdated = {file: text for file, text in desired.items() if not _is_current(os.path.join(name, file), text)}
-        retiring = not config["server"] and _is_server(name)
+        retiring = not rebuild and not config["server"] and _is_server(name)
         if retiring:
             problem = retire.preflight(_client(), site, node, confirmed, 0 if test else retire.PREFLIGHT_TIMEOUT)
     except consul_client.ConsulError as error:
@@ -129,6 +138,8 @@ def configured(name, image, marker, raft_multiplier=5):
         __context__[CONFIG_PENDING] = bool(outdated)
         retirement = f"{node} would leave Consul's servers and become a client; " if retiring else ""
         return {**ret, "result": None, "comment": f"{name}: {retirement}would write {listed}"}
+    if revoked and (problem := _discard_agent(rebuild, marker)):
+        return fail(problem)
     if not (retiring and confirmed):
         _write(name, outdated)
         return {**ret, "comment": f"{name}: wrote {listed}"}
@@ -138,6 +149,28 @@ def configured(name, image, marker, raft_multiplier=5):
         return fail(error)
     comment = f"{name}: {node} has left Consul's servers and is a client now"
     return {**ret, "comment": f"{comment}; next, {next_steps}" if next_steps else comment}
+
+
+def _discard_agent(with_data, marker):
+    """
+    Remove an agent that has revoked secrets; return an error message or "".
+
+    A rolling restart is impossible: agents with different gossip keys cannot share the restart lock.
+    """
+    try:
+        engine = docker_engine.connect()
+        removed = containers.absent(engine, consul_agent.CONTAINER)
+        if not removed["result"]:
+            return removed["comment"]
+        if with_data:
+            with docker_engine.api_errors(f"cannot remove the volume {consul_agent.VOLUME}"):
+                for volume in engine.volumes.list():
+                    if volume.name == consul_agent.VOLUME:
+                        volume.remove()
+            files.remove(marker)
+    except docker_engine.EngineError as error:
+        return str(error)
+    return ""
 
 
 def _pillar_problem(node, site, secrets):

@@ -61,6 +61,8 @@ def build(
         "retry_interval": "5s",
         "reconnect_timeout": RECONNECT_TIMEOUT,
         "encrypt": secrets["gossip_key"],
+        # A saved keyring would take precedence over a rotated key, and any member can add keys to it by gossip.
+        "disable_keyring_file": True,
         "acl": _acl(version, secrets["token"], management_token if server else None),
         # A node stays a member across a reboot.
         "leave_on_terminate": False,

@@ -11,6 +11,7 @@ configuration even without a leader (agent/consul/status_endpoint.go).
 from __future__ import annotations
 
 import contextlib
+import hashlib
 import json
 import os
 import socket
@@ -32,6 +33,7 @@ PORT = 8300
 CONNECT_TIMEOUT, READ_TIMEOUT = 2.0, 5.0  # seconds, for each attempt
 TIMEOUT = 15.0  # seconds to retry a server that accepts connections but does not respond: it may be starting
 RPC_TLS, RPC_CONSUL = b"\x03", b"\x00"
+GOSSIP_KEY, CLUSTER = "gossip key", "cluster"  # results of `revocation`
 RESTORE_HINT = (
     "restore /etc/rpiomega/secrets on the master, run `sudo salt '*' saltutil.refresh_pillar` there, then apply again "
     "(docs/how-to/restore.md, Restore the master)"
@@ -62,15 +64,34 @@ def existing_servers(
         return sorted(name for name, peers in zip(others, results) if peers)
 
 
+def revocation(config_dir: str, secrets: Mapping[str, Any]) -> str:
+    """
+    Return what the master has revoked since the agent in `config_dir` was configured.
+
+    :return: GOSSIP_KEY; CLUSTER if all secrets are new, and the agent must discard its data; or ""
+    """
+    gossip_key = _gossip_key(config_dir)
+    digest, revoked = hashlib.sha256(gossip_key.encode()).hexdigest(), secrets.get("revoked") or {}
+    if digest not in revoked or gossip_key == secrets["gossip_key"]:
+        return ""
+    return CLUSTER if revoked[digest] else GOSSIP_KEY
+
+
+def _gossip_key(config_dir: str) -> str:
+    with contextlib.suppress(ValueError):  # a truncated file identifies no cluster
+        return json.loads(files.read(os.path.join(config_dir, "consul.json")) or "{}").get("encrypt") or ""
+    return ""
+
+
 def cluster_mismatch(config_dir: str, secrets: Mapping[str, Any]) -> str:
     """
     Return an error message if the agent in `config_dir` belongs to another cluster than `secrets`, else "".
 
-    The CA and the gossip key identify a cluster, because they are generated only once.
+    The CA and the gossip key identify a cluster, because they change only with a `revocation`.
     """
-    ca, gossip_key = files.read(os.path.join(config_dir, agent.CA)), None
-    with contextlib.suppress(ValueError):  # a truncated file identifies no cluster
-        gossip_key = json.loads(files.read(os.path.join(config_dir, "consul.json")) or "{}").get("encrypt")
+    if revocation(config_dir, secrets):
+        return ""
+    ca, gossip_key = files.read(os.path.join(config_dir, agent.CA)), _gossip_key(config_dir)
     different = []
     if ca and ca != secrets["ca"] and not _same_authority(ca, secrets["ca"]):  # its certificate may have been renewed
         different.append("certificate authority")

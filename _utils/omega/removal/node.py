@@ -10,7 +10,7 @@ import shutil
 from typing import TYPE_CHECKING, Any
 
 from omega.backup import config_files
-from omega.consul import acl, policies, servers
+from omega.consul import acl, policies, servers, transfer
 from omega.consul import client as consul_client
 from omega.consul.client import Client, ConsulError
 from omega.core import consul_agent, files, layout, quorum
@@ -134,6 +134,34 @@ def forget(client: Client, name: str, secrets: str = layout.SECRETS) -> list[str
         slow_client.request("put", path, [("prune", "1")], action=f"removing {name} from Consul")
         done.append(f"removed from Consul (state: {state})")
     _wait_for_raft_removal(client, name)
+    done += _revoke(client, name, secrets)
+    kept = _kept_backups(name, secrets)
+    return [*done, kept] if kept else done
+
+
+def revoke(client: Client, name: str, secrets: str = layout.SECRETS) -> dict[str, bool]:
+    """
+    Revoke the token of a node that may be alive, and delete its secrets on the master.
+
+    :return: the result of `rpiomega.revoke`
+    """
+    name = _validated(name)
+    client.wait_ready(acl=True)  # the node may have been the leader
+    _revoke(client, name, secrets)
+    return {"server": name in servers.peers(client)}
+
+
+def rotate_secrets(client: Client, rebuild: bool, secrets: str = layout.SECRETS) -> None:
+    """Revoke Consul's gossip key or, with `rebuild`, all its secrets; see `rpiomega.rotate_consul`."""
+    from omega.secrets.store import Store  # needs cryptography, which only the master must have
+
+    if rebuild:
+        transfer.export_keys(client, os.path.join(secrets, "consul"))
+    Store(secrets).revoke_consul_secrets(rebuild)
+
+
+def _revoke(client: Client, name: str, secrets: str) -> list[str]:
+    done = []
     for accessor in tokens(client, name):
         acl.delete_token(client, accessor)
         done.append("Consul token revoked")
@@ -142,8 +170,7 @@ def forget(client: Client, name: str, secrets: str = layout.SECRETS) -> list[str
     if os.path.isdir(secrets_folder(name, secrets)):
         shutil.rmtree(secrets_folder(name, secrets))
         done.append("secrets on the master deleted")
-    kept = _kept_backups(name, secrets)
-    return [*done, kept] if kept else done
+    return done
 
 
 def _kept_backups(name: str, secrets: str = layout.SECRETS) -> str:

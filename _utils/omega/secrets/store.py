@@ -4,6 +4,7 @@ The cluster's secrets on the master: generated on first use, in files that only 
 The directory is ``/etc/rpiomega/secrets`` by default::
 
       consul/gossip.key  ca.pem  ca-key.pem  management.token
+      consul/revoked.json        digests of former gossip keys
       consul/nodes/<name>/token  cert.pem  key.pem
       b2/<file>                  written by the owner
       backup/                    written by `rpiomega backup init`; see omega.secrets.backup
@@ -16,6 +17,8 @@ from __future__ import annotations
 import base64
 import contextlib
 import functools
+import hashlib
+import json
 import os
 import pathlib
 import uuid
@@ -59,11 +62,12 @@ class Store:
             core_files.lock(lock, LOCK_TIMEOUT, _lock_timeout)
             yield
 
-    def consul_for(self, site: dict[str, Any], name: str) -> dict[str, str]:
+    def consul_for(self, site: dict[str, Any], name: str) -> dict[str, Any]:
         """
         Return the Consul secrets of node ``name`` of ``site`` (the pillar's ``rpiomega``).
 
-        :return: dict of str: gossip_key, ca, cert, key (PEM), token (SecretID of the node's ACL token)
+        :return: dict: gossip_key, ca, cert, key (PEM), token (SecretID of the node's ACL token); after a rotation also
+            revoked ({SHA-256 of a former gossip key: whether its cluster was rebuilt since})
         :raises FileNotFoundError: the CA's certificate or key is missing although it has issued certificates
         """
         cluster = site.get("cluster", "omega")
@@ -71,13 +75,35 @@ class Store:
             ca, ca_key = self._authority(cluster)
             names, addresses = self._subject(site, name, cluster)
             cert, key = self._certificate(f"consul/nodes/{name}", ca, ca_key, name, names, addresses)
-            return {
+            secrets = {
                 "gossip_key": self._read_or_create("consul/gossip.key", _gossip_key).decode(),
                 "ca": ca.decode(),
                 "cert": cert.decode(),
                 "key": key.decode(),
                 "token": self._read_or_create(f"consul/nodes/{name}/token", _uuid).decode(),
             }
+            revoked = self._revoked()
+            return {**secrets, "revoked": revoked} if revoked else secrets
+
+    def revoke_consul_secrets(self, rebuild: bool) -> None:
+        """
+        Delete the gossip key, so that a new key is generated, and record it as revoked.
+
+        :param rebuild: also delete the CA, the certificates and all tokens. Consul cannot revoke a certificate
+        """
+        folder = self.root / "consul"
+        with self.locked():
+            digest = hashlib.sha256(self._read_or_create("consul/gossip.key", _gossip_key)).hexdigest()
+            revoked = {digest: False, **self._revoked()}
+            _write(folder / "revoked.json", json.dumps(dict.fromkeys(revoked, True) if rebuild else revoked).encode())
+            (folder / "gossip.key").unlink()
+            if rebuild:
+                self._read_or_create("consul/ca-first.pem", (folder / "ca.pem").read_bytes)
+                for name in ("nodes", "management.token", "ca.pem", "ca-key.pem"):
+                    core_files.remove_tree(str(folder / name))
+
+    def _revoked(self) -> dict[str, bool]:
+        return json.loads(core_files.read(str(self.root / "consul/revoked.json")) or "{}")
 
     def consul_management(self, site: dict[str, Any]) -> dict[str, Any]:
         """Return the secrets that only the master gets: the management token and every node's token."""

@@ -264,9 +264,9 @@ class Engine:
         """Leave the swarm without force. The engine rejects this on a manager."""
         self._call("leaving the swarm", self.api.leave_swarm, force=False)
 
-    def remove_node(self, node_id: str) -> None:
-        """Remove the entry of a node that is down, without force."""
-        self._call(f"removing node {node_id}", self.api.remove_node, node_id, force=False)
+    def remove_node(self, node_id: str, force: bool = False) -> None:
+        """Remove the entry of a node, which revokes its certificate. Without `force`, the node must be down."""
+        self._call(f"removing node {node_id}", self.api.remove_node, node_id, force=force)
 
     def update_node(self, node_id: str, change: Change) -> tuple[dict[str, Any], dict[str, Any]]:
         """

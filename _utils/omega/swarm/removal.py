@@ -1,8 +1,9 @@
-"""Inspect and remove a node's entries in the swarm. Entries that are up or needed for the quorum are kept."""
+"""Inspect and remove a node's entries in the swarm. Only `evict` removes an entry that is up."""
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+import functools
+from collections.abc import Collection, Mapping
 from typing import Any
 
 from omega.consul.policies import STOP, STOPPED
@@ -10,9 +11,10 @@ from omega.core import service_data
 from omega.swarm import maintenance, owner
 from omega.swarm.api import MANAGER, WORKER, Change, Engine, Node, SwarmError, demotion_problem
 from omega.swarm.record import NODES, UNLISTED, Membership, Store
-from omega.swarm.waits import wait
+from omega.swarm.waits import retried, wait
 
 DEMOTION_TIMEOUT = 30.0  # seconds to wait until a demoted manager has left Raft
+EVICTION_ROUNDS = 4
 
 
 def inspect(engine: Engine, store: Store, name: str) -> dict[str, Any]:
@@ -78,13 +80,97 @@ def drop(engine: Engine, store: Store, name: str, dead: bool = False, timeout: f
     for node in entries:
         _until_down(engine, node, timeout)
         remove(engine, node)
+    _delete_keys(engine, store, name)
+    return [node.id for node in entries]
+
+
+def untrusted_entries(nodes: list[Node], published: Mapping[str, Membership], site: Collection[str]) -> list[Node]:
+    """
+    Return the entries that belong to none of the nodes `site`.
+
+    A compromised node can join again under any hostname, and can publish any NodeID as its own. Its entries are
+    therefore found by exclusion. A remaining node's former entry is kept while it is down, for its data labels.
+    """
+    remaining = [published[name] for name in site if name in published]
+    current = {membership.node_id for membership in remaining}
+    former = {node_id for membership in remaining for node_id in membership.previous}
+    return [node for node in nodes if node.id not in current and not (node.id in former and node.state == "down")]
+
+
+def _untrusted(engine: Engine, store: Store, site: Collection[str]) -> list[Node]:
+    published = store.snapshot().published
+    entries = untrusted_entries(retried(engine.nodes, engine), published, site)
+    if engine.local().node_id in [node.id for node in entries]:
+        cause = f"Consul lacks the NodeID of {store.node}, so the site's nodes cannot be told from others"
+        raise SwarmError("refused", cause, "run `rpiomega apply`, then the same command again")
+    return entries
+
+
+def exposure(engine: Engine, store: Store, site: Collection[str], manager: bool) -> dict[str, Any]:
+    """
+    Return what the `untrusted_entries` have received: the result of `swarm.exposure`.
+
+    A worker receives the secrets and configs of its tasks. The swarm forgets all but the last tasks of a service, and
+    all tasks of a removed service, so it cannot prove that a worker has never seen a secret.
+
+    :param manager: the node is known to have been a manager
+    """
+    entries = _untrusted(engine, store, site)
+    manager = manager or any(node.role == MANAGER or node.member for node in entries)
+    node_ids = {node.id for node in entries}
+    tasks = [task for task in engine.listed("tasks") if task.get("NodeID") in node_ids]
+    service_ids = {task["ServiceID"] for task in tasks}
+    existing, seen = set(), set()
+    for kind in ("Secret", "Config"):
+        existing |= {f"{kind.lower()} {item['Spec']['Name']}" for item in engine.listed(f"{kind.lower()}s")}
+        for task in tasks:
+            references = task["Spec"].get("ContainerSpec", {}).get(f"{kind}s") or ()
+            seen |= {f"{kind.lower()} {reference[f'{kind}Name']}" for reference in references}
+    if manager:
+        seen |= existing
+    return {
+        "manager": manager,
+        "services": sorted(item["Spec"]["Name"] for item in engine.services() if manager or item["ID"] in service_ids),
+        "seen": sorted(seen),
+        "others": sorted(existing - seen),
+        "data": _data(engine, entries),
+    }
+
+
+def evict(engine: Engine, store: Store, name: str, site: Collection[str]) -> list[str]:
+    """
+    Revoke both join tokens, and remove the `untrusted_entries` by force; return a description of each removed entry.
+
+    The new worker token is not published, because a Consul server could still read it.
+
+    :param name: the compromised node, whose keys in Consul are deleted unless it is one of `site`
+    :param site: the names of the trusted nodes
+    :raises SwarmError: "refused" if the remaining managers have no quorum, or if new entries keep appearing
+    """
+    removed: list[str] = []
+    for _ in range(EVICTION_ROUNDS):
+        # In each round: a manager has read the new tokens until its demotion.
+        for role in (WORKER, MANAGER):
+            retried(functools.partial(engine.rotate_token, role), engine)
+        entries = _untrusted(engine, store, site)
+        if not entries:
+            if name not in site:
+                _delete_keys(engine, store, name)
+            return removed
+        for node in entries:
+            retried(functools.partial(remove, engine, node, force=True), engine)
+            removed.append(f"{owner.shown(node)} ({node.id}, {node.address or 'no address'})")
+    cause = "unknown nodes keep joining the swarm, although its join tokens were rotated"
+    raise SwarmError("refused", cause, "disconnect the compromised board, then run the same command again")
+
+
+def _delete_keys(engine: Engine, store: Store, name: str) -> None:
     _end_maintenance(engine, store, name)
     store.client.delete(NODES + name)
     store.client.delete(UNLISTED + name)
     for key in (STOP + name, f"{STOP}{name}/request", STOPPED + name):
         store.client.delete(key)
     store.forget_demoted(name)
-    return [node.id for node in entries]
 
 
 def _end_maintenance(engine: Engine, store: Store, name: str) -> None:
@@ -109,11 +195,11 @@ def _until_down(engine: Engine, node: Node, timeout: float) -> None:
         raise SwarmError("refused", f"{cause}; {hint}")
 
 
-def remove(engine: Engine, node: Node) -> bool:
+def remove(engine: Engine, node: Node, force: bool = False) -> bool:
     """
     Remove an entry from the node list, demoting a manager first; return False if it was already gone.
 
-    Nothing is forced, so the engine rejects the removal of a node that is up or still a Raft member.
+    :param force: also remove the entry of a node that is up
     """
     try:
         if node.role == MANAGER or node.member:
@@ -125,7 +211,7 @@ def remove(engine: Engine, node: Node) -> bool:
                 engine.update_node(node.id, _with_role(MANAGER))
             engine.update_node(node.id, _with_role(WORKER))
         _until_no_raft_member(engine, node.id)
-        engine.remove_node(node.id)
+        engine.remove_node(node.id, force)
     except SwarmError as error:
         if error.kind != "not_found":
             raise

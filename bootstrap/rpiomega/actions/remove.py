@@ -12,7 +12,7 @@ from typing import Any
 
 from rpiomega.actions import states
 from rpiomega.actions.managers import connect_manager
-from rpiomega.errors import NodeError, Refused
+from rpiomega.errors import BadInput, NodeError, Refused
 from rpiomega.node.steps.formula import SiteFile
 from rpiomega.node.steps.keys import DeleteKey, ReadKeys, WaitForMinions
 from rpiomega.provision import preflight
@@ -87,6 +87,13 @@ def site_entry(site: Site, site_file: Path, name: str) -> str:
     return f"{site_file}:{line}"
 
 
+def entry_in_site_file(session: Session, name: str) -> BadInput:
+    """Return the error for a node that the user has to delete from the site file."""
+    line = site_entry(session.site, session.site_file, name)
+    hint = f"delete its entry at {line}, then run this again; for a new board, run `rpiomega replace {name}`"
+    return BadInput(f"{name} is still in the site file", hint)
+
+
 def check_removal(request: RemovalRequest, facts: RemovalFacts) -> None:
     """Raise Refused unless the node can be removed safely.
 
@@ -119,7 +126,7 @@ def check_removal(request: RemovalRequest, facts: RemovalFacts) -> None:
     if request.replace or facts.responds:
         return
     if signs_of_life:
-        hint = "start salt-minion on the node, or switch the board off and add --force-dead"
+        hint = "start salt-minion on the node, or switch the board off and add --force-dead; if stolen: --compromised"
         raise Refused("alive", f"the node's minion does not respond, but {evidence}", hint)
     has_left = not facts.swarm.get("published") and facts.consul["consul"] in ("absent", "left")
     if not has_left and not request.force_dead:

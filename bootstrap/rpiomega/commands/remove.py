@@ -6,7 +6,8 @@ import re
 
 import click
 
-from rpiomega.actions.remove import Removal, RemovalRequest, site_entry
+from rpiomega.actions.evict import GUIDE, evict
+from rpiomega.actions.remove import Removal, RemovalRequest, entry_in_site_file
 from rpiomega.commands import options
 from rpiomega.errors import BadInput, about_node
 from rpiomega.remote.phases import run_phases
@@ -20,15 +21,24 @@ from rpiomega.site.values import Name
 @options.dry_run
 @options.yes
 @click.option("--force-dead", is_flag=True, help="The node is unreachable and will never return.")
+@click.option("--compromised", is_flag=True, help="The node was stolen or broken into: evict it and rotate secrets.")
 @options.pass_session
-def remove(session: Session, name: str, force_dead: bool) -> None:
+def remove(session: Session, name: str, force_dead: bool, compromised: bool) -> None:
     """Remove a node from the cluster.
 
     Delete NODE from the site file first. A reachable node is drained and demoted, then leaves the swarm, Consul and
     Salt. The command refuses if the swarm or Consul would lose its quorum. Run it again to resume after an
     interruption.
+
+    With --compromised, NODE is never contacted and may still be running. The command comments it out in the site file,
+    revokes its credentials, rotates the secrets that it shared with other nodes, and lists those that you must change.
     """
-    _validate(session, name)
+    _validate(session, name, compromised)
+    if compromised:
+        evict(session, name, force_dead)
+        return
+    if name in session.site.nodes:
+        raise entry_in_site_file(session, name)
     removal = Removal(session, RemovalRequest(name, force_dead))
     with about_node(name):
         completed = run_phases(session, removal.phases(), confirm=True)
@@ -36,12 +46,11 @@ def remove(session: Session, name: str, force_dead: bool) -> None:
         session.say("Next steps:", *(f"  {step}" for step in removal.next_steps()))
 
 
-def _validate(session: Session, name: str) -> None:
+def _validate(session: Session, name: str, compromised: bool) -> None:
     if not re.fullmatch(Name.__metadata__[0].func.pattern, name):
         raise BadInput(f"{name} is not a valid node name", "`rpiomega status` lists the nodes")
     if name == session.site.master.name:
         hint = "first run `rpiomega move-master NODE`; if its card died, see docs/how-to/restore.md"
+        if compromised:
+            hint = f"connect a blank board, and run `rpiomega replace {name} --from FILE --compromised`; see {GUIDE}"
         raise BadInput(f"{name} is the master", hint)
-    if line := site_entry(session.site, session.site_file, name):
-        hint = f"delete its entry at {line}, then run this again; for a new board, run `rpiomega replace {name}`"
-        raise BadInput(f"{name} is still in the site file", hint)

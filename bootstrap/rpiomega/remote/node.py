@@ -173,13 +173,13 @@ class _Job:
     def _handle(self, event: Event, on_event: Callable[[Event], None]) -> None:
         kind, function = event["event"], self._step.request.function
         if kind == "job":
-            self._step = replace(self._step, job_id=_decode(str, event.get("id"), "job"), started=True)
+            self._step = replace(self._step, job_id=decode(str, event.get("id"), "job"), started=True)
             if event.get("attached"):
                 on_event({"event": "note", "step": function, "text": f"{function} was already running: reattached"})
         elif kind == "result":
-            self._result = _decode(CallResult, event.get("result"), function)
+            self._result = decode(CallResult, event.get("result"), function)
         elif kind in ("progress", "note", "waiting"):
-            self._step = replace(self._step, offset=_decode(int, event.pop("offset", None), "offset"))
+            self._step = replace(self._step, offset=decode(int, event.pop("offset", None), "offset"))
             on_event({"step": function, **event})
         elif kind == "log":
             on_event(event)
@@ -188,14 +188,15 @@ class _Job:
 def _outcome(step: Step[Result], event: Event) -> Outcome[Result]:
     name = step.step_name
     return Outcome(
-        status=_decode(str, event.get("status"), f"{name}.status"),
-        diff=_decode(list[str], event.get("diff"), f"{name}.diff"),
-        reboot=_decode(str, event.get("reboot"), f"{name}.reboot"),
-        result=_decode(step.result_type(), event.get("data"), name),
+        status=decode(str, event.get("status"), f"{name}.status"),
+        diff=decode(list[str], event.get("diff"), f"{name}.diff"),
+        reboot=decode(str, event.get("reboot"), f"{name}.reboot"),
+        result=decode(step.result_type(), event.get("data"), name),
     )
 
 
-def _decode(kind: Any, value: Any, path: str) -> Any:
+def decode(kind: Any, value: Any, path: str) -> Any:
+    """Return a value from a node as the type `kind`; see `rpiomega.node.schema.decode`. Raise NodeError."""
     try:
         return schema.decode(kind, value, path)
     except ValueError as error:

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
+
 import yaml
 
 from omega.site import file as site_file
@@ -13,6 +15,29 @@ TOP = "rpiomega"
 def same_settings(text: str, other: str) -> bool:
     """Return whether two site files are equal apart from comments, key order and formatting."""
     return Document(text).data == Document(other).data
+
+
+def comment_out(text: str, keys: Iterable[KeyPath]) -> str:
+    """Return a site file's text with the lines of these keys turned into comments. Missing keys are skipped.
+
+    :raises ValueError: that would also change another setting, such as one on the same line
+    """
+    for key in keys:
+        document = Document(text)
+        if key not in document.lines:
+            continue
+        # A mapping without entries would be null, which the schema rejects.
+        while sum(path[:-1] == key[:-1] for path in document.lines if path) == 1 and len(key) > 2:
+            key = key[:-1]
+        last = max(line for path, line in document.lines.items() if path[: len(key)] == key)
+        lines = text.splitlines(keepends=True)
+        for index in range(document.lines[key] - 1, last):
+            lines[index] = f"# {lines[index]}"
+        text = "".join(lines)
+        remaining = {path for path in document.lines if path[: len(key)] != key}
+        if Document(text).lines.keys() != remaining:
+            raise ValueError(f"cannot comment out line {document.lines[key]}")
+    return text
 
 
 class Document:

@@ -6,12 +6,17 @@ import contextlib
 import os
 from dataclasses import dataclass
 
-from rpiomega.node import saltkeys
+from omega.core import files
+from rpiomega.node import saltkeys, service
 from rpiomega.node.errors import StepError
 from rpiomega.node.step import Diff, Step
 
 PUBLISH_PORT = 4505
 ACCEPT_ATTEMPTS = 3
+MASTER_UNIT = "salt-master.service"
+# The key of a minion's requests. salt-key leaves it valid for a day, also for the next minion of that name
+# (salt/channel/server.py, session_key).
+SESSION_KEY = "/var/cache/salt/master/sessions/{}"
 
 
 @dataclass
@@ -98,6 +103,29 @@ class DeleteKey(Step[None]):
     def apply(self) -> None:
         command = ["salt-key", "--yes", "--delete", self.name]
         self.board.shell.must(command, f"on the master: sudo salt-key -d {self.name}", timeout=180)
+
+
+@dataclass
+class RotateSessionKey(Step[None]):
+    """Revokes the session keys that a minion without an accepted key still has, by restarting the master.
+
+    After `DeleteKey` alone, the minion could read the master's jobs for up to a minute (`loop_interval`).
+    """
+
+    step_name = "session_key"
+
+    name: str
+
+    def check(self) -> Diff:
+        return Diff([f"restart {MASTER_UNIT}"])
+
+    def apply(self) -> None:
+        files.remove(self.board.path(SESSION_KEY.format(self.name)))
+        service.restart_later(self.board, MASTER_UNIT)
+        service.ensure(self.board, MASTER_UNIT)
+
+    def verify(self) -> None:
+        """Do nothing: the key for jobs exists only in the master's memory, so it is new after each start."""
 
 
 @dataclass

@@ -1,0 +1,223 @@
+"""`rpiomega remove --compromised`: evicts a node without its cooperation, and replaces the secrets that it had.
+
+The node may be running and hostile. It is never contacted, and nothing that it has reported decides anything. Each new
+secret is created only after the node has lost the channel that distributes it: Salt for Consul's secrets, and Consul
+for the worker token. Every phase can be repeated, so the same command resumes an interrupted run.
+"""
+
+from __future__ import annotations
+
+from rpiomega.actions import states
+from rpiomega.actions.managers import connect_manager
+from rpiomega.actions.remove import entry_in_site_file
+from rpiomega.errors import ChecksFailed, NodeError, Refused
+from rpiomega.node.steps.eviction import EvictionRecord, Exposure, ReadEviction, WriteEviction
+from rpiomega.node.steps.formula import SiteFile
+from rpiomega.node.steps.keys import DeleteKey, RotateSessionKey
+from rpiomega.provision import preflight
+from rpiomega.remote.bulk import Row
+from rpiomega.remote.node import decode
+from rpiomega.remote.phases import Phase, run_phases
+from rpiomega.remote.report import printable
+from rpiomega.remote.session import Session
+from rpiomega.site import Site, SiteError
+from rpiomega.site.document import TOP, comment_out
+from rpiomega.site.load import parse
+
+GUIDE = "docs/how-to/stolen-board.md"
+
+
+def evict(session: Session, name: str, force_dead: bool = False) -> None:
+    """Evict a node after a confirmation, and print what the user still has to do.
+
+    :param force_dead: rotate the secrets even if the cluster no longer knows the node
+    :raises BadInput: the node's entry in the site file cannot be commented out
+    :raises Refused: ``unknown``: the master has no trace of the node
+    :raises ChecksFailed: the eviction is incomplete; the output says why
+    """
+    eviction = Eviction(session, name, force_dead)
+    if not run_phases(session, eviction.phases(), confirm=True):
+        return
+    session.say(*eviction.report(), "Next steps:", *(f"  {step}" for step in eviction.next_steps()))
+    eviction.require_complete()
+
+
+class Eviction:
+    """One eviction. `problems`: what was skipped, so that it did not hold up the remaining phases."""
+
+    record: EvictionRecord  # set by the first phase
+
+    def __init__(self, session: Session, name: str, force_dead: bool = False):
+        self.session, self.name, self.force_dead = session, name, force_dead
+        self.problems: list[str] = []
+        self._unreachable: set[str] = set()
+        self._new_site_text = ""
+
+    def phases(self) -> list[Phase]:
+        """Return the phases, and remove the node from `session.site`, so that no phase can connect to it."""
+        session, phases = self.session, [Phase("Read the master's records", self._preflight, read_only=True)]
+        if self.name in session.site.nodes:
+            self._new_site_text, session.site = self._site_without_node()
+            phases.append(Phase(f"Comment out its entry in {session.site_file}", self._edit_site_file))
+        phases += [
+            Phase("Revoke its Salt key, and rotate the master's session key", self._revoke_salt_key),
+            Phase("Revoke its Consul token", self._revoke_consul_token, done=self._is_rotating),
+        ]
+        return phases + self.rotation_phases()
+
+    def rotation_phases(self) -> list[Phase]:
+        """Return the phases that follow the revocations. They need `record`."""
+        phases = [Phase("Rotate Consul's secrets, and restart its agents", self._rotate_consul)]
+        if not self.session.site.swarm.enabled:
+            return phases
+        return [
+            Phase("Remove it from the swarm, and revoke the join tokens", self._evict, done=self._is_rotating),
+            *phases,
+            Phase("Publish a new join token; for a manager, rotate the swarm's CA", self._rotate_swarm),
+        ]
+
+    def report(self) -> list[str]:
+        """Return the lines that list the credentials that only the user can change, and the data that is lost."""
+        site, exposure = self.session.site, self.record.exposure or Exposure()
+        exposed = [f"Docker {item}" for item in exposure.seen]
+        exposed += [f"possibly Docker {item}: the swarm keeps only recent tasks" for item in exposure.others]
+        if exposure.services:
+            exposed.append(f"passwords in the settings and data of these services: {', '.join(exposure.services)}")
+        exposed += [f"the B2 key in {file} (b2.credentials)" for file in self.record.b2_files]
+        if site.network.wifi:
+            exposed.append("the Wi-Fi password")
+        if site.backup.ping:
+            exposed.append("the URL in backup.ping")
+        exposed += [
+            "registry logins: any `docker login` on the board, and those of stacks with `with_registry_auth`",
+            "the board's login password, and any keys or passwords that you stored on it",
+        ]
+        lines = [f"Change these yourself, because {self.name} had them ({GUIDE}):", *(f"  {item}" for item in exposed)]
+        if exposure.data:
+            lines.append(f"These services are down, because {self.name} had the only copy of their data:")
+            lines += [f"  {service}: {data}" for service, data in exposure.data.items()]
+        return [printable(line) for line in lines]
+
+    def next_steps(self) -> list[str]:
+        """Return the commands that the user must run after the eviction, one per line."""
+        site, steps = self.session.site, []
+        if not (self.record.exposure and self.record.exposure.data):
+            steps.append("rpiomega up   # removes its name from the other nodes")
+        elif site.backup.bucket:
+            steps.append(f"rpiomega replace {self.name}   # restores the data on a new board; first see {GUIDE}")
+        else:
+            steps.append("rpiomega status   # shows how to start the services with empty volumes")
+        if len(site.managers) == 2:
+            steps.append("two managers tolerate no failure: give a third node that role")
+        backup = "backup now" if site.backup.bucket else "backup master FILE"
+        return [*steps, f"rpiomega {backup}   # older copies of the master contain the revoked secrets"]
+
+    def require_complete(self) -> None:
+        """Print the `problems` and raise ChecksFailed, if there are any."""
+        if self.problems:
+            lines = (f"  {printable(problem)}" for problem in self.problems)
+            self.session.warn("Incomplete; fix the following, then run the same command again:", *lines)
+            raise ChecksFailed
+
+    # -- the site file ------------------------------------------------------------------------------------
+
+    def _site_without_node(self) -> tuple[str, Site]:
+        """Return the site file's text with the node commented out, and its site. Raise BadInput."""
+        path = self.session.site_file
+        keys = [(TOP, "nodes", self.name), (TOP, "b2", "credentials", self.name)]
+        try:
+            text = comment_out(path.read_text(encoding="utf-8"), keys)
+            return text, parse(text, path, files=False)
+        except (ValueError, SiteError):
+            raise entry_in_site_file(self.session, self.name) from None
+
+    def _edit_site_file(self) -> None:
+        self.session.site_file.write_text(self._new_site_text, encoding="utf-8")
+
+    # -- the phases ---------------------------------------------------------------------------------------
+
+    def _preflight(self) -> None:
+        """Set `record`. Only the master's files are read, so that no outage of Consul or the swarm delays the start."""
+        session, name, master = self.session, self.name, self.session.master()
+        membership = preflight.membership(master.remote)
+        conflicts = preflight.refusals(session.site, {session.site.master.name: membership}, leaving=[name])
+        for error, _ in conflicts.values():
+            raise error
+        served = parse(membership.site, session.site_file, files=False)
+        if name in served.nodes:
+            self.record = first_record(served, name)
+        elif record := master.step(ReadEviction(name), dry_run=True):
+            self.record = record
+        elif name in membership.accepted or self.force_dead:
+            self.record = EvictionRecord(manager=True)  # its role is unknown
+        else:
+            hint = "check the name; for a node that was removed earlier, add --force-dead to rotate the secrets anyway"
+            raise Refused("unknown", f"{name} is not a node of this cluster", hint)
+        if self.record.manager:
+            session.say(f"{name} had a manager's secrets: Consul will be rebuilt, which revokes all ACL tokens")
+
+    def _is_rotating(self) -> bool:
+        return self.record.rotating
+
+    def _save(self) -> None:
+        self.session.master().step(WriteEviction(self.name, self.record))
+
+    def _revoke_salt_key(self) -> None:
+        site_file = SiteFile(self.session.site_file.read_text(encoding="utf-8"))
+        steps = [WriteEviction(self.name, self.record), site_file, DeleteKey(self.name), RotateSessionKey(self.name)]
+        self.session.master().steps(steps)
+
+    def _revoke_consul_token(self) -> None:
+        if self.session.master().call("rpiomega.revoke", node=self.name, detach=True)["server"]:
+            self.record.manager = True
+            self._save()
+
+    def _evict(self) -> None:
+        _, manager = connect_manager(self.session)
+        if self.record.exposure is None:
+            result = manager.call("swarm.exposure", manager=self.record.manager)
+            self.record.exposure = exposure = decode(Exposure, result, "swarm.exposure")
+            self.record.manager = exposure.manager
+            self._save()
+        removed = decode(list[str], manager.call("swarm.evict", node=self.name, detach=True), "swarm.evict")
+        self.session.say(*(printable(f"removed from the swarm: {entry}") for entry in removed))
+
+    def _rotate_consul(self) -> None:
+        self.record.rotating = True
+        self._save()
+        self.session.master().call("rpiomega.rotate_consul", rebuild=self.record.manager, detach=True)
+        if self._apply("consul"):
+            self.record.rotating = False
+            self._save()
+
+    def _rotate_swarm(self) -> None:
+        _, manager = connect_manager(self.session)
+        try:
+            manager.call("swarm.rotate_tokens", role="worker")
+            if self.record.manager:
+                manager.call("swarm.rotate_ca", detach=True)
+        except NodeError as error:
+            self.problems.append(str(error))
+
+    def _apply(self, state: str) -> bool:
+        """Apply a state on all reachable nodes at once; return whether it succeeded on all nodes."""
+
+        def apply(row: Row) -> None:
+            self._unreachable.add(row.name)
+            node = self.session.node(row.name, row)
+            self._unreachable.remove(row.name)
+            states.apply_states(node, [state])
+            node.call("saltutil.refresh_pillar")  # the minion's own jobs use the pillar in its memory
+
+        names = [name for name in self.session.select() if name not in self._unreachable]
+        errors = self.session.run(names, apply, all_at_once=True).errors
+        self.problems += [f"{name}: state {state} not applied: {error.message}" for name, error in errors.items()]
+        return not (errors or self._unreachable)
+
+
+def first_record(site: Site, name: str) -> EvictionRecord:
+    """Return the record with which the eviction of a node of `site` begins."""
+    credentials = site.b2.credentials
+    files = credentials.values() if name == site.master.name else [credentials.get(name, credentials.get("*", ""))]
+    manager = "manager" in site.nodes[name].roles or name in site.consul_servers
+    return EvictionRecord(manager, sorted(set(filter(None, files))))

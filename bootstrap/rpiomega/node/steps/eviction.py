@@ -1,0 +1,72 @@
+"""The master's record of an eviction. It keeps the facts that the eviction itself deletes from the cluster."""
+
+from __future__ import annotations
+
+import json
+from dataclasses import asdict, dataclass, field
+from typing import Optional
+
+from rpiomega.node import schema
+from rpiomega.node.files import File
+from rpiomega.node.step import Diff, Step
+
+RECORD = "/var/lib/rpiomega/evictions/{}.json"
+
+
+@dataclass(frozen=True)
+class Exposure:
+    """The result of `swarm.exposure`: what a node had received from the swarm."""
+
+    manager: bool = False
+    services: list[str] = field(default_factory=list)
+    seen: list[str] = field(default_factory=list)
+    others: list[str] = field(default_factory=list)
+    data: dict[str, str] = field(default_factory=dict)
+
+
+@dataclass
+class EvictionRecord:
+    """The state of an eviction.
+
+    :param manager: the node was a swarm manager or a Consul server, or may have been
+    :param b2_files: the files of ``b2.credentials`` that it had
+    :param exposure: None until the swarm was queried
+    :param rotating: Consul may be unavailable, because only some agents have the new secrets
+    """
+
+    manager: bool
+    b2_files: list[str] = field(default_factory=list)
+    exposure: Optional[Exposure] = None
+    rotating: bool = False
+
+
+@dataclass
+class ReadEviction(Step[Optional[EvictionRecord]]):
+    """Returns the record of a node's last eviction, or None."""
+
+    step_name = "read_eviction"
+
+    name: str
+
+    def result(self) -> Optional[EvictionRecord]:
+        text = self.board.read(RECORD.format(self.name))
+        return schema.decode(EvictionRecord, json.loads(text), RECORD.format(self.name)) if text else None
+
+
+@dataclass
+class WriteEviction(Step[None]):
+    """Writes the record of a node's eviction."""
+
+    step_name = "write_eviction"
+
+    name: str
+    record: EvictionRecord
+
+    def check(self) -> Diff:
+        return self._file().diff(self.board)
+
+    def apply(self) -> None:
+        self._file().apply(self.board)
+
+    def _file(self) -> File:
+        return File(RECORD.format(self.name), json.dumps(asdict(self.record), indent=2) + "\n", 0o600)

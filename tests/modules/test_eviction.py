@@ -1,0 +1,81 @@
+"""The eviction of a running, hostile worker from a real swarm and from a real Consul cluster."""
+
+import docker
+import pytest
+import swarm_site
+from consul_site import ConsulSite, refusal
+from consul_site import until as consul_until
+from dockerds import Dockerds, missing
+from swarm_site import Site
+
+from omega.consul import transfer
+from omega.docker import containers
+from omega.removal import node as removal_node
+from omega.swarm import removal
+from omega.swarm.api import Engine
+from omega.swarm.record import NODES, Store
+
+pytestmark = pytest.mark.skipif(bool(missing()), reason=missing() or "runs")
+consul, kv = swarm_site.consul, swarm_site.kv
+
+
+def test_a_worker_that_lies_and_has_joined_twice_is_removed_from_the_swarm(consul, kv, tmp_path):
+    with Dockerds(["pi1", "pi2", "second"]) as dockerds:
+        Site(dockerds, {"pi1": "manager", "pi2": "worker"}, consul, tmp_path).form()
+        engine, store, client = Engine(dockerds["pi1"].base_url), Store(kv, "pi1"), dockerds["pi1"].client(40)
+        manager, second, token = f"{dockerds['pi1'].address}:2377", dockerds["second"], engine.worker_token()
+        second.client(40).swarm.join([manager], token, advertise_addr=second.address)
+        kv.put(NODES + "pi2", {"node_id": engine.local().node_id})
+        used = client.secrets.create(name="used", data=b"1")
+        client.secrets.create(name="unused", data=b"2")
+        reference = docker.types.SecretReference(used.id, "used")
+        client.services.create("none", name="app", secrets=[reference], constraints=["node.hostname==second"])
+        swarm_site.until(lambda: any(task.get("NodeID") for task in engine.listed("tasks")), 60, "a task")
+
+        exposure = removal.exposure(engine, store, ["pi1"], manager=False)
+        assert (exposure["seen"], exposure["others"]) == (["secret used"], ["secret unused"])
+        assert removal.exposure(engine, store, ["pi1"], manager=True)["seen"] == ["secret unused", "secret used"]
+        assert len(removal.evict(engine, store, "pi2", ["pi1"])) == 2
+        assert [node.hostname for node in engine.nodes()] == ["pi1"]
+        assert kv.get(NODES + "pi2") is None
+        assert store.snapshot().token != engine.worker_token()
+        second.client(60).swarm.leave(force=True)
+        with pytest.raises(docker.errors.APIError):
+            second.client(40).swarm.join([manager], token, advertise_addr=second.address)
+
+
+def test_a_running_agent_loses_its_token_and_never_learns_the_new_gossip_key(states, monkeypatch):
+    with ConsulSite({"pi1": ["master", "manager"], "pi2": ["worker"], "pi3": ["worker"]}) as site:
+        site.apply()
+        master, stolen, late = site["pi1"], site["pi2"], site["pi3"]
+        thief, secrets = stolen.client(), str(site.store.root)
+        late.stop()
+        del site.site["nodes"]["pi2"]
+        assert removal_node.revoke(master.management(), "pi2", secrets) == {"server": False}
+        assert refusal(lambda: thief.put(NODES + "pi2", "x")).kind == "denied"
+
+        removal_node.rotate_secrets(master.management(), False, secrets)
+        for agent in (master, late):
+            monkeypatch.setattr(containers, "absent", lambda *_, agent=agent: agent.stop() or {"result": True})
+            done = agent.configure(states)
+            assert (done["result"], agent.process) == (True, None), done
+            agent.start()
+            agent.client().wait_ready(120)
+        assert master.configure(states)["changes"] == {}
+        members = consul_until(lambda: master.management().request("get", "/v1/agent/members")[1], "the members")
+        assert sorted(member["Name"] for member in members) == ["pi1", "pi3"]
+        assert master.settings()["encrypt"] != stolen.settings()["encrypt"]
+
+
+def test_the_keys_reach_a_rebuilt_cluster(kv, tmp_path):
+    kv.put("mine/binary", b"\xff\x00", flags=7)
+    kv.put("mine/empty", b"")
+    transfer.export_keys(kv, str(tmp_path))
+    kv.delete("mine/", recurse=True)
+    transfer.export_keys(kv, str(tmp_path))  # a resumed eviction
+    transfer.import_keys(kv, str(tmp_path))
+    assert [(entry.key, entry.value) for entry in kv.list("mine/")] == [
+        ("mine/binary", b"\xff\x00"),
+        ("mine/empty", b""),
+    ]
+    assert list(tmp_path.iterdir()) == []

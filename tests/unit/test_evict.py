@@ -1,0 +1,211 @@
+"""`rpiomega remove --compromised`: the order of the phases, resuming, the report, and the nodes' side of a rotation."""
+
+import json
+from types import SimpleNamespace
+
+import pytest
+from click.testing import CliRunner
+from fake_node import FakeNode
+
+from omega.consul import discovery
+from omega.secrets.store import Store
+from omega.swarm import removal
+from omega.swarm.api import Node
+from omega.swarm.record import Membership as Published
+from rpiomega.commands import cli
+from rpiomega.errors import CallError
+from rpiomega.node.steps.eviction import ReadEviction, WriteEviction
+from rpiomega.node.steps.formula import SiteFile
+from rpiomega.node.steps.keys import DeleteKey, RotateSessionKey
+from rpiomega.node.steps.membership import Membership, ReadMembership
+from rpiomega.node.steps.services import IsManager
+from rpiomega.remote import reach
+from rpiomega.remote.ssh import SshError
+from rpiomega.site import load
+from rpiomega.site.document import comment_out
+
+SITE = """\
+rpiomega:
+  cluster: omega
+  nodes:
+    m: {address: 192.168.1.10, roles: [master, manager]}
+    stolen:
+      address: 192.168.1.11
+      roles: [worker]
+    # in the attic
+    w: {address: 192.168.1.12}
+  b2:
+    credentials:
+      stolen: photos.key
+"""
+EXPOSURE = {"manager": False, "services": ["db"], "seen": ["secret pw"], "others": ["config c"], "data": {"db": "v"}}
+APPLIED = {"state": {"result": True, "comment": ""}}
+
+
+@pytest.fixture
+def site_file(tmp_path):
+    path = tmp_path / "site.sls"
+    path.write_text(SITE)
+    return path
+
+
+@pytest.fixture
+def cluster(tmp_path, monkeypatch):
+    """A cluster that serves SITE. `changes` lists the requests that change something; `off` are unreachable nodes."""
+    monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path))
+    fake = FakeNode({IsManager: True, "swarm.exposure": dict(EXPOSURE), "saltutil.refresh_pillar": True})
+    fake.install(monkeypatch)
+    fake.changes, fake.off, fake.served, fake.record = [], set(), SITE, None
+    fake.results = {
+        DeleteKey: None,
+        RotateSessionKey: None,
+        "rpiomega.revoke": {"server": False},
+        "swarm.evict": ["stolen (x)"],
+        "rpiomega.rotate_consul": True,
+        "swarm.rotate_tokens": True,
+        "swarm.rotate_ca": {},
+    }
+    for key in fake.results:
+        fake.answers[key] = lambda _node, _request, key=key: fake.changes.append(key) or fake.results[key]
+    fake.answers |= {
+        ReadMembership: lambda *_: Membership(["m"], site=fake.served, accepted=["m", "w"]),
+        SiteFile: lambda _, step: setattr(fake, "served", step.site),
+        ReadEviction: lambda *_: fake.record,
+        WriteEviction: lambda _, step: setattr(fake, "record", step.from_json(step.to_json()).record),
+        "state.apply": lambda node, call: (
+            fake.changes.append(f"{call['mods'].split(',')[-1]} on {node.remote.name}") or APPLIED
+        ),
+    }
+
+    def connected(pool, site, name, *_):
+        assert name != "stolen"
+        if name in fake.off:
+            raise SshError("unreachable", "no route to host", "")
+        return SimpleNamespace(name=name)
+
+    monkeypatch.setattr(reach, "connected", connected)
+    return fake
+
+
+def evict(site_file, *arguments, name="stolen"):
+    return CliRunner().invoke(cli.main, ["remove", name, "--compromised", "--site", str(site_file), *arguments])
+
+
+def test_new_secrets_are_created_only_after_the_node_has_lost_their_channels(cluster, site_file):
+    done = evict(site_file, "--yes")
+    assert done.exit_code == 0, done.output
+    assert [str(change).split(" on ")[0] for change in cluster.changes[2:]] == [
+        *("rpiomega.revoke", "swarm.evict"),
+        *("rpiomega.rotate_consul", "consul", "consul", "swarm.rotate_tokens"),
+    ]
+    assert cluster.changes[:2] == [DeleteKey, RotateSessionKey]
+    assert ("rpiomega.rotate_consul", {"rebuild": False}) in cluster.sent
+    assert list(load(site_file).nodes) == ["m", "w"]
+    assert cluster.served == site_file.read_text()
+    for item in ("secret pw", "config c", "photos.key", "db: v"):
+        assert item in done.output
+
+
+@pytest.mark.parametrize("evidence", ["site", "swarm", "consul"])
+def test_a_manager_or_consul_server_gets_both_authorities_replaced(cluster, site_file, evidence):
+    cluster.answers["swarm.exposure"] = lambda _, call: {**EXPOSURE, "manager": call["manager"] or evidence == "swarm"}
+    cluster.results["rpiomega.revoke"] = {"server": evidence == "consul"}
+    if evidence == "site":
+        cluster.served = SITE.replace("[worker]", "[manager]")
+    assert evict(site_file, "--yes").exit_code == 0
+    assert ("rpiomega.rotate_consul", {"rebuild": True}) in cluster.sent
+    assert cluster.changes[-1] == "swarm.rotate_ca"
+
+
+@pytest.mark.parametrize("function", ["rpiomega.revoke", "swarm.evict", "rpiomega.rotate_consul"])
+def test_a_resumed_eviction_rotates_and_reports_what_the_first_run_has_deleted(cluster, site_file, function):
+    result, cluster.results[function] = cluster.results[function], CallError("killed", "killed")
+    assert evict(site_file, "--yes").exit_code == 1
+    assert RotateSessionKey in cluster.changes
+    if "swarm.evict" in cluster.changes:
+        cluster.answers["swarm.exposure"] = {}
+    cluster.results[function], cluster.changes = result, []
+    done = evict(site_file, "--yes")
+    assert done.exit_code == 0, done.output
+    assert {"rpiomega.rotate_consul", "consul on w", "swarm.rotate_tokens"} <= set(cluster.changes)
+    assert "secret pw" in done.output
+    assert "photos.key" in done.output
+    # Consul may be split while the rotation is incomplete.
+    assert ("rpiomega.revoke" in cluster.changes) == (function != "rpiomega.rotate_consul")
+
+
+def test_a_node_that_is_off_is_reported_and_delays_no_rotation(cluster, site_file):
+    cluster.off.add("w")
+    done = evict(site_file, "--yes")
+    assert (done.exit_code, cluster.changes[-2:]) == (1, ["consul on m", "swarm.rotate_tokens"])
+    assert "secret pw" in done.output
+    cluster.off.clear()
+    assert evict(site_file, "--yes").exit_code == 0
+    assert "consul on w" in cluster.changes
+
+
+def test_a_dry_run_changes_nothing(cluster, site_file):
+    assert (evict(site_file, "--dry-run").exit_code, cluster.changes, cluster.record) == (0, [], None)
+    assert site_file.read_text() == SITE
+
+
+def test_a_mistyped_name_is_not_reported_as_evicted(cluster, site_file):
+    done = evict(site_file, "--yes", name="stolne")
+    assert (done.exception.__cause__.kind, cluster.changes) == ("unknown", [])
+
+
+def test_a_node_that_was_removed_earlier_is_treated_as_a_manager(cluster, site_file):
+    cluster.served = SITE.replace("stolen", "other")
+    site_file.write_text(cluster.served)
+    assert evict(site_file, "--yes", "--force-dead").exit_code == 0
+    assert ("rpiomega.rotate_consul", {"rebuild": True}) in cluster.sent
+
+
+def test_an_entry_that_shares_its_line_is_refused_with_that_line(cluster, site_file):
+    site_file.write_text(json.dumps({"rpiomega": {"cluster": "omega", "nodes": NODES}}))
+    done = evict(site_file, "--yes")
+    assert (done.exit_code, cluster.changes) == (2, [])
+    assert f"{site_file}:1" in done.output
+
+
+def test_commenting_out_keeps_every_other_line():
+    text = comment_out(SITE, [("rpiomega", "nodes", "stolen"), ("rpiomega", "nodes", "missing")])
+    assert [line for line in text.splitlines() if line not in SITE.splitlines()] == [
+        f"# {line}" for line in SITE.splitlines()[4:7]
+    ]
+
+
+def test_the_entries_of_a_compromised_node_are_found_by_exclusion():
+    states = {"m": "ready", "w": "down", "w-before": "down", "w-clone": "ready", "stolen": "ready", "second": "ready"}
+    nodes = [Node(node_id, "w", "worker", "active", state) for node_id, state in states.items()]
+    published = {"m": Published("m"), "w": Published("w", previous=("w-before", "w-clone")), "stolen": Published("m")}
+    found = removal.untrusted_entries(nodes, published, ["m", "w"])
+    assert [node.id for node in found] == ["w-clone", "stolen", "second"]
+
+
+NODES = {"m": {"address": "192.168.1.10", "roles": ["master", "manager"]}, "stolen": {"address": "192.168.1.11"}}
+
+
+def test_an_agent_accepts_only_the_successors_of_its_secrets(tmp_path):
+    store, site = Store(tmp_path / "secrets"), {"cluster": "omega", "nodes": NODES}
+
+    def configure(name):
+        secrets = store.consul_for(site, "m")
+        (tmp_path / name / "tls").mkdir(parents=True)
+        (tmp_path / name / "tls/ca.pem").write_text(secrets["ca"])
+        (tmp_path / name / "consul.json").write_text(json.dumps({"encrypt": secrets["gossip_key"]}))
+        return str(tmp_path / name), {**secrets, **store.consul_management(site)}
+
+    first_dir, first = configure("first")
+    store.revoke_consul_secrets(rebuild=False)
+    second_dir, second = configure("second")
+    assert [name for name in first if first[name] != second[name]] == ["gossip_key"]
+    assert [discovery.revocation(path, second) for path in (first_dir, second_dir)] == [discovery.GOSSIP_KEY, ""]
+    assert not discovery.cluster_mismatch(first_dir, second)
+    assert discovery.cluster_mismatch(second_dir, first), "an old copy of the master must not bring the key back"
+
+    store.revoke_consul_secrets(rebuild=True)
+    store.revoke_consul_secrets(rebuild=False)
+    _, third = configure("third")
+    assert [name for name in first if first[name] == third[name]] == []
+    assert {discovery.revocation(path, third) for path in (first_dir, second_dir)} == {discovery.CLUSTER}
