@@ -57,12 +57,12 @@ def up(session: Session, names: Sequence[str], reboot: bool) -> dict[str, states
     return run.results
 
 
-def bootstrap_phase(session: Session, names: Sequence[str], reboot: bool) -> Phase:
-    """Return the phase that bootstraps nodes. `reboot`: reboot the boards that need it."""
+def bootstrap_phase(session: Session, names: Sequence[str], reboot: bool, new_master: bool = False) -> Phase:
+    """Return the phase that bootstraps nodes. `reboot` and `new_master` are the options of `rpiomega bootstrap`."""
 
     def run() -> None:
         bulk = session.bulk(names)
-        Bootstrap(session, Options(reboot=reboot)).run(bulk)
+        Bootstrap(session, Options(reboot=reboot, new_master=new_master)).run(bulk)
         session.say(*report.notes(bulk))
         bulk.check()
 

@@ -53,6 +53,13 @@ class Eviction:
         self._unreachable: set[str] = set()
         self._new_site_text = ""
 
+    @classmethod
+    def of_master(cls, session: Session) -> Eviction:
+        """Return the eviction of the master's old board. Run its `rotation_phases` once the new board works."""
+        eviction = cls(session, session.site.master.name)
+        eviction.record = first_record(session.site, eviction.name)
+        return eviction
+
     def phases(self) -> list[Phase]:
         """Return the phases, and remove the node from `session.site`, so that no phase can connect to it."""
         session, phases = self.session, [Phase("Read the master's records", self._preflight, read_only=True)]
@@ -71,7 +78,11 @@ class Eviction:
         if not self.session.site.swarm.enabled:
             return phases
         return [
-            Phase("Remove it from the swarm, and revoke the join tokens", self._evict, done=self._is_rotating),
+            Phase(
+                "Remove the compromised board from the swarm, and revoke the join tokens",
+                self._evict,
+                done=self._is_rotating,
+            ),
             *phases,
             Phase("Publish a new join token; for a manager, rotate the swarm's CA", self._rotate_swarm),
         ]
@@ -177,7 +188,7 @@ class Eviction:
         if self.record.exposure is None:
             result = manager.call("swarm.exposure", manager=self.record.manager)
             self.record.exposure = exposure = decode(Exposure, result, "swarm.exposure")
-            self.record.manager = exposure.manager
+            self.record.manager = self.record.manager or exposure.manager
             self._save()
         removed = decode(list[str], manager.call("swarm.evict", node=self.name, detach=True), "swarm.evict")
         self.session.say(*(printable(f"removed from the swarm: {entry}") for entry in removed))

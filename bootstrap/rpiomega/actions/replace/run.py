@@ -7,15 +7,17 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from omega.core.polling import until
+from omega.core.service_data import within
 from rpiomega.actions import master_archive, states
 from rpiomega.actions.apply import accept_phase, bootstrap_phase
+from rpiomega.actions.evict import Eviction
 from rpiomega.actions.managers import connect_manager
 from rpiomega.actions.recovery import Recovery
 from rpiomega.actions.remove import Removal, RemovalRequest
 from rpiomega.actions.replace import board
 from rpiomega.actions.run_lock import run_lock
 from rpiomega.backup.archive import live
-from rpiomega.backup.archive.content import CONSUL_MARKER
+from rpiomega.backup.archive.content import CONSUL_MARKER, PKI
 from rpiomega.backup.restore import BackupNotFound
 from rpiomega.errors import BadInput, NodeError, Refused
 from rpiomega.node.steps.keys import DeleteKey
@@ -42,6 +44,7 @@ class ReplaceRequest:
     :param host: the new board's current address; empty: where the site file expects the node
     :param source: for the master: the recovery kit, or its archive, which `passphrase_file` opens
     :param new_swarm: for a master that was the only manager: create a new swarm instead of restoring the old one
+    :param compromised: for a master that was stolen: replace every secret that its card had
     """
 
     name: str
@@ -49,6 +52,7 @@ class ReplaceRequest:
     source: master_archive.Source | None = field(default=None, repr=False)
     passphrase_file: Path | None = None
     new_swarm: bool = False
+    compromised: bool = False
 
 
 def replace(session: Session, request: ReplaceRequest) -> bool:
@@ -74,6 +78,9 @@ def replace(session: Session, request: ReplaceRequest) -> bool:
             return False
     recovery = replacement.recovery
     session.say(*(f"note: {line}" for line in recovery.lost))
+    if eviction := replacement.eviction:
+        session.say(*eviction.report())
+        eviction.require_complete()
     if recovery.down:
         cause = f"{request.name} is replaced, but {report.count(len(recovery.down), 'service')} did not start"
         raise NodeError(cause, "rpiomega status")
@@ -89,6 +96,8 @@ def _validate(site: Site, request: ReplaceRequest) -> None:
         raise BadInput(f"{name} is the master", hint)
     if name != site.master.name and has_source:
         raise BadInput(f"{name} is not the master", "omit --from")
+    if request.compromised and name != site.master.name:
+        raise BadInput(f"{name} is not the master", f"run `rpiomega remove {name} --compromised`")
     if request.new_swarm and not (site.backup.bucket and name == site.master.name and site.managers == [site.master]):
         raise BadInput("--new-swarm is only for a master with backups that was the only manager", "omit --new-swarm")
 
@@ -104,6 +113,7 @@ class Replacement:
         self.recovery = Recovery(session, FAILURE_HINT)
         self.removal = Removal(session, RemovalRequest(self.name, replace=True))
         self.resumed = False
+        self.eviction = Eviction.of_master(session) if request.compromised else None
 
     def phases(self) -> list[AnyPhase]:
         """Return the phases. The node joins the swarm in "Apply the states", so all data is restored before that."""
@@ -112,7 +122,16 @@ class Replacement:
         trust = Phase("Trust the new board's host key", self._trust)
         bootstrap = bootstrap_phase(self.session, nodes, reboot=True)
         phases: list[AnyPhase] = [Phase("Check the new board", self._check_board, read_only=True)]
-        if is_master:
+        if self.eviction:
+            others = [name for name in site.nodes if name != self.name]
+            phases += [
+                trust,
+                Phase("Restore the master's files, without Salt's keys", self._restore_secrets, done=self._has_salt),
+                bootstrap,
+                Phase("Give the other nodes the new master key", lambda: self._repin(others), done=lambda: not others),
+                accept_phase(self.session, self.session.select()),
+            ]
+        elif is_master:
             phases += [
                 trust,
                 Phase("Restore the master's secrets and keys", self._restore_secrets),
@@ -141,6 +160,8 @@ class Replacement:
                 Phase("End the node's maintenance, if any", self._end_maintenance),
                 recovery.wait_for_services(lambda: connect_manager(self.session, avoid=self.name)[0]),
             ]
+        if self.eviction:
+            phases += self.eviction.rotation_phases()
         phases.append(Phase("Mark the replacement as complete", self._finish))
         return phases
 
@@ -149,6 +170,9 @@ class Replacement:
 
     def _is_resumed(self) -> bool:
         return self.resumed
+
+    def _has_salt(self) -> bool:
+        return self.resumed and bool(self.new_board.membership.master_finger)
 
     def _check_board(self) -> None:
         self.new_board = new = board.probe(self.session, self.name)
@@ -194,12 +218,18 @@ class Replacement:
 
     def _restore_secrets(self) -> None:
         files = self.files
+        if self.eviction:  # Salt generates new keys, and the minions' keys are verified again
+            files = [item for item in files if not within(item.path, PKI)]
         if self._is_only_consul_server():  # with the marker it would wait for other servers
             files = [item for item in files if item.path != CONSUL_MARKER]
             if not self.site.backup.bucket:
                 self.recovery.lost.append("Consul starts without its data: the site has no backups")
         written = live.write(self.session.master(), files, resume=True)
         self.session.say(f"{self.name}: {report.count(written, 'file')} written")
+
+    def _repin(self, names: list[str]) -> None:
+        """Pin the new master's key on all other nodes. A node that is skipped would still obey the stolen key."""
+        bootstrap_phase(self.session, names, reboot=False, new_master=True).run()
 
     def _reconnect_minions(self) -> None:
         reachable = []

@@ -21,8 +21,9 @@ from rpiomega.remote.report import count, printable
 from rpiomega.site import Site, SiteError, load
 
 SALT = "/etc/salt"
+PKI = f"{SALT}/pki"
 # The rest of /etc/salt comes from Salt's packages.
-FOLDERS = (layout.SECRETS, f"{SALT}/pki", f"{SALT}/master.d", f"{SALT}/minion.d", layout.PILLAR, layout.STACK_FILES)
+FOLDERS = (layout.SECRETS, PKI, f"{SALT}/master.d", f"{SALT}/minion.d", layout.PILLAR, layout.STACK_FILES)
 
 SITE_FILE = f"{layout.PILLAR}/site.sls"
 PRIVATE_KEY = f"{SALT}/pki/master/master.pem"
