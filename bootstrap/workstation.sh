@@ -46,6 +46,8 @@ missing_packages() {
         have dockerd || echo docker.io
         # The tests start a systemd of their own, also on a machine that does not run systemd.
         [ -x /usr/lib/systemd/systemd ] || [ -x /lib/systemd/systemd ] || echo systemd
+        have rsync || echo rsync
+        have bwrap || echo bubblewrap
         have sqlite3 || echo sqlite3
         have gcc || echo gcc libc6-dev
         python3 -c 'import sysconfig, os, sys; sys.exit(not os.path.exists(sysconfig.get_path("include") + "/Python.h"))' ||

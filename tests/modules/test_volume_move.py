@@ -54,7 +54,7 @@ def interrupted(moving, monkeypatch, where, then=lambda: None):
     method = getattr(Transfer, where)
 
     def stopped(self, *arguments, **options):
-        if where != "_copy" or options["final"]:  # the final pass, while the service is stopped
+        if where != "_copy" or options.get("final"):  # the final pass, while the service is stopped
             then()
             raise KeyboardInterrupt
         return method(self, *arguments, **options)

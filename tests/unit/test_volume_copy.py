@@ -1,63 +1,74 @@
-"""A volume's files go to another node: what arrives, what is sent again, and what is refused."""
+"""The copy of a volume by the real rsync in its sandbox: what arrives, what is sent again, and what is refused."""
 
-import io
-import json
 import mmap
 import os
+import socket
+import stat
 import struct
-from pathlib import Path
+import subprocess
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
 from omega.core import local_api
 from omega.core.polling import until
 from rpiomega.node.errors import StepError
-from rpiomega.node.volume import local, pipe, tree, wire
-from rpiomega.node.volume.receive import Receiver
-from rpiomega.node.volume.send import CLOCK_SLACK, Sender
+from rpiomega.node.volume import local, pipe, tree
+from rpiomega.node.volume.pipe import CopyPass
 
-BLOCK = tree.BLOCK
+pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="needs root, as on a board")
+MB = 1 << 20
 # acl(5) as the kernel has it: version 2, then (tag, rights, ID) of owner, user 999, group, mask, others.
 RIGHTS = [(1, 6, -1), (2, 7, 999), (4, 4, -1), (16, 7, -1), (32, 4, -1)]
-ACCESS = struct.pack("<I", 2) + b"".join(struct.pack("<HHi", *one) for one in RIGHTS)
+ACL = struct.pack("<I", 2) + b"".join(struct.pack("<HHi", *entry) for entry in RIGHTS)
+NET_BIND_SERVICE = struct.pack("<5I", 0x02000001, 1 << 10, 0, 0, 0)  # capabilities(7), VFS_CAP_REVISION_2
 
 
 class Copy:
     """A volume `old` and its copy `new`."""
 
     def __init__(self, folder):
-        self.old, self.new = folder / "old", folder / "new"
+        self.old, self.new, self.since = folder / "old", folder / "new", None
         self.old.mkdir()
         self.new.mkdir()
-        self.restarted()
 
-    def restarted(self):
-        """Both ends begin again, as after an interruption."""
-        self.sender, self.receiver = Sender(str(self.old)), Receiver(str(self.new))
+    def rsync(self, copy):
+        """Run both ends of a pass; return the number of bytes from the sender."""
+        (sender_out, relay_in), (relay_out, receiver_in), (receiver_out, sender_in) = (
+            os.pipe()[::-1] for _ in range(3)
+        )
 
-    def go(self, final=False):
-        """Copy; return how many bytes of content were sent."""
-        stream = io.BytesIO()
-        self.sender.send(stream, final)
-        wire.write(stream, {"end": True})
-        stream.seek(0)
-        self.receiver.receive(stream)
-        assert self.tree(self.new) == self.tree(self.old)
-        stream.seek(0)
+        def run(end, directory, source, sink):
+            try:
+                return end(str(directory), copy, source, sink)
+            finally:
+                os.close(source)
+                os.close(sink)
+
         sent = 0
-        while "end" not in (message := wire.read(stream))[0]:
-            sent += len(message[1])
+        with ThreadPoolExecutor() as workers:
+            sender = workers.submit(run, pipe.send, self.old, sender_in, sender_out)
+            receiver = workers.submit(run, pipe.receive, self.new, receiver_in, receiver_out)
+            with open(relay_in, "rb", 0) as source, open(relay_out, "wb", 0) as sink:
+                while (data := source.read(4096)) and not receiver.done():
+                    try:
+                        sent += sink.write(data)
+                    except BrokenPipeError:
+                        break
+        assert (receiver.result(), sender.result()) == (0, 0)
+        return sent
+
+    def run(self, verify=False):
+        """Run a pass as the workstation does, and check the copy; return the number of bytes from the sender."""
+        changes = tree.changes(str(self.old), self.since, sync=True)
+        sent = self.rsync(CopyPass("data", changes.files if self.since else None, verify))
+        self.since = changes.time
+        assert self.checksum(self.new) == self.checksum(self.old)
         return sent
 
     @staticmethod
-    def tree(root):
-        """{path: all that has to be the same}."""
-        found = {}
-        for path, status in tree.walk(str(root)):
-            place = os.path.join(root, path)
-            content = Path(place).read_bytes() if os.path.isfile(place) and not os.path.islink(place) else b""
-            found[path] = (tree.metadata(place, status), status.st_nlink, content)
-        return found
+    def checksum(root):
+        return tree.checksum(str(root), {tree.file_id(path) for path, _ in tree.walk(str(root))})
 
     def settle(self):
         """Wait until the files are older than a pass that begins now."""
@@ -66,169 +77,215 @@ class Copy:
 
         def older():
             mark.touch()
-            return mark.stat().st_ctime_ns > newest + 2 * CLOCK_SLACK
+            return mark.stat().st_ctime_ns > newest + 2 * tree.CLOCK_SLACK
 
         until(older, 10, pause=0.01)
 
 
 @pytest.fixture
-def copy(tmp_path):
+def copy(tmp_path, monkeypatch):
+    def sync_volume():
+        """Stands in for os.sync, which would wait for the writes of all other tests."""
+        for path in (tmp_path / "old").rglob("*"):
+            if path.is_file():
+                with open(path, "rb") as file:
+                    os.fsync(file)
+
+    monkeypatch.setattr(os, "sync", sync_volume)
     return Copy(tmp_path)
 
 
-def test_all_that_a_file_is_arrives(copy):
-    old = copy.old
-    (old / "folder").mkdir(mode=0o2750)
-    (old / "folder" / "data").write_bytes(os.urandom(3 * BLOCK + 7))
-    os.chown(old / "folder" / "data", 999, 998)
-    os.setxattr(old / "folder" / "data", "user.owner", b"\0omega")
-    os.setxattr(old / "folder" / "data", "system.posix_acl_access", ACCESS)
-    os.link(old / "folder" / "data", old / "linked")
+def overwrite(path, data, offset=0):
+    """Change a file's content, but neither its size nor its mtime."""
+    before = path.stat()
+    with open(path, "r+b") as file:
+        file.seek(offset)
+        file.write(data)
+    os.utime(path, ns=(before.st_atime_ns, before.st_mtime_ns))
+
+
+def test_content_and_metadata_are_preserved(copy, monkeypatch):
+    old, data = copy.old, copy.old / "folder" / "data"
+    (old / "folder").mkdir()
+    data.write_bytes(os.urandom(3 * MB + 7))
+    os.chown(data, 999, 998)
+    attributes = {"user.owner": b"\0omega", "system.posix_acl_access": ACL, "security.capability": NET_BIND_SERVICE}
+    for name, value in attributes.items():
+        os.setxattr(data, name, value)
+    os.setxattr(old / "folder", "system.posix_acl_default", ACL)
+    os.link(data, old / "linked")
     (old / "odd \udcff\nname").write_text("x")
-    (old / "empty").touch(mode=0o4711)
+    (old / "setuid").touch(mode=0o4711)
     os.symlink("/nowhere", old / "link")
     os.lchown(old / "link", 999, 999)
     os.mkfifo(old / "pipe")
+    monkeypatch.chdir(old)
+    with socket.socket(socket.AF_UNIX) as server:
+        server.bind("socket")
+    os.chown(old / "folder", 999, 998)
+    os.chmod(old / "folder", 0o2700)
     os.utime(old / "folder", ns=(1, 1234567890123456789))
-    os.chmod(old, 0o751)
+    os.chown(old, 70, 70)
+    os.chmod(old, 0o700)
     with open(old / "sparse", "wb") as file:
-        file.truncate(64 * BLOCK)
-        file.seek(9 * BLOCK + 4096)
+        file.truncate(16 * MB)
+        file.seek(9 * MB + 4096)
         file.write(b"data")
-    copy.go()
-    assert (copy.new / "sparse").stat().st_blocks <= (old / "sparse").stat().st_blocks + 8
+    for verify in (False, True, False):
+        copy.run(verify)
+        assert (copy.new / "sparse").stat().st_blocks <= (old / "sparse").stat().st_blocks + 8
     assert os.path.samefile(copy.new / "linked", copy.new / "folder" / "data")
+    assert os.getxattr(copy.new / "linked", "security.capability") == NET_BIND_SERVICE
+    assert (copy.new / "linked").stat().st_uid == 999
 
 
-def test_only_what_changed_is_sent_again(copy):
-    (copy.old / "database").write_bytes(os.urandom(8 * BLOCK))
+def test_only_changes_are_sent_again(copy):
+    (copy.old / "database").write_bytes(os.urandom(8 * MB))
     (copy.old / "gone").write_text("x")
     (copy.old / "kind").mkdir()
+    (copy.old / "kind" / "file").touch()
     copy.settle()
-    copy.go()
-    with open(copy.old / "database", "r+b") as file:
-        file.seek(5 * BLOCK)
-        file.write(b"changed")
+    copy.run()
+    overwrite(copy.old / "database", b"changed", 5 * MB)
     (copy.old / "gone").unlink()
+    (copy.old / "kind" / "file").unlink()
     (copy.old / "kind").rmdir()
     (copy.old / "kind").write_text("a file now")
     copy.settle()
-    assert copy.go(final=True) == BLOCK + len("a file now")
-    assert copy.go(final=True) == 0
+    assert copy.run() < MB / 10
+    assert tree.changes(str(copy.old), copy.since, sync=False).files == []
 
 
-def test_a_change_through_memory_is_not_missed(copy, monkeypatch):
-    """A second write to a page that is not on the disk yet leaves the file's times as they are."""
-    file, sync = copy.old / "mapped", os.sync
-    file.write_bytes(bytes(BLOCK))
+def test_a_write_through_mmap_is_not_missed(copy):
+    """A second write to a dirty page does not update the file's timestamps."""
+    file = copy.old / "mapped"
+    file.write_bytes(bytes(MB))
     with open(file, "r+b") as opened, mmap.mmap(opened.fileno(), 0) as memory:
-        with monkeypatch.context() as patched:
-            # Written once the sender has synchronised; the receiver is another node and does not write it back.
-            once = iter([lambda: (sync(), memory.write(b"one"))])
-            patched.setattr(os, "sync", lambda: [write() for write in once])
-            copy.go()
-        before = file.stat().st_ctime_ns
+        copy.since = tree.changes(str(copy.old), None, sync=True).time
+        memory[0:3] = b"one"
+        copy.rsync(CopyPass("data"))
         memory[0:3] = b"two"
-        assert file.stat().st_ctime_ns == before
-        copy.go()
+        copy.run()
     assert (copy.new / "mapped").read_bytes()[:3] == b"two"
 
 
-def test_a_copy_that_was_cut_short_goes_on(copy):
-    (copy.old / "database").write_bytes(os.urandom(8 * BLOCK))
+def test_an_interrupted_copy_is_resumed(copy):
+    (copy.old / "database").write_bytes(os.urandom(8 * MB))
     (copy.old / "a").write_text("same")
     os.link(copy.old / "a", copy.old / "b")
-    copy.go()
-    with open(copy.new / "database", "r+b") as file:
-        file.truncate(6 * BLOCK)
+    copy.run()
+    os.truncate(copy.new / "database", 6 * MB)
     os.unlink(copy.old / "b")
     (copy.old / "b").write_text("else")
-    copy.restarted()
-    stream = io.BytesIO()
-    copy.receiver.send_digests(stream)
-    wire.write(stream, {"end": True})
-    stream.seek(0)
-    while "end" not in (found := wire.read(stream)[0]):
-        copy.sender.known[found["path"]] = None, tree.base64.b64decode(found["digests"])
-    assert copy.go() == 2 * BLOCK + len("same" + "else")
+    copy.since = None
+    assert 2 * MB < copy.run() < 3 * MB
 
 
-def test_links_and_files_change_places(copy):
+def test_hard_links_are_added_and_split(copy):
     (copy.old / "b").write_text("one")
     os.link(copy.old / "b", copy.old / "c")
-    copy.go()
+    copy.run()
     os.link(copy.old / "b", copy.old / "a")
-    copy.go()
+    copy.run()
     (copy.old / "a").unlink()
     (copy.old / "c").unlink()
     (copy.old / "c").write_text("two")
-    copy.go()
+    copy.run()
 
 
-def test_a_linked_file_that_is_removed_meanwhile_leaves_its_other_names(copy, monkeypatch):
-    (copy.old / "a").write_text("x")
-    for name in "bc":
-        os.link(copy.old / "a", copy.old / name)
-    described = tree.metadata
-
-    def removed(place, status):
-        found = described(place, status)
-        if place.endswith("/a"):
-            os.unlink(place)
-        return found
-
-    with monkeypatch.context() as patched:
-        patched.setattr(tree, "metadata", removed)
-        stream = io.BytesIO()
-        copy.sender.send(stream, final=False)
-    wire.write(stream, {"end": True})
-    stream.seek(0)
-    assert copy.receiver.receive(stream) == {"files": 1, "bytes": 1}
-    copy.go(final=True)
-
-
-def test_a_writer_that_was_not_stopped_is_noticed(copy, monkeypatch):
-    file = copy.old / "log"
-    file.write_text("x")
-    copy.settle()
-    walk = tree.walk
-
-    def written(root):
-        yield from walk(root)
-        file.write_text("y")
-        copy.settle()
-        file.write_text("z")
-
-    monkeypatch.setattr(tree, "walk", written)
-    with pytest.raises(StepError, match="^log "):
-        copy.go(final=True)
-
-
-@pytest.mark.parametrize("path", ["../out", "/etc/out", "link/out", "folder/..", "", "missing/x"])
-def test_another_node_writes_nowhere_else(copy, path):
-    stream = io.BytesIO()
-    for name, kind in ((".", "folder"), ("folder", "folder"), ("link", "link"), (path, "folder")):
-        entry = {"kind": kind, "mode": 0o777, "uid": 0, "gid": 0, "mtime": 0, "attributes": {}, "to": "/etc"}
-        wire.write(stream, {"path": name, **entry})
-    stream.seek(0)
-    with pytest.raises(StepError, match="invalid path"):
-        copy.receiver.receive(stream)
-
-
-def test_a_card_that_gives_back_other_bytes_is_noticed(copy, monkeypatch):
+def test_the_verifying_pass_repairs_a_file_that_the_card_has_corrupted(copy):
     (copy.old / "data").write_text("right")
-    write = os.pwrite
-    monkeypatch.setattr(os, "pwrite", lambda file, data, at: write(file, data.replace(b"right", b"wrong"), at))
-    with pytest.raises(StepError, match="copy of data"):
-        copy.go()
+    copy.settle()
+    copy.run()
+    overwrite(copy.new / "data", b"wrong")
+    copy.run(verify=True)
 
 
-def test_the_containers_that_still_use_a_volume_are_named_with_the_command_that_stops_them(monkeypatch, tmp_path):
-    monkeypatch.setattr(local, "inspect", lambda name: {"Mountpoint": str(tmp_path)})
+@pytest.mark.parametrize(
+    "change",
+    [
+        lambda file: overwrite(file, b"y"),
+        lambda file: os.chown(file, 1, 1),
+        lambda file: os.chmod(file, 0o4755),
+        lambda file: os.utime(file, ns=(0, 1)),
+        lambda file: os.setxattr(file, "user.a", b"b"),
+        lambda file: file.unlink(),
+    ],
+)
+def test_the_checksum_detects_a_difference(copy, change):
+    (copy.old / "log").write_text("x")
+    before = copy.checksum(copy.old)
+    change(copy.old / "log")
+    assert copy.checksum(copy.old) != before
+
+
+def test_a_device_file_is_refused_by_an_honest_source_and_not_created_for_a_hostile_source(copy):
+    os.mknod(copy.old / "card", stat.S_IFBLK | 0o666, os.makedev(179, 0))
+    with pytest.raises(StepError, match="card"):
+        copy.run()
+    copy.rsync(CopyPass("data"))
+    assert os.listdir(copy.new) == []
+
+
+def test_a_source_cannot_fill_the_card(copy):
+    with open(copy.old / "flood", "wb") as file:
+        file.write(b"x" * 8 * MB)
+    subprocess.run(["mount", "-t", "tmpfs", "-o", f"size={pipe.RESERVE + MB}", "tmpfs", copy.new], check=True)
+    try:
+        with pytest.raises(StepError, match="does not fit"):
+            copy.run()
+        assert os.listdir(copy.new) == []
+    finally:
+        subprocess.run(["umount", "--lazy", copy.new], check=True)
+
+
+def confined(directory, script, writable=True):
+    """Run a script in place of rsync, as an attacker would who exploits a bug in it; return whether it succeeds."""
+    command = [*pipe.sandbox(str(directory), writable), "bash", "-c", f"cd {pipe.DATA} && {script}"]
+    return subprocess.run(command, check=False).returncode == 0
+
+
+def test_a_folder_that_is_replaced_by_a_symlink_leads_nowhere(copy, tmp_path):
+    """The source sends the folders a and a/sub, then a as a symlink, then a/sub/marker."""
+    outside = tmp_path / "outside"
+    (outside / "sub").mkdir(parents=True)
+    (outside / "sub" / "file").touch()
+    before = copy.checksum(outside)
+    assert confined(copy.new, f"mkdir -p a/sub && rm -r a && ln -s {outside} a")
+    assert not confined(copy.new, "touch a/sub/marker")
+    # Nor do the next pass and our own code, which is not confined, follow the link.
+    (copy.old / "a" / "sub").mkdir(parents=True)
+    (copy.old / "a" / "sub" / "marker").touch()
+    copy.run()
+    assert copy.checksum(outside) == before
+
+
+@pytest.mark.parametrize(
+    "attack",
+    [
+        "touch ../marker",
+        "touch /usr/marker",
+        "ln /usr/bin/bash shell",
+        "test -e /etc/shadow -o -e /run/docker.sock -o -e /proc/sys/kernel/core_pattern",
+        "mknod card b 179 0",
+        "mount -o remount,rw,bind /usr",
+    ],
+)
+def test_a_compromised_receiver_is_confined(copy, attack):
+    assert confined(copy.new, "touch file && chown 999 file")
+    assert not confined(copy.new, attack)
+
+
+def test_a_compromised_sender_cannot_change_the_original(copy):
+    assert confined(copy.old, "ls", writable=False)
+    assert not confined(copy.old, "touch marker", writable=False)
+
+
+def test_the_containers_that_still_use_a_volume_are_named_with_the_command_that_stops_them(monkeypatch):
     monkeypatch.setattr(local, "containers", lambda name: [{"Names": ["/web"]}, {"Names": ["/db"]}])
-    answers = io.BytesIO()
-    assert pipe.main({"pipe": "send", "name": "books"}, io.BytesIO(b'{"final": true}\n'), answers) == 1
-    assert "`docker stop web db`" in json.loads(answers.getvalue().splitlines()[-1])["hint"]
+    with pytest.raises(StepError) as error:
+        local.require_unused("books")
+    assert "`docker stop web db`" in error.value.hint
 
 
 def test_a_volume_is_missing_too_where_the_swarms_leader_has_an_older_engine(monkeypatch):

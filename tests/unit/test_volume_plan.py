@@ -25,7 +25,7 @@ from rpiomega.node import schema
 from rpiomega.node.board import Board
 from rpiomega.node.steps.call import Signal
 from rpiomega.node.steps.services import IsManager
-from rpiomega.node.steps.volume import ChangeVolume, InspectVolumes
+from rpiomega.node.steps.volume import ChangeVolume, InspectVolumes, InstallRsync, PrepareTarget
 from rpiomega.node.volume.local import VolumeState
 from rpiomega.remote import reach
 
@@ -42,7 +42,7 @@ HERE = {
     "staged": 0,
 }
 HERE |= {"driver": "local", "options": {}, "labels": {}, "free": 100 * MB}
-PLAN = {"moves": ["db"], "refused": {}, "on_target": False, "bind_mounts": [], "images": []}
+PLAN = {"moves": ["db"], "refused": {}, "on_target": False, "bind_mounts": [], "images": [], "labels": {"data": {}}}
 
 
 def raw(name, **labels):
@@ -121,6 +121,17 @@ def test_what_cannot_move_is_named(node, constraints, names, more, why):
 def test_a_service_that_the_next_apply_would_move_back_is_refused(stack, constraint, refused):
     plan = planned(("db", "a", [constraint], ["data"], {"Labels": {"com.docker.stack.namespace": stack}}))
     assert bool(plan.refused) == refused
+
+
+def test_the_labels_of_the_new_volume_come_from_the_services_and_not_from_the_source_node():
+    swarm = view(("db", "a", [], ["data"], {}))
+    swarm.services["db"].template["ContainerSpec"]["Mounts"][0]["VolumeOptions"] = {"Labels": {"tier": "gold"}}
+    plan = volume_plan.plan_move(swarm, ["data"], swarm.nodes["id-a"], swarm.nodes["id-b"], []).to_json()
+    node = FakeNode({InstallRsync: None, PrepareTarget: []})
+    forged = facts(a={**HERE, "labels": {"rpiomega.backup": "no"}}, b=NONE)
+    session = types.SimpleNamespace(node=lambda name: node)
+    volumes.Transfer(session, MoveRequest(("data",), "b", "a"), forged, {})._prepare(plan)
+    assert node.sent[-1].labels == {"data": {"tier": "gold"}}
 
 
 def test_a_service_that_runs_on_the_new_node_has_arrived():
@@ -210,6 +221,7 @@ def test_a_node_is_not_guessed(nodes, given, why):
         ({}, {**HERE, "copied_from": "a", "modified": True}, {}, "target_data"),
         ({}, {**HERE, "copied_from": "a", "modified": True}, {"on_target": True}, ""),
         ({"options": {"type": "nfs"}}, {}, {}, "driver"),
+        ({}, {**HERE, "has_data": False, "options": {"device": "/etc"}}, {}, "driver"),
         ({"standalone": ["shell"]}, {}, {}, "in_use"),
         ({}, {}, {"refused": {"db": "it is global"}}, "service"),
     ],
@@ -254,14 +266,14 @@ def test_a_rollback_is_reported_instead_of_the_file_changes_that_it_causes(monke
         rolling_back.set()
         return CallError("refused", "too slow", "increase --pause")
 
-    def copy(self, name, sender, receiver, final):
+    def copy(self, name, verify=False, final=False):
         if final:
             rolling_back.wait(30)
             raise NodeError("log has changed")
         return 1.0
 
     fake = FakeNode({"swarm.volume_move": manager, Signal: lambda node, step: stop.set()}).install(monkeypatch)
-    monkeypatch.setattr(volumes.Transfer, "_connect", lambda self, *_: (None, None))
+    monkeypatch.setattr(volumes.Transfer, "_prepare", lambda self, plan: None)
     monkeypatch.setattr(volumes.Transfer, "_copy", copy)
     with pytest.raises(CallError) as failed:
         transfer(types.SimpleNamespace(say=print)).run(ManagerJob("m", None, {}), was_on_target=False)

@@ -62,7 +62,7 @@ def main() -> int:
     if "pipe" in job:
         from rpiomega.node.volume import pipe  # imports are slow on a board
 
-        return pipe.main(job, sys.stdin.buffer, sys.stdout.buffer)
+        return pipe.main(job)
     board = Board(job.get("root", "/"), log=lambda text: emit("log", text=text), tell=emit)
     threading.Thread(target=_watch, args=(board,), daemon=True).start()
     # The workstation's time is this plus the board's monotonic clock, however long the steps take.

@@ -106,7 +106,7 @@ def zipapp() -> bytes:
 
 
 def pipe(remote: Remote, job: dict[str, Any]) -> subprocess.Popen[bytes]:
-    """Start a job that uses the protocol of `rpiomega.node.volume.wire`; return its process, which the caller ends."""
+    """Start one end of a volume copy (`rpiomega.node.volume.pipe`); return its process, which the caller ends."""
     process = remote.start(launcher(install=False))
     if any(event["event"] == "ready" for event in _events(process)):
         _send(process, _line(job))

@@ -39,6 +39,7 @@ class MovePlan:
     :param on_target: all services are already constrained to the target node
     :param bind_mounts: directories on the source node that the services use and that are not moved
     :param images: the images that the target node needs
+    :param labels: {volume: its labels according to the services}; the source node's own labels are not trusted
     """
 
     moves: list[ServiceMove] = field(default_factory=list)
@@ -46,6 +47,7 @@ class MovePlan:
     on_target: bool = False
     bind_mounts: list[str] = field(default_factory=list)
     images: list[str] = field(default_factory=list)
+    labels: dict[str, dict[str, str]] = field(default_factory=dict)
 
     def to_json(self) -> dict[str, Any]:
         """Return the result of `swarm.volume_plan`."""
@@ -60,7 +62,7 @@ def plan_move(
 
     :param stacks: the names of the stacks in the site file
     """
-    plan, loads = MovePlan(), view.loads()
+    plan, loads = MovePlan(labels={name: {} for name in volumes}), view.loads()
     raw_source, raw_target = view.raw_nodes[source.id], view.raw_nodes[target.id]
     moved = []
     for service in view.sorted_services():
@@ -89,6 +91,9 @@ def plan_move(
         plan.moves.append(ServiceMove(service.id, service.name, service.replicas, before, after))
         plan.images.append((service.template.get("ContainerSpec") or {}).get("Image") or "")
         plan.bind_mounts += mount_sources(service.template, "bind")
+        for mount in service.template["ContainerSpec"]["Mounts"]:
+            if mount.get("Source") in used:
+                plan.labels[mount["Source"]].update((mount.get("VolumeOptions") or {}).get("Labels") or {})
     plan.on_target = bool(moved) and all(moved)
     return plan
 

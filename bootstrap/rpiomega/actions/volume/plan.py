@@ -9,9 +9,8 @@ from typing import Any
 from omega.core import consul_agent
 from rpiomega.errors import BadInput, Refused
 from rpiomega.node.volume.local import VolumeState
+from rpiomega.node.volume.pipe import RESERVE
 from rpiomega.remote.report import size
-
-RESERVE = 100_000_000  # bytes that must remain free on the target node
 
 VolumeFacts = Mapping[str, dict[str, VolumeState]]  # {node: {volume name: state}}
 
@@ -78,10 +77,10 @@ def check_move(request: MoveRequest, facts: VolumeFacts, plan: Mapping[str, Any]
     needed = RESERVE
     for name in request.volumes:
         original, copy = facts[source][name], facts[target][name]
-        if original.driver != "local" or original.options:
-            cause = f"volume {name} on {source} is not stored in Docker's data directory"
-            raise Refused("driver", cause, f"see `docker volume inspect {name}`")
         for node, state in ((source, original), (target, copy)):
+            if state.exists and (state.driver != "local" or state.options):
+                cause = f"volume {name} on {node} is not stored in Docker's data directory"
+                raise Refused("driver", cause, f"see `docker volume inspect {name}`")
             if state.standalone:
                 containers = ", ".join(state.standalone)
                 problems.append(("in_use", f"standalone containers on {node} use {name}, stop them: {containers}"))
@@ -101,6 +100,9 @@ def describe_move(request: MoveRequest, facts: VolumeFacts, plan: Mapping[str, A
     """Return the lines that describe the move to the user. The arguments are those of `check_move`."""
     source = request.source
     lines = [f"{name}: {size(facts[source][name].size)}, {source} -> {request.target}" for name in request.volumes]
+    for name in request.volumes:
+        if dropped := facts[source][name].labels.keys() - plan["labels"][name].keys():
+            lines.append(f"{name}: labels that no service defines are not copied: {', '.join(sorted(dropped))}")
     if plan["moves"]:
         lines.append(f"services to stop for the final copy: {', '.join(plan['moves'])}")
     if plan["bind_mounts"]:

@@ -3,25 +3,41 @@
 from __future__ import annotations
 
 import contextlib
+import functools
+import re
 import time
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 from typing import Any
 
 from rpiomega.actions.managers import connect_manager
 from rpiomega.actions.volume.manager_job import ManagerJob
-from rpiomega.actions.volume.peer import Peer
 from rpiomega.actions.volume.plan import MoveRequest, VolumeFacts, check_move, describe_move, find_source
+from rpiomega.actions.volume.relay import Peer, relay
 from rpiomega.errors import BadInput, NodeError, Refused
+from rpiomega.node.step import Result, Step
 from rpiomega.node.steps.call import RETRY_HINT
-from rpiomega.node.steps.volume import ChangeVolume, InspectVolumes
+from rpiomega.node.steps.volume import (
+    ChangeVolume,
+    ChecksumVolume,
+    InspectVolumes,
+    InstallCopies,
+    InstallRsync,
+    ListChanges,
+    PrepareTarget,
+)
 from rpiomega.node.volume.local import VolumeState
+from rpiomega.node.volume.pipe import CopyPass
+from rpiomega.node.volume.tree import Checksum
 from rpiomega.remote.bulk import Row
+from rpiomega.remote.node import Node
 from rpiomega.remote.report import count, size
 from rpiomega.remote.session import Session
 
-# The live passes end as soon as one takes at most SHORT_PASS seconds, which estimates the downtime.
+# While the services run, the first pass copies all files, and the second verifies them. Further passes follow until one
+# takes at most SHORT_PASS seconds, which estimates the downtime.
 SHORT_PASS = 15.0
-MAX_LIVE_PASSES = 4
+MAX_EXTRA_PASSES = 3
 
 
 def move(session: Session, request: MoveRequest) -> dict[str, Any]:
@@ -31,7 +47,10 @@ def move(session: Session, request: MoveRequest) -> dict[str, Any]:
     facts: dict[str, dict[str, VolumeState]] = {}
 
     def inspect(row: Row) -> None:
-        facts[row.name] = session.node(row.name, row).step(InspectVolumes(list(request.volumes)), dry_run=True)
+        states = session.node(row.name, row).step(InspectVolumes(list(request.volumes)), dry_run=True)
+        if states.keys() != set(request.volumes):
+            raise NodeError("the node has described other volumes than those requested", "see this node's log")
+        facts[row.name] = states
 
     for name, error in session.run(session.select(), inspect, quiet=True).errors.items():
         if name in (request.target, request.source):
@@ -89,6 +108,7 @@ class Transfer:
     def __init__(self, session: Session, request: MoveRequest, facts: VolumeFacts, result: dict[str, Any]) -> None:
         self.session, self.request, self.facts, self.result = session, request, facts, result
         self.source, self.target = request.source, request.target
+        self._since: dict[str, int] = {}  # by volume: the start of its previous pass, by the source node's clock
 
     def run(self, job: ManagerJob, was_on_target: bool) -> None:
         """Move the volumes. `was_on_target`: the plan's ``on_target`` when `facts` was gathered."""
@@ -100,74 +120,91 @@ class Transfer:
         if plan["on_target"] and copied:
             self.session.say(f"an interrupted run has already started the services on {self.target}")
         else:
-            self._copy_and_switch(job, plan["images"])
+            self._copy_and_switch(job, plan)
         for name in self.request.volumes:
             self._retire_source(name)
         if self.session.site.backup.bucket:
             self.session.say(f"the moved data has no backup on {self.target} yet: rpiomega backup now {self.target}")
 
-    def _copy_and_switch(self, job: ManagerJob, images: list[str]) -> None:
+    def _copy_and_switch(self, job: ManagerJob, plan: dict[str, Any]) -> None:
         services = ", ".join(self.result["services"])
-        with contextlib.ExitStack() as stack:
-            peers = {name: self._connect(name, images, stack) for name in self.request.volumes}
-            for name, (sender, receiver) in peers.items():
-                for _ in range(MAX_LIVE_PASSES):
-                    if self._copy(name, sender, receiver, final=False) <= SHORT_PASS:
-                        break
-            job.signal("stop")
-            job.wait_for("stopped")
-            stopped_at = time.monotonic()
-            if services:
-                self.session.say(f"stopped {services}")
-            try:
-                for name, (sender, receiver) in peers.items():
-                    self._copy(name, sender, receiver, final=True)
-            except NodeError:
-                job.raise_if_aborted()  # after a rollback, the services themselves have changed the files
-                raise
-            for _, receiver in peers.values():
-                receiver.write({"install": self.source})
-                receiver.read()
+        self._prepare(plan)
+        for name in self.request.volumes:
+            self._copy(name)
+            seconds = self._copy(name, verify=True)
+            for _ in range(MAX_EXTRA_PASSES):
+                if seconds > SHORT_PASS:
+                    seconds = self._copy(name)
+        job.signal("stop")
+        job.wait_for("stopped")
+        stopped_at = time.monotonic()
+        if services:
+            self.session.say(f"stopped {services}")
+        try:
+            for name in self.request.volumes:
+                self._copy(name, final=True)
+        except NodeError:
+            job.raise_if_aborted()  # after a rollback, the services themselves have changed the files
+            raise
+        self._step(self.target, InstallCopies(list(self.request.volumes), self.source))
         job.signal("start")
         self.result["late"] = job.wait_for("started")["late"]
         self.result["stopped"] = round(time.monotonic() - stopped_at, 1) if services else 0.0
         if services:
             self.session.say(f"started {services} on {self.target} after {self.result['stopped']} s")
 
-    def _connect(self, name: str, images: list[str], stack: contextlib.ExitStack) -> tuple[Peer, Peer]:
-        """Start a volume's sender and receiver, and give the sender the digests of an earlier partial copy."""
-        sender = Peer(self.session.node(self.source).remote, self.source, pipe="send", name=name)
-        stack.callback(sender.close)
-        labels, remote = self.facts[self.source][name].labels, self.session.node(self.target).remote
-        receiver = Peer(remote, self.target, pipe="receive", name=name, labels=labels, images=images)
-        stack.callback(receiver.close)
-        sender.read()
-        while "ready" not in (header := receiver.read()[0]):
-            sender.write(header, flush=False)
-        for error in header["pull_errors"]:
-            self.session.say(f"{self.target}: {error}; if the swarm cannot pull it either, the move is rolled back")
-        return sender, receiver
+    def _step(self, node: str, step: Step[Result]) -> Result:
+        """Run a step on the source or the target node, and name that node in an error."""
+        try:
+            return self._nodes[node].step(step)
+        except NodeError as error:
+            error.subject = node
+            raise
 
-    def _copy(self, name: str, sender: Peer, receiver: Peer, final: bool) -> float:
-        """Copy and verify the changes since the previous pass; return the duration in seconds."""
-        started_at, sent = time.monotonic(), 0
-        sender.write({"final": final})
-        receiver.write({"receive": True}, flush=False)
-        while True:
-            header, data = sender.read()
-            receiver.write(header, data, flush="end" in header)
-            sent += len(data)
-            if "end" in header:
-                break
-        totals = self.result["volumes"][name] = receiver.read()[0]["end"]
+    @functools.cached_property
+    def _nodes(self) -> dict[str, Node]:
+        return {name: self.session.node(name) for name in (self.source, self.target)}
+
+    def _prepare(self, plan: dict[str, Any]) -> None:
+        """Install rsync on both nodes, and create the volumes with the labels that the manager has determined."""
+        for node in (self.source, self.target):
+            self._step(node, InstallRsync())
+        for error in self._step(self.target, PrepareTarget(plan["labels"], plan["images"])):
+            self.session.say(f"{self.target}: {error}; if the swarm cannot pull it either, the move is rolled back")
+
+    def _copy(self, name: str, verify: bool = False, final: bool = False) -> float:
+        """Copy the changes since the previous pass; return the duration in seconds. See `CopyPass`."""
+        started_at, since = time.monotonic(), self._since.get(name)
+        changes = self._step(self.source, ListChanges(name, since, final))
+        self._since[name] = changes.time
+        copy = CopyPass(name, None if since is None else changes.files, verify, final)
+        with (
+            contextlib.closing(Peer(self._nodes[self.source].remote, self.source, "send", copy)) as sender,
+            contextlib.closing(Peer(self._nodes[self.target].remote, self.target, "receive", copy)) as receiver,
+        ):
+            relay(sender, receiver)
+        summary = "live copy verified" if verify else "live copy"
+        if final:
+            checksum = self._compare(name, changes.files)
+            self.result["volumes"][name] = {"files": checksum.files, "bytes": checksum.bytes}
+            summary = f"final copy of {count(checksum.files, 'file')} ({size(checksum.bytes)}) verified"
         seconds = time.monotonic() - started_at
-        amount = f"{size(sent)} of {count(totals['files'], 'file')} ({size(totals['bytes'])})"
-        self.session.say(f"{name}: {'final' if final else 'live'} copy verified: {amount}, {seconds:.1f} s")
+        self.session.say(f"{name}: {summary}: {size(sender.sent)} sent, {seconds:.1f} s")
         return seconds
+
+    def _compare(self, name: str, changed: list[str]) -> Checksum:
+        """Return the checksum of a volume's copy. Raise NodeError if it differs from that of the original."""
+        with ThreadPoolExecutor() as workers:
+            original = workers.submit(self._step, self.source, ChecksumVolume(name, changed, staged=False))
+            copy = self._step(self.target, ChecksumVolume(name, changed, staged=True))
+        if copy != original.result():
+            hint = f"look for a process that writes to it on {self.source} (`lsof`), and for card errors (`dmesg`)"
+            raise NodeError(f"the copy of volume {name} on {self.target} differs from the original", hint)
+        return copy
 
     def _retire_source(self, name: str) -> None:
         """Rename the source volume, and make the copy the valid one."""
-        kept = self.result["volumes"][name]["kept"] = self.session.node(self.source).step(ChangeVolume("retire", name))
-        self.session.node(self.target).step(ChangeVolume("finalize", name))
-        if kept:
+        kept = self.result["volumes"][name]["kept"] = self._step(self.source, ChangeVolume("retire", name))
+        self._step(self.target, ChangeVolume("finalize", name))
+        if re.fullmatch(rf"{re.escape(name)}\.moved(-[0-9]+)?", kept):  # the user may paste the command
             self.session.say(f"{name}: kept as {kept}; to delete it, on {self.source}: sudo docker volume rm {kept}")

@@ -1,1 +1,1 @@
-"""Copies a volume's files from one board (`send`) to another (`receive`), through the workstation."""
+"""Copies a volume's files from one board to another with rsync, through the workstation."""

@@ -27,7 +27,6 @@ WORK_DIRECTORY = ".rpiomega-moving"  # next to `_data`; contains `data` (the sta
 ENGINE_TIMEOUT = 120.0  # seconds
 TASK_LABEL = "com.docker.swarm.task.id"
 BACKUP_LABEL = "rpiomega.backup"
-IN_USE_HINT = "see `docker ps` on that node, then run the same command again"
 
 
 @dataclass(frozen=True)
@@ -65,6 +64,26 @@ def inspect(name: str) -> dict[str, Any] | None:
             return None
         raise
     return volume if status == http.client.OK else None
+
+
+def data_directory(name: str) -> str:
+    """Return the directory with a volume's data. Raise StepError if the volume does not exist."""
+    volume = inspect(name)
+    if not volume:
+        raise StepError(f"volume {name} no longer exists", "see `docker volume ls` on that node")
+    return str(volume["Mountpoint"])
+
+
+def staging_directory(name: str) -> str:
+    """Return the directory with the unfinished copy of a volume. Raise as `data_directory`."""
+    return _work_path(data_directory(name), "data")
+
+
+def require_unused(name: str) -> None:
+    """Raise StepError if a running container mounts a volume."""
+    if names := " ".join(container["Names"][0].lstrip("/") for container in containers(name)):
+        hint = f"`docker stop {names}`, then run the same command again"
+        raise StepError(f"containers still use volume {name}: {names}", hint)
 
 
 def containers(name: str) -> list[dict[str, Any]]:
@@ -119,17 +138,22 @@ def pull(image: str) -> str:
     return "" if present() else f"cannot pull image {image}"
 
 
-def prepare(name: str, labels: dict[str, str]) -> tuple[str, IO[str]]:
+def create(name: str, labels: dict[str, str]) -> str:
+    """Create a local volume unless it exists; return its data directory."""
+    _request("POST", "/volumes/create", {"Name": name, "Driver": "local", "Labels": labels})
+    return data_directory(name)
+
+
+def prepare(name: str) -> tuple[str, IO[str]]:
     """
-    Create a volume for a copy; return its staging directory, and a locked file that the caller keeps open.
+    Prepare a volume for a copy; return its staging directory, and a locked file that the caller keeps open.
 
     The files of an interrupted copy are reused. A process that still holds the lock belongs to a workstation that has
     disappeared, and is killed.
 
     :raises StepError: the volume is in use, or has other data
     """
-    mountpoint = _create(name, labels)
-    staging = _work_path(mountpoint, "data")
+    mountpoint, staging = data_directory(name), staging_directory(name)
     os.makedirs(staging, mode=0o700, exist_ok=True)
     lock = open(_work_path(mountpoint, "lock"), "w", encoding="ascii")  # noqa: SIM115 - the caller closes it
     if holder := files.holder(lock.name):
@@ -137,8 +161,7 @@ def prepare(name: str, labels: dict[str, str]) -> tuple[str, IO[str]]:
             os.kill(holder, signal.SIGKILL)
     files.lock(lock, 10)
     os.makedirs(mountpoint, exist_ok=True)
-    if containers(name):
-        raise StepError(f"volume {name} is in use", IN_USE_HINT)
+    require_unused(name)
     if os.listdir(mountpoint):
         state = read_state(name)
         if not state.copied_from or state.modified:
@@ -153,9 +176,10 @@ def prepare(name: str, labels: dict[str, str]) -> tuple[str, IO[str]]:
 
 def install(name: str, source: str) -> None:
     """Make the staged copy from the node `source` the volume's data. Raise StepError if the volume is in use."""
-    mountpoint = (inspect(name) or {})["Mountpoint"]
-    if containers(name) or os.listdir(mountpoint):
-        raise StepError(f"volume {name} is in use, or already has data", IN_USE_HINT)
+    mountpoint = data_directory(name)
+    require_unused(name)
+    if os.listdir(mountpoint):
+        raise StepError(f"volume {name} already has data", "move or remove it first (`docker volume ls`)")
     os.rmdir(mountpoint)
     os.rename(_work_path(mountpoint, "data"), mountpoint)
     files.sync_folder(os.path.dirname(mountpoint))
@@ -173,13 +197,12 @@ def retire(name: str) -> str:
     """Move a volume's data to a new volume, and remove the empty one. Return the new name; "" if there was no data."""
     volume, new_name = inspect(name), ""
     if volume and _has_data(volume["Mountpoint"]):
-        if containers(name):
-            raise StepError(f"volume {name} is in use", IN_USE_HINT)
+        require_unused(name)
         number, new_name = 1, f"{name}.moved"
         while (existing := inspect(new_name)) and _has_data(existing["Mountpoint"]):
             number += 1
             new_name = f"{name}.moved-{number}"
-        old, new = volume["Mountpoint"], _create(new_name, {**(volume["Labels"] or {}), BACKUP_LABEL: "no"})
+        old, new = volume["Mountpoint"], create(new_name, {**(volume["Labels"] or {}), BACKUP_LABEL: "no"})
         with contextlib.suppress(FileNotFoundError):
             os.rmdir(new)
         os.rename(old, new)
@@ -200,12 +223,6 @@ def _request(method: str, path: str, body: Any = None, expected: tuple[int, ...]
     if response.status >= http.client.BAD_REQUEST and response.status not in expected:
         raise StepError(f"the Docker Engine refused {method} {path}: {response.message}", "see `journalctl -u docker`")
     return response.status, response.data
-
-
-def _create(name: str, labels: dict[str, str]) -> str:
-    """Create a volume unless it exists; return its mountpoint."""
-    _request("POST", "/volumes/create", {"Name": name, "Driver": "local", "Labels": labels})
-    return (inspect(name) or {})["Mountpoint"]
 
 
 def _work_path(mountpoint: str, *names: str) -> str:

@@ -1,75 +1,141 @@
-"""One end of a copy: a process on a board that exchanges `wire` messages on its standard input and output."""
+"""
+One end of a copy: rsync in a sandbox, with its protocol on standard input and output.
+
+Neither node trusts the other, nor rsync's handling of the other's data. bubblewrap gives rsync the volume's files, a
+read-only /usr and nothing else: no other path, process or network, and no capability but those that copying needs.
+"""
 
 from __future__ import annotations
 
-import base64
-import errno
-from typing import IO, Any
+import contextlib
+import os
+import shutil
+import subprocess
+import sys
+from dataclasses import dataclass
+from typing import Any, Optional
 
 from omega.core.errors import Failure
+from rpiomega.node import schema
 from rpiomega.node.errors import StepError
-from rpiomega.node.volume import local, wire
-from rpiomega.node.volume.receive import Receiver
-from rpiomega.node.volume.send import Sender
+from rpiomega.node.shell import ENVIRONMENT
+from rpiomega.node.volume import local, tree
+
+PACKAGES = {"rsync": "rsync", "bwrap": "bubblewrap"}  # by command
+STARTED = b"rsync\n"  # the last line before rsync's protocol
+RESERVE = 100_000_000  # bytes that must remain free on the target node
+RESERVE_INODES = 1000
+SPACE_INTERVAL = 0.05  # seconds between two checks of the free space
+DATA = "/data/"  # the files inside the sandbox
+
+# For both ends. --modify-window=-1 compares nanoseconds.
+OPTIONS = ("--archive", "--no-devices", "--hard-links", "--acls", "--xattrs", "--numeric-ids", "--modify-window=-1")
+RECEIVER_OPTIONS = ("--delete", "--inplace", "--sparse")
+# The sender's command is fixed, like a forced command of sshd, so the receiver chooses no option or path. The letters
+# after `-e.` are the protocol features of the receiver, as rsync 3.2.0 lists them (options.c, maybe_add_e_option).
+SERVER_OPTIONS = ("--server", "--sender", "-e.iLsfxCIv")
+# The receiver's "remote shell" connects rsync to two inherited file descriptors. Like ssh, it exits with the sender.
+REMOTE_SHELL = "bash -c 'cat <&0 >&{output} & exec cat <&{input}' --"
+# rsync's exit codes for files that changed or vanished during the copy (rsync(1), EXIT VALUES).
+FILES_CHANGED = (23, 24)
+
+SENDER_CAPABILITIES = ("CAP_DAC_OVERRIDE",)
+RECEIVER_CAPABILITIES = ("CAP_DAC_OVERRIDE", "CAP_CHOWN", "CAP_FOWNER", "CAP_FSETID", "CAP_SETFCAP")
 
 
-def main(job: dict[str, Any], source: IO[bytes], out: IO[bytes]) -> int:
-    """Serve requests until the input ends; return 0, or 1 after reporting a failure.
+@dataclass(frozen=True)
+class CopyPass:
+    """One run of rsync for the volume `name`.
 
-    :param job: ``pipe`` (``send`` or ``receive``) and the volume's ``name``; for ``receive`` also the volume's
-        ``labels`` and the ``images`` to pull
+    :param changed: the IDs of the files that are compared by content, whatever their size and mtime; None: all
+    :param verify: compare the checksums of all files, read from the target's disk, and copy those that differ
+    :param final: the services are stopped, so no file may change
     """
-    _reply(out, **wire.HELLO)
+
+    name: str
+    changed: Optional[list[str]] = None
+    verify: bool = False
+    final: bool = False
+
+    @property
+    def options(self) -> list[str]:
+        """Return the options of rsync that must be equal on both ends."""
+        return [*OPTIONS, "--checksum"] if self.verify else [*OPTIONS]
+
+
+def main(job: dict[str, Any]) -> int:
+    """Run one end of a pass; return 0, or 1 after printing the cause to standard error.
+
+    :param job: ``pipe`` (``send`` or ``receive``) and ``pass`` (a `CopyPass`)
+    """
+    copy = schema.decode(CopyPass, job["pass"], "pass")
     try:
         if job["pipe"] == "send":
-            _run_sender(job["name"], source, out)
+            code = send(local.data_directory(copy.name), copy, *_take_streams())
         else:
-            _run_receiver(job, source, out)
-    except EOFError:
-        return 0
-    except Failure as error:
-        _reply(out, failed=error.message, hint=error.hint)
-    except OSError as error:
-        full = error.errno in (errno.ENOSPC, errno.EDQUOT)
-        hint = "free some space (`df -h`), then run the same command again" if full else "see `dmesg` on that node"
-        _reply(out, failed=f"{error.strerror} ({error.filename or job['name']})", hint=hint)
-    return 1
+            staging, lock = local.prepare(copy.name)
+            with lock:
+                code = receive(staging, copy, *_take_streams())
+    except (Failure, OSError) as error:
+        print(error, file=sys.stderr)
+        return 1
+    return 0 if code == 0 or (code in FILES_CHANGED and not copy.final) else 1
 
 
-def _reply(out: IO[bytes], **header: object) -> None:
-    wire.write(out, header)
-    out.flush()
+def send(directory: str, copy: CopyPass, source: int, sink: int) -> int:
+    """Offer a directory to the receiver on the file descriptors `source` and `sink`; return rsync's exit code."""
+    command = [*sandbox(directory, writable=False), "rsync", *SERVER_OPTIONS, *copy.options, ".", DATA]
+    return subprocess.run(command, stdin=source, stdout=sink, env=ENVIRONMENT, check=False).returncode
 
 
-def _run_sender(name: str, source: IO[bytes], out: IO[bytes]) -> None:
-    volume = local.inspect(name)
-    if not volume:
-        raise StepError(f"volume {name} no longer exists", "see `docker volume ls` on that node")
-    sender = Sender(volume["Mountpoint"])
-    _reply(out, ready=True)
-    while True:
-        request = wire.read(source)[0]
-        if "path" in request:
-            sender.known[request["path"]] = None, base64.b64decode(request["digests"])
-            continue
-        if request["final"] and local.containers(name):
-            names = " ".join(container["Names"][0].lstrip("/") for container in local.containers(name))
-            hint = f"`docker stop {names}`, then run the same command again"
-            raise StepError(f"containers still use volume {name}: {names}", hint)
-        sender.send(out, request["final"])
-        _reply(out, end=True)
+def receive(directory: str, copy: CopyPass, source: int, sink: int) -> int:
+    """Update the copy in a directory from the sender on the file descriptors `source` and `sink`, and sync it.
+
+    :return: rsync's exit code
+    :raises StepError: the file system is nearly full; the copy has been deleted
+    """
+    tree.invalidate(directory, None if copy.changed is None else set(copy.changed))
+    if copy.verify:
+        tree.drop_cache(directory)
+    shell = REMOTE_SHELL.format(input=source, output=sink)
+    rsync = ["rsync", *copy.options, *RECEIVER_OPTIONS, "--blocking-io", "--rsh", shell, f"source:{DATA}", DATA]
+    with subprocess.Popen(
+        [*sandbox(directory, writable=True), *rsync],
+        stdin=subprocess.DEVNULL,
+        stdout=subprocess.DEVNULL,
+        pass_fds=(source, sink),
+        env=ENVIRONMENT,
+    ) as process:
+        while not (full := _is_nearly_full(directory)) and process.returncode is None:
+            with contextlib.suppress(subprocess.TimeoutExpired):
+                process.wait(SPACE_INTERVAL)
+        process.kill()
+    if full:  # the source may have lied about the volume's size
+        shutil.rmtree(directory, ignore_errors=True)
+        raise StepError(f"volume {copy.name} does not fit: the partial copy was deleted", "free some space (`df -h`)")
+    os.sync()
+    return process.returncode
 
 
-def _run_receiver(job: dict[str, Any], source: IO[bytes], out: IO[bytes]) -> None:
-    folder, lock = local.prepare(job["name"], job["labels"])
-    with lock:
-        receiver = Receiver(folder)
-        receiver.send_digests(out)
-        _reply(out, ready=True, pull_errors=[error for image in job["images"] if (error := local.pull(image))])
-        while True:
-            request = wire.read(source)[0]
-            if "install" in request:
-                local.install(job["name"], request["install"])
-                _reply(out, end={})
-            else:
-                _reply(out, end=receiver.receive(source))
+def sandbox(directory: str, writable: bool) -> list[str]:
+    """Return the command prefix that confines a program to a directory, which it sees as DATA (nodev, nosuid)."""
+    # If the other node exhausts the memory, the kernel kills rsync instead of a service.
+    command = ["choom", "--adjust", "1000", "--", "bwrap", "--die-with-parent", "--new-session", "--as-pid-1"]
+    command += ["--unshare-pid", "--unshare-net", "--unshare-ipc", "--unshare-uts", "--cap-drop", "ALL"]
+    for capability in RECEIVER_CAPABILITIES if writable else SENDER_CAPABILITIES:
+        command += ["--cap-add", capability]
+    for path in ("/usr", "/bin", "/lib", "/lib64"):
+        command += ["--ro-bind-try", path, path]
+    return [*command, "--bind" if writable else "--ro-bind", directory, DATA, "--remount-ro", "/", "--"]
+
+
+def _take_streams() -> tuple[int, int]:
+    """Tell the workstation to start relaying; return the file descriptors of standard input and output."""
+    os.write(sys.stdout.fileno(), STARTED)
+    return os.dup(sys.stdin.fileno()), os.dup(sys.stdout.fileno())
+
+
+def _is_nearly_full(directory: str) -> bool:
+    space = os.statvfs(directory)
+    # Btrfs has no inode limit, and reports 0.
+    return space.f_bavail * space.f_frsize < RESERVE or (space.f_files > 0 and space.f_favail < RESERVE_INODES)

@@ -1,25 +1,42 @@
-"""File metadata (type, owner, mode, mtime, extended attributes such as ACLs) and content digests."""
+"""
+Finds the files of a volume that have changed, and computes the checksum that verifies a copy.
+
+Files are identified by a hash of their path (`file_id`), so no path from one node is ever opened on another.
+"""
 
 from __future__ import annotations
 
-import base64
 import errno
 import hashlib
 import os
 import stat
-from collections.abc import Iterator
-from typing import Any
+import time
+from collections.abc import Collection, Iterator
+from dataclasses import dataclass
 
-BLOCK = 1 << 20  # bytes; the unit of comparison and transfer
-DIGEST = 32  # bytes
-KINDS = {
-    stat.S_IFDIR: "folder",
-    stat.S_IFREG: "file",
-    stat.S_IFLNK: "link",
-    stat.S_IFIFO: "pipe",
-    stat.S_IFCHR: "device",
-    stat.S_IFBLK: "device",
-}
+from rpiomega.node.errors import StepError
+
+BLOCK = 1 << 20  # bytes
+# File timestamps come from a coarse clock that lags behind the system clock by a few milliseconds.
+CLOCK_SLACK = 50_000_000  # nanoseconds
+MANUAL_HINT = "move the volume manually: see docs/how-to/maintenance.md, Move a bind mount"
+
+
+@dataclass(frozen=True)
+class Changes:
+    """The IDs of the changed `files`, and the `time` (nanoseconds since 1970) from which the next changes count."""
+
+    time: int
+    files: list[str]
+
+
+@dataclass(frozen=True)
+class Checksum:
+    """The number of regular files in a tree, their total size, and a SHA-256 digest; see `checksum`."""
+
+    files: int
+    bytes: int
+    digest: str
 
 
 def walk(root: str) -> Iterator[tuple[str, os.stat_result]]:
@@ -43,61 +60,82 @@ def walk(root: str) -> Iterator[tuple[str, os.stat_result]]:
                 folders.append(path)
 
 
-def metadata(path: str, status: os.stat_result) -> dict[str, Any]:
-    """
-    Return a file's metadata for the other node. A socket has no `kind` and is not copied: its server recreates it.
-    """
-    kind = KINDS.get(stat.S_IFMT(status.st_mode), "")
-    entry: dict[str, Any] = {
-        "kind": kind,
-        "mode": stat.S_IMODE(status.st_mode),
-        "uid": status.st_uid,
-        "gid": status.st_gid,
-    }
-    entry["mtime"] = status.st_mtime_ns
-    entry["attributes"] = attributes(path)
-    if kind == "link":
-        entry["to"] = os.readlink(path)
-    if kind == "device":
-        entry.update(format=stat.S_IFMT(status.st_mode), device=status.st_rdev)
-    return entry
+def file_id(path: str) -> str:
+    """Return the ID of a relative path."""
+    return hashlib.sha256(os.fsencode(path)).hexdigest()[:16]
 
 
-def attributes(path: str) -> dict[str, str]:
-    """Return the extended attributes of a file, in Base64."""
+def changes(root: str, since: int | None, sync: bool) -> Changes:
+    """
+    Return the regular files whose ctime is not older than `since`; none if `since` is None.
+
+    rsync compares size and mtime, which misses two kinds of writes. A program can restore the mtime. With mmap, only
+    the first write to a clean page updates the timestamps (Linux, file_update_time in a file system's page_mkwrite).
+
+    :param sync: clean all pages, so that each later write counts as a change; needed while the services run
+    :raises StepError: the tree has a file that the confined rsync cannot create
+    """
+    now = time.time_ns() - CLOCK_SLACK
+    if sync:
+        os.sync()
+    changed = []
+    for path, status in walk(root):
+        if stat.S_ISCHR(status.st_mode) or stat.S_ISBLK(status.st_mode):
+            raise StepError(f"the volume contains the device file {path!a}", f"delete that file, or {MANUAL_HINT}")
+        if any(name.startswith("trusted.") for name in _attribute_names(os.path.join(root, path))):
+            raise StepError(f"{path!a} in the volume has an extended attribute `trusted.*`", MANUAL_HINT)
+        if since is not None and stat.S_ISREG(status.st_mode) and status.st_ctime_ns >= since:
+            changed.append(file_id(path))
+    return Changes(now, changed)
+
+
+def invalidate(root: str, changed: Collection[str] | None) -> None:
+    """Make rsync compare the content of the files with the IDs `changed` in a copy; None: of all files."""
+    for path, status in walk(root):
+        if not stat.S_ISREG(status.st_mode) or (changed is not None and file_id(path) not in changed):
+            continue
+        full_path = os.path.join(root, path)
+        if status.st_nlink > 1:  # the source may have split the link, and --inplace would write to both names
+            os.unlink(full_path)
+        else:
+            # rsync compares the content unless the size and the mtime are equal. The original's mtime may be any.
+            os.utime(full_path, ns=(status.st_atime_ns, time.time_ns()), follow_symlinks=False)
+
+
+def drop_cache(root: str, only: Collection[str] | None = None) -> None:
+    """Evict synced files, or `only` those with these IDs, from the page cache: the next read shows the disk's data."""
+    for path, status in walk(root):
+        if stat.S_ISREG(status.st_mode) and (only is None or file_id(path) in only):
+            with open(os.path.join(root, path), "rb") as file:
+                os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
+
+
+def checksum(root: str, changed: Collection[str]) -> Checksum:
+    """Return a checksum of the metadata of all entries, and of the content of the files with the IDs `changed`."""
+    digest, files, size = hashlib.sha256(), 0, 0
+    inodes: dict[int, str] = {}  # the first name of each hard-linked file
+    for path, status in walk(root):
+        full_path = os.path.join(root, path)
+        entry: list[object] = [path, status.st_mode, status.st_uid, status.st_gid, status.st_mtime_ns]
+        entry += [(name, os.getxattr(full_path, name, follow_symlinks=False)) for name in _attribute_names(full_path)]
+        if stat.S_ISLNK(status.st_mode):
+            entry.append(os.readlink(full_path))
+        if stat.S_ISREG(status.st_mode):
+            entry += [status.st_size, inodes.setdefault(status.st_ino, path) if status.st_nlink > 1 else path]
+            files, size = files + 1, size + status.st_size
+            if file_id(path) in changed:
+                with open(full_path, "rb") as file:
+                    while block := file.read(BLOCK):
+                        digest.update(block)
+        digest.update(ascii(entry).encode())
+    return Checksum(files, size, digest.hexdigest())
+
+
+def _attribute_names(path: str) -> list[str]:
+    """Return the names of a file's extended attributes, which include its ACLs."""
     try:
-        names = os.listxattr(path, follow_symlinks=False)
+        return sorted(os.listxattr(path, follow_symlinks=False))
     except OSError as error:
-        if error.errno != errno.ENOTSUP:
+        if error.errno not in (errno.ENOTSUP, errno.ENOENT):
             raise
-        return {}
-    return {name: base64.b64encode(os.getxattr(path, name, follow_symlinks=False)).decode() for name in sorted(names)}
-
-
-def set_metadata(path: str, entry: dict[str, Any]) -> None:
-    """Apply the result of `metadata`. The owner is set first: chown clears capabilities and the set-user-ID bit."""
-    os.chown(path, entry["uid"], entry["gid"], follow_symlinks=False)
-    current = attributes(path)
-    for name in current.keys() - entry["attributes"].keys():
-        os.removexattr(path, name, follow_symlinks=False)
-    if entry["kind"] != "link":
-        os.chmod(path, entry["mode"])
-    for name, value in entry["attributes"].items():
-        if current.get(name) != value:
-            os.setxattr(path, name, base64.b64decode(value), follow_symlinks=False)
-    os.utime(path, ns=(entry["mtime"], entry["mtime"]), follow_symlinks=False)
-
-
-def blocks(file: int) -> Iterator[tuple[bytes, bytes]]:
-    """Yield (data, digest) for each block of an open file."""
-    offset = 0
-    while data := os.pread(file, BLOCK, offset):
-        while len(data) < BLOCK and (more := os.pread(file, BLOCK - len(data), offset + len(data))):
-            data += more
-        yield data, hashlib.sha256(data).digest()
-        offset += BLOCK
-
-
-def file_digest(digests: bytes) -> str:
-    """Return a file's digest, given the concatenated digests of its blocks."""
-    return hashlib.sha256(digests).hexdigest()
+        return []
