@@ -11,7 +11,10 @@ from pathlib import Path
 
 from omega.core import files
 from omega.core.polling import TimedOut
+from rpiomega.provision import salt_builds
 from rpiomega_lab.engine import LabError
+
+SHARED_BUILDS = ".labs"  # not a valid cluster name
 
 
 def cache_folder() -> Path:
@@ -53,6 +56,20 @@ def cache_lock(
             report(f"waiting for another {holder} on this machine")
             files.lock(file, timeout, LabError(f"another {holder} has held {file.name} for {timeout:.0f} s"))
         yield
+
+
+def share_salt_builds(name: str) -> None:
+    """Let the cluster of a lab use the builds of all labs on this machine. Real clusters each have their own."""
+    link, shared = salt_builds.folder(name), salt_builds.folder(SHARED_BUILDS)
+    shared.mkdir(parents=True, exist_ok=True)
+    with contextlib.suppress(FileExistsError):
+        link.symlink_to(SHARED_BUILDS)
+
+
+def unshare_salt_builds(name: str) -> None:
+    """Undo `share_salt_builds`, so that a later cluster of that name does not get the labs' builds."""
+    if salt_builds.folder(name).is_symlink():
+        salt_builds.folder(name).unlink()
 
 
 def remove_cache() -> None:

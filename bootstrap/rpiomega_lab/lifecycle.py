@@ -59,6 +59,7 @@ def up(client: docker.DockerClient, lab: Lab, report: Report) -> Lab:
     containers = [nodes[name] for name in names if name not in lab.machines]
     lab.limits = limits.detect(containers[0]) if containers else {}
     lab.save()
+    folders.share_salt_builds(lab.name)
     consul, smoke = image_archives
     _write_site(lab, consul, foreign_consul, smoke, vendor.repositories(client, lab) if lab.vendor else {})
     return lab
@@ -225,6 +226,7 @@ def down(client: docker.DockerClient, name: str) -> list[str]:
     if network.remove(client, f"rpiomega-{name}"):
         removed.append(f"network rpiomega-{name}")
     removed += _remove_cgroups(name)
+    folders.unshare_salt_builds(name)
     lab = Lab(name)
     if lab.folder.exists():
         lab.remove()

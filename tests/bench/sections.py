@@ -63,9 +63,8 @@ def cold(meter: Meter, section: Section) -> None:
     """Set up one node without a cached build of Salt. This also fills the caches for the other sections."""
     with tempfile.TemporaryDirectory() as empty_cache:
         _set_up(meter, section, RPIOMEGA_CACHE=empty_cache)
-        shutil.copytree(
-            f"{empty_cache}/salt", salt_builds.default_folder(), copy_function=_copy_if_missing, dirs_exist_ok=True
-        )
+        builds, shared = f"{empty_cache}/salt/{meter.lab.name}", salt_builds.folder(meter.lab.name)
+        shutil.copytree(builds, shared, copy_function=_copy_if_missing, dirs_exist_ok=True)
     meter.on(meter.master, "apt-get install -qy --download-only --no-install-recommends python3-apt python3-docker")
 
 

@@ -156,7 +156,7 @@ def test_restore_the_cluster_after_all_cards_and_the_workstation_burnt(cluster, 
     checkout, home = tmp_path / "rpiomega", tmp_path / "home"
     subprocess.run(["git", "clone", "-q", str(demo.ROOT), str(checkout)], check=True)
     # Of all that a workstation keeps, only the build of Salt: without it one board would spend minutes on pip.
-    shutil.copytree(salt_builds.default_folder(), home / ".cache/rpiomega/salt")
+    shutil.copytree(salt_builds.folder(cluster.lab.name), home / ".cache/rpiomega/salt" / cluster.lab.name)
     environment = {
         "HOME": str(home),
         "PATH": os.defpath,

@@ -52,7 +52,7 @@ class Cluster:
         self.edit()
         answers = {
             ReadMembership: self._membership,
-            ReadInventory: Inventory(SaltKind("onedir", "", False), [], COMMIT, "aa"),
+            ReadInventory: Inventory(SaltKind("onedir", "", ""), [], COMMIT, "aa"),
             StackFiles: lambda node, step: list(step.contents),
             Master: "aa",
             WaitForMinions: [],

@@ -24,15 +24,13 @@ from rpiomega.remote import reach
 from rpiomega.remote.node import Outcome
 from rpiomega.remote.session import Session
 from rpiomega.remote.ssh import SshError
-from rpiomega.site import load
+from rpiomega.site import load, locks
 
 ROOT = Path(__file__).resolve().parents[2]
 SITE = ROOT / "examples/site-seven-mixed.sls"
 FINGER = "aa:bb"
-# Another node has built Salt already.
-CACHE = SimpleNamespace(
-    lock=lambda name: threading.Lock(), get=lambda name: SimpleNamespace(path=Path("build"), sha256="sum")
-)
+# The master has built Salt already.
+CACHE = SimpleNamespace(get=lambda builder, key: SimpleNamespace(path=Path("build"), sha256="sum"))
 
 
 class Row:
@@ -67,7 +65,7 @@ def session(site, pool):
 @pytest.fixture
 def sent(monkeypatch):
     """Answer the jobs of a bootstrap; gives those that were sent, as the board reads them from their JSON."""
-    salt = {"kind": "onedir", "key": "", "installed": False}
+    salt = {"kind": "onedir", "platform": "", "installed": ""}
     node = FakeNode(
         {
             ReadIdentity: Identity("a" * 32, {"ed25519": "key"}, swarm=False),
@@ -89,19 +87,18 @@ def sent(monkeypatch):
 @pytest.mark.parametrize("kind", ["onedir", "pip"])
 def test_the_steps_of_a_master_and_of_another_node(sent, kind, monkeypatch, tmp_path):
     site, remote = load(SITE), Remote()
-    sent.salt.update(kind=kind, key="build" if kind == "pip" else "")
+    sent.salt.update(kind=kind, platform="arm64" if kind == "pip" else "")
     run = Bootstrap(session(site, SimpleNamespace(stop=threading.Event())), cache=CACHE)
     monkeypatch.setattr(run.preflight, "passed", lambda name: remote)
     monkeypatch.setattr(upload, "served_files", lambda _: {tmp_path / "consul.tar": ServedFile("consul.tar", "sum", 1)})
     run._steps(Row(site.master.name), site.master)
     names = [step.step_name for step in sent.steps]
     assert names[0] == "hostname"
-    # With pip, a new master installs the formula while another node may be building Salt.
-    assert names[-4:] == [*(["formula", "salt"] if kind == "pip" else ["salt", "formula"]), "master", "minion"]
+    assert names[-4:] == ["salt", "formula", "master", "minion"]
     (placed,) = [step for step in sent.steps if step.step_name == "formula"]
     assert placed.files == [ServedFile("consul.tar", "sum", 1, f"{INCOMING}/consul.tar")]
-    built = [f"{SALT_INCOMING}/build.tar.gz"] if kind == "pip" else []
-    assert (placed.commit, remote.files) == ("c" * 40, [f"{INCOMING}/consul.tar", placed.bundle, *built])
+    built = [f"{SALT_INCOMING}/{sent.steps[-4].key}.tar.gz"] if kind == "pip" else []
+    assert (placed.commit, remote.files) == ("c" * 40, [*built, f"{INCOMING}/consul.tar", placed.bundle])
 
     sent.steps.clear()
     other = next(node for node in site.nodes.values() if node is not site.master)
@@ -110,7 +107,9 @@ def test_the_steps_of_a_master_and_of_another_node(sent, kind, monkeypatch, tmp_
     (minion,) = [step for step in sent.steps if step.step_name == "minion"]
     assert (minion.id, minion.master, minion.master_finger) == (other.name, site.master.address, FINGER)
     (salt,) = [step for step in sent.steps if step.step_name == "salt"]
-    assert (salt.kind, salt.master, salt.repository.uri) == (kind, False, site.salt.repository.uri)
+    assert (salt.kind, salt.master) == (kind, False)
+    if kind == "onedir":
+        assert (salt.repository.uri, salt.lock) == (site.salt.repository.uri, locks.read("onedir"))
     assert [salt.archive] == (built or [""])
     assert run.fingerprints == {site.master.name: "cc:dd", other.name: "cc:dd"}
 

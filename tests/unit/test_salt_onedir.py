@@ -4,6 +4,7 @@ import sys
 from pathlib import Path
 
 import apt_box
+import docker
 import pytest
 
 from omega.core import apt_rules, openpgp
@@ -21,9 +22,9 @@ def board(tmp_path):
     return Board(str(tmp_path))
 
 
-def lines(board, fingerprint=FINGERPRINT):
+def lines(board, fingerprint=FINGERPRINT, lock=""):
     repository = {"uri": "http://mirror.test/salt/", "key_url": "http://mirror.test/key", "fingerprint": fingerprint}
-    return Onedir(board, "3008", False, Repository(**repository)).check().lines
+    return Onedir(board, "3008", False, Repository(**repository), lock).check().lines
 
 
 def place(board, path, data, mode=0o644):
@@ -48,14 +49,15 @@ def test_a_key_counts_only_with_the_sites_fingerprint(board):
     assert [line for line in lines(board) if line.startswith("fetch the key")]
 
 
-@pytest.mark.parametrize(("flags", "missing"), [("", []), ("-I -S", ["docker", "py-consul"])])
-def test_libraries_count_only_if_salts_own_python_finds_them(board, flags, missing):
+@pytest.mark.parametrize(
+    ("flags", "version", "missing"), [("", docker.__version__, False), ("", "6.0", True), ("-I -S", "7.1.0", True)]
+)
+def test_libraries_count_only_if_salts_own_python_finds_the_locked_version(board, flags, version, missing):
     # A directory of another Python's libraries stays after an upgrade; it must not count.
-    place(board, "/opt/saltstack/salt/extras-3.10/docker-7.1.0.dist-info/METADATA", b"Name: docker\n")
+    place(board, "/opt/saltstack/salt/extras-3.10/docker-7.1.0.dist-info/METADATA", b"Name: docker\nVersion: 7.1.0\n")
     place(board, PYTHON, f'#!/bin/sh\nexec {sys.executable} {flags} "$@"\n'.encode(), 0o755)
-    assert [line for line in lines(board) if "salt-pip" in line] == [
-        f"install {name} for Salt (salt-pip)" for name in missing
-    ]
+    found = lines(board, lock=f"docker=={version} ; sys_platform == 'linux' \\\n    --hash=sha256:00\n")
+    assert (f"install docker=={version} for Salt (salt-pip)" in found) == missing
 
 
 # -- with a real apt ----------------------------------------------------------------------------------------

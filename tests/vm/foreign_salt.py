@@ -1,6 +1,6 @@
 """A build of Salt for arm64 without emulation: the amd64 build, with the compiled modules of arm64 wheels.
 
-`rpiomega bootstrap` builds Salt on the first node of each platform, which takes an emulated machine half an hour.
+`rpiomega bootstrap` would build Salt on the machine, which takes half an hour under emulation.
 """
 
 import io
@@ -18,11 +18,11 @@ WHEEL_METADATA = re.compile(r"(.*/python(3\.\d+)/site-packages)/([^/-]+)-([^/-]+
 PLATFORMS = ["manylinux2014_aarch64", *(f"manylinux_2_{glibc}_aarch64" for glibc in range(17, 37))]
 
 
-def convert(build, source, destination, scratch):
-    """Convert the amd64 build of that name. `source` and `destination` are instances of `salt_builds.Cache`."""
+def convert(builder, build, source, destination, scratch):
+    """Convert the amd64 `build` of the node `builder`. `source` and `destination` are each a `salt_builds.Cache`."""
     name, target, compiled = build.replace("-amd64-", "-arm64-"), scratch / "salt.tar.gz", []
     with (
-        tarfile.open(source.get(build).path, "r|gz") as native,
+        tarfile.open(source.get(builder, build).path, "r|gz") as native,
         tarfile.open(target, "w:gz", compresslevel=1) as foreign,
     ):
         for member in native:
@@ -40,7 +40,7 @@ def convert(build, source, destination, scratch):
             member = tarfile.TarInfo(f"{site_packages}/{path}")
             member.size, member.mode = len(content), 0o755
             foreign.addfile(member, io.BytesIO(content))
-    destination.put(name, files.sha256(str(target)), lambda path: shutil.copyfile(target, path))
+    destination.put(builder, name, files.sha256(str(target)), lambda path: shutil.copyfile(target, path))
 
 
 def _shared_objects(requirements, python, folder):

@@ -100,10 +100,12 @@ def test_set_up_the_containers(cluster, figures):
 def test_the_bootstrap_grows_the_root_and_enables_the_memory_cgroup(cluster, figures, tmp_path, monkeypatch):
     build = Path(cluster.on(MASTER, f"readlink {layout.SALT_VENV}")).name
     if "-amd64-" in build:
-        native = salt_builds.Cache(salt_builds.default_folder())
+        native = salt_builds.Cache(salt_builds.folder(cluster.lab.name))
         monkeypatch.setenv("RPIOMEGA_CACHE", str(tmp_path))  # real boards must never get the converted build
         with figures.timed("convert Salt's build"):
-            foreign_salt.convert(build, native, salt_builds.Cache(salt_builds.default_folder()), tmp_path)
+            foreign_salt.convert(
+                MASTER, build, native, salt_builds.Cache(salt_builds.folder(cluster.lab.name)), tmp_path
+            )
 
     def facts():
         script = "df --block-size=MB --output=size / | tail -n 1; cat /sys/fs/cgroup/cgroup.controllers"

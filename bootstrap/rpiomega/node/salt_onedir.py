@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import http.client
 import os
+import re
 import urllib.request
 from collections.abc import Mapping
 from dataclasses import dataclass
@@ -16,7 +17,6 @@ from rpiomega.node import apt, files, salt_pip
 from rpiomega.node.board import Board, read_file
 from rpiomega.node.errors import StepError
 from rpiomega.node.files import File
-from rpiomega.node.salt_pip import LIBRARIES
 from rpiomega.node.step import Diff
 
 SOURCES = f"{apt_sources.PARTS}/salt.sources"
@@ -34,12 +34,10 @@ ARCHITECTURES = ("amd64", "arm64")
 PYTHON = "/opt/saltstack/salt/bin/python3"
 _QUERY = """
 import importlib.metadata, sys
-for name in sys.argv[1:]:
-    try:
-        importlib.metadata.distribution(name)
-        print(name)
-    except importlib.metadata.PackageNotFoundError:
-        pass
+for pin in sys.argv[1:]:
+    name, version = pin.split("==")
+    if version in [found.version for found in importlib.metadata.distributions(name=name)]:
+        print(pin)
 """
 PROBE_TIMEOUT = 6.0
 _NETWORK = "check the board's network, or set salt.source to pip in the site file"
@@ -72,18 +70,25 @@ def installed(board: Board) -> str:
     return version if status == "installed" and not result.code else ""
 
 
-def libraries(board: Board) -> set[str]:
-    """Return the installed LIBRARIES. Salt's Python is queried because their directory differs between releases."""
-    if not board.exists(PYTHON):
-        return set()
-    return set(board.shell.run([board.path(PYTHON), "-c", _QUERY, *LIBRARIES]).output.split()) & set(LIBRARIES)
+def missing_libraries(board: Board, lock: str) -> list[str]:
+    """Return ``name==version`` for each library of a lock file that Salt's Python lacks in that version.
+
+    Salt's Python is queried because the directory of the libraries differs between releases.
+    """
+    pins = re.findall(r"(?m)^[\w.-]+==\S+", lock)
+    present = board.shell.run([board.path(PYTHON), "-c", _QUERY, *pins]).output.split() if board.exists(PYTHON) else []
+    return [pin for pin in pins if pin not in present]
 
 
 class Onedir:
-    """Installs Salt's onedir packages in release `version` ("3008" or "3008.3"), optionally with the master."""
+    """Installs Salt's onedir packages in release `version` ("3008" or "3008.3"), optionally with the master.
 
-    def __init__(self, board: Board, version: str, master: bool, repository: Repository):
+    :param lock: the text of the lock file with the libraries that the formula needs
+    """
+
+    def __init__(self, board: Board, version: str, master: bool, repository: Repository, lock: str = ""):
         self.board = board
+        self.lock = lock
         self.uri, self.key_url = repository.uri, repository.key_url
         self.fingerprint = repository.fingerprint.upper()
         self.version = version
@@ -106,7 +111,7 @@ class Onedir:
         current = installed(self.board)
         if current and not self._matches(current):
             diff.add(f"salt {current} -> {self.version}")
-        for library in sorted(set(LIBRARIES) - libraries(self.board)):
+        for library in missing_libraries(self.board, self.lock):
             diff.add(f"install {library} for Salt (salt-pip)")
         for path in salt_pip.links(self.board):
             diff.add(f"remove the link {path}: it points to another installation of Salt")
@@ -122,10 +127,8 @@ class Onedir:
             apt.change(self.board, self.packages)
         apt.install(self.board, self.packages)
         # A point release may bring a new Python, and lose the libraries installed for the old one (salt#70513).
-        desired = sorted(set(LIBRARIES) - libraries(self.board))
-        if desired:
-            hint = "check that the board reaches the Python package index"
-            self.board.shell.must(["salt-pip", "install", *desired], hint, timeout=600)
+        if missing_libraries(self.board, self.lock):
+            salt_pip.install_locked(self.board, "salt-pip", self.lock, ["--only-binary=:all:", "--upgrade"], {})
         for path in salt_pip.links(self.board):
             os.unlink(self.board.path(path))
 

@@ -1,6 +1,7 @@
 """Installs Salt in a virtual environment, on boards for which Salt publishes no packages.
 
-One board of each platform builds the environment; the others unpack that build at the same path.
+A board builds the environment from a lock file, or unpacks another board's build at the same path
+(`rpiomega.provision.salt_builds` decides which).
 """
 
 from __future__ import annotations
@@ -10,6 +11,7 @@ import json
 import os
 import shutil
 import sys
+import tempfile
 from dataclasses import dataclass
 from typing import Any
 
@@ -26,9 +28,6 @@ SCRATCH = "/opt/rpiomega/tmp"
 PACKED = "/opt/rpiomega/{}.tar.gz"
 MARK = ".rpiomega.json"
 COMMANDS = ("salt", "salt-call", "salt-cp", "salt-key", "salt-master", "salt-minion", "salt-run")
-LIBRARIES = ("docker", "py-consul")
-# Change this when a build of the same name would contain something else.
-REVISION = "1"
 BUILD_MB, UNPACK_MB = 1300, 500
 BUILD_TIMEOUT = 3600.0  # compiling is slow on old boards
 
@@ -42,13 +41,16 @@ class Packed:
     size: int
 
 
-def key(board: Board, version: str) -> str:
-    """Return the name of a build: boards with the same one can share it."""
+def platform(board: Board) -> str:
+    """Return the platform, such as ``arm64-debian-trixie-py3.13``. Boards of one platform can share a build."""
     release = board.release()
-    result = board.shell.run(["dpkg", "--print-architecture"])
     python = "py{}.{}".format(*sys.version_info[:2])
     codename = release.get("VERSION_CODENAME") or release.get("VERSION_ID", "unknown")
-    return "-".join([f"salt{version}", result.output.strip(), release.get("ID", "linux"), codename, python, REVISION])
+    return "-".join([_architecture(board), release.get("ID", "linux"), codename, python]).lower()
+
+
+def _architecture(board: Board) -> str:
+    return board.shell.run(["dpkg", "--print-architecture"]).output.strip()
 
 
 def installed(board: Board) -> dict[str, Any]:
@@ -59,28 +61,32 @@ def installed(board: Board) -> dict[str, Any]:
         return {}
 
 
+@dataclass
 class Pip:
-    """Installs the virtual environment: unpacks `archive` (verified by `sha256`) if given, otherwise builds it."""
+    """Installs the virtual environment. `rpiomega.node.steps.salt.Salt` describes the arguments."""
 
-    def __init__(self, board: Board, version: str, key: str, archive: str = "", sha256: str = "", pack: bool = False):
-        self.board = board
-        self.version = version
-        self.name = key
-        self.archive = archive
-        self.sha256 = sha256
-        self.pack = pack
-        self.home = f"{HOME}/{self.name}"
+    board: Board
+    version: str
+    key: str
+    lock: str = ""
+    build_lock: str = ""
+    archive: str = ""
+    sha256: str = ""
+    pack: bool = False
+
+    def __post_init__(self) -> None:
+        self.home = f"{HOME}/{self.key}"
         self.packed: Packed | None = None
 
     def check(self) -> Diff:
         """Return what is missing."""
         diff, found = Diff(), installed(self.board)
         current = found.get("salt", "")
-        if current and not f"{current}.".startswith(f"{self.version}."):
+        if current and current != self.version:
             diff.add(f"salt {current} -> {self.version}")
-        if found.get("key") != self.name:
+        if found.get("key") != self.key:
             how = "unpack a build of it" if self.archive else "build it"
-            diff.add(f"install Salt {self.version} with {' and '.join(LIBRARIES)} to {self.home} ({how})")
+            diff.add(f"install Salt {self.version} to {self.home} ({how})")
         if self._linked(layout.SALT_VENV) != self.home:
             diff.add(f"link {layout.SALT_VENV} -> {self.home}")
         for command in COMMANDS:
@@ -117,37 +123,34 @@ class Pip:
 
     def _build(self) -> None:
         self.board.need_space("/opt", BUILD_MB, "building Salt")
-        # timelib has wheels for few machines; on 32-bit boards cffi, pyzmq and others have none either.
+        # timelib has no wheels; on armhf, cffi, pyzmq and others have none either. pip skips those of piwheels
+        # (Raspberry Pi OS), because their hashes are not in the lock file.
         packages = ["python3-venv", "gcc", "libc6-dev", "python3-dev"]
         environment = {"TMPDIR": SCRATCH, "PIP_CACHE_DIR": SCRATCH}
-        if os.uname().machine.startswith("armv"):
-            packages += ["g++", "make", "libffi-dev", "libssl-dev", "libzmq3-dev"]
+        if _architecture(self.board) == "armhf":
+            packages += ["g++", "make", "cmake", "pkg-config", "libffi-dev", "libssl-dev", "libzmq3-dev"]
         else:
             environment["CFLAGS"] = "-O0 -g0"  # optimising timelib, a rarely used date parser, takes minutes on a board
         apt.install(self.board, packages)
         # A noexec /tmp would stop the compilers.
+        shutil.rmtree(SCRATCH, ignore_errors=True)
         os.makedirs(SCRATCH, mode=0o700, exist_ok=True)
         try:
             hint = "see this node's log"
             self.board.shell.must([sys.executable, "-m", "venv", self.home], hint, timeout=300)
-            # Use a range: a mirror may not yet have the pinned dependencies of the newest release.
-            salt = f"salt=={self.version}" if "." in self.version else f"salt~={self.version}.0"
-            command = [
-                f"{self.home}/bin/pip",
-                "install",
-                "--no-input",
-                "--disable-pip-version-check",
-                "--prefer-binary",
-                "--no-compile",
-            ]
-            result = self.board.shell.run([*command, salt, *LIBRARIES], timeout=BUILD_TIMEOUT, env=environment)
-            if result.code:
-                raise _error(result)
+            # pip's build isolation would download the build requirements without checking any hash.
+            tools = f"{SCRATCH}/tools"
+            self._install(self.build_lock, ["--only-binary=:all:", f"--target={tools}"], environment)
+            options = ["--no-build-isolation", "--use-pep517", "--ignore-installed"]
+            self._install(self.lock, options, {**environment, "PYTHONPATH": tools})
         finally:
             shutil.rmtree(SCRATCH, ignore_errors=True)
         # Salt never imports most of its dependencies' modules; `_verify_build` compiles those that it always needs.
         sources = "{}/lib/python{}.{}/site-packages/salt".format(self.home, *sys.version_info[:2])
         self.board.shell.run([f"{self.home}/bin/python", "-m", "compileall", "-qq", "-j0", sources], BUILD_TIMEOUT)
+
+    def _install(self, lock: str, options: list[str], environment: dict[str, str]) -> None:
+        install_locked(self.board, f"{self.home}/bin/pip", lock, ["--no-compile", *options], environment)
 
     def _unpack(self) -> None:
         self.board.need_space("/opt", UNPACK_MB, "Salt")
@@ -171,11 +174,11 @@ class Pip:
         hint = "see this node's log; a damaged archive in the workstation's cache can be removed"
         result = self.board.shell.must([f"{self.home}/bin/python", "-W", "ignore", "-c", program], hint, timeout=180)
         os.sync()  # before the marker, so that a power loss cannot leave a marked but incomplete build
-        mark = {"key": self.name, "salt": result.last.split()[-1], "libraries": LIBRARIES}
+        mark = {"key": self.key, "salt": result.last.split()[-1]}
         files.write(f"{self.home}/{MARK}", json.dumps(mark) + "\n")
 
     def _pack(self) -> None:
-        path = PACKED.format(self.name)
+        path = PACKED.format(self.key)
         # gzip -1: on a board, better compression takes longer than sending a few more megabytes.
         command = ["tar", "-C", self.home, "--exclude", f"./{MARK}", "-I", "gzip -1", "-cf", path, "."]
         self.board.shell.must(command, "see this node's log", timeout=900)
@@ -203,15 +206,35 @@ def links(board: Board) -> list[str]:
     return [path for path in real if os.readlink(board.path(path)).startswith(f"{layout.SALT_VENV}/bin/")]
 
 
+def install_locked(board: Board, pip: str, lock: str, options: list[str], environment: dict[str, str]) -> None:
+    """Install exactly the packages of a lock file, each verified by its hash.
+
+    :param pip: the program, pip or salt-pip
+    :param lock: the text of the lock file
+    :raises StepError: pip failed
+    """
+    with tempfile.NamedTemporaryFile("w", encoding="utf-8", prefix="rpiomega-", suffix=".txt") as file:
+        file.write(lock)
+        file.flush()
+        os.chmod(file.name, 0o644)  # salt-pip may switch to the minion's user
+        command = [pip, "install", "--no-input", "--disable-pip-version-check", "--require-hashes", "--no-deps"]
+        result = board.shell.run([*command, *options, "-r", file.name], timeout=BUILD_TIMEOUT, env=environment)
+    if result.code:
+        raise _error(result)
+
+
 def _error(result: Result) -> StepError:
     output = result.output
+    if "DO NOT MATCH THE HASHES" in output:
+        cause = "pip: a downloaded package does not match its hash in the lock file"
+        return StepError(cause, "see this node's log; check sources.pip_index of the site file, and any proxy")
     if "No space left" in output:
-        return StepError("building Salt: no space left", "free some space (`df -h`)")
+        return StepError("pip: no space left", "free some space (`df -h`)")
     if "NewConnectionError" in output or "Could not fetch URL" in output or "Temporary failure in name" in output:
-        cause = "building Salt: the Python package index does not answer"
+        cause = "pip: the Python package index does not answer"
         return StepError(cause, "check the board's network, and sources.pip_index of the site file")
     if "CERTIFICATE_VERIFY_FAILED" in output:
-        cause = "building Salt: the Python package index has an untrusted certificate"
+        cause = "pip: the Python package index has an untrusted certificate"
         return StepError(cause, "check the clock, and sources.ca_bundle of the site file")
     errors = [line.strip() for line in output.splitlines() if line.strip().lower().startswith("error:")]
-    return StepError(f"building Salt: {errors[-1] if errors else result.last}", "see this node's log")
+    return StepError(f"pip: {errors[-1] if errors else result.last}", "see this node's log")

@@ -19,15 +19,16 @@ from rpiomega.node.steps.master import Master
 from rpiomega.node.steps.minion import Minion
 from rpiomega.node.steps.salt import Salt
 from rpiomega.node.steps.sources import Sources
-from rpiomega.provision import keys, prepare, static_address, upload
+from rpiomega.provision import keys, prepare, salt_builds, static_address, upload
 from rpiomega.provision.preflight import Preflight, warn_about_pool
 from rpiomega.provision.reboot import reboot
-from rpiomega.provision.salt_builds import Cache, default_folder
+from rpiomega.provision.salt_builds import Builders, Cache
 from rpiomega.remote.bulk import Bulk, Row
 from rpiomega.remote.node import Node, Outcomes
 from rpiomega.remote.session import Session
 from rpiomega.remote.ssh import Remote, shell
 from rpiomega.site import Node as SiteNode
+from rpiomega.site import locks
 
 SALT_INCOMING = "/opt/rpiomega/incoming"
 # Seconds to wait for the master's key: the master may have to build Salt first.
@@ -54,7 +55,7 @@ class Bootstrap:
         self.site = session.site
         self.site_file = session.site_file
         self.pool = session.pool
-        self.cache = cache or Cache(default_folder())
+        self.builders = Builders(self.site, cache or Cache(salt_builds.folder(self.site.cluster)))
         self.options = options or Options()
         self.master_fingerprint: Future[str] = Future()
         self.fingerprints: dict[str, str] = {}
@@ -63,7 +64,6 @@ class Bootstrap:
         self.preflight = Preflight(
             self.site, self.pool, session.wait, self.options.new_master, self.options.renew_identity
         )
-        self._failed_builds: dict[str, list[str]] = {}
 
     def run(self, bulk: Bulk) -> bool:
         """Bootstrap the nodes of `bulk`; return False if interrupted. Each row has its node's result."""
@@ -86,12 +86,15 @@ class Bootstrap:
 
     def _node(self, row: Row) -> None:
         node = self.site.nodes[row.name]
+        self.builders.started(row.name)
         try:
             self._steps(row, node)
         except BaseException as error:
             if node is self.site.master and not self.master_fingerprint.done():
                 self.master_fingerprint.set_exception(error)
             raise
+        finally:
+            self.builders.finished(row.name)
 
     def _steps(self, row: Row, node: SiteNode) -> None:
         row.start("ssh")
@@ -130,12 +133,9 @@ class Bootstrap:
 
     def _install_master(self, remote: Remote, row: Row, inventory: Inventory) -> str:
         """Install Salt, the formula and the site file, and start the master; return its fingerprint, "" in standby."""
-        content = upload.content_steps(self.session, remote, row, inventory)
-        # Another node may be building Salt meanwhile. Salt's packages come first: their user must read the site file.
-        if inventory.salt.kind == "pip" and not inventory.master_finger:
-            self._run_steps(remote, row, content)
-            content = []
-        steps = [*self._salt(remote, row, inventory.salt, is_master=True), *content]
+        # Salt comes first: other nodes wait for its build, and the user of its packages must read the site file.
+        steps = self._salt(remote, row, inventory.salt, is_master=True)
+        steps += upload.content_steps(self.session, remote, row, inventory)
         if self.options.standby:
             self._run_steps(remote, row, steps)
             return ""
@@ -182,40 +182,37 @@ class Bootstrap:
         return Node(remote, row.event).steps(steps, self.session.dry_run)
 
     def _salt(self, remote: Remote, row: Row, present: SaltKind, is_master: bool) -> list[Step[Any]]:
-        """Return the steps that install Salt. Upload a cached build for this platform, or build and cache it."""
-        spec, name = upload.salt_spec(self.site), present.key
-        step = Salt(present.kind, spec.version, is_master, spec.repository, name)
-        if step.kind == "onedir" or present.installed or self.session.dry_run:
-            return [step]
-        row.start("salt (waiting for another node's build)" if self.cache.lock(name).locked() else "salt")
-        with self.cache.lock(name):
-            if self.pool.stop.is_set():
-                raise Stopped
-            build = self.cache.get(name)
-            if build is None:
-                self._build(remote, row, step)
-                return [step]
-        row.start("salt (sending)")
-        target = f"{SALT_INCOMING}/{name}.tar.gz"
-        remote.upload(build.path, target)
-        return [replace(step, archive=target, sha256=build.sha256)]
+        """Return the steps that install Salt."""
+        if present.kind == "onedir":
+            spec = upload.salt_spec(self.site)
+            step = Salt("onedir", spec.version, is_master, spec.repository, lock=locks.read("onedir"))
+        else:
+            step = self._salt_with_pip(remote, row, present, is_master)
+        self.builders.finished(row.name)
+        return [step]
 
-    def _build(self, remote: Remote, row: Row, step: Salt) -> None:
-        """Build Salt on this node and cache the build. After two failures, no other node of the platform tries."""
-        failures = self._failed_builds.setdefault(step.key, [])
-        if len(failures) >= 2:
-            raise NodeError(
-                f"the Salt build has already failed on {' and '.join(failures)}", "see their errors", "salt"
-            )
+    def _salt_with_pip(self, remote: Remote, row: Row, present: SaltKind, is_master: bool) -> Salt:
+        """Return the step that installs Salt with pip, after uploading a trusted build or building for other nodes."""
+        building = salt_builds.build_step(self.site, present, is_master)
+        step = replace(building, lock="", build_lock="")  # large, and needed only for a build
+        if present.installed == step.key or self.session.dry_run:
+            return step
+        row.start("salt")
+        build = self.builders.find(row.name, step.key, lambda builder: row.start(f"salt (waiting for {builder})"))
+        if self.pool.stop.is_set():
+            raise Stopped
+        if build:
+            row.start("salt (sending)")
+            target = f"{SALT_INCOMING}/{step.key}.tar.gz"
+            remote.upload(build.path, target)
+            return replace(step, archive=target, sha256=build.sha256)
+        if row.name not in self.builders.names:
+            return building
         row.start("salt (building)")
-        try:
-            outcomes = self._run_steps(remote, row, [replace(step, pack=True)])
-        except NodeError:
-            failures.append(row.name)
-            raise
-        if packed := outcomes[Salt].result:
-            self.cache.put(step.key, packed.sha256, lambda path: remote.download(packed.path, path))
+        if packed := self._run_steps(remote, row, [replace(building, pack=True)])[Salt].result:
+            self.builders.cache.put(row.name, step.key, packed.sha256, lambda path: remote.download(packed.path, path))
             remote.run(remote.as_root(shell("rm", "-f", "--", packed.path)))
+        return step
 
     def _wait_for_master(self, row: Row) -> str:
         if not self.master_fingerprint.done():

@@ -1,12 +1,18 @@
-"""The workstation's cache of Salt builds, so that each platform is built only once."""
+"""Shares builds of Salt between the nodes of a cluster, through a cache on the workstation.
+
+A build runs as root on every node that unpacks it, so builds are passed only downwards: from the master to all nodes,
+and from a manager to managers and workers. A worker that finds no build for its platform builds for itself. The cache
+has a folder for each cluster, with a folder for each builder.
+"""
 
 from __future__ import annotations
 
+import hashlib
 import json
 import os
+import re
 import tempfile
 import threading
-from collections import defaultdict
 from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
@@ -14,6 +20,13 @@ from pathlib import Path
 from omega.core import files
 from rpiomega import paths
 from rpiomega.errors import NodeError
+from rpiomega.node.steps.inventory import SaltKind
+from rpiomega.node.steps.salt import Salt
+from rpiomega.site import Site, locks
+
+# Change this when the same lock files would result in a different build.
+REVISION = "1"
+PLATFORM = re.compile(r"[a-z0-9][a-z0-9._-]{0,79}")  # see `rpiomega.node.salt_pip.platform`
 
 
 @dataclass(frozen=True)
@@ -24,20 +37,32 @@ class Build:
     sha256: str
 
 
+def build_step(site: Site, present: SaltKind, is_master: bool) -> Salt:
+    """Return the step that builds Salt with pip. Its `key` names the build: release, platform and lock files.
+
+    :raises NodeError: the site's version of Salt has no lock file, or the node reported an invalid platform
+    """
+    version = locks.salt_version(site.salt.version)
+    if version is None:
+        raise NodeError(*locks.missing_salt(site.salt.version), "salt")
+    if not PLATFORM.fullmatch(present.platform):  # becomes part of a path on the workstation
+        raise NodeError(f"invalid platform {present.platform[:100]!r}", "check /etc/os-release on the node", "salt")
+    release = version.partition(".")[0]
+    lock, build_lock = locks.read(f"salt-{release}"), locks.read("build")
+    digest = hashlib.sha256(f"{REVISION}\n{lock}{build_lock}".encode()).hexdigest()
+    key = f"salt{release}-{present.platform}-{digest[:12]}"
+    return Salt("pip", version, is_master, key=key, lock=lock, build_lock=build_lock)
+
+
 class Cache:
-    """A directory of builds by name. `lock(name)` lets one node build while the others wait."""
+    """The builds of one cluster, by builder and key."""
 
     def __init__(self, folder: Path):
         self.folder = folder
-        self._locks: dict[str, threading.Lock] = defaultdict(threading.Lock)
 
-    def lock(self, name: str) -> threading.Lock:
-        """Return the lock of a build."""
-        return self._locks[name]
-
-    def get(self, name: str) -> Build | None:
+    def get(self, builder: str, key: str) -> Build | None:
         """Return a cached build, or None if it is missing or damaged."""
-        archive, about = self._paths(name)
+        archive, about = self._paths(builder, key)
         try:
             build = Build(archive, json.loads(about.read_text(encoding="utf-8"))["sha256"])
             if files.sha256(str(archive)) != build.sha256:
@@ -46,26 +71,79 @@ class Cache:
         except (OSError, ValueError, KeyError):
             return None
 
-    def put(self, name: str, sha256: str, fetch: Callable[[Path], None]) -> Build:
+    def put(self, builder: str, key: str, sha256: str, fetch: Callable[[Path], None]) -> Build:
         """Store the build that `fetch(path)` writes to a path. Raise NodeError if it arrives damaged."""
-        archive, about = self._paths(name)
-        self.folder.mkdir(parents=True, exist_ok=True)
-        handle, part = tempfile.mkstemp(dir=self.folder, suffix=".part")
+        archive, about = self._paths(builder, key)
+        archive.parent.mkdir(parents=True, exist_ok=True)
+        handle, part = tempfile.mkstemp(dir=archive.parent, suffix=".part")
         os.close(handle)
         try:
             fetch(Path(part))
             if files.sha256(part) != sha256:
-                raise NodeError(f"the build {name} arrived damaged", "run the bootstrap again", "salt")
+                raise NodeError(f"the build {key} arrived damaged", "run the bootstrap again", "salt")
             os.replace(part, archive)
         finally:
             Path(part).unlink(missing_ok=True)
         about.write_text(json.dumps({"sha256": sha256}) + "\n", encoding="utf-8")
         return Build(archive, sha256)
 
-    def _paths(self, name: str) -> tuple[Path, Path]:
-        return self.folder / f"{name}.tar.gz", self.folder / f"{name}.json"
+    def _paths(self, builder: str, key: str) -> tuple[Path, Path]:
+        return self.folder / builder / f"{key}.tar.gz", self.folder / builder / f"{key}.json"
 
 
-def default_folder() -> Path:
-    """Return the folder in which builds are cached."""
-    return paths.cache() / "salt"
+class Builders:
+    """The nodes that may build for others, and the builds that are in progress during one bootstrap run.
+
+    A node waits only for builders that precede it in `names` and have started, so the nodes cannot deadlock.
+    """
+
+    def __init__(self, site: Site, cache: Cache):
+        self.names = list(dict.fromkeys(node.name for node in [site.master, *site.managers]))
+        self.cache = cache
+        self._running: dict[str, str] = {}  # node -> the key that it needs, "" until that is known
+        self._changed = threading.Condition()
+
+    def started(self, name: str) -> None:
+        """Record that the bootstrap of a node has started. `finished` must follow."""
+        with self._changed:
+            self._running[name] = ""
+
+    def finished(self, name: str) -> None:
+        """Record that no further build will come from a node."""
+        with self._changed:
+            self._running.pop(name, None)
+            self._changed.notify_all()
+
+    def find(self, name: str, key: str, on_wait: Callable[[str], None]) -> Build | None:
+        """Return a build that the node `name` may unpack, or None if the node has to build.
+
+        :param on_wait: called with the name of a builder before waiting for it
+        """
+        with self._changed:
+            self._running[name] = key
+            self._changed.notify_all()
+        trusted = [name] if name == self.names[0] else self.names
+        for builder in trusted:
+            if build := self.cache.get(builder, key):
+                return build
+        for builder in self.names:
+            if builder == name:
+                break
+            self._wait_for(builder, key, on_wait)
+            if build := self.cache.get(builder, key):
+                return build
+        return None
+
+    def _wait_for(self, builder: str, key: str, on_wait: Callable[[str], None]) -> None:
+        def may_build() -> bool:
+            return self._running.get(builder) in ("", key)
+
+        if may_build():
+            on_wait(builder)
+        with self._changed:
+            self._changed.wait_for(lambda: not may_build())
+
+
+def folder(cluster: str) -> Path:
+    """Return the folder in which the builds of a cluster are cached."""
+    return paths.cache() / "salt" / cluster

@@ -9,7 +9,7 @@ import zoneinfo
 from collections.abc import Iterator
 from pathlib import Path
 
-from rpiomega.site import checks_backup
+from rpiomega.site import checks_backup, locks
 from rpiomega.site.errors import Problem
 from rpiomega.site.schema import Site
 
@@ -37,6 +37,7 @@ def problems(site: Site, base: Path | None) -> Iterator[Problem]:
     yield from _upgrades(site)
     yield from checks_backup.problems(site)
     yield from _b2(site)
+    yield from _salt(site)
     if any("master" in node.roles for node in site.nodes.values()):
         yield from _cache(site)
 
@@ -232,6 +233,12 @@ def _b2(site: Site) -> Iterator[Problem]:
         if name != "*" and name not in site.nodes:
             hint = 'use a node\'s name, or "*" for all other nodes'
             yield Problem(("b2", "credentials", name), "unknown_node", f"unknown node {name}", hint)
+
+
+def _salt(site: Site) -> Iterator[Problem]:
+    """With `source: auto`, only the bootstrap knows whether a board needs pip, and so a lock file."""
+    if site.salt.source == "pip" and not locks.salt_version(site.salt.version):
+        yield Problem(("salt", "version"), "not_locked", *locks.missing_salt(site.salt.version))
 
 
 def _upgrades(site: Site) -> Iterator[Problem]:

@@ -67,7 +67,9 @@ class Salt(Section):
     """The Salt installation."""
 
     version: SaltVersion = Field(
-        "3008", description='`"3008"`: the latest point release; `"3008.3"`: exactly this one.'
+        "3008",
+        description='`"3008"`: the latest point release, with pip the one in the lock file; `"3008.3"`: exactly this '
+        "one, with pip only if it is in the lock file.",
     )
     source: Literal["auto", "onedir", "pip"] = Field(
         "auto",

@@ -39,11 +39,11 @@ class ServedFile:
 
 @dataclass(frozen=True)
 class SaltKind:
-    """`kind`: onedir or pip; for pip the build's `key`, and whether that build is `installed`."""
+    """`kind`: onedir or pip; for pip, the board's `platform` and the key of the `installed` build, or ""."""
 
     kind: str
-    key: str
-    installed: bool
+    platform: str
+    installed: str
 
 
 @dataclass(frozen=True)
@@ -110,8 +110,7 @@ class ReadInventory(Step[Inventory]):
     def _salt(self, spec: SaltSpec) -> SaltKind:
         package, pip = salt_onedir.installed(self.board), salt_pip.installed(self.board)
         kind = self._kind(spec.source, package, pip, spec.repository)
-        key = salt_pip.key(self.board, spec.version) if kind == "pip" else ""
-        return SaltKind(kind, key, bool(key) and pip.get("key") == key)
+        return SaltKind(kind, salt_pip.platform(self.board) if kind == "pip" else "", pip.get("key", ""))
 
     def _kind(self, source: str, package: str, pip: dict[str, Any], repository: Repository) -> str:
         if source == "pip" and package:

@@ -21,6 +21,8 @@ class Salt(Step[Optional[Packed]]):
     :param kind: ``onedir`` or ``pip``
     :param repository: for onedir
     :param key: for pip, the name of the build
+    :param lock: the text of a lock file: for onedir, of the libraries to add; for pip, of the environment to build
+    :param build_lock: for pip, the text of the lock file with the build requirements
     :param archive: for pip, another node's build to unpack, with its `sha256`
     :param pack: for pip, pack the build for other nodes
     """
@@ -32,6 +34,8 @@ class Salt(Step[Optional[Packed]]):
     master: bool = False
     repository: Optional[Repository] = None
     key: str = ""
+    lock: str = ""
+    build_lock: str = ""
     archive: str = ""
     sha256: str = ""
     pack: bool = False
@@ -40,8 +44,10 @@ class Salt(Step[Optional[Packed]]):
     def _installer(self) -> salt_onedir.Onedir | salt_pip.Pip:
         if self.kind == "onedir":
             assert self.repository  # comes with onedir
-            return salt_onedir.Onedir(self.board, self.version, self.master, self.repository)
-        return salt_pip.Pip(self.board, self.version, self.key, self.archive, self.sha256, self.pack)
+            return salt_onedir.Onedir(self.board, self.version, self.master, self.repository, self.lock)
+        return salt_pip.Pip(
+            self.board, self.version, self.key, self.lock, self.build_lock, self.archive, self.sha256, self.pack
+        )
 
     def check(self) -> Diff:
         return self._installer.check()
