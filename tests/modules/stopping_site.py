@@ -81,7 +81,7 @@ class Stopping:
 
     # -- services -------------------------------------------------------------------------------------------
 
-    def service(self, name, node="pi2", replicas=2, labels=None, mode=None, line="sleep 1000"):
+    def service(self, name, node="pi4", replicas=2, labels=None, mode=None, line="sleep 1000"):
         """Start a service with the volume NAME on one node; return its ID once its tasks run."""
         container = {
             "Image": tiny_image.TAG,
@@ -141,7 +141,7 @@ class Stopping:
 
     # -- requesters -----------------------------------------------------------------------------------------
 
-    def request(self, volume, node="pi3", wait=True):
+    def request(self, volume, node="pi4", wait=True):
         """Start a process that has a volume's services stopped until it is ended; return the Popen."""
         command = [sys.executable, "-c", REQUESTER, self.site.consul_url, self.site.tokens[node], node, volume]
         environment = {**os.environ, "PYTHONPATH": str(ROOT / "_utils")}
@@ -153,7 +153,7 @@ class Stopping:
             assert line.startswith("stopped"), process.stderr.read()[-1500:]
         return process
 
-    def answer(self, node="pi3"):
+    def answer(self, node="pi4"):
         entry = self.consul(node).get(STOPPED + node)
         return plan.StopAnswer.of(entry.json()) if entry else None
 

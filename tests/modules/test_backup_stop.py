@@ -52,8 +52,8 @@ def is_over(swarm, node):
 # -- normal operation ---------------------------------------------------------------------------------------
 
 
-def test_a_worker_has_a_service_on_another_node_stopped_and_started(swarm):
-    service = swarm.service("db", node="pi2", replicas=2)
+def test_a_worker_has_its_service_stopped_and_started(swarm):
+    service = swarm.service("db", node="pi4", replicas=2)
     process = swarm.request("db", node="pi4")
     assert swarm.running(service) == []
     assert swarm.replicas(service) == 0
@@ -84,18 +84,6 @@ def test_global_and_unschedulable_services_are_refused_and_keep_running(swarm):
     assert len(swarm.running(loose)) == 1
 
 
-def test_requests_of_two_nodes_are_serialized(swarm):
-    service = swarm.service("db")
-    first = swarm.request("db", node="pi4")
-    second = swarm.request("db", node="pi3", wait=False)
-    until(lambda: swarm.answer("pi3") and swarm.answer("pi3").state == "waiting", 30, "the second to wait")
-    assert finish(first)[1] == ""
-    assert second.stdout.readline() == "stopped db\n"
-    assert swarm.running(service) == []
-    assert finish(second)[1] == ""
-    back_within(swarm, service, 2, 30)
-
-
 # -- crashes ------------------------------------------------------------------------------------------------
 
 
@@ -123,7 +111,7 @@ def test_another_manager_takes_over_after_a_power_loss(swarm):
     service = swarm.service("db")
     process = swarm.request("db", node="pi4")
     leader = next(node.hostname for node in swarm.engine().nodes() if node.leader)
-    other = next(name for name in swarm.managers if name not in (leader, "pi2"))
+    other = next(name for name in swarm.managers if name != leader)
     swarm.kill(leader)
     swarm.site.dockerds[leader].stop(9)
     try:
@@ -199,9 +187,16 @@ def test_a_worker_writes_its_own_request_and_nothing_else(swarm):
         assert caught.value.kind == "denied"
 
 
+def test_a_worker_cannot_stop_a_service_of_another_node(swarm):
+    service = swarm.service("db", node="pi2")
+    with pytest.raises(AssertionError, match="StopError"):
+        swarm.request("db", node="pi4")
+    assert (swarm.answer("pi4").state, len(swarm.running(service))) == ("refused", 2)
+
+
 @pytest.mark.long
 def test_a_malicious_request_stops_no_daemon_and_no_service(swarm):
-    service = swarm.service("db")
+    service = swarm.service("db", node="pi3")
     client = swarm.consul("pi4")
     with consul_lock.hold(client, f"{STOP}pi4", "pi4") as lock:
         for value in (b"\xff", "[" * 5000, {"fence": lock.fence, "volumes": {"db": 1}, "seconds": "x"}, "1e999"):
@@ -244,11 +239,11 @@ def test_a_frozen_manager_does_no_harm_when_it_resumes(swarm):
 @pytest.mark.long
 def test_the_node_and_all_managers_killed_at_random_moments(swarm):
     service, moments = swarm.service("db"), random.Random(13)
-    for turn in range(6):
-        node = ("pi3", "pi4")[turn % 2]
-        before = swarm.answer(node)
-        process = swarm.request("db", node=node, wait=False)
-        until(lambda node=node, before=before: swarm.answer(node) != before, 60, "an answer")
+    for _ in range(6):
+        until(lambda: is_over(swarm, "pi4"), BACK, "the end of the last request")
+        before = swarm.answer("pi4")
+        process = swarm.request("db", node="pi4", wait=False)
+        until(lambda before=before: swarm.answer("pi4") != before, 60, "an answer")
         time.sleep(moments.uniform(0, 2))
         swarm.kill()
         kill(process)

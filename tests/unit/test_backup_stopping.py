@@ -1,7 +1,9 @@
 """How managers handle a request to stop services: pure decisions, without Consul or an engine."""
 
 import base64
+import itertools
 from dataclasses import replace
+from types import SimpleNamespace
 
 import pytest
 
@@ -20,7 +22,7 @@ from omega.backup.stopping.plan import (
 from omega.backup.stopping.services import MARK, Mark, Service
 
 NOW = 1_800_000_000.0
-DB = Service("s1", "db", volumes=("data",), replicas=2, alive=("pi2",))
+DB = Service("s1", "db", volumes=("data",), replicas=2, alive=("pi2",), eligible=("pi4",))
 ASKED = StopRequest("pi4", 7, ("data",), seconds=600)
 MARKED = replace(DB, replicas=0, mark=Mark("pi4", 7, 2, NOW + 500))
 ACCEPTED = StopAnswer(7, "accepted", names={"s1": "db"}, replicas={"s1": 2}, since=NOW - 100, until=NOW + 500)
@@ -74,7 +76,7 @@ def test_a_service_that_is_updated_or_stopped_for_another_node_is_awaited():
         ({"kind": "job"}, "is a job"),
         ({"stop_enabled": False}, "rpiomega.backup=stop"),
         ({"volumes": ("other",)}, "rpiomega.backup=stop"),
-        ({"elsewhere": ("pi3",)}, "pi3"),
+        ({"eligible": ("pi3", "pi4")}, "pi3"),
     ],
 )
 def test_an_unstoppable_service_is_refused_with_a_hint(change, cause):
@@ -111,8 +113,8 @@ def test_without_consul_a_service_stays_stopped_until_its_deadline():
 def test_completion_is_reported_once_the_replicas_are_restored():
     answers = {"pi4": replace(ACCEPTED, state="stopped")}
     assert due(MARKED, requests=(), answers=answers) == [ResumeService(MARKED)]
-    last = said(DB, requests=(), answers=answers)
-    assert (last.state, last.ended, last.spent) == ("over", NOW, {"s1": 100.0})
+    last = said(DB, requests=(), answers=answers, now=NOW + 50)
+    assert (last.state, last.ended, last.spent) == ("over", NOW + 50, {"s1": 150.0})
     assert due(DB, requests=(), answers={"pi4": last}) == []
 
 
@@ -175,26 +177,26 @@ def test_a_task_lives_until_its_end_is_known_or_its_node_is_down():
 
 
 @pytest.mark.parametrize(
-    ("constraint", "elsewhere"),
+    ("constraint", "eligible"),
     [
-        ("node.hostname==pi1", ()),
-        ("node.hostname == PI1", ()),
-        ("node.hostname != pi2", ("pi3",)),
-        ("node.labels.disk==ssd", ()),
-        ("node.role == worker", ("pi2",)),
-        ("node.ip == 192.0.2.1", ()),
-        ("node.platform.arch != x86_64", ("pi2", "pi3")),
+        ("node.hostname==pi1", ("pi1",)),
+        ("node.hostname == PI1", ("pi1",)),
+        ("node.hostname != pi2", ("pi1", "pi3")),
+        ("node.labels.disk==ssd", ("pi1",)),
+        ("node.role == worker", ("pi1", "pi2")),
+        ("node.ip == 192.0.2.1", ("pi1",)),
+        ("node.platform.arch != x86_64", ("pi1", "pi2", "pi3")),
     ],
 )
-def test_eligible_nodes_for_a_restart(constraint, elsewhere):
+def test_eligible_nodes_for_a_restart(constraint, eligible):
     nodes = [node("pi1", disk="ssd"), node("pi2"), node("pi3", role="manager")]
-    assert service(constraint, tasks=[("pi1", "running")], nodes=nodes).elsewhere == elsewhere
+    assert service(constraint, tasks=[("pi1", "running")], nodes=nodes).eligible == eligible
 
 
-def test_the_old_entry_of_a_reinstalled_board_is_not_an_eligible_node():
+def test_the_old_entry_of_a_reinstalled_board_is_not_a_second_eligible_node():
     former = {**node("pi1", "down"), "ID": "former"}
     nodes = [node("pi1"), former, node("pi2")]
-    assert service("node.hostname==pi1", tasks=[("pi1", "running")], nodes=nodes).elsewhere == ()
+    assert service("node.hostname==pi1", tasks=[("pi1", "running")], nodes=nodes).eligible == ("pi1",)
 
 
 def entry(name, value, index=7, session="abc"):
@@ -216,3 +218,51 @@ def test_a_value_that_is_not_json_is_none(content):
 @pytest.mark.parametrize("value", [None, "x", [], {}, {"fence": "x"}, {"fence": 7, "volumes": 5}, {"fence": 1e999}])
 def test_malformed_requests_are_ignored(value):
     assert managers.active_requests([entry("pi4", {}), entry("pi4/request", value)]) == {}
+
+
+# -- a compromised worker -----------------------------------------------------------------------------------
+
+
+def pinned_service(*constraints):
+    nodes = [node("pi2", **{"rpiomega.volume.data": "here"}), node("pi4")]
+    tasks = [("pi2", "running"), ("pi4", "running")]
+    return service(*constraints, labels={"rpiomega.backup": "stop"}, tasks=tasks, nodes=nodes)
+
+
+@pytest.mark.parametrize("constraints", [["node.labels.rpiomega.volume.data==here"], ["node.hostname==pi2"], []])
+@pytest.mark.parametrize("asked", [ASKED, StopRequest("pi4", 7, services=("s1",))], ids=["volume", "service"])
+def test_a_node_cannot_stop_a_service_that_is_not_pinned_to_it(constraints, asked):
+    assert said(pinned_service(*constraints), requests=(asked,)).state == "refused"
+
+
+def test_another_nodes_service_with_the_same_path_keeps_running():
+    own, other = pinned_service("node.hostname==PI4"), replace(pinned_service("node.hostname==pi2"), id="s2")
+    assert said(own, other).replicas == {"s1": 1}
+
+
+def test_short_stops_use_up_the_daily_budget_too():
+    answers, stops = {}, 0
+    while stops < 1000 and (answer := said(DB, requests=(replace(ASKED, fence=stops),), answers=answers)).since:
+        answers = {"pi4": said(DB, requests=(), answers={"pi4": answer}, now=NOW + 0.1)}
+        stops += 1
+    assert stops == 30
+
+
+def test_a_stop_ends_with_the_daily_budget():
+    spent = StopAnswer(6, "over", day="2027-01-15", spent={"s1": DAILY_STOP_BUDGET - 200.0})
+    assert said(DB, answers={"pi4": spent}).until == NOW + 200
+
+
+@pytest.mark.parametrize(("writer", "until", "resumed"), [("pi4", -1, True), ("pi3", 500, True), ("pi4", 500, False)])
+def test_a_node_that_keeps_rewriting_its_key_keeps_no_service_stopped(monkeypatch, writer, until, resumed):
+    """The service is marked for pi4, whose request is missing: released, or not read yet if pi4's keys are changing."""
+    indexes, updates = itertools.count(1), []
+    keys = SimpleNamespace(below=lambda *_: (1, [entry(f"{writer}/request", {}, next(indexes))]))
+    spec = services.stopped({"Name": "db"}, Mark("pi4", 7, 2, NOW + until))
+    swarm = SimpleNamespace(
+        listed=lambda *_, **__: [{"ID": "s1", "Version": {"Index": 9}, "Spec": spec}],
+        update=lambda _id, _version, change: updates.append(change(spec)["Mode"]),
+    )
+    monkeypatch.setattr(managers.time, "time", lambda: NOW)
+    managers.StopController(keys, swarm, dict).reconcile(0)
+    assert updates == ([{"Replicated": {"Replicas": 2}}] if resumed else [])

@@ -65,6 +65,15 @@ def _indexes(entries: Iterable[Mapping[str, Any]], prefix_length: int = 0) -> di
     return {entry["Key"][prefix_length:]: entry["ModifyIndex"] for entry in entries}
 
 
+def _changed_nodes(before: Iterable[Mapping[str, Any]], after: Iterable[Mapping[str, Any]]) -> frozenset[str]:
+    """Return the nodes whose lock, request or answer differs between two reads."""
+    return frozenset(_node_of(key) for key, _ in _indexes(before).items() ^ _indexes(after).items())
+
+
+def _node_of(key: str) -> str:
+    return key.removeprefix(STOP).removeprefix(STOPPED).partition("/")[0]
+
+
 class StopController:
     """The control loop of one manager.
 
@@ -79,7 +88,6 @@ class StopController:
     def gather_facts(self, wait: float) -> tuple[plan.StopFacts, dict[str, int]]:
         """Wait up to `wait` seconds for a key to change, then return (facts, {node: index of its answer}).
 
-        :raises ConflictError: a key changed while the services were being read, so the facts would be inconsistent
         :raises ApiError: Docker is unavailable, or Consul is unavailable and no service is stopped
         """
         try:
@@ -90,15 +98,16 @@ class StopController:
             if not current:
                 raise
             return plan.StopFacts(time.time(), current), {}
-        pending = active_requests(entries)
-        current = self._services(bool(pending))
-        if current and _indexes(self.keys.below(STOPPING)[1]) != _indexes(entries):
-            raise ConflictError("changed concurrently", subject="a request")
+        current = self._services(bool(active_requests(entries)))
+        # Only the nodes whose keys have changed wait for the next iteration: a node can rewrite its keys for ever.
+        changing = _changed_nodes(entries, self.keys.below(STOPPING)[1]) if current else frozenset()
+        entries = [entry for entry in entries if _node_of(entry["Key"]) not in changing]
         answer_entries = {entry["Key"][len(STOPPED) :]: entry for entry in entries if entry["Key"].startswith(STOPPED)}
         answers = {
             node: answer for node, entry in answer_entries.items() if (answer := plan.StopAnswer.of(entry["Value"]))
         }
-        return plan.StopFacts(time.time(), current, pending, answers), _indexes(answer_entries.values(), len(STOPPED))
+        facts = plan.StopFacts(time.time(), current, active_requests(entries), answers, changing)
+        return facts, _indexes(answer_entries.values(), len(STOPPED))
 
     def _services(self, everything: bool) -> tuple[services.Service, ...]:
         """Return the services that are marked as stopped or, with `everything`, all services with their tasks."""
@@ -129,10 +138,7 @@ class StopController:
 
     def reconcile(self, wait: float) -> float:
         """Gather facts and execute the due steps. Return how many seconds the next iteration may wait for a change."""
-        try:
-            facts, indexes = self.gather_facts(wait)
-        except ConflictError:
-            return 0.0
+        facts, indexes = self.gather_facts(wait)
         due, done = plan.steps(facts), 0
         for step in due:
             with contextlib.suppress(ConflictError):  # another manager or the user changed it first
@@ -141,6 +147,8 @@ class StopController:
         self.last_error = ""
         if due:
             return 0.0 if done else BUSY_INTERVAL
+        if facts.changing:
+            return 0.0
         if facts.requests is None:
             time.sleep(RETRY_INTERVAL)  # Consul is down, so a blocking query cannot provide the delay
         pending = [answer for answer in facts.answers.values() if answer.state not in plan.FINAL]

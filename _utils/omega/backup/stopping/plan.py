@@ -8,6 +8,8 @@ A node writes a request while holding a Consul lock. The managers write an answe
 The replica count is stored in the answer before anything is scaled, and in a service label while the service is at 0. A
 service stays at 0 only while the lock is held, its deadline has not passed and the answer is in an ACTIVE state.
 Otherwise any manager scales it up again on its next poll.
+
+A request is untrusted: a node can stop only services that are pinned to it, and only for DAILY_STOP_BUDGET.
 """
 
 from __future__ import annotations
@@ -26,6 +28,7 @@ MAX_STOP_SECONDS = 900  # per request
 # service is started again.
 MAX_PLAUSIBLE_SECONDS = 3600  # seconds
 DAILY_STOP_BUDGET = 3600  # seconds per day that one node may keep the same service stopped
+MIN_STOP_COST = 120  # seconds of that budget that even the shortest stop uses, because a restart is downtime too
 
 
 @dataclass(frozen=True)
@@ -76,6 +79,8 @@ class StopFacts:
     services: tuple[Service, ...] = ()
     requests: Mapping[str, StopRequest] | None = None  # by node; None if Consul is unavailable
     answers: Mapping[str, StopAnswer] = field(default_factory=dict)
+    # Nodes whose keys changed while the services were being read. They are in neither `requests` nor `answers`.
+    changing: frozenset[str] = frozenset()
 
 
 @dataclass(frozen=True)
@@ -124,7 +129,7 @@ def _stays_stopped(mark: Mark, facts: StopFacts) -> bool:
     """Return whether a service stays at 0."""
     if not facts.now < mark.until <= facts.now + MAX_PLAUSIBLE_SECONDS:
         return False
-    if facts.requests is None:
+    if facts.requests is None or mark.node in facts.changing:
         return True
     request, answer = facts.requests.get(mark.node), facts.answers.get(mark.node)
     return bool(request and answer and request.fence == answer.fence == mark.fence and answer.state in ACTIVE)
@@ -180,9 +185,8 @@ def _finalize(node: str, answer: StopAnswer, facts: StopFacts) -> list[ResumeSer
         return []
     spent = _spent_today(answer, facts.now)
     if answer.since:
-        spent = {key: round(spent.get(key, 0.0) + facts.now - answer.since, 1) for key in answer.replicas} | {
-            key: value for key, value in spent.items() if key not in answer.replicas
-        }
+        cost = max(facts.now - answer.since, MIN_STOP_COST)
+        spent.update({key: round(spent.get(key, 0.0) + cost, 1) for key in answer.replicas})
     return [WriteAnswer(node, replace(answer, state="over", ended=facts.now, day=_day(facts.now), spent=spent))]
 
 
@@ -191,16 +195,17 @@ def _evaluate(request: StopRequest, previous: StopAnswer | None, facts: StopFact
     spent = _spent_today(previous, facts.now)
     base = StopAnswer(request.fence, "refused", day=_day(facts.now), spent=spent)
     services = [item for item in facts.services if item.id in request.services or {*item.volumes} & {*request.volumes}]
-    stoppable = [service for service in services if service.stop_enabled]
+    # Another node's volume or directory of the same name is not the requester's data.
+    stoppable = [item for item in services if item.stop_enabled and not _is_pinned_elsewhere(item, request.node)]
     if not stoppable:
-        cause = "no swarm service that uses the volume has the mode `stop`"
+        cause = f"no swarm service that uses the volume on {request.node} has the mode `stop`"
         return replace(
             base, message=cause, hint="use mode `pause`, or add the label rpiomega.backup=stop to the service"
         )
     for service in stoppable:
-        cause, hint = _refusal(service)
+        cause, hint = _refusal(service, request.node)
         if not cause and spent.get(service.id, 0.0) >= DAILY_STOP_BUDGET:
-            cause = f"service {service.name} has already been stopped for {DAILY_STOP_BUDGET // 60} minutes today"
+            cause = f"service {service.name} has used up its {DAILY_STOP_BUDGET // 60} minutes of downtime for today"
             hint = "wait until tomorrow"
         if cause:
             return replace(base, message=cause, hint=hint)
@@ -209,21 +214,31 @@ def _evaluate(request: StopRequest, previous: StopAnswer | None, facts: StopFact
         if service.updating or service.mark:
             reason = "is being updated" if service.updating else "is stopped for another backup"
             return replace(base, state="waiting", message=f"service {service.name} {reason}", names=names)
-    seconds = min(max(request.seconds, 0.0), MAX_STOP_SECONDS)
+    budget = DAILY_STOP_BUDGET - max(spent.get(service.id, 0.0) for service in stoppable)
+    seconds = min(max(request.seconds, 0.0), MAX_STOP_SECONDS, budget)
     replicas = {service.id: service.replicas for service in stoppable}
     return replace(base, state="accepted", names=names, replicas=replicas, since=facts.now, until=facts.now + seconds)
 
 
-def _refusal(service: Service) -> tuple[str, str]:
-    """Return (cause, hint) if a service can never be stopped safely, otherwise ("", "")."""
+def _is_pinned_elsewhere(service: Service, node: str) -> bool:
+    return len(service.eligible) == 1 and not _is_pinned_to(service, node)
+
+
+def _is_pinned_to(service: Service, node: str) -> bool:
+    """Return whether only `node` can run a service. No node can give its own hostname to another node's entry."""
+    return {hostname.casefold() for hostname in service.eligible} == {node.casefold()}
+
+
+def _refusal(service: Service, node: str) -> tuple[str, str]:
+    """Return (cause, hint) if a service cannot be stopped safely for `node`, otherwise ("", "")."""
     if service.kind != "replicated":
         reason = "is global" if service.kind == "global" else "is a job"
         return f"service {service.name} {reason} and cannot be scaled", "use mode `pause`"
-    if service.replicas and service.elsewhere:
+    if service.replicas and not _is_pinned_to(service, node):
         # A new task on another node would start with an empty volume.
-        nodes = ", ".join(service.elsewhere)
-        hint = "add a placement constraint, such as `node.hostname == NODE`, or use mode `pause`"
-        return f"service {service.name} could restart on {nodes}, without this node's volume", hint
+        nodes = ", ".join(service.eligible) or "no node"
+        hint = f"add a placement constraint, such as `node.hostname == {node}`, or use mode `pause`"
+        return f"service {service.name} is not pinned to {node}: it can run on {nodes}", hint
     return "", ""
 
 

@@ -46,7 +46,7 @@ class Service:
     mark: Mark | None = None
     updating: bool = False
     alive: tuple[str, ...] = ()  # hostnames of the nodes where a task is still running
-    elsewhere: tuple[str, ...] = ()  # hostnames of other nodes where a new task could be scheduled
+    eligible: tuple[str, ...] = ()  # hostnames of the nodes that meet the placement constraints
 
 
 def mark_of(spec: Mapping[str, Any]) -> Mark | None:
@@ -109,7 +109,6 @@ def from_api(
     eligible = _hostnames(
         (node_id for node_id, node in by_id.items() if all(meets(value, node) for value in constraints)), by_id
     )
-    alive = _hostnames(running, by_id)
     return Service(
         id=item["ID"],
         name=spec["Name"],
@@ -121,8 +120,8 @@ def from_api(
         volumes=volumes,
         mark=mark_of(spec),
         updating=(item.get("UpdateStatus") or {}).get("State") in ("updating", "rollback_started"),
-        alive=alive,
-        elsewhere=tuple(name for name in eligible if name not in alive) if len(eligible) > 1 else (),
+        alive=_hostnames(running, by_id),
+        eligible=eligible,
     )
 
 
