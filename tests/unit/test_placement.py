@@ -126,3 +126,33 @@ def test_labels_of_data_outlast_the_site_files_and_are_unconfirmed_on_a_new_entr
     former = Node.of(node("a", state="down", **{MEDIA.label: "here"}))
     before = labels.of(Node.of(node("a", own="x", **{DB.label: "here"})))
     assert labels.from_site(site, "a", [former])(before)["Labels"] == {DB.label: "here", MEDIA.label: "missing"}
+
+
+def with_secret(one):
+    one["TaskTemplate"]["ContainerSpec"]["Secrets"] = [{"SecretName": "password"}]
+    return one
+
+
+@pytest.mark.parametrize(
+    ("one", "deployed"),
+    [
+        (with_secret(spec("s", "db:/x")), []),
+        (spec("s", "db:/x"), [spec("s", "db:/x")]),
+        (spec("s", "db:/x"), [placement.pinned(spec("s", "db:/x"), [DB])]),
+    ],
+    ids=["new with a secret", "not pinned", "its node was removed"],
+)
+def test_a_workers_claim_to_have_the_data_needs_the_owners_label(one, deployed):
+    def swarm(**own):
+        return view(nodes(c=own), *[({"ID": "s", "Spec": item}, []) for item in deployed])
+
+    has = {"c": {DB: "data"}}
+    with pytest.raises(SwarmError) as refused:
+        placed(one, has=has, swarm=swarm(role="worker"))
+    assert f"--label-add {DB.label}=here id-c" in str(refused.value)
+    assert placed(one, has=has, swarm=swarm(role="worker", **{DB.label: "here"})) == {"s": "c"}
+    assert placed(one, has=has, swarm=swarm(role="manager")) == {"s": "c"}
+
+
+def test_a_new_service_without_secrets_follows_its_data_to_a_worker():
+    assert placed(spec("s", "db:/x"), has={"c": {DB: "data"}}, swarm=view(nodes(c={"role": "worker"}))) == {"s": "c"}

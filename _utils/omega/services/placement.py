@@ -19,7 +19,7 @@ from omega.docker.local_data import DATA
 from omega.services import scheduler
 from omega.services.view import Service, SwarmView
 from omega.swarm import maintenance
-from omega.swarm.api import SwarmError
+from omega.swarm.api import MANAGER, SwarmError
 
 Spec = dict[str, Any]  # a ServiceSpec of the Engine API
 
@@ -183,9 +183,10 @@ def locate(group: ServiceGroup, view: SwarmView, survey: Survey) -> str:
     """
     Return the NodeID of the node that has a group's data; "" if all of the data is new.
 
-    :raises SwarmError: "refused" if the data is on several nodes, is lost, or is on a node that a constraint excludes
+    :raises SwarmError: "refused" if the data is on several nodes, is lost, is on a node that a constraint excludes, or
+        only a worker's report locates it (see `_check_report`)
     """
-    candidates = {item: _candidate_nodes(item, view, survey) for item in group.data}
+    candidates = {item: _candidate_nodes(item, group, view, survey) for item in group.data}
     for item, nodes in candidates.items():
         if len(nodes) > 1:
             hint = (
@@ -292,7 +293,7 @@ def _mounts(task: dict[str, Any], data: Data, service: str) -> bool:
     return False
 
 
-def _candidate_nodes(data: Data, view: SwarmView, survey: Survey) -> set[str]:
+def _candidate_nodes(data: Data, group: ServiceGroup, view: SwarmView, survey: Survey) -> set[str]:
     """Return the NodeIDs that have the data: by its label, or else by the survey and the task history."""
     services = [service for service in view.services.values() if not service_data.is_global(service.spec)]
     labelled = labelled_nodes(data.label, view)
@@ -308,7 +309,24 @@ def _candidate_nodes(data: Data, view: SwarmView, survey: Survey) -> set[str]:
     used = {node_id for service in services for node_id in last_nodes(service, data) if node_id in view.nodes}
     likely = {node_id for node_id in used if node_id in reported or node_id not in survey.found}
     empty = sorted(node_id for node_id in used if not survey.lacks(node_id, data))
+    if not likely and len(reported) == 1:
+        _check_report(data, group, min(reported), view)
     return likely or reported or set(empty[:1])
+
+
+def _check_report(data: Data, group: ServiceGroup, node_id: str, view: SwarmView) -> None:
+    """Raise SwarmError if a worker's unconfirmed report of data would give it secrets or a deployed service."""
+    has_secrets = any(spec["TaskTemplate"]["ContainerSpec"].get("Secrets") for spec in group.specs)
+    in_use = any(data.overlaps(mount) for service in view.services.values() for mount in service.data)
+    if view.nodes[node_id].role != MANAGER and (has_secrets or in_use):
+        cause = (
+            f"the worker {_hostnames([node_id], view)} reports that it has {data}, which no manager has placed there"
+        )
+        hint = (
+            f"if you put the data there, run `docker node update --label-add {data.label}={HERE} {node_id}` on a "
+            "manager, then apply again; otherwise delete that copy, or remove the node if it is compromised"
+        )
+        raise SwarmError("refused", cause, hint, f"service {', '.join(group.pins)}")
 
 
 def _pinned_services(data: Data, view: SwarmView) -> list[str]:
