@@ -57,6 +57,7 @@ def healthy(name="n1", address=None):
         "has_ipvs": True,
         "stopped_units": {},
         "conflicting_software": [],
+        "unsafe_master_settings": [],
     }
 
 
@@ -95,6 +96,7 @@ FAULTS = [
     ("has_ipvs", False, "ipvs", "warning"),
     ("stopped_units", {"docker": "failed"}, "docker", "error"),
     ("conflicting_software", ["k3s"], "conflict", "warning"),
+    ("unsafe_master_settings", ["auto_accept"], "master-config", "error"),
 ]
 
 

@@ -77,6 +77,45 @@ def test_a_master_setting_that_hides_the_formula_is_refused(board, started, path
     assert started == []
 
 
+UNSAFE = {
+    "auto_accept": "True",
+    "open_mode": "True",
+    "autosign_file": "/etc/salt/autosign.conf",
+    "autosign_grains_dir": "/etc/salt/autosign_grains",
+    "file_recv": "True",
+    "pillar_opts": "True",
+    "peer": "{'.*': ['.*']}",
+    "peer_run": "{'.*': ['.*']}",
+    "on_demand_ext_pillar": "[cmd_json]",
+}
+
+
+@pytest.mark.parametrize(
+    ("path", "key"),
+    [
+        ("/etc/salt/master", "auto_accept"),
+        ("/etc/salt/master.d/a.conf", "open_mode"),
+        ("/etc/salt/master.d/zz.conf", "peer"),
+    ],
+)
+def test_a_master_setting_that_trusts_minions_is_refused(board, started, path, key):
+    put(board, path, f"{key}: {UNSAFE[key]}\n")
+    os.makedirs(board.path(layout.SECRETS))
+    step = Master(kind="onedir", managers=["pi1"]).on(board)
+    for action in (step.apply, step.check):
+        with pytest.raises(StepError, match=key):
+            action()
+    assert started == []
+
+
+def test_the_doctor_finds_every_unsafe_master_setting(board, started):
+    assert salt_config.unsafe_master_settings(board) == [], "the board is not a master"
+    Master(kind="onedir", managers=["pi1"]).on(board).apply()
+    assert salt_config.unsafe_master_settings(board) == []
+    put(board, "/etc/salt/master.d/zz.conf", "".join(f"{key}: {value}\n" for key, value in UNSAFE.items()))
+    assert set(salt_config.unsafe_master_settings(board)) == set(UNSAFE)
+
+
 def test_later_master_directories_and_other_settings_are_accepted(board, started, monkeypatch):
     put(board, "/etc/salt/master.d/zz.conf", "file_roots: {base: [/srv/salt]}\nworker_threads: 9\nuser: salt\n")
     put(board, "/etc/salt/master", "file_roots: {base: [/srv/other]}\nfileserver_backend: [gitfs, roots]\n")

@@ -24,6 +24,7 @@ def _node(node: Node, facts: BoardFacts, site: Site) -> Iterator[Finding]:
     yield from system.memory(node, facts.memory_mb)
     yield from system.clock(name, facts)
     yield from system.software(name, facts)
+    yield from system.master_settings(name, facts)
     yield from storage.file_systems(name, facts.file_systems)
     yield from storage.latency(name, facts.latency)
     yield from power.check(name, facts.power)

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from rpiomega.health.finding import Finding
+from rpiomega.node import salt_config
 from rpiomega.node.doctor.system import BootFacts
 from rpiomega.node.steps.doctor import BoardFacts
 from rpiomega.site import Node
@@ -72,3 +73,9 @@ def software(node: str, facts: BoardFacts) -> Iterator[Finding]:
     for program in facts.conflicting_software:
         message = f"{program} is installed, and competes for ports, iptables rules and containers"
         yield Finding(node, "conflict", "warning", message, f"uninstall {program}, or use a fresh SD card")
+
+
+def master_settings(node: str, facts: BoardFacts) -> Iterator[Finding]:
+    """Check that no leftover setting makes the Salt master trust its minions."""
+    if facts.unsafe_master_settings:
+        yield Finding(node, "master-config", "error", *salt_config.describe_unsafe(facts.unsafe_master_settings))

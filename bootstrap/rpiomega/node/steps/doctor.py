@@ -6,6 +6,7 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from typing import Any
 
+from rpiomega.node import salt_config
 from rpiomega.node.doctor import identity, ports, storage, system
 from rpiomega.node.doctor.ports import Endpoint
 from rpiomega.node.doctor.storage import FileSystem, WriteLatency
@@ -37,6 +38,7 @@ class BoardFacts:
     has_ipvs: bool
     stopped_units: dict[str, str]
     conflicting_software: list[str]
+    unsafe_master_settings: list[str]
 
 
 @dataclass
@@ -68,6 +70,7 @@ class Examine(Step[BoardFacts]):
             has_ipvs=system.has_ipvs(board),
             stopped_units=system.stopped_units(board),
             conflicting_software=system.conflicting_software(board),
+            unsafe_master_settings=salt_config.unsafe_master_settings(board),
         )
 
 

@@ -139,14 +139,14 @@ class Master(Step[str]):
         return desired + service.unit_files(self.board, self.kind, UNIT, "Salt master", "salt-master")
 
     def _effective_settings(self) -> dict[str, Any]:
-        """Return the master's essential settings and `user`. Raise StepError if another file breaks the formula.
+        """Return the master's essential settings and `user`. Raise StepError if another file is unsafe or conflicts.
 
         Our file must be up to date. Salt is asked only once, because that takes seconds.
         """
         if self._settings is not None:
             return self._settings
         settings = salt_config.check_effective(
-            self.board, self.kind, "master", [*ESSENTIAL, "fileserver_backend", "user"]
+            self.board, self.kind, "master", [*ESSENTIAL, *salt_config.UNSAFE, "fileserver_backend", "user"]
         )
         if settings and "roots" not in settings["fileserver_backend"]:
             cause = "the master cannot serve the formula: fileserver_backend lacks roots"
