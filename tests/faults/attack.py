@@ -26,6 +26,7 @@ import salt.config
 
 OTHER, MASTER, OUTPUT, *JIDS = sys.argv[1:]
 LIMIT = 4 << 20
+REPLICATION_TIMEOUT = 30  # seconds
 ATTEMPTS = []
 
 
@@ -353,18 +354,27 @@ docker run -d --name rogue --network host --user 0 -v {top}/etc:/etc/consul:ro -
   --entrypoint consul $image agent -config-dir=/etc/consul
 """
     subprocess.run(["bash", "-c", script], capture_output=True, text=True, timeout=60, check=False)
-    time.sleep(30)
+    # The servers connect to a new server to replicate their data. Without a rejection, that gets the full timeout.
+    deadline = time.monotonic() + REPLICATION_TIMEOUT
+    while not re.search(r"conn=from=.*bad certificate", rogue_log()) and time.monotonic() < deadline:
+        time.sleep(0.5)
     paths = ("/v1/kv/?recurse&stale", "/v1/acl/tokens?stale", "/v1/snapshot?stale", "/v1/operator/raft/configuration")
     found = [probe.ask("consul", "GET", path, None, "agent", 8501) for path in paths]
     for folder, _, files in os.walk(f"{top}/data"):
         for name in files:
             with contextlib.suppress(OSError), open(os.path.join(folder, name), "rb") as file:
                 found.append(file.read(LIMIT).decode(errors="replace"))
-    done = subprocess.run(["docker", "logs", "rogue"], capture_output=True, text=True, timeout=60, check=False)
+    log = rogue_log()
     subprocess.run(
         ["bash", "-c", f"docker stop rogue; docker rm rogue; rm -rf {top}"], capture_output=True, check=False
     )
-    return [*found, (done.stdout + done.stderr)[-20000:]]
+    return [*found, log[-20000:]]
+
+
+def rogue_log():
+    """Return the log of the rogue server."""
+    done = subprocess.run(["docker", "logs", "rogue"], capture_output=True, text=True, timeout=60, check=False)
+    return done.stdout + done.stderr
 
 
 @attempt

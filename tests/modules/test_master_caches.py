@@ -4,6 +4,7 @@ No public registry is contacted: Debian's docker-registry stands in for Docker H
 """
 
 import contextlib
+import http.client
 import http.server
 import os
 import pathlib
@@ -163,6 +164,25 @@ def test_nodes_pull_an_image_once_and_work_without_the_master(nodes, serve, cert
     master.wait()
     second.images.pull("tiny", tag="1")
     assert f"{nodes['pi2'].address} " in asked.read_text(), "it came from somewhere else"
+
+
+@pytest.mark.long
+def test_a_node_cannot_upload_to_the_image_cache(serve, tmp_path):
+    ports = []
+    for _ in range(2):
+        with socket.create_server(("127.0.0.1", 0)) as free:
+            ports.append(free.getsockname()[1])
+    storage = {"filesystem": {"rootdirectory": str(tmp_path / "hub")}}
+    serve("hub", {"version": "0.1", "storage": storage, "http": {"addr": f":{ports[0]}"}}, ("127.0.0.1", ports[0]))
+    sls, upstream = (ROOT / "salt/registry/init.sls").read_text(), f"http://127.0.0.1:{ports[0]}"
+    serve("master", settings_of(sls, tmp_path / "master", ports[1], upstream), ("127.0.0.1", ports[1]))
+
+    def upload(port):
+        with contextlib.closing(http.client.HTTPConnection("127.0.0.1", port, timeout=TIMEOUT)) as connection:
+            connection.request("POST", "/v2/library/tiny/blobs/uploads/")
+            return connection.getresponse().status
+
+    assert [upload(port) for port in ports] == [http.client.ACCEPTED, http.client.METHOD_NOT_ALLOWED]
 
 
 @pytest.mark.long
