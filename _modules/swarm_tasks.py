@@ -12,8 +12,10 @@ from omega.services.drain import Drain
 from omega.services.rebalance import Rebalance
 from omega.services.volume.move import VolumeMove, Workstation
 from omega.services.volume.restart import restart_abandoned
+from omega.site import nodes as site_nodes
 from omega.swarm import maintenance as swarm_maintenance
-from omega.swarm import minion
+from omega.swarm import minion, owner
+from omega.swarm.nodes.labels import ACTIVE
 from omega.swarm.stack.tasks import restart_stopped
 
 __virtualname__ = "swarm"
@@ -137,6 +139,8 @@ def end_maintenance():
     restarted services are those of an abandoned volume move, those whose missing data has been restored, and those of
     the site's stacks with `restart_policy: on-failure` that a reboot stopped after more than an hour of uptime.
 
+    If an active node has another node's hostname, this also calls `swarm.reconcile_nodes`, which drains that node.
+
     :return: the names of the nodes that are back in service
     :raises CommandExecutionError: the engine or Consul is unreachable
 
@@ -148,6 +152,8 @@ def end_maintenance():
     """
     engine, store = _engine(), _store()
     try:
+        if _has_stolen_hostname(engine, store):
+            __salt__["swarm.reconcile_nodes"]()
         restart_abandoned(engine, store)
         if engine.local().control:
             pinning.confirm(engine, store, pinning.Peers.of_minion(globals(), store))
@@ -156,6 +162,14 @@ def end_maintenance():
     finally:  # a service that cannot be restarted must not keep a node in maintenance
         ended = swarm_maintenance.end_due(engine, store)
     return ended
+
+
+def _has_stolen_hostname(engine, store):
+    """Return whether this is a manager, and an active entry has the hostname of a node that does not claim it."""
+    if not engine.local().control:
+        return False
+    published, site = store.snapshot().published, site_nodes.nodes(salt_pillar.site(__pillar__))
+    return any(node.availability == ACTIVE and owner.impersonated(published, node, site) for node in engine.nodes())
 
 
 def _stacks():

@@ -219,6 +219,7 @@ def nodes_managed(name, gather_timeout=20, timeout=manager.TIMEOUT):
       takes effect only once the data is found on the node.
     - Entries of interrupted joins are removed. An entry that is up is never removed.
     - An unknown node is paused, and a node that was deleted from the site file is drained. Both are reported.
+    - A node that has another node's hostname is drained and reported.
     - A node whose entry is missing is marked in Consul, so that its `swarm.member` rejoins. The state fails there.
 
     :param name: name of the cluster; informational

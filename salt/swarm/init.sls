@@ -67,7 +67,7 @@ swarm.cluster:
     - require:
       - swarm: swarm.member
 {%- endif %}
-{#- Ends each maintenance at its scheduled time, even if no states are applied. #}
+{#- Ends each maintenance at its scheduled time, and drains a node with a stolen hostname, between applies. #}
 {%- if 'manager' in roles and not opts.get('rpiomega_masterless') %}
 
 swarm.maintenance:

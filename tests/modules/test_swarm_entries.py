@@ -219,19 +219,22 @@ def test_g09_a_known_node_is_released_from_a_hold_and_a_manual_pause_stays(site,
     assert spec_of(site, "pi4")[0] == "drain"
 
 
-def test_a_node_with_another_nodes_hostname_keeps_its_identity(site, kv):
+def test_a_node_with_another_nodes_hostname_is_drained_until_it_has_its_own_again(site, kv):
     hostname(site, "pi4", "pi3")
     try:
         own = {name: published(kv, name)["node_id"] for name in ("pi3", "pi4")}
         site.set_node("pi4", labels={"is": "pi4"})
         site.set_node("pi3", labels={"is": "pi3"})
         run = reconcile(site, "pi1")
-        assert [spec_of(site, own[name])[1] for name in own] == [{"is": "pi3"}, {"is": "pi4"}]
+        assert spec_of(site, own["pi3"]) == ("active", {"is": "pi3"})
+        assert spec_of(site, own["pi4"])[0] == "drain"
         assert [line for line in run.warnings if "set-hostname pi4" in line], run.comment
         store = reconciler(site, "pi1").store
         assert [entry["id"] for entry in removal.inspect(Engine(pi_url(site)), store, "pi3")["entries"]] == [own["pi3"]]
     finally:
         hostname(site, "pi4", "pi4")
+    reconcile(site, "pi1")
+    assert spec_of(site, own["pi4"]) == ("active", {"is": "pi4"})
 
 
 def test_hostnames_are_case_insensitive(site, kv):

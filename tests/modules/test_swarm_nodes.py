@@ -174,7 +174,7 @@ def test_f39_another_machine_with_a_sites_hostname_is_an_unknown_machine_too(sit
         unknown = join(site, UNKNOWN)
         own = published(kv, "pi4")["node_id"]
         run = reconcile(site, "pi1")
-        assert spec_of(site, unknown)[0] == "pause"
+        assert spec_of(site, unknown)[0] == "drain"
         assert spec_of(site, own)[0] == "active"
         assert any(f"docker node rm {unknown}" in line for line in run.warnings), run.comment
 

@@ -2,26 +2,34 @@
 
 import importlib.util
 from pathlib import Path
+from unittest.mock import MagicMock
 
 import pytest
 from salt.exceptions import CommandExecutionError
 
 from omega.swarm import maintenance
-from omega.swarm.api import SwarmError
+from omega.swarm.api import Node, SwarmError
+from omega.swarm.record import Membership
 
 MODULE = Path(__file__).parents[2] / "_modules" / "swarm_tasks.py"
 
 
-def test_a_service_that_cannot_be_started_keeps_no_node_in_maintenance(monkeypatch):
+@pytest.fixture
+def module():
     spec = importlib.util.spec_from_file_location("swarm_tasks", MODULE)
     module = importlib.util.module_from_spec(spec)
     spec.loader.exec_module(module)
     module.__opts__ = {"id": "rpiomega-1"}
+    return module
+
+
+def test_a_service_that_cannot_be_started_keeps_no_node_in_maintenance(module, monkeypatch):
     ended = []
 
     def restart_abandoned(engine, store):
         raise SwarmError("refused", "service db: its label cannot be read")
 
+    monkeypatch.setattr(module, "_has_stolen_hostname", lambda engine, store: False)
     monkeypatch.setattr(module, "_engine", lambda: None)
     monkeypatch.setattr(module, "_store", lambda: None)
     monkeypatch.setattr(module, "restart_abandoned", restart_abandoned)
@@ -29,3 +37,21 @@ def test_a_service_that_cannot_be_started_keeps_no_node_in_maintenance(monkeypat
     with pytest.raises(CommandExecutionError, match="label cannot be read"):
         module.end_maintenance()
     assert ended == ["rpiomega-3"]
+
+
+@pytest.mark.parametrize(
+    ("hostname", "availability", "calls"),
+    [("db", "active", 1), ("db", "drain", 0), ("evil", "active", 0), ("kitchen", "active", 0)],
+)
+def test_the_schedule_reconciles_the_nodes_if_a_hostname_is_stolen(module, monkeypatch, hostname, availability, calls):
+    engine, store, reconcile = MagicMock(), MagicMock(), MagicMock()
+    engine.nodes.return_value = [Node("id", hostname, "worker", availability, "ready")]
+    store.snapshot().published = {"evil": Membership("id")}
+    module.__pillar__ = {"rpiomega": {"nodes": {"db": {}, "evil": {}}}}
+    module.__salt__ = {"swarm.reconcile_nodes": reconcile}
+    monkeypatch.setattr(module, "_engine", lambda: engine)
+    monkeypatch.setattr(module, "_store", lambda: store)
+    for name in ("restart_abandoned", "pinning", "swarm_maintenance"):
+        monkeypatch.setattr(module, name, MagicMock())
+    module.end_maintenance()
+    assert reconcile.call_count == calls

@@ -333,6 +333,14 @@ def test_a_node_with_another_hostname_is_known_by_its_nodeid(site, facts, reache
     assert cluster.swarm_leader == "a"
 
 
+def test_another_nodes_hostname_is_an_error(site, facts):
+    for name in facts:
+        for node in facts[name]["nodes"]:
+            node["name"] = {"w": "A"}.get(node["name"], node["name"])
+    _, findings = evaluate_facts(site, facts, {})
+    assert {key: finding.severity for key, finding in findings.items()} == {("w", "hostname"): "error"}
+
+
 @pytest.mark.parametrize(
     ("published", "removes"), [({"x": {"node_id": "id-x", "previous": []}}, True), ({"w": {}}, False)]
 )

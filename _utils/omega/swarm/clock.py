@@ -32,8 +32,8 @@ def behind(now: datetime.datetime, seen: Mapping[str, str]) -> str:
 
 
 def evidence_of_lag(facts: MemberFacts) -> str:
-    """Describe another node's write to Consul that lies in this clock's future; return "" if there is none."""
-    seen = {name: entry.at for name, entry in facts.published.items() if name != facts.node}
+    """Describe another manager's write to Consul that lies in this clock's future; return "" if there is none."""
+    seen = {name: entry.at for name, entry in facts.published.items() if name != facts.node and name in facts.managers}
     if facts.record and facts.record.by != facts.node:
         seen = {facts.record.by: facts.record.at, **seen}
     return behind(cast(datetime.datetime, facts.now), seen)  # gather_facts always sets `now`

@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import datetime
 import logging
+import re
 import threading
 from collections.abc import Iterable
 from contextlib import AbstractContextManager
@@ -37,6 +38,9 @@ DEMOTED = PREFIX + "demoted/"
 PRESENCE_TTL = 10  # seconds, Consul's minimum; the session of a killed run expires within twice this time
 PRESENCE_RENEW = 4
 INITIALIZING, READY, VACANT = "initializing", "ready", "vacant"
+# The values in a membership, which a worker writes: IDs, keywords and timestamps; an advertise address.
+_WORD = re.compile(r"[\w:+.-]{1,64}", re.ASCII)
+_ADDRESS = re.compile(r"([\w-]{1,63}(\.[\w-]{1,63}){0,3}|\[?[0-9a-fA-F:]{2,39}\]?)(:\d{1,5})?", re.ASCII)
 
 
 @dataclass(frozen=True)
@@ -141,11 +145,22 @@ def _published(entry: Entry) -> Membership:
     except ConsulError as error:
         log.warning("%s; `swarm.member` on that node rewrites it", error)
         data = {}
-    names = ("node_id", "cluster_id", "address", "role_now", "problem", "request", "at")
-    values = {name: data[name] for name in names if isinstance(data.get(name), str)}
-    former = data["previous"] if isinstance(data.get("previous"), list) else []
-    previous = tuple(node_id for node_id in former if isinstance(node_id, str))
-    return Membership(**values, previous=previous, present=bool(entry.session))
+    previous = data["previous"] if isinstance(data.get("previous"), list) else []
+    return Membership(
+        node_id=_matching(_WORD, data.get("node_id")),
+        cluster_id=_matching(_WORD, data.get("cluster_id")),
+        address=_matching(_ADDRESS, data.get("address")),
+        role_now=_matching(_WORD, data.get("role_now")),
+        previous=tuple(node_id for node_id in previous if _matching(_WORD, node_id)),
+        present=bool(entry.session),
+        problem=data["problem"] if isinstance(data.get("problem"), str) else "",  # used only for the site's managers
+        request=_matching(_WORD, data.get("request")),
+        at=_matching(_WORD, data.get("at")),
+    )
+
+
+def _matching(pattern: re.Pattern[str], value: Any) -> str:
+    return value if isinstance(value, str) and pattern.fullmatch(value) else ""
 
 
 def snapshot_of(entries: Iterable[Entry], stale: bool = False) -> StoreSnapshot:

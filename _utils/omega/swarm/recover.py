@@ -154,7 +154,8 @@ class QuorumRecovery:
         peers = (info.get("Swarm") or {}).get("RemoteManagers") or []
         others = [(peer["NodeID"], peer["Addr"]) for peer in peers if peer["NodeID"] != local.node_id]
         for name, entry in self.store.snapshot().published.items():
-            if name != self.store.node and entry.cluster_id == confirm and entry.role_now == MANAGER:
+            # Only the site's managers count: a worker could name any NodeID and any address that answers.
+            if name in self.managers and entry.cluster_id == confirm and entry.role_now == MANAGER:
                 others.append((entry.node_id, check.with_port(entry.address)))
         return local, others + [("", check.with_port(address)) for address in self.managers.values()]
 

@@ -23,13 +23,19 @@ _REJECTED = re.compile(r"valid join token is necessary|invalid join token|remote
 
 
 def addresses(facts: MemberFacts, spec: MemberSpec) -> list[str]:
-    """Return the managers' addresses with the swarm port: first the published ones, then those in the site file."""
-    published = [
-        entry.address
+    """
+    Return the managers' addresses with the swarm port.
+
+    The site's managers come first, at their published addresses and then at those in the site file. Other nodes that
+    publish the role come last: they may be managers that await their demotion, or workers that lie to stall a join.
+    """
+    published = {
+        name: entry.address
         for name, entry in facts.published.items()
         if entry.role_now == MANAGER and entry.cluster_id == facts.known_record.cluster_id and name != facts.node
-    ]
-    hosts = dict.fromkeys([*filter(None, published), *spec.others.values()])
+    }
+    trusted = [address for name, address in published.items() if name in spec.others]
+    hosts = dict.fromkeys(filter(None, [*trusted, *spec.others.values(), *published.values()]))
     return [check.with_port(host) for host in hosts]
 
 

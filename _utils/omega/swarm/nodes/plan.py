@@ -111,7 +111,10 @@ def plan(facts: NodeListFacts) -> NodeListPlan:
 
 def needs_alive_nodes(facts: NodeListFacts) -> bool:
     """Return whether the plan depends on which nodes are alive in Consul."""
-    all_known = all(_owner(facts, node) in site_nodes.nodes(facts.site) for node in facts.nodes)
+    site = site_nodes.nodes(facts.site)
+    all_known = all(
+        _owner(facts, node) in site and not owner.impersonated(facts.published, node, site) for node in facts.nodes
+    )
     return not all_known or _membership_changed(facts)
 
 
@@ -148,7 +151,9 @@ def _former_owner(facts: NodeListFacts, node: Node) -> str:
 
 def _evaluate(facts: NodeListFacts, node: Node, result: NodeListPlan) -> None:
     name, before = _owner(facts, node), _former_owner(facts, node)
-    if name:
+    if _is_impostor(facts, node):
+        _plan_impostor(facts, node, name, result)
+    elif name:
         (_plan_known if name in site_nodes.nodes(facts.site) else _plan_surplus)(facts, node, name, result)
     elif before:
         _plan_former(facts, node, before, result)
@@ -164,6 +169,28 @@ def _evaluate(facts: NodeListFacts, node: Node, result: NodeListPlan) -> None:
         result.findings.append(f"{node.hostname} has joined and not published its NodeID yet: apply the states on it")
     else:
         _plan_unknown(node, node.hostname in site_nodes.nodes(facts.site), result)
+
+
+def _is_impostor(facts: NodeListFacts, node: Node) -> bool:
+    """
+    Return whether an entry has the hostname of a site's node, and belongs to another machine.
+
+    Without such evidence the entry may be that node before it has published its NodeID, and is only paused.
+    """
+    victim = owner.impersonated(facts.published, node, site_nodes.nodes(facts.site))
+    if not victim or _seen_in_consul(facts, node):
+        return False
+    return bool(owner.claimants(facts.published, node) or (node.state != "down" and member(facts, victim)))
+
+
+def _plan_impostor(facts: NodeListFacts, node: Node, name: str, result: NodeListPlan) -> None:
+    """Drain an entry that meets another node's constraints on node.hostname, and would get its tasks and secrets."""
+    line = f"{name or 'an unknown machine'} ({node.id}, {node.address or 'no address'}) is drained"
+    hint = f"to remove it: {_removal_hint(node)}"
+    if name:
+        hint = f"unless {name} is compromised, run `sudo hostnamectl set-hostname {name}` there, then apply again"
+    result.warn(f"{line}, because it has the hostname of {node.hostname}; {hint}")
+    _update(node, spec.hold(spec.DRAIN), f"it has the hostname of {node.hostname}", result)
 
 
 def _publishers(facts: NodeListFacts, node: Node) -> list[str]:

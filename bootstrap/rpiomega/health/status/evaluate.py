@@ -205,7 +205,7 @@ def _node_list(cluster: ClusterView) -> Iterator[Finding]:
         # A stopped, locked or broken engine does not report its NodeID, so the entry may still be its own.
         has_other_id = (reported.node_id or reported.state == "inactive") and node.id != reported.node_id
         if not (has_other_id or node.is_former):
-            yield from _hostname(node)
+            yield from _hostname(cluster, node)
         elif node.state == "down":
             message = f"the swarm still lists an old entry for this node ({node.id}, down)"
             yield Finding(node.name, "stale-node", "warning", message, f"on a manager: {_remove_command(node)}")
@@ -243,11 +243,17 @@ def _removal_hint(cluster: ClusterView, node: NodeEntry) -> str:
     return f"if it was one of your nodes: rpiomega remove {node.name}; otherwise {hint}"
 
 
-def _hostname(node: NodeEntry) -> Iterator[Finding]:
-    if node.hostname and node.hostname.casefold() != node.name.casefold():
+def _hostname(cluster: ClusterView, node: NodeEntry) -> Iterator[Finding]:
+    if node.hostname.casefold() in ("", node.name.casefold()):
+        return
+    rename = f"on {node.name}: sudo hostnamectl set-hostname {node.name}"
+    if node.hostname.casefold() in map(str.casefold, cluster.site.nodes):
+        message = f"has the hostname of {node.hostname}, to which its services may be pinned; the managers drain it"
+        hint = f"unless the node is compromised, {rename}; a minute later, here: {apply_hint()}"
+        yield Finding(node.name, "hostname", "error", message, hint)
+    else:
         message = f"the hostname is {node.hostname}, so constraints on node.hostname do not match"
-        hint = f"on {node.name}: sudo hostnamectl set-hostname {node.name} (the swarm notices within a minute)"
-        yield Finding(node.name, "hostname", "warning", message, hint)
+        yield Finding(node.name, "hostname", "warning", message, f"{rename} (the swarm notices within a minute)")
 
 
 def _is_unfinished_join(node: NodeEntry) -> bool:

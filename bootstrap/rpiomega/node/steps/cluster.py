@@ -240,7 +240,7 @@ def _node(node: dict[str, Any]) -> SwarmNode:
 def _record(entries: Any) -> dict[str, Any]:
     try:
         return json.loads(base64.b64decode(entries[0]["Value"]))
-    except (TypeError, IndexError, KeyError, ValueError):
+    except (TypeError, IndexError, KeyError, ValueError, RecursionError):  # a worker can write deeply nested JSON
         return {}
 
 
