@@ -817,7 +817,7 @@ def test_a_dead_raft_member_is_demoted_before_removal(entry, roles):
         def inspect_node(self, node_id):
             return {}
 
-        def remove_node(self, node_id):
+        def remove_node(self, node_id, force=False):
             calls.append("removed")
 
     assert removal.remove(Engine(), entry)
